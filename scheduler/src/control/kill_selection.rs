@@ -85,13 +85,14 @@ fn kill_order(app: &App, task: &Task, is_silent: bool) -> (bool, u8, u64, Revers
     (answers, condition, oldest, Reverse(youngest), task.id.clone())
 }
 
-/// Returns the sort key of a task that a new one replaces. Unhealthy tasks end first, and those whose agents do not answer. Then
-/// come tasks that are not available, and among these new ones before old ones: new tasks do not count as healthy while they are
-/// watched, also if they have to move. The `killSelection` is that of `app`.
+/// Returns the sort key of a task that a new one replaces. Tasks that do not count for `minimumHealthCapacity` end first: unhealthy
+/// ones, then new ones that are watched, also if they have to move. Then come those whose agents do not answer, which may still
+/// serve, and those that are not available. The `killSelection` is that of `app`.
 pub(super) fn replacement_order(view: &AppView<'_>, app: &App, task: &Task) -> impl Ord + use<> {
     let is_old = view.app.is_none_or(|current| task.is_outdated(current));
     let is_silent = view.is_silent(task);
-    (task.is_healthy() && !is_silent, task.is_available(), is_old, kill_order(app, task, is_silent))
+    let counts = task.is_healthy() && (is_old || task.watched_since.is_none());
+    (counts, task.is_healthy() && !is_silent, task.is_available(), is_old, kill_order(app, task, is_silent))
 }
 
 /// Returns `count` of `tasks`, each the first one of the largest group at that time.

@@ -265,6 +265,26 @@ fn tasks_of_silent_agents_end_before_those_that_surely_serve() {
     }
 }
 
+/// The old task may serve, for example after an election, and the new one may still fail.
+#[test]
+fn a_watched_task_that_has_to_move_ends_before_an_old_one_of_a_silent_agent() {
+    let (mut cluster, id) = (TestCluster::new(2, 1), app_id("/web"));
+    cluster.deploy(vec![app("/web", json!({}))]);
+    cluster.run(MINUTE);
+    let old = cluster.state.tasks_of(&id).next().cloned().expect("a task");
+    cluster.deploy(vec![app("/web", json!({"cmd": "sleep 2"}))]);
+    cluster.run(1_000);
+    let new = cluster.state.tasks_of(&id).find(|task| task.watched_since.is_some()).cloned();
+    let drained = new.expect("a new task").agent.clone();
+    assert_ne!(drained, old.agent);
+    cluster.away.insert(old.agent.clone());
+    cluster.memory.set_conditions(&unresponsive(&old.agent));
+    let change = SchedulingChange::Drain { timeout_millis: None };
+    cluster.apply(vec![Command::SetScheduling { agent: drained, change }]);
+    cluster.run(1_000);
+    assert_eq!(cluster.state.tasks[&old.id].goal, Goal::Running);
+}
+
 /// The machine may have failed just after it had started the task.
 #[test]
 fn a_new_task_replaces_no_old_one_while_its_agent_does_not_answer() {
