@@ -53,6 +53,7 @@ pub(crate) fn apply(
     violations.extend(rights.policy.raised_limits(&request.app));
     violations.extend(rights.policy.joined_containers(&request.app));
     violations.extend(rights.policy.taken_names(&request.app));
+    violations.extend(rights.policy.changed_mounts(&request.app));
     if let Some(violation) = violations.into_iter().next() {
         return Err(RuntimeError::Unsupported(visible_message(&violation.message, &request.app)));
     }

@@ -82,7 +82,7 @@ crate::serde_as_tagged_fields!(GroupLimits);
 
 /// The `docker run` options that give a container nothing of the machine or of other containers. Those about memory and CPU
 /// may lower what the app asks for, and those about the Docker Engine are bounded ([`Policy::raised_limits`]). Names only hold
-/// where there are no others ([`Policy::taken_names`]).
+/// where there are no others ([`Policy::taken_names`]), and a `tmpfs` has to be a new one ([`Policy::changed_mounts`]).
 pub const SAFE_PARAMETERS: &[&str] = &[
     "add-host",
     "cap-drop",
@@ -127,6 +127,28 @@ pub const SAFE_PARAMETERS: &[&str] = &[
     "ulimit",
     "user",
     "workdir",
+];
+
+/// The options of `tmpfs` that concern only the new file system, without their values.
+const TMPFS_OPTIONS: &[&str] = &[
+    "",
+    "defaults",
+    "exec",
+    "gid",
+    "mode",
+    "noatime",
+    "nodev",
+    "nodiratime",
+    "noexec",
+    "nosuid",
+    "nr_blocks",
+    "nr_inodes",
+    "relatime",
+    "ro",
+    "rw",
+    "size",
+    "suid",
+    "uid",
 ];
 
 /// The networks that each Docker Engine has: the one of the machine, the default bridge, and none. They are always allowed.
@@ -265,6 +287,30 @@ impl Policy {
             );
             let needed = Permission::Option(&parameter.key);
             self.check_permission("/container/docker/parameters", needed, &what, &mut found);
+        }
+        found.list
+    }
+
+    /// Returns the `tmpfs` parameters that this policy does not allow because they may change other mounts. The Docker Engine
+    /// passes all options on to `mount`: with `remount` a container gets `/sys` or a read-only volume for writing, or changes the
+    /// file system of its sandbox for the whole machine.
+    pub fn changed_mounts(&self, app: &App) -> Vec<Violation> {
+        let mut found = PolicyViolations { app: &app.id, list: Vec::new() };
+        for parameter in docker_parameters(app).iter().filter(|parameter| parameter.key == "tmpfs") {
+            let (_, options) = parameter.value.split_once(':').unwrap_or_default();
+            let mut names =
+                options.split(',').map(|option| option.split_once('=').map_or(option, |(name, _)| name));
+            if let Some(name) = names.find(|name| !TMPFS_OPTIONS.contains(name)) {
+                let what = format!(
+                    "the option {name} of the Docker parameter tmpfs can change mounts of the machine, and that"
+                );
+                self.check_permission(
+                    "/container/docker/parameters",
+                    Permission::Privileged,
+                    &what,
+                    &mut found,
+                );
+            }
         }
         found.list
     }
@@ -767,6 +813,25 @@ mod tests {
             let app = app::create(&document, &Features::default()).unwrap();
             assert_eq!(Policy::strict().joined_containers(&app).len(), usize::from(is_refused), "{name}");
             assert!(Policy::default().joined_containers(&app).is_empty(), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_tmpfs_has_options_that_change_other_mounts_only_in_privileged_groups() {
+        for (value, is_refused) in [
+            ("/run", false),
+            ("/run:", false),
+            ("/run:rw,noexec,size=64m,mode=1777", false),
+            ("/sys/:remount,rw", true),
+            ("/mnt/mesos/sandbox/:rw,sync", true),
+            ("/a:size=1m,rbind", true),
+        ] {
+            let mut document = docker(&[("tmpfs", value)]);
+            document["id"] = "/shop/web".into();
+            let app = app::create(&document, &Features::default()).unwrap();
+            assert_eq!(Policy::strict().changed_mounts(&app).len(), usize::from(is_refused), "{value}");
+            let privileged = Policy { allow_privileged: Some(true), ..Policy::strict() };
+            assert_eq!(privileged.changed_mounts(&app), [], "{value}");
         }
     }
 

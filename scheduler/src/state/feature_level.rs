@@ -48,7 +48,7 @@ impl FeatureLevel {
     /// deleted apps out of names that others have got, and tasks that take long to end from keeping others away.
     pub const LEVEL_12: Self = Self(12);
     /// Adds the Docker networks that the policy of a group allows; keeps tasks that take long to end after a scale-down from
-    /// holding up others, and one bad agent from stopping releases.
+    /// holding up others, one bad agent from stopping releases, and containers from changing mounts.
     pub const LEVEL_13: Self = Self(13);
     /// The newest level that this version reads.
     pub const NEWEST: Self = Self::LEVEL_13;
@@ -335,6 +335,9 @@ rules! {
         /// A release goes on if new tasks fail on one agent only, and others are available elsewhere. At earlier levels the first
         /// failure of a new task stops it.
         pub(crate) fn tolerates_failures_on_one_agent;
+        /// A `tmpfs` with options that change other mounts needs the right to be privileged. At earlier levels only agents refuse
+        /// it.
+        pub(crate) fn judges_mount_options;
     }
 }
 

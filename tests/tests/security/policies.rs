@@ -35,6 +35,7 @@ fn forbidden_parts() -> Vec<Value> {
         ("pid", "host"),
         ("privileged", "true"),
         ("security-opt", "seccomp=unconfined"),
+        ("tmpfs", "/sys/:remount,rw"),
         ("userns", "host"),
         ("uts", "host"),
         ("volume", "/:/data"),

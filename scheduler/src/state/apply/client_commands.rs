@@ -317,6 +317,9 @@ impl State {
             found.extend(policy.joined_containers(definition));
             found.extend(policy.taken_names(definition));
         }
+        if self.feature_level().judges_mount_options() {
+            found.extend(policy.changed_mounts(definition));
+        }
         // A task without `disk` may fill the disk of its machine, so it would exceed any limit.
         if self.feature_level().requires_disk_under_limits() && definition.resources().disk_mib == 0 {
             let mut limited = self.access.policies.iter().filter(|(_, policy)| policy.limits.disk.is_some());
