@@ -8,11 +8,12 @@ use bzip2::read::MultiBzDecoder;
 use flate2::read::MultiGzDecoder;
 use rustix::fs::MemfdFlags;
 use spec::protocol::MasterMessage;
+use tokio_util::sync::CancellationToken;
 
 use crate::agent_loop::master_connection;
 use crate::definition_cache::DefinitionCache;
 use crate::sandbox::ConfinedDir;
-use crate::sandbox::fetch::archive::{self, ArchiveLimits};
+use crate::sandbox::fetch::archive::{self, ArchiveLimits, Destination};
 use crate::sandbox::fetch::zip;
 
 /// Small limits, so that each input is unpacked quickly.
@@ -28,19 +29,20 @@ pub fn master_message(frame: &[u8]) -> Option<MasterMessage> {
 }
 
 /// Unpacks a fetched archive into a directory: a `.zip`, or a `.tar` that may be compressed. The first bytes say which.
-pub fn unpack(archive: &[u8], into: &Path) -> io::Result<u64> {
-    let into = ConfinedDir::open(into)?;
+pub fn unpack(archive: &[u8], into: &Path) -> io::Result<()> {
+    let dir = ConfinedDir::open(into)?;
+    let into = || Destination::new(&dir, ARCHIVE_LIMITS, CancellationToken::new());
     if archive.starts_with(b"PK") {
         let mut file = File::from(rustix::fs::memfd_create("archive", MemfdFlags::CLOEXEC)?);
         file.write_all(archive)?;
-        return zip::unpack(file, &into, ARCHIVE_LIMITS);
+        return zip::unpack(file, &mut into());
     }
     if archive.starts_with(b"BZh") {
-        return archive::unpack(MultiBzDecoder::new(archive), &into, ARCHIVE_LIMITS);
+        return archive::unpack(MultiBzDecoder::new(archive), &mut into());
     }
     if archive.starts_with(b"\xfd7zXZ") {
-        return archive::unpack(archive::read_xz(archive, XZ_KIB_MAX), &into, ARCHIVE_LIMITS);
+        return archive::unpack(archive::read_xz(archive, XZ_KIB_MAX), &mut into());
     }
-    archive::unpack(archive, &into, ARCHIVE_LIMITS)
-        .or_else(|_| archive::unpack(MultiGzDecoder::new(archive), &into, ARCHIVE_LIMITS))
+    archive::unpack(archive, &mut into())
+        .or_else(|_| archive::unpack(MultiGzDecoder::new(archive), &mut into()))
 }

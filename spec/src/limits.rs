@@ -320,6 +320,8 @@ limits! {
     /// most gets SERVFAIL. Each has a socket, and some systems let an agent open only 1,024 files. A dead resolver delays each by
     /// two seconds, so this allows 192 queries a second.
     DNS_FORWARDS_MAX: usize = 384;
+    /// Datagrams that wait at one socket because their clients have used up their share of its thread. They take at most 4 MiB.
+    DNS_DEFERRED_MAX: usize = 1024;
     /// Memory for the answers about existing names that the resolver of an agent keeps for the time without a master: some
     /// 15,000. Beyond, the client addresses that have asked for the most lose some. Masters and agents keep as many about names
     /// outside of the cluster.
@@ -366,7 +368,7 @@ limits! {
 
     /// Bytes of one fetched file.
     FETCH_BYTES_MAX: u64 = 8 << 30;
-    /// Time for one file.
+    /// Time to receive one file, and again to unpack it.
     FETCH_SECONDS_MAX: u64 = 3600;
     /// Time without data from the server or to the disk.
     FETCH_SILENCE_SECONDS_MAX: u64 = 60;
@@ -374,6 +376,11 @@ limits! {
     ARCHIVE_BYTES_MAX: u64 = 16 << 30;
     /// Entries of an archive.
     ARCHIVE_ENTRIES_MAX: usize = 1_000_000;
+    /// Parts of a path in an archive. Agents measure the disk use of sandboxes down to 128 levels.
+    ARCHIVE_LEVELS_MAX: usize = 100;
+    /// Archives that an agent unpacks at once among the `.xz` files that need more than 10 MiB of memory, and up to 130. Others
+    /// wait, and do not fail.
+    LARGE_XZ_FILES_MAX: usize = 4;
 }
 
 /// Returns the value of a limit as `docs/limits.md` shows it: `1 MiB`, `30 s`, `10,000`.

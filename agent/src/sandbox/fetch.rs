@@ -15,6 +15,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,11 +24,13 @@ use futures_util::{Stream, StreamExt};
 use ring::digest;
 use spec::app::Artifact;
 use spec::hex;
-use spec::limits::{FETCH_BYTES_MAX, FETCH_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX};
+use spec::limits::{FETCH_BYTES_MAX, FETCH_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX, LARGE_XZ_FILES_MAX};
 use spec::policy::Policy;
 use system::disk_space::DiskSpace;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::ConfinedDir;
 use crate::reserve_files::is_full;
@@ -36,6 +39,13 @@ use crate::runtime::process::user::{UnixUser, run_as};
 /// Longest time for one artifact, and longest time without data from its source.
 const TOTAL_MAX: Duration = Duration::from_secs(FETCH_SECONDS_MAX);
 const SILENCE_MAX: Duration = Duration::from_secs(FETCH_SILENCE_SECONDS_MAX);
+
+/// Memory for unpacking an `.xz` file, in KiB. `xz` needs 9 MiB with its default options.
+const XZ_KIB_MAX: u32 = 10 << 10;
+/// The same for the few files that [`LARGE_XZ`] admits at once. `xz -9` needs 65 MiB; the header of a file may ask for 4 GiB.
+const LARGE_XZ_KIB_MAX: u32 = 130 << 10;
+/// Limits how many `.xz` files that need more than [`XZ_KIB_MAX`] this process unpacks at once.
+static LARGE_XZ: Semaphore = Semaphore::const_new(LARGE_XZ_FILES_MAX);
 
 /// Why an artifact could not be fetched.
 #[derive(Debug, thiserror::Error)]
@@ -181,19 +191,57 @@ async fn fetch_one(
     let receiving = receive(source, users, rules, file, artifact.sha256.as_deref(), bytes_max, bytes_free);
     let received = timeout(TOTAL_MAX, receiving).await;
     let received = received.unwrap_or_else(|_| Err(too_slow("not complete", TOTAL_MAX)));
-    run_as(users.owner.clone(), move || {
-        let file = match received {
-            Ok(file) => file,
-            Err(error) => return directory.remove_file(&name).and(Err(error)),
-        };
-        let length = file.metadata()?.len();
-        let unpacked = match extract {
-            true => archive::extract(&name, file, &sandbox, bytes_max.saturating_sub(length))?,
-            false => 0,
-        };
-        Ok(length + unpacked)
-    })
-    .await
+    let file = match received {
+        Ok(file) => file,
+        Err(error) => {
+            return run_as(users.owner.clone(), move || directory.remove_file(&name).and(Err(error))).await;
+        }
+    };
+    let fetched = Arc::new(FetchedFile { file, name, extract, sandbox, bytes_max });
+    let unpacking = async {
+        match fetched.unpack(users, None).await {
+            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                fetched.unpack(users, Some(LARGE_XZ.acquire().await.map_err(io::Error::other)?)).await
+            }
+            unpacked => unpacked,
+        }
+    };
+    timeout(TOTAL_MAX, unpacking).await.unwrap_or_else(|_| Err(too_slow("not unpacked", TOTAL_MAX)))
+}
+
+/// An artifact that is in the sandbox.
+struct FetchedFile {
+    file: File,
+    name: PathBuf,
+    /// Whether it is unpacked if it is an archive.
+    extract: bool,
+    sandbox: ConfinedDir,
+    /// Bytes that it may take, with what it unpacks to.
+    bytes_max: u64,
+}
+
+impl FetchedFile {
+    /// Unpacks the file if that is wanted, and returns the number of bytes that it takes with its content. The work ends when the
+    /// future is dropped. With a `permit` of [`LARGE_XZ`], which is held until then, it may take more memory.
+    async fn unpack(
+        self: &Arc<Self>,
+        users: &FetchUsers,
+        permit: Option<SemaphorePermit<'static>>,
+    ) -> io::Result<u64> {
+        let (fetched, cancelled) = (self.clone(), CancellationToken::new());
+        let _cancels = cancelled.clone().drop_guard();
+        run_as(users.owner.clone(), move || {
+            let Self { file, name, extract, sandbox, bytes_max } = &*fetched;
+            let length = file.metadata()?.len();
+            if !extract {
+                return Ok(length);
+            }
+            let xz_kib_max = if permit.is_some() { LARGE_XZ_KIB_MAX } else { XZ_KIB_MAX };
+            let left = bytes_max.saturating_sub(length);
+            Ok(length + archive::extract(name, file.try_clone()?, sandbox, left, xz_kib_max, cancelled)?)
+        })
+        .await
+    }
 }
 
 fn too_large(bytes_max: u64) -> io::Error {

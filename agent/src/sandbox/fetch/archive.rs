@@ -12,8 +12,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use bzip2::read::MultiBzDecoder;
 use flate2::read::MultiGzDecoder;
 use lzma_rust2::XzReader;
-use spec::limits::{ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX};
+use spec::limits::{ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, ARCHIVE_LEVELS_MAX};
 use tar::{Archive, Entry, EntryType};
+use tokio_util::sync::CancellationToken;
 
 use super::zip;
 use crate::sandbox::ConfinedDir;
@@ -23,7 +24,7 @@ use crate::sandbox::ConfinedDir;
 pub(crate) struct ArchiveLimits {
     /// Bytes of all files together.
     pub(crate) bytes: u64,
-    /// Number of files, directories and links.
+    /// Number of files, directories and links, also of directories that only the paths of others name.
     pub(crate) entries: usize,
     /// Bytes of the headers of one entry, including long names; they are held in memory.
     pub(crate) header_bytes: u64,
@@ -35,39 +36,95 @@ const LIMITS: ArchiveLimits =
 /// An app may unpack one entry for so many bytes of its `disk`. A directory takes more, and an empty file or a link less.
 const BYTES_PER_ENTRY: u64 = 1024;
 
-/// Memory for unpacking an `.xz` file, in KiB. `xz -9` needs 65 MiB; the header of a file may ask for 4 GiB.
-const XZ_KIB_MAX: u32 = 130 << 10;
+/// Bytes of the headers of an entry that do not count as content of the archive: enough for a long name and some attributes.
+const FREE_HEADER_BYTES: u64 = 4096;
 
-/// Unpacks a file whose name has the extension of an archive. Other files are left unchanged. Returns the number of bytes in
-/// the unpacked files, which is at most `bytes_max`.
-pub(super) fn extract(name: &Path, mut file: File, into: &ConfinedDir, bytes_max: u64) -> io::Result<u64> {
+/// The directory into which an archive is unpacked, and what is left of its limits.
+pub(crate) struct Destination<'a> {
+    pub(super) dir: &'a ConfinedDir,
+    pub(super) left: ArchiveLimits,
+    /// Ends the unpacking. It runs in a thread of its own, which goes on when its task is gone.
+    pub(super) cancelled: CancellationToken,
+}
+
+impl<'a> Destination<'a> {
+    pub(crate) fn new(dir: &'a ConfinedDir, limits: ArchiveLimits, cancelled: CancellationToken) -> Self {
+        Self { dir, left: limits, cancelled }
+    }
+
+    /// Counts an entry, and creates the missing directories above it, which count too.
+    pub(super) fn begin_entry(&mut self, path: &Path) -> io::Result<()> {
+        check_not_cancelled(&self.cancelled)?;
+        if path.components().count() > ARCHIVE_LEVELS_MAX {
+            return Err(io::Error::other(format!("a path has more than {ARCHIVE_LEVELS_MAX} parts")));
+        }
+        let parents = path.ancestors().skip(1);
+        let is_missing = |parent: &&Path| {
+            self.dir.open_dir(parent).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        };
+        let count = 1 + parents.take_while(is_missing).count();
+        self.left.entries = self.left.entries.checked_sub(count).ok_or_else(too_large)?;
+        self.dir.create_directories(path.parent().unwrap_or(Path::new(""))).map(drop)
+    }
+
+    /// Counts bytes of the content.
+    fn take_bytes(&mut self, bytes: u64) -> io::Result<()> {
+        self.left.bytes = self.left.bytes.checked_sub(bytes).ok_or_else(too_large)?;
+        Ok(())
+    }
+
+    /// Copies everything from a reader into a file, and counts it.
+    pub(super) fn copy(&mut self, reader: impl Read, to: &mut File) -> io::Result<()> {
+        let left = Cell::new(self.left.bytes);
+        let copied =
+            io::copy(&mut LimitedReader { reader, left: &left, cancelled: self.cancelled.clone() }, to)?;
+        self.take_bytes(copied)
+    }
+}
+
+fn check_not_cancelled(cancelled: &CancellationToken) -> io::Result<()> {
+    if cancelled.is_cancelled() { Err(io::Error::other("no task waits for it any more")) } else { Ok(()) }
+}
+
+/// Unpacks a file whose name has the extension of an archive. Other files are left unchanged. Returns the number of bytes that
+/// count for the unpacked files, which is at most `bytes_max`. An `.xz` file that needs more than `xz_kib_max` KiB of memory is an
+/// error of the kind `OutOfMemory`.
+pub(super) fn extract(
+    name: &Path,
+    mut file: File,
+    dir: &ConfinedDir,
+    bytes_max: u64,
+    xz_kib_max: u32,
+    cancelled: CancellationToken,
+) -> io::Result<u64> {
     let entries_max = usize::try_from(bytes_max / BYTES_PER_ENTRY).unwrap_or(usize::MAX);
     let limits = ArchiveLimits {
         bytes: LIMITS.bytes.min(bytes_max),
         entries: LIMITS.entries.min(entries_max),
         ..LIMITS
     };
+    let into = &mut Destination::new(dir, limits, cancelled);
     let lower = name.to_string_lossy().to_lowercase();
     let ends_with = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(ending));
     file.rewind()?;
-    if ends_with(&[".zip"]) {
-        return zip::unpack(file, into, limits);
-    }
-    let file = BufReader::new(file);
-    if ends_with(&[".tar"]) {
-        unpack(file, into, limits)
+    let unpacked = if ends_with(&[".zip"]) {
+        zip::unpack(file, into)
+    } else if ends_with(&[".tar"]) {
+        unpack(BufReader::new(file), into)
     } else if ends_with(&[".tar.gz", ".tgz"]) {
-        unpack(MultiGzDecoder::new(file), into, limits)
+        unpack(MultiGzDecoder::new(file), into)
     } else if ends_with(&[".tar.bz2", ".tbz2"]) {
-        unpack(MultiBzDecoder::new(file), into, limits)
+        unpack(MultiBzDecoder::new(file), into)
     } else if ends_with(&[".tar.xz", ".txz"]) {
-        unpack(read_xz(file, XZ_KIB_MAX), into, limits)
+        unpack(read_xz(BufReader::new(file), xz_kib_max), into)
     } else if ends_with(&[".gz"]) {
-        let mut unpacked = into.replace(&name.with_extension(""), 0o644)?;
-        copy_limited(&mut MultiGzDecoder::new(file), &mut unpacked, limits.bytes).map_err(during)
+        into.copy(MultiGzDecoder::new(file), &mut dir.replace(&name.with_extension(""), 0o644)?)
     } else {
-        Ok(0)
-    }
+        Ok(())
+    };
+    unpacked.map_err(|error| io::Error::new(error.kind(), format!("unpacking failed: {error}")))?;
+    let entries = (limits.entries - into.left.entries) as u64;
+    Ok((limits.bytes - into.left.bytes).max(entries * BYTES_PER_ENTRY))
 }
 
 /// Returns the content of an `.xz` file. A file that needs more than `kib_max` KiB of memory is an error.
@@ -93,37 +150,33 @@ impl<R: Read> Read for FullReads<R> {
     }
 }
 
-/// Copies everything from a reader, and returns the number of bytes; an error if there are more than `bytes_max`.
-pub(super) fn copy_limited(from: &mut impl Read, to: &mut File, bytes_max: u64) -> io::Result<u64> {
-    let copied = io::copy(&mut from.take(bytes_max.saturating_add(1)), to)?;
-    if copied > bytes_max { Err(too_large()) } else { Ok(copied) }
-}
-
-/// Unpacks a `.tar` archive into a directory, and returns the number of bytes in its files. After an error, entries that were
-/// already unpacked stay.
-pub(crate) fn unpack(reader: impl Read, into: &ConfinedDir, limits: ArchiveLimits) -> io::Result<u64> {
-    let (header_bytes_left, mut bytes_left) = (Cell::new(limits.header_bytes), limits.bytes);
-    let mut archive = Archive::new(LimitedReader { reader, left: &header_bytes_left });
-    for (number, entry) in archive.entries().map_err(during)?.enumerate() {
-        let mut entry = entry.map_err(during)?;
-        let remaining = bytes_left.checked_sub(entry.size()).filter(|_| number < limits.entries);
-        bytes_left = remaining.ok_or_else(|| during(too_large()))?;
-        header_bytes_left.set(entry.size());
-        create_entry(&mut entry, into).map_err(during)?;
-        io::copy(&mut entry, &mut io::sink()).map_err(during)?;
-        header_bytes_left.set(limits.header_bytes);
+/// Unpacks a `.tar` archive. After an error, entries that were already unpacked stay.
+pub(crate) fn unpack(reader: impl Read, into: &mut Destination<'_>) -> io::Result<()> {
+    let header_bytes = into.left.header_bytes;
+    let left = Cell::new(header_bytes);
+    let mut archive = Archive::new(LimitedReader { reader, left: &left, cancelled: into.cancelled.clone() });
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        into.take_bytes((header_bytes - left.get()).saturating_sub(FREE_HEADER_BYTES))?;
+        into.take_bytes(entry.size())?;
+        left.set(entry.size());
+        create_entry(&mut entry, into)?;
+        io::copy(&mut entry, &mut io::sink())?;
+        left.set(header_bytes);
     }
-    Ok(limits.bytes - bytes_left)
+    Ok(())
 }
 
-/// A reader that fails after `left` bytes.
+/// A reader that fails after `left` bytes, and when the unpacking is cancelled.
 struct LimitedReader<'a, R> {
     reader: R,
     left: &'a Cell<u64>,
+    cancelled: CancellationToken,
 }
 
 impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        check_not_cancelled(&self.cancelled)?;
         let length = self.reader.read(buffer)?;
         self.left.set(self.left.get().checked_sub(length as u64).ok_or_else(too_large)?);
         Ok(length)
@@ -132,16 +185,17 @@ impl<R: Read> Read for LimitedReader<'_, R> {
 
 /// Creates the file of an entry with its permissions, but without setuid, setgid and sticky bits and without
 /// its owner.
-fn create_entry(entry: &mut Entry<'_, impl Read>, into: &ConfinedDir) -> io::Result<()> {
+fn create_entry(entry: &mut Entry<'_, impl Read>, destination: &mut Destination<'_>) -> io::Result<()> {
     let path = entry.path()?.into_owned();
     let is_old_directory = entry.header().as_ustar().is_none() && entry.path_bytes().ends_with(b"/");
     let kind = if is_old_directory { EntryType::Directory } else { entry.header().entry_type() };
     if kind.is_pax_global_extensions() || path.components().all(|part| part == Component::CurDir) {
-        return Ok(());
+        return destination.begin_entry(Path::new(""));
     }
     let mode = entry.header().mode()? & 0o777;
     let target = entry.link_name()?.map(Cow::into_owned);
-    into.create_directories(path.parent().unwrap_or(Path::new("")))?;
+    destination.begin_entry(&path)?;
+    let into = destination.dir;
     match (kind, target) {
         // The owner always gets full access, so that the agent and the owner can remove the directory.
         (EntryType::Directory, _) => into.create_directories(&path)?.set_mode(mode | 0o700),
@@ -162,12 +216,8 @@ pub(super) fn other(path: &Path, what: &str) -> io::Error {
     io::Error::other(format!("{} {what}", path.display()))
 }
 
-pub(super) fn too_large() -> io::Error {
+fn too_large() -> io::Error {
     io::Error::new(io::ErrorKind::FileTooLarge, "the archive is too large")
-}
-
-pub(super) fn during(error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("unpacking failed: {error}"))
 }
 
 #[cfg(test)]
@@ -199,7 +249,11 @@ mod tests {
         let archive = builder.into_inner().unwrap().finish().unwrap();
         assert!(archive.len() < 32 << 10, "small to send: {}", archive.len());
         let into = tempfile::tempdir().unwrap();
-        let result = unpack(MultiGzDecoder::new(&*archive), &ConfinedDir::open(into.path()).unwrap(), SMALL);
+        let dir = ConfinedDir::open(into.path()).unwrap();
+        let result = unpack(
+            MultiGzDecoder::new(&*archive),
+            &mut Destination::new(&dir, SMALL, CancellationToken::new()),
+        );
         (into, result.err().map(|error| error.to_string()))
     }
 
@@ -227,6 +281,30 @@ mod tests {
         for error in [content, count, name] {
             assert!(error.as_deref().is_some_and(|error| error.contains("too large")), "{error:?}");
         }
+    }
+
+    #[test]
+    fn headers_and_directories_that_no_entry_names_count_for_the_limits() {
+        let empty_file = |path: String| {
+            unpacked(|archive| {
+                archive.append_data(&mut header(EntryType::Regular, 0o644, 0), path, io::empty()).unwrap();
+            })
+        };
+        assert_eq!(empty_file("d/".repeat(SMALL.entries - 1) + "file").1, None);
+        for (levels, expected) in [(SMALL.entries, "too large"), (12_000, "more than 100 parts")] {
+            let (into, error) = empty_file("d/".repeat(levels) + "file");
+            assert!(error.as_deref().is_some_and(|error| error.contains(expected)), "{error:?}");
+            assert_eq!(fs::read_dir(into.path()).unwrap().count(), 0);
+        }
+        // The content alone fits.
+        let (_, error) = unpacked(|archive| {
+            for name in ["a", "b"] {
+                archive.append_pax_extensions([("comment", &[b'x'; 60 << 10][..])]).unwrap();
+                let mut header = header(EntryType::Regular, 0o644, 500 << 10);
+                archive.append_data(&mut header, name, io::repeat(0).take(500 << 10)).unwrap();
+            }
+        });
+        assert!(error.as_deref().is_some_and(|error| error.contains("too large")), "{error:?}");
     }
 
     #[test]

@@ -416,3 +416,42 @@ async fn an_artifact_that_is_larger_than_the_free_space_is_not_begun() {
     }
     assert_eq!(fs::read_dir(disk.path()).unwrap().count(), 0);
 }
+
+#[tokio::test]
+async fn an_archive_that_needs_much_memory_waits_while_others_are_unpacked() {
+    // The file `nine` in a `.tar`, compressed by `xz -9`.
+    const LARGE: &str = "/Td6WFoAAATm1rRGAgAhARwAAAAQz1jM4Cf/AFhdADcaSh8HSCGvAe5uBXM7wPyAyvNwjadZCrpfU40n/DbTpdgj8aidNjsF4CDX2JAu3lflJ8\
+        CtPKdPtLocW4CjS7mlfh2y+u34Kn5d3FYRLyP5796/DP5FAAAAvVBxdFV/kecAAXSAUAAAADokDSmxxGf7AgAAAAAEWVo=";
+    let fixture = FetchFixture::new();
+    let xz = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, LARGE).unwrap();
+    let artifacts = [artifact(&fixture.file("large.txz", &xz))];
+    let others = LARGE_XZ.acquire_many(LARGE_XZ_FILES_MAX as u32).await.unwrap();
+    let mut fetching = Box::pin(fixture.fetch(&artifacts));
+    assert!(timeout(Duration::from_millis(500), &mut fetching).await.is_err());
+    drop(others);
+    fetching.await.unwrap();
+    assert_eq!(fixture.read("nine"), "9");
+}
+
+#[tokio::test]
+async fn unpacking_ends_with_its_fetch() {
+    const MIB: usize = 1 << 20;
+    let fixture = FetchFixture::new();
+    // Parts of a `.gz` file may follow each other, so these are 1,000 MiB.
+    let mut part = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
+    part.write_all(&vec![0; MIB]).unwrap();
+    let artifacts = [artifact(&fixture.file("zeros.gz", &part.finish().unwrap().repeat(1000)))];
+    let size = || fs::metadata(fixture.sandbox.path().join("zeros")).map_or(0, |file| file.len() as usize);
+    let has_begun = async {
+        while size() == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        fetched = fixture.fetch(&artifacts) => panic!("it has ended too soon: {fetched:?}"),
+        () = has_begun => {}
+    }
+    let at_end = size();
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert!(size() < at_end + MIB, "{at_end} bytes have become {}", size());
+}

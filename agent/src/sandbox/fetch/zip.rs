@@ -9,8 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use flate2::read::DeflateDecoder;
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 
-use super::archive::{ArchiveLimits, copy_limited, during, other, too_large};
-use crate::sandbox::ConfinedDir;
+use super::archive::{Destination, other};
 
 /// File types in the mode of an entry.
 const TYPE_MASK: u32 = 0o170_000;
@@ -18,22 +17,14 @@ const REGULAR: u32 = 0o100_000;
 /// Longest target of a symbolic link on Linux.
 const LINK_BYTES_MAX: u64 = 4096;
 
-/// Unpacks an archive into a directory, and returns the number of bytes in its files. After an error, entries that were
-/// already unpacked stay.
-pub(crate) fn unpack(file: File, into: &ConfinedDir, limits: ArchiveLimits) -> io::Result<u64> {
-    unpack_entries(file, into, limits).map_err(during)
-}
-
-fn unpack_entries(file: File, into: &ConfinedDir, limits: ArchiveLimits) -> io::Result<u64> {
+/// Unpacks an archive. After an error, entries that were already unpacked stay.
+pub(crate) fn unpack(file: File, destination: &mut Destination<'_>) -> io::Result<()> {
     let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
     let archive = ZipArchive::from_file(file, &mut buffer).map_err(io::Error::other)?;
-    let (mut entries, mut count, mut bytes_left) = (archive.entries(&mut buffer), 0, limits.bytes);
+    let (mut entries, into) = (archive.entries(&mut buffer), destination.dir);
     while let Some(entry) = entries.next_entry().map_err(io::Error::other)? {
-        count += 1;
-        if count > limits.entries {
-            return Err(too_large());
-        }
         let path = PathBuf::from(OsString::from_vec(entry.file_path().as_bytes().to_vec()));
+        destination.begin_entry(&path)?;
         if path.components().all(|part| part == Component::CurDir) {
             continue;
         }
@@ -45,9 +36,8 @@ fn unpack_entries(file: File, into: &ConfinedDir, limits: ArchiveLimits) -> io::
             into.create_directories(&path)?.set_mode(permissions | 0o700)?;
             continue;
         }
-        into.create_directories(path.parent().unwrap_or(Path::new("")))?;
         let data = archive.get_entry(entry.wayfinder()).map_err(io::Error::other)?;
-        let mut content: Box<dyn Read + '_> = match entry.compression_method() {
+        let content: Box<dyn Read + '_> = match entry.compression_method() {
             CompressionMethod::STORE => Box::new(data.verifying_reader(data.reader())),
             CompressionMethod::DEFLATE => Box::new(data.verifying_reader(DeflateDecoder::new(data.reader()))),
             _ => return Err(other(&path, "is compressed by a method other than deflate")),
@@ -57,13 +47,12 @@ fn unpack_entries(file: File, into: &ConfinedDir, limits: ArchiveLimits) -> io::
             content.take(LINK_BYTES_MAX).read_to_end(&mut target)?;
             into.symlink(Path::new(&OsString::from_vec(target)), &path)?;
         } else if [0, REGULAR].contains(&(mode.value() & TYPE_MASK)) {
-            let mut file = into.replace(&path, permissions)?;
-            bytes_left -= copy_limited(&mut content, &mut file, bytes_left)?;
+            destination.copy(content, &mut into.replace(&path, permissions)?)?;
         } else {
             return Err(other(&path, "is a device or another special file"));
         }
     }
-    Ok(limits.bytes - bytes_left)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -73,8 +62,11 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use flate2::{Compression, Crc};
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::sandbox::ConfinedDir;
+    use crate::sandbox::fetch::archive::ArchiveLimits;
 
     const SMALL: ArchiveLimits = ArchiveLimits { bytes: 1 << 20, entries: 3, header_bytes: 0 };
 
@@ -117,13 +109,17 @@ mod tests {
         out
     }
 
+    fn unpack_small(file: File, into: &Path) -> io::Result<()> {
+        unpack(file, &mut Destination::new(&ConfinedDir::open(into)?, SMALL, CancellationToken::new()))
+    }
+
     /// Unpacks an archive; returns the directory and the error, if any.
     fn unpacked(entries: &[(&str, u32, &[u8])]) -> (tempfile::TempDir, Option<String>) {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(&archive(entries)).unwrap();
         file.rewind().unwrap();
         let into = tempfile::tempdir().unwrap();
-        let result = unpack(file, &ConfinedDir::open(into.path()).unwrap(), SMALL);
+        let result = unpack_small(file, into.path());
         (into, result.err().map(|error| error.to_string()))
     }
 
@@ -175,6 +171,6 @@ mod tests {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(&damaged).unwrap();
         let into = tempfile::tempdir().unwrap();
-        assert!(unpack(file, &ConfinedDir::open(into.path()).unwrap(), SMALL).is_err(), "a wrong checksum");
+        assert!(unpack_small(file, into.path()).is_err(), "a wrong checksum");
     }
 }
