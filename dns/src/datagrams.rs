@@ -114,13 +114,13 @@ fn observe_asked_addresses(socket: &UdpSocket) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Waits for a datagram. Returns false once the other end of the pipe `end` is closed. After a signal there may
-/// be no datagram.
-pub(crate) fn wait(socket: &UdpSocket, end: &PipeReader) -> bool {
+/// Waits for a datagram if the thread `is_idle`. Returns false once the other end of the pipe `end` is closed. After a signal there
+/// may be no datagram.
+pub(crate) fn wait(socket: &UdpSocket, end: &PipeReader, is_idle: bool) -> bool {
     let entry = |file: RawFd, events| pollfd { fd: file, events, revents: 0 };
     let mut files = [entry(socket.as_raw_fd(), libc::POLLIN), entry(end.as_raw_fd(), 0)];
     // SAFETY: the array has this many elements, and both files are open.
-    unsafe { libc::poll(files.as_mut_ptr(), files.len() as libc::nfds_t, -1) };
+    unsafe { libc::poll(files.as_mut_ptr(), files.len() as libc::nfds_t, if is_idle { -1 } else { 0 }) };
     files[1].revents == 0
 }
 
@@ -177,6 +177,11 @@ impl ReceivedDatagrams {
         Ok(())
     }
 
+    /// Whether further datagrams may wait, since the last call has received as many as it could.
+    pub(crate) fn is_full(&self) -> bool {
+        self.sizes.len() == BATCH
+    }
+
     /// Returns the datagrams with their clients.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &Peer)> {
         let packets =
@@ -185,7 +190,7 @@ impl ReceivedDatagrams {
     }
 }
 
-/// Datagrams that are sent together: at most as many as were received together.
+/// Datagrams that are sent together.
 #[derive(Default)]
 pub(crate) struct OutgoingDatagrams {
     bytes: Vec<u8>,

@@ -112,6 +112,15 @@ impl EncodedAnswers {
     /// Appends the answer to a query to `reply`. Returns false, and appends nothing, if the query has an
     /// unusual form, is not about a name of the zone, or is for a master of another cluster.
     pub(crate) fn answer(&mut self, query: &[u8], reply: &mut Vec<u8>) -> bool {
+        self.write_answer(query, true, reply)
+    }
+
+    /// Like [`Self::answer`], but also returns false if the answer is not encoded yet. So it takes little time.
+    pub(crate) fn answer_if_encoded(&mut self, query: &[u8], reply: &mut Vec<u8>) -> bool {
+        self.write_answer(query, false, reply)
+    }
+
+    fn write_answer(&mut self, query: &[u8], may_encode: bool, reply: &mut Vec<u8>) -> bool {
         if self.zone.is_none() {
             return false;
         }
@@ -121,7 +130,7 @@ impl EncodedAnswers {
         }
         self.queries += 1;
         let (start, random) = (reply.len(), splitmix64(self.seed, self.queries));
-        if self.write_message(query, &usual, random, reply).is_none() {
+        if self.write_message(query, &usual, random, may_encode, reply).is_none() {
             return false;
         }
         let question = HEADER..HEADER + usual.question.len();
@@ -133,12 +142,14 @@ impl EncodedAnswers {
         true
     }
 
-    /// Appends the encoded answer to a query. `None`, and nothing is appended, if the zone has none or was replaced.
+    /// Appends the encoded answer to a query. `None`, and nothing is appended, if the zone has none or was replaced, or if it
+    /// would have to be encoded without `may_encode`.
     fn write_message(
         &mut self,
         query: &[u8],
         usual: &UsualQuery<'_>,
         random: u64,
+        may_encode: bool,
         reply: &mut Vec<u8>,
     ) -> Option<()> {
         let mut space = [0; NAME_MAX + 4];
@@ -156,7 +167,8 @@ impl EncodedAnswers {
                 known.uses_left -= 1;
                 *known
             }
-            _ => self.encode(hash, key, query, random)?,
+            _ if may_encode => self.encode(hash, key, query, random)?,
+            _ => return None,
         };
         if !known.is_large {
             reply.extend_from_slice(&self.bytes[known.message()]);
@@ -165,6 +177,9 @@ impl EncodedAnswers {
         let (set, start) = (self.large_sets.get_mut(without_size(key))?, reply.len());
         let space = usize::from(size - known.message_bytes);
         if set.needs_records(space) {
+            if !may_encode {
+                return None;
+            }
             // If the zone has just been replaced, the answer comes from the next one. Without records it would say that there
             // are none.
             let (zone, query) = (self.zone.as_ref()?.upgrade()?, packet::read(query).ok()?);

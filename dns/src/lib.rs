@@ -8,7 +8,8 @@
 //!
 //! Most queries need no new answer: `encoded_answers` has the one that an earlier client got, and `large_record_set` the
 //! records of names that have too many for one answer. `datagrams` reads and writes many messages in one call, and
-//! `shared_port` lets several threads serve one port. `response_rates` limits the large answers to strangers.
+//! `shared_port` lets several threads serve one port. `response_rates` limits the large answers to strangers, and
+//! `time_shares` the time for which one client can delay others.
 //!
 //! `settings` says which resolvers answer names outside of the cluster, and `forward_clients` for whom they
 //! are asked. Forwarded queries cannot multiply in a loop: `resolv_conf` leaves out the cluster's own
@@ -41,6 +42,7 @@ mod shared_zone;
 mod sockets;
 #[cfg(test)]
 mod testing;
+mod time_shares;
 pub mod zone;
 
 pub use forward::Upstream;

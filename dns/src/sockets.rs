@@ -5,7 +5,11 @@
 //! together. Several sockets may share a port, so that more than one processor answers. All connections together have one
 //! thread, too: answers about large apps take long, and must not delay the other tasks of this process. Queries that wait for
 //! other servers are tasks of the runtime that has called [`serve`].
+//!
+//! Clients share the time of each thread for answers that are not encoded yet (`time_shares`). Beyond its share the datagrams of a
+//! client are answered only while no others wait, and its connections wait for the next period.
 
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind, PipeReader};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -14,8 +18,9 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::ResponseCode;
 use spec::limits::{
-    DNS_CONNECTIONS_MAX, DNS_CONNECTIONS_PER_ADDRESS_MAX, DNS_LARGE_ANSWERS_PER_NETWORK_MAX,
-    DNS_UNREAD_BYTES_MAX, DNS_UNREAD_PER_ADDRESS_BYTES_MAX, DNS_WAITING_MAX,
+    DNS_CONNECTIONS_MAX, DNS_CONNECTIONS_PER_ADDRESS_MAX, DNS_DEFERRED_MAX,
+    DNS_LARGE_ANSWERS_PER_NETWORK_MAX, DNS_UNREAD_BYTES_MAX, DNS_UNREAD_PER_ADDRESS_BYTES_MAX,
+    DNS_WAITING_MAX,
 };
 use system::connection_limits::{
     Activity, ConnectionLimits, ConnectionSlot, Limiter, UnreadBytes, WorkGuard,
@@ -26,17 +31,18 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{frame, read_frame, secure_random};
-use crate::datagrams::{self, OutgoingDatagrams, ReceivedDatagrams};
+use crate::datagrams::{self, OutgoingDatagrams, Peer, ReceivedDatagrams};
 use crate::encoded_answers::EncodedAnswers;
 use crate::forward::Upstream;
 use crate::lock;
 use crate::metrics::{DnsMetrics, ResponseCounts};
 use crate::packet::{self, DnsTransport, QueryError};
 use crate::response_rates::ResponseRates;
+use crate::time_shares::{DnsClient, TimeShares};
 use crate::zone::Zone;
 
 /// Maximum number of queries of a connection that wait for other servers or whose answers the client has not read;
@@ -69,6 +75,9 @@ const UNREAD_LIMITS: ConnectionLimits = ConnectionLimits {
 
 /// An answer by UDP counts as large if it has more than this many times the bytes of its question.
 const LARGE_ANSWER_FACTOR: usize = 8;
+
+/// Time for which deferred queries are answered before the socket is read again.
+const DEFERRED_TURN: Duration = Duration::from_millis(1);
 
 /// Pause after an error of the socket itself, such as running out of file descriptors.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -219,7 +228,8 @@ pub(crate) async fn serve(
     }
     let answers = Mutex::new(EncodedAnswers::new(DnsTransport::Tcp, secure_random()));
     let (unread, runtime) = (Limiter::new(UNREAD_LIMITS), Handle::current());
-    let server = TcpServer { handler, cluster_limiter, answers, unread, runtime };
+    let shares = Mutex::new(TimeShares::new(Instant::now()));
+    let server = TcpServer { handler, cluster_limiter, answers, shares, unread, runtime };
     let ended = server.start(tcp.into_std()?, end_tcp)?;
     threads.spawn(async move { ended.await.is_err() });
     let ended = tokio::select! {
@@ -259,66 +269,18 @@ impl<H: Handler> UdpServer<H> {
     }
 
     fn run(self: Arc<Self>, end: &PipeReader) {
-        let (mut waiting, mut answers) =
-            (JoinSet::new(), EncodedAnswers::new(DnsTransport::Udp, secure_random()));
-        let (mut received, mut outgoing) = (ReceivedDatagrams::new(), OutgoingDatagrams::default());
-        while datagrams::wait(&self.socket, end) {
-            while waiting.try_join_next().is_some() {}
+        let (mut received, mut thread) = (ReceivedDatagrams::new(), UdpThread::new(self.clone()));
+        while datagrams::wait(&self.socket, end, thread.deferred.is_empty()) {
             match received.receive(&self.socket) {
                 Ok(()) => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => {
                     tracing::debug!(%error, "receiving DNS datagrams failed");
                     thread::sleep(PAUSE);
-                    continue;
                 }
             }
-            self.answer(&received, &mut answers, &mut outgoing, &mut waiting);
-            outgoing.send(&self.socket);
+            thread.answer_batch(received.iter(), received.is_full());
         }
-    }
-
-    /// Answers the datagrams that were received together, and counts them. Those that wait for other servers
-    /// are answered by tasks.
-    fn answer(
-        self: &Arc<Self>,
-        received: &ReceivedDatagrams,
-        answers: &mut EncodedAnswers,
-        outgoing: &mut OutgoingDatagrams,
-        waiting: &mut JoinSet<()>,
-    ) {
-        let (at, mut queries, mut responses) = (Instant::now(), 0, ResponseCounts::default());
-        let zone = self.handler.choose_zone(answers);
-        for (packet, peer) in received.iter() {
-            let start = outgoing.buffer().len();
-            if !answers.answer(packet, outgoing.buffer()) {
-                let (limiter, via) = (&self.cluster_limiter, DnsTransport::Udp);
-                match handle_packet(&*self.handler, limiter, packet, via, peer.ip()) {
-                    PacketAction::Ignore => continue,
-                    PacketAction::Reply(reply) => outgoing.buffer().extend_from_slice(&reply),
-                    PacketAction::Ask(query) => {
-                        // Counted here and not with the other queries: the answer may leave before this function returns.
-                        self.handler.metrics().count_queries(DnsTransport::Udp, 1);
-                        let is_machine = zone.as_ref().is_some_and(|zone| zone.has_machine(peer.ip()));
-                        let (server, peer) = (self.clone(), *peer);
-                        let answering = async move {
-                            let reply = server.answer_later(query, is_machine, at).await;
-                            server.handler.metrics().count_response(&reply, at.elapsed());
-                            datagrams::send(&server.socket, &reply, &peer);
-                        };
-                        waiting.spawn_on(answering, &self.runtime);
-                        continue;
-                    }
-                }
-            }
-            queries += 1;
-            if outgoing.buffer().len() - start > LARGE_ANSWER_FACTOR * packet.len() {
-                self.limit_answer(zone.as_deref(), packet, peer.ip(), at, outgoing.buffer(), start);
-            }
-            responses.add(outgoing.address_to(peer));
-        }
-        self.handler.metrics().count_queries(DnsTransport::Udp, queries);
-        self.handler.metrics().count_responses(&responses, at.elapsed());
     }
 
     /// Returns the answer to a query that waits for other servers.
@@ -370,6 +332,127 @@ impl<H: Handler> UdpServer<H> {
     }
 }
 
+/// A query of a client that had used up its share of the time.
+struct DeferredQuery {
+    packet: Vec<u8>,
+    peer: Peer,
+    received_at: Instant,
+}
+
+/// What the thread of a UDP socket keeps.
+struct UdpThread<H> {
+    server: Arc<UdpServer<H>>,
+    answers: EncodedAnswers,
+    shares: TimeShares,
+    /// These are answered while no other datagrams wait, the oldest first.
+    deferred: VecDeque<DeferredQuery>,
+    outgoing: OutgoingDatagrams,
+    /// The codes of the outgoing answers, and their number.
+    responses: (ResponseCounts, u64),
+    /// Tasks that answer the queries which wait for other servers.
+    waiting: JoinSet<()>,
+}
+
+impl<H: Handler> UdpThread<H> {
+    fn new(server: Arc<UdpServer<H>>) -> Self {
+        Self {
+            server,
+            answers: EncodedAnswers::new(DnsTransport::Udp, secure_random()),
+            shares: TimeShares::new(Instant::now()),
+            deferred: VecDeque::new(),
+            outgoing: OutgoingDatagrams::default(),
+            responses: Default::default(),
+            waiting: JoinSet::new(),
+        }
+    }
+
+    /// Answers the datagrams that were received together, and then some deferred ones unless the socket `has_more`.
+    fn answer_batch<'p>(&mut self, received: impl Iterator<Item = (&'p [u8], &'p Peer)>, has_more: bool) {
+        while self.waiting.try_join_next().is_some() {}
+        let (at, zone) = (Instant::now(), self.server.handler.choose_zone(&mut self.answers));
+        for (packet, peer) in received {
+            self.answer_or_defer(zone.as_deref(), packet, peer, at);
+        }
+        self.send(at);
+        let Some(oldest) = self.deferred.front().filter(|_| !has_more).map(|query| query.received_at) else {
+            return;
+        };
+        let end = Instant::now() + DEFERRED_TURN;
+        while let Some(DeferredQuery { packet, peer, received_at }) = self.deferred.pop_front() {
+            self.make_answer(zone.as_deref(), &packet, &peer, received_at);
+            if Instant::now() >= end {
+                break;
+            }
+        }
+        self.send(oldest);
+    }
+
+    /// Answers a query, unless that takes time and its client has used up its share.
+    fn answer_or_defer(&mut self, zone: Option<&Zone>, packet: &[u8], peer: &Peer, at: Instant) {
+        let start = self.outgoing.buffer().len();
+        if self.answers.answer_if_encoded(packet, self.outgoing.buffer()) {
+            return self.address_answer(zone, packet, peer, at, start);
+        }
+        let (client, begin) = (client_in(zone, peer.ip()), Instant::now());
+        if self.shares.used_up_until(client, begin).is_none() {
+            self.make_answer(zone, packet, peer, at);
+            return self.shares.count(client, begin.elapsed());
+        }
+        if self.deferred.len() == DNS_DEFERRED_MAX {
+            self.deferred.pop_front();
+        }
+        self.deferred.push_back(DeferredQuery { packet: packet.to_vec(), peer: *peer, received_at: at });
+    }
+
+    /// Makes the answer to a query that was received at `at`, or starts a task for it if it has to wait for other servers.
+    fn make_answer(&mut self, zone: Option<&Zone>, packet: &[u8], peer: &Peer, at: Instant) {
+        let start = self.outgoing.buffer().len();
+        if !self.answers.answer(packet, self.outgoing.buffer()) {
+            let UdpServer { handler, cluster_limiter, runtime, .. } = &*self.server;
+            match handle_packet(&**handler, cluster_limiter, packet, DnsTransport::Udp, peer.ip()) {
+                PacketAction::Ignore => return,
+                PacketAction::Reply(reply) => self.outgoing.buffer().extend_from_slice(&reply),
+                PacketAction::Ask(query) => {
+                    // Counted here and not with the other queries: the answer may leave before these do.
+                    handler.metrics().count_queries(DnsTransport::Udp, 1);
+                    let (server, peer, client) = (self.server.clone(), *peer, client_in(zone, peer.ip()));
+                    let answering = async move {
+                        let reply = server.answer_later(query, client.is_machine, at).await;
+                        server.handler.metrics().count_response(&reply, at.elapsed());
+                        datagrams::send(&server.socket, &reply, &peer);
+                    };
+                    self.waiting.spawn_on(answering, runtime);
+                    return;
+                }
+            }
+        }
+        self.address_answer(zone, packet, peer, at, start);
+    }
+
+    /// Addresses the answer that begins at `start` of the outgoing bytes, within the limit on large answers.
+    fn address_answer(&mut self, zone: Option<&Zone>, packet: &[u8], peer: &Peer, at: Instant, start: usize) {
+        if self.outgoing.buffer().len() - start > LARGE_ANSWER_FACTOR * packet.len() {
+            self.server.limit_answer(zone, packet, peer.ip(), at, self.outgoing.buffer(), start);
+        }
+        let (codes, count) = &mut self.responses;
+        codes.add(self.outgoing.address_to(peer));
+        *count += 1;
+    }
+
+    /// Counts and sends the outgoing answers, whose queries have waited since `at`.
+    fn send(&mut self, at: Instant) {
+        let (codes, count) = std::mem::take(&mut self.responses);
+        let metrics = self.server.handler.metrics();
+        metrics.count_queries(DnsTransport::Udp, count);
+        metrics.count_responses(&codes, at.elapsed());
+        self.outgoing.send(&self.server.socket);
+    }
+}
+
+fn client_in(zone: Option<&Zone>, ip: IpAddr) -> DnsClient {
+    DnsClient { ip, is_machine: zone.is_some_and(|zone| zone.has_machine(ip)) }
+}
+
 /// The TCP port, and what its connections share.
 struct TcpServer<H> {
     handler: Arc<H>,
@@ -378,6 +461,7 @@ struct TcpServer<H> {
     /// The encoded answers for all connections, since most connections have one query: a client asks again over TCP when an
     /// app has more tasks than a datagram can name.
     answers: Mutex<EncodedAnswers>,
+    shares: Mutex<TimeShares>,
     /// Counts the bytes of the answers that clients have not read.
     unread: Arc<Limiter>,
     /// Runs the queries that wait for other servers.
@@ -477,9 +561,15 @@ impl<H: Handler> TcpServer<H> {
             while waiting.try_join_next().is_some() {}
             // The permit is for the answer. Without it, a client that reads nothing would fill the memory with answers.
             let Ok(permit) = replies.clone().reserve_owned().await else { return Ok(()) };
+            let received = Instant::now();
+            let action = loop {
+                match self.handle(&packet, client) {
+                    Ok(action) => break action,
+                    Err(next_share) => sleep_until(next_share.into()).await,
+                }
+            };
             // The connection counts as busy until it has an answer; after that it waits for the client.
-            let (busy, received) = (activity.work(), Instant::now());
-            let action = self.handle(&packet, client);
+            let busy = activity.work();
             if !matches!(action, PacketAction::Ignore) {
                 self.handler.metrics().count_queries(DnsTransport::Tcp, 1);
             }
@@ -508,18 +598,22 @@ impl<H: Handler> TcpServer<H> {
         Ok(())
     }
 
-    /// Answers a packet from the zone if it is a usual query about it.
-    fn handle(&self, packet: &[u8], client: IpAddr) -> PacketAction {
-        let mut reply = Vec::new();
-        let is_answered = {
-            let mut answers = lock(&self.answers);
-            self.handler.choose_zone(&mut answers);
-            answers.answer(packet, &mut reply)
-        };
-        match is_answered {
-            true => PacketAction::Reply(reply),
-            false => handle_packet(&*self.handler, &self.cluster_limiter, packet, DnsTransport::Tcp, client),
+    /// Decides what is done with a packet. If that takes time and the client has used up its share, the error is the time at which it
+    /// has a share again.
+    fn handle(&self, packet: &[u8], ip: IpAddr) -> Result<PacketAction, Instant> {
+        let (mut reply, mut answers, mut shares) = (Vec::new(), lock(&self.answers), lock(&self.shares));
+        let zone = self.handler.choose_zone(&mut answers);
+        if answers.answer_if_encoded(packet, &mut reply) {
+            return Ok(PacketAction::Reply(reply));
         }
+        let (client, begin) = (client_in(zone.as_deref(), ip), Instant::now());
+        shares.used_up_until(client, begin).map_or(Ok(()), Err)?;
+        let action = match answers.answer(packet, &mut reply) {
+            true => PacketAction::Reply(reply),
+            false => handle_packet(&*self.handler, &self.cluster_limiter, packet, DnsTransport::Tcp, ip),
+        };
+        shares.count(client, begin.elapsed());
+        Ok(action)
     }
 }
 
@@ -631,6 +725,34 @@ mod tests {
         assert_eq!([size().await, size().await], [packet::truncated(&packet).len(); 2]);
     }
 
+    #[tokio::test]
+    async fn datagrams_of_a_client_that_has_used_its_share_are_answered_after_all_others() {
+        let server = Arc::new(server(Zone::new(ZoneSettings::default())));
+        let asking = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (mut thread, mut received) = (UdpThread::new(server.clone()), ReceivedDatagrams::new());
+        let mut receive = |name: &str| {
+            let packet = query(name, RecordType::A, None);
+            asking.send_to(&packet, server.socket.local_addr().unwrap()).unwrap();
+            while received.receive(&server.socket).is_err() {}
+            let (_, peer) = received.iter().next().unwrap();
+            (packet, *peer)
+        };
+        let [(known, peer), (new, _)] = ["known.mesos.", "new.mesos."].map(&mut receive);
+        thread.answer_batch([(&known[..], &peer)].into_iter(), false);
+        // The period lasts as long as this test.
+        let (client, later) = (client_in(None, peer.ip()), Instant::now() + Duration::from_secs(3600));
+        assert_eq!(thread.shares.used_up_until(client, later), None);
+        thread.shares.count(client, Duration::from_secs(1));
+        let flood = std::iter::repeat_n((&new[..], &peer), 2 * DNS_DEFERRED_MAX);
+        thread.answer_batch(flood.chain([(&known[..], &peer)]), true);
+        let answered = || server.handler.metrics().queries()[0];
+        assert_eq!((answered(), thread.deferred.len()), (("udp", 2), DNS_DEFERRED_MAX));
+        while !thread.deferred.is_empty() {
+            thread.answer_batch(std::iter::empty(), false);
+        }
+        assert_eq!(answered(), ("udp", 2 + DNS_DEFERRED_MAX as u64));
+    }
+
     #[test]
     fn clients_with_many_waiting_queries_leave_places_to_others() {
         // All queries wait, however long this takes.
@@ -672,6 +794,7 @@ mod tests {
             handler: Arc::new(MasterNames { zone, freshness, serve_stale: false, upstream }),
             cluster_limiter: Limiter::new(WAITING_LIMITS),
             answers: Mutex::new(EncodedAnswers::new(DnsTransport::Tcp, 7)),
+            shares: Mutex::new(TimeShares::new(Instant::now())),
             unread: Limiter::new(UNREAD_LIMITS),
             runtime: Handle::current(),
         });
