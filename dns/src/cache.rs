@@ -23,7 +23,6 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
-use hickory_proto::op::Message;
 use spec::limits::DNS_KEPT_ANSWERS_BYTES_MAX;
 use system::connection_limits::limit_key;
 
@@ -240,7 +239,7 @@ impl Cache {
 /// signatures unless it wants them (RFC 4035, section 3.2.1).
 fn with_flags_of(query: &[u8], reply: &[u8]) -> Option<Vec<u8>> {
     let wants_signatures = packet::read(query).ok()?.edns.is_some_and(|offer| offer.dnssec_ok);
-    let mut message = Message::from_vec(reply).ok()?.maybe_strip_dnssec_records(wants_signatures);
+    let mut message = packet::decode(reply)?.maybe_strip_dnssec_records(wants_signatures);
     message.metadata.authentic_data = false;
     message.edns = None;
     let mut reply = message.to_vec().ok()?;
@@ -278,7 +277,7 @@ mod tests {
 
     use super::*;
     use crate::testing::{negative_reply, query, reply};
-    use hickory_proto::op::ResponseCode;
+    use hickory_proto::op::{Message, ResponseCode};
     use hickory_proto::rr::rdata::NULL;
     use hickory_proto::rr::{Name, RData, Record, RecordType};
 

@@ -3,7 +3,6 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
@@ -25,9 +24,15 @@ pub(crate) const HEADER: usize = 12;
 pub(crate) const NAME_MAX: usize = 255;
 const CNAME: u16 = 5;
 const SOA: u16 = 6;
+const DNAME: u16 = 39;
 const OPT: u16 = 41;
-/// Maximum number of aliases that come after the names to which they lead.
+const RRSIG: u16 = 46;
+/// Maximum number of aliases that lead from the requested name to its records, as in BIND.
 const ALIASES_MAX: usize = 16;
+/// Maximum number of references in a name. Without it a name could lead through thousands, and so could each name of a message.
+const REFERENCES_MAX: usize = 32;
+/// Longest message of a resolver that hickory decodes. It follows any number of references.
+const DECODED_BYTES_MAX: usize = 4096;
 /// Flags in the third byte of a message: QR (an answer), AA, TC and RD.
 pub(crate) const REPLY: u8 = 0x80;
 pub(crate) const AUTHORITATIVE: u8 = 4;
@@ -506,45 +511,48 @@ pub(crate) fn requested_part(reply: &[u8], ttl_max: u32) -> Option<Vec<u8>> {
     let opt = additionals.iter().find(|record| record.kind == OPT);
     set_u16(&mut part, 10, u16::from(opt.is_some()));
     if let Some(opt) = opt {
-        // Its owner is the root, and its type and size come before the time to live.
+        // Its owner is the root, and its type and size come before the time to live. Options only concern two neighbours.
         part.push(0);
-        part.extend_from_slice(&reply[opt.ttl_at - 4..opt.end]);
+        part.extend_from_slice(&reply[opt.ttl_at - 4..opt.ttl_at + 4]);
+        part.extend([0, 0]);
     }
     map_ttls(&mut part, |ttl| ttl.min(ttl_max));
     without_foreign_answers(part)
 }
 
-/// Drops the answers about names to which the question does not lead, itself or by aliases. Names above these stay: clients that
-/// check signatures need the DNAME record from which an alias was made (RFC 6672). `None` if the message is malformed.
+/// Drops the answers about names to which the question does not lead, itself or by aliases. Of names above these the DNAME records
+/// stay, from which aliases were made (RFC 6672), and signatures. `None` if the message is malformed, or large and has others.
 fn without_foreign_answers(reply: Vec<u8>) -> Option<Vec<u8>> {
     let (mut at, count) = (question(&reply)?.bytes.end, usize::from(u16_at(&reply, 6)?));
-    let (mut owners, mut aliases) = (Vec::new(), Vec::new());
-    for record in records(&reply)?.iter().take(count) {
-        let owner = name_at(&reply, at)?;
-        if record.kind == CNAME {
-            // The data follows the time to live and its own length.
-            aliases.push((owner.clone(), name_at(&reply, record.ttl_at + 6)?));
-        }
-        owners.push(owner);
+    let (mut answers, records) = (Vec::new(), records(&reply)?);
+    for record in records.iter().take(count) {
+        answers.push((name_at(&reply, at)?, record));
         at = record.end;
     }
-    let mut names = BTreeSet::from([name_at(&reply, HEADER)?]);
-    // Aliases are usually in order. Then the first round finds all names.
-    for _ in 0..=ALIASES_MAX {
-        for (alias, target) in &aliases {
-            if names.contains(alias) {
-                names.insert(target.clone());
-            }
-        }
+    let mut names = vec![name_at(&reply, HEADER)?];
+    while names.len() <= ALIASES_MAX
+        && let Some((_, alias)) =
+            answers.iter().find(|(owner, it)| it.kind == CNAME && names.last() == Some(owner))
+    {
+        // The data follows the time to live and its own length.
+        names.push(name_at(&reply, alias.ttl_at + 6)?);
     }
-    let is_requested = |owner: &Vec<u8>| names.iter().any(|name| name.ends_with(owner));
-    if owners.iter().all(is_requested) {
+    let is_requested = |(owner, record): &(Vec<u8>, &RecordHeader)| {
+        let may_be_above = [DNAME, RRSIG].contains(&record.kind);
+        names.iter().any(|name| name == owner || may_be_above && name.ends_with(owner))
+    };
+    if answers.iter().all(is_requested) {
         return Some(reply);
     }
     // Other records may refer to names in those that are dropped, so the message is encoded again.
-    let (mut message, mut owners) = (Message::from_vec(&reply).ok()?, owners.iter());
-    message.answers.retain(|_| owners.next().is_some_and(is_requested));
+    let (mut message, mut answers) = (decode(&reply)?, answers.iter());
+    message.answers.retain(|_| answers.next().is_some_and(is_requested));
     message.to_vec().ok()
+}
+
+/// Decodes the answer of a resolver; `None` if it is malformed, or so large that this could take long.
+pub(crate) fn decode(reply: &[u8]) -> Option<Message> {
+    (reply.len() <= DECODED_BYTES_MAX).then(|| Message::from_vec(reply).ok())?
 }
 
 /// Returns another server's answer if the client accepts its size, else a truncated one.
@@ -663,8 +671,8 @@ fn skip_name(packet: &[u8], mut at: usize) -> Option<usize> {
 
 /// Returns the labels of the name at a position, in lower case and without compression; `None` if it is malformed.
 fn name_at(packet: &[u8], mut at: usize) -> Option<Vec<u8>> {
-    let mut name = Vec::new();
-    while name.len() < NAME_MAX {
+    let (mut name, mut references) = (Vec::new(), 0);
+    while name.len() < NAME_MAX && references <= REFERENCES_MAX {
         match usize::from(*packet.get(at)?) {
             0 => return Some(name),
             length @ 1..=63 => {
@@ -676,6 +684,7 @@ fn name_at(packet: &[u8], mut at: usize) -> Option<Vec<u8>> {
                 // It refers to an earlier name. Otherwise this might not end.
                 let earlier = usize::from(u16_at(packet, at)? & 0x3FFF);
                 at = Some(earlier).filter(|earlier| *earlier < at)?;
+                references += 1;
             }
             _ => return None,
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::query;
-use hickory_proto::rr::rdata::{A, CNAME};
+use hickory_proto::rr::rdata::{A, CNAME, NULL};
 use hickory_proto::rr::{RData, Record};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -103,13 +103,37 @@ fn answers_about_names_that_were_not_asked_for_are_dropped() {
     let mut message = Message::from_vec(&query("WWW.test.", RecordType::A, None)).unwrap();
     message.answers = vec![
         record("web.marathon.mesos.", address()),
-        // As the DNAME record of a domain.
         record("test.", address()),
+        record("test.", RData::Unknown { code: RecordType::from(DNAME), rdata: NULL::with(vec![0]) }),
         record("real.test.", address()),
         record("www.test.", alias),
     ];
     let part = requested_part(&message.to_vec().unwrap(), 60).unwrap();
-    assert_eq!(Message::from_vec(&part).unwrap().answers, message.answers[1..]);
+    assert_eq!(Message::from_vec(&part).unwrap().answers, message.answers[2..]);
+}
+
+/// Each name of a message could lead through thousands, which takes a good part of a second.
+#[test]
+fn an_answer_whose_names_lead_through_many_references_is_malformed() {
+    for (count, is_accepted) in [(REFERENCES_MAX, true), (REFERENCES_MAX + 1, false)] {
+        let (mut reply, mut name) = (query("www.test.", RecordType::A, None), HEADER);
+        set_u16(&mut reply, 6, count as u16);
+        for _ in 0..count {
+            // The owner refers to that of the record before. Type, class, time to live and the address follow.
+            let owner = std::mem::replace(&mut name, reply.len());
+            reply.extend((0xC000 | owner as u16).to_be_bytes());
+            reply.extend([0, 1, 0, 1, 0, 0, 0, 5, 0, 4, 192, 0, 2, 1]);
+        }
+        assert_eq!(requested_part(&reply, 60).is_some(), is_accepted, "{count}");
+    }
+}
+
+#[test]
+fn the_options_of_a_resolver_do_not_reach_clients() {
+    let plain = query("www.test.", RecordType::A, Some(UDP_SIZE_MAX));
+    let mut with_option = query("www.test.", RecordType::A, None);
+    add_cluster(&mut with_option, Uuid::from_u128(7));
+    assert_eq!(requested_part(&with_option, 60), Some(plain));
 }
 
 #[test]
