@@ -10,6 +10,7 @@
 //! has the most loses one, and its question gets an expired answer or SERVFAIL.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::Name;
 use spec::limits::{DNS_FAILURE_SECONDS_MAX, DNS_FORWARDS_MAX};
 use system::connection_limits::{ConnectionLimits, ConnectionSlot, Limiter};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use crate::cache::{Cache, TTL_MAX};
@@ -45,8 +46,12 @@ const TIMEOUTS: Timeouts = Timeouts { resend: Duration::from_millis(900), total:
 /// Maximum number of resolvers that are tried: the client would give up before later ones could answer.
 const RESOLVERS_MAX: usize = 3;
 
-/// Time for which a resolver that has not answered is asked after the others.
+/// Time for which a resolver that has answered nothing is asked after the others.
 const SILENCE: Duration = Duration::from_secs(30);
+
+/// A query for the name servers of the root, which every resolver knows: the header, the root, NS and IN. CoreDNS checks its
+/// resolvers with it, too.
+const ROOT_QUERY: [u8; 17] = [0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1];
 
 /// Time for which a question that no resolver has answered gets SERVFAIL at once. Such failures are to be
 /// cached (RFC 9520), and this ends a question that circulates among several servers.
@@ -82,8 +87,7 @@ struct UpstreamInner {
     in_flight: Arc<InFlight>,
     answers: Mutex<Cache>,
     failures: Mutex<Cache>,
-    /// Resolvers that have not answered, with the time.
-    silent: Mutex<HashMap<SocketAddr, Instant>>,
+    health: Mutex<HashMap<SocketAddr, ResolverHealth>>,
     loops: LoopDetector,
     metrics: Arc<DnsMetrics>,
 }
@@ -92,6 +96,17 @@ impl std::fmt::Debug for Upstream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Upstream").finish_non_exhaustive()
     }
+}
+
+/// Whether a resolver answers. One that does not know a name in time may know all others, and the next resolver may know fewer.
+#[derive(Clone, Copy, Debug, Default)]
+struct ResolverHealth {
+    /// When it last answered any query.
+    answered_at: Option<Instant>,
+    /// When it was last sent [`ROOT_QUERY`].
+    checked_at: Option<Instant>,
+    /// When a query last ended without any answer of this resolver since its begin. `None` after the next answer.
+    silent_at: Option<Instant>,
 }
 
 enum ResolverSource {
@@ -154,7 +169,7 @@ impl Upstream {
             in_flight: Arc::default(),
             answers: Mutex::new(Cache::new(STALE_MAX)),
             failures: Mutex::new(Cache::new(Duration::ZERO)),
-            silent: Mutex::default(),
+            health: Mutex::default(),
             loops: LoopDetector::default(),
             metrics: Arc::default(),
         }))
@@ -284,7 +299,11 @@ impl UpstreamInner {
         }
         let mut failure = None;
         for resolver in self.silent_last(&resolvers).into_iter().take(RESOLVERS_MAX) {
-            match self.ask_resolver(resolver, query, via).await {
+            let answered = tokio::select! {
+                answered = self.ask_resolver(resolver, query, via) => answered,
+                never = self.check_if_late(resolver), if resolvers.len() > 1 => match never {},
+            };
+            match answered {
                 Ok(reply) if is_failure(&reply) => failure = Some(reply),
                 Ok(reply) => {
                     lock(&self.answers).put(query, &reply, client, std::time::Instant::now());
@@ -328,20 +347,46 @@ impl UpstreamInner {
             Err(_) => ForwardResult::Silent,
         };
         self.metrics.count_forward(result, start.elapsed());
-        let mut silent = lock(&self.silent);
-        match &answered {
-            Ok(_) => silent.remove(&resolver),
-            Err(_) => silent.insert(resolver, Instant::now()),
-        };
+        self.record_result(resolver, start, answered.is_ok());
         answered
+    }
+
+    /// Asks a resolver for the root when the answer to another query is late, so that one name which it cannot find does not make it
+    /// silent. Never ends.
+    async fn check_if_late(&self, resolver: SocketAddr) -> Infallible {
+        let start = Instant::now();
+        sleep(TIMEOUTS.resend).await;
+        let is_due = {
+            let mut health = lock(&self.health);
+            let ResolverHealth { answered_at, checked_at, .. } = health.entry(resolver).or_default();
+            let is_due = *answered_at < Some(start) && *checked_at < Some(start);
+            *checked_at = is_due.then(Instant::now).or(*checked_at);
+            is_due
+        };
+        if is_due && client::ask(resolver, &ROOT_QUERY, DnsTransport::Udp, TIMEOUTS, None).await.is_ok() {
+            self.record_result(resolver, start, true);
+        }
+        std::future::pending().await
+    }
+
+    /// Records whether a resolver has answered a query that was sent at `start`.
+    fn record_result(&self, resolver: SocketAddr, start: Instant, is_answered: bool) {
+        let (mut health, now) = (lock(&self.health), Some(Instant::now()));
+        let ResolverHealth { answered_at, silent_at, .. } = health.entry(resolver).or_default();
+        if is_answered {
+            (*answered_at, *silent_at) = (now, None);
+        } else if *answered_at < Some(start) {
+            *silent_at = now;
+        }
     }
 
     /// Returns the resolvers in their order, and those last that have not answered lately: each would delay
     /// the answer by seconds.
     fn silent_last(&self, resolvers: &[SocketAddr]) -> Vec<SocketAddr> {
-        let (silent, now) = (lock(&self.silent), Instant::now());
+        let (health, now) = (lock(&self.health), Instant::now());
+        let silent_at = |resolver: &SocketAddr| health.get(resolver)?.silent_at;
         let mut resolvers = resolvers.to_vec();
-        resolvers.sort_by_key(|resolver| silent.get(resolver).is_some_and(|since| now < *since + SILENCE));
+        resolvers.sort_by_key(|resolver| silent_at(resolver).is_some_and(|since| now < since + SILENCE));
         resolvers
     }
 

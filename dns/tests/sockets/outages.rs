@@ -314,6 +314,19 @@ async fn a_silent_resolver_is_asked_after_the_others() {
     assert!(silent.asked() <= before + 1, "{}", silent.asked());
 }
 
+/// The next one may be a public resolver, which says that internal names do not exist.
+#[tokio::test]
+async fn a_resolver_that_does_not_answer_one_name_is_still_asked_first() {
+    let knows_others = |query: &[u8]| {
+        let name = Message::from_vec(query).unwrap().queries[0].name().to_string();
+        (!name.ends_with("dead.example.org.")).then(|| reply(query, 1, 60))
+    };
+    let (one, other) = (resolver(knows_others).await, resolver(|query| Some(reply(query, 2, 60))).await);
+    let (agent, _masters) = agent(vec![], Upstream::fixed([one.at, other.at])).await;
+    assert_eq!(ask(agent.at, "dead.example.org.", RecordType::A).await.answers.len(), 2);
+    assert_eq!(ask(agent.at, "internal.example.org.", RecordType::A).await.answers.len(), 1);
+}
+
 #[tokio::test]
 async fn a_resolver_that_takes_no_connections_is_still_asked_first() {
     let only_datagrams = |query: &[u8]| match packet::first_label(query) {
