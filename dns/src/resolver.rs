@@ -168,7 +168,9 @@ impl ListenerHandler {
 
 impl Handler for ListenerHandler {
     fn answer_now(&self, query: &Query, packet: &[u8], via: DnsTransport, client: IpAddr) -> Option<Vec<u8>> {
-        if !self.resolver.apex.zone_of(&query.name) && !self.resolver.upstream.serves(client) {
+        // With the id of the cluster a stranger would pass for an agent at the masters.
+        let is_public = self.resolver.apex.zone_of(&query.name) && !self.resolver.asks_for_cluster(query);
+        if !is_public && !self.resolver.upstream.serves(client) {
             return Some(packet::error(packet, ResponseCode::Refused));
         }
         let reply = self.resolver.answer_now(query, packet, via)?;
@@ -226,9 +228,7 @@ struct ClusterResolver {
 impl ClusterResolver {
     /// Returns the answer if no other server has to be asked.
     fn answer_now(&self, query: &Query, packet: &[u8], via: DnsTransport) -> Option<Vec<u8>> {
-        if query.kind == RecordType::TXT
-            && query.name.eq_ignore_root(&answer::subdomain(&self.apex, &[CLUSTER_LABEL]))
-        {
+        if self.asks_for_cluster(query) {
             return Some(self.cluster_answer(query, via));
         }
         if self.apex.zone_of(&query.name) {
@@ -236,6 +236,11 @@ impl ClusterResolver {
         }
         // The name of an address may be one of the cluster.
         if query.kind == RecordType::PTR { None } else { self.upstream.answer_now(packet, via) }
+    }
+
+    fn asks_for_cluster(&self, query: &Query) -> bool {
+        query.kind == RecordType::TXT
+            && query.name.eq_ignore_root(&answer::subdomain(&self.apex, &[CLUSTER_LABEL]))
     }
 
     /// Returns the id of the cluster, not to be cached: another cluster may use the address next.
@@ -253,6 +258,25 @@ mod tests {
 
     use super::*;
     use crate::testing;
+
+    #[tokio::test]
+    async fn only_clients_of_the_machine_get_the_id_of_the_cluster() {
+        let (apex, cluster) = (apex("mesos").unwrap(), Uuid::from_u128(7));
+        let question = testing::query("_cluster.mesos.", RecordType::TXT, None);
+        let masters = MasterLookup::new(
+            watch::channel(Vec::new()).1,
+            cluster,
+            question.clone(),
+            LastAnswers::default(),
+        );
+        let resolver = Arc::new(ClusterResolver { masters, cluster, apex, upstream: Upstream::none() });
+        let handler = ListenerHandler { resolver, loopback_as: watch::channel(None).1 };
+        for (client, is_told) in [([127, 0, 0, 1], true), ([240, 0, 2, 1], false)] {
+            let query = packet::read(&question).unwrap();
+            let reply = handler.answer_now(&query, &question, DnsTransport::Udp, client.into()).unwrap();
+            assert_eq!(packet::has_answers(&reply), is_told);
+        }
+    }
 
     #[tokio::test]
     async fn a_question_that_loses_its_place_gets_the_last_answer() {
