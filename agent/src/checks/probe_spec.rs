@@ -32,6 +32,8 @@ pub struct ProbeSpec {
     pub initial_delay: Duration,
     /// Time between the end of a probe and the next one.
     pub interval: Duration,
+    /// Time from now in which there are further probes between these, until one passes: what is left of the grace period.
+    pub start_period: Duration,
     /// Longest duration of a probe.
     pub timeout: Duration,
     /// The port in the container to which Docker forwards the probe; `None` if it connects to the task itself.
@@ -120,7 +122,10 @@ pub fn probe_specs(target: &CheckTarget, agent: IpAddr) -> Vec<ProbeSpec> {
         .map(|(index, check)| readiness_spec(index, check, &endpoints));
     let mut specs: Vec<ProbeSpec> = health.chain(readiness).collect();
     let age = Duration::from_millis(target.age_millis);
-    specs.iter_mut().for_each(|spec| spec.initial_delay = spec.initial_delay.saturating_sub(age));
+    for spec in &mut specs {
+        spec.initial_delay = spec.initial_delay.saturating_sub(age);
+        spec.start_period = spec.start_period.saturating_sub(age);
+    }
     if target.runtime == RuntimeKind::Hollow {
         specs.iter_mut().for_each(|spec| spec.action = ProbeAction::AlwaysPasses);
     }
@@ -217,6 +222,7 @@ fn health_spec(index: u32, check: &HealthCheck, endpoints: &TaskEndpoints<'_>) -
     ProbeSpec {
         key: CheckKey::Health(index),
         initial_delay: seconds(check.first_after_seconds()),
+        start_period: seconds(check.grace_period_seconds),
         interval: seconds(check.interval_seconds.max(INTERVAL_SECONDS_MIN)),
         timeout: timeout(check.timeout_seconds),
         forwarded_to: endpoints.forwarded_to(&action),
@@ -258,6 +264,7 @@ fn readiness_spec(index: u32, check: &ReadinessCheck, endpoints: &TaskEndpoints<
     ProbeSpec {
         key: CheckKey::Readiness(index),
         initial_delay: Duration::ZERO,
+        start_period: Duration::ZERO,
         interval: seconds(check.interval_seconds.max(INTERVAL_SECONDS_MIN)),
         timeout: timeout(check.timeout_seconds),
         forwarded_to: endpoints.forwarded_to(&action),

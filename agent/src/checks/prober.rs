@@ -17,6 +17,7 @@ use spec::runtime::RuntimeKind;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
@@ -31,6 +32,8 @@ pub const PROBES_MAX: usize = 256;
 const CONTAINER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time to wait for an answer of Docker after a command in a container has taken too long.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between probes of a task that is still starting, if the interval of its check is longer (Docker's `start_interval`).
+const START_INTERVAL: Duration = Duration::from_secs(5);
 /// The end of the cause when nothing listens at an address.
 const REFUSED: &str = ": connection refused";
 /// Maximum number of bytes of a response body that are read.
@@ -46,7 +49,8 @@ enum ProbeError {
 }
 
 /// Probes one check until the future is dropped. A readiness check ends when it has passed. `result` takes
-/// each result and returns whether to continue.
+/// each result and returns whether to continue. It does not get the failures of further probes in the start period, so a task
+/// fails its check as often as without these.
 pub async fn run<F>(
     spec: ProbeSpec,
     task: TaskId,
@@ -56,9 +60,11 @@ pub async fn run<F>(
 ) where
     F: Future<Output = bool>,
 {
-    tokio::time::sleep(spec.initial_delay).await;
-    let mut was_run = true;
+    let mut start_period_end = Instant::now() + spec.start_period;
+    let mut due = Instant::now() + spec.initial_delay;
+    let (mut next, mut was_run) = (due, true);
     loop {
+        sleep_until(next).await;
         let Ok(permit) = limit.acquire().await else {
             return;
         };
@@ -70,11 +76,19 @@ pub async fn run<F>(
             warn!(%task, %cause, "the machine cannot run a check of a task, whose last result stays");
         }
         was_run = !matches!(outcome, ProbeResult::NotRun(_));
-        let done = matches!((&spec.key, &outcome), (CheckKey::Readiness(_), ProbeResult::Passed(_)));
-        if !result(spec.key.clone(), outcome).await || done {
-            return;
+        let has_passed = matches!(outcome, ProbeResult::Passed(_));
+        if has_passed {
+            start_period_end = Instant::now();
         }
-        tokio::time::sleep(spec.interval).await;
+        if has_passed || next == due {
+            let is_done = has_passed && matches!(spec.key, CheckKey::Readiness(_));
+            if !result(spec.key.clone(), outcome).await || is_done {
+                return;
+            }
+            due = Instant::now() + spec.interval;
+        }
+        let early = Instant::now() + START_INTERVAL;
+        next = if early < start_period_end { due.min(early) } else { due };
     }
 }
 

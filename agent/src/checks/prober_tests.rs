@@ -70,6 +70,7 @@ fn spec(probe: ProbeAction) -> ProbeSpec {
     ProbeSpec {
         key: CheckKey::Health(0),
         initial_delay: Duration::ZERO,
+        start_period: Duration::ZERO,
         interval: Duration::from_millis(5),
         // A busy machine does not reach it.
         timeout: Duration::from_secs(30),
@@ -280,4 +281,36 @@ async fn health_checks_repeat_and_readiness_checks_end_once_passed() {
         tokio::time::timeout(Duration::from_secs(10), running).await.expect("it ends");
         assert_eq!(results.load(Ordering::SeqCst), expected);
     }
+}
+
+/// With the default interval its deployment would wait for a minute.
+#[tokio::test]
+async fn a_task_that_starts_slowly_passes_its_check_before_the_interval_is_over() {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let (hour, action) = (Duration::from_secs(3600), ProbeAction::Connect(socket.local_addr().unwrap()));
+    let check = ProbeSpec { interval: hour, start_period: hour, ..spec(action) };
+    let (mut socket, mut listeners, mut passed) = (Some(socket), Vec::new(), Vec::new());
+    let runtime = Arc::new(HollowRuntime::new(HollowOptions::default()));
+    let running = run(check, task(1), runtime, Arc::new(Semaphore::new(1)), |_, result| {
+        listeners.extend(socket.take().map(|socket| socket.listen(1).unwrap()));
+        passed.push(matches!(result, ProbeResult::Passed(_)));
+        std::future::ready(passed.len() < 2)
+    });
+    tokio::time::timeout(Duration::from_secs(60), running).await.expect("it ends");
+    assert_eq!(passed, [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn further_probes_of_a_starting_task_are_no_further_failures() {
+    let (interval, start_period) = (Duration::from_secs(60), Duration::from_secs(100));
+    let check = ProbeSpec { interval, start_period, ..spec(ProbeAction::Impossible("no port".into())) };
+    let (begun, mut seconds) = (tokio::time::Instant::now(), Vec::new());
+    let runtime = Arc::new(HollowRuntime::new(HollowOptions::default()));
+    let running = run(check, task(1), runtime, Arc::new(Semaphore::new(1)), |_, _| {
+        seconds.push(begun.elapsed().as_secs());
+        std::future::ready(seconds.len() < 4)
+    });
+    running.await;
+    assert_eq!(seconds, [0, 60, 120, 180]);
 }

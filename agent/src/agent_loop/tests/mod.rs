@@ -359,6 +359,7 @@ fn probe_spec(action: ProbeAction) -> ProbeSpec {
     ProbeSpec {
         key: crate::checks::CheckKey::Health(0),
         initial_delay: Duration::ZERO,
+        start_period: Duration::ZERO,
         interval: Duration::from_secs(60),
         timeout: Duration::from_secs(20),
         forwarded_to: None,
