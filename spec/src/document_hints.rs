@@ -56,8 +56,26 @@ const OTHER_RUN_NAMES: [(&str, &str); 5] = [
 /// Fields of Docker Compose that apps have no field for, and what takes their place.
 const WITHOUT_FIELD: [(&str, &str); 3] = [
     ("build", "build the image before, and push it to a registry"),
-    ("hostname", r#""docker": {"parameters": [{"key": "hostname", "value": ...}]} sets it"#),
+    ("container_name", "others find an app by the name of its id"),
     ("restart", "an app is always started again, and work that ends is a job"),
+];
+/// Fields of Docker Compose, and the parameters of Docker that take their place.
+const AS_PARAMETERS: [(&str, &str); 15] = [
+    ("cap_add", "cap-add"),
+    ("cap_drop", "cap-drop"),
+    ("dns", "dns"),
+    ("dns_search", "dns-search"),
+    ("entrypoint", "entrypoint"),
+    ("extra_hosts", "add-host"),
+    ("group_add", "group-add"),
+    ("hostname", "hostname"),
+    ("init", "init"),
+    ("pids_limit", "pids-limit"),
+    ("read_only", "read-only"),
+    ("shm_size", "shm-size"),
+    ("stop_signal", "stop-signal"),
+    ("sysctls", "sysctl"),
+    ("working_dir", "workdir"),
 ];
 /// Number of hints for one document.
 const HINTS_MAX: usize = 5;
@@ -68,7 +86,7 @@ const HINT_BYTES_MAX: usize = 2_000;
 
 /// How a port of a container is published.
 const PORT_MAPPING: &str = "a port of a container is written with numbers: `\"container\": {\"portMappings\": \
-                            [{\"containerPort\": 80, \"hostPort\": 8080}]}`";
+                            [{\"containerPort\": 80, \"hostPort\": 8000}]}`";
 /// Parts of errors, and what a person can do: the path of a field, what is wrong with it, or the refusal of an app whose persistent
 /// volumes differ from before, also if it had none.
 const REFUSALS: [(&str, &str); 10] = [
@@ -131,8 +149,11 @@ pub(crate) fn fields_called(name: &str, known: &[&str]) -> Option<String> {
 }
 
 /// Returns what takes the place of a field that Docker Compose has and apps do not.
-pub(crate) fn without_field(name: &str) -> Option<&'static str> {
-    WITHOUT_FIELD.iter().find(|(other, _)| *other == name).map(|(_, instead)| *instead)
+pub(crate) fn without_field(name: &str) -> Option<String> {
+    let find = |table: &[(&str, &'static str)]| Some(table.iter().find(|(other, _)| *other == name)?.1);
+    let parameter =
+        |key| format!(r#""docker": {{"parameters": [{{"key": "{key}", "value": ...}}]}} sets it"#);
+    find(&WITHOUT_FIELD).map(str::to_owned).or_else(|| find(&AS_PARAMETERS).map(parameter))
 }
 
 /// What to write instead of a part of a document.
@@ -486,10 +507,10 @@ mod tests {
                 "Feature secrets is not enabled. Enable with --enable_features secrets)",
                 "`clusterctl ca init`",
             ),
-            ("/ports(0): error.expected.jsnumber", r#"{"containerPort": 80, "hostPort": 8080}"#),
+            ("/ports(0): error.expected.jsnumber", r#"{"containerPort": 80, "hostPort": 8000}"#),
             (
                 "/container/portMappings(0)/containerPort: error.expected.jsnumber",
-                r#"{"containerPort": 80, "hostPort": 8080}"#,
+                r#"{"containerPort": 80, "hostPort": 8000}"#,
             ),
             (r#"Can not read cron expression "@daily""#, "`0 3 * * *` is every day at 3:00"),
             ("/portDefinitions: Ports must be unique.", r#"`"protocol": "udp,tcp"`"#),

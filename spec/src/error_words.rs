@@ -65,7 +65,7 @@ const APP_EXAMPLES: &[(&str, &str)] = &[
     ("linuxInfo", r#"{"ipcInfo": {"mode": "PRIVATE"}}"#),
     ("options", r#"{"dvdi/driver": "rexray"}"#),
     ("persistent", r#"{"size": 100}"#),
-    ("portMappings", r#"[{"containerPort": 80, "hostPort": 8080}]"#),
+    ("portMappings", r#"[{"containerPort": 80, "hostPort": 8000}]"#),
     ("pullConfig", r#"{"secret": "registry"}"#),
     ("readinessChecks", r#"[{"path": "/ready"}]"#),
     ("resourceLimits", r#"{"mem": 512}"#),
@@ -261,7 +261,7 @@ mod tests {
             (
                 "/shop/web/container/portMappings(0)",
                 "error.expected.jsobject",
-                r#"/shop/web/container/portMappings(0): has to be an object, such as `{"containerPort": 80, "hostPort": 8080}`"#,
+                r#"/shop/web/container/portMappings(0): has to be an object, such as `{"containerPort": 80, "hostPort": 8000}`"#,
             ),
             (
                 "/apps(1)/container/volumes(0)/mode",

@@ -163,7 +163,7 @@ fn read<T>(request: &ApiRequest, body: &Bytes, parse: fn(&Value) -> Result<T, Vi
     Ok(parse(&parse_json(request, body)?)?)
 }
 
-/// Reads a job, and its fields that have no effect. With `strict=true` these are refused.
+/// Reads a job, and its fields that have no effect or mislead. With `strict=true` unknown fields are refused.
 fn read_job(
     api: &ApiContext,
     request: &ApiRequest,
@@ -201,7 +201,8 @@ fn parse_job(
     if request.query.flag("strict", false) {
         Violations::check(unknown.clone())?;
     }
-    Ok((api.cluster.unrestricted().state().with_job_defaults(job), unknown))
+    let warned = [unknown, job::misleading_fields(&job)].concat();
+    Ok((api.cluster.unrestricted().state().with_job_defaults(job), warned))
 }
 
 async fn execute(api: &ApiContext, command: JobCommand) -> ApiResult<()> {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::context::AppRoles;
-use super::model::{App, HostPort, NetworkMode};
+use super::model::{App, ContainerType, DockerParameter, HostPort, NetworkMode};
 use super::raw::RawApp;
 use super::{normalize, read, update};
 use crate::features::Features;
@@ -18,13 +18,15 @@ pub(super) fn misleading_fields<'a>(
 ) -> Vec<Violation> {
     let container = &document["container"];
     let has_port_number = elements(&document["healthChecks"]).iter().any(|check| !check["port"].is_null());
-    if container.is_null() && !has_port_number {
+    let has_user = !document["user"].is_null();
+    let may_mislead = has_port_number || has_user;
+    if container.is_null() && !may_mislead {
         return Vec::new();
     }
     let mut found = lost_data(container);
     // Most documents with a container name a network and ports for it, and need not be read once more.
     let has_network = elements(&document["networks"]).iter().any(|network| network["mode"] != "host");
-    if has_network && container["portMappings"].is_array() && !has_port_number {
+    if has_network && container["portMappings"].is_array() && !may_mislead {
         return found;
     }
     let Some(app) = unchecked_definition(document, current()) else { return found };
@@ -33,6 +35,7 @@ pub(super) fn misleading_fields<'a>(
         true => misleading_ports(&app),
         false => without_effect,
     });
+    found.extend(user_of_container(&app));
     found
 }
 
@@ -40,7 +43,27 @@ pub(super) fn misleading_fields<'a>(
 pub(super) fn misleading_parts(app: &App) -> Vec<Violation> {
     let mut found = lost_data(&serde_json::to_value(&app.container).unwrap_or_default());
     found.extend(misleading_ports(app));
+    found.extend(user_of_container(app));
     found
+}
+
+/// Returns `user` if it has no effect in the container of the app.
+fn user_of_container(app: &App) -> Option<Violation> {
+    let container = app.container.as_ref().filter(|container| container.kind == ContainerType::Docker)?;
+    user_without_effect("/user", app.user.as_deref()?, &container.docker.as_ref()?.parameters)
+}
+
+/// Returns the field at `path`, which names the `user` of an app or a job with a `DOCKER` container, unless the container has a user
+/// in its `parameters`. As under Mesos, the container has the user of its image, whereas Docker Compose gives it this one.
+pub(crate) fn user_without_effect(
+    path: &str,
+    user: &str,
+    parameters: &[DockerParameter],
+) -> Option<Violation> {
+    let message = "does not change the user in the container, which is that of the image and often root; for that add \
+                   \"parameters\": [{\"key\": \"user\", \"value\": ...}] to \"docker\"";
+    let has_own_user = parameters.iter().any(|parameter| parameter.key == "user");
+    (!has_own_user && !matches!(user, "root" | "0")).then(|| Violation::new(path, message))
 }
 
 /// Returns the ports of the container that a document publishes although the app uses the network of its machine.
@@ -279,5 +302,25 @@ mod tests {
         let current = app_with(&uses_port);
         assert_eq!(paths(&document_with(&json!({})), Some(&current)), [""; 0], "an update keeps the command");
         assert_eq!(paths(&json!({"instances": 2}), None), [""; 0]);
+    }
+
+    #[test]
+    fn the_user_of_an_app_is_named_if_its_container_has_that_of_the_image() {
+        let parameters = json!([{"key": "user", "value": "1000"}]);
+        for (user, mut container, expected) in [
+            ("1000", json!({"docker": {"image": "x"}}), &["/user"][..]),
+            ("root", json!({"docker": {"image": "x"}}), &[]),
+            ("1000", json!({"docker": {"image": "x", "parameters": parameters}}), &[]),
+            ("1000", json!({"type": "MESOS", "docker": {"image": "x"}}), &[]),
+        ] {
+            container["portMappings"] = json!([{"containerPort": 80}]);
+            let fields =
+                json!({"user": user, "container": container, "networks": [{"mode": "container/bridge"}]});
+            assert_eq!(paths(&fields, None), expected, "{fields}");
+            assert_eq!(misleading_parts(&app_with(&fields)).len(), expected.len(), "{fields}");
+        }
+        let (update, current) = (json!({"user": "1000"}), app_with(&json!({"portDefinitions": []})));
+        assert_eq!(paths(&update, Some(&current)), ["/user"], "an update keeps the container");
+        assert_eq!(paths(&json!({"cmd": "id", "user": "1000"}), None), [""; 0]);
     }
 }

@@ -20,7 +20,11 @@ pub const FIELDS: &[Field] = &[
         Text,
         "The program's arguments, in place of `cmd`; for a container those of its image's own program.",
     ),
-    Field("user", Text, "The user as whom the command runs."),
+    Field(
+        "user",
+        Text,
+        "The user as whom the command runs. A `DOCKER` container has that of its image, or the parameter `user`.",
+    ),
     Field("env", Object, "Environment variables."),
     Field("env.*", AnyOf(&["string", "object"]), "The value, or the name of an entry of `secrets`."),
     Field("env.*.secret", Text, "The name of an entry of `secrets`."),

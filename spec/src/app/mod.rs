@@ -20,6 +20,7 @@ mod stored;
 mod update;
 mod validate;
 
+pub(crate) use advice::user_without_effect;
 pub use context::DocumentContext;
 pub use hidden_values::{HIDDEN_VALUE, message_without_values, uri_without_values};
 pub use model::*;

@@ -34,7 +34,10 @@ const MEANINGS: &[(&str, &str)] = &[
     ("devices.*", "Their number."),
     ("cmd", "A command for the shell."),
     ("args", "The program's arguments, in place of `cmd`."),
-    ("user", "The user as whom the command runs."),
+    (
+        "user",
+        "The user as whom the command runs. A container of `docker` has that of its image, or the parameter `user`.",
+    ),
     ("env", "Environment variables."),
     ("env.*", "The value, or an object with the name of a secret in `secret`."),
     ("secrets", "Secrets of the cluster that `env` and volumes refer to."),

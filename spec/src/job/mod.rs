@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
+use crate::app::user_without_effect;
 use crate::violation::{Violation, Violations};
 
 /// Reads and validates a job (`POST /v1/jobs`).
@@ -35,6 +36,18 @@ pub fn create(document: &Value) -> Result<Job, Violations> {
 /// dependencies may have such, which have no effect; elsewhere they are errors.
 pub fn unknown_fields(document: &Value) -> Vec<Violation> {
     schema::unknown(&schema::JOB, document)
+}
+
+/// Returns the fields of a job that do something else than they seem to, with what to write instead.
+pub fn misleading_fields(job: &Job) -> Vec<Violation> {
+    let user = |path: &str, run: &RunSpec| {
+        user_without_effect(path, run.user.as_deref()?, &run.docker.as_ref()?.parameters)
+    };
+    if job.roles.is_empty() {
+        return user("/run/user", &job.run).into_iter().collect();
+    }
+    let roles = job.roles.iter().enumerate();
+    roles.filter_map(|(n, role)| user(&format!("/roles/{n}/user"), &role.run(&job.run))).collect()
 }
 
 /// Like [`create`], for `/v0/scheduled-jobs`, which does not know one of the fields.

@@ -504,6 +504,21 @@ async fn fields_of_a_job_that_have_no_effect_are_named_in_the_answers() {
 }
 
 #[tokio::test]
+async fn a_job_whose_container_does_not_get_its_user_is_accepted_with_a_warning() {
+    let master = TestMaster::new(1).await;
+    for (id, parameters, is_warned) in
+        [("a", json!([]), true), ("b", json!([{"key": "user", "value": "7"}]), false)]
+    {
+        let mut document = job(id);
+        document["run"]["user"] = json!("app");
+        document["run"]["docker"] = json!({"image": "x", "parameters": parameters});
+        let answer = master.call("POST", "/v1/jobs", document.to_string()).await;
+        assert_eq!(answer.status, 201, "{}", answer.text);
+        assert_eq!(answer.header("warning").contains("run/user"), is_warned);
+    }
+}
+
+#[tokio::test]
 async fn the_plan_of_a_job_warns_if_no_agent_is_large_enough() {
     let master = TestMaster::new(1).await;
     for (cpus, is_warned) in [(10, false), (11, true)] {
