@@ -24,6 +24,16 @@ groups:
           summary: The leader does not reach master {{ $labels.name }}
           description: See `clusterctl masters`.
 
+      - alert: GantryMasterCannotProxy
+        expr: max by (name) (gantry_master_cannot_proxy) == 1
+        for: 1m
+        keep_firing_for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Master {{ $labels.name }} does not reach the REST API of the leader
+          description: Its clients get errors. `clusterctl status` on the leader names the port to open.
+
       - alert: GantryMasterDiskFull
         expr: max by (name) (gantry_master_disk_nearly_full) == 1
         for: 1m

@@ -4,7 +4,8 @@
 //! large changes (`api::access::restricted_cluster`), since the log grows with each. What is there can be scaled and removed.
 //!
 //! The answers also say how long each disk takes for a commit, by which a leader with a slow disk knows whether another
-//! master should lead (`membership::disk_health`), and what time it is for the leader.
+//! master should lead (`membership::disk_health`), what time it is for the leader, and which masters do not reach its REST API
+//! (`leader_probe`).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -111,6 +112,8 @@ async fn measure(cluster: &MasterContext, peers: &Peers, data_dir: &Path) {
         if let Some(clock) = leader_clock(asked_at, &reports) {
             cluster.leader_clock.store(Some(Arc::new(clock)));
         }
+        let blocked = reports.iter().filter(|(_, report)| report.cannot_proxy);
+        cluster.leader_probes.set_failed_masters(blocked.map(|(id, _)| *id).collect());
         let times = reports.iter().filter_map(|(id, report)| Some((*id, report.commit_time?)));
         cluster.disks.set_commit_times(times.chain(own_time).collect());
         publish(reports.into_iter().map(|(id, report)| (id, report.space)).collect());
@@ -187,6 +190,7 @@ mod tests {
             leader: id == 1,
             reachable: Some(true),
             is_of_other_cluster: false,
+            cannot_proxy: false,
             behind: Some(0),
             disk: Some(disk),
             commit_time: None,
@@ -259,6 +263,7 @@ mod tests {
             space: DiskSpace::default(),
             commit_time: None,
             cluster_time: millis.map(Timestamp::from_millis),
+            cannot_proxy: false,
         };
         let (asked_at, follower) = (Instant::now(), (MasterId(1), report(None)));
         assert!(leader_clock(asked_at, &[follower].into()).is_none());

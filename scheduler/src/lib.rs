@@ -42,6 +42,7 @@ pub mod feasibility;
 mod frames;
 #[doc(hidden)]
 pub mod fuzzing;
+mod leader_probe;
 pub mod master;
 pub mod master_context;
 pub mod master_options;

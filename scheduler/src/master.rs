@@ -28,7 +28,7 @@ use crate::membership::{self, Membership};
 use crate::peers::{self, JoinError, PeerTransport, Peers, ReportForwarder};
 use crate::state::{Command, MasterInfo};
 use crate::state_machine::StateMachine;
-use crate::{api, control_driver, disk_guard, dns_zone, problem_reporter, proposer, rpc};
+use crate::{api, control_driver, disk_guard, dns_zone, leader_probe, problem_reporter, proposer, rpc};
 
 /// Pause before the cluster id is proposed again.
 const CLUSTER_ID_PAUSE: Duration = Duration::from_millis(200);
@@ -169,6 +169,7 @@ impl Master {
         tasks.spawn(assign_cluster_id(cluster.clone(), shutdown.clone()));
         tasks.spawn(control_driver::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(problem_reporter::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(leader_probe::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(membership::watch_disk(membership.clone(), data_dir.clone(), shutdown.clone()));
         tasks.spawn(disk_guard::run(cluster.clone(), peers.clone(), data_dir, shutdown.clone()));
         let server = agent_server.clone();

@@ -22,6 +22,7 @@ use crate::agent_condition::{AgentConditions, ObservedConditions};
 use crate::certificates::MasterTls;
 use crate::consensus::{CommitStats, LoopStats};
 use crate::disk_guard::DiskGuard;
+use crate::leader_probe::LeaderProbes;
 use crate::master_options::MasterOptions;
 use crate::memory_guard::{self, MemoryGuard};
 use crate::placement::QueueReport;
@@ -201,6 +202,9 @@ pub struct MasterStatus {
     /// Whether the leader does not reach the master because a master of another cluster answers at its address.
     #[serde(default)]
     pub is_of_other_cluster: bool,
+    /// Whether the master has said that it does not reach the REST API of the leader.
+    #[serde(default)]
+    pub cannot_proxy: bool,
     /// Log entries that the master lacks; `None` when the queried master does not lead.
     pub behind: Option<u64>,
     /// The space of its disk when it last answered, also if it has ended since.
@@ -319,6 +323,8 @@ pub struct MasterContext {
     pub tls: MasterTls,
     pub(crate) memory: MemoryGuard,
     pub(crate) disks: DiskGuard,
+    /// Which masters do not reach the REST API of the leader.
+    pub(crate) leader_probes: LeaderProbes,
     /// The clock of the last leader, if that was another master. This one may be ahead of it, and compares them when it leads.
     pub(crate) leader_clock: ArcSwapOption<JumpDetector>,
     started: Instant,
@@ -345,6 +351,7 @@ impl MasterContext {
             tls: MasterTls::new(&options),
             memory: MemoryGuard::default(),
             disks: DiskGuard::default(),
+            leader_probes: LeaderProbes::default(),
             leader_clock: ArcSwapOption::default(),
             options,
             state: ArcSwap::default(),
@@ -407,7 +414,11 @@ impl MasterContext {
 
     /// Lists the masters of the cluster.
     pub async fn masters(&self) -> Result<Vec<MasterStatus>, CommandError> {
-        self.request_raft(RaftRequest::List).await?
+        let mut masters = self.request_raft(RaftRequest::List).await??;
+        for master in masters.iter_mut().filter(|master| !master.leader) {
+            master.cannot_proxy = self.leader_probes.has_failed_on(master.id);
+        }
+        Ok(masters)
     }
 
     /// Removes a master from the cluster.

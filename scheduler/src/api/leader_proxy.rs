@@ -34,6 +34,7 @@ use super::access::{ClientProof, LOCAL_CLIENT};
 use super::error::{ApiError, ApiResult};
 use super::leader_routing::LeaderWatch;
 use super::leader_routing::{self, MARATHON_VIA};
+use super::query::FieldSet;
 use super::request::ApiRequest;
 use super::routes::Route;
 use crate::master_context::{Leadership, MasterContext};
@@ -101,6 +102,7 @@ pub(super) struct LeaderProxy {
     client: Client<MasterConnector, Full<Bytes>>,
     slots: Arc<Semaphore>,
     via: HeaderValue,
+    cluster: Arc<MasterContext>,
 }
 
 impl LeaderProxy {
@@ -119,7 +121,8 @@ impl LeaderProxy {
         // it.
         let via = HeaderValue::try_from(leader_routing::via_value(&cluster.options.advertised_http))
             .unwrap_or(HeaderValue::from_static("1.1 gantry"));
-        Self { client: builder.build(connector), slots: Arc::new(Semaphore::new(FORWARDED_MAX)), via }
+        let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
+        Self { client: builder.build(connector), slots, via, cluster: cluster.clone() }
     }
 
     /// Sends the request to a leader. When another master becomes the leader, a read or a change that was not sent yet
@@ -131,6 +134,13 @@ impl LeaderProxy {
         body: Bytes,
         KnownLeader { http, leadership }: KnownLeader<'_>,
     ) -> Result<Response, ProxyError> {
+        // Marathon's clients get Marathon's text, after an attempt.
+        if self.cluster.leader_probes.has_failed(leadership) && FieldSet::of(&request.query).is_extended() {
+            return Err(ProxyError::NotApplied(ApiError::try_later(format!(
+                "this master does not reach the REST API of the leader at {http}: open that port to all masters, or ask the \
+                 leader itself"
+            ))));
+        }
         let slot = Arc::clone(&self.slots).try_acquire_owned();
         let slot = slot.map_err(|_| {
             ProxyError::NotApplied(ApiError::try_later(

@@ -117,6 +117,14 @@ fn add_masters(samples: &mut Samples, masters: &[MasterStatus]) {
             add_of_master(samples, "gantry_master_reachable", master, f64::from(u8::from(reachable)));
         }
     }
+    for master in masters.iter().filter(|master| master.reachable.is_some()) {
+        add_of_master(
+            samples,
+            "gantry_master_cannot_proxy",
+            master,
+            f64::from(u8::from(master.cannot_proxy)),
+        );
+    }
     let disks = || masters.iter().filter_map(|master| Some((master, master.disk?)));
     for (master, disk) in disks() {
         add_of_master(samples, "gantry_master_disk_free_bytes", master, disk.free_bytes as f64);

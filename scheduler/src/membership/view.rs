@@ -125,6 +125,7 @@ fn status(view: &MembershipView<'_>, id: u64) -> MasterStatus {
         leader: view.status.leader == Some(id),
         reachable: leads.then(|| view.is_active(id)),
         is_of_other_cluster: leads && !view.is_active(id) && view.of_other_cluster.contains(&id),
+        cannot_proxy: false,
         behind: (leads && role != MasterRole::Outside && is_known).then(|| view.behind(id)),
         disk: view.disks.get(&MasterId(id)).copied(),
         commit_time: view.commit_time(id),

@@ -128,9 +128,11 @@ impl Peers {
             }
             PeerRequest::Disk => {
                 let (spaces, commit_time) = (self.cluster.disks.spaces(), self.commit_time());
-                let cluster_time = self.cluster.current_leadership().leading.then(clock::now);
+                let leadership = self.cluster.current_leadership();
+                let cluster_time = leadership.leading.then(clock::now);
+                let cannot_proxy = self.cluster.leader_probes.has_failed(&leadership);
                 spaces.get(&self.own_id()).map_or(PeerReply::TryAgain, |space| {
-                    PeerReply::Disk(DiskReport { space: *space, commit_time, cluster_time })
+                    PeerReply::Disk(DiskReport { space: *space, commit_time, cluster_time, cannot_proxy })
                 })
             }
             PeerRequest::ConfirmLeave if self.is_leaving.load(Ordering::Relaxed) => PeerReply::Leaving,

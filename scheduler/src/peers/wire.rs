@@ -109,7 +109,8 @@ pub(crate) enum PeerReply {
     Disk(DiskReport),
 }
 
-/// What a master has measured of the disk with its data, and what time it is if it leads.
+/// What a master has measured of the disk with its data, what time it is if it leads, and otherwise whether it reaches the
+/// leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskReport {
     /// The space of the disk.
@@ -117,13 +118,18 @@ pub(crate) struct DiskReport {
     /// How long the disk takes for a commit at present, if that is known.
     pub(crate) commit_time: Option<Duration>,
     /// The time of the cluster, if the master leads.
-    #[serde(deserialize_with = "none_if_absent")]
+    #[serde(deserialize_with = "default_if_absent")]
     pub(crate) cluster_time: Option<Timestamp>,
+    /// Whether the master does not reach the REST API of the leader.
+    #[serde(deserialize_with = "default_if_absent")]
+    pub(crate) cannot_proxy: bool,
 }
 
-/// Reads the last field of a reply. Masters that do not know it yet end the reply before it.
-fn none_if_absent<'de, D: Deserializer<'de>>(reply: D) -> Result<Option<Timestamp>, D::Error> {
-    Ok(Option::deserialize(reply).unwrap_or_default())
+/// Reads one of the last fields of a reply. Masters that do not know it yet end the reply before it.
+fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
+    reply: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(reply).unwrap_or_default())
 }
 
 /// Why a master is refused.

@@ -88,6 +88,8 @@ pub enum ProblemCause {
     NoLeader,
     /// The leader does not reach a master.
     MasterUnreachable,
+    /// A master does not reach the REST API of the leader.
+    CannotProxy,
     /// A master has no keys although the cluster has a CA.
     MasterWithoutKeys,
     /// A master reads an older feature level than others.
@@ -136,6 +138,7 @@ impl ProblemCause {
         match self {
             Self::NoLeader => "no leader is known, so changes are refused",
             Self::MasterUnreachable => "master is unreachable",
+            Self::CannotProxy => "master does not reach the REST API of the leader",
             Self::MasterWithoutKeys => "master has no keys of the cluster",
             Self::OlderMaster => "master is of an older feature level",
             Self::CutOff => "hardly any agent answers",
@@ -224,7 +227,7 @@ pub struct ClusterView<'a> {
 pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
     let ClusterView { state, agents, masters, .. } = view;
     let disks = masters.iter().flat_map(master_disk_problems);
-    let masters = masters.iter().filter_map(master_problem).chain(disks);
+    let masters = masters.iter().filter_map(master_problem).chain(disks).chain(proxy_problems(masters));
     let masters = masters.chain(masters_without_keys(state)).chain(older_masters(state));
     let masters = masters.chain(missing_agents::problem(view));
     let shared_hosts = Agent::shared_hosts(state.agents.values());
@@ -325,6 +328,29 @@ fn master_problem(master: &MasterStatus) -> Option<Problem> {
         host: None,
         agent: String::new(),
         is_unknown: false,
+    })
+}
+
+/// Returns the masters that cannot pass requests on to the leader.
+fn proxy_problems(masters: &[MasterStatus]) -> impl Iterator<Item = Problem> {
+    let leader = masters.iter().find(|master| master.leader).and_then(|master| master.info.as_ref());
+    masters.iter().filter(|master| master.cannot_proxy).filter_map(move |master| {
+        Some(Problem {
+            severity: Severity::Critical,
+            kind: ProblemKind::Master,
+            name: master.name(),
+            reason: format!(
+                "it does not reach the REST API of the leader at {}, so its clients get errors; to do: open that port to all \
+                 masters",
+                leader?.http
+            ),
+            since: None,
+            command: "clusterctl masters".to_owned(),
+            cause: ProblemCause::CannotProxy,
+            host: None,
+            agent: String::new(),
+            is_unknown: false,
+        })
     })
 }
 
@@ -788,11 +814,8 @@ fn is_problem(state: &State, wait: &Wait, now: Timestamp) -> bool {
         WaitCause::Health | WaitCause::OldTask => {
             is_late || state.unsettled_tasks(&wait.app).iter().any(|task| task.is_unhealthy())
         }
-        WaitCause::Dependency
-        | WaitCause::Start
-        | WaitCause::Readiness
-        | WaitCause::End
-        | WaitCause::Outdated => is_late,
+        WaitCause::Start => is_late || wait.has_failed_pull(),
+        WaitCause::Dependency | WaitCause::Readiness | WaitCause::End | WaitCause::Outdated => is_late,
     }
 }
 

@@ -3,6 +3,7 @@
 
 #![allow(missing_docs, reason = "tests")]
 
+mod closed_port;
 mod old_documents;
 mod refused_masters;
 mod startup;

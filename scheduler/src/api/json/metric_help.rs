@@ -79,6 +79,10 @@ const HELP: &[(&str, &str)] = &[
         "Longest time since the start for which the log's thread was busy at a stretch.",
     ),
     (
+        "gantry_master_cannot_proxy",
+        "Whether a master does not reach the REST API of the leader, so that its clients get errors.",
+    ),
+    (
         "gantry_master_disk_free_bytes",
         "Free space of the disk with the data of a master, when that one last answered.",
     ),
