@@ -7,7 +7,7 @@
 //! | waits for another one, and for no person | replaces it | | |
 //! | goes back | replaces it \* | replaces it \*, unless a failure has stopped it | |
 //! | creates or scales apps, and nothing else | | replaces it \* | |
-//! | waits for a person, fails its checks, finds no room or has not worked | replaces it \* | | |
+//! | waits for a person, fails its checks or pulls, finds no room or has not worked | replaces it \* | | |
 //!
 //! \* if the change names all apps of the deployment. The removal of all these apps replaces any deployment.
 //!
@@ -121,6 +121,7 @@ impl LockedChange<'_> {
         deployment.reverts.is_some()
             || needs_person(waits)
             || self.fails_checks(waits)
+            || waits.iter().any(Wait::has_failed_pull)
             || self.lacks_room(deployment, waits)
             || self.has_not_worked(deployment)
     }
@@ -168,16 +169,17 @@ mod tests {
     use serde_json::{Value, json};
     use spec::app::StoredApp;
     use spec::ids::AgentId;
+    use spec::image_pull::{progress_text, retry_text};
     use spec::protocol::TaskState;
     use uuid::Uuid;
 
     use super::*;
     use crate::feasibility::Reason;
     use crate::placement::QueueReport;
-    use crate::placement::fixture::{add_app, add_task, app, app_id, cluster};
+    use crate::placement::fixture::{add_app, add_task, app, app_id, cluster, update_task};
     use crate::state::{
-        DeploymentAction, DeploymentStep, Expect, FailureCause, GroupOriginals, LaunchDelay, Lock, PutApp,
-        Release, Reverted, TaskFailure,
+        Condition, DeploymentAction, DeploymentStep, Expect, FailureCause, GroupOriginals, LaunchDelay, Lock,
+        PutApp, Release, Reverted, TaskFailure,
     };
 
     const RELEASE: &[(ActionKind, &str)] = &[(ActionKind::RestartApplication, "/web")];
@@ -366,6 +368,21 @@ mod tests {
         let since = state.tasks[&task].condition_since.millis();
         let replaces = |millis: u64| answers(&state, &deployment(RELEASE), since + millis)[0];
         assert_eq!([STARTING_MILLIS - 1, STARTING_MILLIS].map(replaces), [false, true]);
+    }
+
+    /// The agent tries again for a minute, and a person corrects the name of the image sooner.
+    #[test]
+    fn a_new_definition_replaces_a_release_whose_image_was_not_pulled() {
+        let (pulling, failed) = (progress_text("web:2", None), retry_text("web:2", "no such host"));
+        for (progress, is_replaced) in [(pulling, false), (failed, true)] {
+            let mut state = upgrade(json!({}));
+            let new = state.apps[&app_id("/web")].app.clone();
+            let task = add_task(&mut state, &new, &AgentId::new("a"), &[]);
+            update_task(&mut state, &task, |task| {
+                (task.condition, task.progress) = (Condition::Staging, progress.as_str().into());
+            });
+            assert_eq!(answers(&state, &deployment(RELEASE), LATER), [is_replaced, true, false, false]);
+        }
     }
 
     /// A corrected group does not name the apps that its first version has removed.

@@ -3,6 +3,8 @@
 
 /// What the text begins with.
 const PULLING: &str = "pulling image ";
+/// What the text begins with after a failed attempt.
+const PULLING_AGAIN: &str = "pulling the image ";
 
 /// Returns the progress of a pull. `counts` are the numbers that change every second, such as `1 of 3 layers, 2 of 9 MiB`.
 pub fn progress_text(image: &str, counts: Option<&str>) -> String {
@@ -10,6 +12,16 @@ pub fn progress_text(image: &str, counts: Option<&str>) -> String {
         Some(counts) => format!("{PULLING}{image}: {counts}"),
         None => format!("{PULLING}{image}"),
     }
+}
+
+/// Returns the progress of a pull that has failed for this cause, and that the agent tries again.
+pub fn retry_text(image: &str, cause: &str) -> String {
+    format!("{PULLING_AGAIN}{image} again: {cause}")
+}
+
+/// Whether this is the progress of a pull that has failed, and that the agent tries again.
+pub fn is_retry(progress: &str) -> bool {
+    progress.starts_with(PULLING_AGAIN)
 }
 
 /// Returns the progress of a launch without the counts of a pull, for a log that gets a line for each change.
@@ -129,7 +141,9 @@ mod tests {
         let counts = progress_text("reg:5000/x:1", Some("1 of 3 layers, 2 of 9 MiB"));
         assert_eq!([&before, &counts].map(|text| without_counts(text)), [before.as_str(); 2]);
         assert_eq!(without_counts("not enough cpus: 1"), "not enough cpus: 1");
-        assert!(awaits_registry(&before) && awaits_registry("pulling the image again: no such host"));
+        let again = retry_text("web:2", "no such host");
+        assert!(awaits_registry(&before) && awaits_registry(&again));
+        assert!(is_retry(&again) && !is_retry(&before));
         assert!(!awaits_registry(&counts) && !awaits_registry(""));
     }
 }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use spec::app::UnreachableStrategy;
 use spec::ids::{AgentId, AppId, DeploymentId, TaskId};
-use spec::image_pull::awaits_registry;
+use spec::image_pull::{awaits_registry, is_retry};
 use spec::protocol::{HealthReport, ReadinessReport};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
@@ -126,6 +126,11 @@ impl Wait {
     /// Whether a deployment has stopped until a person decides how it goes on.
     pub fn needs_decision(&self) -> bool {
         matches!(self.cause, WaitCause::Failure | WaitCause::Promotion) && self.until.is_none()
+    }
+
+    /// Whether an agent has failed to pull the image of a task. It tries again for a minute before the task fails.
+    pub fn has_failed_pull(&self) -> bool {
+        self.cause == WaitCause::Start && self.progress.as_deref().is_some_and(is_retry)
     }
 
     /// Returns the reason, and what a person has to do if the wait has advice.
@@ -823,8 +828,8 @@ fn health_reason(task: &Task) -> String {
     let check = task.app.health_checks.get(result.check as usize);
     let or_starting = match cause.ends_with("connection refused") {
         true if check.is_some_and(|check| check.port.is_some()) => {
-            ": the app does not listen there, or not yet. The number is `port` of the health check; `portIndex` in its place \
-             asks a port that the task has"
+            ": the app does not listen there, or not yet. To ask the port that the task was given, remove `port` from the \
+             health check"
         }
         true => ": the app does not listen there, or not yet",
         false => "",
@@ -838,11 +843,7 @@ fn grace_text(task: &Task, result: &HealthReport) -> String {
     let check = check.filter(|_| result.consecutive_failures == 0);
     let text = check.and_then(|check| {
         let (seconds, grace) = (check.failing_task_ends_after_seconds()?, check.grace_period_seconds);
-        let failures = check.failures_to_end_task()?;
-        Some(format!(
-            "; if this lasts, the task is ended about {seconds} s after its start, with failure number {failures} after the \
-             first {grace} s (`gracePeriodSeconds`)"
-        ))
+        Some(format!("; if this lasts, the task is ended about {seconds} s after its start (`gracePeriodSeconds` is {grace})"))
     });
     text.unwrap_or_default()
 }

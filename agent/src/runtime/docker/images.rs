@@ -14,7 +14,7 @@ use bollard::models::CreateImageInfo;
 use bollard::query_parameters::{CreateImageOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptions};
 use futures_util::StreamExt;
 use ring::digest;
-use spec::image_pull::{PullFailure, progress_text};
+use spec::image_pull::{PullFailure, progress_text, retry_text};
 use system::clock;
 use system::disk_space::DiskSpace;
 use tokio::sync::watch;
@@ -187,7 +187,7 @@ impl Images {
     ) -> Result<(), RuntimeError> {
         let image = with_tag(image);
         progress(&progress_text(&image, None));
-        with_retries(progress, || self.pull_once(&image, login.clone(), progress)).await
+        with_retries(&image, progress, || self.pull_once(&image, login.clone(), progress)).await
     }
 
     /// Pulls an image, or joins the pull of the same image that is already in progress.
@@ -268,7 +268,7 @@ impl Images {
 }
 
 /// Repeats a pull that fails for a reason which may pass by itself, with growing pauses. Each attempt reads the logins anew.
-async fn with_retries<F>(progress: &ProgressFn, pull: impl Fn() -> F) -> Result<(), RuntimeError>
+async fn with_retries<F>(image: &str, progress: &ProgressFn, pull: impl Fn() -> F) -> Result<(), RuntimeError>
 where
     F: Future<Output = Result<(), RuntimeError>>,
 {
@@ -281,7 +281,7 @@ where
             return pulled;
         }
         let cause = reason.split_once(": ").map_or(reason.as_str(), |(_, cause)| cause);
-        progress(&format!("pulling the image again: {cause}"));
+        progress(&retry_text(image, cause));
         sleep(pause.min(left)).await;
         pause *= 2;
     }
@@ -464,7 +464,7 @@ mod tests {
                 std::future::ready(Err(RuntimeError::Failed(reason.to_owned())))
             };
             let progress: ProgressFn = Arc::new(|_: &str| {});
-            assert_eq!(with_retries(&progress, pull).await.unwrap_err().to_string(), reason);
+            assert_eq!(with_retries("web:2", &progress, pull).await.unwrap_err().to_string(), reason);
             assert_eq!(*attempts.lock().unwrap(), expected, "{reason}");
         }
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use spec::ids::GroupId;
+use spec::image_pull::{progress_text, retry_text};
 use spec::policy::{GroupLimits, Policy};
 use spec::protocol::MachineConditions;
 use spec::runtime::RuntimeKind;
@@ -160,6 +161,24 @@ fn an_app_that_fails_its_first_checks_is_a_notice_before_it_is_critical() {
         let problem = found(&cluster, false).into_iter().next();
         assert_eq!(problem.as_ref().map(|problem| problem.severity), severity, "{problem:?}");
         assert!(problem.is_none_or(|problem| problem.reason.contains("connection refused")));
+    }
+}
+
+/// The task fails only after a minute of further attempts.
+#[test]
+fn an_image_that_was_not_pulled_is_a_problem_from_the_first_attempt_on() {
+    let (mut cluster, id) = (TestCluster::new(1, 1), app_id("/web"));
+    cluster.hanging.insert(id.clone());
+    cluster.deploy(vec![web(json!({"instances": 1}))]);
+    cluster.run(2_000);
+    let task = cluster.state.tasks_of(&id).next().expect("a task").clone();
+    for (message, count) in [(progress_text("web:2", None), 0), (retry_text("web:2", "no such host"), 1)] {
+        let report = cluster.report_of(&task, TaskState::Staging, true);
+        let reports = vec![TaskReport { message, ..report }];
+        cluster.apply(vec![Command::Report { agent: task.agent.clone(), complete: false, reports }]);
+        let problems = found(&cluster, false);
+        assert_eq!(problems.len(), count, "{problems:?}");
+        assert!(problems.iter().all(|problem| problem.reason.contains("web:2 again: no such host")));
     }
 }
 

@@ -97,8 +97,8 @@ fn causes_of_old_tasks_come_after_those_of_corrected_ones() {
 #[test]
 fn a_check_whose_failures_do_not_count_yet_says_when_the_task_is_ended() {
     // The checks begin after 5 s and are 60 s apart, and the third failure after 300 s ends the task.
-    let grace = "; if this lasts, the task is ended about 425 s after its start, with failure number 3 after the first \
-                 300 s (`gracePeriodSeconds`)";
+    let grace =
+        "; if this lasts, the task is ended about 425 s after its start (`gracePeriodSeconds` is 300)";
     for (failures, failures_max, expected) in [(0, 2, grace), (1, 2, ""), (0, 0, "")] {
         let mut checks = check("HTTP");
         checks[0]["maxConsecutiveFailures"] = json!(failures_max);
