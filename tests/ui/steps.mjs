@@ -47,6 +47,8 @@ export async function deploy(page) {
   const written = '{"id": "/shop/web", "cmd": "true", "memory": 32}';
   await page.locator('#document').fill(`cat > web.json <<'END'\n${written}\nEND\nclusterctl deploy web.json\n`);
   await page.locator('.editor .warning', { hasText: 'memory' }).waitFor();
+  await page.getByRole('button', { name: 'Correct or remove the field first', disabled: true }).waitFor();
+  await page.locator('#document').fill('{"id": "/shop/web", "cmd": "true", "note": "ask Ann"}');
   await page.getByRole('button', { name: 'Deploy in spite of the warning' }).waitFor();
   await page.locator('#document').fill('services:\n  web:\n    image: nginx\n');
   await page.locator('.plan').getByRole('link', { name: '/docs/from-compose' }).waitFor();

@@ -56,6 +56,8 @@ const VALUE_CHARS_MAX: usize = 200;
 const DEPENDENCIES_SHOWN: usize = 5;
 /// Number of apps with the same DNS name that are named.
 const SHARED_NAMES_SHOWN: usize = 5;
+/// Number of agents with persistent volumes of an app that are named.
+const DATA_AGENTS_SHOWN: usize = 10;
 /// Number of apps of which a deployment says how they go back.
 const APPS_COMPARED_MAX: usize = 5;
 
@@ -153,7 +155,8 @@ fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> Vec<Action> {
         let effect = format!("Replaces every task, within the bounds of its upgrade strategy.{gap}");
         let command = format!("clusterctl restart {id}");
         offered.push(Action::new("Restart", effect, "POST", format!("{url}/restart"), command));
-        let effect = format!("Ends its {}. The definition is kept.", count(instances as usize, "task"));
+        let kept = if has_data(context.state, &entry.app) { "and the data are" } else { "is" };
+        let effect = format!("Ends its {}. The definition {kept} kept.", count(instances as usize, "task"));
         offered.push(scale("Suspend", effect, 0));
     } else {
         let before = entry.versions.iter().rev().map(|app| app.instances).find(|instances| *instances > 0);
@@ -521,6 +524,28 @@ fn tasks(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
             }
             (shown.links)
             (last_ended(context, entry))
+            (volumes(context.state, app))
+        }
+    }
+}
+
+/// Says which persistent volumes an app has, and on which machines; nothing if it has none.
+fn volumes(state: &State, app: &App) -> Markup {
+    let sizes = app.persistent_volumes().map(|(path, volume)| format!("{path} ({} MiB)", volume.size));
+    let sizes: Vec<String> = sizes.collect();
+    let agents: BTreeSet<&AgentId> = state.volume_claims(&app.id).map(|claim| &claim.agent).collect();
+    html! {
+        @if !sizes.is_empty() {
+            p data-key="volumes" {
+                "Each task has data that stays on its machine, also while the app is suspended: " (sizes.join(", ")) "."
+                @for (number, id) in agents.iter().take(DATA_AGENTS_SHOWN).enumerate() {
+                    (if number == 0 { " It is on " } else { ", " })
+                    a href=(agent_url(id)) { (agent_hostname(state.agents.get(*id).map(AsRef::as_ref), id)) }
+                }
+                @if agents.len() > DATA_AGENTS_SHOWN { " and others" }
+                @if !agents.is_empty() { "." }
+                " Such an app keeps the CPUs, memory and disk that it was created with."
+            }
         }
     }
 }

@@ -76,6 +76,9 @@ const OF_DOCKER = [
 /** What a warning says of a field that the masters do not keep. */
 const NOT_KEPT = '" is not a field of ';
 
+/** What a warning says of a field that is most likely misspelt: `MEANT` in violation.rs. */
+const MISSPELT = '; did you mean ';
+
 /** Returns the list that has all of these apps, those that were changed last at the top. */
 function listOf(ids) {
   const groups = ids[0].split('/').slice(0, -1);
@@ -156,20 +159,21 @@ function checkDocument(form) {
     // Room may come, for example when an agent is back.
     const lacksRoom = answer.ok && plan.apps?.some(({ noRoom }) => noRoom);
     if (!document.hidden && lacksRoom) timer = setTimeout(check, 10000);
-    button.disabled = !answer.ok;
     command.textContent = deletesData(plan) ? `${line} --wipe` : line;
     output.classList.toggle('error', !answer.ok);
     const others = answer.status === 0 ? '\nOther masters do not have what you have typed: copy it before you go there.' : '';
     const shown = answer.ok ? planText(plan) : errorText(text.value, plan) + others;
     // Screen readers read each change aloud.
     if (output.textContent !== shown) output.replaceChildren(...linked(shown));
-    // Marathon accepts fields that it does not know, so a wrong name is no error. The person has to see it all the same.
+    // Masters accept fields that they do not know, as Marathon does. Misspelt ones are refused here, as by the verb `deploy`.
     warning.textContent = answer.ok ? warningText(answer.warning) : '';
+    const isMisspelt = warning.textContent.includes(MISSPELT);
+    button.disabled = !answer.ok || isMisspelt;
     const label = (warning.textContent && `${name} in spite of the warning`) || (lacksRoom && `${name} although room is missing`);
-    button.textContent = label || name;
+    button.textContent = isMisspelt ? 'Correct or remove the field first' : label || name;
     // What was in the way when the person sent the document.
     const isKnown = warning.textContent === known && button.textContent === knownLabel;
-    const isWanted = isSent && answer.ok && (!label || isKnown);
+    const isWanted = isSent && !button.disabled && (!label || isKnown);
     isSent = false;
     if (isWanted) form.requestSubmit();
   }

@@ -69,10 +69,13 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
                 }
             };
             let edited = Some((id.to_string(), entity_tag(context.state, id.as_str())));
-            // The app gets back the ports that the masters have assigned, so the document does not have to name them. It always
-            // names the number of tasks: without it the app would keep the one that it has.
+            // The app gets back the service ports that it had, in their order. So the document has to name them only if tasks listen
+            // there, or if the removal of one would give its number to the next. It always names the number of tasks: without it
+            // the app would keep the one that it has.
+            let names_ports = app.require_ports || app.ports().len() > 1;
             let read = |document: &Value| {
-                let app = context.state.with_service_ports(spec::app::create(document, &rules).ok()?)?;
+                let app = spec::app::create(document, &rules).ok()?;
+                let app = if names_ports { Arc::new(app) } else { context.state.with_service_ports(app)? };
                 Some((document["instances"].clone(), app))
             };
             (title, edited, shortened(context.principal.visible_fields(&app), read))

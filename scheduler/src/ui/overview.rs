@@ -178,7 +178,7 @@ pub(super) fn progress(deployment: &Deployment, now: Timestamp) -> Markup {
         } @else if deployment.awaited().is_some() {
             (badge("blue", "waiting"))
         } @else {
-            (badge("blue", "running")) " step " (deployment.current_step + 1) " of " (deployment.steps.len())
+            (badge("blue", "deploying")) " step " (deployment.current_step + 1) " of " (deployment.steps.len())
         }
         " " span.quiet { "since " (age(since, now)) }
     }

@@ -1,5 +1,7 @@
 //! Tests of the list of apps.
 
+use spec::features::Features;
+
 use super::*;
 
 /// People search from within a group, and paste names with spaces around them.
@@ -151,4 +153,34 @@ fn the_example_of_a_new_app_replaces_no_other_one() {
     add_app(&mut state, app("/hello", json!({})));
     let html = page(&state, "/ui/new-app");
     assert!(html.contains("&quot;id&quot;: &quot;/hello-2&quot;"), "{html}");
+}
+
+/// Without its number a port would get that of one which was removed before it, and a copy of the document any number.
+#[test]
+fn the_editor_names_the_numbers_of_ports_that_are_fixed_or_several() {
+    let port = |number: u16| json!({"port": number, "protocol": "tcp"});
+    for (ports, is_required, is_named) in [
+        (json!([port(19_500)]), false, false),
+        (json!([port(19_500)]), true, true),
+        (json!([port(19_499), port(19_500)]), false, true),
+    ] {
+        let mut state = cluster(&[]);
+        add_app(&mut state, app("/web", json!({"portDefinitions": ports, "requirePorts": is_required})));
+        let html = page(&state, "/ui/edit-app/web");
+        assert!(!html.contains("backoffFactor"), "{html}");
+        assert_eq!(html.contains("&quot;port&quot;: 19500"), is_named, "{html}");
+    }
+}
+
+#[test]
+fn the_page_of_an_app_names_its_persistent_volumes_and_says_that_suspending_keeps_them() {
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 100}});
+    let document = json!({"id": "/db", "cmd": "serve", "container": {"type": "MESOS", "volumes": [volume]}});
+    let mut state = cluster(&[]);
+    add_app(&mut state, spec::app::create(&document, &Features::default()).unwrap());
+    add_app(&mut state, app("/web", json!({})));
+    for text in ["suspended: data (100 MiB).", "The definition and the data are kept."] {
+        assert!(page(&state, "/ui/app/db").contains(text), "{text}");
+        assert!(!page(&state, "/ui/app/web").contains(text), "{text}");
+    }
 }
