@@ -138,6 +138,12 @@ impl MasterDialer {
             (Err(error), Some(token)) if is_unknown_master(&error) && current.is_of_other_ca(token) => {
                 return Ok(Err(join_request(token)));
             }
+            (Err(error), _) if is_unknown_master(&error) => {
+                return Err(io::Error::other(
+                    "the master has a CA that this agent does not know: if its cluster was restored with other or older keys, \
+                     start the agent with a new --token",
+                ));
+            }
             (dialed, _) => dialed?.0,
         };
         match (stream.receive_status().await?, token) {

@@ -61,7 +61,8 @@ pub struct DevArgs {
     /// ports that --ports does not name.
     #[arg(long, value_name = "FROM-TO[,FROM-TO]")]
     pub fixed_ports: Option<String>,
-    /// Address of the DNS resolver for tasks, port 53; a free loopback address by default.
+    /// Address of the DNS resolver for tasks, port 53; a free loopback address by default. For containers it also
+    /// listens on Docker's bridge.
     #[arg(long, value_name = "IP")]
     pub resolver_ip: Option<IpAddr>,
     #[command(flatten)]
@@ -296,7 +297,8 @@ pub struct AgentArgs {
     /// checked as often, but at least every 5 s.
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub usage_interval: Duration,
-    /// Address of the DNS resolver for tasks, port 53; a free loopback address by default.
+    /// Address of the DNS resolver for tasks, port 53; a free loopback address by default. For containers it also
+    /// listens on Docker's bridge.
     #[arg(long, value_name = "IP")]
     pub resolver_ip: Option<IpAddr>,
     /// Do not run a DNS resolver: tasks use the resolvers of the machine.

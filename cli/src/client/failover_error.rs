@@ -82,8 +82,10 @@ impl FailoverErrors {
     pub fn to_error(&self) -> anyhow::Error {
         const CURE: &str = "A majority of the masters has to run and to reach each other; \
                             `clusterctl masters` shows which do not";
-        match &self.last_refusal {
-            Some(message) if self.lacks_agent || self.has_leader => anyhow!("{message}"),
+        if let Some(message) = self.last_refusal.as_ref().filter(|_| self.lacks_agent || self.has_leader) {
+            return anyhow!("{message}");
+        }
+        match self.last_refusal.as_ref().map(|message| message.trim_end_matches('.')) {
             Some(message) if self.unanswered.is_empty() => NoLeader(format!("{message}. {CURE}")).into(),
             Some(message) => {
                 NoLeader(format!("{message}; no answer from {}. {CURE}", self.unanswered_list())).into()

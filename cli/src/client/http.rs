@@ -568,6 +568,9 @@ fn error_text(status: StatusCode, body: &Value, document: &Value, method: &Metho
     let list = LISTS.iter().find(|(object, _)| status == StatusCode::NOT_FOUND && path.starts_with(object));
     let told = line.trim_end_matches('.');
     match list {
+        _ if told == "URI not found" => "the master that was asked, or the leader, is of an earlier release that does not \
+                                         have this command: upgrade the masters. `clusterctl masters` shows their releases"
+            .to_owned(),
         // `PUT` creates a missing app, so the app exists and lacks the version that `rollback` has named.
         Some(_) if method == Method::PUT && path.starts_with("/v2/apps/") => {
             let app = path.trim_start_matches("/v2/apps").split('?').next().unwrap_or_default();
@@ -730,6 +733,8 @@ mod tests {
             let missing = missing("It does not exist.", Method::GET, path);
             assert_eq!(missing, format!("It does not exist; `clusterctl {list}` lists what there is"));
         }
+        let unknown = missing("URI not found", Method::GET, "/v1/status/a");
+        assert!(unknown.contains("is of an earlier release"), "{unknown}");
         let secret = "There is no secret 'a': `clusterctl secret list` shows all";
         assert_eq!(missing(secret, Method::DELETE, "/v1/secrets/a"), secret);
         let running = json!({"message": "Deployment d1 is not stopped"});

@@ -806,8 +806,8 @@ impl DeploymentReport {
                  versions {app}"
             ),
             WaitResult::Unstable { app: unstable } => format!(
-                "deployment {id} was complete, but a task of {unstable} ended soon after it had started. It \
-                 is started again; to see the failures: clusterctl status {app}"
+                "tasks of {unstable} end soon after they have started. They are started again until you deploy a \
+                 corrected file; to see the failures: clusterctl status {app}"
             ),
             WaitResult::Stopped { app, reason } => format!(
                 "the release of {app} is stopped: {reason}. The app goes on with its old definition. To go back: \

@@ -358,7 +358,7 @@ fn version_run(entry: &AppEntry, task: &Task) -> Timestamp {
 
 fn versions(state: &State, entry: &AppEntry, tasks: &[&Arc<Task>], now: Timestamp) -> Vec<VersionJson> {
     let mut running: BTreeMap<Timestamp, usize> = BTreeMap::new();
-    for task in tasks {
+    for task in tasks.iter().filter(|task| task.started_at.is_some()) {
         *running.entry(version_run(entry, task)).or_default() += 1;
     }
     let verdicts = state.version_verdicts(entry, now);
