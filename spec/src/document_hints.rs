@@ -54,9 +54,8 @@ const OTHER_RUN_NAMES: [(&str, &str); 5] = [
     ("container", "`docker` and `volumes` without `container`"),
 ];
 /// Fields of Docker Compose that apps have no field for, and what takes their place.
-const WITHOUT_FIELD: [(&str, &str); 3] = [
+const WITHOUT_FIELD: [(&str, &str); 2] = [
     ("build", "build the image before, and push it to a registry"),
-    ("container_name", "others find an app by the name of its id"),
     ("restart", "an app is always started again, and work that ends is a job"),
 ];
 /// Fields of Docker Compose, and the parameters of Docker that take their place.
@@ -533,10 +532,10 @@ mod tests {
 
     #[test]
     fn a_field_of_compose_that_apps_have_nothing_for_is_ignored_and_says_why() {
-        for (other, instead) in WITHOUT_FIELD {
+        for (other, instead) in WITHOUT_FIELD.into_iter().chain(AS_PARAMETERS) {
             let unknown = crate::app::unknown_fields(&json!({"id": "/a", "cmd": "x", other: "y"}));
             assert!(unknown.len() == 1 && !unknown[0].is_misspelt_field(), "{other}: {unknown:?}");
-            assert!(unknown[0].message.ends_with(instead), "{other}: {unknown:?}");
+            assert!(unknown[0].message.split_once("; ").unwrap().1.contains(instead), "{other}: {unknown:?}");
         }
     }
 

@@ -6,13 +6,13 @@ use scheduler::master_options::MasterOptions;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 
-/// Waits until the leader lists a problem, or none, and returns the first one.
-async fn first_problem(leader: &Master, is_expected: bool) -> Value {
+/// Waits until the problems that the leader lists are as expected, and returns them. A master that has just joined may be one, too.
+async fn problems(leader: &Master, is_expected: impl Fn(&Value) -> bool) -> Value {
     let found = async {
         loop {
-            let status = request(leader.cluster().options.http, "GET", "/v1/status").await.json();
-            if status["problems"][0].is_object() == is_expected {
-                return status["problems"][0].clone();
+            let mut status = request(leader.cluster().options.http, "GET", "/v1/status").await.json();
+            if is_expected(&status["problems"]) {
+                return status["problems"].take();
             }
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
@@ -32,8 +32,8 @@ async fn a_master_that_does_not_reach_the_rest_api_of_the_leader_is_a_problem_un
     let follower = Master::start(setup(options("m2"), dirs[1].path(), join)).await.unwrap();
 
     let cause = format!("does not reach the REST API of the leader at {address}");
-    let problem = first_problem(&leader, true).await;
-    assert!(problem["name"] == "m2" && problem["reason"].as_str().unwrap().contains(&cause), "{problem}");
+    let listed = problems(&leader, |listed| listed.to_string().contains(&cause)).await;
+    assert_eq!(listed[0]["name"], "m2", "{listed}");
     let metrics = request(leader.cluster().options.http, "GET", "/metrics").await.body;
     let is_raised = |line: &&str| line.starts_with("gantry_master_cannot_proxy{") && line.ends_with(" 1");
     let raised: Vec<&str> = metrics.lines().filter(is_raised).collect();
@@ -44,5 +44,5 @@ async fn a_master_that_does_not_reach_the_rest_api_of_the_leader_is_a_problem_un
     assert_eq!(request(http, "GET", "/v2/apps").await.status, 502, "as Marathon answers");
 
     let _open = closed.listen(64).unwrap();
-    first_problem(&leader, false).await;
+    problems(&leader, |listed| listed.as_array().is_some_and(Vec::is_empty)).await;
 }

@@ -126,7 +126,7 @@ fn a_check_that_is_refused_at_a_port_by_number_names_the_field() {
         let (agent, reports) = (task.agent.clone(), vec![report]);
         cluster.apply(vec![Command::Report { agent, complete: false, reports }]);
         let reason = task_reason(&cluster.state, &cluster.state.tasks[&task.id]).expect("a reason");
-        assert_eq!(reason.contains("`port` of the health check"), is_named, "{reason}");
+        assert_eq!(reason.contains("remove `port` from the health check"), is_named, "{reason}");
     }
 }
 
