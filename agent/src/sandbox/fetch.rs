@@ -40,6 +40,9 @@ use crate::runtime::process::user::{UnixUser, run_as};
 const TOTAL_MAX: Duration = Duration::from_secs(FETCH_SECONDS_MAX);
 const SILENCE_MAX: Duration = Duration::from_secs(FETCH_SILENCE_SECONDS_MAX);
 
+/// Longest reason of a failure. It is logged, and may repeat what a server has sent, such as a name in an archive.
+const REASON_CHARS_MAX: usize = 500;
+
 /// Memory for unpacking an `.xz` file, in KiB. `xz` needs 9 MiB with its default options.
 const XZ_KIB_MAX: u32 = 10 << 10;
 /// The same for the few files that [`LARGE_XZ`] admits at once. `xz -9` needs 65 MiB; the header of a file may ask for 4 GiB.
@@ -140,7 +143,8 @@ pub async fn fetch(
         let taken = taken.map_err(|error| {
             let is_limited = error.kind() == io::ErrorKind::FileTooLarge && bytes_max != u64::MAX;
             let hint = format!("; the app asks for {} MiB of `disk`", bytes_max >> 20);
-            let reason = format!("{error}{}", if is_limited { hint.as_str() } else { "" });
+            let text: String = error.to_string().chars().take(REASON_CHARS_MAX).collect();
+            let reason = format!("{text}{}", if is_limited { hint.as_str() } else { "" });
             let too_large = error.get_ref().and_then(|inner| inner.downcast_ref::<TooLargeForDisk>());
             FetchError {
                 uri: public_part(&artifact.uri),

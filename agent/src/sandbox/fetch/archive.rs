@@ -44,7 +44,7 @@ pub(crate) struct Destination<'a> {
     pub(super) dir: &'a ConfinedDir,
     pub(super) left: ArchiveLimits,
     /// Ends the unpacking. It runs in a thread of its own, which goes on when its task is gone.
-    pub(super) cancelled: CancellationToken,
+    cancelled: CancellationToken,
 }
 
 impl<'a> Destination<'a> {
@@ -67,6 +67,12 @@ impl<'a> Destination<'a> {
         self.dir.create_directories(path.parent().unwrap_or(Path::new(""))).map(drop)
     }
 
+    /// Returns a reader that fails once the unpacking is cancelled. A decoder needs one on each side: it can read for minutes
+    /// without any output, and have much output for a few bytes.
+    pub(super) fn cancellable<R: Read>(&self, reader: R) -> Cancellable<R> {
+        Cancellable(reader, self.cancelled.clone())
+    }
+
     /// Counts bytes of the content.
     fn take_bytes(&mut self, bytes: u64) -> io::Result<()> {
         self.left.bytes = self.left.bytes.checked_sub(bytes).ok_or_else(too_large)?;
@@ -76,9 +82,18 @@ impl<'a> Destination<'a> {
     /// Copies everything from a reader into a file, and counts it.
     pub(super) fn copy(&mut self, reader: impl Read, to: &mut File) -> io::Result<()> {
         let left = Cell::new(self.left.bytes);
-        let copied =
-            io::copy(&mut LimitedReader { reader, left: &left, cancelled: self.cancelled.clone() }, to)?;
+        let copied = io::copy(&mut LimitedReader { reader: self.cancellable(reader), left: &left }, to)?;
         self.take_bytes(copied)
+    }
+}
+
+/// See [`Destination::cancellable`].
+pub(super) struct Cancellable<R>(R, CancellationToken);
+
+impl<R: Read> Read for Cancellable<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        check_not_cancelled(&self.1)?;
+        self.0.read(buffer)
     }
 }
 
@@ -104,27 +119,43 @@ pub(super) fn extract(
         ..LIMITS
     };
     let into = &mut Destination::new(dir, limits, cancelled);
-    let lower = name.to_string_lossy().to_lowercase();
-    let ends_with = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(ending));
     file.rewind()?;
-    let unpacked = if ends_with(&[".zip"]) {
-        zip::unpack(file, into)
-    } else if ends_with(&[".tar"]) {
-        unpack(BufReader::new(file), into)
-    } else if ends_with(&[".tar.gz", ".tgz"]) {
-        unpack(MultiGzDecoder::new(file), into)
-    } else if ends_with(&[".tar.bz2", ".tbz2"]) {
-        unpack(MultiBzDecoder::new(file), into)
-    } else if ends_with(&[".tar.xz", ".txz"]) {
-        unpack(read_xz(BufReader::new(file), xz_kib_max), into)
-    } else if ends_with(&[".gz"]) {
-        into.copy(MultiGzDecoder::new(file), &mut dir.replace(&name.with_extension(""), 0o644)?)
-    } else {
-        Ok(())
+    let unpacked = match has_ending(name, &[".zip"]) {
+        true => zip::unpack(file, into),
+        false => unpack_stream(name, file, xz_kib_max, into),
     };
     unpacked.map_err(|error| io::Error::new(error.kind(), format!("unpacking failed: {error}")))?;
     let entries = (limits.entries - into.left.entries) as u64;
     Ok((limits.bytes - into.left.bytes).max(entries * BYTES_PER_ENTRY))
+}
+
+fn has_ending(name: &Path, endings: &[&str]) -> bool {
+    let lower = name.to_string_lossy().to_lowercase();
+    endings.iter().any(|ending| lower.ends_with(ending))
+}
+
+/// Unpacks a file of one of the formats that are read from the beginning to the end.
+fn unpack_stream(
+    name: &Path,
+    file: impl Read,
+    xz_kib_max: u32,
+    into: &mut Destination<'_>,
+) -> io::Result<()> {
+    let packed = BufReader::new(into.cancellable(file));
+    if has_ending(name, &[".tar"]) {
+        unpack(packed, into)
+    } else if has_ending(name, &[".tar.gz", ".tgz"]) {
+        unpack(MultiGzDecoder::new(packed), into)
+    } else if has_ending(name, &[".tar.bz2", ".tbz2"]) {
+        unpack(MultiBzDecoder::new(packed), into)
+    } else if has_ending(name, &[".tar.xz", ".txz"]) {
+        unpack(read_xz(packed, xz_kib_max), into)
+    } else if has_ending(name, &[".gz"]) {
+        let mut unpacked = into.dir.replace(&name.with_extension(""), 0o644)?;
+        into.copy(MultiGzDecoder::new(packed), &mut unpacked)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the content of an `.xz` file. A file that needs more than `kib_max` KiB of memory is an error.
@@ -154,7 +185,7 @@ impl<R: Read> Read for FullReads<R> {
 pub(crate) fn unpack(reader: impl Read, into: &mut Destination<'_>) -> io::Result<()> {
     let header_bytes = into.left.header_bytes;
     let left = Cell::new(header_bytes);
-    let mut archive = Archive::new(LimitedReader { reader, left: &left, cancelled: into.cancelled.clone() });
+    let mut archive = Archive::new(LimitedReader { reader: into.cancellable(reader), left: &left });
     for entry in archive.entries()? {
         let mut entry = entry?;
         into.take_bytes((header_bytes - left.get()).saturating_sub(FREE_HEADER_BYTES))?;
@@ -167,16 +198,14 @@ pub(crate) fn unpack(reader: impl Read, into: &mut Destination<'_>) -> io::Resul
     Ok(())
 }
 
-/// A reader that fails after `left` bytes, and when the unpacking is cancelled.
+/// A reader that fails after `left` bytes.
 struct LimitedReader<'a, R> {
     reader: R,
     left: &'a Cell<u64>,
-    cancelled: CancellationToken,
 }
 
 impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        check_not_cancelled(&self.cancelled)?;
         let length = self.reader.read(buffer)?;
         self.left.set(self.left.get().checked_sub(length as u64).ok_or_else(too_large)?);
         Ok(length)
@@ -305,6 +334,27 @@ mod tests {
             }
         });
         assert!(error.as_deref().is_some_and(|error| error.contains("too large")), "{error:?}");
+    }
+
+    /// Millions of empty streams take minutes, and have no output.
+    #[test]
+    fn a_cancelled_unpacking_reads_no_more_of_its_archive() {
+        /// Returns empty streams, and cancels the unpacking at once.
+        struct EmptyStreams(io::Cursor<Vec<u8>>, CancellationToken);
+        impl Read for EmptyStreams {
+            fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+                assert!(!self.1.is_cancelled(), "it reads on");
+                self.1.cancel();
+                self.0.read(buffer)
+            }
+        }
+        let (into, cancelled) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        let dir = ConfinedDir::open(into.path()).unwrap();
+        let empty = GzEncoder::new(Vec::new(), Compression::fast()).finish().unwrap();
+        let streams = EmptyStreams(io::Cursor::new(empty.repeat(10_000)), cancelled.clone());
+        let into = &mut Destination::new(&dir, SMALL, cancelled);
+        let error = unpack_stream(Path::new("a.tgz"), streams, 0, into).unwrap_err();
+        assert!(error.to_string().contains("no task waits"), "{error}");
     }
 
     #[test]

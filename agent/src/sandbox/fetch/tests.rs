@@ -455,3 +455,16 @@ async fn unpacking_ends_with_its_fetch() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(size() < at_end + MIB, "{at_end} bytes have become {}", size());
 }
+
+#[tokio::test]
+async fn a_long_name_in_an_archive_makes_no_long_message() {
+    let (fixture, mut archive, mut header) =
+        (FetchFixture::new(), tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    header.set_entry_type(tar::EntryType::Fifo);
+    header.set_mode(0o644);
+    header.set_size(0);
+    archive.append_data(&mut header, "x".repeat(100_000), std::io::empty()).unwrap();
+    let artifacts = [artifact(&fixture.file("long.tar", &archive.into_inner().unwrap()))];
+    let error = fixture.fetch(&artifacts).await.unwrap_err();
+    assert!(error.contains("xxx") && error.len() < 2 * REASON_CHARS_MAX, "{} bytes", error.len());
+}

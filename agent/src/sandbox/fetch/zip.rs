@@ -37,9 +37,10 @@ pub(crate) fn unpack(file: File, destination: &mut Destination<'_>) -> io::Resul
             continue;
         }
         let data = archive.get_entry(entry.wayfinder()).map_err(io::Error::other)?;
+        let packed = destination.cancellable(data.reader());
         let content: Box<dyn Read + '_> = match entry.compression_method() {
-            CompressionMethod::STORE => Box::new(data.verifying_reader(data.reader())),
-            CompressionMethod::DEFLATE => Box::new(data.verifying_reader(DeflateDecoder::new(data.reader()))),
+            CompressionMethod::STORE => Box::new(data.verifying_reader(packed)),
+            CompressionMethod::DEFLATE => Box::new(data.verifying_reader(DeflateDecoder::new(packed))),
             _ => return Err(other(&path, "is compressed by a method other than deflate")),
         };
         if mode.is_symlink() {
