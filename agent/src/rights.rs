@@ -54,6 +54,7 @@ pub(crate) fn apply(
     violations.extend(rights.policy.joined_containers(&request.app));
     violations.extend(rights.policy.taken_names(&request.app));
     violations.extend(rights.policy.changed_mounts(&request.app));
+    violations.extend(rights.policy.many_log_files(&request.app));
     if let Some(violation) = violations.into_iter().next() {
         return Err(RuntimeError::Unsupported(visible_message(&violation.message, &request.app)));
     }

@@ -146,6 +146,8 @@ limits! {
     /// default. They are outside of its sandbox, so its `disk` does not count them. 422 beyond, unless the policy of the
     /// group lists the parameter.
     DOCKER_LOG_BYTES_MAX: u64 = 100 << 20;
+    /// Number of these files. The time of a rotation grows with it.
+    DOCKER_LOG_FILES_MAX: u64 = 100;
     /// Bytes of a log that wait in the memory of the Docker Engine (`max-buffer-size`), which no limit of the container
     /// counts. 422 beyond, as above.
     DOCKER_LOG_BUFFER_BYTES_MAX: u64 = 32 << 20;

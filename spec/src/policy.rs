@@ -8,7 +8,9 @@ use std::path::{Component, Path};
 
 use crate::app::{App, Container, ContainerType, DockerParameter, IpcMode, NetworkMode, Volume, docker_size};
 use crate::ids::{AppId, GroupId};
-use crate::limits::{DOCKER_LOG_BUFFER_BYTES_MAX, DOCKER_LOG_BYTES_MAX, DOCKER_STOP_SECONDS_MAX};
+use crate::limits::{
+    DOCKER_LOG_BUFFER_BYTES_MAX, DOCKER_LOG_BYTES_MAX, DOCKER_LOG_FILES_MAX, DOCKER_STOP_SECONDS_MAX,
+};
 use crate::resources::Resources;
 use crate::violation::Violation;
 
@@ -309,6 +311,28 @@ impl Policy {
                 self.check_permission(
                     "/container/docker/parameters",
                     Permission::Privileged,
+                    &what,
+                    &mut found,
+                );
+            }
+        }
+        found.list
+    }
+
+    /// Returns the options with which a container keeps more log files than allowed, unless this policy lists them. Each file holds a
+    /// line, however small `max-size` is, and the Docker Engine renames all of them at each rotation.
+    pub fn many_log_files(&self, app: &App) -> Vec<Violation> {
+        let mut found = PolicyViolations { app: &app.id, list: Vec::new() };
+        let options = docker_parameters(app).iter().filter(|parameter| parameter.key == "log-opt");
+        for (name, count) in options.filter_map(|parameter| parameter.value.split_once('=')) {
+            let is_many = count.parse().is_ok_and(|count: u64| count > DOCKER_LOG_FILES_MAX);
+            if is_many && ["max-file", "cache-max-file"].contains(&name) {
+                let what = format!(
+                    "the Docker parameter log-opt allows more than {DOCKER_LOG_FILES_MAX} files ({name}), and that"
+                );
+                self.check_permission(
+                    "/container/docker/parameters",
+                    Permission::Option("log-opt"),
                     &what,
                     &mut found,
                 );

@@ -335,9 +335,9 @@ rules! {
         /// A release goes on if new tasks fail on one agent only, and others are available elsewhere. At earlier levels the first
         /// failure of a new task stops it.
         pub(crate) fn tolerates_failures_on_one_agent;
-        /// A `tmpfs` with options that change other mounts needs the right to be privileged. At earlier levels only agents refuse
-        /// it.
-        pub(crate) fn judges_mount_options;
+        /// A `tmpfs` with options that change other mounts needs the right to be privileged, and very many log files need
+        /// `log-opt` in the policy. At earlier levels only agents refuse them.
+        pub(crate) fn judges_mounts_and_log_files;
     }
 }
 

@@ -345,3 +345,17 @@ fn a_limit_is_reached_and_not_exceeded() {
     let expected = "unlimited MiB of memory, and the limit is 9";
     assert_eq!(limits.exceeded(1, &unlimited).as_deref(), Some(expected));
 }
+
+#[test]
+fn a_container_keeps_very_many_log_files_only_if_allowed() {
+    for (option, is_refused) in
+        [("max-file=100", false), ("max-file=101", true), ("cache-max-file=200000", true)]
+    {
+        let mut document = docker(&[("log-opt", "max-size=1"), ("log-opt", option)]);
+        document["id"] = "/shop/web".into();
+        let app = app::create(&document, &Features::default()).unwrap();
+        assert_eq!(Policy::strict().many_log_files(&app).len(), usize::from(is_refused), "{option}");
+        let listed = Policy { docker_parameters: Some(vec!["log-opt".to_owned()]), ..Policy::strict() };
+        assert_eq!(listed.many_log_files(&app), [], "{option}");
+    }
+}

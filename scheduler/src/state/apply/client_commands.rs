@@ -317,8 +317,9 @@ impl State {
             found.extend(policy.joined_containers(definition));
             found.extend(policy.taken_names(definition));
         }
-        if self.feature_level().judges_mount_options() {
+        if self.feature_level().judges_mounts_and_log_files() {
             found.extend(policy.changed_mounts(definition));
+            found.extend(policy.many_log_files(definition));
         }
         // A task without `disk` may fill the disk of its machine, so it would exceed any limit.
         if self.feature_level().requires_disk_under_limits() && definition.resources().disk_mib == 0 {
