@@ -810,9 +810,9 @@ impl DeploymentReport {
                  corrected file; to see the failures: clusterctl status {app}"
             ),
             WaitResult::Stopped { app, reason } => format!(
-                "the release of {app} is stopped: {reason}. The app goes on with its old definition. To go back: \
-                 clusterctl deployments --cancel {id}; to try again: clusterctl deployments --retry {id}; or \
-                 deploy a corrected file"
+                "the release of {app} is stopped: {reason}. Old tasks stay, and those that have ended start \
+                 again. To go back: clusterctl deployments --cancel {id}; to try again: clusterctl deployments \
+                 --retry {id}; or deploy a corrected file"
             ),
             WaitResult::Blocked { app } => format!(
                 "{app} asks for what no agent can give it, and goes on waiting. Deploy a corrected file, or go back: \
