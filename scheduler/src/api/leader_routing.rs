@@ -238,10 +238,13 @@ async fn try_leaders(api: &Arc<ApiContext>, request: &ApiRequest, unread: &mut O
     let mut last = None;
     for _ in 0..LEADERS_TRIED_MAX {
         let leadership = api.leader_watch.current_leadership();
+        // Old masters may elect a leader after a restore. No agent obeys it, so what it acknowledged would be lost.
+        let (is_superseded, no_leader) =
+            (api.cluster.unrestricted().superseded.get().is_some(), Leadership::default());
         let decision = decide(
             request,
             ThisMaster {
-                leadership: &leadership,
+                leadership: if is_superseded { &no_leader } else { &leadership },
                 advertised_http: &api.cluster.options().advertised_http,
                 has_state: !api.cluster.state().cluster_id.is_nil(),
                 may_redirect: !api.cluster.unrestricted().requires_tokens(),

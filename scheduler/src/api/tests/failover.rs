@@ -85,6 +85,11 @@ async fn an_old_master_says_that_the_cluster_goes_on_without_it() {
         "true",
         "clients do not say that masters are to be started"
     );
+    // Nor does it take changes after the old masters have elected a leader.
+    for leadership in [follows(2, Some(GONE)), leads(3, "m9:80")] {
+        master.cluster.set_leadership(leadership);
+        assert_eq!(master.post("/v2/apps", sleeper()).await.expect(503), json!({"message": "stop it"}));
+    }
 }
 
 #[tokio::test]
