@@ -269,6 +269,7 @@ mod tests {
             rights: Some(Box::new(rights)),
             devices: Vec::new(),
             volumes: None,
+            has_data: false,
         }
     }
 

@@ -624,6 +624,10 @@ pub struct RunTask {
     /// after it, and may give one of their ids again: this time tells the two apart. Earlier agents ignore it.
     #[serde(skip)]
     pub staged_at: Option<Timestamp>,
+    /// Whether an earlier task has run with its persistent volumes. If they are missing then, the launch fails instead of
+    /// creating empty ones. Earlier agents ignore it.
+    #[serde(skip)]
+    pub has_data: bool,
 }
 
 tagged_fields!(RunTask {
@@ -635,6 +639,7 @@ tagged_fields!(RunTask {
     21 devices = Vec::new();
     22 volumes = None;
     23 staged_at = None;
+    24 has_data = false;
 });
 
 /// Which instance of a job with roles, or of an app whose instances have numbers, a task is. The environment of the task
@@ -680,6 +685,7 @@ impl RunTask {
             devices: Vec::new(),
             volumes: None,
             staged_at: None,
+            has_data: false,
         }
     }
 

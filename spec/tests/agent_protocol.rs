@@ -408,8 +408,8 @@ fn version_8_names_the_volumes_of_a_jobs_instance() {
 
 /// Agents of earlier versions ignore it.
 #[test]
-fn an_assignment_says_when_its_task_was_placed() {
-    let assignment = RunTask { staged_at: Some(at()), ..RunTask::new(task(), 0, vec![]) };
+fn an_assignment_says_when_its_task_was_placed_and_that_it_has_data() {
+    let assignment = RunTask { staged_at: Some(at()), has_data: true, ..RunTask::new(task(), 0, vec![]) };
     let message = assigned(assignment);
     assert_eq!(MasterMessage::decode(&message.encode(8).unwrap(), 8), Ok(message));
 }

@@ -78,6 +78,17 @@ fn each_instance_of_a_job_finds_its_files_in_the_next_run_until_they_are_wiped()
     };
     cluster.request_ok("POST", "/v1/jobs", &job("echo $GANTRY_INDEX > data/index"))?;
     wait_for_success(&cluster, &start(&cluster, "keep")?)?;
+
+    // While the disks with the data are not mounted, no instance starts with empty volumes.
+    let rename = |from: &str, to: &str| {
+        let mut agents = ["agent-1", "agent-2"].into_iter().map(|name| cluster.path(name));
+        agents.try_for_each(|dir| std::fs::rename(dir.join(from), dir.join(to)))
+    };
+    rename("volumes", "away")?;
+    let ended = wait_for_end(&cluster, &start(&cluster, "keep")?)?;
+    ensure!(ended["status"] == "FAILED", "it has run without its data: {ended}");
+    rename("away", "volumes")?;
+
     cluster.request_ok("PUT", "/v1/jobs/keep", &job("grep -x $GANTRY_INDEX data/index"))?;
     let mut last = String::new();
     for _ in 0..5 {

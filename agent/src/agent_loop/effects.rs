@@ -330,7 +330,15 @@ impl AgentLoop {
             true => self.disk.volumes().path(&request.volume_key()),
             false => PathBuf::new(),
         };
-        let LaunchRequest { task, runtime: kind, app, host_ports, devices, .. } = request;
+        let LaunchRequest { task, runtime: kind, app, host_ports, devices, has_data, .. } = request;
+        // A database that starts with an empty volume looks healthy and takes new data, so nobody would notice the loss in time.
+        if real && has_data && matches!(volumes.try_exists(), Ok(false)) {
+            return Err(RuntimeError::Failed(format!(
+                "its persistent volumes are missing: mount their disk or put back {}. To go on without the data: \
+                 clusterctl kill --wipe {task}",
+                volumes.display()
+            )));
+        }
         if kind == RuntimeKind::Process {
             // As with Mesos' executor, programs that a command starts have to be found.
             env.entry("PATH".to_owned()).or_insert_with(|| PATH.to_owned());

@@ -62,6 +62,7 @@ impl AgentLoop {
             identity: None,
             devices: Vec::new(),
             volumes: None,
+            has_data: false,
         };
         let rules = self.fetch_rules(&request);
         let (runtime, launch, _) = self.launch_spec(request)?;

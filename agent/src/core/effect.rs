@@ -78,6 +78,8 @@ pub struct LaunchRequest {
     pub devices: Vec<DeviceId>,
     /// The key of its persistent volumes, if that does not follow from the task.
     pub volumes: Option<VolumeKey>,
+    /// Whether its persistent volumes have to exist already, since an earlier task has run with them.
+    pub has_data: bool,
 }
 
 impl LaunchRequest {

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
 
+use spec::app::App;
 use spec::devices::DeviceId;
 use spec::ids::{InstanceId, Owner, TaskId};
 use spec::limits::{FETCHES_MAX, FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
@@ -37,6 +38,12 @@ pub(super) struct HeldResources {
     being_released: Option<Vec<Exclusive>>,
     /// The step and the app of its launch. Simulated launches are not limited and have no slot.
     launch_slot: Option<(LaunchStep, Owner)>,
+}
+
+/// Whether each launch of the app fetches something. A missing image is only noticed when a task is started.
+pub(super) fn fetches_always(app: &App) -> bool {
+    let docker = app.container.as_ref().and_then(|container| container.docker.as_ref());
+    !app.fetch.is_empty() || docker.is_some_and(|docker| docker.force_pull_image)
 }
 
 impl LocalTask {

@@ -38,7 +38,7 @@ use spec::volumes::VolumeKey;
 
 use super::checkpoint::{TaskCheckpoint, TaskStage};
 use super::effect::{CheckTarget, Effect, LaunchRequest};
-use super::launch_gate::LaunchStep;
+use super::launch_gate::{LaunchStep, fetches_always};
 use super::report_sequence::ReportSequence;
 use crate::checks::{CheckKey, ProbeResult, results};
 use crate::mutants::{self, Mutant};
@@ -114,6 +114,8 @@ pub(super) struct LocalTask {
     pub(super) devices: Vec<DeviceId>,
     /// The persistent volumes of a job's instance. Those of an app's follow from the id of the task.
     pub(super) volumes: Option<Box<VolumeKey>>,
+    /// See [`RunTask::has_data`].
+    has_data: bool,
     /// See [`RunTask::staged_at`]; `None` while the masters have not said it.
     pub(super) staged_at: Option<Timestamp>,
     /// Whether the masters have given its id to a new task, see [`Self::lose_id`].
@@ -162,6 +164,7 @@ impl LocalTask {
             host_ports: Vec::new(),
             devices: Vec::new(),
             volumes: None,
+            has_data: false,
             staged_at: None,
             has_lost_id: false,
             runtime,
@@ -196,7 +199,7 @@ impl LocalTask {
     pub(super) fn set_allocated(&mut self, assignment: RunTask) {
         (self.host_ports, self.identity) = (assignment.host_ports, assignment.identity);
         (self.devices, self.volumes) = (assignment.devices, assignment.volumes.map(Box::new));
-        self.staged_at = assignment.staged_at;
+        (self.staged_at, self.has_data) = (assignment.staged_at, assignment.has_data);
     }
 
     /// Whether an assignment means this task, and not a new task that has got its id.
@@ -286,6 +289,7 @@ impl LocalTask {
             rights: self.rights.clone(),
             devices: self.devices.clone(),
             volumes: self.volumes.as_deref().cloned(),
+            has_data: self.has_data,
         };
         cx.effects.push(match self.launch_step() {
             LaunchStep::Fetch => Effect::Fetch(request),
@@ -737,12 +741,6 @@ impl LocalTask {
             readiness: self.report.readiness.clone(),
         })));
     }
-}
-
-/// Whether each launch of the app fetches something. A missing image is only noticed when a task is started.
-fn fetches_always(app: &App) -> bool {
-    let docker = app.container.as_ref().and_then(|container| container.docker.as_ref());
-    !app.fetch.is_empty() || docker.is_some_and(|docker| docker.force_pull_image)
 }
 
 impl LocalTask {

@@ -91,6 +91,17 @@ pub fn definitions(state: &State, agent: &AgentId, last: Fence, tasks: &[TaskId]
     assignments
 }
 
+/// Sets [`RunTask::has_data`] of the tasks whose persistent volumes have to exist already.
+pub(super) fn mark_tasks_with_data(state: &State, assignments: &mut Assignments) {
+    if state.volumes.is_empty() {
+        return;
+    }
+    for assignment in &mut assignments.to_run {
+        let claim = state.tasks.get(&assignment.task).and_then(|task| state.claim_of(task));
+        assignment.has_data = claim.is_some_and(|claim| claim.has_data);
+    }
+}
+
 fn known_task(task: &Task) -> RunTask {
     RunTask {
         identity: task.identity.clone(),

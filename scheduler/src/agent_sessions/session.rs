@@ -692,6 +692,7 @@ impl AgentSession {
             MasterMessage::Assignments(assignments) => assignments,
             other => return Some(other),
         };
+        assignments::mark_tasks_with_data(state, &mut assignments);
         while !rights::add(state, &mut assignments) {
             let mut parts = assignments::split(assignments).into_iter();
             assignments = parts.next()?;

@@ -217,6 +217,22 @@ async fn a_task_has_raw_sockets_unless_its_policy_forbids_capabilities() {
 }
 
 #[tokio::test]
+async fn volumes_that_had_data_and_are_missing_are_not_created_again() {
+    let fake = FakeRuntime::new();
+    let mut test = JoinedAgent::over(&fake, &[]).await;
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 1}});
+    let document = json!({"container": {"type": "MESOS", "volumes": [volume]}});
+    let MasterMessage::Assignments(mut wanted) = wants_app(2, false, document, &[1], &[]) else {
+        panic!("it is an assignment")
+    };
+    wanted.to_run[0].has_data = true;
+    test.peer.send(MasterMessage::Assignments(wanted)).await;
+    test.peer.report(|report| report.message.contains("its persistent volumes are missing")).await;
+    assert!(fake.last().is_none() && !test.dir.path().join(crate::volumes::DIR).exists());
+    test.agent.stop().await;
+}
+
+#[tokio::test]
 async fn an_ending_is_said_again_until_it_is_acknowledged() {
     let fake = FakeRuntime::new();
     let test = JoinedAgent::over(&fake, &[1]).await;

@@ -122,8 +122,7 @@ impl AgentMachine {
 
     fn start_task(&mut self, request: LaunchRequest, bus: &mut EventBus) {
         let volumes = request.volume_key();
-        let LaunchRequest { task, runtime, app, host_ports, identity: _, rights: _, devices, volumes: _ } =
-            request;
+        let LaunchRequest { task, runtime, app, host_ports, devices, .. } = request;
         bus.record(self.place(), format_args!("launches {task}"));
         bus.checks.check_launch(bus.now, self.number, self.boots, &task);
         let launch = self.serial();
