@@ -43,6 +43,10 @@ const FORWARD_LIMITS: ConnectionLimits =
 /// glibc repeats a query after five seconds: two resolvers can be tried before that.
 const TIMEOUTS: Timeouts = Timeouts { resend: Duration::from_millis(900), total: Duration::from_secs(2) };
 
+/// Time limits for the last resolver while it answers other queries: no other one is left, and it may need that long for a name.
+/// glibc and Mesos-DNS wait as long.
+const LAST_TIMEOUTS: Timeouts = Timeouts { total: Duration::from_secs(5), ..TIMEOUTS };
+
 /// Maximum number of resolvers that are tried: the client would give up before later ones could answer.
 const RESOLVERS_MAX: usize = 3;
 
@@ -298,10 +302,12 @@ impl UpstreamInner {
             return packet::error(query, ResponseCode::Refused);
         }
         let mut failure = None;
-        for resolver in self.silent_last(&resolvers).into_iter().take(RESOLVERS_MAX) {
+        let mut untried = self.silent_last(&resolvers).into_iter().take(RESOLVERS_MAX);
+        while let Some(resolver) = untried.next() {
+            let timeouts = if untried.len() == 0 { LAST_TIMEOUTS } else { TIMEOUTS };
             let answered = tokio::select! {
-                answered = self.ask_resolver(resolver, query, via) => answered,
-                never = self.check_if_late(resolver), if resolvers.len() > 1 => match never {},
+                answered = self.ask_resolver(resolver, query, via, timeouts) => answered,
+                never = self.check_if_late(resolver) => match never {},
             };
             match answered {
                 Ok(reply) if is_failure(&reply) => failure = Some(reply),
@@ -326,15 +332,21 @@ impl UpstreamInner {
         reply
     }
 
-    /// Asks one resolver, and notes whether it answers.
+    /// Asks one resolver, and notes whether it answers. One that answers nothing at all gets no more than [`TIMEOUTS`].
     async fn ask_resolver(
         &self,
         resolver: SocketAddr,
         query: &[u8],
         via: DnsTransport,
+        timeouts: Timeouts,
     ) -> io::Result<Vec<u8>> {
         let start = Instant::now();
-        let answered = ask_with_tcp_retry(resolver, query, via, TIMEOUTS, None).await;
+        let answered = tokio::select! {
+            answered = ask_with_tcp_retry(resolver, query, via, timeouts, None) => answered,
+            () = self.until_silent(resolver, start), if timeouts.total > TIMEOUTS.total => {
+                Err(io::ErrorKind::TimedOut.into())
+            }
+        };
         let answered = answered.map(|reply| match packet::requested_part(&reply, TTL_MAX) {
             Some(part) => part,
             // Some servers cut a long answer within a record.
@@ -349,6 +361,15 @@ impl UpstreamInner {
         self.metrics.count_forward(result, start.elapsed());
         self.record_result(resolver, start, answered.is_ok());
         answered
+    }
+
+    /// Ends when the usual time for an answer is over, if the resolver has answered no query since `start`. Otherwise never ends.
+    async fn until_silent(&self, resolver: SocketAddr, start: Instant) {
+        sleep(TIMEOUTS.total).await;
+        let answered_at = lock(&self.health).get(&resolver).and_then(|health| health.answered_at);
+        if answered_at >= Some(start) {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Asks a resolver for the root when the answer to another query is late, so that one name which it cannot find does not make it
@@ -471,6 +492,27 @@ mod tests {
         let own = machine::address_towards(container(1)).unwrap_or(Ipv4Addr::LOCALHOST.into());
         assert!(upstream.admit(own).is_none(), "{own}");
         assert!(upstream.admit(container(1)).is_some(), "containers have slots of their own");
+    }
+
+    #[tokio::test]
+    async fn the_last_resolver_may_be_slow_with_a_name_while_it_answers_others() {
+        let resolver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let upstream = Upstream::fixed([resolver.local_addr().unwrap()]);
+        // It answers for the root at once, and the question only when that comes for the fourth time, after 2.7 s.
+        tokio::spawn(async move {
+            let (mut buffer, mut repeats) = ([0; 512], 0);
+            while let Ok((length, client)) = resolver.recv_from(&mut buffer).await {
+                let query = &buffer[..length];
+                let is_root = packet::requested_name(query).is_some_and(|name| name.is_root());
+                repeats += usize::from(!is_root);
+                if is_root || repeats >= 4 {
+                    resolver.send_to(&testing::reply(query, [[192, 0, 2, 9]], 60), client).await.unwrap();
+                }
+            }
+        });
+        let question = testing::query("example.org.", RecordType::A, None);
+        let slot = upstream.admit(container(1)).unwrap();
+        assert!(!is_failure(&upstream.answer(&question, DnsTransport::Udp, container(1), slot).await));
     }
 
     #[tokio::test]
