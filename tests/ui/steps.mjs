@@ -151,6 +151,19 @@ export async function deployGroup(page) {
   const { apps } = await rest('GET', '/v2/groups/pasted');
   check(apps.length === 1, `the group has ${apps.length} apps`);
   await rest('DELETE', '/v2/groups/pasted?force=true');
+  // Data is deleted only after the name was typed.
+  const volumes = [{ containerPath: 'data', mode: 'RW', persistent: { size: 1 } }];
+  await rest('POST', '/v2/apps', app('/kept/db', 'exec sleep 1000', { container: { type: 'MESOS', volumes } }));
+  const isOfKept = ({ affectedApps }) => affectedApps.includes('/kept/db');
+  await until('the app with data', async () => !(await rest('GET', '/v2/deployments')).some(isOfKept));
+  await change({ id: '/kept', apps: [] }, 'and its data');
+  const wipe = page.getByRole('button', { name: 'Replace it and delete the data' });
+  await wipe.click();
+  await page.getByLabel('Type /kept to confirm').fill('/kept');
+  check((await rest('GET', '/v2/groups/kept')).apps.length === 1, 'the data was deleted without the name');
+  await wipe.click();
+  await page.waitForURL(/\/ui\/apps\?group=\/kept$/);
+  await rest('DELETE', '/v2/groups/kept?force=true');
   // The warning was read before, and the page names both apps.
   const first = app('/list/one', 'exec sleep 1000', { dependencies: ['/none'] });
   await change([first, app('/list/two', 'exec sleep 1000')], '/list/two is new');

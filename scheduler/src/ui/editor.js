@@ -206,8 +206,15 @@ function checkDocument(form) {
     if (!tag) return send();
     const ended = listed(removed.map(({ app }) => app));
     const removal = ended && ` This removes ${ended}.`;
-    const label = deletesData({ removed }) ? 'Replace it and delete the data' : 'Replace it';
-    say(`The group ${id} exists already. The plan shows what would change.${removal}`, 'warning', { label, run: send });
+    const question = `The group ${id} exists already. The plan shows what would change.${removal}`;
+    if (!deletesData({ removed })) return say(question, 'warning', { label: 'Replace it', run: send });
+    // What cannot be undone asks for the name of the thing.
+    const [field, typed] = [document.createElement('label'), document.createElement('input')];
+    Object.assign(typed, { type: 'text', autocomplete: 'off', spellcheck: false });
+    field.append(` Type ${id} to confirm `, typed);
+    const run = () => (typed.value.trim() === id ? send() : typed.focus());
+    say(question, 'warning', { label: 'Replace it and delete the data', run });
+    notice.querySelector('button').before(field);
   }
 
   text.addEventListener('input', () => {

@@ -85,7 +85,8 @@ impl PortObstacle {
         match self {
             Self::OldTask(_) => end_first_advice(entry),
             Self::SameApp(_) => {
-                "add an agent, ask for fewer instances, or for any port (`hostPort` 0)".to_owned()
+                "add an agent, ask for fewer instances, or for any port (`hostPort` 0, or no `requirePorts`)"
+                    .to_owned()
             }
             Self::NotAllowed(port) => {
                 format!("start an agent with `--fixed-ports {port}`, or let the app ask for another port")
