@@ -331,7 +331,7 @@ impl AgentLoop {
             false => PathBuf::new(),
         };
         let LaunchRequest { task, runtime: kind, app, host_ports, devices, has_data, .. } = request;
-        // A database that starts with an empty volume looks healthy and takes new data, so nobody would notice the loss in time.
+        // A database that starts with an empty volume looks healthy and takes new data, which hides the loss.
         if real && has_data && matches!(volumes.try_exists(), Ok(false)) {
             return Err(RuntimeError::Failed(format!(
                 "its persistent volumes are missing: mount their disk or put back {}. To go on without the data: \
