@@ -99,7 +99,14 @@ impl Peers {
             if self.inbound.may_log_refusal(from) {
                 // Any program can send a name of any length.
                 let name: String = who.info.name.chars().take(LOG_NAME_CHARS_MAX).collect();
-                info!(from = name, id = from, %address, reason = %refusal, "master refused");
+                // Only the other master can tell whether its epoch is the earlier one, and with that who has to stop.
+                let reason = match &refusal {
+                    PeerRefusal::Restored { epoch, .. } => {
+                        format!("it is of another cluster, or of another epoch than {epoch}")
+                    }
+                    refusal => refusal.to_string(),
+                };
+                info!(from = name, id = from, %address, %reason, "master refused");
             }
             return connection.writer.reply(&PeerReply::Refused(refusal), version).await;
         }

@@ -178,7 +178,10 @@ impl Peers {
             contacts = silent;
             tokio::time::sleep(ANNOUNCE_PAUSE).await;
         }
-        if of_other_cluster > 0 && of_other_cluster == all {
+        // To a restored or recovered master, old masters that have come back look like those of another cluster. It has the only
+        // valid log, so only a later epoch stops it.
+        let may_stop = restored.is_some() || super::epoch(&self.log.status().borrow()) == 0;
+        if may_stop && of_other_cluster > 0 && of_other_cluster == all {
             self.request_stop(&restored.unwrap_or_else(|| {
                 format!(
                     "its data directory is that of another cluster (group {}) than the masters that --join names: \

@@ -56,3 +56,18 @@ async fn a_master_of_another_cluster_keeps_its_own_state() {
     other.stop().await;
     masters.stop().await;
 }
+
+/// Old masters that come back refuse it as these do: they are of another group, in epoch 0.
+#[tokio::test]
+async fn a_recovered_master_goes_on_although_all_masters_of_its_join_refuse_it() {
+    let masters = TestMasters::three().await;
+    let dir = tempfile::tempdir().unwrap();
+    start_master(dir.path(), options("m1")).await.stop().await;
+    scheduler::recovery::recover(dir.path(), "m1", 5).unwrap();
+    let recovered = Master::start(setup(options("m1"), dir.path(), masters.join())).await.unwrap();
+    // It has all refusals at once, and decides a second later.
+    let reason = tokio::time::timeout(std::time::Duration::from_secs(4), recovered.failed()).await;
+    assert!(reason.is_err(), "{reason:?}");
+    recovered.stop().await;
+    masters.stop().await;
+}
