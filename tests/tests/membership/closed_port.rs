@@ -34,7 +34,7 @@ async fn a_master_that_does_not_reach_the_rest_api_of_the_leader_is_a_problem_un
     let cause = format!("does not reach the REST API of the leader at {address}");
     let listed = problems(&leader, |listed| listed.to_string().contains(&cause)).await;
     assert_eq!(listed[0]["name"], "m2", "{listed}");
-    let metrics = request(leader.cluster().options.http, "GET", "/metrics").await.body;
+    let metrics = request(leader.cluster().options.http, "GET", "/metrics/prometheus").await.body;
     let is_raised = |line: &&str| line.starts_with("gantry_master_cannot_proxy{") && line.ends_with(" 1");
     let raised: Vec<&str> = metrics.lines().filter(is_raised).collect();
     assert!(matches!(raised[..], [line] if line.contains("\"m2\"")), "{raised:?}");
