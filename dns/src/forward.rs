@@ -102,7 +102,7 @@ impl std::fmt::Debug for Upstream {
     }
 }
 
-/// Whether a resolver answers. One that does not know a name in time may know all others, and the next resolver may know fewer.
+/// Whether a resolver answers. It counts as silent only if it answers no query at all, since a single name may be slow.
 #[derive(Clone, Copy, Debug, Default)]
 struct ResolverHealth {
     /// When it last answered any query.

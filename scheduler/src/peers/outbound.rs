@@ -151,6 +151,7 @@ impl Peers {
     /// Announces this master's address at every contact except itself, until each has answered once; then it
     /// never returns. If all contacts belong to another cluster, the data directory is the wrong one, and
     /// this master stops. If only some do, they may be left over from an earlier cluster and are ignored.
+    /// A master that was restored or recovered stops only if a contact is of a later epoch.
     pub(super) async fn announce_self(&self) {
         let mut contacts = self.known.contacts().to_vec();
         contacts.retain(|contact| *contact != self.info.rpc);
