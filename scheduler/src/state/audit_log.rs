@@ -17,7 +17,7 @@ use super::{FeatureLevel, Requester};
 const REASON_CHARS_MAX: usize = 500;
 /// Size from which on a block gets no more entries, in bytes. The latest block is copied when it gets one while readers hold the
 /// state before, so it must be small.
-const BLOCK_BYTES: usize = 8 * 1024;
+const BLOCK_BYTES: usize = 2 * 1024;
 
 /// One entry of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,8 +165,7 @@ impl AuditEntries {
             self.first_number = entry.number;
         }
         if self.latest.records.len() >= BLOCK_BYTES {
-            let next = AuditBlock { last_number: self.latest.last_number, ..AuditBlock::default() };
-            self.full.push_back(std::mem::replace(&mut self.latest, Arc::new(next)));
+            self.full.push_back(std::mem::take(&mut self.latest));
         }
         Arc::make_mut(&mut self.latest).push(entry);
         self.len += 1;
@@ -175,19 +174,19 @@ impl AuditEntries {
     /// Drops the oldest entry. There must be one.
     fn drop_oldest(&mut self) {
         (self.len, self.dropped) = (self.len - 1, self.dropped + 1);
-        if self.full.front().is_some_and(|first| first.len == self.dropped) {
+        if self.full.front().is_some_and(|first| first.numbers.len() == self.dropped) {
             self.full.pop_front();
             self.dropped = 0;
         }
-        let first = self.records().next().map_or(0, |record| read_entry(record).number);
-        self.first_number = first;
+        let first = self.full.front().unwrap_or(&self.latest);
+        self.first_number = first.numbers.get(self.dropped).copied().unwrap_or(0);
     }
 
     /// Returns the entries after the one with this number, in order. Reads only the blocks that have any.
     fn after(self, number: u64) -> impl Iterator<Item = AuditEntry> {
         let dropped = iter::once(self.dropped).chain(iter::repeat(0));
         let blocks = self.full.into_iter().chain([self.latest]).zip(dropped);
-        let blocks = blocks.filter(move |(block, _)| block.last_number > number);
+        let blocks = blocks.filter(move |(block, _)| block.numbers.last().is_some_and(|last| *last > number));
         let read = |(block, dropped): (Arc<AuditBlock>, usize)| -> Vec<AuditEntry> {
             block.records().skip(dropped).map(read_entry).collect()
         };
@@ -212,21 +211,19 @@ impl PartialEq for AuditEntries {
 struct AuditBlock {
     /// The entries, each with its length before it.
     records: Vec<u8>,
-    /// Number of entries.
-    len: usize,
-    /// The number of the last entry here, or of the last one before this block while it is empty.
-    last_number: u64,
+    /// Their numbers, so that no entry has to be read when the oldest one is dropped.
+    numbers: Vec<u64>,
 }
 
 impl AuditBlock {
     fn push(&mut self, entry: &AuditEntry) {
         put_record(entry, &mut self.records).expect("entries hold nothing that postcard cannot write");
-        (self.len, self.last_number) = (self.len + 1, entry.number);
+        self.numbers.push(entry.number);
     }
 
     fn records(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.records[..];
-        (0..self.len).map(move |_| take::<&[u8]>(&mut rest).expect("each entry follows its length"))
+        (0..self.numbers.len()).map(move |_| take::<&[u8]>(&mut rest).expect("each entry follows its length"))
     }
 }
 
@@ -266,7 +263,7 @@ mod tests {
             let plain: Vec<AuditEntry> = (first..=number).map(entry).collect();
             assert!(entries.clone().after(0).eq(plain.iter().cloned()), "{number}");
             assert!(entries.clone().after(number - 5).eq(plain[plain.len() - 5..].iter().cloned()));
-            assert_eq!((entries.len, entries.latest.last_number), (plain.len(), number));
+            assert_eq!((entries.len, entries.first_number), (plain.len(), first));
             // A master that has started from a snapshot splits them at other places.
             let mut restored = AuditEntries::default();
             plain.iter().for_each(|entry| restored.push(entry));

@@ -8,6 +8,10 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use simulation::{InvariantFailure, SimStats};
 
+/// Simulated masters allocate as much as real ones.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs simulated clusters, each in one thread and on a virtual clock.
 #[derive(Parser)]
 struct SimOptions {
