@@ -16,6 +16,11 @@ pub struct Timestamp(
     NonZeroU64,
 );
 
+/// How all times are written that are too late for `jiff`, which ends a day before the end of the year 9999.
+pub const LATEST_TEXT: &str = "9999-12-31T23:59:59.999Z";
+/// The milliseconds of that text.
+const LATEST_MILLIS: u64 = 253_402_300_799_999;
+
 /// The text is not an ISO 8601 date-time with an offset.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("Invalid timestamp provided '{0}'. Expecting ISO-8601 datetime string.")]
@@ -80,7 +85,7 @@ impl fmt::Debug for Timestamp {
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(time) = self.to_jiff() else {
-            return f.write_str("9999-12-31T23:59:59.999Z");
+            return f.write_str(LATEST_TEXT);
         };
         write!(f, "{time:.3}")
     }
@@ -90,6 +95,9 @@ impl FromStr for Timestamp {
     type Err = InvalidTimestamp;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == LATEST_TEXT {
+            return Ok(Self::from_millis(LATEST_MILLIS));
+        }
         text.parse::<jiff::Timestamp>()
             .ok()
             .and_then(|time| u64::try_from(time.as_millisecond()).ok())
@@ -127,6 +135,14 @@ mod tests {
         assert_eq!(Timestamp::from_millis(1_577_836_800_000).to_string(), "2020-01-01T00:00:00.000Z");
         assert_eq!(Timestamp::from_millis(1_577_836_800_123).to_string(), "2020-01-01T00:00:00.123Z");
         assert_eq!(Timestamp::from_millis(u64::MAX).to_string(), "9999-12-31T23:59:59.999Z");
+    }
+
+    #[test]
+    fn the_text_of_each_time_can_be_read() {
+        for millis in [0, LATEST_MILLIS - 2 * 86_400_000, LATEST_MILLIS - 1, LATEST_MILLIS, u64::MAX] {
+            let text = Timestamp::from_millis(millis).to_string();
+            assert_eq!(text.parse::<Timestamp>().map(|time| time.to_string()), Ok(text), "{millis}");
+        }
     }
 
     #[test]

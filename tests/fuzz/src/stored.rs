@@ -29,8 +29,14 @@ pub(crate) fn log(payload: &[u8]) {
     scheduler::fuzzing::log_frame(payload);
     if let Ok(batch) = CommandEntry::decode(payload) {
         for level in LEVELS.into_iter().filter(|level| is_written_whole(&batch, *level)) {
-            let again = CommandEntry::decode(&batch.encode(level)).expect("a written batch can be read");
-            assert_eq!(format!("{again:?}"), format!("{batch:?}"));
+            let written = batch.encode(level);
+            let again = CommandEntry::decode(&written).expect("a written batch can be read");
+            // The oldest format has definitions as JSON, in which all times after the year 9999 are the same.
+            if String::from_utf8_lossy(&written).contains(spec::time::LATEST_TEXT) {
+                assert_eq!(again.encode(level), written);
+            } else {
+                assert_eq!(format!("{again:?}"), format!("{batch:?}"));
+            }
         }
     }
 }
