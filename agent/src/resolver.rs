@@ -104,20 +104,23 @@ pub async fn start(
         ResolverChoice::Auto => listen_on_any_loopback(last, holder).await,
     };
     let own_addresses = watch::Sender::new(Vec::new());
-    let listening_on = own_addresses.subscribe();
+    let masters = watch::Sender::<Vec<SocketAddr>>::default();
+    let (own, known_masters) = (own_addresses.subscribe(), masters.subscribe());
+    let servers =
+        move || dns::ClusterServers { own: own.borrow().clone(), masters: known_masters.borrow().clone() };
     let answers_file = standby.as_ref().map(StandbyProcess::answers_file);
     let last_answers = answers_file.as_deref().map(LastAnswers::read).unwrap_or_default();
     let writing = answers_file.map(|file| tokio::spawn(last_answers.clone().keep_in(file)));
     let mut resolver = TaskResolver {
         addresses: Resolvers::default(),
         problem: listening.as_ref().err().cloned().flatten(),
-        masters: watch::Sender::default(),
+        masters,
         cluster: watch::Sender::default(),
         bridge: watch::Sender::new(bridge),
         awaits_bridge: bridge.is_some(),
         bridge_attempt: None,
         own_addresses,
-        upstream: Upstream::new(forwarding, move || listening_on.borrow().clone()),
+        upstream: Upstream::new(forwarding, servers),
         last_answers,
         standby,
         standby_error: None,

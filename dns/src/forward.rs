@@ -31,7 +31,7 @@ use crate::in_flight::InFlight;
 use crate::loop_detection::LoopDetector;
 use crate::metrics::{CacheResult, DnsMetrics, ForwardResult};
 use crate::packet::{self, DnsTransport};
-use crate::resolv_conf::ResolvConf;
+use crate::resolv_conf::{ClusterServers, ResolvConf};
 use crate::settings::{ForwardSettings, ForwardZone, ResolverList};
 use crate::zone::fqdn;
 use crate::{lock, machine};
@@ -129,11 +129,10 @@ impl ResolverSource {
 
 impl Upstream {
     /// Uses the resolvers of the settings. If these name none, they are those of `/etc/resolv.conf`, which is
-    /// read again when it changes. `servers` returns the addresses of this server and of others that would
-    /// forward to it in turn: of those in the file they are never asked.
+    /// read again when it changes. `servers` returns those that are left out if the file lists them.
     pub fn new(
         settings: &ForwardSettings,
-        servers: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static,
+        servers: impl Fn() -> ClusterServers + Send + Sync + 'static,
     ) -> Self {
         let source = match &settings.resolvers {
             Some(ResolverList(resolvers)) => ResolverSource::Fixed(resolvers.as_slice().into()),
@@ -143,12 +142,13 @@ impl Upstream {
     }
 
     /// Uses the resolvers of another file in the format of `resolv.conf(5)`, on another port than 53 if one
-    /// is given.
+    /// is given. `own` returns [`ClusterServers::own`].
     pub fn file(
         path: impl Into<PathBuf>,
         port: Option<u16>,
-        servers: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static,
+        own: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static,
     ) -> Self {
+        let servers = move || ClusterServers { own: own(), masters: Vec::new() };
         let source = ResolverSource::File(ResolvConf::new(path, port, Box::new(servers)));
         Self::of(source, &ForwardSettings::default())
     }

@@ -49,6 +49,7 @@ pub use forward::Upstream;
 pub use last_answers::LastAnswers;
 pub use machine::{address_towards, has_address};
 pub use metrics::DnsMetrics;
+pub use resolv_conf::ClusterServers;
 pub use settings::{ForwardSettings, ForwardZone, IpNetwork, ResolverList};
 pub use shared_zone::SharedZone;
 pub use zone::{

@@ -19,14 +19,24 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest part of the file that is read; a usual `resolv.conf` has a few lines.
 const FILE_MAX: usize = 64 * 1024;
 
-/// Returns the addresses on which this server, and all others that would forward to it, answer DNS.
-pub(crate) type OwnServers = Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>;
+/// The addresses on which servers of the cluster answer DNS, since a machine may list them as its resolvers.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterServers {
+    /// This server, and all others that would forward to it. They are never asked.
+    pub own: Vec<SocketAddr>,
+    /// The masters, if this is an agent. They are asked only if the machine has no other resolver: they would ask the same ones,
+    /// and may be away.
+    pub masters: Vec<SocketAddr>,
+}
+
+/// Returns the present servers of the cluster.
+pub(crate) type ServersFn = Box<dyn Fn() -> ClusterServers + Send + Sync>;
 
 /// A file in the format of `resolv.conf(5)`, which may change at any time.
 pub(crate) struct ResolvConf {
     path: PathBuf,
     port: u16,
-    servers: OwnServers,
+    servers: ServersFn,
     last: Mutex<Option<CachedResolvers>>,
 }
 
@@ -37,7 +47,7 @@ struct CachedResolvers {
 }
 
 impl ResolvConf {
-    pub(crate) fn new(path: impl Into<PathBuf>, port: Option<u16>, servers: OwnServers) -> Self {
+    pub(crate) fn new(path: impl Into<PathBuf>, port: Option<u16>, servers: ServersFn) -> Self {
         Self { path: path.into(), port: port.unwrap_or(PORT), servers, last: Mutex::default() }
     }
 
@@ -48,9 +58,8 @@ impl ResolvConf {
             return last.resolvers.clone();
         }
         // The file is read even if its time of modification has not changed: a later content can have the same time.
-        let (listed, servers) = (self.listed().await, (self.servers)());
-        let others = listed.iter().copied().filter(|resolver| !is_one_of(*resolver, &servers));
-        let resolvers: Arc<[SocketAddr]> = others.collect();
+        let listed = self.listed().await;
+        let resolvers: Arc<[SocketAddr]> = usable(&listed, &(self.servers)()).into();
         if resolvers.is_empty() && last.as_ref().is_none_or(|last| !last.resolvers.is_empty()) {
             tracing::warn!(
                 path = %self.path.display(), ?listed,
@@ -70,6 +79,14 @@ impl ResolvConf {
         let text = String::from_utf8_lossy(&text[..text.len().min(FILE_MAX)]);
         name_servers(&text, self.port).collect()
     }
+}
+
+/// Returns those of the listed resolvers that are asked, in their order.
+fn usable(listed: &[SocketAddr], servers: &ClusterServers) -> Vec<SocketAddr> {
+    let others = listed.iter().filter(|resolver| !is_one_of(**resolver, &servers.own));
+    let (masters, outside): (Vec<_>, Vec<_>) =
+        others.partition(|resolver| is_one_of(**resolver, &servers.masters));
+    if outside.is_empty() { masters } else { outside }
 }
 
 /// Returns the addresses of the `nameserver` lines, with this port.
@@ -142,12 +159,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn an_agent_asks_masters_for_outside_names_only_if_its_machine_has_no_other_resolver() {
+        let [own, master, outside] = ["127.0.0.2:53", "10.0.0.1:53", "10.0.0.8:53"].map(at);
+        let servers = ClusterServers { own: vec![own], masters: vec![master] };
+        assert_eq!(usable(&[own, master, outside], &servers), [outside]);
+        assert_eq!(usable(&[own, master], &servers), [master]);
+        assert_eq!(usable(&[own], &servers), []);
+    }
+
     #[tokio::test]
     async fn a_changed_file_is_read_again() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("resolv.conf");
         std::fs::write(&path, "nameserver 10.0.0.1\nnameserver 127.0.0.9\n").unwrap();
-        let file = ResolvConf::new(&path, None, Box::new(|| vec![at("127.0.0.9:53")]));
+        let file = ResolvConf::new(
+            &path,
+            None,
+            Box::new(|| ClusterServers { own: vec![at("127.0.0.9:53")], masters: Vec::new() }),
+        );
         let start = Instant::now();
         assert_eq!(*file.resolvers(start).await, [at("10.0.0.1:53")]);
         let written = std::fs::metadata(&path).unwrap().modified().unwrap();

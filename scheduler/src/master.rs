@@ -286,7 +286,10 @@ fn serve_dns(
     let starting = ZoneFreshness::Starting { since: Instant::now(), has_names: false };
     let (freshness, observed) = watch::channel(starting);
     let all = cluster.clone();
-    let servers = move || dns_zone::master_dns_addresses(&all.state(), all.options.dns);
+    let servers = move || dns::ClusterServers {
+        own: dns_zone::master_dns_addresses(&all.state(), all.options.dns),
+        masters: Vec::new(),
+    };
     let upstream = dns::Upstream::new(&cluster.options.forwarding, servers);
     // A master starts its DNS server once.
     let _ = cluster.dns_metrics.set(upstream.metrics().clone());

@@ -59,7 +59,8 @@ impl StandbyResolver {
         let (bridge, own) = (watch::channel(self.bridge).1, self.sockets);
         let listeners = own.iter().map(|sockets| sockets.open(&bridge)).collect::<io::Result<Vec<_>>>()?;
         let own: Vec<SocketAddr> = own.iter().map(|sockets| SocketAddr::new(sockets.ip, 53)).collect();
-        let upstream = Upstream::new(&self.forwarding, move || own.clone());
+        let servers = dns::ClusterServers { own, masters: self.masters.clone() };
+        let upstream = Upstream::new(&self.forwarding, move || servers.clone());
         let cluster = ServedCluster { id: self.cluster, domain: self.domain };
         let answers = data_dir.join(ANSWERS_FILE);
         let last = LastAnswers::read(&answers);

@@ -321,7 +321,7 @@ async fn settings_decide_which_resolver_is_asked() {
     {
         let resolvers = Some(ResolverList(resolvers));
         let settings = ForwardSettings { resolvers, zones: vec![own.clone()], ..ForwardSettings::default() };
-        let server = server(zone([]), Upstream::new(&settings, Vec::new)).await;
+        let server = server(zone([]), Upstream::new(&settings, Default::default)).await;
         assert_eq!(ask(server.at, "web.service.CONSUL.", RecordType::A).await.answers.len(), 2);
         assert_eq!(ask(server.at, "example.org.", RecordType::A).await.metadata.response_code, expected);
     }
