@@ -110,14 +110,19 @@ impl MasterOptions {
         !self.http.ip().is_loopback()
     }
 
+    /// Returns whether connections without TLS are refused.
+    pub fn requires_tls(&self) -> bool {
+        self.tls == TlsMode::Require
+    }
+
     /// Returns whether clients need an access token.
     pub fn requires_tokens(&self, state: &State) -> bool {
-        self.tls == TlsMode::Require || state.access.requires_tokens
+        self.requires_tls() || state.access.requires_tokens
     }
 
     /// Returns the URL at which clients reach REST.
     pub fn advertised_url(&self) -> String {
-        let scheme = if self.tls == TlsMode::Require { "https" } else { "http" };
+        let scheme = if self.requires_tls() { "https" } else { "http" };
         format!("{scheme}://{}", self.advertised_http)
     }
 

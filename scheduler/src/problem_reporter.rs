@@ -69,6 +69,7 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
             masters: &masters,
             is_public: cluster.options.is_public(),
             requires_tokens: cluster.requires_tokens(),
+            requires_tls: cluster.options.requires_tls(),
             now: now(),
         })
     });

@@ -48,9 +48,15 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
         println!("{}", serde_json::to_string_pretty(&text)?);
         return Ok(ExitCode::SUCCESS);
     }
+    let agents = match args.new_ca {
+        true => {
+            "Restart each agent with a new token (`clusterctl token create agent`). Secrets are still listed, but cannot be \
+             read: put each one again (`clusterctl secret put`) before its tasks are replaced."
+        }
+        false => "Agents that know one of the addresses come by themselves.",
+    };
     println!(
-        "{dir}: cluster {} as of {} with {} apps, {} tasks and {} agents, in epoch {}\n\n{next}\nAgents that know \
-         one of the addresses come by themselves.",
+        "{dir}: cluster {} as of {} with {} apps, {} tasks and {} agents, in epoch {}\n\n{next}\n{agents}",
         cluster.cluster_id, head.at, cluster.apps, cluster.tasks, cluster.agents, cluster.epoch
     );
     Ok(ExitCode::SUCCESS)

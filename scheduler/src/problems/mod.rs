@@ -3,6 +3,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod access;
 mod log;
 mod missing_agents;
 mod problem_times;
@@ -13,8 +14,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use serde::Serialize;
-use spec::ids::{AgentId, GroupId, RunId};
-use spec::policy::Policy;
+use spec::ids::{AgentId, RunId};
 use spec::protocol::MachineConditions;
 use spec::resources::Resources;
 use spec::time::Timestamp;
@@ -128,6 +128,8 @@ pub enum ProblemCause {
     Job,
     /// Clients need no access token.
     NoTokens,
+    /// The cluster has a CA, and accepts connections without TLS.
+    OptionalTls,
     /// Apps may do everything on the machines.
     NoPolicy,
 }
@@ -158,6 +160,7 @@ impl ProblemCause {
             Self::App => "app does not run as it should",
             Self::Job => "job has failed",
             Self::NoTokens => "clients need no access token",
+            Self::OptionalTls => "connections without TLS are accepted",
             Self::NoPolicy => "apps may do everything on the machines",
         }
     }
@@ -219,6 +222,8 @@ pub struct ClusterView<'a> {
     pub is_public: bool,
     /// Whether they need an access token.
     pub requires_tokens: bool,
+    /// Whether this master refuses connections without TLS.
+    pub requires_tls: bool,
     /// The time.
     pub now: Timestamp,
 }
@@ -252,43 +257,10 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(deployments)
         .chain(apps)
         .chain(jobs)
-        .chain(access_problems(view))
+        .chain(access::problems(view))
         .collect();
     problems.sort_by_key(|problem| (problem.severity, problem.kind));
     problems
-}
-
-/// Returns what a cluster that has been upgraded still allows. New ones begin with nothing allowed.
-fn access_problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
-    let tokens = (!view.requires_tokens).then_some((
-        ProblemCause::NoTokens,
-        "REST API",
-        "any client that reaches it may change everything, since requests need no access token; `clusterctl token \
-         require` changes that",
-        "clusterctl token list",
-    ));
-    // What a group does not decide for itself, the root does.
-    let is_open = view.state.access.policy_in(&GroupId::root()) == Policy::default();
-    let policy = is_open.then_some((
-        ProblemCause::NoPolicy,
-        "policy",
-        "apps in groups without a policy may use root, privileged containers and all files of the machines; \
-         `clusterctl policy set / --strict` changes that",
-        "clusterctl policy show /",
-    ));
-    let found = tokens.into_iter().chain(policy).filter(move |_| view.is_public);
-    found.map(|(cause, name, reason, command)| Problem {
-        severity: Severity::Warning,
-        kind: ProblemKind::Access,
-        name: name.to_owned(),
-        reason: reason.to_owned(),
-        since: None,
-        command: command.to_owned(),
-        cause,
-        host: None,
-        agent: String::new(),
-        is_unknown: false,
-    })
 }
 
 /// Returns the problem of a master that has known no leader for a while.

@@ -94,6 +94,7 @@ impl ClusterStatus {
             masters: masters.unwrap_or_default(),
             is_public: options.is_public(),
             requires_tokens: options.requires_tokens(state),
+            requires_tls: options.requires_tls(),
             now,
         });
         let left_out = problems.len().saturating_sub(PROBLEMS_MAX);

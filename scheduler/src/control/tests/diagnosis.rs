@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use identity::AuthorityRecord;
 use serde_json::json;
-use spec::ids::GroupId;
+use spec::ids::{GroupId, KeyId};
 use spec::image_pull::{progress_text, retry_text};
 use spec::policy::{GroupLimits, Policy};
 use spec::protocol::MachineConditions;
@@ -37,6 +38,7 @@ fn found_with(cluster: &TestCluster, is_public: bool, agents: &ObservedCondition
         masters: &[],
         is_public,
         requires_tokens: false,
+        requires_tls: false,
         now: cluster.now,
     };
     problems(view)
@@ -54,6 +56,18 @@ fn the_command_of_a_problem_changes_nothing() {
         assert!(commands.iter().any(|found| found == command), "{command} in {commands:?}");
     }
     assert!(commands.iter().all(|command| !command.contains("--cancel")), "{commands:?}");
+}
+
+#[test]
+fn a_cluster_with_a_ca_is_named_while_it_accepts_connections_without_tls() {
+    let (mut cluster, _) = settled(json!({}));
+    let is_named =
+        |cluster: &TestCluster| found(cluster, true).iter().any(|one| one.cause == ProblemCause::OptionalTls);
+    assert!(!is_named(&cluster));
+    let authority =
+        AuthorityRecord { certificate: vec![1], key: KeyId([1; 16]), sealed_key: vec![2], links: Vec::new() };
+    cluster.apply(vec![Command::Trust(TrustCommand::SetAuthority { authority, replaces: None })]);
+    assert!(is_named(&cluster));
 }
 
 /// A policy of one group says nothing of the others, and neither do limits.
