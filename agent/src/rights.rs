@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::{MetadataExt, fchown};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use spec::app::{App, EnvValue, Volume, VolumeMode, uri_without_values};
@@ -22,7 +22,7 @@ use crate::data_dir::DataDir;
 use crate::runtime::RuntimeError;
 use crate::runtime::process::user::UnixUser;
 use crate::sandbox::{ConfinedDir, Sandboxes};
-use crate::task_users::NUMBERS;
+use crate::task_users::{NAMESPACE_OWNERS, NUMBERS};
 
 /// Directory of a sandbox with the secrets that the task gets as files.
 const SECRETS: &str = ".secrets";
@@ -63,6 +63,7 @@ pub(crate) fn apply(
         return Ok(LaunchSecrets::default());
     }
     check_links(&rights.policy, &request.app)?;
+    check_parts_of_volumes(&rights.policy, &request.app)?;
     if is_root && rights.policy.allow_root == Some(false) {
         let (app, has_image) = (&request.app, has_image(&request.app));
         match app.user.as_deref() {
@@ -110,6 +111,28 @@ fn check_links(policy: &Policy, app: &App) -> Result<(), RuntimeError> {
     Ok(())
 }
 
+/// Returns an error if a container mounts a part of a persistent volume, unless it may mount any directory. An earlier task can have
+/// passed the volume to a process that still runs. That could put a link there before Docker opens the path.
+fn check_parts_of_volumes(policy: &Policy, app: &App) -> Result<(), RuntimeError> {
+    if !has_image(app) || policy.host_paths.as_ref().is_none_or(|paths| paths.iter().any(|path| path == ALL))
+    {
+        return Ok(());
+    }
+    for volume in app.container.iter().flat_map(|container| &container.volumes) {
+        let Volume::Host { host_path, .. } = volume else { continue };
+        let mut parts = Path::new(host_path).components().filter(|part| *part != Component::CurDir);
+        let (Some(first), Some(_)) = (parts.next(), parts.next()) else { continue };
+        if let Some((name, _)) = app.persistent_volumes().find(|(name, _)| first.as_os_str() == *name) {
+            return Err(RuntimeError::Unsupported(format!(
+                "volume `{host_path}`: a container mounts a persistent volume as a whole. Give the hostPath `{name}`, or one \
+                 persistent volume for each directory; or an administrator allows it with `clusterctl policy set {} --host-path '*'`",
+                GroupId::of_app(&app.id)
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the user of a command whose app names none: no other app has it.
 fn own_user(request: &LaunchRequest, disk: &DataDir) -> Result<u32, RuntimeError> {
     // What an earlier build has written to persistent volumes belongs to the user that it gave to all commands.
@@ -134,12 +157,14 @@ fn check_unprivileged(name: &str, app: &App) -> Result<(), RuntimeError> {
     let mut numbers = found.groups.iter().chain([&found.uid]);
     let reason = if found.uid == 0 || found.groups.contains(&0) {
         "has rights of root on this machine"
-    } else if SERVICE_USERS.contains(&found.uid) {
+    } else if SERVICE_USERS.contains(&found.uid) || NAMESPACE_OWNERS.contains(&found.uid) {
         "belongs to a service of this machine"
     } else if numbers.any(|number| NUMBERS.contains(number)) {
         "belongs to one app, which does not name it"
     } else if found.may_become_root().map_err(failed)? {
         "can log in to this machine, or is in a group that leads to the rights of root"
+    } else if found.has_foreign_group().map_err(failed)? {
+        "would get a group of this machine that it is not in"
     } else {
         return Ok(());
     };
@@ -299,6 +324,7 @@ mod tests {
             ("root", false),
             ("4242:0", false),
             ("61184", false),
+            (&*NAMESPACE_OWNERS.start.to_string(), false),
             (&*own, false),
             (&*format!("4242:{own}"), false),
         ] {
@@ -376,6 +402,27 @@ mod tests {
             let volume = json!({"containerPath": "x", "hostPath": root.join(path), "mode": "RO"});
             let document = json!({"container": {"type": "MESOS", "volumes": [volume]}});
             let applied = apply(&mut launch(document, policy.clone(), &[]), true);
+            assert_eq!(applied.is_ok(), is_allowed, "{path}: {:?}", applied.err());
+        }
+    }
+
+    #[test]
+    fn a_container_mounts_no_part_of_a_persistent_volume() {
+        for (path, policy, is_allowed) in [
+            ("data", Policy::strict(), true),
+            ("./data/", Policy::strict(), true),
+            ("fetched/a", Policy::strict(), true),
+            ("data/a", Policy::strict(), false),
+            ("./data/a", Policy::strict(), false),
+            ("data/a", Policy::default(), true),
+        ] {
+            let volumes = json!([
+                {"containerPath": "data", "mode": "RW", "persistent": {"size": 10}},
+                {"containerPath": "/x", "hostPath": path, "mode": "RW"},
+            ]);
+            let docker = json!({"image": "i", "forcePullImage": false, "privileged": false});
+            let document = json!({"container": {"type": "DOCKER", "docker": docker, "volumes": volumes}});
+            let applied = apply(&mut launch(document, policy, &[]), true);
             assert_eq!(applied.is_ok(), is_allowed, "{path}: {:?}", applied.err());
         }
     }

@@ -4,9 +4,10 @@
 //! It is a hidden subcommand of the program (`clusterctl shim --spec FILE`), with one process for each task.
 //! It outlives the agent, and it is the only process that must stay alive for the exit status to be known.
 //! Therefore it has one thread, keeps no files open and makes no decisions. Only for a task with a terminal it has a
-//! second one, which writes the log.
+//! second one, which writes the log. For an [isolated](isolation) task it has a second child, the socket server.
 
 mod confine;
+mod isolation;
 mod supervise;
 mod terminal;
 
@@ -17,13 +18,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 pub(crate) use confine::restore_signals;
+pub(crate) use isolation::{Isolation, spawn_in_task};
 
 use crate::runtime::RuntimeError;
 use crate::runtime::process::task_dir::{self, ProcessSpec, SPEC_FILE};
 use crate::{machine, reserve_files};
 
-/// What the shim prints when the task is running. Any other output is the reason why it could not be started.
+/// What the shim prints when the task is running, and when it is running without the isolation that it should have. Any other
+/// output is the reason why it could not be started.
 pub const READY: &str = "ready";
+pub(crate) const READY_WITHOUT_ISOLATION: &str = "ready without isolation";
 /// How that reason begins if a disk is full, if the kernel starts no process for lack of anything else, and if something else has
 /// happened. Behind it apps may have written a part.
 const FULL: &str = "full: ";

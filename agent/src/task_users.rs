@@ -20,6 +20,10 @@ use crate::{sandbox, volumes};
 
 /// The numbers that tasks can get. Distributions and systemd give them to none, and SSSD ends below them.
 pub(crate) const NUMBERS: Range<u32> = 0x7800_0000..0x7c00_0000;
+/// The users that own the user namespaces of isolated tasks: one for each pid. The kernel counts what a task takes of limits for
+/// users, such as `fs.inotify.max_user_instances`, for that owner as well. A process of an owner could become root through its
+/// namespace, so no task may have one of these numbers.
+pub(crate) const NAMESPACE_OWNERS: Range<u32> = NUMBERS.end..NUMBERS.end + (1 << 22);
 /// When so many numbers are known, those without files are forgotten.
 const KNOWN_MAX: usize = 1_000;
 /// The file in the agent's data directory.

@@ -1,16 +1,16 @@
 //! Persistent volumes: directories that outlive the tasks that use them. They are deleted only when the leader says so,
 //! never to make room.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Mutex;
 
 use ring::digest;
 use spec::app::App;
 use spec::hex;
+use spec::runtime::RuntimeKind;
 use spec::volumes::VolumeKey;
 use system::files;
 
@@ -65,6 +65,26 @@ impl Volumes {
         Ok(())
     }
 
+    /// Records that a task of this runtime gets the volumes in `directory`, which exist. Returns the other runtime instead, if that
+    /// has had them last and `may_change` is false. A task can pass its volumes to a process that outlives it. So a command and a
+    /// container that have had the same volumes can meet there, and be root together.
+    pub fn claim(
+        &self,
+        directory: &Path,
+        runtime: RuntimeKind,
+        may_change: bool,
+    ) -> io::Result<Option<String>> {
+        let (record, runtime) = (runtime_record(directory), runtime.to_string());
+        match fs::read_link(&record) {
+            Ok(last) if last == Path::new(&runtime) => return Ok(None),
+            Ok(last) if !may_change => return Ok(Some(last.display().to_string())),
+            Ok(_) => fs::remove_file(&record)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        symlink(runtime, record).map(|()| None)
+    }
+
     /// Deletes volumes with everything in them. Returns those that are gone; none while others are being deleted.
     pub fn remove(&self, keys: Vec<VolumeKey>) -> Vec<VolumeKey> {
         let Ok(_one_at_a_time) = self.removing.try_lock() else { return Vec::new() };
@@ -81,9 +101,19 @@ impl Volumes {
     fn remove_one(&self, key: &VolumeKey) -> io::Result<()> {
         match ConfinedDir::open(&self.root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            root => root?.remove_tree(&OsString::from(directory_name(key))),
+            root => {
+                let (root, name) = (root?, PathBuf::from(directory_name(key)));
+                root.remove_tree(name.as_os_str())?;
+                root.remove_tree(runtime_record(&name).as_os_str())
+            }
         }
     }
+}
+
+/// Returns the path of the link whose text is the runtime that has had the volumes in `directory` last. It lies beside that
+/// directory, because a volume can have any name. A link is written at once, and needs no space for its text.
+fn runtime_record(directory: &Path) -> PathBuf {
+    directory.with_added_extension("runtime")
 }
 
 /// Returns a name for the directory of a key: `shop_db_UUID.HASH`.
@@ -128,6 +158,27 @@ mod tests {
         assert!(file.exists());
         assert_eq!(volumes.remove(vec![one.clone()]), std::slice::from_ref(&one));
         assert!(!volumes.path(&one).exists() && volumes.path(&other).exists());
+    }
+
+    #[test]
+    fn volumes_go_from_a_command_to_a_container_and_back_only_if_allowed() {
+        use RuntimeKind::{Docker, Process};
+        let data = tempfile::tempdir().unwrap();
+        let (volumes, key) = (Volumes::new(data.path()), key("/shop/db", "1"));
+        let directory = volumes.path(&key);
+        volumes.create(&directory, &with_volume("data"), None).unwrap();
+        for (runtime, may_change, last) in [
+            (Process, false, None),
+            (Process, false, None),
+            (Docker, false, Some("process")),
+            (Docker, true, None),
+            (Docker, false, None),
+            (Process, false, Some("docker")),
+        ] {
+            assert_eq!(volumes.claim(&directory, runtime, may_change).unwrap().as_deref(), last, "{runtime}");
+        }
+        volumes.remove(vec![key]);
+        assert_eq!(fs::read_dir(data.path().join(DIR)).unwrap().count(), 0);
     }
 
     #[test]

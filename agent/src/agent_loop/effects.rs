@@ -331,14 +331,6 @@ impl AgentLoop {
             false => PathBuf::new(),
         };
         let LaunchRequest { task, runtime: kind, app, host_ports, devices, has_data, .. } = request;
-        // A database that starts with an empty volume looks healthy and takes new data, which hides the loss.
-        if real && has_data && matches!(volumes.try_exists(), Ok(false)) {
-            return Err(RuntimeError::Failed(format!(
-                "its persistent volumes are missing: mount their disk or put back {}. To go on without the data: \
-                 clusterctl kill --wipe {task}",
-                volumes.display()
-            )));
-        }
         if kind == RuntimeKind::Process {
             // As with Mesos' executor, programs that a command starts have to be found.
             env.entry("PATH".to_owned()).or_insert_with(|| PATH.to_owned());
@@ -360,6 +352,7 @@ impl AgentLoop {
             agent,
             sandbox,
             volumes,
+            has_data,
             resolvers,
             devices,
             has_raw_sockets,

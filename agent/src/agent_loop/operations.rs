@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use spec::ids::TaskId;
+use spec::ids::{GroupId, TaskId};
 use spec::protocol::Usage;
 use spec::runtime::RuntimeKind;
 use spec::volumes::VolumeKey;
@@ -534,8 +534,18 @@ async fn make_sandbox(
     disk: &Arc<DataDir>,
     secrets: LaunchSecrets,
 ) -> Result<FetchUsers, RuntimeError> {
+    // A database that starts with an empty volume looks healthy and takes new data, which hides the loss.
+    if launch.has_data && matches!(tokio::fs::try_exists(&launch.volumes).await, Ok(false)) {
+        return Err(RuntimeError::Failed(format!(
+            "its persistent volumes are missing: mount their disk or put back {}. To go on without the data: clusterctl kill \
+             --wipe {}",
+            launch.volumes.display(),
+            launch.task
+        )));
+    }
     let (disk, app) = (disk.clone(), launch.app.clone());
     let (sandbox, volumes) = (launch.sandbox.clone(), launch.volumes.clone());
+    let (task, may_change_runtime) = (launch.task.clone(), !launch.no_new_privs);
     let making = move || -> io::Result<FetchUsers> {
         let user = app.user.as_deref();
         let users = match kind {
@@ -545,6 +555,16 @@ async fn make_sandbox(
         let owner = users.owner.as_ref();
         disk.sandboxes().create(&sandbox, owner)?;
         disk.volumes().create(&volumes, &app, owner)?;
+        if app.has_persistent_volumes()
+            && let Some(last) = disk.volumes().claim(&volumes, kind, may_change_runtime)?
+        {
+            return Err(io::Error::other(format!(
+                "the runtime {last} has had its persistent volumes, and commands and containers may not share any. Deploy the \
+                 earlier kind again, or go on without the data (clusterctl kill --wipe {task}); or an administrator allows it with \
+                 `clusterctl policy set {} --root yes` until the task runs",
+                GroupId::of_app(&app.id)
+            )));
+        }
         secrets.write(&sandbox, kind, owner)?;
         Ok(users)
     };

@@ -307,6 +307,7 @@ mod tests {
             resolvers: Resolvers::default(),
             devices: Vec::new(),
             has_raw_sockets: true,
+            has_data: false,
             no_new_privs: false,
         }
     }

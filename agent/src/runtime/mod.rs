@@ -57,13 +57,16 @@ pub struct LaunchSpec {
     pub sandbox: PathBuf,
     /// Directory of the task's persistent volumes, each named by its path in the container. Empty if it has none.
     pub volumes: PathBuf,
+    /// Whether these volumes have been used before, so that they must not be created again.
+    pub has_data: bool,
     /// DNS servers for the task.
     pub resolvers: Resolvers,
     /// The devices that the task has for itself.
     pub devices: Vec<DeviceId>,
     /// Whether a container may open raw sockets ([`Policy::allows_raw_sockets`](spec::policy::Policy::allows_raw_sockets)).
     pub has_raw_sockets: bool,
-    /// Whether no program gives a command without an image rights that its user lacks, as `sudo` does.
+    /// Whether no program gives a command without an image rights that its user lacks, as `sudo` does. The policy forbids root
+    /// then, so commands and containers are also kept apart.
     pub no_new_privs: bool,
 }
 

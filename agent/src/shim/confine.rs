@@ -1,4 +1,4 @@
-//! Prepares the forked child before it executes the task's program: control group, mounts, user and signals.
+//! Prepares the forked child before it executes the task's program: control group, mounts, isolation, user and signals.
 
 use std::ffi::CString;
 use std::fs;
@@ -7,30 +7,40 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind_recursive, mount_change, mount_remount};
-use rustix::process::{Signal, getpid, getppid, ioctl_tiocsctty, set_parent_process_death_signal, setsid};
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, mount_bind, mount_bind_recursive, mount_change, mount_remount,
+};
+use rustix::process::{Signal, getppid, ioctl_tiocsctty, set_parent_process_death_signal, setsid};
 use rustix::stdio::stdin;
 use rustix::thread::{UnshareFlags, set_no_new_privs, unshare_unsafe};
 use system::clock::now;
 use system::open_files;
 
+use super::Isolation;
 use crate::runtime::cgroup::Cgroup;
-use crate::runtime::process::proc::{ProcessRef, boot_id};
+use crate::runtime::process::proc::{self, ProcessRef, boot_id};
 use crate::runtime::process::task_dir::{
-    self, BindMount, ProcessSpec, STARTED_FILE, SharedMemory, StartedProcess,
+    self, ACCOUNT_FILES, BindMount, ProcessSpec, STARTED_FILE, SharedMemory, StartedProcess,
 };
 use crate::sandbox::ConfinedDir;
 
 /// Signals that the shim ignores and the task must not ignore.
 pub(super) const IGNORED_SIGNALS: [i32; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGTERM, libc::SIGPIPE];
 
+pub(super) const ISOLATION_FAILED: &str = "isolating the task failed";
+
 /// Where programs look for shared memory (`shm_open`).
 const SHARED_MEMORY_DIR: &str = "/dev/shm";
 
 /// Prepares the calling process to become the task. Steps that need more permissions than the task has come
 /// first. The shim has one thread, so the forked child may do anything here, not only what is safe after a
-/// fork.
-pub(super) fn confine(directory: &Path, spec: &ProcessSpec, procs_files: &[PathBuf]) -> io::Result<()> {
+/// fork. The task is isolated if it has a `socket_server`.
+pub(super) fn confine(
+    directory: &Path,
+    spec: &ProcessSpec,
+    procs_files: &[PathBuf],
+    socket_server: Option<ProcessRef>,
+) -> io::Result<()> {
     let shim = getppid();
     restore_signals();
     setsid()?;
@@ -41,9 +51,18 @@ pub(super) fn confine(directory: &Path, spec: &ProcessSpec, procs_files: &[PathB
         fs::write(file, "0")
             .map_err(|error| during(&format!("entering {} failed", file.display()), error))?;
     }
-    mount(spec)?;
-    write_started(directory).map_err(|error| during("recording the start failed", error))?;
+    // These come before the mounts, which replace `/proc`, and may hide the directory.
+    let (process, parent) = proc::own_process_and_parent()?;
+    let isolation = socket_server.map(|server| Isolation::open(directory, server)).transpose();
+    mount(directory, spec)?;
+    // This fails if the directory is gone, because the task has been removed then.
+    let started = StartedProcess { shim: parent, process, socket_server, boot_id: boot_id()?, at: now() };
+    task_dir::write_json(directory, STARTED_FILE, &started)
+        .map_err(|error| during("recording the start failed", error))?;
     spec.open_files_max.map_or(Ok(()), open_files::set_limit)?;
+    isolation
+        .and_then(|isolation| isolation.as_ref().map_or(Ok(()), Isolation::enter))
+        .map_err(|error| during(ISOLATION_FAILED, error))?;
     if let Some(user) = spec.user.as_ref().filter(|user| !user.is_current()) {
         user.become_user()
             .map_err(|error| during(&format!("changing to user {} failed", user.uid), error))?;
@@ -69,7 +88,7 @@ pub(crate) fn restore_signals() {
 }
 
 /// Creates the task's mounts in a mount namespace of its own, so that they are not visible outside.
-fn mount(spec: &ProcessSpec) -> io::Result<()> {
+fn mount(directory: &Path, spec: &ProcessSpec) -> io::Result<()> {
     let ProcessSpec { sandbox, mounts, .. } = spec;
     if !spec.has_own_mounts() {
         return Ok(());
@@ -99,7 +118,13 @@ fn mount(spec: &ProcessSpec) -> io::Result<()> {
         let what = format!("mounting {} on {} failed", source.display(), target.display());
         bind().map_err(|error| during(&what, error))?;
     }
-    if spec.hides_processes() {
+    if spec.has_own_account {
+        for name in ACCOUNT_FILES {
+            // Most programs run without an account.
+            let _not_on_every_machine = mount_bind(directory.join(name), Path::new("/etc").join(name));
+        }
+    }
+    if spec.hides_processes() && !is_proc_masked() {
         hide_processes();
     }
     spec.shared_memory.as_ref().map_or(Ok(()), |memory| separate_shared_memory(spec, memory))
@@ -142,15 +167,16 @@ fn enter_mount_namespace() -> io::Result<()> {
     Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
 }
 
+/// Whether mounts hide or replace files of `/proc`, as within a container. They have to stay, so a task gets no `/proc` of its own.
+pub(super) fn is_proc_masked() -> bool {
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mut paths = mounts.lines().filter_map(|mount| mount.split(' ').nth(4));
+    paths.any(|path| path.starts_with("/proc/") && !path.starts_with("/proc/sys/fs/binfmt_misc"))
+}
+
 /// Shows only processes of the task's user in `/proc`, because the command lines of others may contain tokens and
 /// passwords.
 fn hide_processes() {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let mut paths = mounts.lines().filter_map(|mount| mount.split(' ').nth(4));
-    // Within a container there are mounts that hide or replace files of `/proc`. They have to stay.
-    if paths.any(|path| path.starts_with("/proc/") && !path.starts_with("/proc/sys/fs/binfmt_misc")) {
-        return;
-    }
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     // Kernels before 5.8 refuse this value. There the option would hold for the whole machine.
     let _refused = rustix::mount::mount("proc", "/proc", "proc", flags, c"hidepid=invisible");
@@ -188,22 +214,6 @@ impl<'a> MountPoint<'a> {
             Self::Machine(path) => path,
         }
     }
-}
-
-/// Records that the task was started. Fails if the task's directory is gone, because the task has been
-/// removed then.
-fn write_started(directory: &Path) -> io::Result<()> {
-    let reference = |pid: Option<rustix::process::Pid>| {
-        let pid = pid.map_or(0, rustix::process::Pid::as_raw_pid);
-        ProcessRef::of(pid).ok_or_else(|| io::Error::other(format!("process {pid} is not in /proc")))
-    };
-    let started = StartedProcess {
-        shim: reference(getppid())?,
-        process: reference(Some(getpid()))?,
-        boot_id: boot_id()?,
-        at: now(),
-    };
-    task_dir::write_json(directory, STARTED_FILE, &started)
 }
 
 /// The files through which the task enters its control group.

@@ -17,11 +17,12 @@ use spec::protocol::LogFile;
 use system::clock::now;
 
 use super::terminal::TerminalLog;
-use super::{READY, confine, refusal};
+use super::{READY, READY_WITHOUT_ISOLATION, confine, isolation, refusal};
 use crate::core::exit_message;
 use crate::runtime::Exit;
 use crate::runtime::cgroup::Cgroup;
 use crate::runtime::memory_kills::SeenKills;
+use crate::runtime::process::proc::ProcessRef;
 use crate::runtime::process::task_dir::{self, MEMORY_KILLS_FILE, ProcessSpec};
 use crate::runtime::process::{leave_service, proc, terminal};
 use crate::sandbox::{ConfinedDir, log};
@@ -34,9 +35,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(super) fn supervise(directory: &Path, spec: &ProcessSpec) {
     detach();
     let prepared = task_dir::prepare_exit(directory).map_err(StartError::from);
-    match prepared.and_then(|()| start(directory, spec)) {
-        Ok((task, log)) => {
-            answer(READY);
+    let started = prepared.and_then(|()| {
+        let socket_server = start_socket_server(directory, spec)?;
+        Ok((start(directory, spec, socket_server)?, socket_server.is_some()))
+    });
+    match started {
+        Ok(((task, log), is_isolated)) => {
+            answer(if is_isolated || spec.isolated_user().is_none() {
+                READY
+            } else {
+                READY_WITHOUT_ISOLATION
+            });
             close_output();
             let status = wait_for_task(task);
             let cgroup = spec.cgroup.as_deref().map(Cgroup::new);
@@ -65,7 +74,7 @@ fn answer(text: &str) {
 /// Why a task could not be started.
 #[derive(Debug, thiserror::Error)]
 enum StartError {
-    /// The forked child could not be confined; its [`refusal`].
+    /// The task could not be confined; its [`refusal`].
     #[error("{0}")]
     Confine(String),
     /// Anything else, such as a program that does not exist.
@@ -99,8 +108,20 @@ fn close_inherited() {
     }
 }
 
+/// Starts the socket server, if the task is to be isolated and the machine can do that.
+fn start_socket_server(directory: &Path, spec: &ProcessSpec) -> Result<Option<ProcessRef>, StartError> {
+    let Some(user) = spec.isolated_user() else { return Ok(None) };
+    isolation::start(directory, user, &confine::procs_files(spec)).map_err(|error| {
+        StartError::Confine(refusal(&error, &format!("{}: {error}", confine::ISOLATION_FAILED)))
+    })
+}
+
 /// Starts the task. Its logs are its standard streams, unless it has a terminal.
-fn start(directory: &Path, spec: &ProcessSpec) -> Result<(Pid, Option<TerminalLog>), StartError> {
+fn start(
+    directory: &Path,
+    spec: &ProcessSpec,
+    socket_server: Option<ProcessRef>,
+) -> Result<(Pid, Option<TerminalLog>), StartError> {
     let Some((program, arguments)) = spec.command.split_first() else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "no program").into());
     };
@@ -121,13 +142,13 @@ fn start(directory: &Path, spec: &ProcessSpec) -> Result<(Pid, Option<TerminalLo
     // SAFETY: this process has one thread, so its child may allocate memory and use files.
     unsafe {
         command.pre_exec(move || {
-            confine::confine(&directory, &spec, &procs_files).inspect_err(|error| {
+            confine::confine(&directory, &spec, &procs_files, socket_server).inspect_err(|error| {
                 let _only_the_number_remains =
                     its_message.write_all(refusal(error, &error.to_string()).as_bytes());
             })
         });
     }
-    let spawned = command.spawn();
+    let spawned = isolation::spawn_in_task(socket_server, || command.spawn());
     // It holds the end of the pipe that the child had.
     drop(command);
     let child = match spawned {
@@ -161,7 +182,7 @@ fn output(spec: &ProcessSpec, log: LogFile) -> io::Result<File> {
 
 /// Closes the standard output, which the agent reads to its end while it waits for the start, and the standard error, whose
 /// lock says that the start goes on (`SHIM_LOG_FILE`).
-fn close_output() {
+pub(super) fn close_output() {
     let _reader_gone = io::stdout().flush();
     if let Ok(null) = OpenOptions::new().write(true).open("/dev/null") {
         let _best_effort = dup2_stderr(null.as_fd());

@@ -142,6 +142,7 @@ pub fn launch(task: &TaskId, sandbox: PathBuf, fields: Value) -> LaunchSpec {
         resolvers: Resolvers::default(),
         devices: Vec::new(),
         has_raw_sockets: true,
+        has_data: false,
         no_new_privs: false,
     }
 }

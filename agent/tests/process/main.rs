@@ -5,6 +5,7 @@
 mod common;
 mod exec;
 mod fixture;
+mod isolation;
 mod killed_agent;
 mod sandbox;
 

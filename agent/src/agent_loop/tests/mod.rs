@@ -233,6 +233,29 @@ async fn volumes_that_had_data_and_are_missing_are_not_created_again() {
 }
 
 #[tokio::test]
+async fn a_task_gets_no_volumes_of_the_other_runtime_if_its_policy_forbids_root() {
+    let fake = FakeRuntime::new();
+    let mut test = JoinedAgent::over(&fake, &[]).await;
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 1}});
+    let document = json!({"container": {"type": "MESOS", "volumes": [volume]}});
+    let MasterMessage::Assignments(mut wanted) = wants_app(2, false, document.clone(), &[1], &[]) else {
+        panic!("it is an assignment")
+    };
+    let key = spec::volumes::VolumeKey { owner: "/shop/db".to_owned(), member: "1".to_owned() };
+    let volumes = crate::volumes::Volumes::new(test.dir.path());
+    volumes.create(&volumes.path(&key), &crate::environment::tests::app(document), None).unwrap();
+    volumes.claim(&volumes.path(&key), RuntimeKind::Docker, false).unwrap();
+    wanted.to_run[0].volumes = Some(key.into());
+    wanted.to_run[0].rights = Some(Box::new(TaskRights { policy: Policy::strict(), secrets: Vec::new() }));
+    test.peer.send(MasterMessage::Assignments(wanted)).await;
+    test.peer
+        .report(|report| report.message.contains("the runtime docker has had its persistent volumes"))
+        .await;
+    assert!(fake.last().is_none());
+    test.agent.stop().await;
+}
+
+#[tokio::test]
 async fn an_ending_is_said_again_until_it_is_acknowledged() {
     let fake = FakeRuntime::new();
     let test = JoinedAgent::over(&fake, &[1]).await;

@@ -1,5 +1,5 @@
 //! Runs commands in the environment of a process task, for COMMAND health checks and for clients: with its
-//! directory, environment variables, user, control group and mounts, and never with more rights than the task.
+//! directory, environment variables, user, control group, mounts and isolation, and never with more rights than the task.
 
 use std::ffi::{CStr, CString};
 use std::fs::{File, OpenOptions};
@@ -8,6 +8,7 @@ use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
 use std::process::Command;
 
 use rustix::process::{Pid, Signal, ioctl_tiocsctty, kill_process_group};
@@ -20,7 +21,7 @@ use super::task_dir::{ProcessSpec, StartedProcess};
 use super::user::UnixUser;
 use crate::runtime::RuntimeError;
 use crate::runtime::cgroup::Cgroup;
-use crate::shim;
+use crate::shim::{self, Isolation};
 
 /// What a process writes to `cgroup.procs` to enter a control group.
 const MYSELF: &CStr = c"0";
@@ -30,8 +31,9 @@ pub(super) fn failed(error: &io::Error) -> RuntimeError {
 }
 
 /// Returns a command that enters the environment of the task before it is executed. `has_terminal`: its
-/// standard input is a terminal, which becomes that of its session.
+/// standard input is a terminal, which becomes that of its session. `directory` is the task's.
 pub(super) fn prepare(
+    directory: &Path,
     spec: &ProcessSpec,
     started: &StartedProcess,
     command: &[String],
@@ -39,7 +41,7 @@ pub(super) fn prepare(
 ) -> io::Result<Command> {
     let (program, arguments) =
         command.split_first().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no program"))?;
-    let setup = ExecSetup::open(spec, started, has_terminal)?;
+    let setup = ExecSetup::open(directory, spec, started, has_terminal)?;
     let mut command = Command::new(program);
     command.args(arguments).env_clear().envs(&spec.env).current_dir(&spec.sandbox);
     // SAFETY: `enter` only makes system calls, with files that were opened before the fork.
@@ -54,6 +56,7 @@ struct ExecSetup {
     procs_files: Vec<File>,
     mounts: Option<File>,
     ipc: Option<File>,
+    isolation: Option<Isolation>,
     sandbox: CString,
     user: Option<UnixUser>,
     open_files_max: Option<u64>,
@@ -62,7 +65,12 @@ struct ExecSetup {
 }
 
 impl ExecSetup {
-    fn open(spec: &ProcessSpec, started: &StartedProcess, has_terminal: bool) -> io::Result<Self> {
+    fn open(
+        directory: &Path,
+        spec: &ProcessSpec,
+        started: &StartedProcess,
+        has_terminal: bool,
+    ) -> io::Result<Self> {
         let paths = spec.cgroup.as_ref().map(|name| Cgroup::new(name).procs_files()).unwrap_or_default();
         let procs_files = paths.iter().map(|path| OpenOptions::new().write(true).open(path));
         let mounts = if spec.has_own_mounts() { open_mounts(started)? } else { None };
@@ -71,6 +79,7 @@ impl ExecSetup {
             procs_files: procs_files.collect::<io::Result<_>>()?,
             mounts,
             ipc,
+            isolation: started.socket_server.map(|server| Isolation::open(directory, server)).transpose()?,
             sandbox: CString::new(spec.sandbox.as_os_str().as_bytes())?,
             user: spec.user.clone().filter(|user| !user.is_current()),
             open_files_max: spec.open_files_max,
@@ -104,6 +113,7 @@ impl ExecSetup {
             rustix::process::chdir(self.sandbox.as_c_str())?;
         }
         self.open_files_max.map_or(Ok(()), open_files::set_limit)?;
+        self.isolation.as_ref().map_or(Ok(()), Isolation::enter)?;
         self.user.as_ref().map_or(Ok(()), UnixUser::become_user)?;
         if self.no_new_privs {
             set_no_new_privs(true)?;

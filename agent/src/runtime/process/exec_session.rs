@@ -2,6 +2,8 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::fchown;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +22,7 @@ use super::exec::{KillScope, RunningCommand, failed, prepare};
 use super::task_dir::{ProcessSpec, StartedProcess};
 use super::terminal;
 use crate::runtime::{EXEC_PART_BYTES, ExecInput, ExecOutput, ExecSession, RuntimeError};
+use crate::shim;
 
 /// Time without further output after which a command that has ended is reported, although a process that it
 /// has left in the background keeps its output open.
@@ -28,23 +31,25 @@ const OUTPUT_AFTER_EXIT: Duration = Duration::from_millis(300);
 const NOT_FOUND: i32 = 127;
 const NOT_EXECUTABLE: i32 = 126;
 
-/// Starts a command in the environment of a task. `scope` is what is killed when the session is dropped before its end.
+/// Starts a command in the environment of the task in `directory`. `scope` is what is killed when the session is dropped before its
+/// end.
 pub(super) fn open(
+    directory: &Path,
     spec: &ProcessSpec,
     started: &StartedProcess,
     request: &OpenExec,
     scope: KillScope,
 ) -> Result<ExecSession, RuntimeError> {
     let connected = || {
-        let mut command = prepare(spec, started, &request.command, request.terminal.is_some())?;
+        let mut command = prepare(directory, spec, started, &request.command, request.terminal.is_some())?;
         let (input, outputs) = match request.terminal {
             Some(size) => connect_terminal(&mut command, size, spec)?,
-            None => connect_pipes(&mut command, request.has_input)?,
+            None => connect_pipes(&mut command, request.has_input, spec)?,
         };
         Ok((command, input, outputs))
     };
     let (command, input, outputs) = connected().map_err(|error: io::Error| failed(&error))?;
-    let command = match RunningCommand::spawn(command, scope) {
+    let command = match shim::spawn_in_task(started.socket_server, || RunningCommand::spawn(command, scope)) {
         Ok(command) => command,
         Err(error) => return not_started(&request.command, &error),
     };
@@ -74,12 +79,20 @@ fn not_started(command: &[String], error: &io::Error) -> Result<ExecSession, Run
 /// The agent's ends of a command's standard input, and of its standard output and error.
 type StreamEnds = (Option<Arc<StreamEnd>>, [Option<Arc<StreamEnd>>; 2]);
 
-fn connect_pipes(command: &mut Command, has_input: bool) -> io::Result<StreamEnds> {
-    let ((stdout, its_stdout), (stderr, its_stderr)) = (io::pipe()?, io::pipe()?);
+fn connect_pipes(command: &mut Command, has_input: bool, spec: &ProcessSpec) -> io::Result<StreamEnds> {
+    // Only the owner of a pipe can open it again, as `/dev/stderr` for example.
+    let pipe = || -> io::Result<_> {
+        let (reader, writer) = io::pipe()?;
+        if let Some(user) = spec.user.as_ref().filter(|user| !user.is_current()) {
+            fchown(&reader, Some(user.uid), Some(user.gid))?;
+        }
+        Ok((reader, writer))
+    };
+    let ((stdout, its_stdout), (stderr, its_stderr)) = (pipe()?, pipe()?);
     command.stdin(Stdio::null()).stdout(its_stdout).stderr(its_stderr);
     let mut input = None;
     if has_input {
-        let (its_stdin, stdin) = io::pipe()?;
+        let (its_stdin, stdin) = pipe()?;
         command.stdin(its_stdin);
         input = Some(StreamEnd::new(stdin)?);
     }

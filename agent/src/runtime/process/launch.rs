@@ -3,8 +3,10 @@
 
 use std::ffi::OsString;
 use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Once;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -13,15 +15,16 @@ use system::open_files;
 use tokio::io::AsyncReadExt;
 
 use super::task_dir::{
-    self, BindMount, ProcessSpec, RESOLV_CONF_FILE, SHIM_LOG_FILE, SPEC_FILE, SharedMemory, TaskDir,
+    self, ACCOUNT_FILES, BindMount, ProcessSpec, RESOLV_CONF_FILE, SHIM_LOG_FILE, SPEC_FILE, SharedMemory,
+    TaskDir,
 };
-use super::user::UnixUser;
+use super::user::{OwnAccount, UnixUser};
 use super::{blocking, cgroup_name, failed};
 use crate::devices;
 use crate::runtime::cgroup::{Cgroup, CgroupLimits, task_processes_max};
 use crate::runtime::{LaunchSpec, RuntimeError};
 use crate::sandbox::ConfinedDir;
-use crate::shim::{self, ANSWER_BYTES_MAX, READY};
+use crate::shim::{self, ANSWER_BYTES_MAX, READY, READY_WITHOUT_ISOLATION};
 
 /// The result of planning a launch.
 #[derive(Debug)]
@@ -38,6 +41,7 @@ pub(super) struct LaunchPlan {
     /// The DNS servers of the task; none if it uses the machine's.
     name_servers: Vec<IpAddr>,
     search_domains: Vec<String>,
+    account: Option<OwnAccount>,
 }
 
 /// Plans how to run a task; an error if this runtime cannot run it.
@@ -80,23 +84,32 @@ pub(super) fn plan(
         let (source, target) = (directory.join(RESOLV_CONF_FILE), PathBuf::from("/etc/resolv.conf"));
         mounts.push(BindMount { source, target, read_only: true, is_untrusted: false });
     }
+    let (user, mut env) = (user_of(app, is_root)?, launch.env.clone());
+    let account =
+        user.as_ref().filter(|user| !user.is_current()).and_then(|user| user.own_account(&launch.sandbox));
+    if let Some(account) = &account {
+        for variable in ["USER", "LOGNAME"] {
+            env.entry(variable.to_owned()).or_insert_with(|| account.name.clone());
+        }
+    }
     let spec = ProcessSpec {
         task: launch.task.clone(),
         command: command(app)?,
-        env: launch.env.clone(),
+        env,
         sandbox: launch.sandbox.clone(),
-        user: user_of(app, is_root)?,
+        user,
         cgroup: has_cgroups.then(|| cgroup_name(&launch.task)),
         mounts,
         has_terminal: app.tty == Some(true),
         shared_memory: is_root.then(|| shared_memory(app)).flatten(),
         open_files_max: open_files::inherited_limit(),
         no_new_privs: launch.no_new_privs,
+        has_own_account: account.is_some(),
     };
     let search_domains = launch.resolvers.search.clone();
     let (host_ports, reserved_ports) = (launch.host_ports.clone(), launch.reserved_ports.clone());
     let limits = CgroupLimits { processes: task_processes_max(), ..CgroupLimits::of(app) };
-    Ok(LaunchPlan { spec, links, limits, host_ports, reserved_ports, name_servers, search_domains })
+    Ok(LaunchPlan { spec, links, limits, host_ports, reserved_ports, name_servers, search_domains, account })
 }
 
 /// The command line: `cmd` is run by the shell, `args` start with the program (marathon.md section 2.3).
@@ -207,6 +220,10 @@ fn prepare(directory: &Path, plan: &LaunchPlan) -> io::Result<()> {
             resolv_conf(&plan.name_servers, &plan.search_domains, &machine),
         )?;
     }
+    for (name, text) in ACCOUNT_FILES.iter().zip(plan.account.iter().flat_map(|account| &account.files)) {
+        fs::write(directory.join(name), text)?;
+        fs::set_permissions(directory.join(name), fs::Permissions::from_mode(0o644))?;
+    }
     for mount in &plan.spec.mounts {
         if let Ok(target) = mount.target.strip_prefix(&plan.spec.sandbox) {
             ConfinedDir::open(&plan.spec.sandbox)?.create_directories(target)?;
@@ -276,12 +293,27 @@ pub(super) async fn start_shim(shim: &ShimCommand, directory: &Path) -> Result<(
     };
     match answer.trim() {
         READY => Ok(()),
+        READY_WITHOUT_ISOLATION => {
+            warn_no_isolation();
+            Ok(())
+        }
         "" => {
             let log = std::fs::read_to_string(directory.join(SHIM_LOG_FILE)).unwrap_or_default();
             Err(RuntimeError::Failed(format!("the shim ended without a result: {}", log.trim())))
         }
         refusal => Err(shim::refused(refusal)),
     }
+}
+
+fn warn_no_isolation() {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(
+            "commands cannot be isolated from containers, so the two can become root together on this machine: that needs Linux \
+             5.19 with PID, user and network namespaces, and an agent that runs on the machine itself. Otherwise start the agent with `--runtime \
+             docker` or `--runtime process`"
+        );
+    });
 }
 
 async fn run_shim(shim: &ShimCommand, directory: &Path) -> std::io::Result<String> {

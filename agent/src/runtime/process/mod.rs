@@ -111,7 +111,7 @@ impl ProcessRuntime {
     async fn run_command(&self, request: &OpenExec, scope: KillScope) -> Result<ExecSession, RuntimeError> {
         let (task_dir, request) = (self.task_dir(&request.task), request.clone());
         blocking(move || match task_dir.running()? {
-            (spec, Some(started)) => exec_session::open(&spec, &started, &request, scope),
+            (spec, Some(started)) => exec_session::open(task_dir.path(), &spec, &started, &request, scope),
             _ => Err(RuntimeError::Failed("the task is not running".to_owned())),
         })
         .await

@@ -57,6 +57,18 @@ pub struct ProcessStat {
     pub rss_pages: u64,
 }
 
+/// Returns the pid that this process has in `/proc`. In a PID namespace of its own `getpid` returns another one.
+pub(crate) fn own_pid() -> io::Result<i32> {
+    fs::read_link("/proc/self")?.to_string_lossy().parse().map_err(io::Error::other)
+}
+
+/// Returns this process and its parent, by the pids that they have in `/proc`.
+pub(crate) fn own_process_and_parent() -> io::Result<(ProcessRef, ProcessRef)> {
+    let pid = own_pid()?;
+    let both = || Some((ProcessRef::of(pid)?, ProcessRef::of(stat(pid)?.parent)?));
+    both().ok_or_else(|| io::Error::other(format!("process {pid} or its parent is not in /proc")))
+}
+
 fn stat(pid: i32) -> Option<ProcessStat> {
     parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }

@@ -33,6 +33,10 @@ pub const EXIT_FILE: &str = "exit.json";
 pub const MEMORY_KILLS_FILE: &str = "memory-kills.json";
 /// The resolv.conf of the task.
 pub const RESOLV_CONF_FILE: &str = "resolv.conf";
+/// The files of `/etc` with an account for the task's user, if the machine has none.
+pub const ACCOUNT_FILES: [&str; 2] = ["passwd", "group"];
+/// The socket at which the socket server of an isolated task accepts further processes.
+pub const SOCKET_SERVER_FILE: &str = "socket-server";
 /// Unexpected output of the shim, which keeps the file locked while it starts the task.
 pub const SHIM_LOG_FILE: &str = "shim.log";
 
@@ -67,6 +71,9 @@ pub struct ProcessSpec {
     /// Whether the programs that it starts give it no rights that its user lacks.
     #[serde(default)]
     pub no_new_privs: bool,
+    /// Whether it sees the [`ACCOUNT_FILES`] of its directory instead of those of the machine.
+    #[serde(default)]
+    pub has_own_account: bool,
 }
 
 impl ProcessSpec {
@@ -78,6 +85,11 @@ impl ProcessSpec {
     /// Whether the task sees no processes of other users. That needs an agent with the right to mount.
     pub(crate) fn hides_processes(&self) -> bool {
         self.user.as_ref().is_some_and(|user| !user.is_current())
+    }
+
+    /// The user of a task that has to be isolated from containers: its policy forbids root, and its agent is root.
+    pub(crate) fn isolated_user(&self) -> Option<&UnixUser> {
+        self.user.as_ref().filter(|user| self.no_new_privs && !user.is_current())
     }
 }
 
@@ -111,6 +123,9 @@ pub struct StartedProcess {
     pub shim: ProcessRef,
     /// The task's first process; its pid is also the id of the session and of the process group.
     pub process: ProcessRef,
+    /// The process that has the namespaces of an isolated task, and creates its Unix sockets. `None` if the task is not isolated.
+    #[serde(default)]
+    pub socket_server: Option<ProcessRef>,
     /// The machine's boot id at that time.
     pub boot_id: String,
     /// The start time.

@@ -27,6 +27,14 @@ pub struct UnixUser {
     pub groups: Vec<u32>,
 }
 
+/// An account that only one task sees. Programs such as `psql`, `ssh` and `whoami` fail for a user without one.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct OwnAccount {
+    pub(super) name: String,
+    /// The machine's `/etc/passwd` and `/etc/group` with this account.
+    pub(super) files: [String; 2],
+}
+
 impl UnixUser {
     /// Looks up a user of this machine by name or `UID[:GID]`; `None` if there is none.
     pub fn find(name: &str) -> io::Result<Option<Self>> {
@@ -45,6 +53,18 @@ impl UnixUser {
     pub fn may_become_root(&self) -> io::Result<bool> {
         let groups = fs::read_to_string("/etc/group").unwrap_or_default();
         Ok(may_become_root(self, &fs::read_to_string("/etc/passwd")?, &groups))
+    }
+
+    /// Whether its primary group is one of this machine, and its account is not in that group.
+    pub fn has_foreign_group(&self) -> io::Result<bool> {
+        let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+        Ok(has_foreign_group(self, &fs::read_to_string("/etc/passwd")?, &groups))
+    }
+
+    /// Returns an account for this user; `None` if the machine has one.
+    pub(super) fn own_account(&self, home: &Path) -> Option<OwnAccount> {
+        let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+        own_account(self, home, &fs::read_to_string("/etc/passwd").ok()?, &groups)
     }
 
     /// Whether the calling process already runs as this user.
@@ -108,6 +128,28 @@ fn may_become_root(user: &UnixUser, passwd: &str, group: &str) -> bool {
         || groups.any(|entry| ROOT_GROUPS.contains(&entry[0].as_str()))
 }
 
+/// Whether `/etc/passwd` or `/etc/group` has an entry with this id.
+fn has_entry(file: &str, id: u32) -> bool {
+    file.lines().any(|line| line.split(':').nth(2).is_some_and(|field| field.parse() == Ok(id)))
+}
+
+fn has_foreign_group(user: &UnixUser, passwd: &str, group: &str) -> bool {
+    let account = parse_user(&user.uid.to_string(), passwd, group).filter(|_| has_entry(passwd, user.uid));
+    has_entry(group, user.gid) && !account.is_some_and(|account| account.groups.contains(&user.gid))
+}
+
+fn own_account(user: &UnixUser, home: &Path, passwd: &str, group: &str) -> Option<OwnAccount> {
+    let UnixUser { uid, gid, .. } = *user;
+    if has_entry(passwd, uid) {
+        return None;
+    }
+    let name = format!("task-{uid}");
+    let home = home.to_str().filter(|home| !home.contains([':', '\n'])).unwrap_or("/");
+    let own_group = if has_entry(group, gid) { String::new() } else { format!("{name}:x:{gid}:\n") };
+    let files = [format!("{name}:x:{uid}:{gid}::{home}:/bin/sh\n{passwd}"), own_group + group];
+    Some(OwnAccount { name, files })
+}
+
 fn parse_user(name: &str, passwd: &str, group: &str) -> Option<UnixUser> {
     let fields = |line: &'_ str| line.split(':').map(str::to_owned).collect::<Vec<_>>();
     let (user, given_gid) = match name.split_once(':') {
@@ -158,6 +200,37 @@ mod tests {
             let user = parse_user(name, passwd, group).unwrap();
             assert_eq!(may_become_root(&user, passwd, group), may, "{name}");
         }
+    }
+
+    #[test]
+    fn a_group_of_the_machine_is_foreign_to_all_but_its_members() {
+        let (passwd, group) = ("web:x:33:33::/:/bin/false\n", "web:x:33:\nvideo:x:44:web\nstaff:x:50:\n");
+        for (name, is_foreign) in [
+            ("web", false),
+            ("web:44", false),
+            ("4242", false),
+            ("web:50", true),
+            ("4242:33", true),
+            ("50", true),
+        ] {
+            let user = parse_user(name, passwd, group).unwrap();
+            assert_eq!(has_foreign_group(&user, passwd, group), is_foreign, "{name}");
+        }
+    }
+
+    #[test]
+    fn only_a_user_without_an_account_gets_one() {
+        let (passwd, group) = ("web:x:33:33::/:/bin/false\n", "web:x:33:\n");
+        let files = |name| {
+            let user = parse_user(name, passwd, group).unwrap();
+            own_account(&user, Path::new("/s"), passwd, group).map(|account| account.files)
+        };
+        assert_eq!(files("web"), None);
+        assert_eq!(
+            files("7").unwrap(),
+            [format!("task-7:x:7:7::/s:/bin/sh\n{passwd}"), format!("task-7:x:7:\n{group}")]
+        );
+        assert_eq!(files("7:33").unwrap()[1], group);
     }
 
     #[test]

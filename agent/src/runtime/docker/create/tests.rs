@@ -56,6 +56,7 @@ pub(crate) fn launch(fields: Value) -> LaunchSpec {
         },
         devices: Vec::new(),
         has_raw_sockets: true,
+        has_data: false,
         no_new_privs: false,
     }
 }

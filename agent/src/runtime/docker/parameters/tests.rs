@@ -87,6 +87,7 @@ fn invalid_parameters_are_refused() {
         ("device", "/a:/b:xyz"),
         ("device", "/a:/b:rw:c"),
         ("ulimit", "nofile"),
+        ("ulimit", "rtpr\u{131}o=99"),
         ("ulimit", "nofile=a:b"),
         ("sysctl", "x"),
         ("env", "=x"),

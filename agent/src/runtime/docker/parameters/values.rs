@@ -44,6 +44,10 @@ pub(super) fn device(text: &str) -> Result<DeviceMapping, String> {
 /// Parses `name=soft[:hard]`; -1 is unlimited.
 pub(super) fn ulimit(text: &str) -> Result<ResourcesUlimits, String> {
     let (name, limits) = pair(text)?;
+    // The Engine takes other letters for those of ASCII, so a policy would not recognize the name.
+    if !name.bytes().all(|letter| letter.is_ascii_alphabetic()) {
+        return Err("expected the name of a limit, such as nofile".to_owned());
+    }
     let number = |text: &str| text.parse::<i64>().map_err(|_| "expected name=soft[:hard]".to_owned());
     let (soft, hard) = match limits.split_once(':') {
         Some((soft, hard)) => (number(soft)?, number(hard)?),
