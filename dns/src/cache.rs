@@ -24,6 +24,7 @@ use std::ops::Bound;
 use std::time::{Duration, Instant};
 
 use spec::limits::DNS_KEPT_ANSWERS_BYTES_MAX;
+use spec::time::Timestamp;
 use system::connection_limits::limit_key;
 
 use crate::packet;
@@ -67,6 +68,8 @@ pub(crate) struct Cache {
 struct CachedReply {
     reply: Vec<u8>,
     at: Instant,
+    /// How old the answer was `at` that time, if an earlier process has got it.
+    earlier_age: Duration,
     /// Seconds for which the answer is fresh.
     ttl: u32,
     /// Whether a client has got the answer from here since answers were dropped.
@@ -114,6 +117,7 @@ impl Cache {
         let kept = CachedReply {
             reply: reply.to_vec(),
             at: now,
+            earlier_age: Duration::ZERO,
             ttl,
             is_used: false,
             is_about_existing_name,
@@ -160,8 +164,9 @@ impl Cache {
 
     /// Returns all answers as bytes, for [`Self::add_expired`]: of each its key and itself, both after their
     /// length. The next process does not know the clients, and drops the first answers first: those that only clients with many
-    /// others have asked for.
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    /// others have asked for. In place of its time to live each record has the time at which it has come, in seconds since the Unix
+    /// epoch; `wall` is `now` on that clock.
+    pub(crate) fn to_bytes(&self, now: Instant, wall: Timestamp) -> Vec<u8> {
         let (mut bytes, mut sums) = (Vec::new(), HashMap::new());
         for (key, kept) in &self.answers {
             for client in &kept.clients {
@@ -173,21 +178,32 @@ impl Cache {
             let least = kept.clients.iter().map(|client| sums[client]).min();
             (Reverse(least.unwrap_or(usize::MAX)), kept.at)
         });
-        for part in answers.into_iter().flat_map(|(key, kept)| [key, &kept.reply]) {
-            // A key is little more than a question, and an answer is a message: both are shorter than 2^16.
-            bytes.extend_from_slice(&(part.len() as u16).to_be_bytes());
-            bytes.extend_from_slice(part);
+        for (key, kept) in answers {
+            let (mut reply, received) =
+                (kept.reply.clone(), (wall.millis() / 1000).saturating_sub(kept.age(now).as_secs()));
+            packet::map_ttls(&mut reply, |_| u32::try_from(received).unwrap_or(u32::MAX));
+            for part in [key, &reply] {
+                // A key is little more than a question, and an answer is a message: both are shorter than 2^16.
+                bytes.extend_from_slice(&(part.len() as u16).to_be_bytes());
+                bytes.extend_from_slice(part);
+            }
         }
         bytes
     }
 
-    /// Adds answers that have expired, up to the first one that is not whole.
-    pub(crate) fn add_expired(&mut self, mut bytes: &[u8], mut now: Instant) {
+    /// Adds answers that have expired, up to the first one that is not whole. Those of earlier versions have a time to live, and so
+    /// count as very old.
+    pub(crate) fn add_expired(&mut self, mut bytes: &[u8], mut now: Instant, wall: Timestamp) {
         while let Some((key, rest)) = split_part(bytes)
             && let Some((reply, rest)) = split_part(rest)
         {
             bytes = rest;
             self.insert(key.to_vec(), reply, UNKNOWN_CLIENT, 0, now);
+            if let Some(kept) = self.answers.get_mut(key) {
+                let received = packet::ttl_min(reply).unwrap_or(0);
+                kept.earlier_age =
+                    Duration::from_secs((wall.millis() / 1000).saturating_sub(received.into()));
+            }
             // The next one is newer, and is dropped later.
             now += Duration::from_nanos(1);
         }
@@ -206,6 +222,11 @@ impl Cache {
         kept.is_used = true;
         // It is not more than the time to live.
         Some(kept.for_query(query, left as u32))
+    }
+
+    /// Returns the time since the answer to a query has come; `None` if there is none.
+    pub(crate) fn age(&self, query: &[u8], now: Instant) -> Option<Duration> {
+        Some(self.answers.get(&packet::cache_key(query)?)?.age(now))
     }
 
     /// Whether there is an answer to a query that has not expired.
@@ -261,6 +282,10 @@ impl CachedReply {
 
     fn size_with_clients(&self, key: &[u8]) -> usize {
         self.size(key) + CLIENT_BYTES * self.clients.len()
+    }
+
+    fn age(&self, now: Instant) -> Duration {
+        self.earlier_age + now.saturating_duration_since(self.at)
     }
 
     fn for_query(&self, query: &[u8], ttl: u32) -> Vec<u8> {
@@ -418,7 +443,7 @@ mod tests {
         };
         flood(&mut cache);
         let mut next = Cache::new(DAY);
-        next.add_expired(&cache.to_bytes(), now);
+        next.add_expired(&cache.to_bytes(now, Timestamp::default()), now, Timestamp::default());
         // The next process does not know whose answers they are.
         flood(&mut next);
     }
@@ -442,17 +467,18 @@ mod tests {
         for (number, question) in (1..).zip(&questions) {
             cache.put(question, &reply(question, [[10, 0, 0, number]], 30), CLIENT, now);
         }
-        let bytes = cache.to_bytes();
+        let wall = Timestamp::from_millis(1_800_000_000_000);
+        let bytes = cache.to_bytes(now + Duration::from_secs(7), wall);
         for length in 0..=bytes.len() {
             let mut next = Cache::new(DAY);
-            next.add_expired(&bytes[..length], now);
+            next.add_expired(&bytes[..length], now, wall);
             assert_eq!(next.answers.len(), length * questions.len() / bytes.len(), "{length}");
         }
         let mut next = Cache::new(DAY);
-        next.add_expired(&bytes, now);
+        next.add_expired(&bytes, now, wall.plus_seconds(3));
         for question in &questions {
             assert!(!next.has_fresh(question, now));
-            assert_eq!(next.last(question), cache.last(question));
+            assert_eq!(next.age(question, now), Some(Duration::from_secs(10)));
             assert_eq!(next.stale(question, 1, now), cache.stale(question, 1, now));
         }
         assert_eq!(next.bytes, cache.bytes);

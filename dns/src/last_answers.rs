@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use system::files;
+use system::{clock, files};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -47,7 +47,7 @@ impl LastAnswers {
     pub fn read(file: &Path) -> Self {
         let last = Self::default();
         match std::fs::read(file) {
-            Ok(bytes) => lock(&last.0.answers).add_expired(&bytes, Instant::now()),
+            Ok(bytes) => lock(&last.0.answers).add_expired(&bytes, Instant::now(), clock::now()),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 tracing::warn!(file = %file.display(), %error, "the last DNS answers were not read")
@@ -60,7 +60,7 @@ impl LastAnswers {
     pub async fn keep_in(self, file: PathBuf) {
         loop {
             self.0.changed.notified().await;
-            let bytes = lock(&self.0.answers).to_bytes();
+            let bytes = lock(&self.0.answers).to_bytes(Instant::now(), clock::now());
             // There are about 20 MiB at most.
             let pause = WRITE_PAUSE + WRITE_PAUSE_PER_BYTE * bytes.len() as u32;
             let path = file.clone();
@@ -87,6 +87,11 @@ impl LastAnswers {
     /// Whether the last answer to a query has not expired.
     pub(crate) fn has_fresh(&self, query: &[u8]) -> bool {
         lock(&self.0.answers).has_fresh(query, Instant::now())
+    }
+
+    /// Returns the time since the last answer to a query has come; `None` if there is none.
+    pub(crate) fn age(&self, query: &[u8]) -> Option<Duration> {
+        lock(&self.0.answers).age(query, Instant::now())
     }
 
     /// Returns the last answer to a query, with this time to live in seconds.

@@ -3,8 +3,8 @@
 //! A master that has had no leader for some seconds answers with SERVFAIL, since its names may be old, and
 //! the next one is asked. While no master has a leader, names are answered from the past: by a master that
 //! can be reached, which knows all names but those of the leader, or else from the last answers. The last answers come first if
-//! that master has not had a leader since its start. Meanwhile the masters are asked once a second whether one has a leader again,
-//! so that no client waits for masters that do not answer.
+//! they are newer than that master's data, or if it has not had a leader since its start. Meanwhile the masters are asked once a
+//! second whether one has a leader again, so that no client waits for masters that do not answer.
 //!
 //! A master that has lost its disk may have begun another cluster at its old address. So each question names the cluster, and a
 //! master of another one answers with SERVFAIL, too.
@@ -31,6 +31,7 @@ use crate::client::{Timeouts, secure_random};
 use crate::in_flight::InFlight;
 use crate::last_answers::LastAnswers;
 use crate::packet::{self, DnsTransport};
+use crate::server::LEADERLESS_MAX;
 use crate::{forward, lock};
 
 /// Masters answer from memory, in the same data centre. Five of them can be tried before a stub resolver
@@ -132,9 +133,12 @@ impl MasterLookup {
             },
         };
         let from_master = self.ask_for_stale(&reachable, query, via).await;
-        let is_behind = !from_master.as_deref().is_some_and(packet::is_authoritative);
-        let last = if is_behind { self.last_answers.get(query, STALE_TTL) } else { None };
-        last.or(from_master).unwrap_or_else(|| packet::error(query, ResponseCode::ServFail))
+        let master_age = from_master.as_deref().and_then(age_of);
+        let prefers_last = prefers_last(self.last_answers.age(query), master_age);
+        let last = if prefers_last { self.last_answers.get(query, STALE_TTL) } else { None };
+        let mut reply = last.or(from_master).unwrap_or_else(|| packet::error(query, ResponseCode::ServFail));
+        packet::map_ttls(&mut reply, |_| STALE_TTL);
+        reply
     }
 
     /// Returns the answer of the first master that has a leader, or else the masters that can be reached. Any
@@ -171,9 +175,8 @@ impl MasterLookup {
         masters
     }
 
-    /// Returns the old answer of the first of these masters that gives one. A master that has not caught up since
-    /// its start may have been away for long: it says so by an answer that is not authoritative, which is used
-    /// if no other master answers. Masters of release 0.2 and earlier do not know this question, and refuse it.
+    /// Returns the old answer of that one of these masters whose data is newest ([`age_of`]). Masters of release 0.2 and earlier do
+    /// not know this question, and refuse it.
     async fn ask_for_stale(
         &self,
         reachable: &[SocketAddr],
@@ -182,21 +185,12 @@ impl MasterLookup {
     ) -> Option<Vec<u8>> {
         let mut accepting = query.to_vec();
         packet::set_class(&mut accepting, packet::CLASS_STALE);
-        let mut behind = None;
-        for master in reachable.iter().take(MASTERS_MAX) {
-            let asking = forward::ask_with_tcp_retry(*master, &accepting, via, TIMEOUTS, Some(self.cluster));
-            if let Ok(mut reply) = asking.await
-                && !forward::is_failure(&reply)
-            {
-                packet::rewrite_for(&mut reply, query);
-                packet::map_ttls(&mut reply, |_| STALE_TTL);
-                if packet::is_authoritative(&reply) {
-                    return Some(reply);
-                }
-                behind.get_or_insert(reply);
-            }
-        }
-        behind
+        let ask = |master| forward::ask_with_tcp_retry(master, &accepting, via, TIMEOUTS, Some(self.cluster));
+        let replies = join_all(reachable.iter().copied().take(MASTERS_MAX).map(ask)).await;
+        let answers = replies.into_iter().flatten().filter(|reply| !forward::is_failure(reply));
+        let mut newest = answers.min_by_key(|reply| age_of(reply).unwrap_or(Duration::MAX))?;
+        packet::rewrite_for(&mut newest, query);
+        Some(newest)
     }
 
     /// Fetches the whole answer to a question whose answer did not fit into a datagram, unless the last one
@@ -242,6 +236,19 @@ impl MasterLookup {
         *lock(&self.leaderless) = Some(reachable.into());
         false
     }
+}
+
+/// Returns the age of the data in a master's answer to a question of [`packet::CLASS_STALE`]. `None` if the master has not caught up
+/// since its start and may have been away for long: its answer is not authoritative then.
+fn age_of(reply: &[u8]) -> Option<Duration> {
+    let seconds = packet::ttl_min(reply).unwrap_or(0);
+    packet::is_authoritative(reply).then(|| Duration::from_secs(seconds.into()))
+}
+
+/// Whether the last answer comes before the old answer of a master. An age is `None` if it is not known. The master of the last
+/// answer may have been without a leader for some seconds already.
+fn prefers_last(last_age: Option<Duration>, master_age: Option<Duration>) -> bool {
+    master_age.is_none_or(|master_age| last_age.is_some_and(|age| age + LEADERLESS_MAX < master_age))
 }
 
 /// Looks for a master with a leader until there is one, or until the client is dropped. The first attempt is

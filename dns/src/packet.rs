@@ -49,8 +49,9 @@ const DNSSEC_OK: u8 = 0x80;
 /// The class of all records.
 pub(crate) const CLASS_IN: u16 = 1;
 const CLASS_ANY: u16 = 255;
-/// Asks a master for records of the class IN even if it has had no leader for long, so that they may be old.
-/// The class is one for private use (RFC 6895, section 3.2): only resolvers of agents need it.
+/// Asks a master for records of the class IN even if it has had no leader for long, so that they may be old. Their time
+/// to live then is the number of seconds since it had one. The class is one for private use (RFC 6895, section 3.2): only resolvers
+/// of agents need it.
 pub(crate) const CLASS_STALE: u16 = 0xFF00;
 /// EDNS option with the id of the cluster whose master is asked: 16 bytes. The code is one for local use (RFC 6891, section 9).
 /// Masters that do not know it ignore it.

@@ -31,7 +31,7 @@ use crate::sockets::{self, AnswerSource, Handler};
 use crate::zone::Zone;
 
 /// Time without a leader after which the names of a master count as old. Elections are much shorter.
-const LEADERLESS_MAX: Duration = Duration::from_secs(DNS_LEADERLESS_SECONDS_MAX);
+pub(crate) const LEADERLESS_MAX: Duration = Duration::from_secs(DNS_LEADERLESS_SECONDS_MAX);
 
 /// Whether the names of a master are those that the cluster has now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,9 +123,16 @@ impl MasterNames {
         let found =
             self.zone.load().lookup_within(&query.name, query.kind, secure_random(), query.limit(via));
         let mut reply = answer::encode(query, &found, via);
-        if query.accepts_stale() && matches!(*self.freshness.borrow(), ZoneFreshness::Starting { .. }) {
-            // This master may have been away for long, so the resolver may know something newer.
-            reply[2] &= !packet::AUTHORITATIVE;
+        if query.accepts_stale() {
+            // The resolver may know something newer.
+            match *self.freshness.borrow() {
+                ZoneFreshness::Starting { .. } => reply[2] &= !packet::AUTHORITATIVE,
+                ZoneFreshness::Leaderless(since) => {
+                    let seconds = u32::try_from(since.elapsed().as_secs()).unwrap_or(u32::MAX);
+                    packet::map_ttls(&mut reply, |_| seconds);
+                }
+                ZoneFreshness::Current => packet::map_ttls(&mut reply, |_| 0),
+            }
         }
         reply
     }

@@ -89,23 +89,19 @@ async fn clients_wait_for_a_master_that_has_just_started() {
 
 #[tokio::test]
 async fn tasks_get_old_answers_only_when_no_master_has_a_leader() {
-    let old = leaderless_server(zone([task("web", 1), task("db", 1)]), 60).await;
+    let (leaderless, freshness) = watch::channel(ZoneFreshness::Leaderless(ago(60)));
+    let names = names(zone([task("web", 1), task("db", 1)]), Upstream::none());
+    let old = serve(MasterNames { freshness, ..names }).await;
+    let oldest = leaderless_server(zone([task("web", 9)]), 600).await;
     let current = server(zone([task("web", 2)]), Upstream::none()).await;
-    let (agent, masters) = agent(vec![old.at, current.at], Upstream::none()).await;
+    let (agent, masters) = agent(vec![oldest.at, old.at, current.at], Upstream::none()).await;
     assert_eq!(first(&ask(agent.at, WEB, RecordType::A).await), "10.0.0.2");
-    assert_eq!(code(agent.at, "db.marathon.mesos.").await, ResponseCode::NXDomain);
     current.stop().await;
-    let stale = ask(agent.at, WEB, RecordType::A).await;
-    assert_eq!(
-        (first(&stale).as_str(), stale.answers[0].ttl),
-        ("10.0.0.1", 1),
-        "the master that is left knows it"
-    );
-    assert_eq!(
-        first(&ask(agent.at, "db.marathon.mesos.", RecordType::A).await),
-        "10.0.0.1",
-        "also a new name"
-    );
+    assert_eq!(first(&ask(agent.at, WEB, RecordType::A).await), "10.0.0.2", "the last answer is the newest");
+    let new_name = ask(agent.at, "db.marathon.mesos.", RecordType::A).await;
+    assert_eq!((first(&new_name).as_str(), new_name.answers[0].ttl), ("10.0.0.1", 1));
+    leaderless.send(ZoneFreshness::Leaderless(ago(5))).unwrap();
+    assert_eq!(first(&ask(agent.at, WEB, RecordType::A).await), "10.0.0.1", "a master's data is as new");
 
     let next = server(zone([task("web", 3)]), Upstream::none()).await;
     masters.send(vec![old.at, next.at]).unwrap();
