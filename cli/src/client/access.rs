@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::http::MasterClient;
 use super::ids::url_segment;
 use super::table::{age, paint, print_done, print_json, table, text};
-use crate::args::{AuditArgs, Output, PolicyArgs, PolicyVerb, RED, SecretVerb};
+use crate::args::{AuditArgs, Output, PolicyArgs, PolicyVerb, RED, SecretVerb, YELLOW};
 use crate::terminal;
 
 /// The fields of a policy and the options that set them.
@@ -37,6 +37,13 @@ pub async fn policy(master: &MasterClient, output: Output, verb: PolicyVerb) -> 
         PolicyVerb::Show { group } => show_policies(master, output, &group).await,
         PolicyVerb::Set(args) => {
             set_policy(master, &args).await?;
+            for warning in warnings(&args) {
+                terminal::print_styled_error(&format!(
+                    "{}Warning:{} {warning}",
+                    YELLOW.render(),
+                    YELLOW.render_reset()
+                ));
+            }
             show_policies(master, output, &args.group).await
         }
         PolicyVerb::Remove { group } => {
@@ -44,6 +51,24 @@ pub async fn policy(master: &MasterClient, output: Output, verb: PolicyVerb) -> 
             print_done(output, &format!("{group} has no policy of its own any more"))
         }
     }
+}
+
+/// Returns what a change of a policy means for the apps that are deployed already.
+fn warnings(args: &PolicyArgs) -> impl Iterator<Item = String> {
+    let group = &args.group;
+    let root = (args.root == Some(Value::Bool(true))).then(|| {
+        format!(
+            "all commands in {group} that name no `user` run as root from their next task on, and some programs refuse \
+             that. To allow root for one app only, give it a group of its own."
+        )
+    });
+    let disk = args.max_disk.as_ref().filter(|max| !max.is_null()).map(|_| {
+        format!(
+            "apps in {group} that name no `disk` run on, but must name it to be changed or restarted. Those with persistent \
+             volumes cannot: set `--max-disk none` while you change them."
+        )
+    });
+    root.into_iter().chain(disk)
 }
 
 fn policy_path(group: &str) -> String {
