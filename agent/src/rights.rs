@@ -4,10 +4,9 @@
 //! Secrets that a task gets as files are in [`SECRETS`] in its sandbox, and are deleted when the task has ended.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
-use std::os::unix::fs::{MetadataExt, fchown};
+use std::os::unix::fs::fchown;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,7 +25,7 @@ use crate::task_users::{NAMESPACE_OWNERS, NUMBERS};
 
 /// Directory of a sandbox with the secrets that the task gets as files.
 const SECRETS: &str = ".secrets";
-/// User id 65534, which Debian calls `nobody`. Earlier versions of the agent ran every unprivileged command as this user.
+/// User id 65534, which Debian calls `nobody`. Commands get it where the agent has no numbers to give away.
 const SHARED_USER: u32 = 65_534;
 /// The users that systemd gives to services while they run (`DynamicUser=`). One of them may be the user of a master, who
 /// needs no access token.
@@ -63,7 +62,6 @@ pub(crate) fn apply(
         return Ok(LaunchSecrets::default());
     }
     check_links(&rights.policy, &request.app)?;
-    check_parts_of_volumes(&rights.policy, &request.app)?;
     if is_root && rights.policy.allow_root == Some(false) {
         let (app, has_image) = (&request.app, has_image(&request.app));
         match app.user.as_deref() {
@@ -82,6 +80,8 @@ pub(crate) fn apply(
     if volumes.any(|volume| matches!(volume, Volume::Secret { .. })) {
         secrets.files = replace_volumes(Arc::make_mut(&mut request.app), &rights.secrets)?;
     }
+    // This comes last, because secrets have become volumes now, and a persistent one may have the name of their directory.
+    check_parts_of_volumes(&rights.policy, &request.app)?;
     Ok(secrets)
 }
 
@@ -135,13 +135,6 @@ fn check_parts_of_volumes(policy: &Policy, app: &App) -> Result<(), RuntimeError
 
 /// Returns the user of a command whose app names none: no other app has it.
 fn own_user(request: &LaunchRequest, disk: &DataDir) -> Result<u32, RuntimeError> {
-    // What an earlier build has written to persistent volumes belongs to the user that it gave to all commands.
-    let volumes = disk.volumes().path(&request.volume_key());
-    let is_shared =
-        |path: &str| fs::symlink_metadata(volumes.join(path)).is_ok_and(|volume| volume.uid() == SHARED_USER);
-    if request.app.persistent_volumes().any(|(path, _)| is_shared(path)) {
-        return Ok(SHARED_USER);
-    }
     let number = disk.users().number(&request.task.instance.owner.path());
     let number = number
         .map_err(|error| RuntimeError::of_io(&error, format!("the task gets no user of its own: {error}")))?;
@@ -269,7 +262,8 @@ pub(crate) fn delete_secrets(sandboxes: &Sandboxes, name: &str) -> io::Result<()
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
+    use std::fs;
+    use std::os::unix::fs::{MetadataExt, symlink};
 
     use serde_json::{Value, json};
     use spec::protocol::TaskRights;
@@ -348,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn each_app_has_a_user_of_its_own_but_for_the_volumes_of_earlier_builds() {
+    fn each_app_has_a_user_of_its_own_whoever_has_had_its_volumes() {
         let data = tempfile::tempdir().unwrap();
         let disk = DataDir::open(data.path(), false).unwrap().0;
         let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
@@ -365,7 +359,7 @@ mod tests {
         assert_eq!((user(2, "/shop/web").0 == first, user(1, "/shop/db").0 == first), (true, false));
         fs::create_dir_all(&volume).unwrap();
         std::os::unix::fs::chown(&volume, Some(SHARED_USER), None).expect("run the tests as root");
-        assert_eq!((user(1, "/shop/web").0, user(2, "/shop/web").0), (SHARED_USER.to_string(), first));
+        assert_eq!(user(1, "/shop/web").0, first);
     }
 
     #[test]
@@ -425,6 +419,19 @@ mod tests {
             let applied = apply(&mut launch(document, policy, &[]), true);
             assert_eq!(applied.is_ok(), is_allowed, "{path}: {:?}", applied.err());
         }
+    }
+
+    #[test]
+    fn a_secret_is_not_mounted_from_a_persistent_volume() {
+        let volumes = json!([
+            {"containerPath": SECRETS, "mode": "RW", "persistent": {"size": 10}},
+            {"containerPath": "/x", "secret": "p"},
+        ]);
+        let docker = json!({"image": "i", "forcePullImage": false, "privileged": false});
+        let container = json!({"type": "DOCKER", "docker": docker, "volumes": volumes});
+        let document = json!({"secrets": {"p": {"source": "pw"}}, "container": container});
+        let refused = apply(&mut launch(document, Policy::strict(), &[("pw", Some("x"))]), true);
+        assert!(refused.err().unwrap().to_string().contains("as a whole"));
     }
 
     /// The leader sends no secrets if the cluster has none, for example after the last one was removed.

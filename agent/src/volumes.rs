@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Mutex;
 
@@ -16,6 +16,7 @@ use system::files;
 
 use crate::runtime::process::user::UnixUser;
 use crate::sandbox::ConfinedDir;
+use crate::task_users::NUMBERS;
 
 /// The directory of all volumes, in the agent's data directory.
 pub(crate) const DIR: &str = "volumes";
@@ -61,6 +62,29 @@ impl Volumes {
             }
             fs::set_permissions(&volume, fs::Permissions::from_mode(MODE))?;
             owner.map_or(Ok(()), |owner| owner.chown(&volume))?;
+        }
+        Ok(())
+    }
+
+    /// Gives the volumes of a command to its user, if they belong to another one: a policy or a definition may have changed. `None`
+    /// is root, which can use all files and may have given them to another user itself. It gets only the directory of a volume that
+    /// an app's own user has, so that all files are handed over when that user comes back.
+    pub fn hand_over(&self, directory: &Path, app: &App, user: Option<&UnixUser>) -> io::Result<()> {
+        for volume in app.persistent_volumes().map(|(path, _)| directory.join(path)) {
+            let owner = fs::symlink_metadata(&volume)?.uid();
+            match user {
+                Some(user) if user.uid != owner => {
+                    let failed = |error: io::Error| {
+                        io::Error::new(
+                            error.kind(),
+                            format!("giving {} to user {} failed: {error}", volume.display(), user.uid),
+                        )
+                    };
+                    ConfinedDir::open(&volume)?.chown_tree(user.uid, user.gid).map_err(failed)?;
+                }
+                None if NUMBERS.contains(&owner) => lchown(&volume, Some(0), Some(0))?,
+                _ => {}
+            }
         }
         Ok(())
     }
@@ -179,6 +203,26 @@ mod tests {
         }
         volumes.remove(vec![key]);
         assert_eq!(fs::read_dir(data.path().join(DIR)).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn the_files_of_a_volume_go_to_the_next_user_and_those_behind_links_do_not() {
+        let data = tempfile::tempdir().unwrap();
+        let (volumes, app) = (Volumes::new(data.path()), with_volume("data"));
+        let (directory, outside) = (volumes.path(&key("/shop/db", "1")), data.path().join("outside"));
+        volumes.create(&directory, &app, None).unwrap();
+        fs::create_dir_all(outside.join("file")).unwrap();
+        fs::create_dir(directory.join("data/d")).unwrap();
+        symlink(&outside, directory.join("data/d/link")).unwrap();
+        let user = UnixUser { uid: NUMBERS.start, gid: NUMBERS.start, groups: Vec::new() };
+        let owner = |path: PathBuf| fs::symlink_metadata(path).unwrap().uid();
+        for file in ["data/d/first", "data/d/second"] {
+            volumes.hand_over(&directory, &app, None).unwrap();
+            fs::write(directory.join(file), "written by root").unwrap();
+            volumes.hand_over(&directory, &app, Some(&user)).expect("run the tests as root");
+            assert_eq!(["data", "data/d", file].map(|path| owner(directory.join(path))), [user.uid; 3]);
+        }
+        assert_eq!([outside.join("file"), outside].map(owner), [0; 2]);
     }
 
     #[test]

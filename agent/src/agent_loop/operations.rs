@@ -565,6 +565,9 @@ async fn make_sandbox(
                 GroupId::of_app(&app.id)
             )));
         }
+        if kind == RuntimeKind::Process && rustix::process::geteuid().is_root() {
+            disk.volumes().hand_over(&volumes, &app, owner)?;
+        }
         secrets.write(&sandbox, kind, owner)?;
         Ok(users)
     };

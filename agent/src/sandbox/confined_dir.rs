@@ -14,7 +14,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, statat, unlinkat};
+use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, openat, statat, unlinkat};
 use rustix::io::Errno;
 use system::files::UNFINISHED_SUFFIX;
 
@@ -246,6 +246,27 @@ impl ConfinedDir {
             }
         }
         Ok(usage)
+    }
+
+    /// Gives everything below to this user and group, and then the directory itself. Follows no link, and leaves out other file
+    /// systems. Fails beyond [`MEASURED_LEVELS_MAX`] nested directories.
+    pub fn chown_tree(&self, uid: u32, gid: u32) -> io::Result<()> {
+        self.chown_levels(Uid::from_raw(uid), Gid::from_raw(gid), MEASURED_LEVELS_MAX)
+    }
+
+    fn chown_levels(&self, uid: Uid, gid: Gid, levels: usize) -> io::Result<()> {
+        let levels = levels.checked_sub(1).ok_or_else(|| io::Error::other("too many nested directories"))?;
+        let device = rustix::fs::fstat(&self.0)?.st_dev;
+        for name in self.list()? {
+            let entry = openat(&self.0, name?, LOOK, Mode::empty())?;
+            let found = rustix::fs::fstat(&entry)?;
+            match FileType::from_raw_mode(found.st_mode) {
+                FileType::Directory if found.st_dev != device => {}
+                FileType::Directory => Self(entry).chown_levels(uid, gid, levels)?,
+                _ => chownat(entry, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?,
+            }
+        }
+        Ok(chownat(&self.0, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?)
     }
 
     /// Opens the directory to read its entries, which include itself and its parent.

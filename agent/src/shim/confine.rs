@@ -7,20 +7,18 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
-use rustix::mount::{
-    MountFlags, MountPropagationFlags, mount_bind, mount_bind_recursive, mount_change, mount_remount,
-};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind_recursive, mount_change, mount_remount};
 use rustix::process::{Signal, getppid, ioctl_tiocsctty, set_parent_process_death_signal, setsid};
 use rustix::stdio::stdin;
 use rustix::thread::{UnshareFlags, set_no_new_privs, unshare_unsafe};
 use system::clock::now;
 use system::open_files;
 
-use super::Isolation;
+use super::{Isolation, own_files};
 use crate::runtime::cgroup::Cgroup;
 use crate::runtime::process::proc::{self, ProcessRef, boot_id};
 use crate::runtime::process::task_dir::{
-    self, ACCOUNT_FILES, BindMount, ProcessSpec, STARTED_FILE, SharedMemory, StartedProcess,
+    self, BindMount, ProcessSpec, STARTED_FILE, SharedMemory, StartedProcess,
 };
 use crate::sandbox::ConfinedDir;
 
@@ -98,36 +96,36 @@ fn mount(directory: &Path, spec: &ProcessSpec) -> io::Result<()> {
         Err(_) if mounts.is_empty() => return Ok(()),
         entered => entered.map_err(|error| during("creating a mount namespace failed", error))?,
     }
-    for BindMount { source, target, read_only, is_untrusted } in mounts {
-        let bind = || -> io::Result<()> {
-            mount_bind_recursive(
-                MountPoint::find(sandbox, source)?.path(),
-                MountPoint::find(sandbox, target)?.path(),
-            )?;
-            let mut added = MountFlags::empty();
-            added.set(MountFlags::RDONLY, *read_only);
-            added.set(MountFlags::NOSUID | MountFlags::NODEV, *is_untrusted);
-            if !added.is_empty() {
-                // Looked up again, because the path now leads to the new mount.
-                let mounted = MountPoint::find(sandbox, target)?;
-                let flags = MountFlags::BIND | restrictions(mounted.path())? | added;
-                mount_remount(mounted.path(), flags, "")?;
-            }
-            Ok(())
-        };
-        let what = format!("mounting {} on {} failed", source.display(), target.display());
-        bind().map_err(|error| during(&what, error))?;
+    for mount in mounts {
+        let what = format!("mounting {} on {} failed", mount.source.display(), mount.target.display());
+        bind(sandbox, mount).map_err(|error| during(&what, error))?;
     }
-    if spec.has_own_account {
-        for name in ACCOUNT_FILES {
-            // Most programs run without an account.
-            let _not_on_every_machine = mount_bind(directory.join(name), Path::new("/etc").join(name));
-        }
+    for mount in own_files::account_mounts(directory, spec) {
+        // Most programs run without an account.
+        let _not_on_every_machine = bind(sandbox, &mount);
     }
     if spec.hides_processes() && !is_proc_masked() {
         hide_processes();
     }
     spec.shared_memory.as_ref().map_or(Ok(()), |memory| separate_shared_memory(spec, memory))
+}
+
+/// Creates one mount in the mount namespace of the calling thread.
+pub(super) fn bind(sandbox: &Path, mount: &BindMount) -> io::Result<()> {
+    let BindMount { source, target, read_only, is_untrusted } = mount;
+    mount_bind_recursive(
+        MountPoint::find(sandbox, source)?.path(),
+        MountPoint::find(sandbox, target)?.path(),
+    )?;
+    let mut added = MountFlags::empty();
+    added.set(MountFlags::RDONLY, *read_only);
+    added.set(MountFlags::NOSUID | MountFlags::NODEV, *is_untrusted);
+    if !added.is_empty() {
+        // Looked up again, because the path now leads to the new mount.
+        let mounted = MountPoint::find(sandbox, target)?;
+        mount_remount(mounted.path(), MountFlags::BIND | restrictions(mounted.path())? | added, "")?;
+    }
+    Ok(())
 }
 
 /// Gives the task shared memory of its own. What a task leaves in the shared memory of the machine stays there when the task

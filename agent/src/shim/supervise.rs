@@ -17,7 +17,7 @@ use spec::protocol::LogFile;
 use system::clock::now;
 
 use super::terminal::TerminalLog;
-use super::{READY, READY_WITHOUT_ISOLATION, confine, isolation, refusal};
+use super::{READY, READY_WITHOUT_ISOLATION, confine, isolation, own_files, refusal};
 use crate::core::exit_message;
 use crate::runtime::Exit;
 use crate::runtime::cgroup::Cgroup;
@@ -47,6 +47,7 @@ pub(super) fn supervise(directory: &Path, spec: &ProcessSpec) {
                 READY_WITHOUT_ISOLATION
             });
             close_output();
+            let _task_may_have_ended = own_files::keep(directory, spec);
             let status = wait_for_task(task);
             let cgroup = spec.cgroup.as_deref().map(Cgroup::new);
             let exit = exit(status, is_out_of_memory(directory, cgroup.as_ref()));
@@ -127,7 +128,11 @@ fn start(
     };
     let procs_files = confine::procs_files(spec);
     let mut command = Command::new(program);
-    command.args(arguments).env_clear().envs(&spec.env).current_dir(&spec.sandbox);
+    command
+        .args(arguments)
+        .env_clear()
+        .envs(terminal::environment(spec, spec.has_terminal))
+        .current_dir(&spec.sandbox);
     let (stdout, stderr) = (output(spec, LogFile::Stdout)?, output(spec, LogFile::Stderr)?);
     let terminal = if spec.has_terminal {
         Some((terminal::connect(&mut command, spec)?, stdout))

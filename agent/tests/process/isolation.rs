@@ -4,15 +4,18 @@
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram, UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
+use std::time::Duration;
 
 use gantry_agent::runtime::Runtime;
 use gantry_agent::runtime::cgroup::Cgroup;
 use gantry_agent::runtime::process::cgroup_name;
+use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::process::{Signal, kill_process};
+use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::json;
 use spec::ids::TaskId;
 
-use crate::common::{eventually, silent};
+use crate::common::{command_in, eventually, silent};
 use crate::fixture::{Fixture, is_alive, pid_in};
 
 const USER: u32 = 54_321;
@@ -174,4 +177,49 @@ async fn the_socket_server_counts_as_the_task_and_ends_with_it() {
     fixture.process.signal(&task, gantry_agent::runtime::Signal::Term).await.unwrap();
     assert_eq!(fixture.process.wait(&task).await.unwrap().code, Some(143));
     assert!(!is_alive(server));
+}
+
+/// `useradd` replaces the file, for example.
+#[tokio::test]
+async fn a_task_keeps_its_account_when_the_file_of_the_machine_is_replaced() {
+    let fixture = Fixture::new();
+    // SAFETY: only the mount namespace is unshared, not the file descriptors.
+    unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.unwrap();
+    mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
+    let passwd = std::fs::read("/etc/passwd").unwrap();
+    mount("gantry-test", "/etc", "tmpfs", MountFlags::empty(), c"mode=755").unwrap();
+    std::fs::write("/etc/passwd", &passwd).unwrap();
+    let task = start(&fixture, "sleep 600", true).await;
+    for _ in 0..2 {
+        std::fs::write("/etc/passwd+", &passwd).unwrap();
+        std::fs::rename("/etc/passwd+", "/etc/passwd").unwrap();
+        let has_name = async || (fixture.process.exec(&task, "whoami").await.unwrap().0 == 0).then_some(());
+        eventually("the task has its account again", has_name).await;
+    }
+}
+
+/// The task stops each command after its change of user, while that looks for its program in a long `PATH`. It also uses up the CPU
+/// limit of its control group.
+#[tokio::test]
+async fn a_task_that_stops_commands_holds_no_thread_and_no_file_of_the_agent() {
+    let fixture = Fixture::new();
+    let cmd = "/usr/bin/perl -e 'kill STOP => -1 while 1'";
+    let mut launch = fixture.prepare(
+        "stopping",
+        json!({"cmd": cmd, "user": USER.to_string(), "cpus": 0.01, "resourceLimits": {"cpus": 0.01}}),
+    );
+    launch.no_new_privs = true;
+    launch.env.insert("PATH".to_owned(), format!("{}/usr/bin", "/usr/bin/../no:".repeat(8_000)));
+    fixture.process.start(&launch, silent()).await.unwrap();
+    let lock = std::fs::File::create(fixture.data.path().join("lock")).unwrap();
+    lock.lock().unwrap();
+    let mut sessions = Vec::new();
+    for _ in 0..10 {
+        let request = command_in(&launch.task, &["true"]);
+        let opened = tokio::time::timeout(Duration::from_secs(20), fixture.process.open_exec(&request)).await;
+        sessions.push(opened.expect("the agent does not wait for the program").unwrap());
+    }
+    drop(lock);
+    let is_free = async || std::fs::File::open(fixture.data.path().join("lock")).unwrap().try_lock().ok();
+    eventually("no command has the file open", is_free).await;
 }

@@ -16,9 +16,10 @@ use rustix::thread::set_no_new_privs;
 use system::open_files;
 use tokio::process::Child;
 
-use super::proc;
+use super::exec_program::ExecProgram;
 use super::task_dir::{ProcessSpec, StartedProcess};
 use super::user::UnixUser;
+use super::{proc, terminal};
 use crate::runtime::RuntimeError;
 use crate::runtime::cgroup::Cgroup;
 use crate::shim::{self, Isolation};
@@ -39,14 +40,16 @@ pub(super) fn prepare(
     command: &[String],
     has_terminal: bool,
 ) -> io::Result<Command> {
-    let (program, arguments) =
-        command.split_first().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no program"))?;
+    let program = ExecProgram::new(command, &terminal::environment(spec, has_terminal))?;
     let setup = ExecSetup::open(directory, spec, started, has_terminal)?;
-    let mut command = Command::new(program);
-    command.args(arguments).env_clear().envs(&spec.env).current_dir(&spec.sandbox);
-    // SAFETY: `enter` only makes system calls, with files that were opened before the fork.
+    let mut command = Command::new(&command[0]);
+    command.current_dir(&spec.sandbox);
+    // SAFETY: these functions only make system calls, with what was prepared before the fork.
     unsafe {
-        command.pre_exec(move || setup.enter());
+        command.pre_exec(move || {
+            setup.enter()?;
+            program.execute(&setup.procs_files, || setup.give_up_rights())
+        });
     }
     Ok(command)
 }
@@ -73,10 +76,12 @@ impl ExecSetup {
     ) -> io::Result<Self> {
         let paths = spec.cgroup.as_ref().map(|name| Cgroup::new(name).procs_files()).unwrap_or_default();
         let procs_files = paths.iter().map(|path| OpenOptions::new().write(true).open(path));
+        let mut procs_files: Vec<File> = procs_files.collect::<io::Result<_>>()?;
+        procs_files.sort_by_key(AsRawFd::as_raw_fd);
         let mounts = if spec.has_own_mounts() { open_mounts(started)? } else { None };
         let ipc = if spec.shared_memory.is_some() { open_namespace(started, "ipc")? } else { None };
         Ok(Self {
-            procs_files: procs_files.collect::<io::Result<_>>()?,
+            procs_files,
             mounts,
             ipc,
             isolation: started.socket_server.map(|server| Isolation::open(directory, server)).transpose()?,
@@ -88,21 +93,12 @@ impl ExecSetup {
         })
     }
 
-    /// Enters the environment of the task. Runs between fork and exec.
+    /// Enters the namespaces of the task. Runs between fork and exec.
     fn enter(&self) -> io::Result<()> {
         shim::restore_signals();
-        // Files that the agent itself inherited are not closed on exec. Kernels before 5.11 do not know the
-        // flag and return an error.
-        // SAFETY: only sets a flag of this process's own descriptors.
-        unsafe {
-            libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC);
-        }
         rustix::process::setsid()?;
         if self.has_terminal {
             ioctl_tiocsctty(rustix::stdio::stdin())?;
-        }
-        for file in &self.procs_files {
-            rustix::io::write(file, MYSELF.to_bytes())?;
         }
         if let Some(ipc) = &self.ipc {
             enter_namespace(ipc, libc::CLONE_NEWIPC)?;
@@ -113,7 +109,14 @@ impl ExecSetup {
             rustix::process::chdir(self.sandbox.as_c_str())?;
         }
         self.open_files_max.map_or(Ok(()), open_files::set_limit)?;
-        self.isolation.as_ref().map_or(Ok(()), Isolation::enter)?;
+        self.isolation.as_ref().map_or(Ok(()), Isolation::enter)
+    }
+
+    /// Changes to the control group and the user of the task. Runs between fork and exec.
+    fn give_up_rights(&self) -> io::Result<()> {
+        for file in &self.procs_files {
+            rustix::io::write(file, MYSELF.to_bytes())?;
+        }
         self.user.as_ref().map_or(Ok(()), UnixUser::become_user)?;
         if self.no_new_privs {
             set_no_new_privs(true)?;
@@ -145,7 +148,7 @@ fn open_namespace(started: &StartedProcess, name: &str) -> io::Result<Option<Fil
 /// Opens the mount namespace of a task; `None` if that is the agent's. A task can move to a namespace that it has created
 /// within a user namespace of its own, with any `/etc/passwd` in it. There a command, which is outside of that user
 /// namespace, could become root through `su`, so such a namespace is refused.
-fn open_mounts(started: &StartedProcess) -> io::Result<Option<File>> {
+pub(crate) fn open_mounts(started: &StartedProcess) -> io::Result<Option<File>> {
     let Some(mounts) = open_namespace(started, "mnt")? else { return Ok(None) };
     // SAFETY: the call returns a new descriptor or -1.
     let owner = unsafe { libc::ioctl(mounts.as_raw_fd(), libc::NS_GET_USERNS) };

@@ -27,9 +27,6 @@ use crate::shim;
 /// Time without further output after which a command that has ended is reported, although a process that it
 /// has left in the background keeps its output open.
 const OUTPUT_AFTER_EXIT: Duration = Duration::from_millis(300);
-/// Exit codes of shells for a program that is not there or cannot be executed.
-const NOT_FOUND: i32 = 127;
-const NOT_EXECUTABLE: i32 = 126;
 
 /// Starts a command in the environment of the task in `directory`. `scope` is what is killed when the session is dropped before its
 /// end.
@@ -49,10 +46,8 @@ pub(super) fn open(
         Ok((command, input, outputs))
     };
     let (command, input, outputs) = connected().map_err(|error: io::Error| failed(&error))?;
-    let command = match shim::spawn_in_task(started.socket_server, || RunningCommand::spawn(command, scope)) {
-        Ok(command) => command,
-        Err(error) => return not_started(&request.command, &error),
-    };
+    let command = shim::spawn_in_task(started.socket_server, || RunningCommand::spawn(command, scope));
+    let command = command.map_err(|error| failed(&error))?;
     let output = CommandOutput { command, outputs, has_exited: false };
     let output = stream::unfold(Some(output), |output| async {
         let mut output = output?;
@@ -61,19 +56,6 @@ pub(super) fn open(
         Some((next, (!is_last).then_some(output)))
     });
     Ok(ExecSession { output: output.boxed(), input: Box::new(ProcessInput(input)) })
-}
-
-/// Reports a program that cannot be executed as a shell does: by a line and an exit code.
-fn not_started(command: &[String], error: &io::Error) -> Result<ExecSession, RuntimeError> {
-    let code = match error.kind() {
-        io::ErrorKind::NotFound => NOT_FOUND,
-        io::ErrorKind::PermissionDenied => NOT_EXECUTABLE,
-        _ => return Err(failed(error)),
-    };
-    let program = command.first().map_or("", String::as_str);
-    let line = ExecOutput::Data(LogFile::Stderr, format!("{program}: {error}\n").into());
-    let output = stream::iter([Ok(line), Ok(ExecOutput::Exited(code))]);
-    Ok(ExecSession { output: output.boxed(), input: Box::new(ProcessInput(None)) })
 }
 
 /// The agent's ends of a command's standard input, and of its standard output and error.

@@ -6,6 +6,7 @@
 //! limits and contains all its processes. All state in the agent's memory can be read again from disk.
 
 mod exec;
+mod exec_program;
 mod exec_session;
 mod launch;
 pub mod proc;
@@ -26,6 +27,7 @@ use spec::protocol::{OpenExec, OpenLog, ResourceUsage};
 use spec::runtime::RuntimeKind;
 
 use self::exec::KillScope;
+pub(crate) use self::exec::open_mounts;
 pub(crate) use self::launch::PROCESS_NAME;
 pub use self::launch::ShimCommand;
 use self::task_dir::{SHIM_START_MAX, TaskDir};

@@ -1,5 +1,6 @@
 //! Terminals of process tasks, and of commands that clients run in them.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::fchown;
@@ -13,6 +14,15 @@ use super::task_dir::ProcessSpec;
 const TERM: &str = "xterm";
 const FLAGS: OpenptFlags = OpenptFlags::RDWR.union(OpenptFlags::NOCTTY).union(OpenptFlags::CLOEXEC);
 
+/// Returns the variables of a task, or of a command in it.
+pub(crate) fn environment(spec: &ProcessSpec, has_terminal: bool) -> BTreeMap<String, String> {
+    let mut env = spec.env.clone();
+    if has_terminal {
+        env.entry("TERM".to_owned()).or_insert_with(|| TERM.to_owned());
+    }
+    env
+}
+
 /// Connects the standard streams of a command with a new terminal; returns the end that controls it. The command still
 /// has to make it the terminal of its session.
 pub(crate) fn connect(command: &mut Command, spec: &ProcessSpec) -> io::Result<OwnedFd> {
@@ -23,8 +33,5 @@ pub(crate) fn connect(command: &mut Command, spec: &ProcessSpec) -> io::Result<O
         fchown(&terminal, Some(user.uid), Some(user.gid))?;
     }
     command.stdin(terminal.try_clone()?).stdout(terminal.try_clone()?).stderr(terminal);
-    if !spec.env.contains_key("TERM") {
-        command.env("TERM", TERM);
-    }
     Ok(controller)
 }

@@ -35,8 +35,7 @@ use crate::sandbox::ConfinedDir;
 const OWN_PID_NAMESPACE: &str = "/proc/thread-self/ns/pid";
 
 /// Starts the socket server of the task in `directory`, which has the namespaces of the task. It ends with the shim, and the task
-/// with it.
-/// `procs_files` are those of the task's control group. Returns `None` if this machine cannot isolate tasks.
+/// with it. `procs_files` are those of the task's control group. Returns `None` if this machine cannot isolate tasks.
 ///
 /// The calling process must have one thread.
 pub(super) fn start(

@@ -99,7 +99,7 @@ fn answer(listener: BorrowedFd<'_>, machine_socket: BorrowedFd<'_>, user: &UnixU
     let mut request: seccomp_notif = unsafe { zeroed() };
     // SAFETY: this request fills such a structure.
     check(unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut request) })?;
-    let call = Call { listener, request, user };
+    let call = SystemCall { listener, request, user };
     let result = match libc::c_long::from(request.data.nr) {
         libc::SYS_socket => call.socket(),
         libc::SYS_socketpair => call.socket_pair(),
@@ -116,13 +116,13 @@ fn answer(listener: BorrowedFd<'_>, machine_socket: BorrowedFd<'_>, user: &UnixU
 }
 
 /// A system call of the task, which waits for its result.
-struct Call<'a> {
+struct SystemCall<'a> {
     listener: BorrowedFd<'a>,
     request: seccomp_notif,
     user: &'a UnixUser,
 }
 
-impl Call<'_> {
+impl SystemCall<'_> {
     /// Returns an argument of the type `int`.
     fn number(&self, index: usize) -> c_int {
         self.request.data.args[index] as c_int
