@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn each_app_has_a_user_of_its_own_whoever_has_had_its_volumes() {
+    fn each_app_has_a_user_of_its_own_also_with_volumes_of_another_user() {
         let data = tempfile::tempdir().unwrap();
         let disk = DataDir::open(data.path(), false).unwrap().0;
         let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});

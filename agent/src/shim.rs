@@ -4,7 +4,7 @@
 //! It is a hidden subcommand of the program (`clusterctl shim --spec FILE`), with one process for each task.
 //! It outlives the agent, and it is the only process that must stay alive for the exit status to be known.
 //! Therefore it keeps few files open and makes no decisions. Beside its main thread, one writes the log of a task with a
-//! terminal, and one keeps the task's [own files](own_files) mounted. For an [isolated](isolation) task it has a second child, the socket server.
+//! terminal, and one keeps the task's own files mounted. For an isolated task it has a second child, the socket server.
 
 mod confine;
 mod isolation;

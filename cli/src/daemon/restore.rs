@@ -51,7 +51,7 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let agents = match args.new_ca {
         true => {
             "Restart each agent with a new token (`clusterctl token create agent`). Secrets are still listed, but cannot be \
-             read: put each one again (`clusterctl secret put`) before its tasks are replaced."
+             read: put each one again (`clusterctl secret put NAME`) before its tasks are replaced."
         }
         false => "Agents that know one of the addresses come by themselves.",
     };

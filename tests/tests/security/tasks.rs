@@ -545,14 +545,18 @@ fn commands_of_other_apps_are_out_of_reach() -> anyhow::Result<()> {
             Ok((wait_until("a file of the task", written)?, *process))
         };
         let (attacker, victim) = (run("attacker")?, run("victim")?);
-        let user = attacker.0.metadata()?.uid();
+        let user = attacker.0.metadata()?.uid().to_string();
+        // The attempts have the user and the user namespace of the attacker's task, and know the pids of the machine.
+        let as_attacker =
+            ["--user", "--target", &attacker.1.to_string(), "--setuid", &user, "--setgid", &user];
         for ((file, process), is_own) in [(attacker, true), (victim, false)] {
             for attempt in [
                 format!("cat {}", file.display()),
                 format!("cat /proc/{process}/environ"),
                 format!("kill -0 {process}"),
             ] {
-                let tried = Command::new("sh").args(["-c", &attempt]).uid(user).gid(user).output()?;
+                let tried =
+                    Command::new("nsenter").args(as_attacker).args(["sh", "-c", &attempt]).output()?;
                 ensure!(tried.status.success() == is_own, "user {user}: {attempt}: {tried:?}");
             }
         }
