@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::fchown;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use spec::app::{App, EnvValue, Volume, VolumeMode, uri_without_values};
@@ -22,10 +22,12 @@ use crate::runtime::RuntimeError;
 use crate::runtime::process::user::UnixUser;
 use crate::sandbox::{ConfinedDir, Sandboxes};
 use crate::task_users::{NAMESPACE_OWNERS, NUMBERS};
+use crate::volumes::split_host_path;
 
 /// Directory of a sandbox with the secrets that the task gets as files.
 const SECRETS: &str = ".secrets";
-/// User id 65534, which Debian calls `nobody`. Commands get it where the agent has no numbers to give away.
+/// User id 65534 (`nobody` on Debian). All commands without `user` run as this user if the agent runs in a user namespace that does
+/// not map the user ids in [`NUMBERS`].
 const SHARED_USER: u32 = 65_534;
 /// The users that systemd gives to services while they run (`DynamicUser=`). One of them may be the user of a master, who
 /// needs no access token.
@@ -80,7 +82,7 @@ pub(crate) fn apply(
     if volumes.any(|volume| matches!(volume, Volume::Secret { .. })) {
         secrets.files = replace_volumes(Arc::make_mut(&mut request.app), &rights.secrets)?;
     }
-    // This comes last, because secrets have become volumes now, and a persistent one may have the name of their directory.
+    // Secrets are host volumes below `.secrets` from here on. They are checked too, because a persistent volume may have that name.
     check_parts_of_volumes(&rights.policy, &request.app)?;
     Ok(secrets)
 }
@@ -111,18 +113,16 @@ fn check_links(policy: &Policy, app: &App) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// Returns an error if a container mounts a part of a persistent volume, unless it may mount any directory. An earlier task can have
-/// passed the volume to a process that still runs. That could put a link there before Docker opens the path.
+/// Returns an error if a container mounts a path below a persistent volume, unless its policy allows all host paths. A process of
+/// another task may have an open descriptor of the volume, and could replace that path by a link before Docker opens it.
 fn check_parts_of_volumes(policy: &Policy, app: &App) -> Result<(), RuntimeError> {
-    if !has_image(app) || policy.host_paths.as_ref().is_none_or(|paths| paths.iter().any(|path| path == ALL))
-    {
+    if !has_image(app) {
         return Ok(());
     }
     for volume in app.container.iter().flat_map(|container| &container.volumes) {
         let Volume::Host { host_path, .. } = volume else { continue };
-        let mut parts = Path::new(host_path).components().filter(|part| *part != Component::CurDir);
-        let (Some(first), Some(_)) = (parts.next(), parts.next()) else { continue };
-        if let Some((name, _)) = app.persistent_volumes().find(|(name, _)| first.as_os_str() == *name) {
+        let Some((name, below)) = split_host_path(app, host_path) else { continue };
+        if !below.as_os_str().is_empty() && policy.allowed_root_of(host_path) != Some(ALL) {
             return Err(RuntimeError::Unsupported(format!(
                 "volume `{host_path}`: a container mounts a persistent volume as a whole. Give the hostPath `{name}`, or one \
                  persistent volume for each directory; or an administrator allows it with `clusterctl policy set {} --host-path '*'`",
@@ -408,6 +408,8 @@ mod tests {
             ("fetched/a", Policy::strict(), true),
             ("data/a", Policy::strict(), false),
             ("./data/a", Policy::strict(), false),
+            (".//./data/./a", Policy::strict(), false),
+            ("database/a", Policy::strict(), true),
             ("data/a", Policy::default(), true),
         ] {
             let volumes = json!([

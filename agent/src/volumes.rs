@@ -66,9 +66,11 @@ impl Volumes {
         Ok(())
     }
 
-    /// Gives the volumes of a command to its user, if they belong to another one: a policy or a definition may have changed. `None`
-    /// is root, which can use all files and may have given them to another user itself. It gets only the directory of a volume that
-    /// an app's own user has, so that all files are handed over when that user comes back.
+    /// Makes `user` the owner of all files in each volume whose directory has another owner. The user of a command changes with its
+    /// policy or its definition.
+    ///
+    /// `None` stands for root, for which no file is changed: a command that runs as root may have chosen their owner itself. Only a
+    /// directory whose owner is in `NUMBERS` goes to root, so that the next task of that user finds another owner again.
     pub fn hand_over(&self, directory: &Path, app: &App, user: Option<&UnixUser>) -> io::Result<()> {
         for volume in app.persistent_volumes().map(|(path, _)| directory.join(path)) {
             let owner = fs::symlink_metadata(&volume)?.uid();
@@ -89,10 +91,12 @@ impl Volumes {
         Ok(())
     }
 
-    /// Records that a task of this runtime gets the volumes in `directory`, which exist. Returns the other runtime instead, if that
-    /// has had them last and `may_change` is false. A task can pass its volumes to a process that outlives it. So a command and a
-    /// container that have had the same volumes can meet there, and be root together.
-    pub fn claim(
+    /// Records which runtime uses the existing volumes in `directory`, and returns `None`. If another runtime is recorded and
+    /// `may_change` is false, it changes nothing and returns the name of that runtime.
+    ///
+    /// A task can pass a descriptor of its volume to a process that outlives it. A command and a container could then exchange
+    /// descriptors through a socket in the volume, which gives root's rights on the machine.
+    pub fn record_runtime(
         &self,
         directory: &Path,
         runtime: RuntimeKind,
@@ -134,10 +138,18 @@ impl Volumes {
     }
 }
 
-/// Returns the path of the link whose text is the runtime that has had the volumes in `directory` last. It lies beside that
-/// directory, because a volume can have any name. A link is written at once, and needs no space for its text.
+/// Returns the path of the symbolic link whose target is the name of the recorded runtime. It is beside `directory`, because a volume
+/// in there can have any name. Unlike a file, a link is created with its content in one step.
 fn runtime_record(directory: &Path) -> PathBuf {
     directory.with_added_extension("runtime")
+}
+
+/// Returns the name of the persistent volume in which a relative `hostPath` begins, and the path below that volume, which may be
+/// empty. `None` if the path begins in no persistent volume of the app.
+pub(crate) fn split_host_path<'a>(app: &'a App, host_path: &'a str) -> Option<(&'a str, &'a Path)> {
+    let path = Path::new(host_path);
+    let path = path.strip_prefix(".").unwrap_or(path);
+    app.persistent_volumes().find_map(|(name, _)| Some((name, path.strip_prefix(name).ok()?)))
 }
 
 /// Returns a name for the directory of a key: `shop_db_UUID.HASH`.
@@ -199,7 +211,11 @@ mod tests {
             (Docker, false, None),
             (Process, false, Some("docker")),
         ] {
-            assert_eq!(volumes.claim(&directory, runtime, may_change).unwrap().as_deref(), last, "{runtime}");
+            assert_eq!(
+                volumes.record_runtime(&directory, runtime, may_change).unwrap().as_deref(),
+                last,
+                "{runtime}"
+            );
         }
         volumes.remove(vec![key]);
         assert_eq!(fs::read_dir(data.path().join(DIR)).unwrap().count(), 0);

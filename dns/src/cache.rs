@@ -68,7 +68,7 @@ pub(crate) struct Cache {
 struct CachedReply {
     reply: Vec<u8>,
     at: Instant,
-    /// How old the answer was `at` that time, if an earlier process has got it.
+    /// The age that the answer had when it was read from the file of an earlier process; zero for other answers.
     earlier_age: Duration,
     /// Seconds for which the answer is fresh.
     ttl: u32,

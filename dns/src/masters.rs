@@ -175,8 +175,8 @@ impl MasterLookup {
         masters
     }
 
-    /// Returns the old answer of that one of these masters whose data is newest ([`age_of`]). Masters of release 0.2 and earlier do
-    /// not know this question, and refuse it.
+    /// Asks these masters for old answers, and returns the one with the newest data ([`age_of`]). Masters of release 0.2 and
+    /// earlier do not know this question, and refuse it.
     async fn ask_for_stale(
         &self,
         reachable: &[SocketAddr],

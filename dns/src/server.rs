@@ -124,7 +124,7 @@ impl MasterNames {
             self.zone.load().lookup_within(&query.name, query.kind, secure_random(), query.limit(via));
         let mut reply = answer::encode(query, &found, via);
         if query.accepts_stale() {
-            // The resolver may know something newer.
+            // Says how old the data is, so that the resolver can compare it with its own last answer.
             match *self.freshness.borrow() {
                 ZoneFreshness::Starting { .. } => reply[2] &= !packet::AUTHORITATIVE,
                 ZoneFreshness::Leaderless(since) => {

@@ -556,7 +556,7 @@ async fn make_sandbox(
         disk.sandboxes().create(&sandbox, owner)?;
         disk.volumes().create(&volumes, &app, owner)?;
         if app.has_persistent_volumes()
-            && let Some(last) = disk.volumes().claim(&volumes, kind, may_change_runtime)?
+            && let Some(last) = disk.volumes().record_runtime(&volumes, kind, may_change_runtime)?
         {
             return Err(io::Error::other(format!(
                 "the runtime {last} has had its persistent volumes, and commands and containers may not share any. Deploy the \

@@ -244,7 +244,7 @@ async fn a_task_gets_no_volumes_of_the_other_runtime_if_its_policy_forbids_root(
     let key = spec::volumes::VolumeKey { owner: "/shop/db".to_owned(), member: "1".to_owned() };
     let volumes = crate::volumes::Volumes::new(test.dir.path());
     volumes.create(&volumes.path(&key), &crate::environment::tests::app(document), None).unwrap();
-    volumes.claim(&volumes.path(&key), RuntimeKind::Docker, false).unwrap();
+    volumes.record_runtime(&volumes.path(&key), RuntimeKind::Docker, false).unwrap();
     wanted.to_run[0].volumes = Some(key);
     wanted.to_run[0].rights = Some(Box::new(TaskRights { policy: Policy::strict(), secrets: Vec::new() }));
     test.peer.send(MasterMessage::Assignments(wanted)).await;

@@ -3,8 +3,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::HashMap;
-use std::ffi::OsStr;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use bollard::models::{HostConfig, Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig};
 use spec::app::{ExternalVolume, Volume, VolumeMode};
@@ -12,6 +11,7 @@ use spec::app::{ExternalVolume, Volume, VolumeMode};
 use super::create::SANDBOX;
 use crate::runtime::{LaunchSpec, RuntimeError};
 use crate::sandbox::ConfinedDir;
+use crate::volumes::split_host_path;
 
 /// Mounts the sandbox, then every volume of the app.
 pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), String> {
@@ -72,9 +72,7 @@ fn on_host(launch: &LaunchSpec, path: &str) -> PathBuf {
 /// them, or else the sandbox. Mesos mounts these volumes in the sandbox. An image that has its data at a fixed place gets
 /// it there by a second volume, whose `hostPath` is the name of the persistent one.
 fn base_of<'l>(launch: &'l LaunchSpec, path: &str) -> &'l Path {
-    let first = Path::new(path).components().find(|part| *part != Component::CurDir);
-    let mut persistent = launch.app.persistent_volumes().map(|(name, _)| Component::Normal(OsStr::new(name)));
-    if persistent.any(|name| first == Some(name)) { &launch.volumes } else { &launch.sandbox }
+    if split_host_path(&launch.app, path).is_some() { &launch.volumes } else { &launch.sandbox }
 }
 
 /// Resolves a container path; relative ones are in the sandbox as the container sees it, as under Mesos.

@@ -1,8 +1,9 @@
 //! Executes the program of a command in a forked child of the agent.
 //!
-//! `Command::spawn` would wait until the child has done that, and the child has all files of the agent open meanwhile. But a task can
-//! hold up each process in its control group by using up its CPU limit, and stop one with its user by a signal. So the child closes
-//! these files before, which also ends the wait, and reports a later failure as a shell does: by a line and an exit code.
+//! `Command::spawn` blocks until the child has executed its program, and until then the child has all descriptors of the agent. A task
+//! can delay the child without limit: by SIGSTOP once the child has its user, or by using up the CPU limit of its control group.
+//! Therefore the child closes these descriptors first, which makes `spawn` return. It reports a later failure as a shell does: by a
+//! line on its standard error and an exit code.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char};
@@ -22,17 +23,17 @@ unsafe extern "C" {
 
 /// A program with its arguments and its environment, prepared before the fork.
 pub(super) struct ExecProgram {
-    arguments: TextList,
-    variables: TextList,
+    arguments: CStringArray,
+    variables: CStringArray,
 }
 
-/// Texts as C has them: a list of addresses that ends with 0.
-struct TextList {
+/// A null-terminated array of C strings, as `argv` and `envp` are.
+struct CStringArray {
     texts: Vec<CString>,
     addresses: Vec<usize>,
 }
 
-impl TextList {
+impl CStringArray {
     fn new(texts: impl Iterator<Item = String>) -> io::Result<Self> {
         let texts: Vec<CString> = texts.map(CString::new).collect::<Result<_, _>>()?;
         let addresses = texts.iter().map(|text| text.as_ptr().expose_provenance()).chain([0]).collect();
@@ -50,11 +51,11 @@ impl ExecProgram {
         if command.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "no program"));
         }
-        let variables = TextList::new(env.iter().map(|(name, value)| format!("{name}={value}")))?;
-        Ok(Self { arguments: TextList::new(command.iter().cloned())?, variables })
+        let variables = CStringArray::new(env.iter().map(|(name, value)| format!("{name}={value}")))?;
+        Ok(Self { arguments: CStringArray::new(command.iter().cloned())?, variables })
     }
 
-    /// Closes all files but the standard streams and `kept`, which is in order. Then calls `give_up_rights`, and executes the
+    /// Closes all files but the standard streams and `kept`, sorted by descriptor. Then calls `give_up_rights`, and executes the
     /// program, which is looked for in the `PATH` of its environment. Safe after a fork, because it only makes system calls.
     pub(super) fn execute(&self, kept: &[File], give_up_rights: impl FnOnce() -> io::Result<()>) -> ! {
         let (program, mut first) = (&self.arguments.texts[0], 3);

@@ -310,8 +310,8 @@ fn warn_no_isolation() {
     WARNED.call_once(|| {
         tracing::warn!(
             "commands cannot be isolated from containers, so the two can become root together on this machine: that needs Linux \
-             5.19 with PID, user and network namespaces, and an agent that runs on the machine itself. Otherwise start the agent with `--runtime \
-             docker` or `--runtime process`"
+             5.19 with PID, user and network namespaces, and an agent that runs on the machine itself. Otherwise start the agent \
+             with `--runtime docker` or `--runtime process`"
         );
     });
 }

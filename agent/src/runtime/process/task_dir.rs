@@ -35,7 +35,7 @@ pub const MEMORY_KILLS_FILE: &str = "memory-kills.json";
 pub const RESOLV_CONF_FILE: &str = "resolv.conf";
 /// The files of `/etc` with an account for the task's user, if the machine has none.
 pub const ACCOUNT_FILES: [&str; 2] = ["passwd", "group"];
-/// The socket at which the socket server of an isolated task accepts further processes.
+/// The Unix socket to which the processes of an isolated task send their seccomp listeners. Its socket server reads it.
 pub const SOCKET_SERVER_FILE: &str = "socket-server";
 /// Unexpected output of the shim, which keeps the file locked while it starts the task.
 pub const SHIM_LOG_FILE: &str = "shim.log";

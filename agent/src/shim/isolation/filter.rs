@@ -34,7 +34,7 @@ const PROGRAM: &[sock_filter] = &[
     REFUSE,
     load(offset_of!(seccomp_data, nr)),
     jump(BPF_JGE, X32_CALLS, 1, 0),
-    // `io_uring` creates sockets without a system call. Docker refuses it, too.
+    // `io_uring` creates sockets without a system call. Docker 25 and later refuse it, too.
     jump(BPF_JEQ, libc::SYS_io_uring_setup as u32, 0, 1),
     REFUSE,
     // With a listener of its own, the task could allow its own calls once the server has ended.

@@ -10,7 +10,7 @@
 //! * Abstract Unix sockets, whose names all processes of a network namespace share. The command needs the network of the machine,
 //!   but a socket belongs to the namespace in which it was created. So a seccomp [`filter`] passes its calls for Unix sockets to a
 //!   [`socket_server`], which creates them in an empty network namespace. Sockets with a path work across namespaces.
-//! * A directory that both have, also one after the other. `Volumes::claim` keeps persistent volumes from being one.
+//! * A persistent volume that a command and a container use one after the other. The agent refuses that (`Volumes::record_runtime`).
 
 mod filter;
 mod socket_server;

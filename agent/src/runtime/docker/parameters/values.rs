@@ -44,7 +44,8 @@ pub(super) fn device(text: &str) -> Result<DeviceMapping, String> {
 /// Parses `name=soft[:hard]`; -1 is unlimited.
 pub(super) fn ulimit(text: &str) -> Result<ResourcesUlimits, String> {
     let (name, limits) = pair(text)?;
-    // The Engine takes other letters for those of ASCII, so a policy would not recognize the name.
+    // The Engine converts the name to upper case, which turns a dotless i (U+0131) into I. That would get past the
+    // policy's ban on `rtprio`.
     if !name.bytes().all(|letter| letter.is_ascii_alphabetic()) {
         return Err("expected the name of a limit, such as nofile".to_owned());
     }
