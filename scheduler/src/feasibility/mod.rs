@@ -212,10 +212,9 @@ impl Requirements {
     pub(crate) fn is_equivalent_to(&self, other: &Self) -> bool {
         // A new field has to be compared too.
         let Self { of_agent, runtime, amounts, ports, devices } = self;
-        of_agent.iter().all(|it| it.counted().is_none())
+        (amounts, runtime, ports, devices) == (&other.amounts, &other.runtime, &other.ports, &other.devices)
+            && of_agent.iter().all(|it| it.counted().is_none())
             && of_agent.iter().map(|it| &it.kind).eq(other.of_agent.iter().map(|it| &it.kind))
-            && (runtime, amounts, ports, devices)
-                == (&other.runtime, &other.amounts, &other.ports, &other.devices)
     }
 }
 

@@ -49,8 +49,10 @@ pub struct AgentIndex {
     attributes: AttributeIndex,
     /// Cached task counts of apps, for constraints that count tasks.
     pub(super) count_cache: CountCache,
-    /// Agents on which the running plan has placed tasks, by position.
-    planned: BTreeMap<usize, PlannedLoad>,
+    /// What the running plan has placed on each agent, by position. A plan reads this several times for each task.
+    planned: Vec<Option<Box<PlannedLoad>>>,
+    /// The positions at which the running plan has placed tasks, in any order. Tasks that were taken back leave theirs here.
+    planned_positions: Vec<usize>,
     /// The latest tasks of the running plan, if they may be taken back.
     trial: Option<Vec<TrialTask>>,
     /// The conditions of agents during the running plan, by position.
@@ -158,6 +160,7 @@ impl AgentIndex {
     fn rebuild(&mut self) {
         self.agents = self.source.values().cloned().collect();
         self.loads = vec![AgentLoad::default(); self.agents.len()];
+        self.planned = vec![None; self.agents.len()];
         self.blocks = vec![AgentBlock::default(); self.agents.len().div_ceil(BLOCK_AGENTS)];
         self.refresh(0..self.agents.len());
         self.attributes.clear();
@@ -225,14 +228,13 @@ impl AgentIndex {
 
     /// Returns the load of an agent before the running plan, if the plan has placed tasks on it.
     pub(super) fn load_before_plan(&self, position: usize) -> Option<&AgentLoad> {
-        self.planned.get(&position).map(|planned_load| &planned_load.before)
+        self.planned[position].as_ref().map(|planned_load| &planned_load.before)
     }
 
     /// Returns the agent at a position with the tasks that the running plan has placed, and without the resources that are kept.
     pub(super) fn view(&self, position: usize) -> AgentView<'_> {
         let (load, agent) = (&self.loads[position], &self.agents[position]);
-        let is_planned = load.tasks > agent.tasks.len() as u64;
-        let planned_load = if is_planned { self.planned.get(&position) } else { None };
+        let planned_load = self.planned[position].as_ref();
         let kept = self.kept_resources.get(&position).into_iter().flatten();
         AgentView {
             condition: self.conditions.get(&position).map(AsRef::as_ref),
@@ -250,11 +252,19 @@ impl AgentIndex {
 
     /// Whether the task may fit on the agent; if the result is false, it does not. Reads the agent itself
     /// only for fixed ports and for devices, since that is a cache miss.
+    #[inline]
     pub(super) fn has_resources(&self, requirements: &Requirements, position: usize) -> bool {
-        let Requirements { ports, devices, .. } = requirements;
+        let needs_only_amounts = requirements.ports.fixed.is_empty() && requirements.devices.is_empty();
         requirements.amounts.fit(&self.loads[position].available)
-            && (ports.fixed.is_empty() || self.view(position).has_ports(ports, Allocated::Any))
-            && (devices.is_empty() || self.view(position).has_devices(devices, Allocated::Any))
+            && (needs_only_amounts || self.has_ports_and_devices(requirements, position))
+    }
+
+    /// Not inlined, so that the search through a block stays a short loop.
+    #[inline(never)]
+    fn has_ports_and_devices(&self, requirements: &Requirements, position: usize) -> bool {
+        let (Requirements { ports, devices, .. }, agent) = (requirements, self.view(position));
+        (ports.fixed.is_empty() || agent.has_ports(ports, Allocated::Any))
+            && (devices.is_empty() || agent.has_devices(devices, Allocated::Any))
     }
 
     /// Sets the conditions of agents for the running plan.
@@ -323,11 +333,9 @@ impl AgentIndex {
             let (ports, devices) = (ports.to_vec(), devices.to_vec());
             trial.push(TrialTask { position, before: *load, ports, devices });
         }
-        let planned_load = self.planned.entry(position);
-        let planned_load = planned_load.or_insert_with(|| PlannedLoad {
-            before: *load,
-            ports: BTreeSet::new(),
-            devices: BTreeSet::new(),
+        let planned_load = self.planned[position].get_or_insert_with(|| {
+            self.planned_positions.push(position);
+            Box::new(PlannedLoad { before: *load, ports: BTreeSet::new(), devices: BTreeSet::new() })
         });
         planned_load.ports.extend(ports);
         planned_load.devices.extend(devices);
@@ -349,7 +357,7 @@ impl AgentIndex {
         let blocks: BTreeSet<usize> = tasks.iter().map(|task| task.position / BLOCK_AGENTS).collect();
         for TrialTask { position, before, ports, devices } in tasks.into_iter().rev() {
             self.loads[position] = before;
-            let Some(planned_load) = self.planned.get_mut(&position) else { continue };
+            let Some(planned_load) = &mut self.planned[position] else { continue };
             for port in &ports {
                 planned_load.ports.remove(port);
             }
@@ -357,7 +365,7 @@ impl AgentIndex {
                 planned_load.devices.remove(device);
             }
             if planned_load.before.tasks == before.tasks {
-                self.planned.remove(&position);
+                self.planned[position] = None;
             }
         }
         // The end of the plan restores only blocks in which it has placed tasks.
@@ -372,7 +380,9 @@ impl AgentIndex {
             (block.closed, block.without_docker) = (0, 0);
         }
         let mut current_block = None;
-        for (position, planned_load) in std::mem::take(&mut self.planned) {
+        self.planned_positions.sort_unstable();
+        for position in std::mem::take(&mut self.planned_positions) {
+            let Some(planned_load) = self.planned[position].take() else { continue };
             // Restored instead of computed from the agent, which would be a cache miss.
             self.loads[position] = planned_load.before;
             if current_block != Some(position / BLOCK_AGENTS) {

@@ -80,15 +80,13 @@ const SIBLINGS_MAX: u32 = 2_000;
 /// drained, its tasks go to agents that have fewer, such as the one that was drained before.
 const SIBLINGS_PER_TASK: u32 = 128;
 
-/// Counts the tasks of the app on an agent.
+/// Counts the tasks that the app has on an agent in the state.
 pub(super) struct Siblings<'p> {
     /// Range of the ids of the app's tasks in the state; `None` if they are not counted.
     range: Option<RangeInclusive<TaskId>>,
     /// The state and the definition to start, if tasks of the app are being replaced. These do not count:
     /// otherwise the new ones would gather where the first old ones have ended.
     replaced: Option<(&'p State, &'p App)>,
-    /// The counts of the agents on which this plan has placed tasks, by position.
-    known: BTreeMap<usize, u32>,
     /// Number of instances that the app wants; 0 for runs, of which only the tasks of the plan are counted.
     instances: u32,
 }
@@ -104,28 +102,17 @@ impl<'p> Siblings<'p> {
         Self {
             range: (1..=counted_max).contains(&summary.total).then(|| task_id_range(app.id.clone())),
             replaced: (!are_current).then_some((state, app)),
-            known: BTreeMap::new(),
             instances: entry.map_or(0, |_| app.instances),
         }
     }
 
     fn count_on(&self, position: usize, index: &AgentIndex) -> u32 {
-        if let Some(count) = self.known.get(&position) {
-            return *count;
-        }
-        let tasks = &index.agent(position).tasks;
-        let before = self.range.as_ref().map_or(0, |range| {
-            let is_counted =
-                |id: &&TaskId| self.replaced.is_none_or(|(state, app)| is_sibling(state, app, id));
-            tasks.range(range.clone()).filter(is_counted).count()
-        });
-        u32::try_from(before).unwrap_or(u32::MAX)
-    }
-
-    /// Counts one more task on an agent. Its tasks in the state are not read again for the next task.
-    fn add(&mut self, position: usize, index: &AgentIndex) {
-        let count = self.count_on(position, index).saturating_add(1);
-        self.known.insert(position, count);
+        let Some(range) = &self.range else { return 0 };
+        let is_counted = |id: &&TaskId| self.replaced.is_none_or(|(state, app)| is_sibling(state, app, id));
+        // A range with an end would search the set twice.
+        let from_first = index.agent(position).tasks.range::<_, TaskId>(range.start()..);
+        let count = from_first.take_while(|id| *id <= range.end()).filter(is_counted).count();
+        u32::try_from(count).unwrap_or(u32::MAX)
     }
 }
 
@@ -148,31 +135,31 @@ struct Ranker<'p> {
 impl Ranker<'_> {
     /// Ranks the agent as if it had no task of the app: its real rank is never better.
     fn best_case(&self, position: usize, index: &AgentIndex) -> RankedAgent {
-        self.rank(position, index, 0)
+        self.rank(position, index, None)
     }
 
     fn exact(&self, position: usize, index: &AgentIndex) -> RankedAgent {
-        self.rank(position, index, self.siblings.count_on(position, index))
+        self.rank(position, index, Some(self.siblings.count_on(position, index)))
     }
 
-    fn rank(&self, position: usize, index: &AgentIndex, siblings: u32) -> RankedAgent {
+    fn rank(&self, position: usize, index: &AgentIndex, siblings: Option<u32>) -> RankedAgent {
         let (RankOrder { policy, coarse, seed }, now) = (self.order, index.load(position));
         let before = coarse.and_then(|_| coarse_spread::before_small_load(index, position));
         let failures = self.failed.iter().find(|(failed, _)| *failed == position);
         let failures = failures.map_or(0, |(_, failures)| *failures);
-        let app = AppOnAgent { siblings, failures, instances: self.siblings.instances };
+        let app =
+            AppOnAgent { siblings: siblings.unwrap_or(0), failures, instances: self.siblings.instances };
         let score = policy.score(before.unwrap_or(now), self.asked, &app);
         // Among equals, agents that get tasks of this plan anyway come first, which saves messages.
         let tie = if before.is_some() { 0 } else { policy.tie_break(seed, position) };
-        RankedAgent { score, tie, position }
+        RankedAgent { score, tie, position, siblings }
     }
 }
 
 /// The ranked agents of a group.
 #[derive(Default)]
 struct RankedGroup {
-    /// Each with its best possible rank or, if the flag is set, its exact one.
-    agents: BinaryHeap<Reverse<(RankedAgent, bool)>>,
+    agents: BinaryHeap<Reverse<RankedAgent>>,
     /// Number of blocks of the group that were searched.
     blocks_seen: usize,
     /// The last of these blocks, and its agents that are not ranked yet.
@@ -183,24 +170,24 @@ impl RankedGroup {
     /// Returns the best agent. Its rank is exact, and the others are ranked no worse than they are.
     fn best(&mut self, ranker: &Ranker<'_>, index: &AgentIndex) -> Option<RankedAgent> {
         self.refine_best(ranker, index);
-        self.agents.peek().map(|Reverse((best, _))| *best)
+        self.agents.peek().map(|Reverse(best)| *best)
     }
 
-    /// Removes the best agent and returns its position.
-    fn take_best(&mut self, ranker: &Ranker<'_>, index: &AgentIndex) -> Option<usize> {
+    /// Removes the best agent and returns it, with its exact rank.
+    fn take_best(&mut self, ranker: &Ranker<'_>, index: &AgentIndex) -> Option<RankedAgent> {
         self.refine_best(ranker, index);
-        self.agents.pop().map(|Reverse((best, _))| best.position)
+        self.agents.pop().map(|Reverse(best)| best)
     }
 
     /// Replaces the rank of the first agent by its exact one, until the first one is exact.
     fn refine_best(&mut self, ranker: &Ranker<'_>, index: &AgentIndex) {
         while let Some(mut first) = self.agents.peek_mut() {
-            let Reverse((ranked, is_exact)) = *first;
-            if is_exact {
+            let Reverse(ranked) = *first;
+            if ranked.siblings.is_some() {
                 return;
             }
             // The heap is reordered when `first` is dropped.
-            *first = Reverse((ranker.exact(ranked.position, index), true));
+            *first = Reverse(ranker.exact(ranked.position, index));
         }
     }
 }
@@ -210,6 +197,8 @@ struct RankedAgent {
     score: u64,
     tie: u64,
     position: usize,
+    /// Number of tasks of the app on the agent. `None` if they are not counted yet: then the rank is the best possible one.
+    siblings: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -226,6 +215,8 @@ pub(super) struct Candidate {
     /// Position of the agent.
     pub(super) position: usize,
     group: usize,
+    /// Number of tasks of the app on the agent, without this one.
+    siblings: u32,
 }
 
 impl<'p> Candidates<'p> {
@@ -272,8 +263,10 @@ impl<'p> Candidates<'p> {
                 Feasibility::Never => {}
                 Feasibility::NotNow => self.deferred.push(group),
                 Feasibility::Yes => {
-                    if let Some(position) = self.best_in_group(group, index, counts) {
-                        return Some(Candidate { position, group });
+                    if let Some(RankedAgent { position, siblings, .. }) =
+                        self.best_in_group(group, index, counts)
+                    {
+                        return Some(Candidate { position, group, siblings: siblings.unwrap_or(0) });
                     }
                 }
             }
@@ -282,10 +275,10 @@ impl<'p> Candidates<'p> {
 
     /// Records that a task was placed. Deferred groups may be admitted now.
     pub(super) fn on_placed(&mut self, candidate: Candidate, index: &AgentIndex, counts: &PlanCounts) {
-        self.ranker.siblings.add(candidate.position, index);
         if index.has_resources(self.eligible.requirements, candidate.position) {
-            let agent = self.ranker.best_case(candidate.position, index);
-            self.ranked.entry(candidate.group).or_default().agents.push(Reverse((agent, false)));
+            let agent =
+                self.ranker.rank(candidate.position, index, Some(candidate.siblings.saturating_add(1)));
+            self.ranked.entry(candidate.group).or_default().agents.push(Reverse(agent));
         }
         self.enqueue(candidate.group, index, counts);
         for group in std::mem::take(&mut self.deferred) {
@@ -339,7 +332,7 @@ impl<'p> Candidates<'p> {
             ranked.remaining = (block, rest);
             let positions = set_bits(now).map(|bit| block * BLOCK_AGENTS + bit);
             let admitted = positions.filter(|position| self.eligible.admits_in_group(counts, *position));
-            found.extend(admitted.map(|position| Reverse((self.ranker.best_case(position, index), false))));
+            found.extend(admitted.map(|position| Reverse(self.ranker.best_case(position, index))));
             if found.len() >= share || rest == 0 && ranked.blocks_seen == members.len() {
                 break;
             }
@@ -388,12 +381,17 @@ impl<'p> Candidates<'p> {
     /// Returns the best agent of a group that can take a task. During a plan agents only fill up, and within
     /// a group no requirement admits an agent again that it has refused, so agents that do not fit are
     /// removed.
-    fn best_in_group(&mut self, group: usize, index: &AgentIndex, counts: &PlanCounts) -> Option<usize> {
+    fn best_in_group(
+        &mut self,
+        group: usize,
+        index: &AgentIndex,
+        counts: &PlanCounts,
+    ) -> Option<RankedAgent> {
         loop {
             let (ranked, ranker) = (self.ranked.get_mut(&group)?, &self.ranker);
-            let positions = std::iter::from_fn(|| ranked.take_best(ranker, index));
-            let fits = |position: &usize| self.eligible.reasons(index, counts, *position).next().is_none();
-            let best = { positions }.find(fits);
+            let fits =
+                |agent: &RankedAgent| self.eligible.reasons(index, counts, agent.position).next().is_none();
+            let best = std::iter::from_fn(|| ranked.take_best(ranker, index)).find(fits);
             if best.is_some() || !self.rank_more(group, index, counts) {
                 return best;
             }

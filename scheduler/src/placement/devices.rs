@@ -2,7 +2,7 @@
 
 use spec::devices::GPU;
 
-use super::explain::shortage_text;
+use super::explain::{ShownAmount, shortage_text};
 use crate::feasibility::{AgentView, DeviceRequirements};
 
 /// Returns the positions of the devices that a task gets, or `None` if there are not enough. These are the first free ones
@@ -32,7 +32,7 @@ pub(super) fn missing_text(required: &DeviceRequirements, agent: &AgentView<'_>)
             GPU => ("gpus", agent.info.capacity.gpus),
             _ => (kind, of_kind()),
         };
-        let text = || shortage_text(unit, count as u64, free as u64, capacity, |number| number.to_string());
+        let text = || shortage_text(unit, count as u64, free as u64, capacity, ShownAmount::Whole);
         (free < count).then(text)
     });
     lacking.collect::<Vec<_>>().join(", ")

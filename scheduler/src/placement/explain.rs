@@ -1,6 +1,9 @@
 //! Reports why tasks wait: counts for `/v2/queue` (marathon.md section 1.7), and a sample of agents with every
 //! reason in words.
 
+use std::fmt::{self, Display};
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::ids::{AgentId, GroupId, RunId, TaskId};
@@ -26,8 +29,8 @@ pub struct PlacementFailure {
     pub rejects: RejectCounts,
     /// Number of agents declined for [`Reason::UnfulfilledConstraint`] that only lack the runtime, such as Docker.
     pub without_runtime: u64,
-    /// Some of these agents, with every reason.
-    pub sample: Vec<UnfitAgent>,
+    /// Some of these agents, with every reason. Apps with equivalent requirements share them.
+    pub sample: Arc<Vec<UnfitAgent>>,
     /// Whether an agent that is not lost has the required properties. If none has, freed resources do not help.
     pub has_eligible_agent: bool,
     /// Whether a task would fit on an agent whose resources are kept for an app that is restarted.
@@ -208,7 +211,7 @@ pub(super) fn explain_failure(
     }
     // The first agent with a reason is the example that people read. They can do most where only the task of another app is in
     // the way.
-    failure.sample.sort_by_key(|unfit| !unfit.detail.contains(OWNER_FOLLOWS));
+    Arc::make_mut(&mut failure.sample).sort_by_key(|unfit| !unfit.detail.contains(OWNER_FOLLOWS));
     let mut kept = index.positions_with_kept_resources();
     failure.leaves_resources = kept.any(|position| leaves_resources(eligible, index, counts, position));
     failure
@@ -289,9 +292,10 @@ impl PlacementFailure {
             let kept_for = kept_for.filter(|_| leaves_resources(eligible, index, counts, position));
             let kept = kept_for
                 .map(|app| format!("its room is kept for {OWNER_FOLLOWS}{app}, which is being restarted"));
-            let detail = unmet.chain(lacking).chain(kept).collect::<Vec<_>>().join("; ");
+            let detail =
+                unmet.chain(lacking).chain(kept).reduce(|all, next| all + "; " + &next).unwrap_or_default();
             let agent = index.agent(position).id.clone();
-            self.sample.push(UnfitAgent { agent, reasons, lacks_runtime, detail });
+            Arc::make_mut(&mut self.sample).push(UnfitAgent { agent, reasons, lacks_runtime, detail });
         }
     }
 }
@@ -305,8 +309,8 @@ fn lacking_text(
 ) -> Option<String> {
     let needed = &requirements.amounts.resources;
     let (free, capacity) = (&agent.available.resources, &agent.info.capacity);
-    let too_little = |unit: &str, amount: fn(&Resources) -> u64, format: fn(u64) -> String| {
-        shortage_text(unit, amount(needed), amount(free), amount(capacity), format)
+    let too_little = |unit: &str, amount: fn(&Resources) -> u64, number: fn(u64) -> ShownAmount| {
+        shortage_text(unit, amount(needed), amount(free), amount(capacity), number)
     };
     Some(match reason {
         Reason::AgentMaintenance => {
@@ -317,15 +321,16 @@ fn lacking_text(
             agent.reason_against(requirements.runtime).unwrap_or_else(full).into_owned()
         }
         Reason::InsufficientCpus if needed.cpus_milli == CPUS_MILLI_DEFAULT && !requirements.is_for_run() => {
-            let found = found_text(needed.cpus_milli, free.cpus_milli, capacity.cpus_milli, cores);
+            let found =
+                found_text(needed.cpus_milli, free.cpus_milli, capacity.cpus_milli, ShownAmount::Cores);
             format!("asks for 1 CPU (the default of `cpus`), {found}")
         }
-        Reason::InsufficientCpus => too_little("cpus", |resources| resources.cpus_milli, cores),
+        Reason::InsufficientCpus => too_little("cpus", |resources| resources.cpus_milli, ShownAmount::Cores),
         Reason::InsufficientMemory => {
-            too_little("MiB memory", |resources| resources.mem_mib, |mib| mib.to_string())
+            too_little("MiB memory", |resources| resources.mem_mib, ShownAmount::Whole)
         }
         Reason::InsufficientDisk => {
-            too_little("MiB disk", |resources| resources.disk_mib, |mib| mib.to_string())
+            too_little("MiB disk", |resources| resources.disk_mib, ShownAmount::Whole)
         }
         Reason::InsufficientGpus => devices::missing_text(&requirements.devices, agent),
         Reason::InsufficientPorts => ports::missing_text(&requirements.ports, agent),
@@ -340,27 +345,38 @@ pub(super) fn shortage_text(
     needed: u64,
     free: u64,
     capacity: u64,
-    format: fn(u64) -> String,
+    number: fn(u64) -> ShownAmount,
 ) -> String {
-    format!("needs {} {unit}, {}", format(needed), found_text(needed, free, capacity, format))
+    format!("needs {} {unit}, {}", number(needed), found_text(needed, free, capacity, number))
 }
 
-fn found_text(needed: u64, free: u64, capacity: u64, format: fn(u64) -> String) -> String {
-    match needed > capacity {
-        true => format!("the agent has {}", format(capacity)),
-        false => format!("{} free", format(free)),
-    }
+fn found_text(needed: u64, free: u64, capacity: u64, number: fn(u64) -> ShownAmount) -> impl Display {
+    fmt::from_fn(move |f| match needed > capacity {
+        true => write!(f, "the agent has {}", number(capacity)),
+        false => write!(f, "{} free", number(free)),
+    })
 }
 
 /// What an app gets whose document does not name `cpus`; users may not expect it to be a whole core. The state does not
 /// know whether the document named it. Jobs always name it.
 const CPUS_MILLI_DEFAULT: u64 = (App::CPUS_DEFAULT * 1000.0) as u64;
 
-/// Formats an amount of CPU: `2.0`, `0.5`, `0.125`.
-fn cores(milli: u64) -> String {
-    let text = format!("{}.{:03}", milli / 1000, milli % 1000);
-    let short = text.trim_end_matches('0');
-    if short.ends_with('.') { format!("{short}0") } else { short.to_owned() }
+/// An amount as reasons show it.
+pub(super) enum ShownAmount {
+    Whole(u64),
+    /// Thousandths of a core, shown as `2.0`, `0.5` or `0.125`.
+    Cores(u64),
+}
+
+impl Display for ShownAmount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Whole(number) => number.fmt(f),
+            Self::Cores(milli) if milli % 100 == 0 => write!(f, "{}.{}", milli / 1000, milli % 1000 / 100),
+            Self::Cores(milli) if milli % 10 == 0 => write!(f, "{}.{:02}", milli / 1000, milli % 1000 / 10),
+            Self::Cores(milli) => write!(f, "{}.{:03}", milli / 1000, milli % 1000),
+        }
+    }
 }
 
 /// The number of agents for each first reason, by position in [`Reason::ALL`].
@@ -440,6 +456,13 @@ pub struct UnfitAgent {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cores_are_shown_with_one_to_three_decimals() {
+        let shown =
+            [0, 2_000, 500, 50, 1_250, 125, 10_001].map(|milli| ShownAmount::Cores(milli).to_string());
+        assert_eq!(shown, ["0.0", "2.0", "0.5", "0.05", "1.25", "0.125", "10.001"]);
+    }
 
     #[test]
     fn a_reason_names_only_the_apps_and_runs_that_its_reader_sees() {
