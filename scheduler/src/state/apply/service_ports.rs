@@ -19,6 +19,12 @@ pub(super) fn assign(
     range: &RangeInclusive<u16>,
 ) -> Result<Vec<Arc<App>>, RefusalReason> {
     let mut apps: Vec<Arc<App>> = put.into_iter().map(|put| put.app.0).collect();
+    for app in apps.iter_mut().filter(|app| wants_ports(app)) {
+        let Some(original) = state.app(&app.id) else { continue };
+        let mut former = former_ports(app, &original.app, range);
+        set_ports(app, || former.pop_front());
+    }
+    // Most changes end here, without a search for free ports.
     if !apps.iter().any(|app| wants_ports(app)) {
         return Ok(apps);
     }
@@ -27,8 +33,6 @@ pub(super) fn assign(
     let mut free = free_ports(state, range, named);
     for app in apps.iter_mut().filter(|app| wants_ports(app)) {
         let original = state.app(&app.id).map(|entry| &*entry.app);
-        let mut former = original.map_or_else(VecDeque::new, |original| former_ports(app, original, range));
-        set_ports(app, || former.pop_front());
         if may_lack_ports && original.is_some_and(|original| lacks_the_same_ports(app, original)) {
             continue;
         }
