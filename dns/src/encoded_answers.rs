@@ -134,7 +134,6 @@ impl EncodedAnswers {
             return false;
         }
         let question = HEADER..HEADER + usual.question.len();
-        rotate_answers(&mut reply[start..], question.end, random);
         packet::rewrite_question(&mut reply[start..], query, question);
         if usual.has_edns {
             packet::set_dnssec_ok(reply, usual.dnssec_ok);
@@ -142,7 +141,7 @@ impl EncodedAnswers {
         true
     }
 
-    /// Appends the encoded answer to a query. `None`, and nothing is appended, if the zone has none or was replaced, or if it
+    /// Appends the encoded answer to a query, with a random record in front. `None`, and nothing is appended, if the zone has none or was replaced, or if it
     /// would have to be encoded without `may_encode`.
     fn write_message(
         &mut self,
@@ -170,11 +169,13 @@ impl EncodedAnswers {
             _ if may_encode => self.encode(hash, key, query, random)?,
             _ => return None,
         };
+        let start = reply.len();
         if !known.is_large {
             reply.extend_from_slice(&self.bytes[known.message()]);
+            rotate_answers(&mut reply[start..], HEADER + usual.question.len(), random);
             return Some(());
         }
-        let (set, start) = (self.large_sets.get_mut(without_size(key))?, reply.len());
+        let set = self.large_sets.get_mut(without_size(key))?;
         let space = usize::from(size - known.message_bytes);
         if set.needs_records(space) {
             if !may_encode {
@@ -190,7 +191,7 @@ impl EncodedAnswers {
         // The records follow the question. An OPT record may follow them.
         let (before, after) = self.bytes[known.message()].split_at(HEADER + usual.question.len());
         reply.extend_from_slice(before);
-        let count = set.write(space, reply);
+        let count = set.write(space, random, reply);
         reply.extend_from_slice(after);
         packet::set_u16(&mut reply[start..], 6, count);
         Some(())
