@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::RecordType;
 use system::{clock, files};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -20,6 +22,9 @@ const WRITE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Additional pause for each byte of the file, so that it takes at most 250 kB of the disk in a second.
 const WRITE_PAUSE_PER_BYTE: Duration = Duration::from_micros(4);
+
+/// The types of the records that the names of apps and tasks have.
+const TASK_RECORDS: [RecordType; 3] = [RecordType::A, RecordType::AAAA, RecordType::SRV];
 
 /// The last answer to each question. Clones share the answers.
 #[derive(Clone, Debug)]
@@ -73,9 +78,24 @@ impl LastAnswers {
         }
     }
 
-    /// Notes the answer of a master to this client. Those that are truncated or must not be cached are left out.
+    /// Notes the answer of a master to this client. Those that are truncated or must not be cached are left out. Masters
+    /// say NXDOMAIN only if the name has no records at all, so it replaces the answers for other types too (RFC 8020).
     pub(crate) fn put(&self, query: &[u8], reply: &[u8], client: IpAddr) {
         let mut answers = lock(&self.0.answers);
+        if packet::code(reply) == ResponseCode::NXDomain {
+            let (mut query, mut reply) = (query.to_vec(), reply.to_vec());
+            for kind in TASK_RECORDS {
+                packet::set_type(&mut query, kind);
+                if answers.last(&query).is_some_and(|last| packet::code(last) != ResponseCode::NXDomain) {
+                    packet::rewrite_for(&mut reply, &query);
+                    self.replace(&mut answers, &query, &reply, client);
+                }
+            }
+        }
+        self.replace(&mut answers, query, reply, client);
+    }
+
+    fn replace(&self, answers: &mut Cache, query: &[u8], reply: &[u8], client: IpAddr) {
         let before = answers.last(query).map(packet::data_digest);
         answers.put(query, reply, client, Instant::now());
         // Usually only the order of the records has changed.
@@ -105,8 +125,6 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use futures_util::FutureExt;
-    use hickory_proto::op::ResponseCode;
-    use hickory_proto::rr::RecordType;
 
     use super::*;
     use crate::testing::{negative_reply, query, reply};
@@ -132,6 +150,22 @@ mod tests {
         {
             last.put(&question, &answer, CLIENT);
             assert_eq!(last.0.changed.notified().now_or_never().is_some(), is_change, "answer {number}");
+        }
+    }
+
+    #[test]
+    fn a_name_that_does_not_exist_has_no_last_answers_of_other_types() {
+        let last = LastAnswers::default();
+        let [web, other] = ["web.mesos.", "other.mesos."].map(|name| query(name, RecordType::A, None));
+        for question in [&web, &other] {
+            last.put(question, &reply(question, [[10, 0, 0, 1]], 5), CLIENT);
+        }
+        let ipv6 = query("web.mesos.", RecordType::AAAA, None);
+        for code in [ResponseCode::NoError, ResponseCode::NXDomain] {
+            last.put(&ipv6, &negative_reply(&ipv6, code, 5, 5), CLIENT);
+            let [of_web, of_other] = [&web, &other].map(|question| last.get(question, 1).unwrap());
+            assert!(packet::is_answer_to(&of_web, &web));
+            assert_eq!((packet::code(&of_web), packet::code(&of_other)), (code, ResponseCode::NoError));
         }
     }
 

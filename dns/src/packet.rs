@@ -298,6 +298,13 @@ pub(crate) fn set_class(query: &mut [u8], class: u16) {
     }
 }
 
+/// Changes the type of the records that a query asks for.
+pub(crate) fn set_type(query: &mut [u8], kind: RecordType) {
+    if let Some(question) = question(query) {
+        set_u16(query, question.bytes.end - 4, kind.into());
+    }
+}
+
 /// Returns the query for the next server, with an id of its own, for the same records. Of an OPT record only
 /// the size, up to [`UDP_SIZE_MAX`], and the flag for signatures are kept. Options only concern two neighbours (RFC
 /// 6891, section 6.1.1): clients that share an answer would get each other's cookies.
