@@ -17,6 +17,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::Name;
 use spec::limits::{DNS_FAILURE_SECONDS_MAX, DNS_FORWARDS_MAX};
@@ -43,9 +45,9 @@ const FORWARD_LIMITS: ConnectionLimits =
 /// glibc repeats a query after five seconds: two resolvers can be tried before that.
 const TIMEOUTS: Timeouts = Timeouts { resend: Duration::from_millis(900), total: Duration::from_secs(2) };
 
-/// Time limits for the last resolver while it answers other queries: no other one is left, and it may need that long for a name.
+/// Time limits for a resolver while it answers other queries: it may need that long for a name, and the next one is asked meanwhile.
 /// glibc and Mesos-DNS wait as long.
-const LAST_TIMEOUTS: Timeouts = Timeouts { total: Duration::from_secs(5), ..TIMEOUTS };
+const SLOW_TIMEOUTS: Timeouts = Timeouts { total: Duration::from_secs(5), ..TIMEOUTS };
 
 /// Maximum number of resolvers that are tried: the client would give up before later ones could answer.
 const RESOLVERS_MAX: usize = 3;
@@ -301,27 +303,11 @@ impl UpstreamInner {
         if resolvers.is_empty() {
             return packet::error(query, ResponseCode::Refused);
         }
-        let mut failure = None;
-        let mut untried = self.silent_last(&resolvers).into_iter().take(RESOLVERS_MAX);
-        while let Some(resolver) = untried.next() {
-            let timeouts = if untried.len() == 0 { LAST_TIMEOUTS } else { TIMEOUTS };
-            let answered = tokio::select! {
-                answered = self.ask_resolver(resolver, query, via, timeouts) => answered,
-                never = self.check_if_late(resolver) => match never {},
-            };
-            match answered {
-                Ok(reply) if is_failure(&reply) => failure = Some(reply),
-                Ok(reply) => {
-                    lock(&self.answers).put(query, &reply, client, std::time::Instant::now());
-                    return reply;
-                }
-                Err(error) => {
-                    tracing::debug!(%resolver, %error, "a resolver did not answer");
-                    self.look_for_loop(resolver, query);
-                }
+        let (reply, ttl) = match self.ask_in_turn(&resolvers, query, via).await {
+            Some(reply) if !is_failure(&reply) => {
+                lock(&self.answers).put(query, &reply, client, std::time::Instant::now());
+                return reply;
             }
-        }
-        let (reply, ttl) = match failure {
             Some(error) => (error, ERROR_TTL),
             None => {
                 let ttl = if self.stale(query).is_some() { STALE_RETRY } else { FAILURE_TTL };
@@ -332,21 +318,49 @@ impl UpstreamInner {
         reply
     }
 
-    /// Asks one resolver, and notes whether it answers. One that answers nothing at all gets no more than [`TIMEOUTS`].
+    /// Returns the first answer that is no failure, or else the last failure; `None` if no resolver responds. The next resolver
+    /// is asked after [`TIMEOUTS`]. The answer of an earlier one is still taken then, unless that has answered no query at all.
+    async fn ask_in_turn(
+        &self,
+        resolvers: &[SocketAddr],
+        query: &[u8],
+        via: DnsTransport,
+    ) -> Option<Vec<u8>> {
+        let (mut failure, mut slow) = (None, FuturesUnordered::new());
+        for resolver in self.silent_last(resolvers).into_iter().take(RESOLVERS_MAX) {
+            let (start, mut asking) = (Instant::now(), Box::pin(self.ask_resolver(resolver, query, via)));
+            let answered = tokio::select! {
+                answered = &mut asking => answered,
+                Some(reply) = first_answer(&mut slow, &mut failure) => Ok(reply),
+                _late = timeout(TIMEOUTS.total, self.check_if_late(resolver)) => {
+                    match self.has_answered_since(resolver, start) {
+                        true => slow.push(asking),
+                        false => self.record_forward(resolver, start, ForwardResult::Silent),
+                    }
+                    Err(io::ErrorKind::TimedOut.into())
+                }
+            };
+            match answered {
+                Ok(reply) if is_failure(&reply) => failure = Some(reply),
+                Ok(reply) => return Some(reply),
+                Err(error) => {
+                    tracing::debug!(%resolver, %error, "a resolver did not answer");
+                    self.look_for_loop(resolver, query);
+                }
+            }
+        }
+        first_answer(&mut slow, &mut failure).await.or(failure)
+    }
+
+    /// Asks one resolver, and notes whether it answers.
     async fn ask_resolver(
         &self,
         resolver: SocketAddr,
         query: &[u8],
         via: DnsTransport,
-        timeouts: Timeouts,
     ) -> io::Result<Vec<u8>> {
         let start = Instant::now();
-        let answered = tokio::select! {
-            answered = ask_with_tcp_retry(resolver, query, via, timeouts, None) => answered,
-            () = self.until_silent(resolver, start), if timeouts.total > TIMEOUTS.total => {
-                Err(io::ErrorKind::TimedOut.into())
-            }
-        };
+        let answered = ask_with_tcp_retry(resolver, query, via, SLOW_TIMEOUTS, None).await;
         let answered = answered.map(|reply| match packet::requested_part(&reply, TTL_MAX) {
             Some(part) => part,
             // Some servers cut a long answer within a record.
@@ -358,18 +372,18 @@ impl UpstreamInner {
             Ok(_) => ForwardResult::Answered,
             Err(_) => ForwardResult::Silent,
         };
-        self.metrics.count_forward(result, start.elapsed());
-        self.record_result(resolver, start, answered.is_ok());
+        self.record_forward(resolver, start, result);
         answered
     }
 
-    /// Ends when the usual time for an answer is over, if the resolver has answered no query since `start`. Otherwise never ends.
-    async fn until_silent(&self, resolver: SocketAddr, start: Instant) {
-        sleep(TIMEOUTS.total).await;
-        let answered_at = lock(&self.health).get(&resolver).and_then(|health| health.answered_at);
-        if answered_at >= Some(start) {
-            std::future::pending::<()>().await;
-        }
+    /// Records how the query of a client has ended that was sent to a resolver at `start`.
+    fn record_forward(&self, resolver: SocketAddr, start: Instant, result: ForwardResult) {
+        self.record_result(resolver, start, !matches!(result, ForwardResult::Silent));
+        self.metrics.count_forward(result, start.elapsed());
+    }
+
+    fn has_answered_since(&self, resolver: SocketAddr, start: Instant) -> bool {
+        lock(&self.health).get(&resolver).is_some_and(|health| health.answered_at >= Some(start))
     }
 
     /// Asks a resolver for the root when the answer to another query is late, so that one name which it cannot find does not make it
@@ -418,6 +432,21 @@ impl UpstreamInner {
             tokio::spawn(async move { client::ask(resolver, &probe, DnsTransport::Udp, once, None).await });
         }
     }
+}
+
+/// Returns the first of these answers that is no failure, and leaves the last failure before it in `failure`.
+async fn first_answer(
+    answers: &mut (impl Stream<Item = io::Result<Vec<u8>>> + Unpin),
+    failure: &mut Option<Vec<u8>>,
+) -> Option<Vec<u8>> {
+    while let Some(answered) = answers.next().await {
+        match answered {
+            Ok(reply) if is_failure(&reply) => *failure = Some(reply),
+            Ok(reply) => return Some(reply),
+            Err(_) => {}
+        }
+    }
+    None
 }
 
 /// Whether an answer only says that the server could not answer.
@@ -494,11 +523,11 @@ mod tests {
         assert!(upstream.admit(container(1)).is_some(), "containers have slots of their own");
     }
 
-    #[tokio::test]
-    async fn the_last_resolver_may_be_slow_with_a_name_while_it_answers_others() {
+    /// Starts a resolver that answers for the root at once, and for another name with this address, but only when the question
+    /// comes for the fourth time, after 2.7 s.
+    async fn slow_resolver(address: [u8; 4]) -> SocketAddr {
         let resolver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let upstream = Upstream::fixed([resolver.local_addr().unwrap()]);
-        // It answers for the root at once, and the question only when that comes for the fourth time, after 2.7 s.
+        let at = resolver.local_addr().unwrap();
         tokio::spawn(async move {
             let (mut buffer, mut repeats) = ([0; 512], 0);
             while let Ok((length, client)) = resolver.recv_from(&mut buffer).await {
@@ -506,13 +535,27 @@ mod tests {
                 let is_root = packet::requested_name(query).is_some_and(|name| name.is_root());
                 repeats += usize::from(!is_root);
                 if is_root || repeats >= 4 {
-                    resolver.send_to(&testing::reply(query, [[192, 0, 2, 9]], 60), client).await.unwrap();
+                    resolver.send_to(&testing::reply(query, [address], 60), client).await.unwrap();
                 }
             }
         });
-        let question = testing::query("example.org.", RecordType::A, None);
-        let slot = upstream.admit(container(1)).unwrap();
-        assert!(!is_failure(&upstream.answer(&question, DnsTransport::Udp, container(1), slot).await));
+        at
+    }
+
+    #[tokio::test]
+    async fn the_late_answer_of_a_resolver_is_taken_while_it_answers_other_questions() {
+        let addresses = [[192, 0, 2, 8], [192, 0, 2, 9]];
+        let ask = async |count: usize| {
+            let resolvers =
+                futures_util::future::join_all(addresses[..count].iter().copied().map(slow_resolver));
+            let upstream = Upstream::fixed(resolvers.await);
+            let question = testing::query("example.org.", RecordType::A, None);
+            let slot = upstream.admit(container(1)).unwrap();
+            let reply = upstream.answer(&question, DnsTransport::Udp, container(1), slot).await;
+            packet::decode(&reply).unwrap().answers.first().and_then(|record| record.data.ip_addr())
+        };
+        let of_first = Some(IpAddr::from(addresses[0]));
+        assert_eq!(tokio::join!(ask(1), ask(2)), (of_first, of_first));
     }
 
     #[tokio::test]
