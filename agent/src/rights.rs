@@ -18,8 +18,8 @@ use spec::runtime::RuntimeKind;
 
 use crate::core::LaunchRequest;
 use crate::data_dir::DataDir;
-use crate::runtime::RuntimeError;
-use crate::runtime::process::user::UnixUser;
+use crate::runtime::process::user::{Accounts, UnixUser};
+use crate::runtime::{LaunchSpec, RuntimeError};
 use crate::sandbox::{ConfinedDir, Sandboxes};
 use crate::task_users::{NAMESPACE_OWNERS, NUMBERS};
 use crate::volumes::split_host_path;
@@ -67,8 +67,9 @@ pub(crate) fn apply(
     if is_root && rights.policy.allow_root == Some(false) {
         let (app, has_image) = (&request.app, has_image(&request.app));
         match app.user.as_deref() {
-            // The user of a container reads the files that it fetches from the machine.
-            Some(user) if !has_image || fetches_files(app) => check_unprivileged(user, app)?,
+            Some(user) if uses_rights_of_user(app) => {
+                check_unprivileged(user, app, &Accounts::read().map_err(lookup_failed)?)?;
+            }
             None if !has_image => {
                 let user = own_user(request, disk)?;
                 Arc::make_mut(&mut request.app).user = Some(user.to_string());
@@ -99,6 +100,12 @@ fn visible_message(message: &str, app: &App) -> String {
 
 fn has_image(app: &App) -> bool {
     app.container.as_ref().is_some_and(|container| container.docker.is_some())
+}
+
+/// Whether tasks of the app have the rights of their `user` on the machine. That of a container reads the files that it fetches from
+/// there.
+fn uses_rights_of_user(app: &App) -> bool {
+    !has_image(app) || fetches_files(app)
 }
 
 /// Returns an error if a link leads out of the directory that a host path has to be in.
@@ -141,12 +148,32 @@ fn own_user(request: &LaunchRequest, disk: &DataDir) -> Result<u32, RuntimeError
     Ok(number.unwrap_or(SHARED_USER))
 }
 
+/// Checks the user of a launch again, with what the name services of the machine know about it. [`apply`] cannot ask them, because
+/// they may take seconds.
+pub(crate) async fn check_name_services(launch: &LaunchSpec) -> Result<(), RuntimeError> {
+    let is_judged =
+        launch.no_new_privs && rustix::process::geteuid().is_root() && uses_rights_of_user(&launch.app);
+    // The agent gives these users to commands that name none.
+    let is_named =
+        |name: &&str| !name.parse().is_ok_and(|number| NUMBERS.contains(&number) || number == SHARED_USER);
+    let Some(name) = launch.app.user.as_deref().filter(|name| is_judged && is_named(name)) else {
+        return Ok(());
+    };
+    let accounts = Accounts::read().map_err(lookup_failed)?;
+    let Some(user) = accounts.find(name) else { return Ok(()) };
+    let accounts = accounts.with_name_services(&user, Path::new("getent")).await.map_err(lookup_failed)?;
+    check_unprivileged(name, &launch.app, &accounts)
+}
+
+fn lookup_failed(error: io::Error) -> RuntimeError {
+    RuntimeError::of_io(&error, format!("looking up users failed: {error}"))
+}
+
 /// Checks that a user has no rights on the machine besides those to its own files, and that these are not the files of
 /// other apps.
-fn check_unprivileged(name: &str, app: &App) -> Result<(), RuntimeError> {
-    let failed = |error: io::Error| RuntimeError::Failed(format!("looking up users failed: {error}"));
+fn check_unprivileged(name: &str, app: &App, accounts: &Accounts) -> Result<(), RuntimeError> {
     // The launch reports a user that does not exist.
-    let Some(found) = UnixUser::find(name).map_err(failed)? else { return Ok(()) };
+    let Some(found) = accounts.find(name) else { return Ok(()) };
     let mut numbers = found.groups.iter().chain([&found.uid]);
     let reason = if found.uid == 0 || found.groups.contains(&0) {
         "has rights of root on this machine"
@@ -154,9 +181,9 @@ fn check_unprivileged(name: &str, app: &App) -> Result<(), RuntimeError> {
         "belongs to a service of this machine"
     } else if numbers.any(|number| NUMBERS.contains(number)) {
         "belongs to one app, which does not name it"
-    } else if found.may_become_root().map_err(failed)? {
+    } else if accounts.may_become_root(&found) {
         "can log in to this machine, or is in a group that leads to the rights of root"
-    } else if found.has_foreign_group().map_err(failed)? {
+    } else if accounts.has_foreign_group(&found) {
         "would get a group of this machine that it is not in"
     } else {
         return Ok(());

@@ -31,7 +31,7 @@ use crate::checks::{CheckKey, ProbeResult, prober};
 use crate::conditions::MachineCheck;
 use crate::data_dir::{AgentIdentity, DataDir, DiskError};
 use crate::machine;
-use crate::rights::LaunchSecrets;
+use crate::rights::{self, LaunchSecrets};
 use crate::runtime::{Exit, LaunchSpec, ObservedTask, ProgressFn, Runtime, RuntimeError, Signal};
 use crate::sandbox::{self, FetchRules, FetchUsers};
 
@@ -543,6 +543,7 @@ async fn make_sandbox(
             launch.task
         )));
     }
+    rights::check_name_services(launch).await?;
     let (disk, app) = (disk.clone(), launch.app.clone());
     let (sandbox, volumes) = (launch.sandbox.clone(), launch.volumes.clone());
     let (task, may_change_runtime) = (launch.task.clone(), !launch.no_new_privs);

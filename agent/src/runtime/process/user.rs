@@ -1,20 +1,31 @@
 //! The user that a process task runs as.
 //!
 //! Names are looked up in `/etc/passwd` and `/etc/group` only. This program is linked statically and cannot
-//! load the machine's name service modules (such as LDAP), so users of those have to be given by number.
+//! load the machine's name service modules (such as LDAP), so users of those have to be given by number. `getent` is asked
+//! who such a number is ([`Accounts::with_name_services`]).
 
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use serde::{Deserialize, Serialize};
+use tokio::process::Command;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 /// Groups whose members can become root: by a command, through a daemon, or with the files and disks that they may use.
 const ROOT_GROUPS: [&str; 11] =
     ["root", "sudo", "wheel", "admin", "docker", "lxd", "incus-admin", "libvirt", "disk", "shadow", "kmem"];
+
+/// Time for a name service to say who a number is. It may have to ask a server.
+const NAME_SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The exit code of `getent` if the database has no such entry.
+const GETENT_NOT_FOUND: i32 = 2;
 
 /// User, primary group and supplementary groups, by number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,11 +46,71 @@ pub(super) struct OwnAccount {
     pub(super) files: [String; 2],
 }
 
+/// Users and groups of this machine, in the format of `/etc/passwd` and `/etc/group`.
+#[derive(Debug)]
+pub struct Accounts {
+    passwd: String,
+    group: String,
+}
+
+impl Accounts {
+    /// Reads the two files.
+    pub fn read() -> io::Result<Self> {
+        let group = fs::read_to_string("/etc/group").unwrap_or_default();
+        Ok(Self { passwd: fs::read_to_string("/etc/passwd")?, group })
+    }
+
+    /// Looks up a user by name or `UID[:GID]`; `None` if there is none.
+    pub fn find(&self, name: &str) -> Option<UnixUser> {
+        parse_user(name, &self.passwd, &self.group)
+    }
+
+    /// Adds what the name services of the machine, such as LDAP, know about the user id and the primary group of `user`, unless
+    /// the files have them. `getent` is the program that asks them; a machine without it has none. Fails if it gives no answer
+    /// within ten seconds.
+    pub async fn with_name_services(mut self, user: &UnixUser, getent: &Path) -> io::Result<Self> {
+        for (entries, database, id) in
+            [(&mut self.passwd, "passwd", user.uid), (&mut self.group, "group", user.gid)]
+        {
+            if !has_entry(entries, id) {
+                entries.push('\n');
+                entries.push_str(&name_service_entry(getent, database, id).await?);
+            }
+        }
+        Ok(self)
+    }
+
+    /// Whether a user may have rights of root on this machine: a person who can log in, or a member of a group that leads there.
+    pub fn may_become_root(&self, user: &UnixUser) -> bool {
+        may_become_root(user, &self.passwd, &self.group)
+    }
+
+    /// Whether the primary group of a user is one of this machine, and its account is not in that group.
+    pub fn has_foreign_group(&self, user: &UnixUser) -> bool {
+        has_foreign_group(user, &self.passwd, &self.group)
+    }
+}
+
+/// Returns the line that `getent` prints for an id; it is empty if no name service knows the id.
+async fn name_service_entry(getent: &Path, database: &str, id: u32) -> io::Result<String> {
+    let mut command = Command::new(getent);
+    command.args([database, &id.to_string()]).stdin(Stdio::null()).kill_on_drop(true);
+    let failed = |how: String| io::Error::other(format!("`getent {database} {id}` {how}"));
+    let output = timeout(NAME_SERVICE_TIMEOUT, command.output()).await;
+    match output.map_err(|_| failed("does not answer".to_owned()))? {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(error),
+        Ok(output) if matches!(output.status.code(), Some(0 | GETENT_NOT_FOUND)) => {
+            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        }
+        Ok(output) => Err(failed(format!("has ended with {}", output.status))),
+    }
+}
+
 impl UnixUser {
     /// Looks up a user of this machine by name or `UID[:GID]`; `None` if there is none.
     pub fn find(name: &str) -> io::Result<Option<Self>> {
-        let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-        Ok(parse_user(name, &fs::read_to_string("/etc/passwd")?, &groups))
+        Ok(Accounts::read()?.find(name))
     }
 
     /// Returns a user id that owns no files and runs no tasks. It differs from 65534 (`nobody`), since tasks may run as that
@@ -48,23 +119,10 @@ impl UnixUser {
         Self { uid: 65_533, gid: 65_533, groups: vec![65_533] }
     }
 
-    /// Whether this user may have rights of root on this machine: a person who can log in, or a member of a group that leads
-    /// there.
-    pub fn may_become_root(&self) -> io::Result<bool> {
-        let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-        Ok(may_become_root(self, &fs::read_to_string("/etc/passwd")?, &groups))
-    }
-
-    /// Whether its primary group is one of this machine, and its account is not in that group.
-    pub fn has_foreign_group(&self) -> io::Result<bool> {
-        let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-        Ok(has_foreign_group(self, &fs::read_to_string("/etc/passwd")?, &groups))
-    }
-
     /// Returns an account for this user; `None` if the machine has one.
     pub(super) fn own_account(&self, home: &Path) -> Option<OwnAccount> {
-        let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-        own_account(self, home, &fs::read_to_string("/etc/passwd").ok()?, &groups)
+        let Accounts { passwd, group } = Accounts::read().ok()?;
+        own_account(self, home, &passwd, &group)
     }
 
     /// Whether the calling process already runs as this user.
@@ -216,6 +274,36 @@ mod tests {
             let user = parse_user(name, passwd, group).unwrap();
             assert_eq!(has_foreign_group(&user, passwd, group), is_foreign, "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn people_and_groups_of_name_services_count_like_those_of_the_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let getent = dir.path().join("getent");
+        let script = "#!/bin/sh\ncase \"$*\" in\n'passwd 60001') echo ann:x:60001:60001::/home/ann:/bin/bash;;\n\
+                      'passwd 60002') echo db:x:60002:60002::/:/bin/false;;\n'group 60002') echo db:x:60002:;;\n\
+                      'passwd 13') exit 1;;\n*) exit 2;;\nesac\n";
+        // A file that this process has open for writing cannot be executed, and other tests fork at any time.
+        let mut write = std::process::Command::new("/bin/sh");
+        write.args(["-c", r#"printf %s "$0" > "$1" && chmod +x "$1""#, script]).arg(&getent);
+        assert!(write.status().unwrap().success());
+        let judge = async |name: &str, getent: &Path| {
+            let files =
+                Accounts { passwd: "web:x:33:33::/:/bin/false".to_owned(), group: "web:x:33:".to_owned() };
+            let user = files.find(name).unwrap();
+            let all = files.with_name_services(&user, getent).await.ok()?;
+            Some((all.may_become_root(&user), all.has_foreign_group(&user)))
+        };
+        for (name, expected) in [
+            ("60001", Some((true, false))),
+            ("60002", Some((false, false))),
+            ("web:60002", Some((false, true))),
+            ("4242", Some((false, false))),
+            ("13", None),
+        ] {
+            assert_eq!(judge(name, &getent).await, expected, "{name}");
+        }
+        assert_eq!(judge("60001", &dir.path().join("none")).await, Some((false, false)));
     }
 
     #[test]
