@@ -56,7 +56,7 @@ fn notify_agents(server: &AgentServer, applied: &AppliedEntry, term: u64) {
     let state = server.cluster.state();
     for event in &applied.events {
         if let Event::AgentLost { agent } = event
-            && agent.info.key.is_some_and(|key| state.trust.revoked_keys.contains_key(&key))
+            && state.is_revoked(&agent.info)
         {
             server.registry.with_session(&agent.id, |connection| {
                 connection.update(|session| session.end(SessionEnd::Revoked));

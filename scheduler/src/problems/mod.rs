@@ -241,7 +241,9 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         let name = agent.name_in_commands(&shared_hosts);
         let is_off = agents.refusal(&agent.id).is_none();
         found.map(move |problem| match is_off && keeps_data(state, agent) {
-            true => with_last_shortage(lost_data(problem, name), agents, agent),
+            true => {
+                with_last_shortage(lost_data(problem, name, state.is_revoked(&agent.info)), agents, agent)
+            }
             false if problem.cause == ProblemCause::Scheduling => with_silent_agent(problem, view, agent),
             false => with_last_shortage(problem, agents, agent),
         })
@@ -555,11 +557,14 @@ fn keeps_data(state: &State, agent: &Agent) -> bool {
 }
 
 /// Returns the problem of such an agent, which has this name in commands. To remove it is to give up the data.
-fn lost_data(problem: Problem, name: &str) -> Problem {
-    let reason = format!(
-        "it is lost, with data of persistent volumes: start it again with its data directory. If it never comes back, \
-         `clusterctl agents remove {name} --wipe` forgets it and the data"
-    );
+fn lost_data(problem: Problem, name: &str, is_revoked: bool) -> Problem {
+    let first = match is_revoked {
+        true => "it was revoked, with data of persistent volumes: copy what you need from its disk. Then",
+        false => {
+            "it is lost, with data of persistent volumes: start it again with its data directory. If it never comes back,"
+        }
+    };
+    let reason = format!("{first} `clusterctl agents remove {name} --wipe` forgets it and the data");
     Problem { severity: problem.severity.min(Severity::Warning), reason, ..problem }
 }
 

@@ -578,7 +578,7 @@ fn check_trust(state: &State, found: &mut Vec<String>) {
         require(found, state.masters.contains_key(id), || format!("master {id} has a key and no record"));
     }
     for (id, agent) in &state.agents {
-        let is_revoked = agent.info.key.is_some_and(|key| trust.revoked_keys.contains_key(&key));
+        let is_revoked = state.is_revoked(&agent.info);
         require(found, !is_revoked || agent.presence == Presence::Lost, || {
             format!("{id} was thrown out and is connected")
         });

@@ -142,6 +142,11 @@ impl State {
         !is_revoked && self.agents.values().any(|agent| agent.info.key == Some(key))
     }
 
+    /// Returns whether the certificate of an agent was revoked, so that it never comes back.
+    pub fn is_revoked(&self, agent: &AgentInfo) -> bool {
+        agent.key.is_some_and(|key| self.trust.revoked_keys.contains_key(&key))
+    }
+
     /// Checks that agents with one key do not register more and more: every master keeps them until a person removes them. `id`
     /// is that of the agent, if it has one. An agent that is known and says no more than before is accepted.
     pub fn check_agents_of_key(&self, id: Option<&AgentId>, info: &AgentInfo) -> Result<(), TrustRefusal> {

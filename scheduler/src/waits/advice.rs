@@ -2,7 +2,7 @@
 //! find no room, tasks that fail again and again, and tasks that never become healthy or ready. So each deployment ends,
 //! or comes with such advice.
 
-use spec::ids::{AppId, TaskId};
+use spec::ids::{AgentId, AppId, TaskId};
 use spec::image_pull::{PullFailure, awaits_registry};
 use spec::port_conflict;
 use spec::protocol::TaskState;
@@ -242,11 +242,14 @@ pub(super) fn for_old_tasks(entry: &AppEntry, report: &QueueReport, deployment: 
 
 /// Returns what a person has to do for the next task of an instance whose data is on a lost agent. `task` was the last one
 /// there.
-pub(super) fn for_lost_data(task: &TaskId) -> String {
-    format!(
-        "start the agent again with its data directory. If the data is lost or not needed, `clusterctl kill --wipe {task}` \
-         starts the task elsewhere without it"
-    )
+pub(super) fn for_lost_data(state: &State, agent: &AgentId, task: &TaskId) -> String {
+    let first = match state.agents.get(agent).is_some_and(|agent| state.is_revoked(&agent.info)) {
+        true => {
+            "the agent was revoked and cannot come back: copy the data from its disk if you need it. Then"
+        }
+        false => "start the agent again with its data directory. If the data is lost or not needed,",
+    };
+    format!("{first} `clusterctl kill --wipe {task}` starts the task elsewhere without it")
 }
 
 /// Returns what a person has to do for a task that its agent cannot start or end, because the disk or Docker there does not

@@ -543,7 +543,7 @@ fn lost_data(state: &State, app: &AppId, missing: usize) -> Option<Wait> {
         count,
         tasks: Vec::new(),
         progress: None,
-        advice: Some(advice::for_lost_data(&claim.task)),
+        advice: Some(advice::for_lost_data(state, &claim.agent, &claim.task)),
     })
 }
 
@@ -636,7 +636,8 @@ fn group_by_cause<'s>(state: &State, tasks: impl Iterator<Item = &'s Arc<Task>>)
                 count: 1,
                 tasks: vec![task.id.clone()],
                 progress: Some(&*task.progress).filter(|progress| !progress.is_empty()).map(Into::into),
-                advice: (cause == WaitCause::Data).then(|| advice::for_lost_data(&task.id)),
+                advice: (cause == WaitCause::Data)
+                    .then(|| advice::for_lost_data(state, &task.agent, &task.id)),
             }),
         }
     }

@@ -504,6 +504,23 @@ fn a_lost_agent_that_has_only_data_and_its_tasks_is_to_be_started_again() {
     }
 }
 
+#[test]
+fn the_advice_for_a_revoked_agent_with_data_is_not_to_start_it_again() {
+    let mut cluster = TestCluster::new(1, 1);
+    cluster.deploy(vec![resident(json!({}))]);
+    cluster.run(MINUTE);
+    let agent = cluster.state.agents.values().next().unwrap().clone();
+    let info = spec::protocol::AgentInfo { key: Some(KeyId([7; 16])), ..(*agent.info).clone() };
+    cluster.apply(vec![Command::RegisterAgent { id: Some(agent.id.clone()), info }]);
+    cluster.apply(vec![Command::Trust(TrustCommand::RevokeAgent { agent: agent.id.clone() })]);
+    cluster.lose(&agent.id);
+    let problems = listed(&cluster);
+    for name in ["a0", "/db"] {
+        let (_, reason) = problems.iter().find(|(listed, _)| listed == name).expect(name);
+        assert!(reason.contains("was revoked") && !reason.contains("data directory"), "{reason}");
+    }
+}
+
 /// Its task is no late one before a minute has passed.
 #[test]
 fn an_app_that_waits_for_a_lost_agent_is_named_at_once() {

@@ -66,7 +66,7 @@ impl ApplyContext<'_> {
     ) -> Result<Outcome, RefusalReason> {
         let now = self.state.now;
         // The key may have been revoked after the session was admitted.
-        if info.key.is_some_and(|key| self.state.trust.revoked_keys.contains_key(&key)) {
+        if self.state.is_revoked(info) {
             return Err(TrustRefusal::Revoked.into());
         }
         // Many agents may have been admitted at once, before one of them was registered.
