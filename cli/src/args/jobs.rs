@@ -40,6 +40,9 @@ pub struct RunArgs {
     /// Memory that the command needs, in MiB.
     #[arg(long, default_value_t = RunArgs::MEM_DEFAULT, conflicts_with = "file", value_name = "MIB")]
     pub mem: u32,
+    /// Disk space for the files of the command, in MiB; 0 is no limit.
+    #[arg(long, default_value_t = 0, conflicts_with = "file", value_name = "MIB")]
+    pub disk: u32,
     /// Image to run the command in. Without an image the command runs as a process.
     #[arg(long, conflicts_with = "file")]
     pub image: Option<String>,

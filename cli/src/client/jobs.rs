@@ -126,11 +126,13 @@ async fn run_to_stop(master: &MasterClient, id: &str) -> anyhow::Result<RunId> {
     Ok(active.parse()?)
 }
 
-/// Returns the job of a command.
-fn job_of(args: &RunArgs) -> Value {
-    let id = args.name.clone().unwrap_or_else(|| format!("run-{}", Uuid::new_v4().simple()));
+/// Returns the job of a command. Unless it has a name, it is in `group`, the path of the only group that the client may change.
+fn job_of(args: &RunArgs, group: &str) -> Value {
+    let temporary = || format!("{}/run-{}", group.trim_end_matches('/'), Uuid::new_v4().simple());
+    let id = args.name.clone().unwrap_or_else(|| temporary().trim_start_matches('/').replace('/', "."));
     let env: Value = args.env.iter().cloned().collect();
-    let mut job = json!({"id": id, "run": {"cpus": args.cpus, "mem": args.mem, "disk": 0, "env": env}});
+    let mut job =
+        json!({"id": id, "run": {"cpus": args.cpus, "mem": args.mem, "disk": args.disk, "env": env}});
     match &args.image {
         Some(image) => {
             job["run"]["docker"] = json!({"image": image});
@@ -217,7 +219,10 @@ pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow
             );
             read_job(file, args.allow_unknown)?
         }
-        None => job_of(&args),
+        None => {
+            let caller = master.get_optional("/v1/whoami").await?.unwrap_or_default();
+            job_of(&args, caller["group"].as_str().unwrap_or("/"))
+        }
     };
     let ended = run_to_end(master, output, &args, &job).await;
     // After other errors the run may go on.
@@ -581,8 +586,19 @@ mod tests {
     fn a_command_gets_the_variables_of_the_options() {
         let line = ["clusterctl", "run", "-e", "A=b=c", "--env", "D=", "--", "env"];
         let Verb::Run(args) = Cli::parse_from(line).verb else { panic!("{line:?}") };
-        assert_eq!(job_of(&args)["run"]["env"], json!({"A": "b=c", "D": ""}));
+        assert_eq!(job_of(&args, "/")["run"]["env"], json!({"A": "b=c", "D": ""}));
         assert!(Cli::try_parse_from(["clusterctl", "run", "-e", "A", "--", "env"]).is_err());
+    }
+
+    #[test]
+    fn a_temporary_job_is_in_the_group_of_the_access_token() {
+        let Verb::Run(args) = Cli::parse_from(["clusterctl", "run", "--disk", "9", "--", "id"]).verb else {
+            panic!()
+        };
+        for (group, start) in [("/", "run-"), ("/shop/eu", "shop.eu.run-")] {
+            let job = job_of(&args, group);
+            assert!(text(&job["id"]).starts_with(start) && job["run"]["disk"] == 9, "{job}");
+        }
     }
 
     #[test]
