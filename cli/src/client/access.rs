@@ -63,10 +63,7 @@ fn warnings(args: &PolicyArgs) -> impl Iterator<Item = String> {
         )
     });
     let disk = args.max_disk.as_ref().filter(|max| !max.is_null()).map(|_| {
-        format!(
-            "apps in {group} that name no `disk` run on, but must name it to be changed or restarted. Those with persistent \
-             volumes cannot: set `--max-disk none` while you change them."
-        )
+        format!("apps in {group} that name no `disk` run on, but must name it to be changed or restarted.")
     });
     root.into_iter().chain(disk)
 }

@@ -50,8 +50,10 @@ impl FeatureLevel {
     /// Adds the Docker networks that the policy of a group allows; keeps tasks that take long to end after a scale-down from
     /// holding up others, one bad agent from stopping releases, and containers from changing mounts.
     pub const LEVEL_13: Self = Self(13);
+    /// Lets apps with persistent volumes name `disk` when their group begins to limit it.
+    pub const LEVEL_14: Self = Self(14);
     /// The newest level that this version reads.
-    pub const NEWEST: Self = Self::LEVEL_13;
+    pub const NEWEST: Self = Self::LEVEL_14;
 
     /// Returns the level with this number, if this version reads it.
     pub(super) fn from_number(number: u16) -> Option<Self> {
@@ -338,6 +340,12 @@ rules! {
         /// A `tmpfs` with options that change other mounts needs the right to be privileged, and very many log files need
         /// `log-opt` in the policy. At earlier levels only agents refuse them.
         pub(crate) fn judges_mounts_and_log_files;
+    }
+
+    LEVEL_14 {
+        /// An app with persistent volumes and without `disk` may name it where a group limits the disk. At earlier levels it cannot
+        /// be changed at all there, because the limit requires `disk`, and the resources of such an app may not change.
+        pub(crate) fn lets_resident_apps_name_disk;
     }
 }
 

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::cluster;
 
 /// The feature levels in whose formats masters write.
-const LEVELS: [FeatureLevel; 12] = [
+const LEVELS: [FeatureLevel; 13] = [
     FeatureLevel::SEVERAL_MASTERS,
     FeatureLevel::STORED_APPS,
     FeatureLevel::TAGGED_RECORDS,
@@ -22,6 +22,7 @@ const LEVELS: [FeatureLevel; 12] = [
     FeatureLevel::LEVEL_11,
     FeatureLevel::LEVEL_12,
     FeatureLevel::LEVEL_13,
+    FeatureLevel::LEVEL_14,
 ];
 
 /// Reads the payload as a frame of the log and as a log entry.

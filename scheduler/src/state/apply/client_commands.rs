@@ -322,17 +322,15 @@ impl State {
             found.extend(policy.many_log_files(definition));
         }
         // A task without `disk` may fill the disk of its machine, so it would exceed any limit.
-        if self.feature_level().requires_disk_under_limits() && definition.resources().disk_mib == 0 {
-            let mut limited = self.access.policies.iter().filter(|(_, policy)| policy.limits.disk.is_some());
-            if let Some((group, _)) =
-                limited.find(|(group, _)| group.as_str() != path && group.contains(path))
-            {
-                let message = format!(
-                    "name `disk`, the MiB for the files of each task: the group {group} has a limit (`--max-disk`), and a task \
-                     without `disk` may fill the disk of its machine"
-                );
-                found.push(Violation::new("/disk", message));
-            }
+        if self.feature_level().requires_disk_under_limits()
+            && definition.resources().disk_mib == 0
+            && let Some(group) = self.group_that_limits_disk(path)
+        {
+            let message = format!(
+                "name `disk`, the MiB for the files of each task: the group {group} has a limit (`--max-disk`), and a task \
+                 without `disk` may fill the disk of its machine"
+            );
+            found.push(Violation::new("/disk", message));
         }
         // A cluster without any secret takes references to them, as Marathon without a plugin. Agents refuse such tasks.
         if self.access.secrets.is_empty() {
@@ -353,6 +351,12 @@ impl State {
             found.push(Violation::new(format!("/secrets/{name}/source"), message));
         }
         found
+    }
+
+    /// Returns the outermost group around the app or job at `path` that has a limit for the disk.
+    pub(super) fn group_that_limits_disk(&self, path: &str) -> Option<&GroupId> {
+        let limited = self.access.policies.iter().filter(|(_, policy)| policy.limits.disk.is_some());
+        limited.map(|(group, _)| group).find(|group| group.as_str() != path && group.contains(path))
     }
 
     /// Returns the group whose limit one more run of a job would exceed, with the limit in words. `run` is the definition of

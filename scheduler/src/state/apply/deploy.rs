@@ -354,7 +354,7 @@ pub(super) fn prepare_deploy(
     let groups = groups::complete(&target, &changed, &deploy.remove, groups, version)?;
     let heights = DependencyGraph::new(&target, &groups).heights()?;
     let steps = deployment_steps(&changed, &deploy.remove, &heights);
-    resident::check(state, &changed, deploy.force)?;
+    resident::check(state, &changed, deploy.force, reverts.is_some())?;
     external_volumes::check(&target, &changed, token_group)?;
     let conflicts = conflicts(state, &steps);
     if !deploy.force && !conflicts.is_empty() {

@@ -16,15 +16,25 @@ const RESOURCES: &str = "Services with persistent volumes configured may not cha
 const HOST_PORTS: &str = "Services with persistent volumes configured may not change host ports. If you need \
                           to make this change, please create a new service.";
 
-/// Checks every app that changes. `force` allows a change of the role, and nothing else.
-pub(super) fn check(state: &State, changed: &[ChangedApp], force: bool) -> Result<(), RefusalReason> {
+/// Checks every app that changes. `force` allows a change of the role, and nothing else. `is_revert`: the change takes a
+/// deployment back.
+pub(super) fn check(
+    state: &State,
+    changed: &[ChangedApp],
+    force: bool,
+    is_revert: bool,
+) -> Result<(), RefusalReason> {
     let is_bound =
         |changed: &&ChangedApp| changed.kind != ChangeKind::Unchanged && !has_never_started(state, changed);
     let changed = changed.iter().filter(is_bound);
     let mut found = Vec::new();
     for (n, changed) in changed.enumerate() {
         if let Some(original) = changed.original() {
-            check_app(n, original, &changed.app, force, &mut found);
+            let allowed = AllowedChanges {
+                role: force,
+                disk: may_change_disk(state, original, &changed.app, is_revert),
+            };
+            check_app(n, original, &changed.app, allowed, &mut found);
         }
     }
     Violations::check(found).map_err(RefusalReason::Invalid)
@@ -40,7 +50,23 @@ fn has_never_started(state: &State, changed: &ChangedApp) -> bool {
         && state.volume_claims(id).next().is_none()
 }
 
-fn check_app(n: usize, from: &App, to: &App, force: bool, found: &mut Vec<Violation>) {
+/// Whether an app names `disk` for the first time because its group requires that, or takes such a change back. The claims of
+/// its instances reserve what they did before.
+fn may_change_disk(state: &State, from: &App, to: &App, is_revert: bool) -> bool {
+    let has_no_disk = |app: &App| app.resources().disk_mib == 0;
+    let is_required = || state.group_that_limits_disk(to.id.as_str()).is_some();
+    state.feature_level().lets_resident_apps_name_disk()
+        && if is_revert { has_no_disk(to) } else { has_no_disk(from) && is_required() }
+}
+
+/// What one change of an app may do, although others may not.
+#[derive(Clone, Copy)]
+struct AllowedChanges {
+    role: bool,
+    disk: bool,
+}
+
+fn check_app(n: usize, from: &App, to: &App, allowed: AllowedChanges, found: &mut Vec<Violation>) {
     let (old_volumes, new_volumes) = (persistent(from), persistent(to));
     if old_volumes.is_empty() && new_volumes.is_empty() {
         return;
@@ -51,7 +77,7 @@ fn check_app(n: usize, from: &App, to: &App, force: bool, found: &mut Vec<Violat
     let fixed = [
         ("cpus", from.cpus == to.cpus),
         ("mem", from.mem == to.mem),
-        ("disk", from.disk == to.disk),
+        ("disk", allowed.disk || from.disk == to.disk),
         ("gpus", from.gpus == to.gpus),
         ("devices", from.devices == to.devices),
         ("indexed", from.indexed == to.indexed),
@@ -67,7 +93,7 @@ fn check_app(n: usize, from: &App, to: &App, force: bool, found: &mut Vec<Violat
         need(same, format!("{at}/{field}"), RESOURCES);
     }
     need(same_host_ports(&from.ports(), &to.ports()), at, HOST_PORTS);
-    need(force || from.role == to.role, "/role".to_owned(), &role_message(&from.role, &to.role));
+    need(allowed.role || from.role == to.role, "/role".to_owned(), &role_message(&from.role, &to.role));
 }
 
 fn persistent(app: &App) -> Vec<&Volume> {

@@ -340,6 +340,28 @@ fn apps_and_jobs_name_their_disk_where_a_group_limits_it() {
 }
 
 #[test]
+fn an_app_with_persistent_volumes_names_its_disk_once_where_a_group_limits_it() {
+    let with_disk =
+        |disk: u32| vec![super::resident::with(json!({"disk": disk, "cmd": format!("run {disk}")}))];
+    let fixed = ["/app(0)/disk"];
+    // Masters of level 13 refuse it, and all must agree.
+    for (master, refused) in [(None, &[][..]), (Some("0.3.0+level.13"), &fixed)] {
+        let mut test = TestState::new(1);
+        test.add_master(master);
+        test.settle(with_disk(0));
+        assert_eq!(refused_fields(test.deploy(with_disk(2))), fixed, "as in Marathon without a limit");
+        test.set_policy("/", Policy::default(), GroupLimits { disk: Some(100.0), ..GroupLimits::default() });
+        assert_eq!(refused_fields(test.deploy(with_disk(2))), refused, "{master:?}");
+        let Some(id) = test.state.deployments.keys().next().copied() else { continue };
+        test.run(Command::RevertDeployment { id, deployment: deployment(50) });
+        assert_eq!(test.entry("/db").app.resources().disk_mib, 0, "a release that fails goes back");
+        test.complete_all();
+        test.settle(with_disk(2));
+        assert_eq!(refused_fields(test.deploy(with_disk(3))), fixed);
+    }
+}
+
+#[test]
 fn a_client_reverts_to_nothing_that_it_could_not_deploy() {
     let mut test = TestState::new(0);
     test.settle(vec![app("/shop/a", json!({"instances": 4}))]);
