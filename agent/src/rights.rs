@@ -68,7 +68,11 @@ pub(crate) fn apply(
         let (app, has_image) = (&request.app, has_image(&request.app));
         match app.user.as_deref() {
             Some(user) if uses_rights_of_user(app) => {
-                check_unprivileged(user, app, &Accounts::read().map_err(lookup_failed)?)?;
+                let accounts = Accounts::read().map_err(lookup_failed)?;
+                // The launch reports a user that does not exist.
+                accounts
+                    .find(user)
+                    .map_or(Ok(()), |found| check_unprivileged(user, &found, app, &accounts))?;
             }
             None if !has_image => {
                 let user = own_user(request, disk)?;
@@ -102,8 +106,8 @@ fn has_image(app: &App) -> bool {
     app.container.as_ref().is_some_and(|container| container.docker.is_some())
 }
 
-/// Whether tasks of the app have the rights of their `user` on the machine. That of a container reads the files that it fetches from
-/// there.
+/// Whether tasks of the app have the rights of their `user` on the machine. A container has them only for fetching files of the
+/// machine.
 fn uses_rights_of_user(app: &App) -> bool {
     !has_image(app) || fetches_files(app)
 }
@@ -162,7 +166,7 @@ pub(crate) async fn check_name_services(launch: &LaunchSpec) -> Result<(), Runti
     let accounts = Accounts::read().map_err(lookup_failed)?;
     let Some(user) = accounts.find(name) else { return Ok(()) };
     let accounts = accounts.with_name_services(&user, Path::new("getent")).await.map_err(lookup_failed)?;
-    check_unprivileged(name, &launch.app, &accounts)
+    check_unprivileged(name, &user, &launch.app, &accounts)
 }
 
 fn lookup_failed(error: io::Error) -> RuntimeError {
@@ -170,10 +174,13 @@ fn lookup_failed(error: io::Error) -> RuntimeError {
 }
 
 /// Checks that a user has no rights on the machine besides those to its own files, and that these are not the files of
-/// other apps.
-fn check_unprivileged(name: &str, app: &App, accounts: &Accounts) -> Result<(), RuntimeError> {
-    // The launch reports a user that does not exist.
-    let Some(found) = accounts.find(name) else { return Ok(()) };
+/// other apps. `found` has the ids that a task gets for `name`.
+fn check_unprivileged(
+    name: &str,
+    found: &UnixUser,
+    app: &App,
+    accounts: &Accounts,
+) -> Result<(), RuntimeError> {
     let mut numbers = found.groups.iter().chain([&found.uid]);
     let reason = if found.uid == 0 || found.groups.contains(&0) {
         "has rights of root on this machine"
@@ -181,9 +188,9 @@ fn check_unprivileged(name: &str, app: &App, accounts: &Accounts) -> Result<(), 
         "belongs to a service of this machine"
     } else if numbers.any(|number| NUMBERS.contains(number)) {
         "belongs to one app, which does not name it"
-    } else if accounts.may_become_root(&found) {
+    } else if accounts.may_become_root(found) {
         "can log in to this machine, or is in a group that leads to the rights of root"
-    } else if accounts.has_foreign_group(&found) {
+    } else if accounts.has_foreign_group(found) {
         "would get a group of this machine that it is not in"
     } else {
         return Ok(());

@@ -565,6 +565,31 @@ fn commands_of_other_apps_are_out_of_reach() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_command_does_not_run_as_a_person_of_a_name_service() -> anyhow::Result<()> {
+    in_namespace("tasks::a_command_does_not_run_as_a_person_of_a_name_service", |scratch| {
+        // It stands for LDAP. Only the mount namespace of this test has it.
+        let getent = scratch.join("getent");
+        let script = "#!/bin/sh\ncase \"$*\" in\n'passwd 60001') echo ann:x:60001:60001::/home/ann:/bin/bash;;\n\
+                      'passwd 60002') echo db:x:60002:100::/:/bin/false;;\n'group 60002') echo finance:x:60002:;;\n\
+                      *) exit 2;;\nesac\n";
+        std::fs::write(&getent, script)?;
+        std::fs::set_permissions(&getent, std::fs::Permissions::from_mode(0o755))?;
+        run_command(Command::new("mount").arg("--bind").arg(&getent).arg("/usr/bin/getent"))?;
+        let (_target, master) = start(scratch, &[])?;
+        rest::change(master, "PATCH", "/v1/policies?strict=true", &json!({}))?;
+        for (name, user) in [("person", "60001"), ("group", "60002"), ("unknown", "60003")] {
+            let cmd = "exec sleep 1000000";
+            post(master, &json!({"id": app(name), "cmd": cmd, "cpus": 0.01, "mem": 16, "user": user}))?;
+        }
+        for (name, expected) in [("person", "can log in to this machine"), ("group", "would get a group")] {
+            let reason = failure(master, &app(name))?;
+            ensure!(reason.contains(expected), "{reason}");
+        }
+        wait_until_running(master, &app("unknown"))
+    })
+}
+
+#[test]
 fn a_command_listens_on_no_port_of_another_app() -> anyhow::Result<()> {
     in_namespace("tasks::a_command_listens_on_no_port_of_another_app", |scratch| {
         let (mut target, master) = start(scratch, &[])?;

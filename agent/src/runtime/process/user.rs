@@ -1,8 +1,8 @@
 //! The user that a process task runs as.
 //!
 //! Names are looked up in `/etc/passwd` and `/etc/group` only. This program is linked statically and cannot
-//! load the machine's name service modules (such as LDAP), so users of those have to be given by number. `getent` is asked
-//! who such a number is ([`Accounts::with_name_services`]).
+//! load the machine's name service modules (such as LDAP), so users of those have to be given by number. `getent` looks
+//! such a number up ([`Accounts::with_name_services`]).
 
 use std::fs;
 use std::io;
@@ -21,7 +21,7 @@ use tokio::time::timeout;
 const ROOT_GROUPS: [&str; 11] =
     ["root", "sudo", "wheel", "admin", "docker", "lxd", "incus-admin", "libvirt", "disk", "shadow", "kmem"];
 
-/// Time for a name service to say who a number is. It may have to ask a server.
+/// Time for a name service to look up an id. It may have to ask a server.
 const NAME_SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The exit code of `getent` if the database has no such entry.
