@@ -50,7 +50,7 @@ impl FeatureLevel {
     /// Adds the Docker networks that the policy of a group allows; keeps tasks that take long to end after a scale-down from
     /// holding up others, one bad agent from stopping releases, and containers from changing mounts.
     pub const LEVEL_13: Self = Self(13);
-    /// Lets apps with persistent volumes name `disk` when their group begins to limit it.
+    /// Lets apps with persistent volumes change `disk` where their group limits it.
     pub const LEVEL_14: Self = Self(14);
     /// The newest level that this version reads.
     pub const NEWEST: Self = Self::LEVEL_14;
@@ -343,9 +343,10 @@ rules! {
     }
 
     LEVEL_14 {
-        /// An app with persistent volumes and without `disk` may name it where a group limits the disk. At earlier levels it cannot
-        /// be changed at all there, because the limit requires `disk`, and the resources of such an app may not change.
-        pub(crate) fn lets_resident_apps_name_disk;
+        /// An app with persistent volumes may change `disk` where a group limits the disk, and the claim of each instance follows with
+        /// its next task. At earlier levels one without `disk` cannot be changed at all there: the limit requires that field, and the
+        /// resources of such an app may not change.
+        pub(crate) fn lets_resident_apps_change_disk;
     }
 }
 

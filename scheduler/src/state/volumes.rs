@@ -158,7 +158,8 @@ impl State {
     }
 
     /// Returns what the next task of an instance with volumes requires of an agent, given the requirements of the app:
-    /// that it has the volumes. All resources are reserved there; for a job only the size of the volumes is.
+    /// that it has the volumes. All resources are reserved there, unless the app has got more `disk`; for a job only the size of the
+    /// volumes is.
     pub(crate) fn requirements_with_claim(
         &self,
         requirements: &Requirements,
@@ -166,8 +167,12 @@ impl State {
     ) -> Requirements {
         let agent = self.agents.get(&claim.agent);
         let hostname = agent.map_or(claim.agent.as_str(), |agent| agent.info.hostname.as_str());
+        let more = requirements.amounts.resources.minus(&claim.reserved);
         let needed = match claim.job_key {
-            Some(_) => requirements.amounts.resources.minus(&claim.reserved),
+            Some(_) => more,
+            None if self.feature_level().lets_resident_apps_change_disk() => {
+                Resources { disk_mib: more.disk_mib, ..Resources::default() }
+            }
             None => Resources::default(),
         };
         requirements.clone().with_data_on(&claim.agent, hostname, needed)

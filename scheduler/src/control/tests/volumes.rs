@@ -1,6 +1,8 @@
 //! Tests of apps with persistent volumes: the tasks of an instance return to its data, or wait for it.
 
 use serde_json::{Value, json};
+use spec::ids::GroupId;
+use spec::policy::GroupLimits;
 
 use super::*;
 use crate::feasibility::Reason;
@@ -55,6 +57,24 @@ fn an_upgrade_keeps_each_instance_where_its_data_is() {
         let most = cluster.counts.iter().filter_map(|round| round.get(&id)).map(|counts| counts.0).max();
         assert!(most <= Some(instances), "no task starts beside the one that has the volume");
     }
+}
+
+#[test]
+fn an_instance_reserves_another_disk_size_where_its_data_is_or_waits_for_it() {
+    let (mut cluster, id) = settled(json!({}));
+    let before = places(&cluster, &id);
+    let agent = before.values().next().unwrap();
+    let limits = GroupLimits { disk: Some(1e6), ..GroupLimits::default() };
+    let policy = Some(GroupPolicy { limits, ..GroupPolicy::default() });
+    cluster.apply(vec![Command::Access(AccessCommand::SetPolicy { group: GroupId::root(), policy })]);
+    // The agent has 10,000 MiB, and the volume takes 10.
+    for (disk, tasks, reserved) in [(9_990, 1, 10_000), (9_991, 0, 10_000), (20, 1, 30)] {
+        cluster.change(vec![resident(json!({"disk": disk}))], |deploy| deploy.force = true);
+        cluster.run(MINUTE);
+        let found = (cluster.ids(&id).len(), cluster.state.agents[agent].reserved.disk_mib);
+        assert_eq!(found, (tasks, reserved), "{disk}");
+    }
+    assert_eq!(places(&cluster, &id), before);
 }
 
 #[test]

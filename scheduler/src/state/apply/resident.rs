@@ -30,10 +30,8 @@ pub(super) fn check(
     let mut found = Vec::new();
     for (n, changed) in changed.enumerate() {
         if let Some(original) = changed.original() {
-            let allowed = AllowedChanges {
-                role: force,
-                disk: may_change_disk(state, original, &changed.app, is_revert),
-            };
+            let allowed =
+                AllowedChanges { role: force, disk: may_change_disk(state, &changed.app, is_revert) };
             check_app(n, original, &changed.app, allowed, &mut found);
         }
     }
@@ -50,13 +48,11 @@ fn has_never_started(state: &State, changed: &ChangedApp) -> bool {
         && state.volume_claims(id).next().is_none()
 }
 
-/// Whether an app names `disk` for the first time because its group requires that, or takes such a change back. The claims of
-/// its instances reserve what they did before.
-fn may_change_disk(state: &State, from: &App, to: &App, is_revert: bool) -> bool {
-    let has_no_disk = |app: &App| app.resources().disk_mib == 0;
-    let is_required = || state.group_that_limits_disk(to.id.as_str()).is_some();
-    state.feature_level().lets_resident_apps_name_disk()
-        && if is_revert { has_no_disk(to) } else { has_no_disk(from) && is_required() }
+/// Whether an app may change `disk`: its group requires that field, so the app must be able to add and to correct it. A revert
+/// takes back only what was allowed.
+fn may_change_disk(state: &State, app: &App, is_revert: bool) -> bool {
+    state.feature_level().lets_resident_apps_change_disk()
+        && (is_revert || state.group_that_limits_disk(app.id.as_str()).is_some())
 }
 
 /// What one change of an app may do, although others may not.

@@ -77,6 +77,8 @@ impl ApplyContext<'_> {
         if claim.job_key.is_some() {
             // The task reserves the rest itself. A job may change the sizes from run to run.
             claim.reserved = all.minus(&task.app.resources());
+        } else if self.state.feature_level().lets_resident_apps_change_disk() {
+            claim.reserved.disk_mib = all.disk_mib;
         }
         self.state.insert_claim(claim);
     }

@@ -340,7 +340,7 @@ fn apps_and_jobs_name_their_disk_where_a_group_limits_it() {
 }
 
 #[test]
-fn an_app_with_persistent_volumes_names_its_disk_once_where_a_group_limits_it() {
+fn an_app_with_persistent_volumes_changes_its_disk_where_a_group_limits_it() {
     let with_disk =
         |disk: u32| vec![super::resident::with(json!({"disk": disk, "cmd": format!("run {disk}")}))];
     let fixed = ["/app(0)/disk"];
@@ -357,7 +357,11 @@ fn an_app_with_persistent_volumes_names_its_disk_once_where_a_group_limits_it() 
         assert_eq!(test.entry("/db").app.resources().disk_mib, 0, "a release that fails goes back");
         test.complete_all();
         test.settle(with_disk(2));
-        assert_eq!(refused_fields(test.deploy(with_disk(3))), fixed);
+        assert_eq!(
+            refused_fields(test.deploy(with_disk(3))),
+            [""; 0],
+            "a size that is too small is corrected"
+        );
     }
 }
 
