@@ -342,7 +342,12 @@ impl UpstreamInner {
             };
             match answered {
                 Ok(reply) if is_failure(&reply) => failure = Some(reply),
-                Ok(reply) => return Some(reply),
+                Ok(reply) => {
+                    // Their answers are not waited for any more.
+                    (0..slow.len())
+                        .for_each(|_| self.metrics.count_forward(ForwardResult::Silent, TIMEOUTS.total));
+                    return Some(reply);
+                }
                 Err(error) => {
                     tracing::debug!(%resolver, %error, "a resolver did not answer");
                     self.look_for_loop(resolver, query);
