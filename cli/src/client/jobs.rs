@@ -219,6 +219,7 @@ pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow
             );
             read_job(file, args.allow_unknown)?
         }
+        None if args.name.is_some() => job_of(&args, "/"),
         None => {
             let caller = master.get_optional("/v1/whoami").await?.unwrap_or_default();
             job_of(&args, caller["group"].as_str().unwrap_or("/"))
