@@ -176,7 +176,10 @@ pub fn reconcile(
         agents: &reservation.agents,
     });
     let kept_ports = memory.lost_places.kept_ports(state, builder.demands());
-    let kept_resources = memory.kept_resources(state, now);
+    // While tasks wait for their launch delays, most passes place nothing, and resources are kept for up to a thousand tasks.
+    let has_demands =
+        !(builder.demands().is_empty() && waiting_runs.demands.is_empty() && gangs.demands.is_empty());
+    let kept_resources = if has_demands { memory.kept_resources(state, now) } else { Vec::new() };
     let demands = Demands {
         apps: builder.demands(),
         runs: &waiting_runs.demands,
