@@ -149,11 +149,9 @@ impl ChurnReport {
                 }
             }
         }
-        if self
-            .waiting
-            .growth()
-            .is_some_and(|growth| !growth.is_ok && growth.last > 0.01 * self.last.counts.all as f64)
-        {
+        // Each failed task waits for its launch delay, which is up to a second even with a `backoffSeconds` of 0.
+        let tolerated = wanted + 0.01 * self.last.counts.all as f64;
+        if self.waiting.growth().is_some_and(|growth| !growth.is_ok && growth.last > tolerated) {
             problems.push("the number of waiting tasks grows".to_owned());
         }
         problems
