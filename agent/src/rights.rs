@@ -26,8 +26,8 @@ use crate::volumes::split_host_path;
 
 /// Directory of a sandbox with the secrets that the task gets as files.
 const SECRETS: &str = ".secrets";
-/// User id 65534 (`nobody` on Debian). All commands without `user` run as this user if the agent runs in a user namespace that does
-/// not map the user ids in [`NUMBERS`].
+/// The user id of all commands without `user` if the agent cannot give each app its own. That happens when the agent runs in a user
+/// namespace that does not map the ids in [`NUMBERS`].
 const SHARED_USER: u32 = 65_534;
 /// The users that systemd gives to services while they run (`DynamicUser=`). One of them may be the user of a master, who
 /// needs no access token.
