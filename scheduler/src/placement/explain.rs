@@ -175,16 +175,20 @@ pub(super) fn explain_failure(
     counts: &PlanCounts,
     at: Timestamp,
 ) -> PlacementFailure {
-    let mut failure = PlacementFailure { at, ..PlacementFailure::default() };
+    let sample = Arc::new(Vec::with_capacity(SAMPLE_MAX));
+    let mut failure = PlacementFailure { at, sample, ..PlacementFailure::default() };
     for number in 0..index.blocks_count() {
-        let not_lost = index.block(number).not_lost;
+        let mut not_lost = index.block(number).not_lost;
         failure.has_eligible_agent |= eligible.eligible_in_block(index, number) != 0;
         failure.rejects.processed += u64::from(not_lost.count_ones());
         let positions = |agents| set_bits(agents).map(|bit| number * BLOCK_AGENTS + bit);
-        if failure.sample.len() < SAMPLE_MAX {
-            positions(not_lost).for_each(|position| failure.describe(eligible, index, counts, position));
-            continue;
+        while failure.sample.len() < SAMPLE_MAX
+            && let Some(position) = positions(not_lost).next()
+        {
+            failure.describe(eligible, index, counts, position);
+            not_lost &= not_lost - 1;
         }
+        // The other agents are only counted, many at once.
         let (before, reasons_before) = ((failure.rejects, failure.without_runtime), failure.reasons_seen());
         let (mut remaining, mut without_runtime) = (not_lost, not_lost);
         for (requirement, met) in eligible.matching_in_block(number) {
@@ -211,7 +215,7 @@ pub(super) fn explain_failure(
     }
     // The first agent with a reason is the example that people read. They can do most where only the task of another app is in
     // the way.
-    Arc::make_mut(&mut failure.sample).sort_by_key(|unfit| !unfit.detail.contains(OWNER_FOLLOWS));
+    Arc::make_mut(&mut failure.sample).sort_by_cached_key(|unfit| !unfit.detail.contains(OWNER_FOLLOWS));
     let mut kept = index.positions_with_kept_resources();
     failure.leaves_resources = kept.any(|position| leaves_resources(eligible, index, counts, position));
     failure
