@@ -22,6 +22,7 @@ use super::rights;
 use super::session::{AgentSession, MasterView, SessionEnd, SessionRequest};
 use super::task_streams::TaskStreams;
 use super::wire::{self, AgentFrame, AgentReader, AgentWriter, HANDSHAKE_TIMEOUT};
+use crate::certificates::CertifiedKey;
 use crate::master_context::{CommandError, MasterContext};
 use crate::rpc::HandshakePermit;
 use crate::state::Outcome;
@@ -47,7 +48,7 @@ pub(super) struct Connection {
     pub(super) closed: CancellationToken,
     /// The key that the agent has proved to have.
     key: Option<KeyId>,
-    /// The CA of the cluster when the agent proved its key.
+    /// The CA that has certified that key.
     pub(super) authority: Option<KeyId>,
     pub(super) streams: TaskStreams,
 }
@@ -57,13 +58,13 @@ pub(super) async fn run(
     server: &AgentServer,
     stream: NodeStream,
     peer: SocketAddr,
-    key: Option<KeyId>,
+    certified: Option<CertifiedKey>,
     permit: HandshakePermit,
 ) {
     let ended = tokio::select! {
         biased;
         () = server.shutdown.cancelled() => Ok(()),
-        ended = serve(server, stream, peer, key, permit) => ended,
+        ended = serve(server, stream, peer, certified, permit) => ended,
     };
     match ended {
         Ok(()) => debug!(%peer, "agent session closed"),
@@ -89,9 +90,10 @@ async fn serve(
     server: &AgentServer,
     stream: NodeStream,
     peer: SocketAddr,
-    key: Option<KeyId>,
+    certified: Option<CertifiedKey>,
     permit: HandshakePermit,
 ) -> Result<(), ConnectionError> {
+    let key = certified.map(|certified| certified.key);
     // With one key thousands of agents could send large messages, from many addresses. The budget counts a key as if it were an
     // address.
     let client = key.map_or(peer.ip(), |key| IpAddr::from(key.0));
@@ -116,7 +118,6 @@ async fn serve(
     if key.is_none() {
         reader.exempt_from_address_limit();
     }
-    let authority = server.cluster.state().trust.authority.as_ref().map(|authority| authority.key);
     let mut session =
         with_view(&server.cluster, |master| AgentSession::open(first, peer, master, Instant::now()));
     session.count_message(reader.last_bytes());
@@ -125,7 +126,7 @@ async fn serve(
         wake: Notify::new(),
         closed: CancellationToken::new(),
         key,
-        authority: authority.filter(|_| key.is_some()),
+        authority: certified.map(|certified| certified.authority),
         streams: TaskStreams::default(),
     });
     let registration = server.registry.add(connection.clone());

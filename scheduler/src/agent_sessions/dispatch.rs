@@ -30,8 +30,8 @@ pub(super) async fn run(server: &AgentServer) {
             _ = tick_interval.tick() => {
                 let now = Instant::now();
                 registry.for_each(|connection| connection.update(|session| session.on_tick(now)));
-                if let Some(authority) = &cluster.state().trust.authority {
-                    registry.replace_certificates(authority.key);
+                if let Some((authority, _)) = cluster.tls.root(&cluster.state()) {
+                    registry.replace_certificates(authority);
                 }
             }
             applied = applied_entries.recv() => match applied {

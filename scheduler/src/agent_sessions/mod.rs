@@ -29,10 +29,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use identity::NodeStream;
-use spec::ids::KeyId;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use crate::certificates::CertifiedKey;
 use crate::frames::FrameBudget;
 use crate::master_context::{MasterContext, TaskStreamRequest};
 use crate::rpc::HandshakePermit;
@@ -67,7 +67,7 @@ impl AgentServer {
         &self,
         stream: NodeStream,
         peer: SocketAddr,
-        key: Option<KeyId>,
+        key: Option<CertifiedKey>,
         permit: HandshakePermit,
     ) {
         connection::run(self, stream, peer, key, permit).await;

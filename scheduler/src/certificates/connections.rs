@@ -16,17 +16,32 @@ use crate::master_context::MasterContext;
 pub(crate) struct Remote {
     pub(crate) caller: Caller,
     pub(crate) certificate: Option<PresentedCertificate>,
+    /// The CA with which the certificate was judged. Another one may replace it at any time after the handshake.
+    pub(super) authority: Option<KeyId>,
+}
+
+/// The key that an agent has proved to have, and the CA that has certified it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CertifiedKey {
+    pub(crate) key: KeyId,
+    pub(crate) authority: KeyId,
 }
 
 impl Remote {
     /// Returns the other side of a connection without TLS.
     pub(crate) fn unproven() -> Self {
-        Self { caller: Caller::Unproven, certificate: None }
+        Self { caller: Caller::Unproven, certificate: None, authority: None }
     }
 
     /// Returns the id of the key that the other side has proved to have.
     pub(crate) fn key(&self) -> Option<KeyId> {
         self.certificate.as_ref().map(|certificate| certificate.key)
+    }
+
+    /// Returns the key of an agent with a valid certificate; `None` for any other caller.
+    pub(crate) fn agent_key(&self) -> Option<CertifiedKey> {
+        let Caller::Agent(key) = self.caller else { return None };
+        self.authority.map(|authority| CertifiedKey { key, authority })
     }
 }
 
@@ -34,13 +49,14 @@ impl MasterContext {
     /// Returns what the other side has proved with its certificates.
     fn judge(&self, chain: &[CertificateDer<'_>]) -> Remote {
         let state = self.state();
-        let root = self.tls.root(&state).unwrap_or_default();
+        let (authority, root) = self.tls.root(&state).unzip();
+        let root = root.unwrap_or_default();
         let certificate = PresentedCertificate::read(chain, &root);
         let caller = Caller::judge(certificate.as_ref(), &state, clock::now());
         if let Some(certificate) = &certificate {
             self.tls.on_presented(certificate, caller, &root);
         }
-        Remote { caller, certificate }
+        Remote { caller, certificate, authority }
     }
 
     /// Does the handshake with a client that has begun one. Fails if this master has no keys.

@@ -337,9 +337,9 @@ impl MasterTls {
         self.renew()
     }
 
-    /// Returns the certificate of the CA with which others are judged: the newer one of that in the replicated state and
-    /// that of this master. The state may be behind after a start.
-    pub(super) fn root(&self, state: &State) -> Option<Vec<u8>> {
+    /// Returns the id and the certificate of the CA with which others are judged: the newer one of that in the replicated state
+    /// and that of this master. The state may be behind after a start.
+    pub(crate) fn root(&self, state: &State) -> Option<(KeyId, Vec<u8>)> {
         let identity = self.identity();
         let own = identity.as_ref().map(|identity| identity.authority.record());
         let newest = match (own, &state.trust.authority) {
@@ -347,13 +347,13 @@ impl MasterTls {
             (Some(own), _) => own,
             (None, replicated) => replicated.as_ref()?,
         };
-        Some(newest.certificate.clone())
+        Some((newest.key, newest.certificate.clone()))
     }
 
     /// Returns the settings for connections to other masters; `None` if they have no TLS.
     pub(super) fn client_config(&self, state: &State) -> Result<Option<Arc<ClientConfig>>, IdentityError> {
         let identity = self.identity().filter(|_| self.mode != TlsMode::Off);
-        let (Some(identity), Some(root)) = (identity, self.root(state)) else { return Ok(None) };
+        let (Some(identity), Some((_, root))) = (identity, self.root(state)) else { return Ok(None) };
         let keys = state.trust.master_keys.values().copied().collect();
         let masters = TrustedMasters { roots: vec![root], authority: None, keys };
         identity.credentials.client_config(masters).map(Some)

@@ -26,23 +26,22 @@ pub(super) fn check(
     state: &State,
     now: Timestamp,
 ) -> Result<Grant, String> {
-    let (token, role) = match request {
-        CertificateRequest::JoinAgent { token } => (token, NodeRole::Agent),
-        CertificateRequest::JoinMaster { token } => (token, NodeRole::Master),
-        CertificateRequest::Renew => {
-            return match caller {
-                Caller::Agent(_) | Caller::OutdatedAgent(_) => Ok(Grant::AtOnce),
-                _ if state.trust.revoked_keys.contains_key(&key) => Err(TrustRefusal::Revoked.to_string()),
-                _ => {
-                    Err("The masters do not know the key of this node: it joins again with --token"
-                        .to_owned())
-                }
-            };
-        }
-    };
+    // Whatever the caller was when its connection began.
     if state.trust.revoked_keys.contains_key(&key) {
         return Err(TrustRefusal::Revoked.to_string());
     }
+    let (token, role) =
+        match request {
+            CertificateRequest::JoinAgent { token } => (token, NodeRole::Agent),
+            CertificateRequest::JoinMaster { token } => (token, NodeRole::Master),
+            CertificateRequest::Renew => {
+                return match caller {
+                    Caller::Agent(_) | Caller::OutdatedAgent(_) => Ok(Grant::AtOnce),
+                    _ => Err("The masters do not know the key of this node: it joins again with --token"
+                        .to_owned()),
+                };
+            }
+        };
     let token: JoinToken = token.parse().map_err(|error: identity::IdentityError| error.to_string())?;
     state.trust.check_token(&token, role, key, now).map_err(|refusal| refusal.to_string())?;
     let is_single_use = state.trust.tokens.get(&token.id).is_some_and(|token| token.is_single_use);

@@ -245,6 +245,9 @@ async fn reply_to(
     let Some(identity) = identity else {
         return CertificateReply::TryAgain("this master does not have the current CA yet".to_owned());
     };
+    if remote.authority != current {
+        return CertificateReply::TryAgain("the CA was replaced after this connection began".to_owned());
+    }
     let (leadership, own) = (cluster.current_leadership(), cluster.options.master_info());
     let to_leader = || match leadership.leader_info(&state, &own) {
         Some(leader) => CertificateReply::Redirect(leader.rpc),

@@ -19,7 +19,7 @@ use scheduler::certificates;
 use scheduler::master::{Master, MasterSetup, MasterStart};
 use scheduler::master_options::MasterOptions;
 use scheduler::state::{Command, MasterInfo, Outcome};
-use spec::protocol::AgentInfo;
+use spec::protocol::{AgentInfo, AgentMessage, VERSION};
 use spec::time::Timestamp;
 use system::clock;
 use tempfile::TempDir;
@@ -29,7 +29,7 @@ use uuid::Uuid;
 
 use crate::masters::{
     PeerHello, PeerIdentity, PeerReply, PeerRequest, agent_info, agent_opening, decode_reply, encode_hello,
-    info,
+    frame, info,
 };
 
 /// A master that requires TLS, and the key of its CA, with which a test can issue any certificate.
@@ -76,13 +76,18 @@ impl Target {
         Node { key, config }
     }
 
+    /// Does the handshake on the port of agents and masters.
+    async fn connect(&self, node: &Node) -> (CertificateStatus, NodeStream) {
+        let tcp = TcpStream::connect(self.rpc()).await.unwrap();
+        let (mut stream, _) = NodeStream::connect(tcp, node.config.clone()).await.unwrap();
+        (stream.receive_status().await.unwrap(), stream)
+    }
+
     /// Connects to the port of agents and masters, sends some bytes, and returns the first bytes of the answer: none if the
     /// master closes the connection.
     async fn send(&self, node: &Node, bytes: &[u8]) -> (CertificateStatus, Vec<u8>) {
         let exchange = async {
-            let tcp = TcpStream::connect(self.rpc()).await.unwrap();
-            let (mut stream, _) = NodeStream::connect(tcp, node.config.clone()).await.unwrap();
-            let status = stream.receive_status().await.unwrap();
+            let (status, mut stream) = self.connect(node).await;
             let mut answer = vec![0; 1024];
             let read = match stream.write_all(bytes).await {
                 Ok(()) => stream.read(&mut answer).await.unwrap_or(0),
@@ -107,6 +112,25 @@ impl Target {
         let raft_group = Uuid::parse_str(raft_group.trim()).unwrap();
         let who = PeerIdentity { raft_group, from, to: None, info: info("m5", self.rpc()) };
         encode_hello(&PeerHello::Member { who, purpose: PeerRequest::Messages }).unwrap()
+    }
+
+    /// Replaces the CA, and waits until the master uses the new one.
+    async fn rotate_authority(&self) {
+        let cluster = self.master.cluster();
+        certificates::rotate_authority(cluster, None).await.unwrap();
+        let current = cluster.state().trust.authority.as_ref().unwrap().certificate.clone();
+        let masters = TrustedMasters::certified_by(current);
+        let config: Arc<ClientConfig> = anonymous_client_config(masters).unwrap().into();
+        let served = async {
+            let connect = async || {
+                let tcp = TcpStream::connect(cluster.options.http).await.unwrap();
+                NodeStream::connect(tcp, config.clone()).await
+            };
+            while connect().await.is_err() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        with_timeout("the master has a certificate of the new CA", served).await;
     }
 
     async fn ask(&self, node: &Node, request: &CertificateRequest) -> CertificateReply {
@@ -208,6 +232,36 @@ async fn an_expired_certificate_is_only_renewed() {
     assert_eq!(target.roles(&renewed).await, (CertificateStatus::Valid, true, false));
 }
 
+/// The CA is replaced between the handshake and the first message.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_from_before_a_new_ca_gets_no_lasting_session_and_no_certificate() {
+    let target = Target::start().await;
+    let node = target.node(&target.authority, NodeName::Agent, clock::now());
+    let ((status, mut session), (_, mut renewal)) =
+        (target.connect(&node).await, target.connect(&node).await);
+    assert_eq!(status, CertificateStatus::Valid);
+    target.rotate_authority().await;
+
+    // On a slow machine the master may have closed the silent connections.
+    let renewing = async {
+        renewal.write_all(&request::MAGIC).await?;
+        request::write_message(&mut renewal, &CertificateRequest::Renew).await?;
+        request::read_message::<CertificateReply>(&mut renewal).await
+    };
+    let renewed = renewing.await;
+    assert!(!matches!(renewed, Ok(CertificateReply::Certificate(_))), "{renewed:?}");
+    let heartbeat = frame(&AgentMessage::Heartbeat.encode(VERSION).unwrap());
+    let talking = async {
+        session.write_all(&agent_opening().unwrap()).await?;
+        while session.read(&mut [0; 1024]).await? > 0 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            session.write_all(&heartbeat).await?;
+        }
+        std::io::Result::Ok(())
+    };
+    let _closed_or_reset = with_timeout("the session ends", talking).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_for_a_master_works_once_and_names_its_cluster() {
     let (target, other) = (Target::start().await, Target::start().await);
@@ -271,8 +325,7 @@ async fn a_master_without_its_keys_does_not_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_that_know_the_ca_trust_those_that_replace_it() {
     let target = Target::start().await;
-    let cluster = target.master.cluster();
-    let (address, saved) = (cluster.options.http, target.dir.path().join("ca.pem"));
+    let (address, saved) = (target.master.cluster().options.http, target.dir.path().join("ca.pem"));
     let authority = &target.authority.record().certificate;
     std::fs::write(&saved, key_file::to_pem("CERTIFICATE", authority)).unwrap();
     for rotations in 0..3 {
@@ -282,20 +335,7 @@ async fn programs_that_know_the_ca_trust_those_that_replace_it() {
         let answer = tokio::task::spawn_blocking(move || curl.output().unwrap()).await.unwrap();
         assert!(answer.status.success(), "after {rotations} rotations: {answer:?}");
 
-        certificates::rotate_authority(cluster, None).await.unwrap();
-        let current = cluster.state().trust.authority.as_ref().unwrap().certificate.clone();
-        let masters = TrustedMasters::certified_by(current);
-        let config: Arc<ClientConfig> = anonymous_client_config(masters).unwrap().into();
-        let served = async {
-            let connect = async || {
-                let tcp = TcpStream::connect(address).await.unwrap();
-                NodeStream::connect(tcp, config.clone()).await
-            };
-            while connect().await.is_err() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        with_timeout("the master has a certificate of the new CA", served).await;
+        target.rotate_authority().await;
     }
 }
 
