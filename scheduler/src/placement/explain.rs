@@ -177,12 +177,17 @@ pub(super) fn explain_failure(
 ) -> PlacementFailure {
     let sample = Arc::new(Vec::with_capacity(SAMPLE_MAX));
     let mut failure = PlacementFailure { at, sample, ..PlacementFailure::default() };
+    // Counts of whole blocks may name another of the reasons against an agent if these depend on tasks or kept resources. People
+    // would notice that in a small cluster.
+    let needs_exact_counts = eligible.counting_requirements().next().is_some()
+        || index.positions_with_kept_resources().next().is_some();
     for number in 0..index.blocks_count() {
         let mut not_lost = index.block(number).not_lost;
         failure.has_eligible_agent |= eligible.eligible_in_block(index, number) != 0;
         failure.rejects.processed += u64::from(not_lost.count_ones());
         let positions = |agents| set_bits(agents).map(|bit| number * BLOCK_AGENTS + bit);
-        while failure.sample.len() < SAMPLE_MAX
+        let describes_all = needs_exact_counts && failure.sample.len() < SAMPLE_MAX;
+        while (describes_all || failure.sample.len() < SAMPLE_MAX)
             && let Some(position) = positions(not_lost).next()
         {
             failure.describe(eligible, index, counts, position);
