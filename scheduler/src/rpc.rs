@@ -188,7 +188,7 @@ async fn dispatch(accepted: AcceptedConnection, handlers: RpcHandlers, shutdown:
     let permit = HandshakePermit { activity, _slot: slot };
     match purpose {
         Purpose::Agent => {
-            let key = remote.agent_key();
+            let key = remote.certified_key();
             drop(remote);
             handlers.agent_server.serve_connection(stream, from, key, permit).await;
         }

@@ -103,6 +103,10 @@ async fn serve(
         Some(AgentFrame::Message(first)) => first,
         _ => return Err(SessionEnd::UnexpectedMessage.into()),
     };
+    // An agent that registers may renew its certificate, whichever CA has issued it.
+    if server.cluster.has_new_ca_since(certified) {
+        return Err(SessionEnd::AuthorityReplaced.into());
+    }
     let (mut is_new, mut known_id) = (false, None);
     if let AgentMessage::Hello(hello) = &mut first {
         wire::set_protocol(hello.protocol, &mut reader, &mut writer);

@@ -30,7 +30,7 @@ pub(super) async fn run(server: &AgentServer) {
             _ = tick_interval.tick() => {
                 let now = Instant::now();
                 registry.for_each(|connection| connection.update(|session| session.on_tick(now)));
-                if let Some((authority, _)) = cluster.tls.root(&cluster.state()) {
+                if let Some(authority) = cluster.tls.authority(&cluster.state()) {
                     registry.replace_certificates(authority);
                 }
             }

@@ -209,8 +209,7 @@ fn is_proxied(request: &ApiRequest, state: &State) -> bool {
     }
     let peer = request.client.address.ip();
     match request.client.proof {
-        ClientProof::Master(id) => state.masters.contains_key(&id),
-        ClientProof::Encrypted => false,
+        proof @ (ClientProof::Master(..) | ClientProof::Encrypted) => proof.is_master(state),
         ClientProof::Plain | ClientProof::Trusted => {
             state.masters.values().any(|master| master.info.rpc.ip() == peer)
         }

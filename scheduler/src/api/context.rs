@@ -10,7 +10,7 @@ use spec::limits::{LARGE_DOCUMENTS_MAX, LONG_REQUESTS_WAITING_MAX, SMALL_DOCUMEN
 use system::clock::now;
 use tokio_util::sync::CancellationToken;
 
-use super::access::{self, Principal, RefusalRecorder, RestrictedCluster};
+use super::access::{self, ClientProof, Principal, RefusalRecorder, RestrictedCluster};
 use super::browser_security::AllowedHosts;
 use super::client_limits::ClientLimits;
 use super::compression::Compressor;
@@ -22,6 +22,7 @@ use super::leader_routing::LeaderWatch;
 use super::metrics::MetricCounters;
 use super::request::ApiRequest;
 use crate::master_context::{CommandError, MasterContext};
+use crate::state::State;
 
 /// Time for the leader to confirm with a majority that it still leads. Without a majority it fails much
 /// earlier.
@@ -155,17 +156,21 @@ impl ApiContext {
     }
 
     /// Returns a future that resolves when a stream has to end: this master stops, the access token of the client was
-    /// revoked or has expired, or the client has none and needs one from now on.
+    /// revoked or has expired, the client has none and needs one from now on, or it has its rights from a master that was removed.
     pub fn stream_end(&self, request: &ApiRequest) -> impl Future<Output = ()> + Send + use<> {
         let (shutdown, master) = (self.shutdown.clone(), self.cluster.unrestricted().clone());
-        let principal = request.principal.clone();
+        let (principal, proof) = (request.principal.clone(), request.client.proof);
         async move {
             let rights_ended = async {
                 let Ok(principal) = principal else { return };
-                if principal == Principal::local() {
+                let is_local = principal == Principal::local();
+                if is_local && proof == ClientProof::Trusted {
                     return std::future::pending().await;
                 }
-                while principal.is_valid(&master.state().access, now()) {
+                let has_rights = |state: &State| {
+                    if is_local { proof.is_master(state) } else { principal.is_valid(&state.access, now()) }
+                };
+                while has_rights(&master.state()) {
                     tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
                 }
             };

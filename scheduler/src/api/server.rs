@@ -206,8 +206,8 @@ async fn serve_client(
     };
     match opened.map_err(std::io::Error::from).flatten() {
         Ok(Ok((stream, remote))) => {
-            client.proof = match remote.caller {
-                Caller::Master(id) => ClientProof::Master(MasterId(id)),
+            client.proof = match (remote.caller, remote.certified_key()) {
+                (Caller::Master(id), Some(certified)) => ClientProof::Master(MasterId(id), certified),
                 _ => ClientProof::Encrypted,
             };
             serve_connection(stream, client, handler, shutdown).await;

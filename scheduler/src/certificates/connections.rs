@@ -20,8 +20,8 @@ pub(crate) struct Remote {
     pub(super) authority: Option<KeyId>,
 }
 
-/// The key that an agent has proved to have, and the CA that has certified it.
-#[derive(Clone, Copy, Debug)]
+/// The key that a master or an agent has proved to have, and the CA of the cluster at that time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CertifiedKey {
     pub(crate) key: KeyId,
     pub(crate) authority: KeyId,
@@ -38,14 +38,20 @@ impl Remote {
         self.certificate.as_ref().map(|certificate| certificate.key)
     }
 
-    /// Returns the key of an agent with a valid certificate; `None` for any other caller.
-    pub(crate) fn agent_key(&self) -> Option<CertifiedKey> {
-        let Caller::Agent(key) = self.caller else { return None };
+    /// Returns the key of a master, or of an agent with a valid certificate; `None` for any other caller.
+    pub(crate) fn certified_key(&self) -> Option<CertifiedKey> {
+        let key = self.key().filter(|_| matches!(self.caller, Caller::Master(_) | Caller::Agent(_)))?;
         self.authority.map(|authority| CertifiedKey { key, authority })
     }
 }
 
 impl MasterContext {
+    /// Returns whether the cluster has got another CA since a node proved its key. A node chooses when it sends its first
+    /// message, so this is asked after that message.
+    pub(crate) fn has_new_ca_since(&self, certified: Option<CertifiedKey>) -> bool {
+        certified.is_some_and(|certified| self.tls.authority(&self.state()) != Some(certified.authority))
+    }
+
     /// Returns what the other side has proved with its certificates.
     fn judge(&self, chain: &[CertificateDer<'_>]) -> Remote {
         let state = self.state();

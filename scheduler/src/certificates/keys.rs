@@ -339,7 +339,7 @@ impl MasterTls {
 
     /// Returns the id and the certificate of the CA with which others are judged: the newer one of that in the replicated state
     /// and that of this master. The state may be behind after a start.
-    pub(crate) fn root(&self, state: &State) -> Option<(KeyId, Vec<u8>)> {
+    pub(super) fn root(&self, state: &State) -> Option<(KeyId, Vec<u8>)> {
         let identity = self.identity();
         let own = identity.as_ref().map(|identity| identity.authority.record());
         let newest = match (own, &state.trust.authority) {
@@ -348,6 +348,11 @@ impl MasterTls {
             (None, replicated) => replicated.as_ref()?,
         };
         Some((newest.key, newest.certificate.clone()))
+    }
+
+    /// Returns the id of the CA with which others are judged.
+    pub(crate) fn authority(&self, state: &State) -> Option<KeyId> {
+        self.root(state).map(|(authority, _)| authority)
     }
 
     /// Returns the settings for connections to other masters; `None` if they have no TLS.

@@ -66,6 +66,10 @@ impl Peers {
     ) -> io::Result<()> {
         let mut connection = PeerConnection::new(stream, remote, address, self.frame_budget.clone())?;
         let frame = permit.read(connection.reader.next_within(HELLO_TIMEOUT)).await?;
+        // No refusal is sent: a master that joins would give up instead of connecting again.
+        if self.cluster.has_new_ca_since(connection.remote.certified_key()) {
+            return Err(io::Error::other("the CA was replaced after this connection began"));
+        }
         let (hello, version) = match wire::decode_hello(&frame)? {
             Ok(hello) => hello,
             Err(refusal) => {

@@ -19,7 +19,7 @@ use scheduler::certificates;
 use scheduler::master::{Master, MasterSetup, MasterStart};
 use scheduler::master_options::MasterOptions;
 use scheduler::state::{Command, MasterInfo, Outcome};
-use spec::protocol::{AgentInfo, AgentMessage, VERSION};
+use spec::protocol::AgentInfo;
 use spec::time::Timestamp;
 use system::clock;
 use tempfile::TempDir;
@@ -29,7 +29,7 @@ use uuid::Uuid;
 
 use crate::masters::{
     PeerHello, PeerIdentity, PeerReply, PeerRequest, agent_info, agent_opening, decode_reply, encode_hello,
-    frame, info,
+    info,
 };
 
 /// A master that requires TLS, and the key of its CA, with which a test can issue any certificate.
@@ -83,20 +83,10 @@ impl Target {
         (stream.receive_status().await.unwrap(), stream)
     }
 
-    /// Connects to the port of agents and masters, sends some bytes, and returns the first bytes of the answer: none if the
-    /// master closes the connection.
+    /// Connects to the port of agents and masters, and returns the [`first_answer`] to some bytes.
     async fn send(&self, node: &Node, bytes: &[u8]) -> (CertificateStatus, Vec<u8>) {
-        let exchange = async {
-            let (status, mut stream) = self.connect(node).await;
-            let mut answer = vec![0; 1024];
-            let read = match stream.write_all(bytes).await {
-                Ok(()) => stream.read(&mut answer).await.unwrap_or(0),
-                Err(_) => 0,
-            };
-            answer.truncate(read);
-            (status, answer)
-        };
-        with_timeout("the master answers or closes the connection", exchange).await
+        let (status, stream) = with_timeout("the master does the handshake", self.connect(node)).await;
+        (status, first_answer(stream, bytes).await)
     }
 
     /// Returns whether the master talks to this node as to an agent, and as to a master.
@@ -137,6 +127,18 @@ impl Target {
         let asking = request::ask(self.rpc(), &node.config, request);
         with_timeout("the master answers", asking).await.unwrap()
     }
+}
+
+/// Sends some bytes, and returns the first bytes of the answer: none if the master closes the connection.
+async fn first_answer(mut stream: NodeStream, bytes: &[u8]) -> Vec<u8> {
+    let mut answer = vec![0; 1024];
+    let exchange = async {
+        stream.write_all(bytes).await?;
+        stream.read(&mut answer).await
+    };
+    let read = with_timeout("the master answers or closes the connection", exchange).await;
+    answer.truncate(read.unwrap_or(0));
+    answer
 }
 
 /// Sends the head of a request over TLS, and returns the status and the whole response.
@@ -234,12 +236,15 @@ async fn an_expired_certificate_is_only_renewed() {
 
 /// The CA is replaced between the handshake and the first message.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_from_before_a_new_ca_gets_no_lasting_session_and_no_certificate() {
+async fn a_connection_from_before_a_new_ca_gets_nothing() {
     let target = Target::start().await;
-    let node = target.node(&target.authority, NodeName::Agent, clock::now());
-    let ((status, mut session), (_, mut renewal)) =
-        (target.connect(&node).await, target.connect(&node).await);
-    assert_eq!(status, CertificateStatus::Valid);
+    let [agent, master] =
+        [NodeName::Agent, NodeName::Master(5)].map(|name| target.node(&target.authority, name, clock::now()));
+    let (_, mut renewal) = target.connect(&agent).await;
+    let openings = [
+        (target.connect(&agent).await, agent_opening().unwrap()),
+        (target.connect(&master).await, target.hello(5)),
+    ];
     target.rotate_authority().await;
 
     // On a slow machine the master may have closed the silent connections.
@@ -250,16 +255,11 @@ async fn a_connection_from_before_a_new_ca_gets_no_lasting_session_and_no_certif
     };
     let renewed = renewing.await;
     assert!(!matches!(renewed, Ok(CertificateReply::Certificate(_))), "{renewed:?}");
-    let heartbeat = frame(&AgentMessage::Heartbeat.encode(VERSION).unwrap());
-    let talking = async {
-        session.write_all(&agent_opening().unwrap()).await?;
-        while session.read(&mut [0; 1024]).await? > 0 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            session.write_all(&heartbeat).await?;
-        }
-        std::io::Result::Ok(())
-    };
-    let _closed_or_reset = with_timeout("the session ends", talking).await;
+    for ((status, stream), opening) in openings {
+        assert_eq!(status, CertificateStatus::Valid);
+        assert_eq!(first_answer(stream, &opening).await, b"");
+    }
+    assert!(target.master.cluster().state().agents.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]

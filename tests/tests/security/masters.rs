@@ -60,7 +60,7 @@ pub enum PeerReply {
     Joined { id: u64, raft_group: Uuid },
 }
 
-pub fn frame(bytes: &[u8]) -> Vec<u8> {
+fn frame(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes()[..], bytes].concat()
 }
 

@@ -24,6 +24,7 @@ use spec::time::Timestamp;
 
 use super::leader_routing::MARATHON_VIA;
 use super::request::ApiRequest;
+use crate::certificates::CertifiedKey;
 use crate::state::{Access, AccessRole, AccessTokenRecord, State};
 
 /// Header with which a master says that the client of a proxied request is a process of its machine. It only counts if the
@@ -40,8 +41,8 @@ pub(super) enum ClientProof {
     Plain,
     /// Nothing. Only this master can read what the client sends.
     Encrypted,
-    /// The client is the master with this number. It may have been removed since it has connected.
-    Master(MasterId),
+    /// The client was the master with this number when it connected. [`Self::is_master`] says whether it still is.
+    Master(MasterId, CertifiedKey),
     /// The client is a process on this machine that may use the keys of this master anyway.
     Trusted,
 }
@@ -49,7 +50,16 @@ pub(super) enum ClientProof {
 impl ClientProof {
     /// Whether the client has connected with TLS.
     pub fn has_tls(self) -> bool {
-        matches!(self, Self::Encrypted | Self::Master(_))
+        matches!(self, Self::Encrypted | Self::Master(..))
+    }
+
+    /// Whether the client is a master of the cluster now. A connection may last for longer than a master or a CA, and a
+    /// certificate may name a number that the cluster gives to another master later.
+    pub fn is_master(self, state: &State) -> bool {
+        let Self::Master(id, certified) = self else { return false };
+        let has_same_ca = || state.trust.authority.as_ref().is_none_or(|ca| ca.key == certified.authority);
+        state.masters.contains_key(&id)
+            && state.trust.master_keys.get(&id).map_or_else(has_same_ca, |key| *key == certified.key)
     }
 }
 
@@ -150,11 +160,7 @@ pub(super) fn authenticate(
             token_group: group.clone(),
         });
     }
-    let is_trusted = match proof {
-        ClientProof::Trusted => true,
-        ClientProof::Master(id) => state.masters.contains_key(&id),
-        ClientProof::Plain | ClientProof::Encrypted => false,
-    };
+    let is_trusted = proof == ClientProof::Trusted || proof.is_master(state);
     let is_proxied = || request.headers.contains_key(MARATHON_VIA);
     if is_trusted && (!is_proxied() || request.headers.contains_key(LOCAL_CLIENT)) {
         return Ok(Principal::local());
@@ -196,12 +202,15 @@ fn password(credentials: &str) -> Option<AccessToken> {
 mod tests {
     use axum::body::Body;
     use axum::http::{Method, Request};
+    use identity::AuthorityRecord;
+    use spec::ids::KeyId;
 
     use super::*;
     use crate::api::server::ClientConnection;
     use crate::membership::fixture;
 
     const NOW: Timestamp = Timestamp::from_millis(1_000);
+    const KEY: CertifiedKey = CertifiedKey { key: KeyId([1; 16]), authority: KeyId([2; 16]) };
 
     /// Returns a state with a token for the group `/shop`.
     fn state(token: &AccessToken, requires_tokens: bool) -> State {
@@ -307,6 +316,25 @@ mod tests {
     }
 
     #[test]
+    fn a_connection_counts_as_a_master_by_its_recorded_key_or_else_by_the_current_ca() {
+        let other = KeyId([3; 16]);
+        for (recorded, ca, expected) in [
+            (None, KEY.authority, true),
+            (None, other, false),
+            (Some(KEY.key), other, true),
+            (Some(other), KEY.authority, false),
+        ] {
+            let mut state = state(&AccessToken::generate(), true);
+            let trust = Arc::make_mut(&mut state.trust);
+            trust.master_keys.extend(recorded.map(|key| (MasterId(2), key)));
+            let (certificate, sealed_key, links) = Default::default();
+            trust.authority = Some(AuthorityRecord { key: ca, certificate, sealed_key, links });
+            let request = request(ClientProof::Master(MasterId(2), KEY), &[]);
+            assert_eq!(authenticate(&request, &state, true, NOW).is_ok(), expected, "{recorded:?} {ca:?}");
+        }
+    }
+
+    #[test]
     fn clients_without_a_token_are_known_by_their_connection() {
         use ClientProof::{Encrypted, Master, Plain, Trusted};
         let token = AccessToken::generate();
@@ -327,10 +355,10 @@ mod tests {
             (Encrypted, vec![], false, true, no_token.clone()),
             (Trusted, vec![], true, true, Ok(Principal::local())),
             // Another master has proxied the request of a stranger, or of a process on its machine.
-            (Master(MasterId(2)), vec![via], true, true, no_token.clone()),
-            (Master(MasterId(2)), vec![via, local], true, true, Ok(Principal::local())),
-            (Master(MasterId(3)), vec![via, local], true, true, no_token.clone()),
-            (Master(MasterId(3)), vec![], true, true, no_token.clone()),
+            (Master(MasterId(2), KEY), vec![via], true, true, no_token.clone()),
+            (Master(MasterId(2), KEY), vec![via, local], true, true, Ok(Principal::local())),
+            (Master(MasterId(3), KEY), vec![via, local], true, true, no_token.clone()),
+            (Master(MasterId(3), KEY), vec![], true, true, no_token.clone()),
             (Encrypted, vec![via, local], true, true, no_token.clone()),
             (Plain, vec![via, local], true, false, no_token.clone()),
         ] {

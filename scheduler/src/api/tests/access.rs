@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use imbl::OrdMap;
 use serde_json::{Value, json};
 use spec::app::HIDDEN_VALUE;
-use spec::ids::{AppId, RunId};
+use spec::ids::{AppId, KeyId, RunId};
 use spec::limits::DEPLOYMENT_STEPS_MAX;
 use spec::protocol::{MachineConditions, TaskState};
 use spec::runtime::RuntimeKind;
@@ -22,9 +22,10 @@ use crate::agent_condition::AgentCondition;
 use crate::api::access::ClientProof;
 use crate::api::logs;
 use crate::api::server::ClientConnection;
+use crate::certificates::CertifiedKey;
 use crate::feasibility::Reason;
 use crate::placement::{QueueReport, RejectCounts, UnfitAgent};
-use crate::state::{AccessCommand, Command, Outcome};
+use crate::state::{AccessCommand, Command, MasterInfo, Outcome};
 use crate::waits::QueueReports;
 
 /// A value that no client may see.
@@ -361,6 +362,23 @@ async fn streams_of_clients_without_a_token_end_when_tokens_are_required() {
     let response = soon(master.routes.clone().oneshot(request)).await.unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(master.put("/v1/tokens-required", json!(null)).await.status, 204);
+    soon(response.into_body().collect()).await.unwrap();
+}
+
+#[tokio::test]
+async fn streams_of_a_master_end_when_it_is_removed() {
+    let master = master_with_tokens().await;
+    let info = MasterInfo { version: MasterInfo::own_version(), ..crate::membership::fixture::info("m2") };
+    let added = master.propose(Command::AddMaster { info, ticket: uuid::Uuid::from_u128(1) }).await;
+    let Outcome::MasterAdded { id } = added else { panic!("{added:?}") };
+    let mut request = request("", ("GET", "/v2/events"), &Value::Null);
+    request.headers_mut().insert("accept", "text/event-stream".parse().unwrap());
+    let certified = CertifiedKey { key: KeyId([1; 16]), authority: KeyId([2; 16]) };
+    request.extensions_mut().get_mut::<ClientConnection>().unwrap().proof =
+        ClientProof::Master(id, certified);
+    let response = soon(master.routes.clone().oneshot(request)).await.unwrap();
+    assert_eq!(response.status(), 200);
+    master.propose(Command::RemoveMaster { id }).await;
     soon(response.into_body().collect()).await.unwrap();
 }
 
