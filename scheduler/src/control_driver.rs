@@ -20,6 +20,11 @@ use crate::state::{AppliedEntry, Command, Outcome};
 
 /// Pause before a command is proposed again after the queue was full.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
+/// Number of decisions in a row without a command after which the loop pauses for [`IDLE_PAUSE`] after each. Many entries need
+/// nothing of it, and each decision wakes two threads. The steps of a deployment follow each other without that pause.
+const IDLE_DECISIONS_MAX: u32 = 3;
+/// Time for which entries are collected before the next decision.
+const IDLE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
@@ -52,7 +57,7 @@ async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
         last_leader.map_or_else(|| JumpDetector::new(Instant::now(), clock::now()), |clock| *clock);
     let (mut entries, mut conditions) = (cluster.subscribe(), cluster.agent_conditions());
     let mut control = ControlLoop::new(&cluster.state(), settings);
-    let mut pre_pulls = JoinSet::new();
+    let (mut pre_pulls, mut idle_decisions) = (JoinSet::new(), 0_u32);
     while take_applied(cluster, &mut entries, &mut control) {
         control.on_conditions(&conditions.borrow_and_update());
         // In a large cluster a decision takes long, so it must not block other work on the runtime's threads.
@@ -76,19 +81,27 @@ async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
         }
         cluster.queue_reports.store(Arc::new(control.queue_reports()));
         cluster.waiting_runs.store(Arc::new(control.waiting_runs()));
-        match next {
-            NextAction::Propose(commands) => propose(cluster, commands, &mut control).await,
-            NextAction::Wait(pause) => tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                Ok(()) = conditions.changed() => {}
-                Some(Ok((request, answer))) = pre_pulls.join_next() => {
-                    control.on_pre_pull_answer(&request, answer);
-                }
-                applied = entries.recv() => match applied {
-                    Ok(applied) => control.on_applied(&applied),
-                    Err(RecvError::Lagged(_)) => control.on_missed(&cluster.state()),
-                    Err(RecvError::Closed) => {}
-                },
+        let pause = match next {
+            NextAction::Propose(commands) => {
+                idle_decisions = 0;
+                propose(cluster, commands, &mut control).await;
+                continue;
+            }
+            NextAction::Wait(pause) => pause,
+        };
+        let due = tokio::time::sleep(pause);
+        idle_decisions = idle_decisions.saturating_add(1);
+        if idle_decisions > IDLE_DECISIONS_MAX {
+            tokio::time::sleep(IDLE_PAUSE.min(pause)).await;
+        }
+        tokio::select! {
+            () = due => {}
+            Ok(()) = conditions.changed() => {}
+            Some(Ok((request, answer))) = pre_pulls.join_next() => control.on_pre_pull_answer(&request, answer),
+            applied = entries.recv() => match applied {
+                Ok(applied) => control.on_applied(&applied),
+                Err(RecvError::Lagged(_)) => control.on_missed(&cluster.state()),
+                Err(RecvError::Closed) => {}
             },
         }
     }
