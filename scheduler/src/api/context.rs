@@ -131,14 +131,21 @@ impl ApiContext {
         Self { cluster, shared: self.shared.clone() }
     }
 
-    /// Refuses a request that its client may not send. Otherwise returns the context for its handler, with the client's rights.
-    pub fn authorize(self: &Arc<Self>, request: &ApiRequest) -> ApiResult<Arc<Self>> {
-        // A request may have waited for a leader. A master that has just started knows neither tokens nor that they are
-        // required.
-        let is_tls_required = self.cluster.unrestricted().tls.is_required();
-        if access::authenticate(request, &self.cluster.state(), is_tls_required, now()) != request.principal {
+    /// Refuses a request whose client is no longer what it was when the request began. A request may have waited for a leader or
+    /// for its body, and a master that has just started knows neither tokens nor that they are required.
+    pub fn check_principal(&self, request: &ApiRequest) -> ApiResult<()> {
+        let master = self.cluster.unrestricted();
+        if access::authenticate(request, &master.state(), master.tls.is_required(), now())
+            != request.principal
+        {
             return Err(ApiError::try_later("The rights of this client have changed; try again"));
         }
+        Ok(())
+    }
+
+    /// Refuses a request that its client may not send. Otherwise returns the context for its handler, with the client's rights.
+    pub fn authorize(self: &Arc<Self>, request: &ApiRequest) -> ApiResult<Arc<Self>> {
+        self.check_principal(request)?;
         let administrators =
             || self.cluster.state().access.administrators(now()).map(ToString::to_string).collect();
         if let Err(refusal) =

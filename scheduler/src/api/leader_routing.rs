@@ -265,6 +265,9 @@ async fn try_leaders(api: &Arc<ApiContext>, request: &ApiRequest, unread: &mut O
             if api.leader_watch.current_leadership() != leadership {
                 continue;
             }
+            if is_authorized_here {
+                api.check_principal(request)?;
+            }
         }
         match carry_out(api, request, &received, decision, &leadership).await? {
             RoutingAttempt::Answered(response) => return Ok(response),

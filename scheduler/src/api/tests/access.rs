@@ -366,6 +366,26 @@ async fn streams_of_clients_without_a_token_end_when_tokens_are_required() {
 }
 
 #[tokio::test]
+async fn a_change_is_refused_if_its_token_is_revoked_before_its_body_arrives() {
+    let master = master_with_tokens().await;
+    let ann = token(&master, "role=admin&name=ann").await;
+    let (is_awaited, awaited) = tokio::sync::oneshot::channel();
+    let (may_arrive, arrival) = tokio::sync::oneshot::channel();
+    let body = Body::from_stream(futures_util::stream::once(async {
+        is_awaited.send(()).unwrap();
+        arrival.await.map(|()| json!({"id": "/late", "cmd": "true"}).to_string())
+    }));
+    let mut request = request(&ann, ("POST", "/v2/apps"), &Value::Null).map(|_| body);
+    request.headers_mut().insert("content-type", "application/json".parse().unwrap());
+    let answering = tokio::spawn(master.routes.clone().oneshot(request));
+    soon(awaited).await.unwrap();
+    assert_eq!(master.delete("/v1/tokens/ann").await.status, 204);
+    may_arrive.send(()).unwrap();
+    assert_eq!(soon(answering).await.unwrap().unwrap().status(), 503);
+    assert_eq!(master.get("/v2/apps/late").await.status, 404);
+}
+
+#[tokio::test]
 async fn streams_of_a_master_end_when_it_is_removed() {
     let master = master_with_tokens().await;
     let info = MasterInfo { version: MasterInfo::own_version(), ..crate::membership::fixture::info("m2") };
