@@ -1,6 +1,7 @@
 //! Opens and accepts connections with TLS.
 
 use std::io;
+use std::time::Duration;
 
 use identity::stream::CertificateStatus;
 use identity::{CertificateDer, NodeStream, PresentedCertificate, TlsMode};
@@ -10,6 +11,9 @@ use tokio::net::TcpStream;
 
 use super::Caller;
 use crate::master_context::MasterContext;
+
+/// Time between two checks of the proof with which a connection between masters began.
+const PROOF_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The other side of a connection.
 #[derive(Clone, Debug)]
@@ -50,6 +54,16 @@ impl MasterContext {
     /// message, so this is asked after that message.
     pub(crate) fn has_new_ca_since(&self, certified: Option<CertifiedKey>) -> bool {
         certified.is_some_and(|certified| self.tls.authority(&self.state()) != Some(certified.authority))
+    }
+
+    /// Resolves when the proof of another master is worth nothing any more: the CA was replaced, and its key is not recorded. The
+    /// holder of the old CA may have connected under the number that the next master will get.
+    pub(crate) async fn proof_ended(&self, master: Option<CertifiedKey>) -> io::Error {
+        let Some(CertifiedKey { key, .. }) = master else { return std::future::pending().await };
+        while self.state().trust.master_with(key).is_some() || !self.has_new_ca_since(master) {
+            tokio::time::sleep(PROOF_CHECK_INTERVAL).await;
+        }
+        io::Error::other("the CA was replaced after this connection began")
     }
 
     /// Returns what the other side has proved with its certificates.

@@ -25,7 +25,7 @@ use spec::time::Timestamp;
 use system::{clock, files};
 use tokio::sync::watch;
 
-use super::Caller;
+use super::{Caller, CertifiedKey};
 use crate::master_options::{MACHINE_NAME, MasterOptions};
 use crate::state::State;
 
@@ -204,7 +204,7 @@ pub struct MasterTls {
 #[derive(Debug, Default)]
 struct PresentedCertificates {
     expiries: BTreeMap<KeyId, Timestamp>,
-    masters: BTreeMap<MasterId, KeyId>,
+    masters: BTreeMap<MasterId, CertifiedKey>,
     /// The certificate of the CA (DER) that has issued the latest one of each master.
     authorities: BTreeMap<MasterId, Vec<u8>>,
 }
@@ -416,13 +416,15 @@ impl MasterTls {
     }
 
     /// Takes note of the key of a member of the replicated group, which the leader records in the state.
-    pub(crate) fn on_master(&self, id: u64, key: KeyId) {
+    pub(crate) fn on_master(&self, id: u64, key: CertifiedKey) {
         self.presented().masters.insert(MasterId(id), key);
     }
 
-    /// Returns the keys that masters have proved to have, this one included.
-    pub(super) fn master_keys(&self) -> BTreeMap<MasterId, KeyId> {
-        let mut keys = self.presented().masters.clone();
+    /// Returns the keys that masters have proved to have since the last change of the CA, this one included.
+    pub(super) fn master_keys(&self, state: &State) -> BTreeMap<MasterId, KeyId> {
+        let (authority, presented) = (self.authority(state), self.presented().masters.clone());
+        let current = presented.into_iter().filter(|(_, certified)| Some(certified.authority) == authority);
+        let mut keys: BTreeMap<_, _> = current.map(|(id, certified)| (id, certified.key)).collect();
         if let Some(identity) = self.identity() {
             keys.insert(MasterId(self.number.load(Ordering::Relaxed)), identity.key);
         }

@@ -86,7 +86,7 @@ async fn update(cluster: &MasterContext, contacts: &[SocketAddr], node_key: &Nod
     if !cluster.current_leadership().leading {
         return Ok(());
     }
-    match next_record(&state, identity.authority.record(), &tls.master_keys()) {
+    match next_record(&state, identity.authority.record(), &tls.master_keys(&state)) {
         Some(change) => propose(cluster, Command::Trust(change)).await.map_err(|error| error.to_string()),
         None => Ok(()),
     }

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::requests::{Grant, check};
 use super::service::next_record;
-use super::{Caller, MasterTls};
+use super::{Caller, CertifiedKey, MasterTls};
 use crate::master_options::MasterOptions;
 use crate::membership;
 use crate::placement::fixture;
@@ -263,6 +263,16 @@ fn a_rotation_goes_on_until_each_master_has_presented_its_new_certificate() {
         assert!(!present(&test, &master));
         test.rotate();
     }
+}
+
+#[test]
+fn a_key_that_was_proved_before_a_rotation_is_not_recorded_after_it() {
+    let (mut test, tls) = (CertifiedCluster::new(), MasterTls::new(&MasterOptions::on_free_ports("m1")));
+    let key = Node::new().key.id();
+    tls.on_master(2, CertifiedKey { key, authority: test.authority.record().key });
+    assert_eq!(tls.master_keys(&test.state), [(MasterId(2), key)].into());
+    test.rotate();
+    assert_eq!(tls.master_keys(&test.state), BTreeMap::new());
 }
 
 #[test]

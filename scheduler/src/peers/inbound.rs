@@ -48,8 +48,10 @@ impl Peers {
         remote: Remote,
         permit: HandshakePermit,
     ) {
+        let certified = remote.certified_key();
         let ended = tokio::select! {
             () = self.shutdown.cancelled() => return,
+            error = self.cluster.proof_ended(certified) => Err(error),
             ended = self.handle_connection(stream, from.ip(), remote, permit) => ended,
         };
         if let Err(error) = ended {
@@ -115,7 +117,7 @@ impl Peers {
             return connection.writer.reply(&PeerReply::Refused(refusal), version).await;
         }
         self.addresses.record(from, who.info);
-        if let Some(key) = connection.remote.key() {
+        if let Some(key) = connection.remote.certified_key() {
             self.cluster.tls.on_master(from, key);
         }
         let welcome = PeerReply::Welcome { id: self.local.id, info: self.info.clone() };

@@ -96,11 +96,12 @@ async fn connect(
     let connection = open_connection(peers, to, address, PeerRequest::Messages).await?;
     info!(to = peers.name(to), %address, "connected to master");
     last_failure.clear();
-    let PeerConnection { mut reader, writer, .. } = connection;
+    let PeerConnection { mut reader, writer, remote } = connection;
     drain.set_connection(Some(writer.into_half()));
     tokio::select! {
         ended = read_refusal(&mut reader) => ended,
         ended = drain.drain() => ended.map_err(Into::into),
+        error = peers.cluster.proof_ended(remote.certified_key()) => Err(error.into()),
     }
 }
 

@@ -85,8 +85,8 @@ impl Target {
 
     /// Connects to the port of agents and masters, and returns the [`first_answer`] to some bytes.
     async fn send(&self, node: &Node, bytes: &[u8]) -> (CertificateStatus, Vec<u8>) {
-        let (status, stream) = with_timeout("the master does the handshake", self.connect(node)).await;
-        (status, first_answer(stream, bytes).await)
+        let (status, mut stream) = with_timeout("the master does the handshake", self.connect(node)).await;
+        (status, first_answer(&mut stream, bytes).await)
     }
 
     /// Returns whether the master talks to this node as to an agent, and as to a master.
@@ -130,7 +130,7 @@ impl Target {
 }
 
 /// Sends some bytes, and returns the first bytes of the answer: none if the master closes the connection.
-async fn first_answer(mut stream: NodeStream, bytes: &[u8]) -> Vec<u8> {
+async fn first_answer(stream: &mut NodeStream, bytes: &[u8]) -> Vec<u8> {
     let mut answer = vec![0; 1024];
     let exchange = async {
         stream.write_all(bytes).await?;
@@ -255,11 +255,22 @@ async fn a_connection_from_before_a_new_ca_gets_nothing() {
     };
     let renewed = renewing.await;
     assert!(!matches!(renewed, Ok(CertificateReply::Certificate(_))), "{renewed:?}");
-    for ((status, stream), opening) in openings {
+    for ((status, mut stream), opening) in openings {
         assert_eq!(status, CertificateStatus::Valid);
-        assert_eq!(first_answer(stream, &opening).await, b"");
+        assert_eq!(first_answer(&mut stream, &opening).await, b"");
     }
     assert!(target.master.cluster().state().agents.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_ca_ends_the_connections_of_a_master_whose_key_is_not_recorded() {
+    let target = Target::start().await;
+    let node = target.node(&target.authority, NodeName::Master(5), clock::now());
+    let (_, mut stream) = target.connect(&node).await;
+    let welcome = first_answer(&mut stream, &target.hello(5)).await;
+    assert!(matches!(decode_reply(&welcome).unwrap(), PeerReply::Welcome));
+    target.rotate_authority().await;
+    assert_eq!(first_answer(&mut stream, b"").await, b"");
 }
 
 #[tokio::test(flavor = "multi_thread")]
