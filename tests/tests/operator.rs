@@ -49,14 +49,10 @@ impl OperatorCli {
         Ok(BackgroundVerb { _daemon: Daemon::start(&mut self.command(args), &path)?, path })
     }
 
-    fn masters(&self) -> anyhow::Result<Vec<(String, String)>> {
+    fn masters(&self) -> anyhow::Result<Vec<Value>> {
         let output = self.command(&["masters", "--output", "json"]).output()?;
         let listed: Value = serde_json::from_slice(&output.stdout).context("no list of masters")?;
-        let text = |master: &Value, key: &str| master[key].as_str().unwrap_or_default().to_owned();
-        Ok(rest::list(&listed, "masters")?
-            .iter()
-            .map(|master| (text(master, "name"), text(master, "role")))
-            .collect())
+        Ok(rest::list(&listed, "masters")?.to_vec())
     }
 }
 
@@ -170,12 +166,15 @@ fn replace(
     operator: &OperatorCli,
     node: xtask::faults::network::NetworkNode,
 ) -> anyhow::Result<()> {
+    let before = operator.masters()?;
     cluster.process(node).lose_disk()?;
     cluster.start(node, false)?;
-    wait_until("three voters", || {
+    // A crashed master is a voter until the new one has replaced it.
+    wait_until("three voters, one of them new", || {
         let masters = operator.masters()?;
-        let voters = masters.iter().filter(|(_, role)| role == "voter").count();
-        ensure!(voters == 3 && masters.len() == 3, "{masters:?}");
+        let voters = masters.iter().filter(|master| master["role"] == "voter").count();
+        let has_new = masters.iter().any(|master| before.iter().all(|old| old["id"] != master["id"]));
+        ensure!(has_new && voters == 3 && masters.len() == 3, "{masters:?}");
         Ok(())
     })
 }
