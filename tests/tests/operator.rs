@@ -120,6 +120,9 @@ fn the_leader_dies(cluster: &mut NetnsCluster, operator: &OperatorCli, scratch: 
     let events = operator.start(&["events"], "events")?;
     // What there was at the start is printed first. Only then is the log followed, so that it can break off.
     logs.wait_for("line 30 end")?;
+    let printed = std::fs::read_to_string(&logs.path)?;
+    let next = (30..).find(|number| !printed.contains(&format!("line {number} end"))).unwrap_or_default();
+    logs.wait_for(&format!("line {} end", next + 15))?;
     events.wait_for("event_stream_attached")?;
 
     let leader = rest::leader(cluster).context("no leader")?;
