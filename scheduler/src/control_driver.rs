@@ -21,7 +21,7 @@ use crate::state::{AppliedEntry, Command, Outcome};
 /// Pause before a command is proposed again after the queue was full.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
 /// Number of decisions in a row without a command after which the loop pauses for [`IDLE_PAUSE`] after each. Many entries need
-/// nothing of it, and each decision wakes two threads. The steps of a deployment follow each other without that pause.
+/// nothing of it, and each decision wakes two threads. An entry that does need a command may then wait for that pause.
 const IDLE_DECISIONS_MAX: u32 = 3;
 /// Time for which entries are collected before the next decision.
 const IDLE_PAUSE: Duration = Duration::from_millis(5);

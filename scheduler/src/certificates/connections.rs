@@ -56,7 +56,7 @@ impl MasterContext {
         certified.is_some_and(|certified| self.tls.authority(&self.state()) != Some(certified.authority))
     }
 
-    /// Resolves when the proof of another master is worth nothing any more: the CA was replaced, and its key is not recorded. The
+    /// Resolves when the certificate of another master is no longer accepted: the CA was replaced, and its key is not recorded. The
     /// holder of the old CA may have connected under the number that the next master will get.
     pub(crate) async fn proof_ended(&self, master: Option<CertifiedKey>) -> io::Error {
         let Some(CertifiedKey { key, .. }) = master else { return std::future::pending().await };

@@ -26,7 +26,7 @@ pub(super) fn check(
     state: &State,
     now: Timestamp,
 ) -> Result<Grant, String> {
-    // Whatever the caller was when its connection began.
+    // The key may have been revoked after the handshake at which `caller` was judged.
     if state.trust.revoked_keys.contains_key(&key) {
         return Err(TrustRefusal::Revoked.to_string());
     }
