@@ -1,7 +1,7 @@
 //! Child processes with a log, and the command lines and ports of masters and agents.
 
 use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, bail};
+use tokio::net::TcpSocket;
 
 use crate::{stop, wait_until};
 
@@ -150,9 +151,26 @@ fn ports_of_slot(all: Range<u16>, slot: Option<u16>) -> Range<u16> {
     start..start + PORTS_OF_TEST
 }
 
-/// Returns whether an address is free for TCP and UDP.
+/// Returns whether an IPv4 address is free for TCP and UDP.
+///
+/// No socket of this check may keep a server from the port: a child that another thread starts at that moment has a copy of
+/// the socket until it runs its program. So the TCP socket does not listen, and UDP is looked up in the kernel's list.
 pub(crate) fn is_free(address: &SocketAddr) -> bool {
-    TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+    let bind_tcp = || {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(*address)
+    };
+    bind_tcp().is_ok() && !has_udp_socket(address.port())
+}
+
+/// Returns whether a UDP socket has this port, at any address.
+fn has_udp_socket(port: u16) -> bool {
+    let end = format!(":{port:04X}");
+    ["udp", "udp6"].iter().any(|file| {
+        let list = std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
+        list.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|local| local.ends_with(&end))
+    })
 }
 
 /// Adds the arguments of a master to `program`, which is `clusterctl` or a program that runs it. If the data
@@ -198,7 +216,29 @@ pub fn join_addresses(addresses: &[SocketAddr]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{TcpListener, UdpSocket};
+
     use super::*;
+
+    #[test]
+    fn a_port_with_a_server_is_not_free() {
+        let [tcp, udp] = [free_address().unwrap(), free_address().unwrap()];
+        let _servers = (TcpListener::bind(tcp).unwrap(), UdpSocket::bind(udp).unwrap());
+        assert!(!is_free(&tcp) && !is_free(&udp));
+    }
+
+    #[test]
+    fn a_port_stays_free_while_another_thread_starts_programs() {
+        let address = free_address().unwrap();
+        let starting = std::thread::spawn(|| {
+            for _ in 0..200 {
+                Command::new("true").status().unwrap();
+            }
+        });
+        while !starting.is_finished() {
+            assert!(is_free(&address));
+        }
+    }
 
     #[test]
     fn tests_that_run_at_the_same_time_get_different_ports() {

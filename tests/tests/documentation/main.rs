@@ -114,10 +114,13 @@ fn run_page(name: &str, text: &str, number: u16, images: &[(&str, &str)]) -> any
         more: vec!["--ports".to_owned(), at.ports.clone()],
         ..DevOptions::default()
     };
-    let _cluster = match script.starts_cluster {
+    let mut cluster = match script.starts_cluster {
         true => None,
         false => Some(DevCluster::start(&programs, scratch.path(), &options)?),
     };
+    if let Some(cluster) = &cluster {
+        ensure!((cluster.http, cluster.dns) == (at.http, at.dns), "{} or {} is taken", at.http, at.dns);
+    }
     let (file, log) = (scratch.path().join("commands.sh"), scratch.path().join("commands.log"));
     fs::write(&file, &script.text)?;
     let output = File::create(&log)?;
@@ -135,7 +138,9 @@ fn run_page(name: &str, text: &str, number: u16, images: &[(&str, &str)]) -> any
         .status()
         .context("cannot run timeout and bash")?;
     if !status.success() {
-        bail!("{status}\n{}", last_lines(&log));
+        let ended = cluster.as_mut().and_then(|cluster| cluster.daemon.check().err());
+        let ended = ended.map(|error| format!("\n`clusterctl dev`: {error}")).unwrap_or_default();
+        bail!("{status}\n{}{ended}", last_lines(&log));
     }
     Ok(())
 }
