@@ -19,7 +19,6 @@ use hyper_util::rt::TokioIo;
 use identity::NodeStream;
 use rustix::net::sockopt;
 use socket2::SockRef;
-use spec::ids::MasterId;
 use spec::limits::{
     HTTP_CONNECTIONS_MAX, HTTP_CONNECTIONS_PER_ADDRESS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEADER_SECONDS_MAX,
     HTTP_WRITE_SECONDS_MAX,
@@ -33,7 +32,6 @@ use tokio_util::task::TaskTracker;
 use super::access::ClientProof;
 use super::error::TRY_LATER;
 use super::request_handler::RequestHandler;
-use crate::certificates::Caller;
 use crate::master_context::MasterContext;
 
 /// Time for requests in progress to finish after a shutdown has begun.
@@ -206,9 +204,9 @@ async fn serve_client(
     };
     match opened.map_err(std::io::Error::from).flatten() {
         Ok(Ok((stream, remote))) => {
-            client.proof = match (remote.caller, remote.certified_key()) {
-                (Caller::Master(id), Some(certified)) => ClientProof::Master(MasterId(id), certified),
-                _ => ClientProof::Encrypted,
+            client.proof = match remote.master() {
+                Some((id, certified)) => ClientProof::Master(id, certified),
+                None => ClientProof::Encrypted,
             };
             serve_connection(stream, client, handler, shutdown).await;
         }

@@ -7,7 +7,7 @@ use identity::{NodeName, PresentedCertificate};
 use spec::ids::{KeyId, MasterId};
 use spec::time::Timestamp;
 
-use crate::state::State;
+use crate::state::{State, TrustStore};
 
 /// What the other side of a connection has proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +54,26 @@ impl Caller {
             Self::Stranger => CertificateStatus::Unknown,
             Self::OutdatedAgent(_) => CertificateStatus::Outdated,
             Self::Unproven | Self::Master(_) | Self::Agent(_) => CertificateStatus::Valid,
+        }
+    }
+}
+
+/// The key that a master or an agent has proved to have, and the CA of the cluster at that time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CertifiedKey {
+    pub(crate) key: KeyId,
+    pub(crate) authority: KeyId,
+}
+
+impl CertifiedKey {
+    /// Returns whether this key still proves the master `id`. `authority` is the CA of the cluster now, if it is known.
+    ///
+    /// A master counts by its recorded key, and until that is recorded by the current CA. A connection may last for longer than
+    /// a CA, and the holder of an old CA may have connected under the number that the next master will get.
+    pub(crate) fn proves_master(self, id: MasterId, trust: &TrustStore, authority: Option<KeyId>) -> bool {
+        match trust.master_keys.get(&id) {
+            Some(recorded) => *recorded == self.key,
+            None => authority.is_none_or(|authority| authority == self.authority),
         }
     }
 }

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use identity::stream::CertificateStatus;
 use identity::{CertificateDer, NodeStream, PresentedCertificate, TlsMode};
-use spec::ids::KeyId;
+use spec::ids::{KeyId, MasterId};
 use system::clock;
 use tokio::net::TcpStream;
 
-use super::Caller;
+use super::{Caller, CertifiedKey};
 use crate::master_context::MasterContext;
+use crate::state::State;
 
 /// Time between two checks of the proof with which a connection between masters began.
 const PROOF_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,13 +23,6 @@ pub(crate) struct Remote {
     pub(crate) certificate: Option<PresentedCertificate>,
     /// The CA with which the certificate was judged. Another one may replace it at any time after the handshake.
     pub(super) authority: Option<KeyId>,
-}
-
-/// The key that a master or an agent has proved to have, and the CA of the cluster at that time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CertifiedKey {
-    pub(crate) key: KeyId,
-    pub(crate) authority: KeyId,
 }
 
 impl Remote {
@@ -47,6 +41,12 @@ impl Remote {
         let key = self.key().filter(|_| matches!(self.caller, Caller::Master(_) | Caller::Agent(_)))?;
         self.authority.map(|authority| CertifiedKey { key, authority })
     }
+
+    /// Returns the number and the key of a master; `None` for any other caller.
+    pub(crate) fn master(&self) -> Option<(MasterId, CertifiedKey)> {
+        let Caller::Master(id) = self.caller else { return None };
+        self.certified_key().map(|certified| (MasterId(id), certified))
+    }
 }
 
 impl MasterContext {
@@ -56,14 +56,15 @@ impl MasterContext {
         certified.is_some_and(|certified| self.tls.authority(&self.state()) != Some(certified.authority))
     }
 
-    /// Resolves when the certificate of another master is no longer accepted: the CA was replaced, and its key is not recorded. The
-    /// holder of the old CA may have connected under the number that the next master will get.
-    pub(crate) async fn proof_ended(&self, master: Option<CertifiedKey>) -> io::Error {
-        let Some(CertifiedKey { key, .. }) = master else { return std::future::pending().await };
-        while self.state().trust.master_with(key).is_some() || !self.has_new_ca_since(master) {
+    /// Resolves when what another master has proved at the start of a connection no longer counts
+    /// ([`CertifiedKey::proves_master`]). Never resolves for `None`, a connection without TLS.
+    pub(crate) async fn proof_ended(&self, master: Option<(MasterId, CertifiedKey)>) -> io::Error {
+        let Some((id, certified)) = master else { return std::future::pending().await };
+        let counts = |state: &State| certified.proves_master(id, &state.trust, self.tls.authority(state));
+        while counts(&self.state()) {
             tokio::time::sleep(PROOF_CHECK_INTERVAL).await;
         }
-        io::Error::other("the CA was replaced after this connection began")
+        io::Error::other("the CA was replaced, or another key was recorded for that master")
     }
 
     /// Returns what the other side has proved with its certificates.

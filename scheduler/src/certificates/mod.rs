@@ -13,7 +13,8 @@ mod service;
 mod tests;
 
 pub use caller::Caller;
-pub(crate) use connections::{CertifiedKey, Remote};
+pub(crate) use caller::CertifiedKey;
+pub(crate) use connections::Remote;
 pub use keys::{KeysError, MasterTls, export_keys, install_keys, read_exported_keys, stored_mode};
 pub use service::{CreateError, create_authority, create_token, rotate_authority};
 pub(crate) use service::{answer_request, prepare_new_master, run};

@@ -48,10 +48,10 @@ impl Peers {
         remote: Remote,
         permit: HandshakePermit,
     ) {
-        let certified = remote.certified_key();
+        let master = remote.master();
         let ended = tokio::select! {
             () = self.shutdown.cancelled() => return,
-            error = self.cluster.proof_ended(certified) => Err(error),
+            error = self.cluster.proof_ended(master) => Err(error),
             ended = self.handle_connection(stream, from.ip(), remote, permit) => ended,
         };
         if let Err(error) = ended {

@@ -101,7 +101,7 @@ async fn connect(
     tokio::select! {
         ended = read_refusal(&mut reader) => ended,
         ended = drain.drain() => ended.map_err(Into::into),
-        error = peers.cluster.proof_ended(remote.certified_key()) => Err(error.into()),
+        error = peers.cluster.proof_ended(remote.master()) => Err(error.into()),
     }
 }
 

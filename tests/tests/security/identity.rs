@@ -24,12 +24,12 @@ use spec::time::Timestamp;
 use system::clock;
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;
 
 use crate::masters::{
     PeerHello, PeerIdentity, PeerReply, PeerRequest, agent_info, agent_opening, decode_reply, encode_hello,
-    info,
+    encode_welcome, info,
 };
 
 /// A master that requires TLS, and the key of its CA, with which a test can issue any certificate.
@@ -271,6 +271,51 @@ async fn a_new_ca_ends_the_connections_of_a_master_whose_key_is_not_recorded() {
     assert!(matches!(decode_reply(&welcome).unwrap(), PeerReply::Welcome));
     target.rotate_authority().await;
     assert_eq!(first_answer(&mut stream, b"").await, b"");
+}
+
+/// The holder of the old CA answers at the address of a master that has not connected yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_ca_ends_the_messages_to_a_master_whose_key_is_not_recorded() {
+    let target = Target::start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let info = info("m2", listener.local_addr().unwrap());
+    let joiner = target.node(&target.authority, NodeName::Master(0), clock::now());
+    let join = encode_hello(&PeerHello::Join { ticket: Uuid::new_v4(), info: info.clone() }).unwrap();
+    let joining = async {
+        loop {
+            let (_, answer) = target.send(&joiner, &join).await;
+            if let Ok(PeerReply::Joined { id, .. }) = decode_reply(&answer) {
+                return id;
+            }
+        }
+    };
+    let id = with_timeout("the second master is a member", joining).await;
+    let key = NodeKey::generate();
+    let issued = target.authority.issue(&key.public_key(), NodeName::Master(id), &[], clock::now());
+    let config = Credentials::new(&key, &issued.unwrap()).server_config().unwrap();
+
+    // The leader also connects for other purposes, and gives up a connection that is answered late.
+    let accept_messages = async || -> anyhow::Result<NodeStream> {
+        let (mut stream, _) = NodeStream::accept(listener.accept().await?.0, config.clone()).await?;
+        stream.send_status(CertificateStatus::Valid).await?;
+        let _magic = stream.read_u32().await?;
+        let mut hello = vec![0; stream.read_u32().await? as usize];
+        stream.read_exact(&mut hello).await?;
+        anyhow::ensure!(hello.last() == Some(&(PeerRequest::Messages as u8)), "another purpose");
+        stream.write_all(&encode_welcome(id, &info)?).await?;
+        let _first_message = stream.read_u8().await?;
+        Ok(stream)
+    };
+    let accepting = async {
+        loop {
+            if let Ok(stream) = accept_messages().await {
+                return stream;
+            }
+        }
+    };
+    let mut stream = with_timeout("the leader sends Raft messages", accepting).await;
+    target.rotate_authority().await;
+    let _ = with_timeout("the leader closes the connection", stream.read_to_end(&mut Vec::new())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -69,6 +69,12 @@ pub fn encode_hello(hello: &PeerHello) -> anyhow::Result<Vec<u8>> {
     Ok([MASTER, &frame(&[&[1, 0, 1, 0][..], &postcard::to_allocvec(hello)?].concat())].concat())
 }
 
+/// Encodes the reply `Welcome` of the master `id`, in version 1.
+pub fn encode_welcome(id: u64, info: &MasterInfo) -> anyhow::Result<Vec<u8>> {
+    // The version has two bytes, and the number of the variant one.
+    Ok(frame(&[&[1, 0, 0][..], &postcard::to_allocvec(&(id, info))?].concat()))
+}
+
 /// Decodes the frame of a reply.
 pub fn decode_reply(answer: &[u8]) -> anyhow::Result<PeerReply> {
     // The first 6 bytes are the length and the version.

@@ -53,13 +53,11 @@ impl ClientProof {
         matches!(self, Self::Encrypted | Self::Master(..))
     }
 
-    /// Whether the client is a master of the cluster now. A connection may last for longer than a master or a CA, and a
-    /// certificate may name a number that the cluster gives to another master later.
+    /// Whether the client is a master of the cluster now. A connection may last for longer than a master or its proof.
     pub fn is_master(self, state: &State) -> bool {
         let Self::Master(id, certified) = self else { return false };
-        let has_same_ca = || state.trust.authority.as_ref().is_none_or(|ca| ca.key == certified.authority);
-        state.masters.contains_key(&id)
-            && state.trust.master_keys.get(&id).map_or_else(has_same_ca, |key| *key == certified.key)
+        let authority = state.trust.authority.as_ref().map(|authority| authority.key);
+        state.masters.contains_key(&id) && certified.proves_master(id, &state.trust, authority)
     }
 }
 
