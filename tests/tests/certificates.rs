@@ -131,8 +131,8 @@ impl ExpiringCluster {
     fn call(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
         let master = self.masters.iter().find(|master| master.running.is_some()).context("no master runs")?;
         let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
-        let answer = http::unix(&master.dir.join("rest.sock"), method, path, "application/json", &body)?;
-        answer.success().with_context(|| format!("{method} {path}"))
+        let send = || http::unix(&master.dir.join("rest.sock"), method, path, "application/json", &body);
+        http::repeat_while_not_applied(send)?.success().with_context(|| format!("{method} {path}"))
     }
 
     fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -167,12 +167,13 @@ impl ExpiringCluster {
             for (kind, count) in [("masters", MASTERS), ("agents", AGENTS)] {
                 let listed = self.get(&format!("/v2/{kind}"))?;
                 let nodes = listed[kind].as_array().context("no list")?;
-                // The last day has begun.
-                let is_new = |node: &&Value| {
-                    node["certificateDaysLeft"] == LIFETIME - 1
-                        && node["reachable"] != false
-                        && (kind == "agents" || node["role"] == "voter")
+                let is_connected = |node: &Value| match kind {
+                    "agents" => node["presence"] == "connected",
+                    _ => node["role"] == "voter" && node["reachable"] != false,
                 };
+                // The last day has begun.
+                let is_new =
+                    |node: &&Value| node["certificateDaysLeft"] == LIFETIME - 1 && is_connected(node);
                 ensure!(nodes.iter().filter(is_new).count() == count, "{listed}");
             }
             Ok(())
@@ -182,7 +183,7 @@ impl ExpiringCluster {
     /// Checks that all machines come back, and that their tasks have not noticed anything.
     fn check(&self, after: &str) -> anyhow::Result<()> {
         self.wait_for_new_certificates(after)?;
-        let running = self.running()?;
+        let running = wait_until("the list of tasks", || self.running())?;
         ensure!(running == self.tasks, "{:?} became {running:?} after {after}", self.tasks);
         println!("all is well after {after}");
         Ok(())

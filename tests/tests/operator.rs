@@ -125,7 +125,7 @@ fn the_leader_dies(cluster: &mut NetnsCluster, operator: &OperatorCli, scratch: 
     logs.wait_for(&format!("line {} end", next + 15))?;
     events.wait_for("event_stream_attached")?;
 
-    let leader = rest::leader(cluster).context("no leader")?;
+    let leader = rest::wait_for_leader(cluster)?;
     cluster.process(leader).kill()?;
     operator.expect_exit(&["scale", &app, "3"], 0, "is complete")?;
     events.wait_for("deployment_success")?;
@@ -145,7 +145,10 @@ fn the_leader_dies(cluster: &mut NetnsCluster, operator: &OperatorCli, scratch: 
 
 fn masters_come_and_go(cluster: &mut NetnsCluster, operator: &OperatorCli) -> anyhow::Result<()> {
     for name in ["m1", "m2"] {
-        operator.expect_exit(&["masters", "transfer", name], 0, &format!("{name} leads now"))?;
+        // A master that has just started may need longer than a transfer may take.
+        let transfer =
+            || operator.expect_exit(&["masters", "transfer", name], 0, &format!("{name} leads now"));
+        wait_until("the transfer", transfer)?;
     }
     operator.expect_exit(&["masters", "remove", "m9"], 1, "does not exist")?;
     // m2 leads. It transfers the leadership, is removed, and ends. With an empty disk it joins as a new

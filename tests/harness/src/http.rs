@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
@@ -14,6 +14,8 @@ use serde_json::Value;
 const BODY_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Default timeout for connecting, writing and each read.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for which [`repeat_while_not_applied`] repeats a request: several elections on a busy machine.
+const REPEAT_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A response.
 #[derive(Clone, Debug)]
@@ -30,6 +32,11 @@ impl HttpResponse {
     /// Returns the body as JSON, or null if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or(Value::Null)
+    }
+
+    /// Returns whether this is a server error after which the request may be sent again, since it changed nothing.
+    pub fn is_not_applied(&self) -> bool {
+        self.status >= 500 && self.retry_after
     }
 
     /// Returns the body as JSON. Fails unless the status is below 300.
@@ -93,6 +100,21 @@ pub fn unix(
         UnixStream::connect(socket).with_context(|| format!("cannot connect to {}", socket.display()))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     exchange(stream, method, path, kind, body)
+}
+
+/// Calls `send` again while the master answers that it has changed nothing, as it does during an election. Returns the last
+/// response after 10 s.
+pub fn repeat_while_not_applied(
+    mut send: impl FnMut() -> anyhow::Result<HttpResponse>,
+) -> anyhow::Result<HttpResponse> {
+    let deadline = Instant::now() + REPEAT_TIME_MAX;
+    loop {
+        let response = send()?;
+        if !response.is_not_applied() || Instant::now() > deadline {
+            return Ok(response);
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 fn exchange<S: Read + Write>(

@@ -24,10 +24,10 @@ const RPC: u16 = 5050;
 /// Sends a request to a master: through its socket once it has one, since that needs neither TLS nor a token.
 fn call(master: &NodeProcess, method: &str, path: &str) -> anyhow::Result<Value> {
     let socket = master.dir.join("rest.sock");
-    let answer = match socket.exists() {
-        true => http::unix(&socket, method, path, "application/json", &[])?,
-        false => http::tcp(master.http(), method, path, &[])?,
-    };
+    let answer = http::repeat_while_not_applied(|| match socket.exists() {
+        true => http::unix(&socket, method, path, "application/json", &[]),
+        false => Ok(http::tcp(master.http(), method, path, &[])?),
+    })?;
     answer.success().with_context(|| format!("{method} {path} at {}", master.name))
 }
 
@@ -38,7 +38,8 @@ fn masters(cluster: &NetnsCluster) -> impl Iterator<Item = &NodeProcess> {
 fn leader(cluster: &NetnsCluster) -> anyhow::Result<&NodeProcess> {
     let known =
         |master: &NodeProcess| call(master, "GET", "/v2/leader").ok()?["leader"].as_str()?.parse().ok();
-    let address: SocketAddr = masters(cluster).find_map(known).context("no leader is known")?;
+    let address: SocketAddr =
+        wait_until("a leader", || masters(cluster).find_map(known).context("none is known"))?;
     masters(cluster).find(|master| master.http() == address).context("the leader has another address")
 }
 
@@ -73,9 +74,19 @@ fn restart(cluster: &mut NetnsCluster, node: NetworkNode, options: &[&str]) -> a
     })
 }
 
-/// Waits until the leader knows until when the certificates of these masters or agents are valid.
-fn wait_for_certificates(cluster: &NetnsCluster, kind: &str, count: usize) -> anyhow::Result<()> {
+/// Waits until the leader knows until when the certificates of these masters or agents are valid. The master `with_keys` gets
+/// the leadership back if an election has taken it: no machine joins while a master without keys leads.
+fn wait_for_certificates(
+    cluster: &NetnsCluster,
+    with_keys: &str,
+    kind: &str,
+    count: usize,
+) -> anyhow::Result<()> {
     wait_until(&format!("the certificates of {count} {kind}"), || {
+        let leading = leader(cluster)?;
+        if leading.name != with_keys {
+            call(leading, "DELETE", &format!("/v2/leader?to={with_keys}"))?;
+        }
         // The other masters present theirs when they ask the leader.
         check_healthy(cluster)?;
         let listed = call(leader(cluster)?, "GET", &format!("/v2/{kind}"))?;
@@ -101,22 +112,23 @@ fn a_running_cluster_goes_over_to_tls_and_no_task_is_touched() -> anyhow::Result
         wait_until("the tasks", || verify::check_all_running(address))?;
         let tasks = task_processes::running();
 
-        call(leader(&cluster)?, "POST", "/v1/ca")?;
-        let first = leader(&cluster)?.node;
+        let leading = leader(&cluster)?;
+        call(leading, "POST", "/v1/ca")?;
+        let (first, with_keys) = (leading.node, leading.name.clone());
         let all = cluster.nodes(Role::Master);
         for (number, node) in (2..).zip(all.iter().filter(|node| **node != first)) {
             let token = create_token(&cluster, "master")?;
             restart(&mut cluster, *node, &["--tls", "prefer", "--token", &token])?;
-            wait_for_certificates(&cluster, "masters", number)?;
+            wait_for_certificates(&cluster, &with_keys, "masters", number)?;
         }
         restart(&mut cluster, first, &["--tls", "prefer"])?;
-        wait_for_certificates(&cluster, "masters", all.len())?;
+        wait_for_certificates(&cluster, &with_keys, "masters", all.len())?;
         let agents = cluster.nodes(Role::Agent);
         let token = create_token(&cluster, "agent")?;
         for node in &agents {
             restart(&mut cluster, *node, &["--tls", "prefer", "--token", &token])?;
         }
-        wait_for_certificates(&cluster, "agents", agents.len())?;
+        wait_for_certificates(&cluster, &with_keys, "agents", agents.len())?;
         for node in all.iter().chain(&agents) {
             restart(&mut cluster, *node, &["--tls", "require"])?;
         }

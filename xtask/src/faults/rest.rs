@@ -46,8 +46,7 @@ pub fn send_within(
 ) -> Result<RestResponse, RequestError> {
     let bytes = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
     let answer = http::tcp_within(address, timeout, method, path, &bytes)?;
-    let not_applied = answer.status >= 500 && answer.retry_after;
-    Ok(RestResponse { status: answer.status, body: answer.json(), not_applied })
+    Ok(RestResponse { status: answer.status, body: answer.json(), not_applied: answer.is_not_applied() })
 }
 
 /// Sends a request and returns the status and the body.
