@@ -39,8 +39,6 @@ finish() {
 }
 trap finish EXIT
 "#;
-/// Waits until the cluster that a page has started answers.
-const WAIT: &str = "timeout 60 sh -c 'until clusterctl agents > /dev/null 2>&1; do sleep 0.2; done'";
 
 /// Returns the commands of a page. Addresses, directories, images and Python's server are replaced by those of the test.
 pub fn script(
@@ -92,9 +90,16 @@ fn add_commands(script: &mut PageScript, commands: &str, at: &Addresses) {
             }
         };
         let command = line.split(" #").next().unwrap_or(line).trim_end_matches(['&', ' ']);
-        let _ = writeln!(script.text, "{command} {options} >> daemon.log 2>&1 &\n{WAIT}");
+        let _ = writeln!(script.text, "{command} {options} >> daemon.log 2>&1 &\n{}", wait_for(command));
         script.starts_cluster = true;
     }
+}
+
+/// Returns a command that waits until the cluster answers, and lists the agent if `command` starts one with a name.
+fn wait_for(command: &str) -> String {
+    let hostname = command.split_whitespace().skip_while(|word| *word != "--hostname").nth(1);
+    let is_listed = hostname.map(|name| format!(" && grep -q {name} agents.txt")).unwrap_or_default();
+    format!("timeout 60 sh -c 'until clusterctl agents > agents.txt 2>&1{is_listed}; do sleep 0.2; done'")
 }
 
 /// Adds the command that runs the app or the job in a block.

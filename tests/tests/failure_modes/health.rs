@@ -20,7 +20,7 @@ fn web(version: &str) -> anyhow::Result<Value> {
         "taskKillDelaySeconds": 1,
         "upgradeStrategy": {"minimumHealthCapacity": 0.75, "maximumOverCapacity": 0.25},
         "readinessChecks": [{"name": "ready", "path": "/ready", "portName": "http", "intervalSeconds": 2, "timeoutSeconds": 1}],
-        "healthChecks": [{"protocol": "HTTP", "path": "/health", "intervalSeconds": 1, "timeoutSeconds": 1,
+        "healthChecks": [{"protocol": "HTTP", "path": "/health", "intervalSeconds": 3, "timeoutSeconds": 3,
             "gracePeriodSeconds": 30, "maxConsecutiveFailures": 2}]}))
 }
 

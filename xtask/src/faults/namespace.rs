@@ -113,15 +113,21 @@ pub fn initialize() -> anyhow::Result<()> {
 
 /// Removes the leftovers of fault namespaces whose process has ended.
 fn remove_leftovers() {
+    let mut is_another_in_use = false;
     for entry in entries(&std::env::temp_dir()) {
         let owner = entry
             .file_name()
             .and_then(|name| name.to_str()?.strip_prefix(SCRATCH_PREFIX)?.parse::<u32>().ok());
-        if owner.is_some_and(|owner| !Path::new("/proc").join(owner.to_string()).exists()) {
-            let _ = std::fs::remove_dir_all(entry);
+        match owner {
+            Some(owner) if Path::new("/proc").join(owner.to_string()).exists() => is_another_in_use = true,
+            Some(_) => drop(std::fs::remove_dir_all(entry)),
+            None => {}
         }
     }
-    // A control group with processes cannot be removed, so namespaces in use keep theirs.
+    // The control group of a task that starts is still empty, and could be removed.
+    if is_another_in_use {
+        return;
+    }
     let roots = entries(Path::new("/sys/fs/cgroup")).into_iter().chain([PathBuf::from("/sys/fs/cgroup")]);
     for group in roots.flat_map(|root| entries(&root.join("gantry"))) {
         if group.file_name().is_some_and(|name| name.to_string_lossy().starts_with(APP_GROUP)) {
