@@ -13,6 +13,7 @@ use spec::hex;
 use spec::runtime::RuntimeKind;
 use spec::volumes::VolumeKey;
 use system::files;
+use tokio_util::sync::CancellationToken;
 
 use crate::runtime::process::user::UnixUser;
 use crate::sandbox::ConfinedDir;
@@ -71,7 +72,16 @@ impl Volumes {
     ///
     /// `None` stands for root, for which no file is changed: a command that runs as root may have chosen their owner itself. Only a
     /// directory whose owner is in `NUMBERS` goes to root, so that the next task of that user finds another owner again.
-    pub fn hand_over(&self, directory: &Path, app: &App, user: Option<&UnixUser>) -> io::Result<()> {
+    ///
+    /// Fails once `cancelled` is. The directory belongs to root until all files are done, so that the next task begins again,
+    /// also one of the earlier user.
+    pub fn hand_over(
+        &self,
+        directory: &Path,
+        app: &App,
+        user: Option<&UnixUser>,
+        cancelled: &CancellationToken,
+    ) -> io::Result<()> {
         for volume in app.persistent_volumes().map(|(path, _)| directory.join(path)) {
             let owner = fs::symlink_metadata(&volume)?.uid();
             match user {
@@ -82,7 +92,8 @@ impl Volumes {
                             format!("giving {} to user {} failed: {error}", volume.display(), user.uid),
                         )
                     };
-                    ConfinedDir::open(&volume)?.chown_tree(user.uid, user.gid).map_err(failed)?;
+                    lchown(&volume, Some(0), Some(0)).map_err(failed)?;
+                    ConfinedDir::open(&volume)?.chown_tree(user.uid, user.gid, cancelled).map_err(failed)?;
                 }
                 None if NUMBERS.contains(&owner) => lchown(&volume, Some(0), Some(0))?,
                 _ => {}
@@ -233,12 +244,34 @@ mod tests {
         let user = UnixUser { uid: NUMBERS.start, gid: NUMBERS.start, groups: Vec::new() };
         let owner = |path: PathBuf| fs::symlink_metadata(path).unwrap().uid();
         for file in ["data/d/first", "data/d/second"] {
-            volumes.hand_over(&directory, &app, None).unwrap();
+            volumes.hand_over(&directory, &app, None, &CancellationToken::new()).unwrap();
             fs::write(directory.join(file), "written by root").unwrap();
-            volumes.hand_over(&directory, &app, Some(&user)).expect("run the tests as root");
+            volumes
+                .hand_over(&directory, &app, Some(&user), &CancellationToken::new())
+                .expect("run the tests as root");
             assert_eq!(["data", "data/d", file].map(|path| owner(directory.join(path))), [user.uid; 3]);
         }
         assert_eq!([outside.join("file"), outside].map(owner), [0; 2]);
+    }
+
+    #[test]
+    fn a_change_of_the_owner_ends_with_its_task_and_the_next_task_begins_again() {
+        let data = tempfile::tempdir().unwrap();
+        let (volumes, app) = (Volumes::new(data.path()), with_volume("data"));
+        let directory = volumes.path(&key("/shop/db", "1"));
+        let [earlier, later] =
+            [NUMBERS.start, NUMBERS.start + 1].map(|id| UnixUser { uid: id, gid: id, groups: Vec::new() });
+        volumes.create(&directory, &app, Some(&earlier)).expect("run the tests as root");
+        // The later user has got this file already.
+        let file = directory.join("data/file");
+        fs::write(&file, "").unwrap();
+        later.chown(&file).unwrap();
+        let cancelled = CancellationToken::new();
+        cancelled.cancel();
+        assert!(volumes.hand_over(&directory, &app, Some(&later), &cancelled).is_err());
+
+        volumes.hand_over(&directory, &app, Some(&earlier), &CancellationToken::new()).unwrap();
+        assert_eq!(fs::metadata(file).unwrap().uid(), earlier.uid);
     }
 
     #[test]

@@ -547,6 +547,8 @@ async fn make_sandbox(
     let (disk, app) = (disk.clone(), launch.app.clone());
     let (sandbox, volumes) = (launch.sandbox.clone(), launch.volumes.clone());
     let (task, may_change_runtime) = (launch.task.clone(), !launch.no_new_privs);
+    let cancelled = CancellationToken::new();
+    let _cancels = cancelled.clone().drop_guard();
     let making = move || -> io::Result<FetchUsers> {
         let user = app.user.as_deref();
         let users = match kind {
@@ -567,7 +569,7 @@ async fn make_sandbox(
             )));
         }
         if kind == RuntimeKind::Process && rustix::process::geteuid().is_root() {
-            disk.volumes().hand_over(&volumes, &app, owner)?;
+            disk.volumes().hand_over(&volumes, &app, owner, &cancelled)?;
         }
         secrets.write(&sandbox, kind, owner)?;
         Ok(users)

@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, openat, statat, unlinkat};
 use rustix::io::Errno;
 use system::files::UNFINISHED_SUFFIX;
+use tokio_util::sync::CancellationToken;
+
+use super::check_not_cancelled;
 
 /// With `O_PATH` the file itself is not opened yet, so that a pipe cannot block and a device is not
 /// triggered.
@@ -249,20 +252,28 @@ impl ConfinedDir {
     }
 
     /// Gives everything below to this user and group, and then the directory itself. Follows no link, and leaves out other file
-    /// systems. Fails beyond [`MEASURED_LEVELS_MAX`] nested directories.
-    pub fn chown_tree(&self, uid: u32, gid: u32) -> io::Result<()> {
-        self.chown_levels(Uid::from_raw(uid), Gid::from_raw(gid), MEASURED_LEVELS_MAX)
+    /// systems. Fails beyond [`MEASURED_LEVELS_MAX`] nested directories, and once `cancelled` is: a process can add files
+    /// without end.
+    pub fn chown_tree(&self, uid: u32, gid: u32, cancelled: &CancellationToken) -> io::Result<()> {
+        self.chown_levels(Uid::from_raw(uid), Gid::from_raw(gid), MEASURED_LEVELS_MAX, cancelled)
     }
 
-    fn chown_levels(&self, uid: Uid, gid: Gid, levels: usize) -> io::Result<()> {
+    fn chown_levels(
+        &self,
+        uid: Uid,
+        gid: Gid,
+        levels: usize,
+        cancelled: &CancellationToken,
+    ) -> io::Result<()> {
         let levels = levels.checked_sub(1).ok_or_else(|| io::Error::other("too many nested directories"))?;
         let device = rustix::fs::fstat(&self.0)?.st_dev;
         for name in self.list()? {
+            check_not_cancelled(cancelled)?;
             let entry = openat(&self.0, name?, LOOK, Mode::empty())?;
             let found = rustix::fs::fstat(&entry)?;
             match FileType::from_raw_mode(found.st_mode) {
                 FileType::Directory if found.st_dev != device => {}
-                FileType::Directory => Self(entry).chown_levels(uid, gid, levels)?,
+                FileType::Directory => Self(entry).chown_levels(uid, gid, levels, cancelled)?,
                 _ => chownat(entry, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?,
             }
         }

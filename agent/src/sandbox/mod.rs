@@ -17,6 +17,7 @@ use std::time::{Duration, SystemTime};
 use spec::ids::TaskId;
 use spec::time::Timestamp;
 use system::files;
+use tokio_util::sync::CancellationToken;
 
 pub use confined_dir::ConfinedDir;
 pub use fetch::{FetchRules, FetchUsers, fetch};
@@ -171,6 +172,11 @@ impl Sandboxes {
 fn closed_parent(shared: &Path) -> Option<&Path> {
     let is_closed = |dir: &&Path| fs::metadata(dir).is_ok_and(|found| found.mode() & 0o001 == 0);
     shared.ancestors().skip(2).find(is_closed)
+}
+
+/// Fails once the task for which a thread works on files has ended.
+fn check_not_cancelled(cancelled: &CancellationToken) -> io::Result<()> {
+    if cancelled.is_cancelled() { Err(io::Error::other("no task waits for it any more")) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use tar::{Archive, Entry, EntryType};
 use tokio_util::sync::CancellationToken;
 
 use super::zip;
-use crate::sandbox::ConfinedDir;
+use crate::sandbox::{ConfinedDir, check_not_cancelled};
 
 /// Limits for the content of an archive, so that no archive can fill the disk or the memory.
 #[derive(Clone, Copy)]
@@ -95,10 +95,6 @@ impl<R: Read> Read for Cancellable<R> {
         check_not_cancelled(&self.1)?;
         self.0.read(buffer)
     }
-}
-
-fn check_not_cancelled(cancelled: &CancellationToken) -> io::Result<()> {
-    if cancelled.is_cancelled() { Err(io::Error::other("no task waits for it any more")) } else { Ok(()) }
 }
 
 /// Unpacks a file whose name has the extension of an archive. Other files are left unchanged. Returns the number of bytes that
