@@ -24,7 +24,7 @@ pub const CERTIFICATE_SECONDS: u64 = 90 * 24 * 3600;
 /// also accept a master that has started with its clock ahead by a time zone, as soon as the clock is corrected.
 const BACKDATE_SECONDS: u64 = 24 * 3600;
 /// Number of earlier CAs whose nodes still accept the masters. Nodes that were away for longer join again.
-const EARLIER_MAX: usize = 4;
+pub(crate) const EARLIER_MAX: usize = 4;
 /// The name under which the cluster key encrypts the key of the CA.
 const SEALED_KEY: &str = "ca-key";
 

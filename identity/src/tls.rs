@@ -30,7 +30,7 @@ use tokio_rustls::rustls::{
 };
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert, spki_for_anchor};
 
-use crate::authority::{IssuedCertificate, NodeName};
+use crate::authority::{EARLIER_MAX, IssuedCertificate, NodeName};
 use crate::node_key::{NodeKey, key_id};
 use crate::{IdentityError, NodeRole};
 
@@ -83,8 +83,26 @@ fn certified_name(
     let anchors: Vec<_> = roots.iter().filter_map(|root| anchor_from_trusted_cert(root).ok()).collect();
     let expires_at = expiry(&certificate)?;
     let all = algorithms().all;
-    certificate.verify_for_usage(all, &anchors, others, expires_at, usage(), None, None).ok()?;
+    certificate.verify_for_usage(all, &anchors, &links(others), expires_at, usage(), None, None).ok()?;
     Some((name, Timestamp::from_millis(expires_at.as_secs().saturating_mul(1000))))
+}
+
+/// Returns the certificates that may lead from one CA of a cluster to the next. Masters send these first, and each has another
+/// owner. webpki tries every order of certificates with one owner: ten of them take a third of a second.
+fn links<'a>(others: &'a [CertificateDer<'_>]) -> Vec<CertificateDer<'a>> {
+    let mut owners = Vec::new();
+    let has_new_owner = |other: &&'a CertificateDer<'_>| {
+        let Ok(read) = anchor_from_trusted_cert(other) else { return false };
+        let is_new = !owners.contains(&read.subject);
+        owners.push(read.subject);
+        is_new
+    };
+    others
+        .iter()
+        .take(EARLIER_MAX)
+        .filter(has_new_owner)
+        .map(|link| CertificateDer::from(link.as_ref()))
+        .collect()
 }
 
 /// Returns when a certificate ends. The certificate is checked for a far later time, and the error names its end.
@@ -184,7 +202,7 @@ impl TrustedMasters {
         }
         let known = self.roots.iter().map(|root| CertificateDer::from(root.as_slice()));
         let named =
-            others.iter().filter(|other| self.authority.is_some() && authority_key(other) == self.authority);
+            others.iter().find(|other| self.authority.is_some() && authority_key(other) == self.authority);
         let roots: Vec<CertificateDer<'_>> = known.chain(named.cloned()).collect();
         certified_name(own, others, &roots).is_some_and(|(name, _)| name.role() == NodeRole::Master)
     }
@@ -307,6 +325,23 @@ mod tests {
         let own = PresentedCertificate::read(&[key.self_signed().unwrap()], root).unwrap();
         assert_eq!((own.key, own.certified), (key.id(), None));
         assert_eq!(PresentedCertificate::read(&[], root), None);
+    }
+
+    #[test]
+    fn a_chain_has_one_path_to_each_earlier_ca() {
+        let cluster_key = ClusterKey::generate();
+        let first = CertificateAuthority::generate(&cluster_key).unwrap();
+        let (root, key) = (first.record().certificate.clone(), first.record().key);
+        let last = (0..EARLIER_MAX).fold(first, |authority, _| authority.successor(&cluster_key).unwrap());
+        let (_, chain) = issue(&last, NodeName::Master(1));
+        assert!(PresentedCertificate::read(&chain, &root).unwrap().certified.is_some());
+        let by_token = TrustedMasters { authority: Some(key), ..TrustedMasters::default() };
+        assert!(by_token.includes(&chain[0], &chain[1..]));
+
+        // All of these have the same owner and issuer.
+        let forged: Vec<_> = (0..10).map(|_| NodeKey::generate().self_signed().unwrap()).collect();
+        assert_eq!(links(&forged), forged[..1]);
+        assert_eq!(links(&[&chain[1..], &forged].concat()), chain[1..=EARLIER_MAX]);
     }
 
     #[test]
