@@ -219,9 +219,11 @@ fn is_proxied(request: &ApiRequest, state: &State) -> bool {
 /// Returns the address of the client, also if another master has proxied the request.
 pub(super) fn client_address(request: &ApiRequest, state: &State) -> IpAddr {
     let peer = request.client.address.ip();
-    let last =
-        || request.headers.get_all(FORWARDED_FOR).iter().next_back()?.to_str().ok()?.rsplit(',').next();
-    let client = || last()?.trim().parse().ok();
+    let client = || {
+        // The master has added the last address. Before it the client may have put any bytes.
+        let list = request.headers.get_all(FORWARDED_FOR).iter().next_back()?.as_bytes();
+        str::from_utf8(list.rsplit(|byte| *byte == b',').next()?).ok()?.trim().parse().ok()
+    };
     if is_proxied(request, state) { client().unwrap_or(peer) } else { peer }
 }
 

@@ -314,6 +314,25 @@ mod tests {
     }
 
     #[test]
+    fn padding_in_a_path_hides_nothing_from_the_audit_log() {
+        for padding in ["/", "%2f", "/.", "/..", "/a/%2e%2e"] {
+            let path = format!("/v1/secrets{}/shop/%50W%0a", padding.repeat(300));
+            let request = ApiRequest::new(Request::put(path).body(Body::empty()).unwrap()).0;
+            let by = restricted_cluster::requester("ann".into(), &request, &State::default());
+            assert_eq!(by.request, "PUT /v1/secrets/shop/PW%0A", "{padding}");
+        }
+    }
+
+    #[test]
+    fn a_client_cannot_hide_its_address_behind_a_master() {
+        let headers = [(MARATHON_VIA, "1.1 m2"), ("x-forwarded-for", "\u{ff},10.0.0.7")];
+        let request = request(ClientProof::Master(MasterId(2), KEY), &headers);
+        let by =
+            restricted_cluster::requester("ann".into(), &request, &state(&AccessToken::generate(), true));
+        assert_eq!(by.address, Some([10, 0, 0, 7].into()));
+    }
+
+    #[test]
     fn a_connection_counts_as_a_master_by_its_recorded_key_or_else_by_the_current_ca() {
         let other = KeyId([3; 16]);
         for (recorded, ca, expected) in [

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
+use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use spec::app::App;
 use spec::ids::{AgentId, GroupId, RunId, TaskId};
 use spec::limits::LARGE_CHANGES_WAITING_MAX;
@@ -274,11 +275,31 @@ fn changes_many_apps(state: &State, command: &Command) -> bool {
 pub(super) fn requester(name: Arc<str>, request: &ApiRequest, state: &State) -> Requester {
     // Clients may invent methods.
     let mut method_and_path = format!("{} {}", request.method, request.path);
+    if method_and_path.len() > REQUEST_CHARS_MAX {
+        method_and_path = format!("{} {}", request.method, without_padding(&request.path));
+    }
     if let Some((end, _)) = method_and_path.char_indices().nth(REQUEST_CHARS_MAX) {
         method_and_path.truncate(end);
     }
     let address = Some(client_address(request, state));
     Requester { name, group: GroupId::root(), address, request: method_and_path }
+}
+
+/// Returns a short path with the same meaning. A client could else fill the part that the audit log keeps with `//`, `/.`,
+/// `/a/..` or percent-encoding.
+fn without_padding(path: &str) -> String {
+    let decoded = percent_decode_str(path).decode_utf8_lossy();
+    let mut segments: Vec<&str> = Vec::new();
+    for segment in decoded.split('/') {
+        // `..` does not lead out of an id, to `/v2/apps` or `/service/marathon/v2/apps` before it.
+        let before_id = if segments.first() == Some(&"service") { 4 } else { 2 };
+        match segment {
+            "" | "." => {}
+            ".." => segments.truncate(segments.len().saturating_sub(1).max(before_id)),
+            _ => segments.push(segment),
+        }
+    }
+    utf8_percent_encode(&format!("/{}", segments.join("/")), CONTROLS).to_string()
 }
 
 #[cfg(test)]
