@@ -1,8 +1,7 @@
 //! Adds to assignments what the tasks may do and the secrets that they get.
 
-use spec::ids::{AppId, GroupId};
+use spec::ids::AppId;
 use spec::limits::TASK_SECRETS_MAX;
-use spec::policy::Policy;
 use spec::protocol::{Assignments, MasterMessage, TaskRights, TaskSecret};
 
 use crate::master_context::MasterContext;
@@ -35,19 +34,12 @@ pub fn add(state: &State, assignments: &mut Assignments) -> bool {
 
 /// Returns what tasks of an app may do by its policy, if anything is forbidden; no secrets.
 pub fn policy_rights(state: &State, app: &AppId) -> Option<Box<TaskRights>> {
-    let rights = TaskRights { policy: policy_for(state, app), secrets: Vec::new() };
+    let rights = TaskRights { policy: state.policy_of(app), secrets: Vec::new() };
     (rights != TaskRights::default()).then(|| Box::new(rights))
 }
 
-fn policy_for(state: &State, app: &AppId) -> Policy {
-    match state.access.policies.is_empty() {
-        true => Policy::default(),
-        false => state.access.policy_in(&GroupId::of_app(app)),
-    }
-}
-
 fn rights(state: &State, task: &Task) -> TaskRights {
-    let policy = policy_for(state, &task.app.id);
+    let policy = state.policy_of(&task.app.id);
     let path = task.id.instance.owner.path();
     let names = task.app.secrets.values().map(|secret| &secret.source);
     // A definition from before the first secret may name more.
@@ -78,8 +70,8 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::json;
-    use spec::ids::AgentId;
-    use spec::policy::GroupLimits;
+    use spec::ids::{AgentId, GroupId};
+    use spec::policy::{GroupLimits, Policy};
     use spec::time::Timestamp;
 
     use super::*;

@@ -52,8 +52,10 @@ impl FeatureLevel {
     pub const LEVEL_13: Self = Self(13);
     /// Lets apps with persistent volumes change `disk` where their group limits it.
     pub const LEVEL_14: Self = Self(14);
+    /// Applies the policy and the limits of a group to an app or a job with its id, and ends used join tokens with their CA.
+    pub const LEVEL_15: Self = Self(15);
     /// The newest level that this version reads.
-    pub const NEWEST: Self = Self::LEVEL_14;
+    pub const NEWEST: Self = Self::LEVEL_15;
 
     /// Returns the level with this number, if this version reads it.
     pub(super) fn from_number(number: u16) -> Option<Self> {
@@ -347,6 +349,15 @@ rules! {
         /// its next task. At earlier levels one without `disk` cannot be changed at all there: the limit requires that field, and the
         /// resources of such an app may not change.
         pub(crate) fn lets_resident_apps_change_disk;
+    }
+
+    LEVEL_15 {
+        /// The policy and the limits of the group `/shop` also hold for the app `/shop` and the job `shop`, which a token for that
+        /// group may create. At earlier levels only those of the groups around it hold.
+        pub(crate) fn judges_ids_of_groups;
+        /// A new CA removes the join tokens for one node that were used. At earlier levels that node may use its token again
+        /// until it expires, and gets the new CA.
+        pub(crate) fn removes_used_tokens;
     }
 }
 

@@ -64,6 +64,11 @@ impl GroupId {
         Self::containing(app.as_str())
     }
 
+    /// Returns the group that has the same path as an app.
+    pub fn with_path_of(app: &AppId) -> Self {
+        Self(app.to_shared())
+    }
+
     fn containing(path: &str) -> Self {
         let end = path.rfind('/').unwrap_or_default();
         Self(path[..end.max(1)].into())

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::cluster;
 
 /// The feature levels in whose formats masters write.
-const LEVELS: [FeatureLevel; 13] = [
+const LEVELS: [FeatureLevel; 14] = [
     FeatureLevel::SEVERAL_MASTERS,
     FeatureLevel::STORED_APPS,
     FeatureLevel::TAGGED_RECORDS,
@@ -23,6 +23,7 @@ const LEVELS: [FeatureLevel; 13] = [
     FeatureLevel::LEVEL_12,
     FeatureLevel::LEVEL_13,
     FeatureLevel::LEVEL_14,
+    FeatureLevel::LEVEL_15,
 ];
 
 /// Reads the payload as a frame of the log and as a log entry.

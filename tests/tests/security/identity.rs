@@ -339,6 +339,10 @@ async fn a_token_for_a_master_works_once_and_names_its_cluster() {
     assert!(matches!(target.ask(&first, &request).await, CertificateReply::Keys(_)));
     let replayed = target.ask(&second, &request).await;
     assert!(matches!(&replayed, CertificateReply::Refused(why) if why.contains("used")), "{replayed:?}");
+    // Its owner may have been removed meanwhile, and must not get the key of the new CA.
+    target.rotate_authority().await;
+    let replayed = target.ask(&first, &request).await;
+    assert!(matches!(replayed, CertificateReply::Refused(_)), "{replayed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

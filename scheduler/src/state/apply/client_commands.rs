@@ -7,7 +7,7 @@ use spec::app::{App, message_without_values};
 use spec::ids::{AppId, DeploymentId, GroupId, RunId, TaskId};
 use spec::job::{Job, JobDependency};
 use spec::limits::TASK_SECRETS_MAX;
-use spec::policy::GroupLimits;
+use spec::policy::{GroupLimits, Policy};
 use spec::{Resources, Violation, Violations};
 
 use super::ApplyContext;
@@ -303,6 +303,22 @@ impl State {
         refuse(found)
     }
 
+    /// Returns the policy for the tasks of a definition with this id.
+    pub(crate) fn policy_of(&self, app: &AppId) -> Policy {
+        if self.access.policies.is_empty() {
+            return Policy::default();
+        }
+        self.access.policy_in(&match self.feature_level().judges_ids_of_groups() {
+            true => GroupId::with_path_of(app),
+            false => GroupId::of_app(app),
+        })
+    }
+
+    /// Returns whether the app or the job at `path` counts in the limits of a group.
+    fn counts_in(&self, group: &GroupId, path: &str) -> bool {
+        group.contains(path) && (group.as_str() != path || self.feature_level().judges_ids_of_groups())
+    }
+
     /// Returns what all instances of an app use.
     fn use_of(&self, app: &App) -> Use {
         use_of_app(app, self.feature_level())
@@ -310,7 +326,7 @@ impl State {
 
     /// Returns what a definition uses that its policy forbids, or that does not exist. `path` is that of its app or job.
     fn violations(&self, definition: &App, path: &str) -> Vec<Violation> {
-        let policy = self.access.policy_in(&GroupId::of_app(&definition.id));
+        let policy = self.policy_of(&definition.id);
         let mut found = policy.violations(definition);
         if self.feature_level().judges_containers() {
             found.extend(policy.raised_limits(definition));
@@ -356,7 +372,7 @@ impl State {
     /// Returns the outermost group around the app or job at `path` that has a limit for the disk.
     pub(super) fn group_that_limits_disk(&self, path: &str) -> Option<&GroupId> {
         let limited = self.access.policies.iter().filter(|(_, policy)| policy.limits.disk.is_some());
-        limited.map(|(group, _)| group).find(|group| group.as_str() != path && group.contains(path))
+        limited.map(|(group, _)| group).find(|group| self.counts_in(group, path))
     }
 
     /// Returns the group whose limit one more run of a job would exceed, with the limit in words. `run` is the definition of
@@ -398,7 +414,7 @@ impl State {
         for (group, policy) in
             self.access.policies.iter().filter(|(_, policy)| policy.limits != GroupLimits::default())
         {
-            let inside = change.iter().filter(|(path, ..)| group.as_str() != *path && group.contains(path));
+            let inside = change.iter().filter(|(path, ..)| self.counts_in(group, path));
             let (after, before): (Vec<Use>, Vec<Use>) =
                 inside.map(|(_, after, before)| (*after, *before)).unzip();
             let (after, before) = (total(after), total(before));
@@ -430,7 +446,7 @@ impl State {
         if !self.feature_level().counts_reverts() {
             return Use::default();
         }
-        let is_inside = |app: &AppId| group.as_str() != app.as_str() && group.contains(app.as_str());
+        let is_inside = |app: &AppId| self.counts_in(group, app.as_str());
         let is_cancelled =
             |id: &DeploymentId| prepared.is_some_and(|prepared| prepared.conflicts.binary_search(id).is_ok());
         let staying = self.deployments.values().filter(|deployment| !is_cancelled(&deployment.id));
@@ -472,6 +488,14 @@ impl State {
     /// Returns what all apps and jobs of a group use.
     fn use_in(&self, group: &GroupId) -> Use {
         let sums = self.group_use.get(group.as_str()).copied().unwrap_or_default();
-        sums.at_level(self.feature_level())
+        let (level, path) = (self.feature_level(), group.as_str());
+        if !self.counts_in(group, path) {
+            return sums.at_level(level);
+        }
+        // The sums leave these out, since each app and each job would need an entry.
+        let app = self.app_by_path(path).map(|entry| self.use_of(&entry.app));
+        let job = self.job_use.get_key_value(path[1..].replace('/', ".").as_str());
+        let job = job.filter(|(id, _)| id.path() == path).map(|(_, used)| used.at_level(level));
+        total([sums.at_level(level)].into_iter().chain(app).chain(job))
     }
 }

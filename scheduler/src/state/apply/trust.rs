@@ -18,6 +18,11 @@ impl ApplyContext<'_> {
                 // The answer to the first attempt may have been lost.
                 if current == replaces {
                     self.trust_mut().authority = Some(authority);
+                    // A node may use its token again, in case the answer was lost. One that was thrown out must not get
+                    // the new CA that way.
+                    if self.state.feature_level().removes_used_tokens() {
+                        self.trust_mut().tokens.retain(|_, token| token.used_by.is_none());
+                    }
                 } else if current != Some(authority.key) {
                     return Err(TrustRefusal::AuthorityExists.into());
                 }

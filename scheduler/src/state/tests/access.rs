@@ -314,6 +314,31 @@ fn all_apps_of_a_group_share_its_limits() {
     assert_eq!(refused_fields(test.deploy(vec![app("/shop/a", json!({"instances": 2}))])), [""; 0]);
 }
 
+/// A token for the group `/shop` may create the app `/shop` and the job `shop`.
+#[test]
+fn an_app_or_a_job_with_the_id_of_a_group_has_its_policy_and_counts_in_its_limits() {
+    // Masters of level 14 accept them, and all must agree.
+    for (master, is_judged) in [(None, true), (Some("0.3.0+level.14"), false)] {
+        let mut test = TestState::new(0);
+        test.add_master(master);
+        test.set_policy("/shop", Policy::strict(), GroupLimits { tasks: Some(2), ..GroupLimits::default() });
+        let deploy = |test: &mut TestState, fields| {
+            let refused = refused_fields(test.deploy(vec![app("/shop", fields)]));
+            test.complete_all();
+            !refused.is_empty()
+        };
+        let create = |test: &mut TestState, id| {
+            let job = job(id, json!({}), json!({}));
+            !refused_fields(test.run(Command::Job(JobCommand::Create { job }))).is_empty()
+        };
+        assert_eq!(deploy(&mut test, json!({"instances": 1, "user": "root"})), is_judged);
+        assert_eq!(deploy(&mut test, json!({"instances": 3})), is_judged);
+        assert!(!deploy(&mut test, json!({"instances": 1})));
+        assert!(!create(&mut test, "shop"));
+        assert_eq!(create(&mut test, "shop.other"), is_judged, "the app and the job have a task each");
+    }
+}
+
 /// Without it they may fill the disk, and counted as 0.
 #[test]
 fn apps_and_jobs_name_their_disk_where_a_group_limits_it() {
@@ -462,12 +487,12 @@ fn a_run_of_each_job_counts_in_the_groups_around_it() {
     test.set_policy("/shop", Policy::default(), limits);
     let roles = |instances: u32| json!({"roles": [{"name": "worker", "instances": instances, "cpus": 2}]});
     for (id, fields, is_refused) in [
-        ("shop", json!({}), false),
         ("shop-a.b", roles(9), false),
         ("shop.a", roles(3), true),
         ("shop.a", roles(2), false),
         ("shop.b.c", json!({}), false),
         ("shop.d", json!({}), true),
+        ("shop", json!({}), true),
         ("shops.d", json!({}), false),
     ] {
         let job = job(id, fields, json!({"cmd": "x", "cpus": 1}));

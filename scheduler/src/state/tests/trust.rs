@@ -61,6 +61,22 @@ fn a_ca_is_replaced_only_by_name() {
 }
 
 #[test]
+fn a_used_token_ends_with_its_ca() {
+    // Masters of level 14 keep it, and all must agree.
+    for (master, is_kept) in [(None, false), (Some("0.3.0+level.14"), true)] {
+        let mut test = TestState::new(0);
+        test.add_master(master);
+        test.run(set_authority(CA, None));
+        let [used, unused] = [0, 1].map(|_| test.add_token(NodeRole::Master, true));
+        test.run(Command::Trust(TrustCommand::UseToken { id: used.id.clone(), key: key(1) }));
+        assert_eq!(test.check_token(&used, NodeRole::Master, 1), Ok(()), "the answer may have been lost");
+        test.run(set_authority(key(9), Some(CA)));
+        assert_eq!(test.check_token(&used, NodeRole::Master, 1).is_ok(), is_kept, "{master:?}");
+        assert_eq!(test.check_token(&unused, NodeRole::Master, 2), Ok(()));
+    }
+}
+
+#[test]
 fn a_token_is_for_one_role_and_a_time_and_can_be_revoked() {
     let mut test = TestState::new(0);
     let token = test.add_token(NodeRole::Agent, false);
