@@ -166,10 +166,10 @@ impl Peers {
                 state.master_name(who.from)
             )));
         }
-        // A master is known by its key once that is recorded, and by its address before.
-        let is_recorded = remote.key().is_some_and(|key| state.trust.master_with(key).is_some());
-        let error = || address_error(who, address, &self.known, &state).map(PeerRefusal::Reason);
-        if is_recorded { None } else { error() }
+        if remote.master().is_some_and(|(id, _)| is_known_without_address(id, &state)) {
+            return None;
+        }
+        address_error(who, address, &self.known, &state).map(PeerRefusal::Reason)
     }
 
     /// Returns why a master may not join with the addresses that it advertises, if it may not. The leader makes
@@ -369,6 +369,13 @@ pub(super) fn refusal(
     super::address_book::info_error(&who.info).map(PeerRefusal::Reason)
 }
 
+/// Returns whether a master that has proved its number with TLS is heard from any address. A member is known by its key once
+/// that is recorded, and by its address before. Of a master that has joined while this one was away, this one knows neither,
+/// and the two may have to elect a leader together.
+fn is_known_without_address(id: MasterId, state: &State) -> bool {
+    state.trust.master_keys.contains_key(&id) || !state.masters.contains_key(&id)
+}
+
 /// Returns why a member is not heard from `address`, or not with the address that it advertises.
 fn address_error(
     who: &PeerIdentity,
@@ -510,6 +517,16 @@ mod tests {
             error(&who, "10.0.0.3").unwrap().contains("not known at 10.0.0.5"),
             "messages to it are sent there"
         );
+    }
+
+    #[test]
+    fn with_tls_only_a_member_without_a_recorded_key_is_known_by_its_address() {
+        let (mut state, _) = group();
+        for id in [2, 3] {
+            state.masters.insert(MasterId(id), Arc::new(fixture::entry(id, "m")));
+        }
+        Arc::make_mut(&mut state.trust).master_keys.insert(MasterId(2), spec::ids::KeyId([2; 16]));
+        assert_eq!([2, 3, 6].map(|id| is_known_without_address(MasterId(id), &state)), [true, false, true]);
     }
 
     #[test]
