@@ -141,7 +141,7 @@ impl MasterDialer {
             (Err(error), _) if is_unknown_master(&error) => {
                 return Err(io::Error::other(
                     "the master has a CA that this agent does not know: if its cluster was restored with other or older keys, \
-                     start the agent with a new --token",
+                     or the agent has missed more than four `clusterctl ca rotate`, start the agent with a new --token",
                 ));
             }
             (dialed, _) => dialed?.0,

@@ -9,8 +9,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use identity::request::ClusterKeys;
-use identity::{AuthorityRecord, CertificateAuthority, ClusterKey, IdentityError};
+use identity::{CertificateAuthority, ClusterKey, IdentityError};
 use serde_json::json;
+use spec::ids::KeyId;
 use spec::protocol::{Fence, epoch_first_term, next_epoch_term};
 use spec::time::Timestamp;
 use system::files;
@@ -51,8 +52,16 @@ pub enum RecoveryError {
     )]
     NoKeys,
     /// The keys are those of another CA.
-    #[error("these are the keys of another CA than that of the backup: use a later file, or --new-ca")]
-    OtherKeys,
+    #[error(
+        "these are the keys of the CA {given}, and the backup has the CA {needed}: use the file that was exported for that CA or \
+         for one of the four after it, or --new-ca, with which all secrets are lost"
+    )]
+    OtherKeys {
+        /// The CA of the keys.
+        given: KeyId,
+        /// The CA of the backup.
+        needed: KeyId,
+    },
 }
 
 impl From<IdentityError> for RecoveryError {
@@ -77,13 +86,15 @@ impl RestoredKeys {
     fn apply(self, trust: &mut TrustStore) -> Result<Option<ClusterKeys>, RecoveryError> {
         let of_backup = trust.authority.as_ref();
         // The CA may have been replaced after the backup.
-        let is_other = |known: &AuthorityRecord| {
-            of_backup.is_some_and(|authority| known.key != authority.key && !known.follows(authority))
-        };
+        if let (Self::Known(ClusterKeys { authority: given, .. }), Some(needed)) = (&self, of_backup)
+            && given.key != needed.key
+            && !given.follows(needed)
+        {
+            return Err(RecoveryError::OtherKeys { given: given.key, needed: needed.key });
+        }
         let keys = match self {
             Self::Nothing if of_backup.is_some() => return Err(RecoveryError::NoKeys),
             Self::Nothing => return Ok(None),
-            Self::Known(keys) if is_other(&keys.authority) => return Err(RecoveryError::OtherKeys),
             Self::Known(keys) => keys,
             Self::New => {
                 // The tokens name the earlier CA.
@@ -258,7 +269,6 @@ impl RaftStateMachine for RecoveryMachine {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::KeyId;
 
     use super::*;
     use crate::membership::fixture::entry;
@@ -341,7 +351,7 @@ mod tests {
         let missing = restored_authority(&own, RestoredKeys::Nothing);
         assert!(matches!(missing, Err(RecoveryError::NoKeys)), "{missing:?}");
         let wrong = restored_authority(&own, RestoredKeys::Known(other));
-        assert!(matches!(wrong, Err(RecoveryError::OtherKeys)), "{wrong:?}");
+        assert!(matches!(wrong, Err(RecoveryError::OtherKeys { .. })), "{wrong:?}");
 
         // The CA was replaced after the backup, and after the keys were saved.
         let authority = CertificateAuthority::open(own.authority.clone(), &own.cluster_key).unwrap();
@@ -350,6 +360,6 @@ mod tests {
         let restored = restored_authority(&own, RestoredKeys::Known(later.clone())).unwrap();
         assert_eq!(restored, later.authority.key);
         let too_early = restored_authority(&later, RestoredKeys::Known(own));
-        assert!(matches!(too_early, Err(RecoveryError::OtherKeys)), "{too_early:?}");
+        assert!(matches!(too_early, Err(RecoveryError::OtherKeys { .. })), "{too_early:?}");
     }
 }

@@ -1,13 +1,22 @@
 //! `clusterctl ca`: the CA of the cluster.
 
+use std::time::Duration;
+
 use anyhow::bail;
 use reqwest::Method;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::http::MasterClient;
 use super::table::{print_json, text};
 use crate::args::{CaVerb, Output};
 use crate::terminal;
+
+/// Time for which `ca rotate` waits until all masters have the new CA. Those that run need about two seconds.
+const ROTATION_WAIT: Duration = Duration::from_secs(10);
+const ROTATION_POLL: Duration = Duration::from_millis(200);
+/// Number of agents that a warning names.
+const NAMED_MAX: usize = 10;
 
 /// Runs a verb below `ca` that talks to a master.
 pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::Result<()> {
@@ -17,7 +26,10 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
         CaVerb::Rotate => (Method::POST, "/v1/ca/rotate"),
         CaVerb::ExportKey { .. } | CaVerb::Trust { .. } => bail!("this verb does not talk to a leader"),
     };
-    let authority = master.call(method.clone(), path, None).await?;
+    let mut authority = master.call(method.clone(), path, None).await?;
+    if matches!(verb, CaVerb::Rotate) {
+        authority = finish_rotation(master, authority).await;
+    }
     if output == Output::Json {
         return print_json(&authority);
     }
@@ -31,6 +43,41 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
         );
     }
     Ok(())
+}
+
+/// Waits until all masters have the new CA on their disks, where `ca export-key` reads it, and warns of machines that have not
+/// got it. Returns the latest answer about the CA. The rotation is done, so no failed request is an error.
+async fn finish_rotation(master: &MasterClient, mut authority: Value) -> Value {
+    // Agents that are connected now reconnect soon, for their new certificates.
+    let agents = master.get("/v2/agents").await.unwrap_or_default();
+    let is_rotating = |authority: &Value| authority["previousCertificate"].is_string();
+    let deadline = Instant::now() + ROTATION_WAIT;
+    while is_rotating(&authority) && Instant::now() < deadline {
+        tokio::time::sleep(ROTATION_POLL).await;
+        authority = master.get("/v1/ca").await.unwrap_or(authority);
+    }
+    if is_rotating(&authority) {
+        terminal::print_error(
+            "warning: a master still has the CA before this one; `clusterctl masters` shows which one is away. Export the key on \
+             another one",
+        );
+    }
+    absent_agents(&agents).as_deref().into_iter().for_each(terminal::print_error);
+    authority
+}
+
+/// Returns a warning if agents are away, and so do not learn of a new CA.
+fn absent_agents(listed: &Value) -> Option<String> {
+    let agents = listed["agents"].as_array()?.iter();
+    let absent: Vec<&Value> = agents.filter(|agent| agent["presence"] != "connected").collect();
+    let names: Vec<String> = absent.iter().take(NAMED_MAX).map(|agent| text(&agent["hostname"])).collect();
+    let more = if absent.len() > NAMED_MAX { " and more in `clusterctl agents`" } else { "" };
+    (!absent.is_empty()).then(|| {
+        format!(
+            "warning: agents that are away obey the holder of the old CA until they reach these masters again: {}{more}",
+            names.join(", ")
+        )
+    })
 }
 
 /// Returns the certificate of the CA. While masters still have certificates of the CA before it, the certificate of the former CA
@@ -56,6 +103,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_rotation_names_the_agents_that_are_away() {
+        let agent = |host: &str, presence: &str| json!({"hostname": host, "presence": presence});
+        assert_eq!(absent_agents(&json!({"agents": [agent("a", "connected")]})), None);
+        let agents = json!({"agents": [agent("a", "connected"), agent("b", "lost")]});
+        assert!(absent_agents(&agents).is_some_and(|warning| warning.ends_with("again: b")));
+    }
 
     #[test]
     fn both_cas_are_printed_while_masters_use_both() {

@@ -93,10 +93,13 @@ pub fn export_keys(file: &Path, dir: &Path) -> anyhow::Result<()> {
     if file.exists() {
         bail!("{} exists: choose another name", file.display());
     }
-    certificates::export_keys(dir, file)?;
+    let authority = certificates::export_keys(dir, file)?;
     println!(
         "{}: the keys of the cluster. Keep the file apart from the backups: who has it can join as a master",
         file.display()
+    );
+    println!(
+        "fingerprint {authority}; if `clusterctl ca show` prints another one, this master has an earlier CA"
     );
     Ok(())
 }

@@ -98,7 +98,12 @@ fn a_cluster_with_tls_serves_its_user_and_no_stranger() {
     cluster.run(remote, &["apps"]).expect_exit(1, &[], &["requires an access token", "clusterctl login"]);
 
     // Who trusts the earlier CA trusts the one that it has certified.
-    cluster.run(local, &["ca", "rotate"]).expect_exit(0, &["fingerprint ", "clusterctl ca export-key"], &[]);
+    let rotated = cluster.run(local, &["ca", "rotate"]).expect_exit(0, &["clusterctl ca export-key"], &[]);
+    // A script exports the key at once.
+    let [file, data] =
+        ["key.pem", "c/master"].map(|name| cluster.dir.path().join(name).display().to_string());
+    let fingerprint = rotated.out.lines().next().filter(|line| line.starts_with("fingerprint ")).unwrap();
+    cluster.run(local, &["ca", "export-key", &file, "--data-dir", &data]).expect_exit(0, &[fingerprint], &[]);
     cluster.run(remote, &["apps"]).expect_exit(1, &[], &["requires an access token"]);
     let rotated = wait_until("all masters have certificates of the new CA", || {
         let authority = cluster.run(local, &["ca", "show", "-o", "json"]).json();

@@ -74,7 +74,8 @@ pub fn admission_error(
         )),
         FenceCheck::StaleEpoch => refused(format!(
             "the agent has obeyed epoch {} of the cluster, this master is of epoch {}: the cluster was restored or \
-             recovered meanwhile. If it goes on without this master, stop this master and empty its --data-dir. {}",
+             recovered meanwhile. If it goes on without this master, stop this master and empty its --data-dir. If only \
+             this agent has followed another master, revoke it: `clusterctl agents revoke HOST`. {}",
             obeyed.epoch(),
             leader.epoch(),
             later_epoch_advice(obeyed)

@@ -99,11 +99,13 @@ pub fn stored_mode(dir: &Path) -> Result<Option<TlsMode>, KeysError> {
     Ok(read(dir)?.map(|keys| keys.mode))
 }
 
-/// Writes the keys of the cluster, which the master in `dir` has, to a new file that only this user can read.
-pub fn export_keys(dir: &Path, file: &Path) -> Result<(), KeysError> {
+/// Writes the keys of the cluster, which the master in `dir` has, to a new file that only this user can read. Returns the
+/// id of their CA.
+pub fn export_keys(dir: &Path, file: &Path) -> Result<KeyId, KeysError> {
     let keys = read(dir)?.ok_or_else(|| KeysError::NoKeys(dir.to_owned()))?;
     let written = key_file::write(file, EXPORT_LABEL, &keys.cluster);
-    written.map_err(|source| KeysError::File { path: file.to_owned(), source })
+    written.map_err(|source| KeysError::File { path: file.to_owned(), source })?;
+    Ok(keys.cluster.authority.key)
 }
 
 /// Reads a file of [`export_keys`].
