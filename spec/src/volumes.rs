@@ -79,8 +79,16 @@ impl App {
 
     /// Returns the resources of a task and of its persistent volumes.
     pub fn resources_with_volumes(&self) -> Resources {
-        let sizes = self.persistent_volumes().map(|(_, volume)| volume.size);
-        let disk_mib = sizes.fold(0, u64::saturating_add);
-        self.resources().plus(&Resources { disk_mib, ..Resources::default() })
+        let volumes = self.container.as_ref().map_or(&[][..], |container| &container.volumes);
+        self.resources().plus(&resources_of_volumes(volumes))
     }
+}
+
+/// Returns the disk that the persistent ones of these volumes reserve.
+pub fn resources_of_volumes(volumes: &[Volume]) -> Resources {
+    let sizes = volumes.iter().map(|volume| match volume {
+        Volume::Persistent { persistent, .. } => persistent.size,
+        _ => 0,
+    });
+    Resources { disk_mib: sizes.fold(0, u64::saturating_add), ..Resources::default() }
 }

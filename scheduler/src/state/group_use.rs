@@ -17,16 +17,36 @@ pub(super) fn use_of_instances(instances: u32, each: &Resources) -> Use {
     (instances, each.zip(&Resources::default(), |one, _| one.saturating_mul(instances)))
 }
 
-/// Returns what all instances of an app use, as masters of a feature level count it.
-pub(super) fn use_of_app(app: &App, level: FeatureLevel) -> Use {
-    use_with_memory(app, level.counts_actual_use())
+/// What masters count in the limits of groups. Each way includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Counting {
+    /// What tasks reserve, and one run of each job.
+    Reserved,
+    /// The memory that `resourceLimits` lets tasks use, and all active runs.
+    ActualUse,
+    /// The size of persistent volumes.
+    WithVolumes,
 }
 
-/// Returns what all instances of an app use. Their memory is what they reserve, or as much as `resourceLimits` lets them use.
-fn use_with_memory(app: &App, up_to_limit: bool) -> Use {
-    let mut each = app.resources();
+impl Counting {
+    const ALL: [Self; 3] = [Self::Reserved, Self::ActualUse, Self::WithVolumes];
+
+    /// Returns how masters of a feature level count.
+    pub(super) fn at_level(level: FeatureLevel) -> Self {
+        match (level.counts_actual_use(), level.counts_persistent_volumes()) {
+            (_, true) => Self::WithVolumes,
+            (true, false) => Self::ActualUse,
+            (false, false) => Self::Reserved,
+        }
+    }
+}
+
+/// Returns what all instances of an app use.
+pub(super) fn use_of_app(app: &App, counting: Counting) -> Use {
+    let mut each =
+        if counting >= Counting::WithVolumes { app.resources_with_volumes() } else { app.resources() };
     let has_limit = app.resource_limits.as_ref().is_some_and(|limits| limits.mem.is_some());
-    if has_limit && up_to_limit {
+    if has_limit && counting >= Counting::ActualUse {
         let limit = app.memory_limit().map_or(UNLIMITED, |mib| mib.ceil() as u64);
         each.mem_mib = each.mem_mib.max(limit);
     }
@@ -34,25 +54,25 @@ fn use_with_memory(app: &App, up_to_limit: bool) -> Use {
 }
 
 /// What the apps and jobs of a group use together, or one of them alone: tasks, CPU, memory, disk and GPUs. It is counted in
-/// two ways: as masters do that do not know `counts_actual_use`, and as the other masters do. Sums are exact, because what an
+/// each way of [`Counting`], since the feature level may change. Sums are exact, because what an
 /// app has used is subtracted again, and one app alone may use as much as a `u64` holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct GroupUse([[u128; 5]; 2]);
+pub struct GroupUse([[u128; 5]; Counting::ALL.len()]);
 
 impl GroupUse {
-    fn of(uses: [Use; 2]) -> Self {
-        Self(uses.map(|(tasks, Resources { cpus_milli, mem_mib, disk_mib, gpus })| {
+    fn of(count: impl FnMut(Counting) -> Use) -> Self {
+        Self(Counting::ALL.map(count).map(|(tasks, Resources { cpus_milli, mem_mib, disk_mib, gpus })| {
             [tasks, cpus_milli, mem_mib, disk_mib, gpus].map(u128::from)
         }))
     }
 
     fn of_app(app: &App) -> Self {
-        Self::of([false, true].map(|up_to_limit| use_with_memory(app, up_to_limit)))
+        Self::of(|counting| use_of_app(app, counting))
     }
 
     /// Returns the sums as masters of a feature level count them.
     pub(super) fn at_level(&self, level: FeatureLevel) -> Use {
-        let sums = self.0[usize::from(level.counts_actual_use())];
+        let sums = self.0[Counting::at_level(level) as usize];
         let [tasks, cpus_milli, mem_mib, disk_mib, gpus] =
             sums.map(|sum| u64::try_from(sum).unwrap_or(u64::MAX));
         (tasks, Resources { cpus_milli, mem_mib, disk_mib, gpus })
@@ -63,7 +83,7 @@ impl State {
     /// Updates the sums of the groups around an app that is created, changed or removed.
     pub(super) fn index_use(&mut self, before: Option<&App>, after: Option<&App>) {
         // Most changes of an app concern something else.
-        let amounts = |app: &App| (app.instances, app.cpus, app.mem, app.disk, app.gpus);
+        let amounts = |app: &App| (app.instances, app.resources_with_volumes());
         if let (Some(before), Some(after)) = (before, after)
             && amounts(before) == amounts(after)
             && before.resource_limits == after.resource_limits
@@ -78,7 +98,10 @@ impl State {
 
     /// Updates the sums of the groups around a job after the job or its runs have changed.
     pub(super) fn index_job_use(&mut self, id: &JobId) {
-        let is = self.jobs.get(id).map(|entry| GroupUse::of(self.uses_of_job(&entry.job, None)));
+        let is = self
+            .jobs
+            .get(id)
+            .map(|entry| GroupUse::of(|counting| self.count_job(&entry.job, None, counting)));
         let was = match is {
             Some(is) => self.job_use.insert(id.clone(), is),
             None => self.job_use.remove(id),

@@ -3,17 +3,18 @@
 //!
 //! All of this happens when a change is applied, and not before, since only then is it known what it changes.
 
-use spec::app::{App, message_without_values};
+use spec::app::{App, Volume, message_without_values};
 use spec::ids::{AppId, DeploymentId, GroupId, RunId, TaskId};
 use spec::job::{Job, JobDependency};
 use spec::limits::TASK_SECRETS_MAX;
 use spec::policy::{GroupLimits, Policy};
+use spec::volumes::resources_of_volumes;
 use spec::{Resources, Violation, Violations};
 
 use super::ApplyContext;
 use super::deploy::{ChangeKind, PreparedDeploy};
 use crate::mutants::{self, Mutant};
-use crate::state::group_use::{Use, use_of_app, use_of_instances};
+use crate::state::group_use::{Counting, Use, use_of_app, use_of_instances};
 use crate::state::{
     AccessCommand, AccessRefusal, AuditEntry, ClientCommand, Command, Deploy, Deployment, GroupCommand,
     JobCommand, Outcome, RefusalReason, Requester, Run, State, secret_group,
@@ -213,15 +214,24 @@ fn definitions_of(job: &Job) -> Vec<App> {
 }
 
 /// Returns what one run of a job uses. Its definitions are not built, since a change may count thousands of jobs.
-fn use_of_run(job: &Job) -> Use {
+fn use_of_run(job: &Job, counting: Counting) -> Use {
     let run = &job.run;
+    let with_volumes = |each: Resources, volumes: &[Volume]| match counting >= Counting::WithVolumes {
+        true => each.plus(&resources_of_volumes(volumes)),
+        false => each,
+    };
     if job.roles.is_empty() {
-        return use_of_instances(1, &Resources::from_document(run.cpus, run.mem, run.disk, run.gpus));
+        let each = Resources::from_document(run.cpus, run.mem, run.disk, run.gpus);
+        return use_of_instances(1, &with_volumes(each, &run.volumes));
     }
     total(job.roles.iter().map(|role| {
         let (cpus, mem) = (role.cpus.unwrap_or(run.cpus), role.mem.unwrap_or(run.mem));
         let (disk, gpus) = (role.disk.unwrap_or(run.disk), role.gpus.unwrap_or(run.gpus));
-        use_of_instances(role.instances, &Resources::from_document(cpus, mem, disk, gpus))
+        let volumes = role.volumes.as_ref().unwrap_or(&run.volumes);
+        use_of_instances(
+            role.instances,
+            &with_volumes(Resources::from_document(cpus, mem, disk, gpus), volumes),
+        )
     }))
 }
 
@@ -319,9 +329,13 @@ impl State {
         group.contains(path) && (group.as_str() != path || self.feature_level().judges_ids_of_groups())
     }
 
+    fn counting(&self) -> Counting {
+        Counting::at_level(self.feature_level())
+    }
+
     /// Returns what all instances of an app use.
     fn use_of(&self, app: &App) -> Use {
-        use_of_app(app, self.feature_level())
+        use_of_app(app, self.counting())
     }
 
     /// Returns what a definition uses that its policy forbids, or that does not exist. `path` is that of its app or job.
@@ -385,7 +399,7 @@ impl State {
         let (path, after, before) =
             (job.id.path(), self.use_of_job(job, Some(run)), self.use_of_job(job, None));
         // The only run of a job begins in any case, also if it has an earlier definition that uses more.
-        if after == larger(before, use_of_run(run)) {
+        if after == larger(before, use_of_run(run, self.counting())) {
             return None;
         }
         let exceeded = self.exceeded_limits(&[(path.as_str(), after, before)], None).into_iter().next();
@@ -469,20 +483,23 @@ impl State {
 
     /// Returns what a job uses, with the `next` run.
     fn use_of_job(&self, job: &Job, next: Option<&Job>) -> Use {
-        self.uses_of_job(job, next)[usize::from(self.feature_level().counts_actual_use())]
+        self.count_job(job, next, self.counting())
     }
 
-    /// Returns what a job uses, first as masters count that do not know `counts_actual_use`: one run of its definition. The
-    /// others count its active runs and the `next` one, but not less than one run of its definition, so that it can always start
-    /// one. Runs that wait for a limit do not count.
-    pub(in crate::state) fn uses_of_job(&self, job: &Job, next: Option<&Job>) -> [Use; 2] {
+    /// Returns what a job uses: its active runs and the `next` one, but not less than one run of its definition, so that it can
+    /// always start one. Runs that wait for a limit do not count.
+    pub(in crate::state) fn count_job(&self, job: &Job, next: Option<&Job>, counting: Counting) -> Use {
+        let use_of_run = |run: &Job| use_of_run(run, counting);
         let one_run = use_of_run(job);
+        if counting == Counting::Reserved {
+            return one_run;
+        }
         let active = self.runs_of(&job.id).filter(|run| run.is_limited()).map(|run| &*run.job);
         // Runs with roles have tasks one after the other.
         let (gangs, others): (Vec<&Job>, Vec<&Job>) =
             active.chain(next).partition(|run| !run.roles.is_empty());
         let gang = gangs.into_iter().map(use_of_run).fold(Use::default(), larger);
-        [one_run, larger(one_run, total(others.into_iter().map(use_of_run).chain([gang])))]
+        larger(one_run, total(others.into_iter().map(use_of_run).chain([gang])))
     }
 
     /// Returns what all apps and jobs of a group use.

@@ -339,6 +339,24 @@ fn an_app_or_a_job_with_the_id_of_a_group_has_its_policy_and_counts_in_its_limit
     }
 }
 
+#[test]
+fn persistent_volumes_count_in_the_limit_for_the_disk() {
+    // Masters of level 14 leave them out, and all must agree.
+    for (master, refused) in [(None, &["/"][..]), (Some("0.3.0+level.14"), &[])] {
+        let mut test = TestState::new(0);
+        test.add_master(master);
+        test.set_policy("/", Policy::default(), GroupLimits { disk: Some(25.0), ..GroupLimits::default() });
+        // Each instance has 1 MiB and a volume of 10.
+        let db = |instances: u32| vec![super::resident::with(json!({"disk": 1, "instances": instances}))];
+        test.settle(db(2));
+        let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
+        let roles = json!({"roles": [{"name": "worker"}]});
+        let job = job("train", roles, json!({"disk": 1, "volumes": [volume]}));
+        assert_eq!(refused_fields(test.run(Command::Job(JobCommand::Create { job }))), refused, "{master:?}");
+        assert_eq!(refused_fields(test.deploy(db(3))), refused, "{master:?}");
+    }
+}
+
 /// Without it they may fill the disk, and counted as 0.
 #[test]
 fn apps_and_jobs_name_their_disk_where_a_group_limits_it() {
