@@ -2,6 +2,9 @@
 //!
 //! An agent gets its certificate with a join token when it first connects. It renews it after half of its time, or when a
 //! master says that it is outdated; for that its key is enough. Simulated agents of one process share a certificate.
+//!
+//! A token names a CA, and it usually stays in the settings. The agent trusts that CA only until it has reached its masters with
+//! this token in its settings: a master that is thrown out later still has the key of that CA.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -9,6 +12,7 @@ use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +34,9 @@ use crate::options::AgentOptions;
 /// The file in the data directory of an agent.
 const CERTIFICATE_FILE: &str = "certificate.pem";
 const LABEL: &str = "GANTRY AGENT KEY AND CERTIFICATE";
+/// Next to it: the id of the last token with which the agent has reached its masters.
+const USED_TOKEN_FILE: &str = "used-token.pem";
+const USED_TOKEN_LABEL: &str = "GANTRY USED TOKEN ID";
 /// Time between two checks whether the certificate is to be renewed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Attempts to connect: with the present certificate and, if the master does not accept that, with a new one.
@@ -55,6 +62,8 @@ struct CurrentCertificate {
 pub(crate) struct MasterDialer {
     mode: TlsMode,
     token: Option<JoinToken>,
+    /// Whether [`USED_TOKEN_FILE`] names `token`.
+    is_token_used: AtomicBool,
     path: PathBuf,
     current: Mutex<Option<Arc<CurrentCertificate>>>,
     /// Locked while a master is asked for a certificate.
@@ -92,9 +101,14 @@ impl MasterDialer {
             None => TlsMode::Off,
         };
         let current = stored.map(prepare).transpose().map_err(io_error(&path))?;
+        let used_path = options.data_dir.join(USED_TOKEN_FILE);
+        let used: Option<String> =
+            key_file::read(&used_path, USED_TOKEN_LABEL).map_err(io_error(&used_path))?;
+        let is_token_used = options.join_token.as_ref().is_some_and(|token| used.as_ref() == Some(&token.id));
         Ok(Self {
             mode: options.tls.unwrap_or(by_default),
             token: options.join_token.clone(),
+            is_token_used: is_token_used.into(),
             path,
             current: Mutex::new(current),
             requesting: tokio::sync::Mutex::new(()),
@@ -135,7 +149,11 @@ impl MasterDialer {
         let dialing = NodeStream::dial(|| TcpStream::connect(master), current.config.clone(), is_optional);
         let mut stream = match (dialing.await, token) {
             // The cluster was restored with a new CA, and this token names it.
-            (Err(error), Some(token)) if is_unknown_master(&error) && current.is_of_other_ca(token) => {
+            (Err(error), Some(token))
+                if is_unknown_master(&error)
+                    && current.is_of_other_ca(token)
+                    && !self.is_token_used.load(Ordering::Relaxed) =>
+            {
                 return Ok(Err(join_request(token)));
             }
             (Err(error), _) if is_unknown_master(&error) => {
@@ -146,7 +164,9 @@ impl MasterDialer {
             }
             (dialed, _) => dialed?.0,
         };
-        match (stream.receive_status().await?, token) {
+        let status = stream.receive_status().await?;
+        self.record_used_token();
+        match (status, token) {
             (CertificateStatus::Valid, _) => Ok(Ok(stream)),
             (CertificateStatus::Outdated, _) => Ok(Err(CertificateRequest::Renew)),
             (CertificateStatus::Unknown, Some(token)) => Ok(Err(join_request(token))),
@@ -154,6 +174,20 @@ impl MasterDialer {
                 "the master does not know this agent's certificate: if it was revoked, the agent joins again with an \
                  empty --data-dir and a new --token",
             )),
+        }
+    }
+
+    /// Records that the agent has reached its masters, so that the CA of its token counts no more.
+    fn record_used_token(&self) {
+        let Some(token) = &self.token else { return };
+        if self.is_token_used.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        // Agents work on a full disk, too.
+        if let Err(error) =
+            key_file::write(&self.path.with_file_name(USED_TOKEN_FILE), USED_TOKEN_LABEL, &token.id)
+        {
+            warn!(%error, "cannot remember that --token was used: leave it out at the next start");
         }
     }
 
@@ -205,7 +239,7 @@ impl MasterDialer {
         };
         let config = match (request, known) {
             (CertificateRequest::Renew, Some(known)) => known.config.clone(),
-            _ => self.joining_config(&key)?,
+            _ => self.joining_config(&key, known.map(Arc::as_ref))?,
         };
         let issued = match request::ask(master, &config, request).await? {
             CertificateReply::Certificate(issued) => issued,
@@ -223,10 +257,18 @@ impl MasterDialer {
         Ok(())
     }
 
-    /// Returns the settings of an agent that trusts the masters of its token.
-    fn joining_config(&self, key: &NodeKey) -> io::Result<Arc<ClientConfig>> {
+    /// Returns the settings of an agent that joins. It trusts the CA of its token, or that of the certificate `known` once
+    /// the token is used.
+    fn joining_config(
+        &self,
+        key: &NodeKey,
+        known: Option<&CurrentCertificate>,
+    ) -> io::Result<Arc<ClientConfig>> {
         let authority = self.token.as_ref().map(|token| token.authority);
-        let masters = TrustedMasters { authority, ..TrustedMasters::default() };
+        let masters = match known.filter(|_| self.is_token_used.load(Ordering::Relaxed)) {
+            Some(known) => TrustedMasters::certified_by(known.stored.issued.root.clone()),
+            None => TrustedMasters { authority, ..TrustedMasters::default() },
+        };
         let credentials = Credentials::self_signed(key).map_err(io::Error::other)?;
         credentials.client_config(masters).map_err(io::Error::other)
     }
@@ -258,9 +300,54 @@ impl CurrentCertificate {
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
-    use identity::{CertificateAuthority, ClusterKey, NodeName};
+    use identity::{CertificateAuthority, ClusterKey, NodeName, NodeRole};
+    use tokio::net::TcpListener;
 
     use super::*;
+
+    /// Starts a server with a master's certificate of this CA. It calls each certificate valid, and then closes the connection.
+    async fn master_of(authority: &CertificateAuthority) -> SocketAddr {
+        let key = NodeKey::generate();
+        let issued = authority.issue(&key.public_key(), NodeName::Master(1), &[], clock::now()).unwrap();
+        let config = Credentials::new(&key, &issued).server_config().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((tcp, _)) = listener.accept().await {
+                if let Ok((mut stream, _)) = NodeStream::accept(tcp, config.clone()).await {
+                    let _ = stream.send_status(CertificateStatus::Valid).await;
+                }
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_used_token_leads_to_no_master_with_an_earlier_ca() {
+        let (dir, cluster_key) = (tempfile::tempdir().unwrap(), ClusterKey::generate());
+        let earlier = CertificateAuthority::generate(&cluster_key).unwrap();
+        let (current, key) = (earlier.successor(&cluster_key).unwrap(), NodeKey::generate());
+        let issued = current.issue(&key.public_key(), NodeName::Agent, &[], clock::now()).unwrap();
+        let stored = StoredCertificate { key: key.to_pkcs8(), issued, mode: TlsMode::Require };
+        key_file::write(&dir.path().join(CERTIFICATE_FILE), LABEL, &stored).unwrap();
+        let (own, removed) = (master_of(&current).await, master_of(&earlier).await);
+        let start = |token: &JoinToken| {
+            let options =
+                AgentOptions::new(Vec::new(), dir.path().to_owned(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+            MasterDialer::open(&AgentOptions { join_token: Some(token.clone()), ..options }).unwrap()
+        };
+        // Otherwise the agent asks it for a certificate, and gets no answer.
+        let refuses_removed = async |dialer: &MasterDialer| {
+            let error = dialer.connect(removed).await.err().expect("no session");
+            error.to_string().contains("a CA that this agent does not know")
+        };
+        let [used, new] = [0, 1].map(|_| JoinToken::generate(NodeRole::Agent, earlier.record().key));
+        let dialer = start(&used);
+        assert!(dialer.connect(own).await.is_ok());
+        assert!(refuses_removed(&dialer).await);
+        assert!(refuses_removed(&start(&used)).await, "after a restart");
+        assert!(!refuses_removed(&start(&new)).await, "the cluster was restored with the earlier CA");
+    }
 
     #[test]
     fn an_agent_remembers_the_mode_with_which_it_was_last_started() {

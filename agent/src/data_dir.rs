@@ -6,6 +6,7 @@
 //! identity.json        durable: written to a temporary file, synced, renamed
 //! agents.json          in place of identity.json, the ids of all hollow agents of the process
 //! certificate.pem      key and certificate of the agent, if its cluster uses TLS
+//! used-token.pem       id of the last join token with which it has reached its masters
 //! images.json          the Docker images that the agent has pulled
 //! users.json           the users of commands that may not run as root
 //! leader-contact.json  when the agent last had a leader, if it has tasks with `stopAfterSeconds`
