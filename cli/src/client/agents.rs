@@ -81,7 +81,7 @@ pub fn mebibytes(bytes: &Value) -> String {
 }
 
 /// Returns `connected`, `silent 12s` or `lost`. An agent that is silent is declared lost later.
-fn connection(agent: &Value) -> String {
+pub(super) fn connection(agent: &Value) -> String {
     let presence = text(&agent["presence"]);
     match agent["silentSeconds"].as_u64() {
         Some(seconds) if presence == "connected" => format!("silent {seconds}s"),

@@ -7,6 +7,7 @@ use reqwest::Method;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::agents::connection;
 use super::http::MasterClient;
 use super::table::{print_json, text};
 use crate::args::{CaVerb, Output};
@@ -58,8 +59,8 @@ async fn finish_rotation(master: &MasterClient, mut authority: Value) -> Value {
     }
     if is_rotating(&authority) {
         terminal::print_error(
-            "warning: a master still has the CA before this one; `clusterctl masters` shows which one is away. Export the key on \
-             another one",
+            "warning: a master still has the CA before this one; `clusterctl masters` shows which one is away. It trusts the \
+             old CA and masters that were removed meanwhile until it is back. Export the key on another one",
         );
     }
     absent_agents(&agents).as_deref().into_iter().for_each(terminal::print_error);
@@ -69,7 +70,7 @@ async fn finish_rotation(master: &MasterClient, mut authority: Value) -> Value {
 /// Returns a warning if agents are away, and so do not learn of a new CA.
 fn absent_agents(listed: &Value) -> Option<String> {
     let agents = listed["agents"].as_array()?.iter();
-    let absent: Vec<&Value> = agents.filter(|agent| agent["presence"] != "connected").collect();
+    let absent: Vec<&Value> = agents.filter(|agent| connection(agent) != "connected").collect();
     let names: Vec<String> = absent.iter().take(NAMED_MAX).map(|agent| text(&agent["hostname"])).collect();
     let more = if absent.len() > NAMED_MAX { " and more in `clusterctl agents`" } else { "" };
     (!absent.is_empty()).then(|| {
@@ -108,8 +109,10 @@ mod tests {
     fn a_rotation_names_the_agents_that_are_away() {
         let agent = |host: &str, presence: &str| json!({"hostname": host, "presence": presence});
         assert_eq!(absent_agents(&json!({"agents": [agent("a", "connected")]})), None);
-        let agents = json!({"agents": [agent("a", "connected"), agent("b", "lost")]});
-        assert!(absent_agents(&agents).is_some_and(|warning| warning.ends_with("again: b")));
+        let mut agents =
+            json!({"agents": [agent("a", "connected"), agent("b", "lost"), agent("c", "connected")]});
+        agents["agents"][2]["silentSeconds"] = 3.into();
+        assert!(absent_agents(&agents).is_some_and(|warning| warning.ends_with("again: b, c")));
     }
 
     #[test]
