@@ -147,7 +147,7 @@ impl MasterDialer {
     ) -> io::Result<Result<NodeStream, CertificateRequest>> {
         let is_optional = self.mode == TlsMode::Prefer;
         let dialing = NodeStream::dial(|| TcpStream::connect(master), current.config.clone(), is_optional);
-        let mut stream = match (dialing.await, token) {
+        let (mut stream, chain) = match (dialing.await, token) {
             // The cluster was restored with a new CA, and this token names it.
             (Err(error), Some(token))
                 if is_unknown_master(&error)
@@ -162,11 +162,10 @@ impl MasterDialer {
                      or the agent has missed more than four `clusterctl ca rotate`, start the agent with a new --token",
                 ));
             }
-            (dialed, _) => dialed?.0,
+            (dialed, _) => dialed?,
         };
-        let status = stream.receive_status().await?;
-        self.record_used_token();
-        match (status, token) {
+        self.record_used_token(&chain);
+        match (stream.receive_status().await?, token) {
             (CertificateStatus::Valid, _) => Ok(Ok(stream)),
             (CertificateStatus::Outdated, _) => Ok(Err(CertificateRequest::Renew)),
             (CertificateStatus::Unknown, Some(token)) => Ok(Err(join_request(token))),
@@ -177,9 +176,11 @@ impl MasterDialer {
         }
     }
 
-    /// Records that the agent has reached its masters, so that the CA of its token counts no more.
-    fn record_used_token(&self) {
-        let Some(token) = &self.token else { return };
+    /// Records that the agent has reached a master with these certificates, so that the CA of its token counts no more. A token
+    /// for a CA that they do not name stays unused: the cluster may have been restored with a new one, while old masters run.
+    fn record_used_token(&self, chain: &[CertificateDer<'_>]) {
+        let is_named = |token: &&JoinToken| chain.iter().any(|ca| authority_key(ca) == Some(token.authority));
+        let Some(token) = self.token.as_ref().filter(is_named) else { return };
         if self.is_token_used.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -347,6 +348,11 @@ mod tests {
         assert!(refuses_removed(&dialer).await);
         assert!(refuses_removed(&start(&used)).await, "after a restart");
         assert!(!refuses_removed(&start(&new)).await, "the cluster was restored with the earlier CA");
+
+        let restored = CertificateAuthority::generate(&cluster_key).unwrap();
+        let dialer = start(&JoinToken::generate(NodeRole::Agent, restored.record().key));
+        assert!(dialer.connect(own).await.is_ok());
+        assert!(!dialer.is_token_used.into_inner(), "an old master does not use up the token for a new CA");
     }
 
     #[test]
