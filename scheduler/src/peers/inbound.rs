@@ -116,8 +116,10 @@ impl Peers {
             }
             return connection.writer.reply(&PeerReply::Refused(refusal), version).await;
         }
+        // A recorded key outlasts the CA, so only that of a master at a known address may be recorded.
+        let is_at_known_address = address_error(&who, address, &self.known, &self.cluster.state()).is_none();
         self.addresses.record(from, who.info);
-        if let Some(key) = connection.remote.certified_key() {
+        if let Some(key) = connection.remote.certified_key().filter(|_| is_at_known_address) {
             self.cluster.tls.on_master(from, key);
         }
         let welcome = PeerReply::Welcome { id: self.local.id, info: self.info.clone() };
@@ -166,7 +168,8 @@ impl Peers {
                 state.master_name(who.from)
             )));
         }
-        if remote.master().is_some_and(|(id, _)| is_known_without_address(id, &state)) {
+        let leader = status.borrow().leader;
+        if remote.master().is_some_and(|(id, _)| is_known_without_address(id, leader, &state)) {
             return None;
         }
         address_error(who, address, &self.known, &state).map(PeerRefusal::Reason)
@@ -371,9 +374,10 @@ pub(super) fn refusal(
 
 /// Returns whether a master that has proved its number with TLS is heard from any address. A member is known by its key once
 /// that is recorded, and by its address before. Of a master that has joined while this one was away, this one knows neither,
-/// and the two may have to elect a leader together.
-fn is_known_without_address(id: MasterId, state: &State) -> bool {
-    state.trust.master_keys.contains_key(&id) || !state.masters.contains_key(&id)
+/// and the two may have to elect a leader together. So that one is heard unless another master is the `leader`.
+fn is_known_without_address(id: MasterId, leader: Option<u64>, state: &State) -> bool {
+    let may_be_needed = !state.masters.contains_key(&id) && leader.is_none_or(|leader| leader == id.0);
+    state.trust.master_keys.contains_key(&id) || may_be_needed
 }
 
 /// Returns why a member is not heard from `address`, or not with the address that it advertises.
@@ -520,13 +524,16 @@ mod tests {
     }
 
     #[test]
-    fn with_tls_only_a_member_without_a_recorded_key_is_known_by_its_address() {
+    fn with_tls_a_master_that_has_joined_meanwhile_is_heard_unless_another_one_leads() {
         let (mut state, _) = group();
         for id in [2, 3] {
             state.masters.insert(MasterId(id), Arc::new(fixture::entry(id, "m")));
         }
         Arc::make_mut(&mut state.trust).master_keys.insert(MasterId(2), spec::ids::KeyId([2; 16]));
-        assert_eq!([2, 3, 6].map(|id| is_known_without_address(MasterId(id), &state)), [true, false, true]);
+        for (leader, is_new_one_heard) in [(None, true), (Some(6), true), (Some(2), false)] {
+            let known = [2, 3, 6].map(|id| is_known_without_address(MasterId(id), leader, &state));
+            assert_eq!(known, [true, false, is_new_one_heard], "{leader:?}");
+        }
     }
 
     #[test]
