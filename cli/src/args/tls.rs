@@ -41,7 +41,7 @@ pub enum CaVerb {
     /// Replace the CA by a new one. Masters and agents get new certificates by themselves.
     #[command(
         after_help = "Example:\n  clusterctl ca rotate\n\nDo it after a master was removed whose disk may be in wrong \
-                            hands. Join tokens that were not used yet go on working, for four rotations."
+                            hands. All join tokens end: create new ones for machines that join later."
     )]
     Rotate,
     /// Save the keys of the cluster, which no backup contains. Works on the files of a master.

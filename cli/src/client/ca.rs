@@ -35,6 +35,9 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
         return print_json(&authority);
     }
     terminal::print(&format!("fingerprint {}", text(&authority["fingerprint"])));
+    if matches!(verb, CaVerb::Rotate) {
+        terminal::print("all join tokens have ended: `clusterctl token create ROLE` makes new ones");
+    }
     if method == Method::GET {
         // A certificate has no control characters, and keeps its lines.
         certificates(&authority).lines().for_each(terminal::print);
@@ -50,7 +53,7 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
 /// got it. Returns the latest answer about the CA. The rotation is done, so no failed request is an error.
 async fn finish_rotation(master: &MasterClient, mut authority: Value) -> Value {
     // Agents that are connected now reconnect soon, for their new certificates.
-    let agents = master.get("/v2/agents").await.unwrap_or_default();
+    let agents = master.get("/v2/agents").await;
     let is_rotating = |authority: &Value| authority["previousCertificate"].is_string();
     let deadline = Instant::now() + ROTATION_WAIT;
     while is_rotating(&authority) && Instant::now() < deadline {
@@ -63,7 +66,15 @@ async fn finish_rotation(master: &MasterClient, mut authority: Value) -> Value {
              old CA and masters that were removed meanwhile until it is back. Export the key on another one",
         );
     }
-    absent_agents(&agents).as_deref().into_iter().for_each(terminal::print_error);
+    let unread = |_| {
+        Some(
+            "warning: look for agents that are away and still have the old CA: `clusterctl agents`"
+                .to_owned(),
+        )
+    };
+    if let Some(warning) = agents.map_or_else(unread, |agents| absent_agents(&agents)) {
+        terminal::print_error(&warning);
+    }
     authority
 }
 

@@ -53,7 +53,7 @@ impl FeatureLevel {
     /// Lets apps with persistent volumes change `disk` where their group limits it.
     pub const LEVEL_14: Self = Self(14);
     /// Applies the policy and the limits of a group to an app or a job with its id, counts persistent volumes in limits, and ends
-    /// used join tokens with their CA.
+    /// join tokens with their CA.
     pub const LEVEL_15: Self = Self(15);
     /// The newest level that this version reads.
     pub const NEWEST: Self = Self::LEVEL_15;
@@ -354,13 +354,12 @@ rules! {
 
     LEVEL_15 {
         /// The policy and the limits of the group `/shop` also hold for the app `/shop` and the job `shop`, which a token for that
-        /// group may create. At earlier levels only those of the groups around it hold.
+        /// group may create. At earlier levels only the policy holds, and only for the job.
         pub(crate) fn judges_ids_of_groups;
         /// Limits of groups count the size of persistent volumes as disk. At earlier levels they count only `disk`.
         pub(crate) fn counts_persistent_volumes;
-        /// A new CA removes the join tokens for one node that were used. At earlier levels that node may use its token again
-        /// until it expires, and gets the new CA.
-        pub(crate) fn removes_used_tokens;
+        /// A new CA removes all join tokens. At earlier levels they work until they expire, and lead to the new CA.
+        pub(crate) fn ends_tokens_with_their_ca;
     }
 }
 

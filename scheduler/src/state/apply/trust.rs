@@ -18,10 +18,10 @@ impl ApplyContext<'_> {
                 // The answer to the first attempt may have been lost.
                 if current == replaces {
                     self.trust_mut().authority = Some(authority);
-                    // A node may use its token again, in case the answer was lost. One that was thrown out must not get
-                    // the new CA that way.
-                    if self.state.feature_level().removes_used_tokens() {
-                        self.trust_mut().tokens.retain(|_, token| token.used_by.is_none());
+                    // A master that was thrown out could use its own token again. And other tokens name the old CA, so new
+                    // nodes would show them to it.
+                    if replaces.is_some() && self.state.feature_level().ends_tokens_with_their_ca() {
+                        self.trust_mut().tokens.clear();
                     }
                 } else if current != Some(authority.key) {
                     return Err(TrustRefusal::AuthorityExists.into());

@@ -61,8 +61,8 @@ fn a_ca_is_replaced_only_by_name() {
 }
 
 #[test]
-fn a_used_token_ends_with_its_ca() {
-    // Masters of level 14 keep it, and all must agree.
+fn tokens_end_with_their_ca() {
+    // Masters of level 14 keep them, and all must agree.
     for (master, is_kept) in [(None, false), (Some("0.3.0+level.14"), true)] {
         let mut test = TestState::new(0);
         test.add_master(master);
@@ -72,7 +72,7 @@ fn a_used_token_ends_with_its_ca() {
         assert_eq!(test.check_token(&used, NodeRole::Master, 1), Ok(()), "the answer may have been lost");
         test.run(set_authority(key(9), Some(CA)));
         assert_eq!(test.check_token(&used, NodeRole::Master, 1).is_ok(), is_kept, "{master:?}");
-        assert_eq!(test.check_token(&unused, NodeRole::Master, 2), Ok(()));
+        assert_eq!(test.check_token(&unused, NodeRole::Master, 2).is_ok(), is_kept, "{master:?}");
     }
 }
 
