@@ -20,12 +20,13 @@ use identity::request::{self, CertificateReply, CertificateRequest};
 use identity::stream::{CertificateStatus, is_without_tls};
 use identity::tls::{authority_key, is_unknown_master};
 use identity::{
-    CertificateDer, ClientConfig, Credentials, IssuedCertificate, JoinToken, NodeKey, NodeStream, TlsMode,
-    TrustedMasters, key_file,
+    CertificateDer, ClientConfig, Credentials, IssuedCertificate, JoinToken, NodeKey, NodeStream,
+    PresentedCertificate, TlsMode, TrustedMasters, key_file,
 };
 use serde::{Deserialize, Serialize};
 use system::clock;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::data_dir::{DiskError, io_error};
@@ -41,6 +42,11 @@ const USED_TOKEN_LABEL: &str = "GANTRY USED TOKEN ID";
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Attempts to connect: with the present certificate and, if the master does not accept that, with a new one.
 const ATTEMPTS: usize = 2;
+/// Time for a master that has closed a session to say whether it has a new CA. The search for the leader waits meanwhile.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for that master to issue a certificate then, and the pause between two requests. It needs up to a second to use a new CA.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
+const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// The content of [`CERTIFICATE_FILE`].
 #[derive(Clone, Serialize, Deserialize)]
@@ -66,6 +72,8 @@ pub(crate) struct MasterDialer {
     is_token_used: AtomicBool,
     path: PathBuf,
     current: Mutex<Option<Arc<CurrentCertificate>>>,
+    /// The master that has closed a session, until the next attempt to connect.
+    closed_by: Mutex<Option<SocketAddr>>,
     /// Locked while a master is asked for a certificate.
     requesting: tokio::sync::Mutex<()>,
 }
@@ -111,6 +119,7 @@ impl MasterDialer {
             is_token_used: is_token_used.into(),
             path,
             current: Mutex::new(current),
+            closed_by: Mutex::new(None),
             requesting: tokio::sync::Mutex::new(()),
         })
     }
@@ -164,9 +173,11 @@ impl MasterDialer {
             }
             (dialed, _) => dialed?,
         };
-        self.record_used_token(&chain);
         match (stream.receive_status().await?, token) {
-            (CertificateStatus::Valid, _) => Ok(Ok(stream)),
+            (CertificateStatus::Valid, _) => {
+                self.record_used_token(&chain);
+                Ok(Ok(stream))
+            }
             (CertificateStatus::Outdated, _) => Ok(Err(CertificateRequest::Renew)),
             (CertificateStatus::Unknown, Some(token)) => Ok(Err(join_request(token))),
             (CertificateStatus::Unknown, None) => Err(io::Error::other(
@@ -176,14 +187,43 @@ impl MasterDialer {
         }
     }
 
-    /// Records that the agent has reached a master with these certificates, so that the CA of its token counts no more. A token
-    /// for a CA that they do not name stays unused: the cluster may have been restored with a new one, while old masters run.
+    /// Takes note that a master has closed a session, for [`Self::renew_after_closed_session`].
+    pub(crate) fn on_session_closed(&self, master: SocketAddr) {
+        *self.closed_by.lock().unwrap_or_else(PoisonError::into_inner) = Some(master);
+    }
+
+    /// Renews the certificate at the master that has closed the last session, if that one has a new CA. A leader closes the
+    /// sessions at a rotation. An agent that asked other masters first could reach one that was removed and has the old CA.
+    pub(crate) async fn renew_after_closed_session(&self) {
+        let closed_by = self.closed_by.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let (Some(master), Some(current)) = (closed_by, self.current().filter(|_| self.mode != TlsMode::Off))
+        else {
+            return;
+        };
+        let status = timeout(STATUS_TIMEOUT, self.connect_with(&current, master, &None)).await;
+        let Ok(Ok(Err(renewal))) = status else { return };
+        let renewing = async {
+            while self.update(Some(&current), master, &renewal).await.is_err() {
+                tokio::time::sleep(RENEWAL_PAUSE).await;
+            }
+        };
+        if timeout(RENEWAL_TIMEOUT, renewing).await.is_err() {
+            warn!(%master, "certificate not renewed after the session has ended; trying the other masters");
+        }
+    }
+
+    /// Records that a master with these certificates has accepted the agent, so that the CA of its token counts no more. The token
+    /// stays unused unless they lead to its CA: the cluster may have a newer one, while old masters still answer.
     fn record_used_token(&self, chain: &[CertificateDer<'_>]) {
-        let is_named = |token: &&JoinToken| chain.iter().any(|ca| authority_key(ca) == Some(token.authority));
-        let Some(token) = self.token.as_ref().filter(is_named) else { return };
-        if self.is_token_used.swap(true, Ordering::Relaxed) {
+        let Some(token) = self.token.as_ref().filter(|_| !self.is_token_used.load(Ordering::Relaxed)) else {
+            return;
+        };
+        let root = chain.iter().find(|root| authority_key(root) == Some(token.authority));
+        let read = root.and_then(|root| PresentedCertificate::read(chain, root));
+        if read.is_none_or(|read| read.certified.is_none()) {
             return;
         }
+        self.is_token_used.store(true, Ordering::Relaxed);
         // Agents work on a full disk, too.
         if let Err(error) =
             key_file::write(&self.path.with_file_name(USED_TOKEN_FILE), USED_TOKEN_LABEL, &token.id)
@@ -302,6 +342,7 @@ mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
     use identity::{CertificateAuthority, ClusterKey, NodeName, NodeRole};
+    use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -353,6 +394,55 @@ mod tests {
         let dialer = start(&JoinToken::generate(NodeRole::Agent, restored.record().key));
         assert!(dialer.connect(own).await.is_ok());
         assert!(!dialer.is_token_used.into_inner(), "an old master does not use up the token for a new CA");
+
+        // The certificate of a CA is public.
+        let dialer = start(&JoinToken::generate(NodeRole::Agent, restored.record().key));
+        let mut chain =
+            current.issue(&key.public_key(), NodeName::Master(1), &[], clock::now()).unwrap().chain;
+        chain.push(restored.record().certificate.clone());
+        dialer.record_used_token(&chain.into_iter().map(CertificateDer::from).collect::<Vec<_>>());
+        assert!(!dialer.is_token_used.into_inner(), "nor one that sends the new CA along");
+    }
+
+    #[tokio::test]
+    async fn an_agent_gets_the_new_ca_from_the_master_that_has_closed_its_session() {
+        let (dir, cluster_key, key) =
+            (tempfile::tempdir().unwrap(), ClusterKey::generate(), NodeKey::generate());
+        let earlier = CertificateAuthority::generate(&cluster_key).unwrap();
+        let current = earlier.successor(&cluster_key).unwrap();
+        let issue =
+            |ca: &CertificateAuthority, name| ca.issue(&key.public_key(), name, &[], clock::now()).unwrap();
+        let stored = StoredCertificate {
+            key: key.to_pkcs8(),
+            issued: issue(&earlier, NodeName::Agent),
+            mode: TlsMode::Require,
+        };
+        key_file::write(&dir.path().join(CERTIFICATE_FILE), LABEL, &stored).unwrap();
+        let options = AgentOptions::new(Vec::new(), dir.path().to_owned(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let dialer = MasterDialer::open(&options).unwrap();
+        let removed = master_of(&earlier).await;
+        assert!(dialer.connect(removed).await.is_ok());
+
+        let config = Credentials::new(&key, &issue(&current, NodeName::Master(1))).server_config().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // The last one comes first.
+        let mut replies = vec![
+            CertificateReply::Certificate(issue(&current, NodeName::Agent)),
+            CertificateReply::TryAgain("this master does not have the current CA yet".to_owned()),
+        ];
+        dialer.on_session_closed(listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((tcp, _)) = listener.accept().await {
+                let (mut stream, _) = NodeStream::accept(tcp, config.clone()).await.unwrap();
+                stream.send_status(CertificateStatus::Outdated).await.unwrap();
+                if stream.read_exact(&mut [0; request::MAGIC.len()]).await.is_ok() {
+                    request::read_message::<CertificateRequest>(&mut stream).await.unwrap();
+                    request::write_message(&mut stream, &replies.pop().unwrap()).await.unwrap();
+                }
+            }
+        });
+        dialer.renew_after_closed_session().await;
+        assert!(dialer.connect(removed).await.is_err());
     }
 
     #[test]

@@ -249,31 +249,40 @@ async fn run_connection(
 ) -> EndReason {
     tokio::time::sleep(attempt.pause).await;
     let slot = shared.session_slot().await;
+    // Boxed, since the task of the connection would keep the memory of a TLS handshake.
+    Box::pin(shared.dialer.renew_after_closed_session()).await;
     let (sink, source) = connect(shared, attempt.master, attempt.timeout).await?.split();
     let _ = into_agent.send(ConnectionEvent::Connected).await;
     let Some(hello) = queue.next().await else { return Ok(MasterConnectionError::Closed) };
     let heartbeat = Mutex::new(Heartbeat::new(PROCESS_START.elapsed(), attempt.timeout));
     contact.on_connected(clock::since_boot());
     let observers = Observers { into_agent: &into_agent, heartbeat: &heartbeat, contact };
-    tokio::select! {
+    let mut is_open = false;
+    let ended = tokio::select! {
         // Receiving comes first, so that a message that has arrived is counted before a timeout is checked.
         biased;
-        ended = receive_loop(source, slot, observers) => ended,
+        ended = receive_loop(source, slot, &mut is_open, observers) => ended,
         ended = send_loop(sink, hello, queue, observers) => ended,
         never = shared.dialer.keep_renewed(attempt.master) => match never {},
+    };
+    if is_open && !matches!(ended, Err(MasterConnectionError::Silent(_))) {
+        shared.dialer.on_session_closed(attempt.master);
     }
+    ended
 }
 
 fn lock(heartbeat: &Mutex<Heartbeat>) -> MutexGuard<'_, Heartbeat> {
     heartbeat.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Passes the messages of the master on. Sets `is_open` when the master accepts the agent.
 async fn receive_loop(
     mut source: SplitStream<Frames>,
     mut slot: SessionSlot,
+    is_open: &mut bool,
     Observers { into_agent, heartbeat, contact }: Observers<'_>,
 ) -> EndReason {
-    let (mut has_received, mut is_open) = (false, false);
+    let mut has_received = false;
     while let Some(frame) = source.next().await {
         has_received = true;
         let message = decode(&frame?, slot.definitions())?;
@@ -281,9 +290,9 @@ async fn receive_loop(
         if let MasterMessage::Welcome(welcome) = &message {
             info!(agent = %welcome.agent_id, cluster = %welcome.cluster_id, "registered with the leader");
             slot.on_session_open();
-            is_open = true;
+            *is_open = true;
         }
-        if is_open {
+        if *is_open {
             contact.on_receive();
         }
         let is_heartbeat = matches!(message, MasterMessage::Heartbeat);
