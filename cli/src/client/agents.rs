@@ -140,20 +140,19 @@ async fn find(master: &MasterClient, name: &str) -> anyhow::Result<Value> {
 }
 
 fn choose<'a>(agents: &'a [Value], name: &str) -> anyhow::Result<&'a Value> {
-    if let Some(agent) = agents.iter().find(|agent| agent["id"] == name) {
-        return Ok(agent);
-    }
-    let by_short_id = agents.iter().find(|agent| short_agent(&text(&agent["id"])) == name);
+    let has_id =
+        |agent: &&Value| agent["id"].as_str().is_some_and(|id| id == name || short_agent(id) == name);
     let named: Vec<&Value> = agents.iter().filter(|agent| agent["hostname"] == name).collect();
-    match (by_short_id, &named[..]) {
+    match (agents.iter().find(has_id), &named[..]) {
         (None, []) => bail!("there is no agent {name}; `clusterctl agents` lists them"),
         (Some(agent), []) | (None, &[agent]) => Ok(agent),
         (Some(agent), &[same]) if agent == same => Ok(agent),
         // An agent chooses its host name, and could have another agent thrown out in its place.
         (Some(agent), _) => bail!(
-            "{name} is the id of the agent on {} and the host name of {}. Give the id of one; the first is {}",
+            "{name} is the id of the agent on {} and the host name of {}. Give the id of one; the first is {} or {}",
             text(&agent["hostname"]),
             ids(&named),
+            short_agent(&text(&agent["id"])),
             text(&agent["id"])
         ),
         (None, _) => bail!("several agents have the host name {name}. Give the id of one: {}", ids(&named)),
@@ -303,9 +302,14 @@ mod tests {
             id("n2").unwrap_err().ends_with("Give the id of one: S1 (lost), S2 (silent 9s), S3 (connected)")
         );
         assert!(id("n3").unwrap_err().contains("there is no agent n3"));
-        let agents = [agent("c-S0", "n1"), agent("c-S1", "S0")];
-        let ambiguous = choose(&agents, "S0").unwrap_err().to_string();
-        assert!(ambiguous.contains("host name of S1") && ambiguous.ends_with("c-S0"), "{ambiguous}");
+        for taken in ["S0", "c-S0"] {
+            let agents = [agent("c-S0", "n1"), agent("c-S1", taken)];
+            let ambiguous = choose(&agents, taken).unwrap_err().to_string();
+            assert!(
+                ambiguous.contains("host name of S1") && ambiguous.ends_with("S0 or c-S0"),
+                "{ambiguous}"
+            );
+        }
     }
 
     #[test]
