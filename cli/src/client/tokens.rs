@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use identity::{AccessToken, JoinToken};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json as value};
 
@@ -21,11 +22,12 @@ pub async fn run(master: &MasterClient, output: Output, verb: TokenVerb) -> anyh
         TokenVerb::Create(args) => create(master, output, &args).await,
         TokenVerb::List => list(master, output).await,
         TokenVerb::Revoke { token } => {
+            let token = name_of(token)?;
             remove(master, &token).await?;
             print_done(output, &format!("token {token} is worth nothing any more"))
         }
         TokenVerb::Rotate { id } => {
-            let tokens = master.get("/v1/join-tokens").await?;
+            let (id, tokens) = (name_of(id)?, master.get("/v1/join-tokens").await?);
             let known = tokens["tokens"].as_array().into_iter().flatten().find(|token| token["id"] == *id);
             let known = known.with_context(|| {
                 format!("there is no token {id} for machines; `clusterctl token list` shows them")
@@ -41,6 +43,16 @@ pub async fn run(master: &MasterClient, output: Output, verb: TokenVerb) -> anyh
             print_done(output, &format!("requests without an access token are {state}"))
         }
     }
+}
+
+/// Returns the id or the name by which the masters know a token. A person may give the token itself, which must not get into the
+/// path of a request: the audit log keeps that.
+fn name_of(given: String) -> anyhow::Result<String> {
+    ensure!(
+        given.parse::<AccessToken>().is_err(),
+        "this is an access token itself, and it is still valid: give its name, which `clusterctl token list` shows"
+    );
+    Ok(given.parse::<JoinToken>().map_or(given, |token| token.id))
 }
 
 async fn create(master: &MasterClient, output: Output, args: &CreateTokenArgs) -> anyhow::Result<()> {
@@ -112,4 +124,17 @@ async fn list(master: &MasterClient, output: Output) -> anyhow::Result<()> {
         terminal::print("requests without a token are accepted; `clusterctl token require` changes that");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_whole_token_is_not_sent_as_its_name() {
+        let token = JoinToken::generate(identity::NodeRole::Agent, spec::ids::KeyId([1; 16]));
+        assert_eq!(name_of(token.to_string()).unwrap(), token.id);
+        assert_eq!(name_of("ann".to_owned()).unwrap(), "ann");
+        assert!(name_of(AccessToken::generate().to_string()).is_err());
+    }
 }
