@@ -54,7 +54,7 @@ pub(super) fn use_of_app(app: &App, counting: Counting) -> Use {
 }
 
 /// What the apps and jobs of a group use together, or one of them alone: tasks, CPU, memory, disk and GPUs. It is counted in
-/// each way of [`Counting`], since the feature level may change. Sums are exact, because what an
+/// each way of `Counting`, since the feature level may change. Sums are exact, because what an
 /// app has used is subtracted again, and one app alone may use as much as a `u64` holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupUse([[u128; 5]; Counting::ALL.len()]);
