@@ -13,7 +13,7 @@ use super::table::{print_json, text};
 use crate::args::{CaVerb, Output};
 use crate::terminal;
 
-/// Time for which `ca rotate` waits until all masters have the new CA. Those that run need about two seconds.
+/// Time for which `ca rotate` waits until all masters have the new CA. Each master looks for one once a second.
 const ROTATION_WAIT: Duration = Duration::from_secs(10);
 const ROTATION_POLL: Duration = Duration::from_millis(200);
 /// Number of agents that a warning names.
@@ -36,7 +36,10 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
     }
     terminal::print(&format!("fingerprint {}", text(&authority["fingerprint"])));
     if matches!(verb, CaVerb::Rotate) {
-        terminal::print("all join tokens have ended: `clusterctl token create ROLE` makes new ones");
+        // Masters keep them until all of them have feature level 15.
+        terminal::print(
+            "join tokens end with their CA: revoke those that `clusterctl token list` still shows",
+        );
     }
     if method == Method::GET {
         // A certificate has no control characters, and keeps its lines.
