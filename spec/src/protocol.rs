@@ -65,7 +65,7 @@ pub use fence::{Fence, FenceCheck, epoch_first_term, next_epoch_term};
 pub use rights::{TaskRights, TaskSecret};
 
 /// Version of this protocol.
-pub const VERSION: u16 = 8;
+pub const VERSION: u16 = 9;
 /// Oldest version of an agent that masters accept.
 pub const VERSION_MIN: u16 = 1;
 /// First bytes of a connection, so that other protocols are detected before anything is decoded.

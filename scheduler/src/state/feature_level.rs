@@ -55,8 +55,10 @@ impl FeatureLevel {
     /// Applies the policy and the limits of a group to an app or a job with its id, counts persistent volumes in limits, and ends
     /// join tokens with their CA.
     pub const LEVEL_15: Self = Self(15);
+    /// All that version 0.4 adds.
+    pub const LEVEL_16: Self = Self(16);
     /// The newest level that this version reads.
-    pub const NEWEST: Self = Self::LEVEL_15;
+    pub const NEWEST: Self = Self::LEVEL_16;
 
     /// Returns the level with this number, if this version reads it.
     pub(super) fn from_number(number: u16) -> Option<Self> {
@@ -360,6 +362,11 @@ rules! {
         pub(crate) fn counts_persistent_volumes;
         /// A new CA removes all join tokens. At earlier levels they work until they expire, and lead to the new CA.
         pub(crate) fn ends_tokens_with_their_ca;
+    }
+
+    LEVEL_16 {
+        /// A version of an app records the image that its first task ran, and later tasks get the same one.
+        pub(crate) fn pins_images;
     }
 }
 
