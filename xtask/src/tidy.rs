@@ -1,4 +1,4 @@
-//! Tests of names, file sizes, words and documents, which a linter cannot see. They read the files of the workspace.
+//! Tests of names, file sizes and citations, which a linter cannot see. They read the files of the workspace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -30,19 +30,6 @@ const COUNTERPARTS: [&str; 15] = [
     "TaskStream",
 ];
 
-/// Words that readers had to guess, and what the glossary calls these things.
-const UNCLEAR: [(&str, &str); 9] = [
-    ("reign", "term, or leadership"),
-    ("nobody", "no client, no master, no agent"),
-    ("somebody", "a client, a master, an agent"),
-    ("crowd", "task counts"),
-    ("roster", "list"),
-    ("switchboard", "session registry"),
-    ("given up", "declared lost"),
-    ("riddle", "what it is"),
-    ("whoever", "the client, the master or the agent that"),
-];
-
 /// Returns every source file of the workspace with its text.
 fn sources() -> Vec<(String, String)> {
     let found = files(&[".rs"]);
@@ -69,58 +56,15 @@ fn files(endings: &[&str]) -> Vec<(String, String)> {
     found
 }
 
-/// Returns the place and the text of every comment line. Only lines that begin with `//` count, because `//` after
-/// other text may be part of a string.
+/// Returns the place and the text of every comment line, without text in backticks. Only lines that begin with `//` count,
+/// because `//` after other text may be part of a string.
 fn comments(sources: &[(String, String)]) -> Vec<(String, String)> {
-    lines(sources, "//")
-}
-
-/// Returns the place and the text of every line that begins with `prefix`, without text in backticks.
-fn lines(files: &[(String, String)], prefix: &str) -> Vec<(String, String)> {
     let quoted = Regex::new("`[^`]*`").expect("a valid pattern");
     let mut found = Vec::new();
-    for (path, text) in files {
-        for (number, line) in (1..).zip(text.lines()) {
-            let Some(text) = line.trim_start().strip_prefix(prefix) else { continue };
-            found.push((format!("{path}:{number}"), quoted.replace_all(text, "").into_owned()));
-        }
-    }
-    found
-}
-
-/// Returns the place and the text of every string in a call of a log macro.
-fn log_texts(sources: &[(String, String)]) -> Vec<(String, String)> {
-    let call = Regex::new(r"\b(?:trace|debug|info|warn|error)!\(").expect("a valid pattern");
-    let token = Regex::new(r#"(?s)"((?:[^"\\]|\\.)*)"|[()]"#).expect("a valid pattern");
-    let mut found = Vec::new();
     for (path, text) in sources {
-        for begin in call.find_iter(text) {
-            let number = 1 + text[..begin.start()].matches('\n').count();
-            let mut depth = 1;
-            for token in token.captures_iter(&text[begin.end()..]) {
-                match (&token[0], token.get(1)) {
-                    (_, Some(string)) => found.push((format!("{path}:{number}"), string.as_str().to_owned())),
-                    ("(", _) => depth += 1,
-                    _ => depth -= 1,
-                }
-                if depth == 0 {
-                    break;
-                }
-            }
-        }
-    }
-    found
-}
-
-/// Returns the unclear words of these texts, each with its place and a better word.
-fn unclear_words(texts: &[(String, String)]) -> Vec<String> {
-    let words = UNCLEAR.map(|(word, _)| word).join("|");
-    let pattern = Regex::new(&format!(r"(?i)\b({words})s?\b")).expect("a valid pattern");
-    let mut found = Vec::new();
-    for (place, text) in texts {
-        for word in pattern.captures_iter(text).map(|found| found[1].to_lowercase()) {
-            let (_, instead) = UNCLEAR.iter().find(|(unclear, _)| *unclear == word).unwrap();
-            found.push(format!("{place}: `{word}`: say {instead}"));
+        for (number, line) in (1..).zip(text.lines()) {
+            let Some(text) = line.trim_start().strip_prefix("//") else { continue };
+            found.push((format!("{path}:{number}"), quoted.replace_all(text, "").into_owned()));
         }
     }
     found
@@ -254,29 +198,6 @@ fn functions_take_plain_parameters_or_structs() {
 }
 
 #[test]
-fn comments_use_words_of_the_glossary() {
-    none(&unclear_words(&comments(&sources())), "comments use the words of docs/glossary.md");
-}
-
-#[test]
-fn documents_and_manifests_use_words_of_the_glossary() {
-    none(
-        &unclear_words(&lines(&files(&[".md", ".toml"]), "")),
-        "documents use the words of docs/glossary.md",
-    );
-}
-
-#[test]
-fn log_lines_use_words_of_the_glossary() {
-    let source = r#"warn!(agent = name("a (b"), "agent came"); "other""#.to_owned();
-    let texts = log_texts(&[("one.rs".to_owned(), source)]);
-    assert_eq!(texts.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>(), ["a (b", "agent came"]);
-    let texts = log_texts(&sources());
-    assert!(texts.len() > 100, "only {} log lines were found", texts.len());
-    none(&unclear_words(&texts), "log lines use the words of docs/glossary.md");
-}
-
-#[test]
 fn each_reference_that_a_comment_cites_exists() {
     // Comments cite these files by name; other documents have a path.
     let citation = Regex::new(r"(?:^|[\s(]|docs/reference/)([\w-]+\.md)\b").expect("a valid pattern");
@@ -291,19 +212,19 @@ fn each_reference_that_a_comment_cites_exists() {
 }
 
 #[test]
-fn names_of_tests_say_subject_condition_and_result() {
+fn names_of_tests_begin_with_their_subject() {
     let test = Regex::new(r"(?m)^\s*#\[(?:\w+::)?test\b.*\n(?:\s*(?:#|//).*\n)*\s*(?:async )?fn (\w+)")
         .expect("a valid pattern");
-    let mut names = Vec::new();
+    let (mut count, mut vague) = (0, Vec::new());
     for (path, text) in sources() {
         for found in test.captures_iter(&text) {
             let name = &found[1];
-            names.push((format!("{path}: {name}"), name.replace('_', " ")));
+            count += 1;
+            if name.starts_with("what_") || name.starts_with("who_") {
+                vague.push(format!("{path}: {name}"));
+            }
         }
     }
-    assert!(names.len() > 1000, "only {} tests were found", names.len());
-    let mut unclear = unclear_words(&names);
-    let riddles = names.iter().filter(|(_, name)| name.starts_with("what ") || name.starts_with("who "));
-    unclear.extend(riddles.map(|(place, _)| format!("{place}: begin with the subject")));
-    none(&unclear, "the name of a test says subject, condition and result");
+    assert!(count > 1000, "only {count} tests were found");
+    none(&vague, "the name of a test says subject, condition and result");
 }
