@@ -32,7 +32,7 @@ struct DockerConfig {
     creds_store: String,
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 struct AuthEntry {
     auth: String,
@@ -52,8 +52,33 @@ struct HelperAnswer {
 
 /// The directory of Docker's client configuration.
 pub(super) fn config_dir() -> Option<PathBuf> {
-    let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".docker"));
-    std::env::var_os("DOCKER_CONFIG").filter(|dir| !dir.is_empty()).map(PathBuf::from).or_else(home)
+    path_in("DOCKER_CONFIG").or_else(|| Some(home_dir()?.join(".docker")))
+}
+
+fn path_in(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+/// The home directory of the agent's user. systemd sets `HOME` only in units with `User=`. The standard library's fallback
+/// calls `getpwuid_r`, which would load NSS modules into this static program.
+fn home_dir() -> Option<PathBuf> {
+    let uid = rustix::process::geteuid().as_raw();
+    path_in("HOME").or_else(|| home_in_passwd(&std::fs::read_to_string("/etc/passwd").ok()?, uid))
+}
+
+fn home_in_passwd(passwd: &str, uid: u32) -> Option<PathBuf> {
+    passwd.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+        [_, _, id, _, _, home, ..] if id.parse() == Ok(uid) && !home.is_empty() => Some(home.into()),
+        _ => None,
+    })
+}
+
+/// The key under which `docker login` stores the credentials for a registry (`None`: Docker Hub).
+fn server_of(registry: Option<&str>) -> &str {
+    match registry {
+        None | Some("docker.io" | "index.docker.io") => HUB,
+        Some(registry) => registry,
+    }
 }
 
 /// Finds the credentials for a registry (`None`: Docker Hub). If that fails, the error is logged and the pull
@@ -74,7 +99,7 @@ pub(super) async fn find(config: Option<&Path>, registry: Option<&str>) -> Optio
             tracing::warn!(path = %path.display(), line = error.line(), "registry credentials are not valid JSON")
         })
         .ok()?;
-    let server = registry.unwrap_or(HUB);
+    let server = server_of(registry);
     match config.helper(server) {
         Some(helper) => ask(helper, server)
             .await
@@ -102,7 +127,7 @@ pub(super) fn in_sandbox(sandbox: &Path, registry: Option<&str>) -> Option<Docke
         let auths = serde_json::from_slice(&read(OLD_CONFIG_FILE)?).ok()?;
         Some(DockerConfig { auths, ..DockerConfig::default() })
     };
-    let server = registry.unwrap_or(HUB);
+    let server = server_of(registry);
     new.and_then(|config| config.stored(server)).or_else(|| old()?.stored(server))
 }
 
@@ -114,16 +139,16 @@ async fn read(path: &Path) -> std::io::Result<Vec<u8>> {
 
 impl DockerConfig {
     fn helper(&self, server: &str) -> Option<&str> {
-        let named = self.cred_helpers.iter().find(|(key, _)| host_of(key) == host_of(server));
-        named
-            .map(|(_, helper)| helper)
+        best_match(self.cred_helpers.iter(), server)
             .or(Some(&self.creds_store))
             .map(String::as_str)
             .filter(|name| !name.is_empty())
     }
 
     fn stored(&self, server: &str) -> Option<DockerCredentials> {
-        let (_, entry) = self.auths.iter().find(|(key, _)| host_of(key) == host_of(server))?;
+        // An empty entry only marks a login that a credential helper keeps.
+        let filled_entries = self.auths.iter().filter(|(_, entry)| **entry != AuthEntry::default());
+        let entry = best_match(filled_entries, server)?;
         let decoded = STANDARD.decode(&entry.auth).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let (username, password) = match decoded.as_deref().and_then(|text| text.split_once(':')) {
             Some((username, password)) => (username.to_owned(), password.trim_end_matches('\0').to_owned()),
@@ -138,6 +163,13 @@ impl DockerConfig {
             ..DockerCredentials::default()
         })
     }
+}
+
+/// Picks the entry for a server: the exact key, as Docker does, or else the shortest key with the same host. A browser login
+/// also stores OAuth tokens under longer keys (`.../v1/access-token`), which the registry does not accept.
+fn best_match<'a, T>(entries: impl Iterator<Item = (&'a String, &'a T)>, server: &str) -> Option<&'a T> {
+    let same_host = entries.filter(|(key, _)| host_of(key) == host_of(server));
+    same_host.min_by_key(|&(key, _)| (key != server, key.len(), key)).map(|(_, entry)| entry)
 }
 
 fn filled(text: String) -> Option<String> {
@@ -178,6 +210,8 @@ async fn ask(helper: &str, server: &str) -> Result<DockerCredentials, String> {
 async fn run(helper: &str, server: &str) -> std::io::Result<Vec<u8>> {
     let mut child = tokio::process::Command::new(format!("docker-credential-{helper}"))
         .arg("get")
+        // Helpers keep their keys and settings there.
+        .envs(home_dir().map(|home| ("HOME", home)))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
@@ -219,6 +253,47 @@ mod tests {
         assert_eq!(config.stored("reg.example.com:5000").unwrap().identitytoken.as_deref(), Some("tok"));
         assert_eq!(config.stored("plain.example.com").unwrap().username.as_deref(), Some("u"));
         assert_eq!(config.stored("reg.example.com"), None);
+    }
+
+    #[test]
+    fn the_exact_key_wins_over_other_keys_of_the_host() {
+        let keys = [
+            HUB,
+            "https://index.docker.io/v1/access-token",
+            "https://index.docker.io/v1/refresh-token",
+            "docker.io",
+            "reg.example.com",
+            "https://reg.example.com",
+            "https://old.example.com/v1/",
+            "https://old.example.com/v1/token",
+        ];
+        let entry = |key: &str| AuthEntry { username: key.to_owned(), ..AuthEntry::default() };
+        // Each new map has another order.
+        for _ in 0..20 {
+            let mut auths = HashMap::from(keys.map(|key| (key.to_owned(), entry(key))));
+            auths.insert("old.example.com".to_owned(), AuthEntry::default());
+            let cred_helpers = HashMap::from(keys.map(|key| (key.to_owned(), key.to_owned())));
+            let config = DockerConfig { auths, cred_helpers, ..DockerConfig::default() };
+            for (registry, key) in [
+                (None, HUB),
+                (Some("docker.io"), HUB),
+                (Some("index.docker.io"), HUB),
+                (Some("reg.example.com"), "reg.example.com"),
+                (Some("old.example.com"), "https://old.example.com/v1/"),
+            ] {
+                let server = server_of(registry);
+                assert_eq!(config.stored(server).unwrap().username.as_deref(), Some(key), "{registry:?}");
+                assert_eq!(config.helper(server), Some(key), "{registry:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_home_directory_is_read_from_passwd() {
+        let passwd =
+            "# users\nann:x:1000:0::/home/ann:/bin/sh\nroot:x:0:0:root:/root:/bin/sh\nbob:x:7:7:::\n";
+        let homes = [0, 1000, 7, 8].map(|uid| home_in_passwd(passwd, uid));
+        assert_eq!(homes, [Some("/root".into()), Some("/home/ann".into()), None, None]);
     }
 
     #[test]
