@@ -46,28 +46,46 @@ pub enum PullFailure {
     RegistryError,
     /// The registry was not reached, or the connection broke.
     Connection,
+    /// The registry has answered with an error of an unknown kind. Docker's containerd image store drops the status and the
+    /// error code, so this may be a rate limit, a server error or a missing login.
+    Refused,
     /// Anything else, such as an image that does not exist.
     Other,
 }
 
-/// What Docker and registries write for each failure, in lower case.
-const FAILURE_WORDS: [(PullFailure, &[&str]); 4] = [
-    (PullFailure::RateLimit, &["toomanyrequests", "too many requests", "rate limit"]),
+/// What Docker and registries write for each failure, in lower case. The first match counts.
+const FAILURE_WORDS: [(PullFailure, &[&str]); 6] = [
+    (
+        PullFailure::RateLimit,
+        &[
+            "toomanyrequests",
+            "too many requests",
+            "rate limit",
+            "rate exceeded",
+            "limit exceeded",
+            "quota exceeded",
+            "retry-after",
+        ],
+    ),
     (
         PullFailure::Login,
         &[
             "unauthorized",
+            "not authorized",
+            "unauthenticated",
             "authentication required",
+            "authorization failed",
             "no basic auth credentials",
             "forbidden",
             "access denied",
+            "is denied",
             "denied:",
             ": denied",
         ],
     ),
     (
         PullFailure::RegistryError,
-        &["http status: 5", "internal server error", "bad gateway", "service unavailable", "gateway time"],
+        &["internal server error", "bad gateway", "service unavailable", "gateway time"],
     ),
     (
         PullFailure::Connection,
@@ -83,6 +101,11 @@ const FAILURE_WORDS: [(PullFailure, &[&str]); 4] = [
             ": eof",
         ],
     ),
+    (
+        PullFailure::Other,
+        &["not found", "not known", "does not exist", "manifest unknown", "name unknown", "blob unknown"],
+    ),
+    (PullFailure::Refused, &["error from registry:"]),
 ];
 
 impl PullFailure {
@@ -90,12 +113,23 @@ impl PullFailure {
     pub fn of(message: &str) -> Self {
         let message = message.to_ascii_lowercase();
         let has_word = |words: &[&str]| words.iter().any(|word| message.contains(word));
-        FAILURE_WORDS.iter().find(|(_, words)| has_word(words)).map_or(Self::Other, |(failure, _)| *failure)
+        let by_words =
+            || FAILURE_WORDS.iter().find(|(_, words)| has_word(words)).map(|(failure, _)| *failure);
+        message.split(": ").find_map(Self::of_status).or_else(by_words).unwrap_or(Self::Other)
+    }
+
+    /// Reads the cause from a part of a message that starts with an HTTP status, such as `520 Origin Error`.
+    fn of_status(part: &str) -> Option<Self> {
+        match part.split(' ').next()?.parse::<u16>().ok()? {
+            429 => Some(Self::RateLimit),
+            500..=599 => Some(Self::RegistryError),
+            _ => None,
+        }
     }
 
     /// Whether the pull may succeed a little later without help.
     pub fn may_pass(self) -> bool {
-        matches!(self, Self::RateLimit | Self::RegistryError | Self::Connection)
+        matches!(self, Self::RateLimit | Self::RegistryError | Self::Connection | Self::Refused)
     }
 }
 
@@ -131,6 +165,41 @@ mod tests {
             ("invalid reference format", PullFailure::Other),
         ] {
             assert_eq!(PullFailure::of(message), failure, "{message}");
+        }
+    }
+
+    #[test]
+    fn failures_of_the_containerd_image_store_are_told_apart() {
+        let head = "unknown: failed to resolve reference \"reg/web:1\": unexpected status from HEAD request to \
+                    https://reg/v2/web/manifests/1";
+        let registry = "error from registry";
+        for (start, end, failure, is_retried) in [
+            (head, "429 Too Many Requests", PullFailure::RateLimit, true),
+            (head, "429", PullFailure::RateLimit, true),
+            (head, "500 Internal Server Error", PullFailure::RegistryError, true),
+            (head, "522 ", PullFailure::RegistryError, true),
+            (head, "401 Unauthorized", PullFailure::Login, false),
+            (
+                registry,
+                "You have reached your unauthenticated pull rate limit.",
+                PullFailure::RateLimit,
+                true,
+            ),
+            (registry, "Rate exceeded", PullFailure::RateLimit, true),
+            (registry, "retry-after: 1.2ms, allowed: 44000/minute", PullFailure::RateLimit, true),
+            (registry, "slow down", PullFailure::Refused, true),
+            (registry, "unknown error", PullFailure::Refused, true),
+            (registry, "requested access to the resource is denied", PullFailure::Login, false),
+            (registry, "repository name not known to registry", PullFailure::Other, false),
+            (
+                "failed to resolve reference \"reg/web:500\"",
+                "reg/web:500: not found",
+                PullFailure::Other,
+                false,
+            ),
+        ] {
+            let found = PullFailure::of(&format!("cannot pull image reg/web:1: {start}: {end}"));
+            assert_eq!((found, found.may_pass()), (failure, is_retried), "{end}");
         }
     }
 

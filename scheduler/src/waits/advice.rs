@@ -364,6 +364,9 @@ fn for_failed_pull(failure: &TaskFailure) -> String {
             format!("wait until the registry takes pulls again, or log in to it {login}")
         }
         PullFailure::RegistryError => "mend the registry, or wait until it works again".to_owned(),
+        PullFailure::Refused => format!(
+            "wait if the registry's message means a rate limit or an outage; otherwise log in to it {login}"
+        ),
         PullFailure::Connection => format!(
             "let the machines reach the registry, which needs DNS and a network: `docker pull` on {} shows whether they \
              do; or correct the name of the image",
