@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -200,7 +200,7 @@ impl Operations {
             let fetch = || fetch_artifacts(&*runtime, &launch, &disk, &rules, bytes_max);
             with_room(collector.as_ref(), Some(disk.root()), fetch).await?;
             let pull = || runtime.fetch(&launch, &progress);
-            with_room(collector.as_ref(), runtime.storage_dir(), pull).await?;
+            with_room(collector.as_ref(), runtime.storage_dirs().first().map(PathBuf::as_path), pull).await?;
             Ok(AgentEvent::Fetched(launch.task))
         });
         self.spawn(async move { drop(events.send(fetching.await).await) });
@@ -486,7 +486,7 @@ pub(super) async fn measure_machine(
     note: impl FnMut(Duration),
 ) -> MachineCheck {
     let mut dirs = vec![disk.root().to_owned()];
-    dirs.extend(docker.and_then(|docker| docker.storage_dir()).map(Path::to_owned));
+    dirs.extend(docker.into_iter().flat_map(|docker| docker.storage_dirs()).cloned());
     // A disk that hangs blocks a thread, and no event loop.
     let measuring = tokio::task::spawn_blocking(move || MachineCheck {
         docker: None,

@@ -33,7 +33,7 @@ impl AgentLoop {
         self.start_task_stream(stream, None, |sender| async move {
             let pulled = match launch {
                 Ok(launch) => {
-                    let dir = launch.runtime.storage_dir();
+                    let dir = launch.runtime.storage_dirs().first().map(AsRef::as_ref);
                     with_room(launch.collector.as_ref(), dir, || launch.run()).await
                 }
                 Err(error) => Err(error),

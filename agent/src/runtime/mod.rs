@@ -18,7 +18,7 @@ pub mod timed_log;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -297,9 +297,9 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
         Ok(())
     }
 
-    /// The directory that the runtime fills with images and containers, if it has one of its own.
-    fn storage_dir(&self) -> Option<&Path> {
-        None
+    /// The directories that the runtime fills with images and containers, the one with the images first.
+    fn storage_dirs(&self) -> &[PathBuf] {
+        &[]
     }
 
     /// Whether the runtime keeps tasks within the CPU and memory of their apps on this machine.

@@ -1,7 +1,7 @@
 //! Translates errors of the Docker Engine into errors of the runtime.
 
 use std::error::Error as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bollard::errors::Error;
 use spec::port_conflict::taken_text;
@@ -47,10 +47,10 @@ pub(super) fn says_full(error: &RuntimeError) -> bool {
     matches!(error, RuntimeError::Failed(reason) if reason.to_ascii_lowercase().contains(words))
 }
 
-/// Translates an error that [`says_full`], if the disk with the Engine's data is nearly full.
-pub(super) fn with_space(error: RuntimeError, storage_dir: &Path) -> RuntimeError {
+/// Translates an error that [`says_full`], if a disk with the Engine's data is nearly full.
+pub(super) fn with_space(error: RuntimeError, storage_dirs: &[PathBuf]) -> RuntimeError {
     let is_full = |space: DiskSpace| space.pressure(DISK_HEADROOM, true) == DiskPressure::Critical;
-    match DiskSpace::of(storage_dir).is_ok_and(is_full) {
+    match storage_dirs.iter().any(|dir| DiskSpace::of(dir).is_ok_and(is_full)) {
         true => RuntimeError::NoSpace { reason: error.to_string(), bytes: None },
         false => error,
     }
@@ -174,9 +174,9 @@ mod tests {
         let disk = SmallDisk::mount(c"size=1m");
         let failed = || RuntimeError::Failed("exec: \"/no space left on device\": no such file".to_owned());
         assert!(says_full(&failed()) && !says_full(&RuntimeError::Failed("no such image".to_owned())));
-        assert!(!with_space(failed(), disk.path()).is_lack_of_space());
+        assert!(!with_space(failed(), &[disk.path().to_owned()]).is_lack_of_space());
         disk.fill();
-        assert!(with_space(failed(), disk.path()).is_lack_of_space());
+        assert!(with_space(failed(), &[disk.path().to_owned()]).is_lack_of_space());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! Deletes pulled images that no task uses when the disk is short of space. Also parses image references as
 //! far as pulling needs it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -10,24 +10,21 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bollard::auth::DockerCredentials;
-use bollard::models::CreateImageInfo;
+use bollard::models::ImageInspect;
 use bollard::query_parameters::{CreateImageOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptions};
-use futures_util::StreamExt;
 use ring::digest;
 use spec::image_pull::{PullFailure, progress_text, retry_text};
 use system::clock;
 use system::disk_space::DiskSpace;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep};
 
+use super::pull_progress::{self, LastDownload};
 use super::pulled_images::{PulledImage, PulledImages};
-use super::{credentials, errors};
+use super::transport::ApiVersion;
+use super::{credentials, errors, image_store};
 use crate::runtime::{ProgressFn, RuntimeError};
 
-/// Longest time without a progress message before a pull is cancelled; Docker sends several per second.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// Longest duration of a pull, even if it makes progress.
-const PULL_MAX: Duration = Duration::from_secs(3600);
 /// First pause before a failed pull is repeated; doubles each time.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(2);
 /// Time after the first failure in which a pull is repeated. Together with slow attempts it has to stay below the time in which a
@@ -38,10 +35,12 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Images {
     api: bollard::Docker,
+    engine: ApiVersion,
     config: Option<PathBuf>,
     /// By image and login: a login may be wrong, and tasks with another login must not fail because of it.
     pulls: Mutex<HashMap<(String, LoginHash), Weak<Pull>>>,
     pulled: Arc<PulledImages>,
+    last_download: LastDownload,
 }
 
 /// Distinguishes logins without keeping them; `None` is that of the agent.
@@ -94,9 +93,14 @@ impl PullError {
 
 impl Images {
     /// Creates the image store. `config` is the directory of Docker's client configuration.
-    pub(super) fn new(api: bollard::Docker, config: Option<PathBuf>) -> Self {
+    pub(super) fn new(api: bollard::Docker, engine: ApiVersion, config: Option<PathBuf>) -> Self {
         let (pulls, pulled) = (Mutex::new(HashMap::new()), Arc::default());
-        Self { api, config, pulls, pulled }
+        Self { api, engine, config, pulls, pulled, last_download: LastDownload::default() }
+    }
+
+    /// Inspects an image on this machine, see [`image_store::inspect`].
+    pub(super) async fn inspect(&self, image: &str) -> Result<ImageInspect, bollard::errors::Error> {
+        image_store::inspect(&self.engine, image).await
     }
 
     /// Remembers in `file` which images the agent has pulled.
@@ -148,7 +152,7 @@ impl Images {
             false => image.names.iter().map(String::as_str).collect(),
         };
         for name in names {
-            let found = match self.api.inspect_image(name).await {
+            let found = match self.inspect(name).await {
                 Err(error) if errors::is_status(&error, 404) => continue,
                 found => found?,
             };
@@ -167,8 +171,7 @@ impl Images {
             tracing::info!(image = name, "the disk is short of space: deleted an image that no task uses");
         }
         // An image with a further name, which the agent does not know, stays, and so does the list of logins that may use it.
-        let is_gone =
-            matches!(self.api.inspect_image(id).await, Err(error) if errors::is_status(&error, 404));
+        let is_gone = matches!(self.inspect(id).await, Err(error) if errors::is_status(&error, 404));
         if is_gone || !image.is_private() {
             self.pulled.forget(id);
         } else {
@@ -222,7 +225,7 @@ impl Images {
         progress: &ProgressFn,
     ) -> Result<(), RuntimeError> {
         let may_use = |id: String| !self.is_withheld(Some(&id), image, login.as_ref());
-        if registry(image).is_some() || !id_of(&self.api, image).await.is_ok_and(may_use) {
+        if registry(image).is_some() || !id_of(&self.engine, image).await.is_ok_and(may_use) {
             return self.pull(image, login, progress).await;
         }
         let tagged = with_tag(image);
@@ -253,13 +256,15 @@ impl Images {
     fn begin(&self, image: String, login: Option<DockerCredentials>) -> Pull {
         let (report, state) = watch::channel(PullState::Working(progress_text(&image, None)));
         let (api, config, pulled) = (self.api.clone(), self.config.clone(), self.pulled.clone());
+        let (engine, last_download) = (self.engine.clone(), self.last_download.clone());
         let hash = login_hash(login.as_ref());
         tokio::spawn(async move {
             let credentials = match login {
                 None => credentials::find(config.as_deref(), registry(&image)).await,
                 login => login,
             };
-            let result = run_and_record(&api, credentials, &image, hash, &pulled, &report).await;
+            let pulling = run(&api, credentials.clone(), &image, &last_download, &report);
+            let result = run_and_record(pulling, &api, &engine, credentials, &image, hash, &pulled).await;
             let result = result.map_err(|error| PullError::of(&image, error));
             report.send_replace(PullState::Done(result));
         });
@@ -287,26 +292,45 @@ where
     }
 }
 
-/// Pulls an image and records who may use it. `login` is the hash of the app's own login.
-async fn run_and_record(
+/// Pulls an image for as long as a task waits for it.
+async fn run(
     api: &bollard::Docker,
+    credentials: Option<DockerCredentials>,
+    image: &str,
+    last_download: &LastDownload,
+    report: &watch::Sender<PullState>,
+) -> Result<(), RuntimeError> {
+    let options = CreateImageOptionsBuilder::default().from_image(image).build();
+    let events = api.create_image(Some(options), None, credentials);
+    let progress = |text| drop(report.send_replace(PullState::Working(text)));
+    tokio::select! {
+        biased;
+        ended = pull_progress::follow(image, events, last_download, progress) => ended,
+        () = report.closed() => Err(RuntimeError::Failed("no task waits for it any more".to_owned())),
+    }
+}
+
+/// Awaits a pull and records who may use the image. `login` is the hash of the app's own login.
+async fn run_and_record(
+    pulling: impl Future<Output = Result<(), RuntimeError>>,
+    api: &bollard::Docker,
+    engine: &ApiVersion,
     credentials: Option<DockerCredentials>,
     image: &str,
     login: LoginHash,
     pulled: &PulledImages,
-    report: &watch::Sender<PullState>,
 ) -> Result<(), RuntimeError> {
-    let before = id_of(api, image).await;
+    let before = id_of(engine, image).await;
     let is_missing = matches!(&before, Err(error) if errors::is_status(error, 404));
     let before = before.unwrap_or_default();
     // Only the pull itself is cancelled. An image that is complete and not recorded would never be deleted, and all apps could
     // use it.
-    tokio::select! {
-        biased;
-        ended = run(api, credentials.clone(), image, report) => ended?,
-        () = report.closed() => return Err(RuntimeError::Failed("no task waits for it any more".to_owned())),
-    }
-    let Ok(id) = id_of(api, image).await else { return Ok(()) };
+    pulling.await?;
+    let id = id_of(engine, image).await;
+    let Ok(id) = id.inspect_err(|error| tracing::warn!(image, %error, "inspecting a pulled image failed"))
+    else {
+        return Ok(());
+    };
     // Docker asks the registry which image a tag means, but takes the manifest of a digest from its own store. Such a pull
     // succeeds without any right to the image.
     if image.contains('@') && pulled.is_withheld(&id, image, login.as_deref()) {
@@ -327,8 +351,8 @@ async fn run_and_record(
     Ok(())
 }
 
-async fn id_of(api: &bollard::Docker, image: &str) -> Result<String, bollard::errors::Error> {
-    api.inspect_image(image).await.map(|found| found.id.unwrap_or_default())
+async fn id_of(engine: &ApiVersion, image: &str) -> Result<String, bollard::errors::Error> {
+    image_store::inspect(engine, image).await.map(|found| found.id.unwrap_or_default())
 }
 
 /// Forgets images that are not on this machine any more.
@@ -341,79 +365,6 @@ async fn forget_deleted(api: &bollard::Docker, pulled: &PulledImages) {
             pulled.retain(&present, listed_at);
         }
         Err(error) => tracing::debug!(%error, "listing the images failed"),
-    }
-}
-
-async fn run(
-    api: &bollard::Docker,
-    credentials: Option<DockerCredentials>,
-    image: &str,
-    report: &watch::Sender<PullState>,
-) -> Result<(), RuntimeError> {
-    let deadline = Instant::now() + PULL_MAX;
-    let options = CreateImageOptionsBuilder::default().from_image(image).build();
-    let mut events = api.create_image(Some(options), None, credentials);
-    let mut layers = Layers::default();
-    loop {
-        let event = timeout_at(deadline, timeout(SILENCE_MAX, events.next())).await;
-        let event = event.map_err(|_| too_slow(PULL_MAX))?.map_err(|_| too_slow(SILENCE_MAX))?;
-        match event {
-            None => return Ok(()),
-            Some(event) => layers.update(event.map_err(errors::runtime_error)?),
-        }
-        report.send_replace(PullState::Working(layers.progress_text(image)));
-    }
-}
-
-fn too_slow(limit: Duration) -> RuntimeError {
-    RuntimeError::Failed(format!("timed out after {} s", limit.as_secs()))
-}
-
-/// The progress of each layer of a pull.
-#[derive(Debug, Default)]
-struct Layers {
-    layers: BTreeMap<String, Layer>,
-}
-
-#[derive(Debug, Default)]
-struct Layer {
-    current: i64,
-    total: i64,
-    done: bool,
-}
-
-impl Layers {
-    /// Applies one progress message. The first message has the tag as its id; it is skipped, because it does
-    /// not describe a layer.
-    fn update(&mut self, event: CreateImageInfo) {
-        let (Some(id), Some(status)) = (event.id, event.status) else {
-            return;
-        };
-        let is_layer = status.starts_with("Pulling fs layer") || status.starts_with("Already exists");
-        if !is_layer && !self.layers.contains_key(&id) {
-            return;
-        }
-        let layer = self.layers.entry(id).or_default();
-        layer.done |= status.starts_with("Pull complete") || status.starts_with("Already exists");
-        if let (true, Some(detail)) = (status.starts_with("Downloading"), event.progress_detail) {
-            layer.current = detail.current.unwrap_or(layer.current);
-            layer.total = detail.total.unwrap_or(layer.total);
-        }
-    }
-
-    fn progress_text(&self, image: &str) -> String {
-        if self.layers.is_empty() {
-            return progress_text(image, None);
-        }
-        let done = self.layers.values().filter(|layer| layer.done).count();
-        let sum = |field: fn(&Layer) -> i64| self.layers.values().map(field).sum::<i64>() >> 20;
-        let counts = format!(
-            "{done} of {} layers, {} of {} MiB",
-            self.layers.len(),
-            sum(|layer| if layer.done { layer.total } else { layer.current }),
-            sum(|layer| layer.total),
-        );
-        progress_text(image, Some(&counts))
     }
 }
 
@@ -432,19 +383,7 @@ pub(super) fn with_tag(image: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bollard::models::ProgressDetail;
-
     use super::*;
-
-    fn line(id: &str, status: &str, detail: Option<(i64, i64)>) -> CreateImageInfo {
-        CreateImageInfo {
-            id: Some(id.to_owned()),
-            status: Some(status.to_owned()),
-            progress_detail: detail
-                .map(|(current, total)| ProgressDetail { current: Some(current), total: Some(total) }),
-            ..CreateImageInfo::default()
-        }
-    }
 
     #[test]
     fn a_refusal_names_the_image() {
@@ -467,19 +406,6 @@ mod tests {
             assert_eq!(with_retries("web:2", &progress, pull).await.unwrap_err().to_string(), reason);
             assert_eq!(*attempts.lock().unwrap(), expected, "{reason}");
         }
-    }
-
-    #[test]
-    fn progress_counts_layers_and_bytes() {
-        let mut layers = Layers::default();
-        layers.update(line("1.25", "Pulling from library/nginx", None));
-        assert_eq!(layers.progress_text("nginx"), "pulling image nginx");
-        layers.update(line("aa", "Pulling fs layer", None));
-        layers.update(line("bb", "Already exists", None));
-        layers.update(line("aa", "Downloading", Some((2 << 20, 8 << 20))));
-        assert_eq!(layers.progress_text("nginx"), "pulling image nginx: 1 of 2 layers, 2 of 8 MiB");
-        layers.update(line("aa", "Pull complete", None));
-        assert_eq!(layers.progress_text("nginx"), "pulling image nginx: 2 of 2 layers, 8 of 8 MiB");
     }
 }
 
@@ -522,6 +448,7 @@ mod engine_tests {
     use spec::time::Timestamp;
     use system::disk_space::DiskPressure;
     use tokio::sync::Notify;
+    use tokio::time::timeout;
 
     use super::*;
     use crate::runtime::docker::create::tests::launch;
@@ -549,7 +476,8 @@ mod engine_tests {
                 shared.store(false, Ordering::SeqCst);
                 (200, "[]".to_owned())
             } else if shared.load(Ordering::SeqCst) {
-                (200, format!(r#"{{"Id": "{ID}"}}"#))
+                // As the containerd image store may answer.
+                (200, format!(r#"{{"Id": "{ID}", "RootFS": {{}}, "GraphDriver": {{"Data": null}}}}"#))
             } else {
                 (404, r#"{"message": "no such image"}"#.to_owned())
             }
@@ -572,6 +500,18 @@ mod engine_tests {
     }
 
     #[tokio::test]
+    async fn an_image_with_an_empty_root_fs_is_recorded_and_stays_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let (socket, _) = engine(dir.path(), false);
+        let docker = DockerRuntime::connect(Some(socket), "owner").await.unwrap();
+        let login = DockerCredentials { username: Some("ann".to_owned()), ..DockerCredentials::default() };
+        let progress: ProgressFn = Arc::new(|_: &str| {});
+        docker.images.pull("nginx", Some(login), &progress).await.unwrap();
+        assert!(docker.images.pulled.contains(ID));
+        assert!(matches!(docker.check_login(&launch(json!({}))).await, Err(RuntimeError::NotFetched)));
+    }
+
+    #[tokio::test]
     async fn a_forced_pull_that_fails_uses_only_an_image_that_may_have_been_built_here() {
         let dir = tempfile::tempdir().unwrap();
         let socket = fake_engine::serve(dir.path(), |request| {
@@ -583,8 +523,8 @@ mod engine_tests {
                 (200, format!(r#"{{"Id": "{ID}"}}"#))
             }
         });
-        let (api, _) = transport::connect(&socket).await.unwrap();
-        let (images, progress) = (Images::new(api, None), Arc::new(|_: &str| {}) as ProgressFn);
+        let (api, exec) = transport::connect(&socket).await.unwrap();
+        let (images, progress) = (Images::new(api, exec.version, None), Arc::new(|_: &str| {}) as ProgressFn);
         for (image, is_used) in [("web:1", true), ("reg:5000/web:1", false)] {
             assert_eq!(images.refresh(image, None, &progress).await.is_ok(), is_used, "{image}");
         }
@@ -607,8 +547,8 @@ mod engine_tests {
                 (404, r#"{"message": "no such image"}"#.to_owned())
             }
         });
-        let (api, _) = transport::connect(&socket).await.unwrap();
-        let (images, progress) = (Images::new(api, None), Arc::new(|_: &str| {}) as ProgressFn);
+        let (api, exec) = transport::connect(&socket).await.unwrap();
+        let (images, progress) = (Images::new(api, exec.version, None), Arc::new(|_: &str| {}) as ProgressFn);
         tokio::select! {
             biased;
             () = asked.notified() => {}
@@ -626,8 +566,8 @@ mod engine_tests {
     async fn a_pull_by_digest_gives_a_private_image_only_to_whom_the_registry_shows_it() {
         let dir = tempfile::tempdir().unwrap();
         let (socket, has_name) = engine(dir.path(), false);
-        let (api, _) = transport::connect(&socket).await.unwrap();
-        let images = Images::new(api, None);
+        let (api, exec) = transport::connect(&socket).await.unwrap();
+        let images = Images::new(api, exec.version, None);
         let login = |name: &str| {
             Some(DockerCredentials { username: Some(name.to_owned()), ..DockerCredentials::default() })
         };

@@ -5,6 +5,7 @@ use bollard::models::ContainerCreateBody;
 use spec::app::{App, IpcMode};
 
 use super::create::{self, SANDBOX, host};
+use super::images::Images;
 use crate::runtime::RuntimeError;
 use crate::runtime::process::user::UnixUser;
 
@@ -12,7 +13,7 @@ const MIB: i64 = 1 << 20;
 
 /// Changes the request for a container of type MESOS.
 pub(super) async fn adapt(
-    api: &bollard::Docker,
+    images: &Images,
     app: &App,
     body: &mut ContainerCreateBody,
 ) -> Result<(), RuntimeError> {
@@ -22,7 +23,7 @@ pub(super) async fn adapt(
     body.user = app.user.as_deref().map(user_of_machine).transpose()?;
     linux_info(app, body);
     // If the image is missing, the request fails anyway, and the image is pulled.
-    let image = api.inspect_image(&create::image_of(app)?.image).await.ok();
+    let image = images.inspect(&create::image_of(app)?.image).await.ok();
     let directory = image.and_then(|image| image.config?.working_dir);
     // Fetched files are found without a path unless the image names a directory. Builders write `/` for none.
     if directory.is_none_or(|directory| matches!(directory.as_str(), "" | "/")) {

@@ -11,11 +11,13 @@ mod errors;
 mod exec;
 #[cfg(test)]
 mod fake_engine;
+mod image_store;
 mod images;
 mod log;
 mod mesos;
 mod network;
 mod parameters;
+mod pull_progress;
 mod pulled_images;
 mod transport;
 mod usage;
@@ -73,8 +75,8 @@ pub struct DockerRuntime {
     meter: TaskMeter,
     /// Processes that were killed for memory in containers that run on.
     memory_kills: Mutex<HashMap<TaskId, SeenKills>>,
-    /// Where the Engine keeps images and containers.
-    storage_dir: Option<PathBuf>,
+    /// Where the Engine keeps images and containers; the first one has the images.
+    storage_dirs: Vec<PathBuf>,
 }
 
 /// The properties of a container that do not change while it runs.
@@ -99,8 +101,12 @@ impl DockerRuntime {
         Ok(Self {
             has_systemd_cgroups: info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD),
             has_live_restore: info.live_restore_enabled == Some(true),
-            storage_dir: info.docker_root_dir.map(PathBuf::from),
-            images: images::Images::new(api.clone(), credentials::config_dir()),
+            storage_dirs: image_store::storage_dirs(&exec_transport.version, &info).await,
+            images: images::Images::new(
+                api.clone(),
+                exec_transport.version.clone(),
+                credentials::config_dir(),
+            ),
             locks: TaskLocks::default(),
             known: Mutex::default(),
             meter: TaskMeter::default(),
@@ -221,7 +227,7 @@ impl DockerRuntime {
         if image.force_pull_image {
             return self.images.refresh(&image.image, login, progress).await;
         }
-        let is_missing = match self.api.inspect_image(&image.image).await {
+        let is_missing = match self.images.inspect(&image.image).await {
             Ok(found) => self.images.is_withheld(found.id.as_deref(), &image.image, login.as_ref()),
             // Any other error will occur again when the container is created.
             Err(error) => errors::is_status(&error, 404),
@@ -242,7 +248,7 @@ impl DockerRuntime {
         }
         let image = &create::image_of(&launch.app)?.image;
         let login = credentials::in_sandbox(&launch.sandbox, images::registry(image));
-        match self.api.inspect_image(image).await {
+        match self.images.inspect(image).await {
             Ok(found) if self.images.is_withheld(found.id.as_deref(), image, login.as_ref()) => {
                 Err(RuntimeError::NotFetched)
             }
@@ -260,7 +266,7 @@ impl DockerRuntime {
         create::limit_processes(&mut body, task_processes_max());
         let mut silence = container::engine_silence(&self.api, progress.clone());
         container::unless_silent(&mut silence, self.check_login(launch)).await?;
-        container::unless_silent(&mut silence, mesos::adapt(&self.api, &launch.app, &mut body)).await?;
+        container::unless_silent(&mut silence, mesos::adapt(&self.images, &launch.app, &mut body)).await?;
         self.images.on_used(&create::image_of(&launch.app)?.image);
         let holding = async { Ok(self.locks.hold(&launch.task).await) };
         let guard = container::unless_silent(&mut silence, holding).await?;
@@ -273,13 +279,14 @@ impl DockerRuntime {
 
     /// Finds out whether a call has failed because the Engine's disk is full.
     async fn with_space<T>(&self, result: Result<T, RuntimeError>) -> Result<T, RuntimeError> {
-        match (result, self.storage_dir.clone()) {
-            (Err(error), Some(dir)) if errors::says_full(&error) => {
+        match result {
+            Err(error) if errors::says_full(&error) => {
+                let dirs = self.storage_dirs.clone();
                 // A disk that hangs blocks a thread, and no event loop.
-                let measured = tokio::task::spawn_blocking(move || errors::with_space(error, &dir)).await;
+                let measured = tokio::task::spawn_blocking(move || errors::with_space(error, &dirs)).await;
                 Err(measured.unwrap_or_else(|error| RuntimeError::Failed(error.to_string())))
             }
-            (result, _) => result,
+            result => result,
         }
     }
 
@@ -315,8 +322,8 @@ impl Runtime for DockerRuntime {
         }
     }
 
-    fn storage_dir(&self) -> Option<&Path> {
-        self.storage_dir.as_deref()
+    fn storage_dirs(&self) -> &[PathBuf] {
+        &self.storage_dirs
     }
 
     async fn list(&self) -> Result<Vec<ObservedTask>, RuntimeError> {
@@ -404,7 +411,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn free_disk(&self, headroom: f64) {
-        let Some(dir) = self.storage_dir.clone() else { return };
+        let Some(dir) = self.storage_dirs.first().cloned() else { return };
         if let Err(error) = self.images.delete_unused(dir, headroom).await {
             tracing::debug!(%error, "deleting an unused image failed");
         }

@@ -107,6 +107,21 @@ impl ApiVersion {
         Ok(sender)
     }
 
+    /// Reads a resource as plain JSON, for answers that do not fit the models of `bollard`.
+    pub(super) async fn get_json(&self, path: &str) -> Result<serde_json::Value, Error> {
+        self.get_newest_json(&format!("{}{path}", self.prefix())).await
+    }
+
+    /// Like [`Self::get_json`], in the Engine's newest API version unless the path names another one.
+    pub(super) async fn get_newest_json(&self, path: &str) -> Result<serde_json::Value, Error> {
+        let mut connection = self.open_connection().await?;
+        let response = ask(&mut connection, Request::get(path)).await?;
+        if response.status() != StatusCode::OK {
+            return Err(refusal(response).await?);
+        }
+        Ok(serde_json::from_slice(&response.into_body().collect().await?.to_bytes())?)
+    }
+
     /// Waits until an Engine answers on a new connection. Fails if none listens.
     async fn ping(&self) -> Result<(), Error> {
         ask(&mut self.open_connection().await?, Request::get("/_ping")).await.map(drop)
