@@ -463,7 +463,7 @@ mod engine_tests {
         let shared = has_name.clone();
         let socket = fake_engine::serve(dir, move |request| {
             let is_about = |path: &str| request.lines().next().is_some_and(|line| line.contains(path));
-            if is_about("/version") {
+            if is_about("/version") || is_about("/info") {
                 (200, r#"{"ApiVersion": "1.41"}"#.to_owned())
             } else if is_about("/distribution/") && request.contains("x-registry-auth") {
                 (200, r#"{"Descriptor": {}, "Platforms": []}"#.to_owned())
