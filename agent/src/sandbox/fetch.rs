@@ -7,6 +7,7 @@
 pub(crate) mod archive;
 mod http;
 mod local;
+mod proxy;
 mod tls;
 pub(crate) mod zip;
 
@@ -32,6 +33,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use self::proxy::ProxySettings;
 use super::ConfinedDir;
 use crate::reserve_files::is_full;
 use crate::runtime::process::user::{UnixUser, run_as};
@@ -267,7 +269,7 @@ async fn receive(
     let bytes_max = bytes_max.min(FETCH_BYTES_MAX);
     let opening = async {
         match source {
-            ArtifactSource::Http(uri) => http::open(uri, rules, None).await,
+            ArtifactSource::Http(uri) => http::open(uri, rules, &ProxySettings::from_env(), None).await,
             ArtifactSource::File(path) => local::open(path, users.reader.clone()).await,
         }
     };

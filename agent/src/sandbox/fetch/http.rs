@@ -4,10 +4,11 @@
 //! machine, because a server could otherwise make the agent send requests to a master or a metadata service; the list of the
 //! policy holds for redirects too. Host names are resolved once, and the checked address is the one that is connected to. What
 //! an app requests over HTTPS never comes over plain HTTP, and only the server that it names gets the user and the password in
-//! its URL.
+//! its URL. A proxy resolves names itself, so behind one a redirect is checked only as far as this machine knows the name.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,38 +18,68 @@ use futures_util::StreamExt;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, HOST, LOCATION, USER_AGENT};
-use hyper::{Request, Response, Uri};
+use hyper::header::{AUTHORIZATION, HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
+use hyper::http::request::Builder;
+use hyper::{Request, Response, StatusCode, Uri};
+use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
 use tokio_rustls::rustls::RootCertStore;
-use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::proxy::ProxySettings;
 use super::{FetchRules, SourceContent, public_part, tls, with_silence_limit};
 
 /// Maximum number of requests for one artifact, redirects included; browsers have similar limits.
 const REDIRECTS_MAX: usize = 10;
+/// Time for looking up the target of a redirect behind a proxy, where resolvers often do not answer for outside names.
+const PROXIED_LOOKUP_MAX: Duration = Duration::from_secs(2);
+
+/// A connection to a server or a proxy, possibly with TLS and through a tunnel.
+trait FetchStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> FetchStream for S {}
+
+/// A server that has answered with a redirect.
+struct Redirector {
+    uri: Uri,
+    /// `None` if it was reached through a proxy.
+    address: Option<SocketAddr>,
+}
 
 /// Requests `uri`, follows redirects, and returns the content. `roots` are the authorities that sign the certificates
 /// of servers; without them those of the machine.
 pub(super) async fn open(
     uri: &str,
     rules: &FetchRules,
+    proxies: &ProxySettings,
     roots: Option<&RootCertStore>,
 ) -> io::Result<SourceContent> {
     let named: Uri = uri.parse().map_err(io::Error::other)?;
     let (mut uri, mut redirected_by, needs_tls) = (named.clone(), None, is_secure(&named));
     for _ in 0..REDIRECTS_MAX {
-        let stream = with_silence_limit(connect(&uri, redirected_by, rules)).await??;
-        redirected_by = Some(stream.peer_addr()?);
-        let stream = match is_secure(&uri) {
-            true => Either::Left(with_silence_limit(tls::handshake(stream, host(&uri), roots)).await??),
-            false => Either::Right(stream),
+        let proxy = proxies.for_uri(&uri, rules)?;
+        let (stream, address): (Box<dyn FetchStream>, _) = match &proxy {
+            Some(proxy) => {
+                check_proxied_redirect(&uri, redirected_by.as_ref(), rules).await?;
+                let connected = with_silence_limit(connect_through(proxy, &uri, rules, roots)).await;
+                (connected.flatten().map_err(|error| of_proxy(proxy, &error))?, None)
+            }
+            None => {
+                let stream = with_silence_limit(connect(&uri, redirected_by.as_ref(), rules)).await??;
+                let address = stream.peer_addr()?;
+                (Box::new(stream), Some(address))
+            }
         };
-        let (response, connection) = with_silence_limit(request(stream, &uri, login(&named, &uri))).await??;
+        redirected_by = Some(Redirector { uri: uri.clone(), address });
+        let stream = with_silence_limit(with_tls(stream, &uri, roots)).await??;
+        // Within a tunnel, the request goes to the server itself.
+        let proxy = proxy.filter(|_| !is_secure(&uri));
+        let request = get_request(&uri, login(&named, &uri), proxy.as_ref());
+        let (response, connection) = with_silence_limit(send(stream, request)).await??;
         let status = response.status();
         if status.is_success() {
             let body = response.into_body();
@@ -60,7 +91,10 @@ pub(super) async fn open(
             return Ok((parts.boxed(), size));
         }
         let next = response.headers().get(LOCATION).filter(|_| status.is_redirection());
-        let next = next.ok_or_else(|| io::Error::other(format!("the server answered {status}")))?;
+        let next = next.ok_or_else(|| match &proxy {
+            Some(proxy) => of_proxy(proxy, &refusal(status)),
+            None => io::Error::other(format!("the server answered {status}")),
+        })?;
         uri = redirect(&uri, next.to_str().map_err(io::Error::other)?, needs_tls)?;
         if !rules.policy.allows_redirect(&uri.to_string()) {
             return Err(io::Error::other(format!(
@@ -73,15 +107,15 @@ pub(super) async fn open(
     Err(io::Error::other(format!("more than {REDIRECTS_MAX} redirections")))
 }
 
-fn is_secure(uri: &Uri) -> bool {
+pub(super) fn is_secure(uri: &Uri) -> bool {
     uri.scheme_str() == Some("https")
 }
 
-fn host(uri: &Uri) -> &str {
+pub(super) fn host(uri: &Uri) -> &str {
     uri.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
-fn port(uri: &Uri) -> u16 {
+pub(super) fn port(uri: &Uri) -> u16 {
     uri.port_u16().unwrap_or(if is_secure(uri) { 443 } else { 80 })
 }
 
@@ -114,31 +148,110 @@ async fn resolve(uri: &Uri, names: Option<&ClusterNames>) -> io::Result<Vec<Sock
 
 /// Connects to the host of `uri`. If a server redirected to it, only addresses that [`may_redirect`] permits
 /// are used.
-async fn connect(uri: &Uri, redirected_by: Option<SocketAddr>, rules: &FetchRules) -> io::Result<TcpStream> {
+async fn connect(uri: &Uri, redirected_by: Option<&Redirector>, rules: &FetchRules) -> io::Result<TcpStream> {
     let mut allowed = resolve(uri, rules.names.as_ref()).await?;
-    let Some(server) = redirected_by else { return TcpStream::connect(&*allowed).await };
+    let Some(server) = redirected_by.map(|server| server.address) else {
+        return TcpStream::connect(&*allowed).await;
+    };
     allowed.retain(|address| may_redirect(server, *address, &rules.masters));
     let stream = if allowed.is_empty() { None } else { Some(TcpStream::connect(&*allowed).await?) };
     // An address of another network interface also leads to this machine; both ends then have the same
     // address.
     let is_elsewhere = |stream: &TcpStream| {
         let (own, peer) = (stream.local_addr()?, stream.peer_addr()?);
-        io::Result::Ok(peer == server || peer.ip() != own.ip())
+        io::Result::Ok(Some(peer) == server || peer.ip() != own.ip())
     };
     match stream {
         Some(stream) if is_elsewhere(&stream)? => Ok(stream),
-        _ => Err(io::Error::other(format!(
-            "redirected to {}: only an app may name an address of this machine, a master or the local link",
-            public_part(&uri.to_string())
-        ))),
+        _ => Err(forbidden_redirect(uri)),
     }
+}
+
+fn forbidden_redirect(uri: &Uri) -> io::Error {
+    io::Error::other(format!(
+        "redirected to {}: only an app may name an address of this machine, a master or the local link",
+        public_part(&uri.to_string())
+    ))
+}
+
+/// Applies the rules for redirects to a request that goes through a proxy, which may run on this machine.
+async fn check_proxied_redirect(
+    uri: &Uri,
+    redirected_by: Option<&Redirector>,
+    rules: &FetchRules,
+) -> io::Result<()> {
+    if redirected_by.is_none_or(|server| host(&server.uri) == host(uri) && port(&server.uri) == port(uri)) {
+        return Ok(());
+    }
+    let Ok(Ok(addresses)) = timeout(PROXIED_LOOKUP_MAX, resolve(uri, None)).await else { return Ok(()) };
+    // Only addresses of this machine can be bound.
+    let is_forbidden = |ip: IpAddr| is_internal(ip, &rules.masters) || UdpSocket::bind((ip, 0)).is_ok();
+    if addresses.iter().map(SocketAddr::ip).any(is_forbidden) { Err(forbidden_redirect(uri)) } else { Ok(()) }
+}
+
+/// Connects to a proxy. For HTTPS it then opens a tunnel to the server, so the proxy sees neither the request nor the content.
+async fn connect_through(
+    proxy: &Intercept,
+    uri: &Uri,
+    rules: &FetchRules,
+    roots: Option<&RootCertStore>,
+) -> io::Result<Box<dyn FetchStream>> {
+    let stream = with_tls(Box::new(connect(proxy.uri(), None, rules).await?), proxy.uri(), roots).await?;
+    if !is_secure(uri) {
+        return Ok(stream);
+    }
+    let server = format!("{}:{}", uri.host().unwrap_or_default(), port(uri));
+    let request = with_proxy_login(Request::connect(&server).header(HOST, &server), proxy);
+    let (response, _connection) = send(stream, request).await?;
+    if !response.status().is_success() {
+        return Err(refusal(response.status()));
+    }
+    Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?)))
+}
+
+fn with_proxy_login(request: Builder, proxy: &Intercept) -> Builder {
+    match proxy.basic_auth() {
+        Some(login) => request.header(PROXY_AUTHORIZATION, login),
+        None => request,
+    }
+}
+
+/// The error for an answer that has come from a proxy, or through it.
+fn refusal(status: StatusCode) -> io::Error {
+    let hint = match status {
+        StatusCode::PROXY_AUTHENTICATION_REQUIRED => "; check USER:PASSWORD@ in the URL of the agent's proxy",
+        _ => "",
+    };
+    io::Error::other(format!("the answer was {status}{hint}"))
+}
+
+/// Names the proxy in an error. Its URI has no password.
+fn of_proxy(proxy: &Intercept, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("through the proxy {}: {error}", proxy.uri()))
+}
+
+/// Starts TLS if `uri` asks for it.
+async fn with_tls(
+    stream: Box<dyn FetchStream>,
+    uri: &Uri,
+    roots: Option<&RootCertStore>,
+) -> io::Result<Box<dyn FetchStream>> {
+    if !is_secure(uri) {
+        return Ok(stream);
+    }
+    Ok(Box::new(tls::handshake(stream, host(uri), roots).await?))
 }
 
 /// Whether a server may redirect the agent to this address. It may always redirect to itself. Otherwise this
 /// machine and the masters are excluded, because the agent may have access to them, and link-local addresses,
 /// where clouds provide credentials.
-fn may_redirect(server: SocketAddr, to: SocketAddr, masters: &[IpAddr]) -> bool {
-    let ip = to.ip().to_canonical();
+fn may_redirect(server: Option<SocketAddr>, to: SocketAddr, masters: &[IpAddr]) -> bool {
+    server == Some(to) || !is_internal(to.ip(), masters)
+}
+
+/// Whether an address belongs to a master, or has a meaning only on this machine or its link.
+pub(super) fn is_internal(ip: IpAddr, masters: &[IpAddr]) -> bool {
+    let ip = ip.to_canonical();
     let is_special = ip.is_loopback()
         || ip.is_unspecified()
         || ip.is_multicast()
@@ -146,26 +259,34 @@ fn may_redirect(server: SocketAddr, to: SocketAddr, masters: &[IpAddr]) -> bool 
             IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-    server == to || !(is_special || masters.iter().any(|master| master.to_canonical() == ip))
+    is_special || masters.iter().any(|master| master.to_canonical() == ip)
 }
 
-/// Sends the request. The connection stays open until the returned handle is dropped.
-async fn request(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    uri: &Uri,
-    login: Option<String>,
-) -> io::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
+/// The request for `uri`. A proxy gets the whole URL, without user and password.
+fn get_request(uri: &Uri, login: Option<String>, proxy: Option<&Intercept>) -> Builder {
     let host = uri.authority().map_or("", |authority| authority.as_str());
     let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    // Some servers refuse requests without a name of the client.
-    let mut request = Request::get(path).header(HOST, host).header(USER_AGENT, "gantry");
+    let mut request = match proxy {
+        Some(proxy) => with_proxy_login(Request::get(format!("http://{host}{path}")), proxy),
+        None => Request::get(path),
+    };
     if let Some(login) = login {
         request = request.header(AUTHORIZATION, login);
     }
-    let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+    request.header(HOST, host)
+}
+
+/// Sends a request. The connection stays open until the returned handle is dropped.
+async fn send(
+    stream: Box<dyn FetchStream>,
+    request: Builder,
+) -> io::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    let connection = AbortOnDropHandle::new(tokio::spawn(connection.with_upgrades()));
+    // Some servers refuse requests without a name of the client.
+    let request =
+        request.header(USER_AGENT, "gantry").body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
     Ok((sender.send_request(request).await.map_err(io::Error::other)?, connection))
 }
 
@@ -242,14 +363,15 @@ mod tests {
         assert_eq!(sent("http://files/a", "http://files/a"), None);
     }
 
-    /// Starts an HTTPS server for `localhost` that answers each request with `body`. Returns its port, and the
+    /// Starts an HTTPS server for `localhost` and `files.invalid` that answers each request with `body`. Returns its port, and the
     /// authority that has signed its certificate.
     async fn tls_server(body: &'static str) -> (u16, RootCertStore) {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         use tokio_rustls::TlsAcceptor;
         use tokio_rustls::rustls::ServerConfig;
 
-        let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let certified =
+            rcgen::generate_simple_self_signed(["localhost", "files.invalid"].map(str::to_owned)).unwrap();
         let key = certified.signing_key.serialize_der().try_into().unwrap();
         let certificate = certified.cert.der().clone();
         let mut roots = RootCertStore::empty();
@@ -279,25 +401,118 @@ mod tests {
     #[tokio::test]
     async fn only_servers_with_a_trusted_certificate_for_their_name_are_read() {
         let (port, roots) = tls_server("content").await;
-        let (mut content, size) =
-            open(&format!("https://localhost:{port}/x"), &FetchRules::default(), Some(&roots)).await.unwrap();
+        let (mut content, size) = open(
+            &format!("https://localhost:{port}/x"),
+            &FetchRules::default(),
+            &ProxySettings::default(),
+            Some(&roots),
+        )
+        .await
+        .unwrap();
         assert_eq!(content.next().await.unwrap().unwrap(), "content");
         assert_eq!(size, Some(7));
         for (uri, roots) in [
             (format!("https://127.0.0.1:{port}/x"), &roots),
             (format!("https://localhost:{port}/x"), &RootCertStore::empty()),
         ] {
-            let error =
-                open(&uri, &FetchRules::default(), Some(roots)).await.err().expect("not trusted").to_string();
+            let error = open(&uri, &FetchRules::default(), &ProxySettings::default(), Some(roots))
+                .await
+                .err()
+                .expect("not trusted")
+                .to_string();
             assert!(error.contains("TLS with"), "{error}");
         }
+    }
+
+    /// Starts a proxy that gives these answers in turn, and then connects the client to the local port `tunnel`, if any. Returns
+    /// the settings for it, with a login, and the heads of the requests that it gets, in lower case.
+    async fn proxy_server(
+        answers: Vec<String>,
+        tunnel: Option<u16>,
+    ) -> (ProxySettings, std::sync::mpsc::Receiver<String>) {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://ann:p%40ss@{}", listener.local_addr().unwrap());
+        let (seen, requests) = std::sync::mpsc::channel();
+        tokio::spawn(async move {
+            for answer in answers {
+                let (mut client, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+                while !head.ends_with(b"\r\n\r\n") {
+                    head.push(client.read_u8().await.unwrap());
+                }
+                seen.send(String::from_utf8(head).unwrap().to_ascii_lowercase()).unwrap();
+                client.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
+                if let Some(port) = tunnel {
+                    let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+                    let _ends_with_the_test = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+                }
+            }
+        });
+        (ProxySettings::read(|name| name.starts_with("HTTP").then(|| url.clone())), requests)
+    }
+
+    const PROXY_LOGIN: &str = "proxy-authorization: basic yw5uonbac3m=\r\n";
+
+    #[tokio::test]
+    async fn a_proxy_gets_the_whole_url_of_a_plain_request_and_of_its_redirect() {
+        let answers = ["302 Found\r\nLocation: /b\r\n\r\n", "200 OK\r\nContent-Length: 4\r\n\r\nbody"];
+        let (proxies, requests) = proxy_server(answers.map(str::to_owned).into(), None).await;
+        let (mut content, _) =
+            open("http://bob:x@files.invalid:81/a?q", &FetchRules::default(), &proxies, None).await.unwrap();
+        assert_eq!(content.next().await.unwrap().unwrap(), "body");
+        for path in ["a?q", "b"] {
+            let request = requests.try_recv().unwrap();
+            assert!(request.starts_with(&format!("get http://files.invalid:81/{path} ")), "{request}");
+            assert!(request.contains(PROXY_LOGIN) && request.contains("\nauthorization: "), "{request}");
+        }
+    }
+
+    #[tokio::test]
+    async fn https_goes_through_a_tunnel() {
+        let (port, roots) = tls_server("content").await;
+        let (proxies, requests) =
+            proxy_server(vec!["200 Connection established\r\n\r\n".to_owned()], Some(port)).await;
+        let opened =
+            open("https://bob:x@files.invalid/a", &FetchRules::default(), &proxies, Some(&roots)).await;
+        assert_eq!(opened.unwrap().0.next().await.unwrap().unwrap(), "content");
+        let request = requests.try_recv().unwrap();
+        assert!(
+            request.starts_with("connect files.invalid:443 ") && request.contains(PROXY_LOGIN),
+            "{request}"
+        );
+        assert!(!request.contains("\nauthorization: "), "{request}");
+    }
+
+    #[tokio::test]
+    async fn a_refusal_names_the_proxy_but_not_its_password() {
+        for uri in ["http://files.invalid/a", "https://files.invalid/a"] {
+            let (proxies, _requests) = proxy_server(vec!["407 No\r\n\r\n".to_owned()], None).await;
+            let error = open(uri, &FetchRules::default(), &proxies, None).await.err().unwrap().to_string();
+            assert!(
+                error.starts_with("through the proxy http://127.0.0.1:") && error.contains("407"),
+                "{error}"
+            );
+            assert!(!error.contains("ann"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_behind_a_proxy_cannot_redirect_to_this_machine() {
+        let own = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let redirect = format!("302 Found\r\nLocation: http://{}/b\r\n\r\n", own.local_addr().unwrap());
+        let (proxies, _requests) = proxy_server(vec![redirect], None).await;
+        let error =
+            open("http://files.invalid/a", &FetchRules::default(), &proxies, None).await.err().unwrap();
+        assert!(error.to_string().contains("only an app may name"), "{error}");
     }
 
     #[test]
     fn redirects_to_local_addresses_and_masters_are_refused() {
         let masters: Vec<IpAddr> = vec!["10.0.0.1".parse().unwrap(), "::ffff:10.0.0.2".parse().unwrap()];
-        let may =
-            |server: &str, to: &str| may_redirect(server.parse().unwrap(), to.parse().unwrap(), &masters);
+        let may = |server: &str, to: &str| {
+            may_redirect(Some(server.parse().unwrap()), to.parse().unwrap(), &masters)
+        };
         for (to, allowed) in [
             ("192.0.2.2:80", true),
             ("[2001:db8::1]:80", true),

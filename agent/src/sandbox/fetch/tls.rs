@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use identity::tls::crypto_provider;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -13,11 +13,11 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 /// Starts TLS on a connection to `host`. `roots` are the trusted authorities; without them those of the machine are
 /// read, each time, so that an update of them needs no restart of the agent.
-pub(super) async fn handshake(
-    stream: TcpStream,
+pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
     host: &str,
     roots: Option<&RootCertStore>,
-) -> io::Result<TlsStream<TcpStream>> {
+) -> io::Result<TlsStream<S>> {
     let roots = match roots {
         Some(roots) => roots.clone(),
         None => tokio::task::spawn_blocking(machine_roots).await.map_err(io::Error::other)??,
