@@ -2,12 +2,20 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::{Context, bail};
 
 /// Returns the root of the workspace.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map_or_else(|| PathBuf::from("."), Path::to_path_buf)
+}
+
+/// Returns the path of this program as it was at the first call, which `main` makes. A build of the workspace replaces the file,
+/// and from then on Linux reports its path as `xtask (deleted)`.
+pub fn own_program() -> &'static Path {
+    static PATH: OnceLock<PathBuf> = OnceLock::new();
+    PATH.get_or_init(|| std::env::current_exe().expect("/proc is mounted"))
 }
 
 /// Returns a command for the cargo that runs this program.
@@ -55,9 +63,7 @@ pub fn build(packages: &[&str], profile: Profile) -> anyhow::Result<PathBuf> {
 
 /// Returns the directory of the programs of a profile. This program is in `<target>/<triple>/debug` itself.
 pub fn programs_dir(profile: Profile) -> PathBuf {
-    let own = std::env::current_exe()
-        .ok()
-        .and_then(|exe| exe.parent().and_then(Path::parent).map(Path::to_path_buf));
+    let own = own_program().ancestors().nth(2).map(Path::to_path_buf);
     let folder = if profile == Profile::Release { "release" } else { "debug" };
     own.unwrap_or_else(|| root().join("target")).join(folder)
 }

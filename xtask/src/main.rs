@@ -52,6 +52,7 @@ enum XtaskCommand {
 }
 
 fn main() -> ExitCode {
+    xtask::cargo::own_program();
     let done = match Xtask::parse().task {
         XtaskCommand::Demo(demo) => demo::run(&demo),
         XtaskCommand::Test(test) => test::run(&test),

@@ -1,9 +1,10 @@
 //! `cargo xtask test`: runs every test, and provides the Docker Engine and the other programs that they need.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Output};
+use std::time::Instant;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use crate::cargo::{self, Profile, cargo, run_command};
 use crate::docker::{self, DockerEngine};
@@ -34,12 +35,6 @@ pub struct TestArgs {
 enum TestPart {
     /// The Rust tests, but for the simulated clusters.
     Rust,
-    /// The Rust tests beside which something else may run. Only nextest can tell them apart: with `cargo test` none are run.
-    RustBeside,
-    /// The Rust tests that measure time: nothing else may run beside them. With `cargo test` all Rust tests are run.
-    RustAlone,
-    /// No tests: makes the list of test programs for `rust-beside --no-build`, which then does not wait for other builds.
-    List,
     /// The simulated clusters. They need neither Docker nor other programs.
     Simulation,
     /// The examples, other programs that use a cluster, the alert rules, and the web UI.
@@ -73,44 +68,65 @@ const SIMULATION_SETTINGS: [&str; 2] =
 pub fn run(test: &TestArgs) -> anyhow::Result<ExitCode> {
     let takes_folder = test.part == Some(TestPart::Documents);
     ensure!(test.from.is_none() || takes_folder, "--from is for `cargo xtask test documents`");
-    match test.part {
-        Some(TestPart::Simulation) => {}
-        Some(TestPart::List) => list_test_programs()?,
-        _ => run_with_programs(test)?,
+    if test.part == Some(TestPart::Simulation) {
+        return run_command(simulation(cargo())?.args(&test.rest)).map(|()| ExitCode::SUCCESS);
     }
-    // A filter is meant for the other tests.
-    if test.part == Some(TestPart::Simulation) || test.part.is_none() && test.rest.is_empty() {
-        run_simulation(&test.rest)?;
+    if !test.no_build {
+        phase("build", || run_command(cargo().arg("build").args(PACKAGES).args(["--bins", "--tests"])))?;
+    }
+    // Arguments after `--` select Rust tests.
+    let part = test.part.or((!test.rest.is_empty()).then_some(TestPart::Rust));
+    let has_examples = matches!(part, None | Some(TestPart::Examples));
+    install_programs(has_examples || part == Some(TestPart::Clients), has_examples)?;
+    let _engine = DockerEngine::ensure()?;
+    match part {
+        None => run_all()?,
+        Some(TestPart::Examples) => run_examples()?,
+        Some(TestPart::Clients) => run_clients(false)?,
+        Some(TestPart::Documents) => {
+            let folder = test.from.iter().map(|folder| (DOCUMENTS_FOLDER, folder));
+            // All packages, as above: with the features of one alone, cargo would build most libraries again.
+            run_command(cargo().arg("test").args(PACKAGES).args(["--test", "app_documents"]).envs(folder))?;
+        }
+        Some(TestPart::Rust | TestPart::Simulation) => run_rust_tests(&test.rest)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the tests that start our programs, and others.
-fn run_with_programs(test: &TestArgs) -> anyhow::Result<()> {
-    let is_wanted = |part: TestPart| test.part.is_none_or(|wanted| wanted == part);
-    let has_examples = is_wanted(TestPart::Examples);
-    let has_clients = has_examples || test.part == Some(TestPart::Clients);
-    if !test.no_build {
-        run_command(cargo().arg("build").args(PACKAGES).args(["--bins", "--tests"]))?;
-        list_test_programs()?;
-    }
-    install_programs(has_clients, has_examples)?;
-    let _engine = DockerEngine::ensure()?;
-    if has_clients {
-        run_clients(&cargo::programs_dir(Profile::Dev), has_examples)?;
-    }
-    if has_examples {
-        examples::check()?;
-    }
-    if matches!(test.part, None | Some(TestPart::Rust | TestPart::RustBeside | TestPart::RustAlone)) {
-        run_rust_tests(test.part, &test.rest)?;
-    }
-    if test.part == Some(TestPart::Documents) {
-        let folder = test.from.iter().map(|folder| (DOCUMENTS_FOLDER, folder));
-        // All packages, as above: with the features of one alone, cargo would build most libraries again.
-        run_command(cargo().arg("test").args(PACKAGES).args(["--test", "app_documents"]).envs(folder))?;
-    }
-    Ok(())
+/// Runs one phase of the tests, and prints how long it took.
+fn phase(name: &str, run: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let result = run();
+    println!("{name}: {} after {} s", if result.is_ok() { "ok" } else { "FAILED" }, began.elapsed().as_secs());
+    result.with_context(|| name.to_owned())
+}
+
+/// Runs every test. A failure ends no other part, so that one run shows all of them.
+///
+/// The simulator computes all the time. It gets the processor time that the examples and the clusters leave, which mostly wait.
+/// The tests of nextest's group `alone` measure time and come last; without nextest, that holds for all Rust tests.
+fn run_all() -> anyhow::Result<()> {
+    let listed = has_nextest().then(list_test_programs).transpose()?;
+    let nextest = |filter: &str, listed: &Path| {
+        let options = ["nextest", "run", "--no-fail-fast", "--filterset", filter, "--binaries-metadata"];
+        run_command(cargo().args(options).arg(listed))
+    };
+    let beside = || listed.as_ref().map_or(Ok(()), |listed| nextest("not group(alone)", listed));
+    let alone = || listed.as_ref().map_or_else(|| run_rust_tests(&[]), |listed| nextest("group(alone)", listed));
+    let waiting: [ParallelPart<'_>; 2] =
+        [Box::new(|| phase("examples", run_examples)), Box::new(|| phase("Rust tests", beside))];
+    let together: [ParallelPart<'_>; 2] = [
+        Box::new(|| phase("simulation", run_simulation_in_background)),
+        Box::new(|| side_by_side::run_in_turn(waiting)),
+    ];
+    let all: [ParallelPart<'_>; 2] =
+        [Box::new(|| side_by_side::run(together)), Box::new(|| phase("Rust tests that run alone", alone))];
+    side_by_side::run_in_turn(all)
+}
+
+fn run_examples() -> anyhow::Result<()> {
+    run_clients(true)?;
+    examples::check()
 }
 
 /// Installs all packages of Debian that are needed, in one step.
@@ -134,7 +150,8 @@ fn install_programs(has_clients: bool, has_examples: bool) -> anyhow::Result<()>
 }
 
 /// Runs the programs that use a cluster. Meanwhile installs what the examples need from other sources.
-fn run_clients(programs: &Path, has_examples: bool) -> anyhow::Result<()> {
+fn run_clients(has_examples: bool) -> anyhow::Result<()> {
+    let programs = &cargo::programs_dir(Profile::Dev);
     let mut parts: Vec<ParallelPart<'_>> = vec![
         Box::new(prometheus::check_rules),
         Box::new(|| marathon_clients::run(programs)),
@@ -153,42 +170,22 @@ fn has_nextest() -> bool {
     probe.args(["nextest", "--version"]).output().is_ok_and(|found| found.status.success())
 }
 
-/// Returns the file with the list of test programs that nextest has made.
-fn test_programs_file() -> PathBuf {
-    cargo::root().join("target").join("xtask").join("test-programs.json")
-}
-
-/// Lists the test programs, which have been built. Nextest can run them by this list without asking cargo, which would wait
-/// until all other builds are done.
-fn list_test_programs() -> anyhow::Result<()> {
-    if !has_nextest() {
-        return Ok(());
-    }
-    let file = test_programs_file();
-    file.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+/// Lists the test programs, which have been built, and returns the file. With it nextest need not ask cargo, which would wait
+/// until the simulator is built.
+fn list_test_programs() -> anyhow::Result<PathBuf> {
+    let file = cargo::scratch_dir("test-programs")?.join("list.json");
     let options = ["--list-type", "binaries-only", "--message-format", "json"];
     let mut command = cargo();
     command.args(["nextest", "list"]).args(PACKAGES).args(options);
-    run_command(command.stdout(std::fs::File::create(file)?))
+    run_command(command.stdout(std::fs::File::create(&file)?))?;
+    Ok(file)
 }
 
 /// Runs the Rust tests, with nextest if it is installed: it gives each test its own process.
-fn run_rust_tests(part: Option<TestPart>, rest: &[String]) -> anyhow::Result<()> {
+fn run_rust_tests(rest: &[String]) -> anyhow::Result<()> {
     let mut command = cargo();
     if has_nextest() {
-        command.args(["nextest", "run", "--no-fail-fast"]);
-        // The group is in `.config/nextest.toml`.
-        match part {
-            Some(TestPart::RustBeside) => {
-                let listed = test_programs_file();
-                command.args(["--filterset", "not group(alone)", "--binaries-metadata"]).arg(listed)
-            }
-            Some(TestPart::RustAlone) => command.args(["--filterset", "group(alone)"]).args(PACKAGES),
-            _ => command.args(PACKAGES),
-        };
-        command.args(rest);
-    } else if part == Some(TestPart::RustBeside) {
-        return Ok(());
+        command.args(["nextest", "run", "--no-fail-fast"]).args(PACKAGES).args(rest);
     } else {
         // There are no tests in comments, and looking for some takes time.
         let targets = rest.is_empty().then_some("--tests");
@@ -199,14 +196,23 @@ fn run_rust_tests(part: Option<TestPart>, rest: &[String]) -> anyhow::Result<()>
     run_command(&mut command)
 }
 
-/// Runs the simulated clusters. Only the tests of the simulator are built, but for the features of all packages, with which most
-/// libraries are there already.
-fn run_simulation(rest: &[String]) -> anyhow::Result<()> {
+/// Adds to a cargo command the arguments that run the simulated clusters. Only the tests of the simulator are built, but for the
+/// features of all packages, with which most libraries are there already.
+fn simulation(mut command: Command) -> anyhow::Result<Command> {
     let settings = SIMULATION_SETTINGS.into_iter().flat_map(|setting| ["--config", setting]);
-    let mut command = cargo();
     command.args(["test", "--workspace", "--no-fail-fast"]).args(settings);
     for file in std::fs::read_dir(cargo::root().join("tests/simulation/tests"))? {
         command.arg("--test").args(file?.path().file_stem());
     }
-    run_command(command.args(rest))
+    Ok(command)
+}
+
+/// Runs the simulated clusters at the lowest priority, and prints their output in one piece.
+fn run_simulation_in_background() -> anyhow::Result<()> {
+    let mut nice = Command::new("nice");
+    nice.args(["-n", "19"]).arg(cargo().get_program()).current_dir(cargo::root());
+    let Output { status, stdout, stderr } = simulation(nice)?.output().context("cannot run nice")?;
+    println!("{}{}", String::from_utf8_lossy(&stderr), String::from_utf8_lossy(&stdout));
+    ensure!(status.success(), "cargo test failed ({status})");
+    Ok(())
 }

@@ -61,7 +61,7 @@ pub fn run(options: &CompareArgs) -> anyhow::Result<ExitCode> {
         for number in [round % 2, 1 - round % 2] {
             let (build, programs) = &builds[number];
             println!("round {} of {}: {build}", round + 1, options.rounds);
-            let mut command = Command::new(std::env::current_exe()?);
+            let mut command = Command::new(cargo::own_program());
             command.arg("bench").args(&options.bench).env(PROGRAMS, programs).stderr(Stdio::inherit());
             let output = command.output()?;
             let text = String::from_utf8_lossy(&output.stdout);

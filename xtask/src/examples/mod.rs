@@ -171,7 +171,8 @@ fn run_everywhere(options: &ExamplesArgs, is_short: bool) -> anyhow::Result<()> 
 fn run_in_namespace(options: &ExamplesArgs) -> anyhow::Result<()> {
     let args: Vec<OsString> = options.inside().into_iter().map(OsString::from).collect();
     let status = namespace::run_inside(&args)?;
-    ensure!(status.success(), "an example has failed; the logs are in target/xtask/{LOGS}");
+    // The process inside has printed the failure, with the folder of its logs if it got that far.
+    ensure!(status.success(), "an example has failed ({status})");
     Ok(())
 }
 

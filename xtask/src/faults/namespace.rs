@@ -64,7 +64,7 @@ pub fn run_inside(args: &[OsString]) -> anyhow::Result<ExitStatus> {
     let mut command = Command::new("unshare");
     command.args(["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     // The shell is process 1 inside: it adopts orphaned processes and reaps them.
-    command.args(["sh", "-c", "\"$0\" \"$@\"; exit $?"]).arg(std::env::current_exe()?).args(args);
+    command.args(["sh", "-c", "\"$0\" \"$@\"; exit $?"]).arg(crate::cargo::own_program()).args(args);
     let child = command
         .env(SCRATCH_VARIABLE, &scratch)
         .stdin(Stdio::piped())
