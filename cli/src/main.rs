@@ -16,6 +16,7 @@ mod ended_by_signal;
 mod foreign_verbs;
 mod hidden_tokens;
 mod install;
+mod name_lookup;
 mod reference;
 mod settings;
 mod shell;
@@ -32,6 +33,7 @@ use ended_by_signal::EndedBySignal;
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
+    name_lookup::use_built_in_sources();
     let error = match parse().and_then(|(cli, matches)| run(cli, &matches)) {
         Ok(code) => return code,
         Err(error) => error,

@@ -9,6 +9,7 @@ mod docker_engine;
 mod docker_relay;
 mod health;
 mod leader_search;
+mod name_lookup;
 mod observation;
 mod ports;
 mod reasons;
