@@ -510,6 +510,7 @@ pub(crate) mod tests {
             kill_reason: "".into(),
             health: Vec::new(),
             readiness: Vec::new(),
+            image: None,
         }
     }
 

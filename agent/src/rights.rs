@@ -323,6 +323,7 @@ mod tests {
             devices: Vec::new(),
             volumes: None,
             has_data: false,
+            image: None,
         }
     }
 

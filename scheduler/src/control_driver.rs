@@ -112,7 +112,12 @@ async fn pre_pull(
     cluster: Arc<MasterContext>,
     request: PrePullRequest,
 ) -> (PrePullRequest, Result<(), StreamError>) {
-    let app = request.app.clone();
+    let pin = cluster.state().pinned_image_of(&request.app);
+    // A digest that is also the id may belong to an image that was built on the machine.
+    let pin = pin.filter(|pin| pin.hashes.digest.as_ref() != Some(&pin.hashes.id));
+    let pinned = pin.and_then(|pin| pin.hashes.reference(request.app.image()?));
+    let app =
+        pinned.map_or_else(|| request.app.clone(), |image| Arc::new(request.app.with_fixed_image(image)));
     let rights = policy_rights(&cluster.state(), &app.id);
     let source = StreamSource::PrePull(PrePull { stream: 0, app: JsonApp(app), rights });
     let answer = match cluster.open_task_stream(request.agent.clone(), source, None).await {

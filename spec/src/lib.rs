@@ -19,6 +19,7 @@ pub mod field;
 pub mod field_change;
 pub mod hex;
 pub mod ids;
+pub mod image;
 pub mod image_pull;
 pub mod job;
 pub mod limits;

@@ -33,6 +33,7 @@
 //!   [`RunTask::identity`], [`RunTask::rights`], [`RunTask::devices`], [`AgentInfo::role`], [`AgentInfo::devices`]
 //!   and [`TaskReport::memory_kills`].
 //! * Version 8 added [`RunTask::volumes`], [`MasterMessage::PrePull`], [`Hello::raft_group`] and [`Welcome::raft_group`].
+//! * Version 9 added [`RunTask::image`] and [`TaskReport::image`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
 //! data from the agent.
@@ -53,6 +54,7 @@ use crate::app::{App, JsonApp};
 use crate::devices::{Device, DeviceId};
 use crate::exec::TerminalSize;
 use crate::ids::{AgentId, KeyId, TaskId};
+use crate::image::{ImagePin, TaskImage};
 use crate::job::Notice;
 use crate::limits::{AGENT_ATTRIBUTE_BYTES_MAX, AGENT_ATTRIBUTES_BYTES_MAX, AGENT_ATTRIBUTES_MAX};
 use crate::resources::Resources;
@@ -331,6 +333,9 @@ pub struct TaskReport {
     /// version 7.
     #[serde(skip)]
     pub memory_kills: u32,
+    /// The image of the container, once it has started. Since version 9.
+    #[serde(skip)]
+    pub image: Option<Box<TaskImage>>,
 }
 
 impl TaskReport {
@@ -348,6 +353,7 @@ impl TaskReport {
             unhealthy_kill: false,
             exit: None,
             memory_kills: 0,
+            image: None,
         }
     }
 }
@@ -364,6 +370,7 @@ tagged_fields!(TaskReport {
     9 unhealthy_kill = false;
     10 exit = None;
     11 memory_kills = 0;
+    12 image = None;
 });
 
 /// How the main process of a task exited.
@@ -628,6 +635,9 @@ pub struct RunTask {
     /// creating empty ones. Earlier agents ignore it.
     #[serde(skip)]
     pub has_data: bool,
+    /// The image to run, whatever its tag means now. Since version 9.
+    #[serde(skip)]
+    pub image: Option<Box<ImagePin>>,
 }
 
 tagged_fields!(RunTask {
@@ -640,6 +650,7 @@ tagged_fields!(RunTask {
     22 volumes = None;
     23 staged_at = None;
     24 has_data = false;
+    25 image = None;
 });
 
 /// Which instance of a job with roles, or of an app whose instances have numbers, a task is. The environment of the task
@@ -686,6 +697,7 @@ impl RunTask {
             volumes: None,
             staged_at: None,
             has_data: false,
+            image: None,
         }
     }
 

@@ -76,6 +76,7 @@ fn report(state: TaskState) -> TaskReport {
         unhealthy_kill: true,
         exit: None,
         memory_kills: 0,
+        image: None,
     }
 }
 

@@ -29,7 +29,8 @@ impl TestImage {
         Self::with("actor", name, &["CMD [\"serve\"]".to_owned(), format!("ENV ACTOR_PORT={port}")])
     }
 
-    fn with(program: &str, name: &str, instructions: &[String]) -> anyhow::Result<Self> {
+    /// Like [`Self::new`], with further instructions of a Dockerfile.
+    pub fn with(program: &str, name: &str, instructions: &[String]) -> anyhow::Result<Self> {
         if let Err(why) = docker::ping() {
             bail!(
                 "no Docker Engine answers ({why}): run the tests with `cargo xtask test`, which starts one"

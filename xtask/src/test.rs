@@ -97,7 +97,11 @@ pub fn run(test: &TestArgs) -> anyhow::Result<ExitCode> {
 fn phase(name: &str, run: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let began = Instant::now();
     let result = run();
-    println!("{name}: {} after {} s", if result.is_ok() { "ok" } else { "FAILED" }, began.elapsed().as_secs());
+    println!(
+        "{name}: {} after {} s",
+        if result.is_ok() { "ok" } else { "FAILED" },
+        began.elapsed().as_secs()
+    );
     result.with_context(|| name.to_owned())
 }
 
@@ -112,7 +116,8 @@ fn run_all() -> anyhow::Result<()> {
         run_command(cargo().args(options).arg(listed))
     };
     let beside = || listed.as_ref().map_or(Ok(()), |listed| nextest("not group(alone)", listed));
-    let alone = || listed.as_ref().map_or_else(|| run_rust_tests(&[]), |listed| nextest("group(alone)", listed));
+    let alone =
+        || listed.as_ref().map_or_else(|| run_rust_tests(&[]), |listed| nextest("group(alone)", listed));
     let waiting: [ParallelPart<'_>; 2] =
         [Box::new(|| phase("examples", run_examples)), Box::new(|| phase("Rust tests", beside))];
     let together: [ParallelPart<'_>; 2] = [

@@ -249,6 +249,9 @@ impl AgentLoop {
                         &target.task,
                         probe_specs(&target, self.options.ip),
                     );
+                    if target.runtime == RuntimeKind::Docker && target.app.heeds_image_check() {
+                        self.operations.follow_image_check(runtime, target.task);
+                    }
                 }
             }
             Effect::StopChecks(task) => self.operations.stop_checks(&task),
@@ -330,7 +333,7 @@ impl AgentLoop {
             true => self.disk.volumes().path(&request.volume_key()),
             false => PathBuf::new(),
         };
-        let LaunchRequest { task, runtime: kind, app, host_ports, devices, has_data, .. } = request;
+        let LaunchRequest { task, runtime: kind, app, host_ports, devices, has_data, image, .. } = request;
         if kind == RuntimeKind::Process {
             // As with Mesos' executor, programs that a command starts have to be found.
             env.entry("PATH".to_owned()).or_insert_with(|| PATH.to_owned());
@@ -353,6 +356,7 @@ impl AgentLoop {
             sandbox,
             volumes,
             has_data,
+            image,
             resolvers,
             devices,
             has_raw_sockets,
@@ -503,6 +507,7 @@ impl AgentLoop {
                 Vec::new()
             }
             AgentEvent::DiskLimitExceeded(task, reason) => self.core.disk_limit_exceeded(&task, &reason, now),
+            AgentEvent::ImageChecked(task, health) => self.core.image_checked(&task, health, now),
             AgentEvent::MemoryKills(counts) => {
                 let kills = |(task, count)| self.core.memory_kills(&task, count, now);
                 counts.into_iter().flat_map(kills).collect()

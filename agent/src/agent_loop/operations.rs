@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use spec::ids::{GroupId, TaskId};
+use spec::image::ImageHealth;
 use spec::protocol::Usage;
 use spec::runtime::RuntimeKind;
 use spec::volumes::VolumeKey;
@@ -27,7 +28,7 @@ use tracing::{debug, info, warn};
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
 use crate::checks::probe_spec::ProbeSpec;
-use crate::checks::{CheckKey, ProbeResult, prober};
+use crate::checks::{CheckKey, ProbeResult, image_health, prober};
 use crate::conditions::MachineCheck;
 use crate::data_dir::{AgentIdentity, DataDir, DiskError};
 use crate::machine;
@@ -71,6 +72,7 @@ pub(super) enum AgentEvent {
     Removed(TaskId),
     RemoveFailed(TaskId),
     Probed(TaskId, CheckKey, ProbeResult),
+    ImageChecked(TaskId, ImageHealth),
     /// The sandbox of the task breaks the `disk` of its app, for this reason.
     DiskLimitExceeded(TaskId, String),
     /// What takes the most of the agent's disk, which is nearly full.
@@ -405,6 +407,16 @@ impl Operations {
         });
         let checks = checks.collect();
         self.checks.insert(task.clone(), checks);
+    }
+
+    /// Follows the `HEALTHCHECK` of a task's image until the other checks of the task are stopped.
+    pub(super) fn follow_image_check(&mut self, runtime: Arc<dyn Runtime>, task: TaskId) {
+        let (events, checks) = (self.events.clone(), self.checks.entry(task.clone()).or_default());
+        checks.push(AbortOnDropHandle::new(tokio::spawn(async move {
+            let report =
+                |health| async { drop(events.send(AgentEvent::ImageChecked(task.clone(), health)).await) };
+            image_health::follow(&*runtime, &task, report).await;
+        })));
     }
 
     pub(super) fn stop_checks(&mut self, task: &TaskId) {

@@ -63,6 +63,7 @@ impl AgentLoop {
             devices: Vec::new(),
             volumes: None,
             has_data: false,
+            image: None,
         };
         let rules = self.fetch_rules(&request);
         let (runtime, launch, _) = self.launch_spec(request)?;

@@ -4,6 +4,7 @@
 //! runs the probes. The agent only reports results; whether an unhealthy task is killed is the leader's
 //! decision.
 
+pub mod image_health;
 pub mod probe_spec;
 pub mod prober;
 pub mod results;

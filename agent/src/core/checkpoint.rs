@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::devices::DeviceId;
 use spec::ids::TaskId;
+use spec::image::ImagePin;
 use spec::protocol::{Fence, HealthReport, InstanceIdentity, ReadinessReport, TaskExit, TaskState};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
@@ -81,6 +82,9 @@ pub struct TaskCheckpoint {
     /// The last reported results of its readiness checks.
     #[serde(default)]
     pub readiness: Vec<ReadinessReport>,
+    /// The image to run, while it has not started.
+    #[serde(default)]
+    pub image: Option<Box<ImagePin>>,
 }
 
 /// The stage of a task, as far as a restart needs it.
@@ -106,7 +110,7 @@ impl Core {
             task.kill_grace_millis = checkpoint.kill_grace_millis;
             task.report.exit = checkpoint.exit;
             task.has_disk_limit = checkpoint.has_disk_limit;
-            task.has_rights = checkpoint.has_rights;
+            (task.has_rights, task.image) = (checkpoint.has_rights, checkpoint.image);
             (task.identity, task.term_at) = (checkpoint.identity, checkpoint.term_at);
             (task.devices, task.volumes) = (checkpoint.devices, checkpoint.volumes.map(Box::new));
             (task.staged_at, task.kill_reason) = (checkpoint.staged_at, checkpoint.kill_reason);

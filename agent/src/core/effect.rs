@@ -10,6 +10,7 @@ use std::sync::Arc;
 use spec::app::App;
 use spec::devices::DeviceId;
 use spec::ids::TaskId;
+use spec::image::ImagePin;
 use spec::protocol::{InstanceIdentity, TaskRights};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
@@ -80,6 +81,8 @@ pub struct LaunchRequest {
     pub volumes: Option<VolumeKey>,
     /// Whether its persistent volumes have to exist already, since an earlier task has run with them.
     pub has_data: bool,
+    /// The image to run, whatever its tag means now.
+    pub image: Option<Box<ImagePin>>,
 }
 
 impl LaunchRequest {

@@ -25,12 +25,14 @@ mod recently_ended;
 mod report_sequence;
 pub mod runtime_selection;
 mod task;
+mod task_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use spec::app::App;
 use spec::ids::{InstanceId, TaskId};
+use spec::image::ImageHealth;
 use spec::limits::AGENT_TASKS_HELD_MAX;
 use spec::protocol::{Assignments, Fence, KillTask, RunTask, Runtimes, TaskReport, TaskState};
 use spec::resources::Resources;
@@ -277,6 +279,11 @@ impl Core {
         now: Timestamp,
     ) -> Vec<Effect> {
         self.handle(id, now, |task, cx| task.probed(key, result, cx))
+    }
+
+    /// Handles the state of the `HEALTHCHECK` of a task's image.
+    pub fn image_checked(&mut self, id: &TaskId, health: ImageHealth, now: Timestamp) -> Vec<Effect> {
+        self.handle(id, now, |task, cx| task.image_checked(health, cx))
     }
 
     /// Handles a sandbox that breaks the `disk` of its app, for this reason: the task is killed.

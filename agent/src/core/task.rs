@@ -18,9 +18,7 @@
 //!
 //! A task without a checkpoint, such as a simulated one, passes through Accepted and Ending at once.
 //!
-//! It also starts the checks of a running task, applies their results to the report (`checks::results` counts
-//! them), and turns an exit status into the final state and message. It never talks to a runtime: it yields
-//! effects.
+//! It also turns an exit status into the final state and message. It never talks to a runtime: it yields effects.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -28,6 +26,7 @@ use std::sync::Arc;
 use spec::app::App;
 use spec::devices::DeviceId;
 use spec::ids::TaskId;
+use spec::image::ImagePin;
 use spec::job::Notice;
 use spec::protocol::{
     InstanceIdentity, KILL_GRACE_MILLIS, RunTask, TaskExit, TaskReport, TaskRights, TaskState,
@@ -37,10 +36,9 @@ use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
 
 use super::checkpoint::{TaskCheckpoint, TaskStage};
-use super::effect::{CheckTarget, Effect, LaunchRequest};
+use super::effect::{Effect, LaunchRequest};
 use super::launch_gate::{LaunchStep, fetches_always};
 use super::report_sequence::ReportSequence;
-use crate::checks::{CheckKey, ProbeResult, results};
 use crate::mutants::{self, Mutant};
 use crate::runtime::{Exit, ObservedTask, RuntimeError, Signal};
 
@@ -116,6 +114,8 @@ pub(super) struct LocalTask {
     pub(super) volumes: Option<Box<VolumeKey>>,
     /// See [`RunTask::has_data`].
     has_data: bool,
+    /// See [`RunTask::image`].
+    pub(super) image: Option<Box<ImagePin>>,
     /// See [`RunTask::staged_at`]; `None` while the masters have not said it.
     pub(super) staged_at: Option<Timestamp>,
     /// Whether the masters have given its id to a new task, see [`Self::lose_id`].
@@ -153,7 +153,7 @@ pub(super) struct LocalTask {
     /// Whether the agent itself has killed the task because it has no leader.
     pub(super) is_isolated: bool,
     /// Time at which the last report was queued.
-    reported_at: Timestamp,
+    pub(super) reported_at: Timestamp,
     pub(super) report: TaskReport,
 }
 
@@ -165,6 +165,7 @@ impl LocalTask {
             devices: Vec::new(),
             volumes: None,
             has_data: false,
+            image: None,
             staged_at: None,
             has_lost_id: false,
             runtime,
@@ -200,6 +201,7 @@ impl LocalTask {
         (self.host_ports, self.identity) = (assignment.host_ports, assignment.identity);
         (self.devices, self.volumes) = (assignment.devices, assignment.volumes.map(Box::new));
         (self.staged_at, self.has_data) = (assignment.staged_at, assignment.has_data);
+        self.image = assignment.image;
     }
 
     /// Whether an assignment means this task, and not a new task that has got its id.
@@ -290,6 +292,7 @@ impl LocalTask {
             devices: self.devices.clone(),
             volumes: self.volumes.as_deref().cloned(),
             has_data: self.has_data,
+            image: self.image.clone(),
         };
         cx.effects.push(match self.launch_step() {
             LaunchStep::Fetch => Effect::Fetch(request),
@@ -336,9 +339,9 @@ impl LocalTask {
         self.timer = None;
         (self.retries, self.may_run) = (0, false);
         // It is not launched again.
-        self.rights = None;
-        let changed = self.report.addresses != found.addresses;
-        self.report.addresses = found.addresses;
+        (self.rights, self.image) = (None, None);
+        let changed = self.report.addresses != found.addresses || self.report.image != found.image;
+        (self.report.addresses, self.report.image) = (found.addresses, found.image);
         // A recovered task has started in the future if the clock was set back since.
         self.started_at = Some(found.started_at.or(self.started_at).unwrap_or(cx.now).min(cx.now));
         if let Some(runtime) = self.runtime {
@@ -739,87 +742,8 @@ impl LocalTask {
             kill_reason: self.kill_reason.clone(),
             health: self.report.health.clone(),
             readiness: self.report.readiness.clone(),
+            image: self.image.clone(),
         })));
-    }
-}
-
-impl LocalTask {
-    pub(super) fn start_checks(&self, cx: &mut TaskContext<'_>) {
-        let (Some(app), Some(runtime)) = (self.app.clone(), self.runtime) else {
-            return;
-        };
-        if app.health_checks.is_empty() && app.readiness_checks.is_empty() {
-            return;
-        }
-        let (host_ports, addresses) = (self.host_ports.clone(), self.report.addresses.clone());
-        let age_millis = self.started_at.map_or(0, |at| cx.now.millis_since(at));
-        let task = self.id().clone();
-        cx.effects.push(Effect::StartChecks(CheckTarget {
-            task,
-            runtime,
-            app,
-            host_ports,
-            addresses,
-            age_millis,
-        }));
-    }
-
-    /// Applies one check result to the report.
-    pub(super) fn probed(&mut self, key: &CheckKey, result: &ProbeResult, cx: &mut TaskContext<'_>) {
-        let (Phase::Running, Some(app), Some(since)) = (self.phase, self.app.clone(), self.started_at) else {
-            return;
-        };
-        let before = results::verdict(&self.report, &app);
-        let changed = match *key {
-            CheckKey::Health(index) => self.on_health_result(index, &app, since, result, cx.now),
-            CheckKey::Readiness(index) => self.on_readiness_result(index, &app, result),
-        };
-        let is_urgent = results::verdict(&self.report, &app) != before;
-        let (waited, pause) = (cx.now.millis_since(self.reported_at), results::pause_millis(&app));
-        if waited >= results::REPORT_MILLIS || changed && (is_urgent || waited >= pause) {
-            self.report_results(cx);
-        } else if changed {
-            self.timer.get_or_insert(cx.now.plus_millis(pause - waited));
-        }
-    }
-
-    fn report_results(&mut self, cx: &mut TaskContext<'_>) {
-        self.timer = None;
-        self.queue_report(cx);
-        self.save_checkpoint(cx);
-    }
-
-    fn on_health_result(
-        &mut self,
-        index: u32,
-        app: &App,
-        since: Timestamp,
-        result: &ProbeResult,
-        now: Timestamp,
-    ) -> bool {
-        let Some(check) = app.health_checks.get(index as usize) else {
-            return false;
-        };
-        let reports = &mut self.report.health;
-        let position = reports.iter().position(|report| report.check == index);
-        let mut report = position.map(|index| reports.remove(index));
-        let changed = results::note_health(&mut report, index, check, since, result, now);
-        reports.extend(report);
-        reports.sort_by_key(|report| report.check);
-        changed
-    }
-
-    fn on_readiness_result(&mut self, index: u32, app: &App, result: &ProbeResult) -> bool {
-        let Some(check) = app.readiness_checks.get(index as usize) else {
-            return false;
-        };
-        let reports = &mut self.report.readiness;
-        let position = reports.iter().position(|report| report.name == check.name);
-        let mut report = position.map(|index| reports.remove(index));
-        let changed = results::note_readiness(&mut report, check, result);
-        reports.extend(report);
-        reports.sort_by(|a, b| a.name.cmp(&b.name));
-        changed
     }
 }
 

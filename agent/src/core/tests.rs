@@ -51,6 +51,7 @@ fn fetching() -> Value {
 
 fn found(n: u32, status: RunStatus) -> ObservedTask {
     ObservedTask {
+        image: None,
         task: task(n),
         status,
         started_at: Some(at(5)),

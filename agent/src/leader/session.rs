@@ -631,8 +631,14 @@ mod tests {
             "the report that a task was accepted is not urgent"
         );
         let (task, status) = (task(1), RunStatus::Running);
-        let observed =
-            ObservedTask { task, status, started_at: None, addresses: Vec::new(), handle: String::new() };
+        let observed = ObservedTask {
+            task,
+            status,
+            started_at: None,
+            addresses: Vec::new(),
+            handle: String::new(),
+            image: None,
+        };
         core.started(observed, NOW);
         assert_eq!(leader.message_due(&core, NOW), Some(NOW));
         let Some(AgentMessage::Reports(reports)) = leader.next_message(&core) else { panic!("no report") };

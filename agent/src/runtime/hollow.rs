@@ -166,6 +166,7 @@ impl HollowTask {
     fn found(&self, task: &TaskId) -> ObservedTask {
         let status = self.exit().map_or(RunStatus::Running, RunStatus::Exited);
         ObservedTask {
+            image: None,
             task: task.clone(),
             status,
             started_at: Some(self.started_at),
@@ -308,6 +309,7 @@ mod tests {
             devices: Vec::new(),
             has_raw_sockets: true,
             has_data: false,
+            image: None,
             no_new_privs: false,
         }
     }

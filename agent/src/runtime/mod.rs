@@ -29,6 +29,7 @@ use spec::app::App;
 use spec::devices::DeviceId;
 use spec::exec::TerminalSize;
 use spec::ids::{AgentId, TaskId};
+use spec::image::{ImageHealth, ImagePin, TaskImage};
 use spec::job::NoticeSignal;
 use spec::protocol::{LogFile, OpenExec, OpenLog, ResourceUsage};
 use spec::runtime::RuntimeKind;
@@ -59,6 +60,8 @@ pub struct LaunchSpec {
     pub volumes: PathBuf,
     /// Whether these volumes have been used before, so that they must not be created again.
     pub has_data: bool,
+    /// The image to run, whatever its tag means now.
+    pub image: Option<Box<ImagePin>>,
     /// DNS servers for the task.
     pub resolvers: Resolvers,
     /// The devices that the task has for itself.
@@ -109,6 +112,8 @@ pub struct ObservedTask {
     pub addresses: Vec<IpAddr>,
     /// Stable identifier of the container or process: container id, or `pid@starttime`. Empty for simulated tasks.
     pub handle: String,
+    /// The image of a container that was just started or found.
+    pub image: Option<Box<TaskImage>>,
 }
 
 /// The status of a task's container or process.
@@ -346,6 +351,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// memory, and how many since the task was started.
     async fn memory_kills(&self, _tasks: &[TaskId]) -> Vec<(TaskId, u32)> {
         Vec::new()
+    }
+
+    /// Returns the state of the `HEALTHCHECK` of a task's image; `None` if there is no such check.
+    async fn image_health(&self, _task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
+        Ok(None)
     }
 
     /// Returns how many processes and threads a running task has; 0 if that is not known.

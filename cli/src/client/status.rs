@@ -199,7 +199,8 @@ fn app_lines(status: &Value, log: &[String], now: Timestamp) -> Vec<String> {
     }
     // Without these lines people try the port of the container.
     lines.extend(list(&status["addressNotes"]).iter().map(text));
-    lines.extend(list(&status["warnings"]).iter().map(|warning| format!("warning: {}", text(warning))));
+    let warnings = list(&status["warnings"]).iter().chain(list(&status["taskWarnings"]));
+    lines.extend(warnings.map(|warning| format!("warning: {}", text(warning))));
     lines.extend(list(&status["waits"]).iter().map(|wait| format!("waits: {}", wait_line(wait, now))));
     lines.extend(deployment_line(&status["deployment"], now));
     let mut section = |rows: Vec<String>| {
@@ -390,7 +391,9 @@ fn version_lines(versions: &[Value], now: Timestamp) -> Vec<String> {
         let changes: Vec<String> = list(&version["changes"]).iter().map(text).collect();
         let changed = (!changes.is_empty()).then(|| format!("changed: {}", changes.join(", ")));
         let runs = version["runs"].as_str().map(|runs| format!("runs: {}", one_line(runs, RUNS_WIDTH)));
-        rows.add_note(&changed.into_iter().chain(runs).collect::<Vec<_>>().join("; "));
+        // As many digits as Docker shows.
+        let image = version["imageDigest"].as_str().map(|digest| format!("image: {digest:.19}"));
+        rows.add_note(&changed.into_iter().chain(runs).chain(image).collect::<Vec<_>>().join("; "));
     }
     rows.lines(&[1, 2], "no versions")
 }

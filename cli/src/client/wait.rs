@@ -19,8 +19,9 @@ use super::failures_by_app::FailuresByApp;
 use super::http::{MasterClient, app_path};
 use super::listing::take_field;
 use super::progress::{ProgressBars, has_healthy_tasks};
+use super::status::status_path;
 use super::table::{paint, print_json, text};
-use super::wait_reasons::print_reasons;
+use super::wait_reasons::{print_reasons, print_task_warnings};
 use crate::args::{GREEN, Output, RED, WaitArgs};
 use crate::ended_by_signal::StopSignals;
 use crate::terminal;
@@ -689,6 +690,11 @@ async fn report(master: &MasterClient, output: Output, outcome: &DeploymentRepor
     if result_word(end).1 {
         if output == Output::Table {
             terminal::print(&format!("{} {}: {described}", paint(GREEN, "ok"), change.subject()));
+        }
+        if *end == WaitResult::Complete {
+            for app in change.apps.iter().filter(|app| !change.removes(app)).take(APPS_ASKED_MAX) {
+                print_task_warnings(app, &master.get(&status_path(app)).await.unwrap_or_default());
+            }
         }
         return Ok(());
     }

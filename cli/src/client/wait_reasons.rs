@@ -7,8 +7,9 @@ use super::log_tasks::LogTask;
 use super::logs;
 use super::progress::print_removal_waits;
 use super::status::status_path;
-use super::table::text;
+use super::table::{paint, text};
 use super::wait::reason_and_advice;
+use crate::args::YELLOW;
 use crate::terminal;
 
 /// Number of log lines that are shown of a failed task.
@@ -42,8 +43,16 @@ pub async fn print_reasons(
         None => Vec::new(),
     };
     log.iter().for_each(|line| terminal::print_error(&format!("    {line}")));
+    print_task_warnings(id, &app);
     let has_reason = failed.is_some() || !waits.is_empty();
     has_reason.then(|| value!({"app": id, "waits": waits, "failure": failure, "log": log}))
+}
+
+/// Prints what the status of an app says that a rollback has not brought back, and whether the check of its image fails.
+pub fn print_task_warnings(id: &str, status: &Value) {
+    for warning in status["taskWarnings"].as_array().into_iter().flatten() {
+        terminal::print_error(&format!("{}: {id}: {}", paint(YELLOW, "warning"), text(warning)));
+    }
 }
 
 /// Names the command that takes an app back to the last version that worked, if its current one has failed, no deployment changes

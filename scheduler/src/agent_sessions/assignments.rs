@@ -102,6 +102,15 @@ pub(super) fn mark_tasks_with_data(state: &State, assignments: &mut Assignments)
     }
 }
 
+/// Sets [`RunTask::image`] of the tasks that are about to be launched.
+pub(super) fn add_pinned_images(state: &State, assignments: &mut Assignments) {
+    let has_images = assignments.apps.iter().any(|app| app.0.image().is_some());
+    for assignment in assignments.to_run.iter_mut().filter(|_| has_images) {
+        let task = state.tasks.get(&assignment.task).filter(|task| task.started_at.is_none());
+        assignment.image = task.and_then(|task| state.pinned_image(task)).map(Box::new);
+    }
+}
+
 fn known_task(task: &Task) -> RunTask {
     RunTask {
         identity: task.identity.clone(),

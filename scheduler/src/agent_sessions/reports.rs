@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use spec::ids::{AgentId, TaskId};
+use spec::image::ImageHealth;
 use spec::limits::HEALTH_CHECKS_MAX;
 use spec::protocol::{HealthReport, MachineConditions, ReadinessReport, TaskReport};
 
@@ -122,6 +123,12 @@ pub fn bounded(reports: Vec<TaskReport>) -> Vec<TaskReport> {
 
 fn truncated(mut report: TaskReport) -> TaskReport {
     truncate_text(&mut report.message, REPORT_TEXT_BYTES_MAX);
+    report.image = report.image.filter(|image| image.hashes.is_valid());
+    if let Some(ImageHealth::Starting(Some(failure)) | ImageHealth::Unhealthy(failure)) =
+        report.image.as_mut().and_then(|image| image.health.as_mut())
+    {
+        truncate_text(failure, REPORT_TEXT_BYTES_MAX);
+    }
     truncate_list(&mut report.addresses, REPORT_ADDRESSES_MAX);
     truncate_list(&mut report.health, HEALTH_CHECKS_MAX);
     for HealthReport { last_failure_cause, .. } in &mut report.health {

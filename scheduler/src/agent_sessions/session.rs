@@ -693,6 +693,7 @@ impl AgentSession {
             other => return Some(other),
         };
         assignments::mark_tasks_with_data(state, &mut assignments);
+        assignments::add_pinned_images(state, &mut assignments);
         while !rights::add(state, &mut assignments) {
             let mut parts = assignments::split(assignments).into_iter();
             assignments = parts.next()?;

@@ -282,7 +282,11 @@ pub(super) async fn patch(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
         check_version(request, state, path)?;
         let definition = if is_of_stable { state.definition_to_scale(entry) } else { entry.app.clone() };
         let current = BaseDefinition::Stored(entry, &definition);
-        let put = redefine(current, path, &document.json, true, StateContext::new(api, state))?;
+        let mut put = redefine(current, path, &document.json, true, StateContext::new(api, state))?;
+        if definition.version != entry.app.version && put.app.0.image() == definition.image() {
+            // It goes back to the image that the stable configuration has pinned.
+            Arc::make_mut(&mut put.app.0).version_info = definition.version_info;
+        }
         let app = put.app.0.clone();
         Ok((AppChanges { put: vec![put], is_scaling: is_of_stable, ..AppChanges::default() }, app))
     };
@@ -502,13 +506,14 @@ fn with_kept_instances(entry: &AppEntry, app: Arc<App>, context: StateContext<'_
     let (current, present) = (&*entry.app, context.state.definition_to_scale(entry).instances);
     let App { version, version_info, instances, .. } = *current;
     let upgrade_strategy = app.upgrade_strategy.with_smaller_capacities(current.upgrade_strategy);
-    let is_scaled_only =
-        App { version, version_info, instances, upgrade_strategy, ..App::clone(&app) } == *current;
+    let is_scaled_only = entry.keeps_image(app.config_version(), current.config_version())
+        && App { version, version_info, instances, upgrade_strategy, ..App::clone(&app) } == *current;
     if is_scaled_only || app.instances == present {
         return app;
     }
     match app::update(&app, &json!({"instances": present}), &context) {
-        Ok(AppUpdate::Define(kept)) => Arc::new(*kept),
+        // `apply` finds the pinned image by the version of the configuration.
+        Ok(AppUpdate::Define(kept)) => Arc::new(App { version_info: app.version_info, ..*kept }),
         _ => app,
     }
 }

@@ -15,7 +15,7 @@ use super::RECHECK_MILLIS;
 use super::actions::AppActions;
 use super::app_view::AppView;
 use crate::mutants::{self, Mutant};
-use crate::state::{Condition, Goal, KillReason, Presence, Task};
+use crate::state::{Condition, Goal, ImageCheck, KillReason, Presence, Task};
 
 /// Replaces running tasks that fail their health checks. Unreachable tasks are left out, since their health
 /// is unknown.
@@ -30,10 +30,11 @@ pub(super) fn replace_unhealthy(view: &AppView<'_>, actions: &mut AppActions) {
 
 /// Whether a health check has failed too often.
 fn is_failing(task: &Task) -> bool {
-    task.health.iter().filter(|result| !result.alive).any(|result| {
-        let check = task.app.health_checks.get(result.check as usize);
-        check.is_some_and(|check| check.ends_task_after(result.consecutive_failures))
-    })
+    task.image_check == ImageCheck::Failed
+        || task.health.iter().filter(|result| !result.alive).any(|result| {
+            let check = task.app.health_checks.get(result.check as usize);
+            check.is_some_and(|check| check.ends_task_after(result.consecutive_failures))
+        })
 }
 
 /// Replaces overdue tasks, and sets the time at which the next one will be overdue. A task whose agent does not answer may have

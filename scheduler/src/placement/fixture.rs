@@ -138,6 +138,7 @@ pub(crate) fn add_task(state: &mut State, app: &Arc<App>, agent: &AgentId, host_
         watched_since: None,
         progress: MostlyEmpty::default(),
         memory_kills: 0,
+        image_check: Default::default(),
         identity: None,
         waits_to_start: false,
         notice: None,

@@ -8,7 +8,7 @@ use spec::ids::TaskId;
 use spec::time::Timestamp;
 use uuid::Uuid;
 
-use super::{FailureCounts, TaskFailure, TaskSummary, UnsettledTasks, Versions, stored_bytes};
+use super::{FailureCounts, TaskFailure, TaskInputs, TaskSummary, UnsettledTasks, Versions, stored_bytes};
 use crate::feasibility::AppTaskCounts;
 
 /// An app that exists, or that was removed and still has tasks.
@@ -38,6 +38,8 @@ pub struct AppEntry {
     /// app before that was complete. This version counts as stable only until another one is, and its definition may no longer
     /// be kept. `None` at feature levels that do not have it (`keeps_partial_versions`).
     pub partial: Option<Timestamp>,
+    /// What the tasks of the kept configurations have taken from outside their definitions.
+    pub inputs: Vec<TaskInputs>,
     /// Delay before the next launch, after failures.
     pub delay: Option<LaunchDelay>,
     /// Time at which a task ended that had served after the failures which have led to `delay`: what is wrong since then is
@@ -76,6 +78,7 @@ impl AppEntry {
             earlier_stable: Vec::new(),
             recovered: Vec::new(),
             partial: None,
+            inputs: Vec::new(),
             delay: None,
             served_until: Timestamp::default(),
             pending_restarts: Vector::new(),

@@ -149,6 +149,7 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
 fn is_readable(report: &TaskReport, level: FeatureLevel) -> bool {
     (report.exit.is_none() || level.reports_exits())
         && (report.memory_kills == 0 || level.counts_memory_kills())
+        && (report.image.is_none() || level.pins_images())
 }
 
 /// Returns the report without the fields that masters of this level do not read.
@@ -156,6 +157,7 @@ fn readable_part(report: &TaskReport, level: FeatureLevel) -> TaskReport {
     TaskReport {
         exit: report.exit.filter(|_| level.reports_exits()),
         memory_kills: if level.counts_memory_kills() { report.memory_kills } else { 0 },
+        image: report.image.clone().filter(|_| level.pins_images()),
         ..report.clone()
     }
 }

@@ -365,7 +365,8 @@ rules! {
     }
 
     LEVEL_16 {
-        /// A version of an app records the image that its first task ran, and later tasks get the same one.
+        /// A version of an app records the image that its first task ran, and later tasks get the same one. Releases
+        /// wait for the `HEALTHCHECK` of an image.
         pub(crate) fn pins_images;
     }
 }
@@ -456,6 +457,10 @@ impl Command {
                 FeatureLevel::GROUPS
             }
             Command::RegisterAgent { info, .. } if !info.fixed_ports.is_empty() => FeatureLevel::RELEASES,
+            Command::Deploy(deploy) if sets_image_check(deploy) => FeatureLevel::LEVEL_16,
+            Command::Group(GroupCommand::Deploy(change)) if sets_image_check(&change.deploy) => {
+                FeatureLevel::LEVEL_16
+            }
             Command::Deploy(deploy) if ends_tasks_without_leader(deploy) => FeatureLevel::LEVEL_7,
             Command::Deploy(deploy) if deploy.put.iter().any(|put| put.app.0.has_run_extensions()) => {
                 FeatureLevel::GROUPS
@@ -487,6 +492,11 @@ impl Command {
 /// Whether one of the apps has `stopAfterSeconds`, with which masters of earlier levels do not read its definition.
 fn ends_tasks_without_leader(deploy: &Deploy) -> bool {
     deploy.put.iter().any(|put| put.app.0.stop_after_millis().is_some())
+}
+
+/// Whether one of the apps has `imageHealthCheck`, which masters of earlier levels would lose.
+fn sets_image_check(deploy: &Deploy) -> bool {
+    deploy.put.iter().any(|put| put.app.0.upgrade_strategy.release.image_health_check.is_some())
 }
 
 #[cfg(test)]

@@ -4,11 +4,13 @@
 //! These types are written into snapshots as tagged fields ([`spec::tagged`]): a new field gets the next tag.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
 use spec::ids::{AgentId, GroupId, InstanceId, RunId, TaskId};
+use spec::image::ImagePin;
 use spec::job::Job;
 use spec::limits::{ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
 use spec::protocol::TaskState;
@@ -129,6 +131,8 @@ pub struct Run {
     pub stop: Option<StopReason>,
     /// The instances, if the job has roles.
     pub gang: Option<Gang>,
+    /// The images that its first tasks ran, by name. Later attempts and instances get the same ones.
+    pub images: BTreeMap<String, ImagePin>,
 }
 
 spec::tagged_fields!(Run {
@@ -137,6 +141,7 @@ spec::tagged_fields!(Run {
     3 retry_at = None;
     4 stop = None;
     5 gang = None;
+    6 images = BTreeMap::new();
 });
 
 /// A run that has ended.

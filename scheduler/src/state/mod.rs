@@ -35,6 +35,7 @@ mod release;
 mod share;
 mod snapshot;
 mod task;
+mod task_inputs;
 #[cfg(test)]
 pub(crate) mod tests;
 mod trust;
@@ -81,6 +82,7 @@ pub use share::*;
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkEncoder, SnapshotError};
 pub(crate) use snapshot::{chunks_to_records, records_to_chunks};
 pub use task::*;
+pub use task_inputs::{TaskInputs, Unrestored};
 pub use trust::*;
 pub use versions::{KeptVersion, Versions};
 pub use volumes::VolumeClaim;

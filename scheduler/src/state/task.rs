@@ -82,8 +82,11 @@ pub struct Task {
     /// For a watched task: the time at which its watch began, that is, when it last began to serve, or was placed
     /// ([`Task::watched_until`]).
     pub watched_since: Option<Timestamp>,
-    /// What the agent has last said about the launch, such as the progress of an image. Empty once the task runs.
+    /// What the agent has last said about the launch, such as the progress of an image. Once the task runs: how its image's
+    /// `HEALTHCHECK` fails, if it does.
     pub progress: MostlyEmpty<str>,
+    /// Whether a release waits for the `HEALTHCHECK` of the task's image.
+    pub image_check: ImageCheck,
     /// How often the kernel has killed a process of the task because the task used up its memory.
     pub memory_kills: u32,
     /// Which instance of a run with roles, or of an indexed app, the task is.
@@ -132,6 +135,18 @@ pub fn short_task(id: &TaskId) -> String {
     id.instance.uuid.to_string().chars().take(8).collect()
 }
 
+/// What the `HEALTHCHECK` of its image means for a task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageCheck {
+    /// The check has passed, or has no effect.
+    #[default]
+    NotAwaited,
+    /// The task is not healthy until the check passes.
+    Awaited,
+    /// The check was awaited and has failed: the task is replaced, which stops its release.
+    Failed,
+}
+
 /// What the masters want of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {
@@ -166,6 +181,7 @@ impl Task {
             seq: 0,
             watched_since: None,
             progress: MostlyEmpty::default(),
+            image_check: ImageCheck::NotAwaited,
             memory_kills: 0,
             identity: None,
             waits_to_start: false,
@@ -246,8 +262,16 @@ impl Task {
     /// Whether the task is running and healthy, as deployments need it: without health checks every running
     /// task is healthy, with them the last result of every check must be a success.
     pub fn is_healthy(&self) -> bool {
-        let has_checks = !self.app.health_checks.is_empty();
-        self.condition == Condition::Running && (!has_checks || self.health_verdict() == Some(true))
+        let passes = match self.app.health_checks.is_empty() {
+            true => self.image_check == ImageCheck::NotAwaited,
+            false => self.health_verdict() == Some(true),
+        };
+        self.condition == Condition::Running && passes
+    }
+
+    /// Returns how the `HEALTHCHECK` of the task's image has last failed, unless it passes.
+    pub fn image_check_failure(&self) -> Option<&str> {
+        Some(&*self.progress).filter(|failure| !failure.is_empty() && self.started_at.is_some())
     }
 
     /// Returns the combined result of the health checks: `Some(true)` if all succeed, `Some(false)` if one

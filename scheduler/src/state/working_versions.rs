@@ -97,7 +97,7 @@ impl State {
         if strategy != earlier.upgrade_strategy && running_config_version(self, entry, earlier).is_none() {
             Arc::make_mut(&mut restored).upgrade_strategy = strategy;
         }
-        (!have_same_tasks(&restored, &entry.app)).then_some(restored)
+        (!entry.have_same_tasks(&restored, &entry.app)).then_some(restored)
     }
 
     /// Returns the definition that each app of a deployment gets back when it is reverted; `None` for apps that did not exist.
@@ -187,8 +187,10 @@ impl State {
         let before = working.or_else(|| self.stable_before(reverted, app, original));
         // If the original has only scaled the definition that has worked, the app gets the number of instances of the original.
         // Mostly both are the same definition.
-        let is_other =
-            |before: &&Arc<App>| before.version != replaced.version && !tasks_can_stay(before, replaced);
+        let is_other = |before: &&Arc<App>| {
+            let keeps_image = entry.keeps_image(before.config_version(), replaced.config_version());
+            before.version != replaced.version && !(keeps_image && tasks_can_stay(before, replaced))
+        };
         before.filter(is_other).or(unchanged)
     }
 
@@ -389,7 +391,9 @@ impl AppEntry {
                 !self.recovered.contains(&app.version) && !self.failures_against(app, replaced_at).is_empty();
             // If the next version has the same tasks, this one is as good as that. The two are compared only if it matters.
             let is_bad = match next {
-                Some(next) if bad.contains(&next.version) != has_failed && have_same_tasks(app, next) => {
+                Some(next)
+                    if bad.contains(&next.version) != has_failed && self.have_same_tasks(app, next) =>
+                {
                     !has_failed
                 }
                 _ => has_failed,
@@ -476,10 +480,11 @@ impl AppEntry {
         let config = self.definition_at(failure.version).map(|run| run.config_version());
         config == Some(app.config_version()) && failure.is_own_fault()
     }
-}
 
-/// Whether two definitions of an app have the same tasks. To compare large ones takes long, and those that only scale an app
-/// have the same configuration.
-fn have_same_tasks(app: &App, other: &App) -> bool {
-    app.config_version() == other.config_version() || tasks_can_stay(app, other)
+    /// Whether a later definition has the same tasks as an earlier one. To compare large ones takes long, and those that only
+    /// scale an app have the same configuration.
+    fn have_same_tasks(&self, earlier: &App, later: &App) -> bool {
+        let (config, later_config) = (earlier.config_version(), later.config_version());
+        config == later_config || self.keeps_image(config, later_config) && tasks_can_stay(earlier, later)
+    }
 }

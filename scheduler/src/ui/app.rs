@@ -112,6 +112,7 @@ fn title(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
                 p.quiet { (sentence(&address_notes(&address, record.as_deref(), port.as_deref()).join(" "))) }
             }
             @for warning in shared.iter().take(SHARED_NAMES_SHOWN) { p { (warning) "." } }
+            @for warning in crate::waits::input_warnings(context.state, entry) { p { (sentence(&warning)) } }
             @let missing = missing_dependencies(context.state, &entry.app, token_group);
             @for path in missing.take(DEPENDENCIES_SHOWN) {
                 p { "It depends on " code { (path) } ", which does not exist, and starts without it." }
@@ -619,7 +620,9 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
                     @let has_failed = verdict == Some(&VersionVerdict::Failed);
                     li data-key=(version) {
                         (age(app.version, context.now)) " ago " span.quiet { (version) } " "
-                        code { (shortened(&runs(app))) } " "
+                        code title=[entry.image_of(app.config_version()).map(|image| image.shown())] {
+                            (shortened(&runs(app)))
+                        } " "
                         @if app.version == entry.app.version { (current) " " }
                         @if has_failed { (badge("red", "failed")) " " }
                         @else if verdict == Some(&VersionVerdict::Working) { (badge("blue", "stable")) " " }

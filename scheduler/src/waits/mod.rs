@@ -14,6 +14,7 @@ mod pending;
 mod port_obstacles;
 mod room_holders;
 mod run_waits;
+mod task_inputs;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,6 +45,7 @@ pub use port_obstacles::{blocked_upgrade, conflict_with_master, has_port_by_numb
 pub use room_holders::old_tasks_advice;
 use room_holders::{blocked_by_old_tasks, is_room_kept};
 pub use run_waits::RunWaits;
+pub use task_inputs::input_warnings;
 
 /// Maximum number of tasks that are named for one cause.
 const TASKS_NAMED_MAX: usize = 10;
@@ -816,6 +818,9 @@ fn unhealthy_since(task: &Task, now: Timestamp) -> Timestamp {
 }
 
 fn health_reason(task: &Task) -> String {
+    if let Some(reason) = task_inputs::image_check_reason(task) {
+        return reason;
+    }
     let mut failing = task.health.iter().filter(|result| !result.alive);
     let first = failing.find_map(|result| Some((result, result.last_failure_cause.as_deref()?)));
     let Some((result, cause)) = first else {

@@ -290,6 +290,11 @@ pub const FIELDS: &[Field] = &[
         Integer,
         "Promotes canaries that have run well for this time. Marathon does not have this field.",
     ),
+    Field(
+        "upgradeStrategy.imageHealthCheck",
+        Flag,
+        "Without `healthChecks`, new tasks have to pass their image's `HEALTHCHECK` if the old ones did; `false` turns that off. Marathon does not have this field.",
+    ),
     Field("backoffSeconds", Integer, "Pause before a task that has failed is started again."),
     Field("backoffFactor", Number, "The pause grows by this factor with each failure."),
     Field("maxLaunchDelaySeconds", Integer, "Longest such pause."),

@@ -8,6 +8,7 @@ mod disk;
 mod docker_engine;
 mod docker_relay;
 mod health;
+mod images;
 mod leader_search;
 mod name_lookup;
 mod observation;

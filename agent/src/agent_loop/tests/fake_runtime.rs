@@ -134,6 +134,7 @@ impl FakeRuntime {
 
     fn found(task: &TaskId, exit: Option<Exit>) -> ObservedTask {
         ObservedTask {
+            image: None,
             task: task.clone(),
             status: exit.map_or(RunStatus::Running, RunStatus::Exited),
             started_at: Some(Timestamp::from_millis(1)),

@@ -108,6 +108,11 @@ impl Images {
         self.pulled = Arc::new(PulledImages::open(file));
     }
 
+    /// Whether the agent has pulled the image with this id.
+    pub(super) fn has_pulled(&self, id: &str) -> bool {
+        self.pulled.contains(id)
+    }
+
     /// Whether there is an image on this machine that not all apps may use.
     pub(super) fn has_private(&self) -> bool {
         self.pulled.has_private()

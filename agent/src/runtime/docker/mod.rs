@@ -19,6 +19,7 @@ mod network;
 mod parameters;
 mod pull_progress;
 mod pulled_images;
+mod task_image;
 mod transport;
 mod usage;
 mod volumes;
@@ -36,6 +37,7 @@ use bollard::query_parameters::{KillContainerOptionsBuilder, ListContainersOptio
 use futures_util::{StreamExt, TryStreamExt, stream};
 use spec::app::{DATA_DIR_LABEL, TASK_LABEL};
 use spec::ids::TaskId;
+use spec::image::ImageHealth;
 use spec::protocol::{OpenExec, OpenLog, ResourceUsage};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
@@ -168,7 +170,14 @@ impl DockerRuntime {
                 KnownContainer { id: id.clone(), image, started_at, addresses: Vec::new(), is_killed: false };
             self.remember(&launch.task, known);
             let (task, status) = (launch.task.clone(), RunStatus::Running);
-            return Ok(ObservedTask { task, status, started_at, addresses: Vec::new(), handle: id });
+            return Ok(ObservedTask {
+                task,
+                status,
+                started_at,
+                addresses: Vec::new(),
+                handle: id,
+                image: None,
+            });
         }
         Ok(self.remember_inspected(&launch.task, self.inspect(&launch.task).await?))
     }
@@ -183,7 +192,7 @@ impl DockerRuntime {
             is_killed: false,
         };
         self.remember(task, known);
-        ObservedTask { task: task.clone(), status, started_at, addresses, handle: id }
+        ObservedTask { task: task.clone(), status, started_at, addresses, handle: id, image: None }
     }
 
     /// Describes one listed container. Only containers that are unknown or have ended are inspected.
@@ -202,10 +211,14 @@ impl DockerRuntime {
                 started_at,
                 addresses,
                 handle: id,
+                image: None,
             }));
         }
         match self.inspect(&task).await {
-            Ok(inspected) => Ok(Some(self.remember_inspected(&task, inspected))),
+            Ok(inspected) => {
+                let image = self.image_of_task(&task).await;
+                Ok(Some(ObservedTask { image, ..self.remember_inspected(&task, inspected) }))
+            }
             // The container was removed after it was listed.
             Err(RuntimeError::NotFound) => Ok(None),
             // The Engine has lost a part of its data, for example when its disk was full. That must not hide the other
@@ -215,13 +228,14 @@ impl DockerRuntime {
                 let status = container::listed_status(&summary);
                 let networks = summary.network_settings.and_then(|settings| settings.networks);
                 let addresses = network::addresses(networks);
-                Ok(Some(ObservedTask { task, status, started_at: None, addresses, handle: id }))
+                Ok(Some(ObservedTask { task, status, started_at: None, addresses, handle: id, image: None }))
             }
             Err(error) => Err(error),
         }
     }
 
     async fn fetch_image(&self, launch: &LaunchSpec, progress: &ProgressFn) -> Result<(), RuntimeError> {
+        let launch = &*self.with_pinned_image(launch).await?;
         let image = create::image_of(&launch.app)?;
         let login = credentials::in_sandbox(&launch.sandbox, images::registry(&image.image));
         if image.force_pull_image {
@@ -258,13 +272,13 @@ impl DockerRuntime {
         }
     }
 
-    /// Creates the container without checking for its image first, so that a normal launch needs only two
-    /// requests.
+    /// Creates and starts the container. Its creation reports a missing image.
     async fn launch(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError> {
+        let mut silence = container::engine_silence(&self.api, progress.clone());
+        let launch = &*container::unless_silent(&mut silence, self.with_pinned_image(launch)).await?;
         volumes::check_links(launch)?;
         let mut body = create_body(launch, &self.data_dir_id, &self.publish_on)?;
         create::limit_processes(&mut body, task_processes_max());
-        let mut silence = container::engine_silence(&self.api, progress.clone());
         container::unless_silent(&mut silence, self.check_login(launch)).await?;
         container::unless_silent(&mut silence, mesos::adapt(&self.images, &launch.app, &mut body)).await?;
         self.images.on_used(&create::image_of(&launch.app)?.image);
@@ -274,7 +288,8 @@ impl DockerRuntime {
         let starting = container::start_container(&self.api, &launch.task, body, ports, guard, &mut silence);
         let id = container::report_if_slow(starting, &progress).await?;
         let started = self.started_task(launch, id);
-        container::unless_silent(&mut silence, started).await.map_err(errors::after_start)
+        let started = container::unless_silent(&mut silence, started).await.map_err(errors::after_start)?;
+        Ok(ObservedTask { image: self.image_of_task(&launch.task).await, ..started })
     }
 
     /// Finds out whether a call has failed because the Engine's disk is full.
@@ -441,6 +456,10 @@ impl Runtime for DockerRuntime {
             }
         }
         killed
+    }
+
+    async fn image_health(&self, task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
+        self.health_of_task(task).await
     }
 
     fn process_count(&self, task: &TaskId) -> u64 {

@@ -138,6 +138,7 @@ fn observe_task(task_dir: &TaskDir) -> Result<Option<ObservedTask>, RuntimeError
     let (started, status) = task_dir.status(&spec)?;
     let handle = started.as_ref().map(|started| format!("{}@{}", started.process.pid, started.process.start));
     Ok(Some(ObservedTask {
+        image: None,
         task: spec.task,
         status,
         started_at: started.map(|started| started.at),

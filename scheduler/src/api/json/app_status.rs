@@ -22,7 +22,7 @@ use crate::state::{
     AppEntry, AppliedEntry, Condition, Event, FailureCause, State, Task, TaskFailure, VersionVerdict,
     VolumeClaim,
 };
-use crate::waits::{app_waits, awaits_silent_agent, task_reason, with_machine_problem};
+use crate::waits::{app_waits, awaits_silent_agent, input_warnings, task_reason, with_machine_problem};
 
 /// Number of tasks that are listed, those that are not well first.
 const TASKS_SHOWN_MAX: usize = 100;
@@ -60,6 +60,9 @@ pub(in crate::api) struct AppStatus<'s> {
     /// What its definition says without the effect that its author probably expects, and which apps have the same DNS name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// What a rollback has not brought back, and whether the `HEALTHCHECK` of its image fails.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    task_warnings: Vec<String>,
     /// What keeps the app from running as it is defined, the most important cause first.
     waits: Vec<WaitJson>,
     tasks: Vec<TaskStatus<'s>>,
@@ -176,6 +179,9 @@ struct VersionJson {
     tasks: usize,
     /// Its image, or else its command.
     runs: String,
+    /// The digest or the id of the image that its tasks run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    image_digest: Option<String>,
     /// The fields that differ from the version before.
     changes: Vec<String>,
 }
@@ -227,6 +233,7 @@ impl<'s> AppStatus<'s> {
             address,
             srv_record,
             warnings,
+            task_warnings: input_warnings(state, entry),
             waits: app_waits(state, entry, &measured.queue_reports, now)
                 .into_iter()
                 .map(|wait| WaitJson::from(wait.with_agent(state, &measured.conditions, now)))
@@ -374,6 +381,7 @@ fn versions(state: &State, entry: &AppEntry, tasks: &[&Arc<Task>], now: Timestam
             instances: app.instances,
             tasks: running.get(&app.version).copied().unwrap_or_default(),
             runs: runs(app),
+            image_digest: entry.image_of(app.config_version()).map(|image| image.shown().to_owned()),
             changes: changes.into_iter().map(|change| change.field).collect(),
         });
         before = Some(app);

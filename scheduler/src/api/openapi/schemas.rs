@@ -473,6 +473,11 @@ const APP_STATUS: &[Field] = &[
     ),
     Field("srvRecord", Text, "The DNS name that has the ports of its tasks, if new ones get others."),
     Field(
+        "taskWarnings[]",
+        Text,
+        "What a rollback has not brought back, and whether the `HEALTHCHECK` of its image fails.",
+    ),
+    Field(
         "warnings[]",
         Text,
         "Parts of its definition that probably do not do what they seem to, with what to write instead, and other apps with the \
@@ -536,6 +541,7 @@ const APP_STATUS: &[Field] = &[
     ),
     Field("versions[].instances", Integer, "Number of tasks that it asks for."),
     Field("versions[].tasks", Integer, "Tasks that run it."),
+    Field("versions[].imageDigest", Text, "The digest or the id of the image that its tasks run."),
     Field("versions[].runs", Text, "Its image, or else its command."),
     Field("versions[].changes[]", Text, "Fields that differ from the version before."),
     Field("rollback", Time, "The version that a rollback goes back to."),

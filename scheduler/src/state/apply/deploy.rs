@@ -178,6 +178,9 @@ impl ApplyContext<'_> {
             entry.definition_bytes = entry.versions.push_measured(app.clone());
         }
         entry.app = app.clone();
+        if let Some(earlier) = changed.restores {
+            entry.restore_inputs(earlier);
+        }
         self.prune_versions(&mut entry, changed.kind);
         if changed.before.as_ref().is_none_or(|before| before.has_tasks()) {
             (entry.task_summary, entry.unsettled, entry.task_counts) = self.state.count_app_tasks(app);
@@ -476,6 +479,8 @@ pub(super) struct ChangedApp {
     pub(super) stable_version: Option<Timestamp>,
     /// Whether that version never had all its tasks.
     is_stable_partial: bool,
+    /// The version of the earlier configuration that a rollback brings back.
+    restores: Option<Timestamp>,
 }
 
 impl ChangedApp {
@@ -491,11 +496,22 @@ impl ChangedApp {
         };
         // All definitions of an app share the text of its id.
         Arc::make_mut(&mut app).id = entry.app.id.clone();
-        let kind = match running_config_version(state, entry, &app) {
+        // Only a stored definition has the version of its configuration.
+        let current = entry.app.config_version();
+        let named = app.version_info.map(|info| info.last_config_change_at).filter(|named| *named != current);
+        let has_image = |config: &Timestamp| named.is_none_or(|named| entry.keeps_image(named, *config));
+        let kind = match running_config_version(state, entry, &app).filter(has_image) {
             Some(config_version) => ChangeKind::RolledBack(config_version),
+            None if !has_image(&current) => ChangeKind::Upgraded,
             None => compare(Arc::make_mut(&mut app), &entry.app),
         };
-        Self::with_version(app, kind, Some(entry.clone()), version)
+        let restores = match kind {
+            _ if !state.feature_level().pins_images() => None,
+            ChangeKind::RolledBack(config_version) => Some(config_version),
+            ChangeKind::Upgraded => named,
+            _ => None,
+        };
+        Self { restores, ..Self::with_version(app, kind, Some(entry.clone()), version) }
     }
 
     /// Restarts an app with its definition unchanged.
@@ -525,7 +541,15 @@ impl ChangedApp {
             }
             _ => new_info,
         });
-        Self { app, kind, before, has_outdated: false, stable_version: None, is_stable_partial: false }
+        Self {
+            app,
+            kind,
+            before,
+            has_outdated: false,
+            stable_version: None,
+            is_stable_partial: false,
+            restores: None,
+        }
     }
 }
 

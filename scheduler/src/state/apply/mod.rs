@@ -12,6 +12,7 @@ mod deployments;
 mod external_volumes;
 mod gangs;
 mod groups;
+mod images;
 mod instance_ids;
 mod instance_indexes;
 mod jobs;

@@ -9,6 +9,7 @@ use spec::protocol::{HealthReport, ReadinessReport, TaskReport, TaskState};
 use spec::time::Timestamp;
 
 use super::ApplyContext;
+use super::images::update_image_check;
 use super::task_endings::Ending;
 use crate::state::{
     Condition, Event, FeatureLevel, Goal, KillReason, MostlyEmpty, Outcome, Presence, REPORT_ADDRESSES_MAX,
@@ -36,6 +37,8 @@ impl ApplyContext<'_> {
 
     fn apply_report(&mut self, agent: &AgentId, presence: Presence, report: &TaskReport) {
         let (now, level) = (self.state.now, self.state.feature_level());
+        let image = report.image.as_deref().filter(|image| level.pins_images() && image.hashes.is_valid());
+        let stable_passes = image.is_some() && self.state.stable_passes_image_check(&report.task);
         // Nearly all reports change their task, and searching it twice among a million takes long.
         let task = self.state.tasks.get_mut(&report.task);
         let Some(task) = task.filter(|task| task.agent == *agent && !task.waits_to_start) else {
@@ -51,9 +54,12 @@ impl ApplyContext<'_> {
             self.end_task(&report.task, ending);
         } else if presence == Presence::NotLost {
             let before = task.clone();
-            update_reported_task(Arc::make_mut(task), report, now, level);
+            update_reported_task(Arc::make_mut(task), report, now, level, stable_passes);
             let after = task.clone();
             self.state.count_change(&before, &after);
+            if let Some(image) = image {
+                self.record_image(&after, image);
+            }
             self.count_memory_kills(&before, after.memory_kills);
             self.emit_task_changes(before, after, &report.message);
         }
@@ -90,7 +96,10 @@ impl ApplyContext<'_> {
             let message = truncated(message);
             self.emit(Event::TaskChanged { task: after.clone(), message });
         }
-        if after.health != before.health || after.readiness != before.readiness {
+        if after.health != before.health
+            || after.readiness != before.readiness
+            || after.image_check != before.image_check
+        {
             self.emit(Event::TaskHealth { task: after.clone(), before: before.clone() });
         }
         if after.started_at != before.started_at {
@@ -105,8 +114,14 @@ impl ApplyContext<'_> {
     }
 }
 
-/// Changes a task by a report, as masters of this feature level do.
-fn update_reported_task(task: &mut Task, report: &TaskReport, now: Timestamp, level: FeatureLevel) {
+/// Changes a task by a report, as masters of this feature level do. For `stable_passes` see [`update_image_check`].
+fn update_reported_task(
+    task: &mut Task,
+    report: &TaskReport,
+    now: Timestamp,
+    level: FeatureLevel,
+    stable_passes: bool,
+) {
     let was_serving = task.is_serving();
     let keeps_results = level.keeps_check_results();
     if !keeps_results {
@@ -114,16 +129,20 @@ fn update_reported_task(task: &mut Task, report: &TaskReport, now: Timestamp, le
         task.readiness = MostlyEmpty::default();
     }
     update_from_report(task, report, now);
+    let has_progress = !report.message.is_empty() && level.keeps_launch_progress();
+    let is_starting = has_progress && task.condition < Condition::Running;
+    let progress = if is_starting { truncated(&report.message) } else { String::new() };
+    task.progress = progress.as_str().into();
+    let health = report.image.as_ref().and_then(|image| image.health.as_ref());
+    if let Some(health) = health.filter(|_| level.pins_images() && task.app.heeds_image_check()) {
+        update_image_check(task, health, stable_passes);
+    }
     let has_results = keeps_results && !(task.health.is_empty() && task.readiness.is_empty());
     if !was_serving && task.is_serving() {
         // A watched task is watched anew.
         task.watched_since = task.watched_since.and(Some(now));
         task.checks_passed_at = has_results.then_some(now);
     }
-    let has_progress = !report.message.is_empty() && level.keeps_launch_progress();
-    let is_starting = has_progress && task.condition < Condition::Running;
-    let progress = if is_starting { truncated(&report.message) } else { String::new() };
-    task.progress = progress.as_str().into();
     task.memory_kills = task.memory_kills.max(report.memory_kills);
 }
 

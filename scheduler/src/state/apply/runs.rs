@@ -92,7 +92,14 @@ impl ApplyContext<'_> {
             over_limit,
         };
         let gang = Gang::of(&entry.job);
-        let run = Arc::new(Run { info, job: entry.job.clone(), retry_at: None, stop: None, gang });
+        let run = Arc::new(Run {
+            info,
+            job: entry.job.clone(),
+            retry_at: None,
+            stop: None,
+            gang,
+            images: Default::default(),
+        });
         self.state.runs.insert(id.clone(), run.clone());
         self.state.index_job_use(job);
         self.emit(Event::RunChanged { run });

@@ -15,8 +15,8 @@ use spec::volumes::VolumeKey;
 use super::ApplyContext;
 use crate::mutants::{self, Mutant};
 use crate::state::{
-    Condition, Event, FailureCause, FailureKind, Goal, KillReason, Outcome, PendingRestart, RefusalReason,
-    Run, Task, TaskFailure,
+    Condition, Event, FailureCause, FailureKind, Goal, ImageCheck, KillReason, Outcome, PendingRestart,
+    RefusalReason, Run, Task, TaskFailure,
 };
 
 impl ApplyContext<'_> {
@@ -312,6 +312,7 @@ impl ApplyContext<'_> {
 
     /// Adds a failure to its app.
     fn record_failure(&mut self, task: &Task, failure: &Arc<TaskFailure>) {
+        self.unpin_failed_image(task);
         let level = self.state.feature_level();
         let (keeps_list, counts_kinds) = (level.keeps_failures(), level.counts_failures_by_kind());
         if !keeps_list && !failure.is_shown_by_marathon() {
@@ -366,6 +367,12 @@ impl ApplyContext<'_> {
 
 /// Returns Marathon's text; the cause is the agent's message, or else the last failure of a health check.
 fn unhealthy_message(task: &Task, message: &str) -> String {
+    if task.image_check == ImageCheck::Failed {
+        return format!(
+            "The HEALTHCHECK of its image fails, which the tasks before it passed: {}",
+            &*task.progress
+        );
+    }
     let failing = task.health.iter().filter(|health| !health.alive);
     let cause = failing.filter_map(|health| health.last_failure_cause.as_deref()).next();
     let reason = if message.is_empty() { cause.unwrap_or("unknown") } else { message };

@@ -2,6 +2,7 @@
 //! changing the format; jobs need none, since they are tagged fields themselves. A definition is written once, with
 //! its app or its job; tasks refer to it by its version, and runs leave it out.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use spec::app::{App, JsonApp, PackedApp, StoredApp};
 use spec::devices::DeviceId;
 use spec::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, MasterId, RunId, TaskId};
+use spec::image::ImagePin;
 use spec::job::{Job, Notice};
 use spec::protocol::{AgentInfo, HealthReport, ReadinessReport, TaskState};
 use spec::tagged::{Error, Record as _, put, take};
@@ -21,8 +23,9 @@ use super::access::{AccessRecord, access_records};
 use crate::state::versions::KeptDefinition;
 use crate::state::{
     Agent, AppEntry, Condition, Deployment, DeploymentStep, FailureCause, FeatureLevel, Gang, Goal, Group,
-    GroupOriginals, JobEntry, KeptVersion, MasterInfo, Originals, Presence, Release, RootChange, Run,
-    RunInfo, Scheduling, State, StopReason, Task, TaskFailure, TrustStore, Versions, VolumeClaim,
+    GroupOriginals, ImageCheck, JobEntry, KeptVersion, MasterInfo, Originals, Presence, Release, RootChange,
+    Run, RunInfo, Scheduling, State, StopReason, Task, TaskFailure, TaskInputs, TrustStore, Versions,
+    VolumeClaim,
 };
 
 /// One record. Records are written in this order, as many of each kind as the header says.
@@ -234,6 +237,8 @@ pub(super) struct AppRecord {
     pub(super) partial: Option<Timestamp>,
     #[serde(skip)]
     pub(super) served_until: Timestamp,
+    #[serde(skip)]
+    pub(super) inputs: Vec<TaskInputs>,
 }
 
 spec::tagged_fields!(AppRecord {
@@ -254,6 +259,7 @@ spec::tagged_fields!(AppRecord {
     25 recovered = Vec::new();
     26 partial = None;
     27 served_until = Timestamp::default();
+    28 inputs = Vec::new();
 });
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -314,6 +320,8 @@ pub(super) struct TaskRecord {
     pub(super) devices: Vec<DeviceId>,
     #[serde(skip)]
     pub(super) checks_passed_at: Option<Timestamp>,
+    #[serde(skip)]
+    pub(super) image_check: ImageCheck,
 }
 
 spec::tagged_fields!(TaskRecord {
@@ -339,6 +347,7 @@ spec::tagged_fields!(TaskRecord {
     24 memory_kills = 0;
     25 devices = Vec::new();
     26 checks_passed_at = None;
+    27 image_check = ImageCheck::NotAwaited;
 });
 
 /// A run. A job may have a thousand runs, and nearly all have the same definition.
@@ -350,6 +359,7 @@ pub(super) struct RunRecord {
     pub(super) retry_at: Option<Timestamp>,
     pub(super) stop: Option<StopReason>,
     pub(super) gang: Option<Gang>,
+    pub(super) images: BTreeMap<String, ImagePin>,
 }
 
 spec::tagged_fields!(RunRecord {
@@ -358,6 +368,7 @@ spec::tagged_fields!(RunRecord {
     3 retry_at = None;
     4 stop = None;
     5 gang = None;
+    6 images = BTreeMap::new();
 });
 spec::serde_as_tagged_fields!(RunRecord);
 
@@ -645,6 +656,7 @@ impl AppRecord {
             delay_begun_at: entry.delay.map_or_else(Timestamp::default, |delay| delay.begun_at),
             recovered: if format.keeps_recovered_versions() { entry.recovered.clone() } else { Vec::new() },
             partial: entry.partial.filter(|_| format.keeps_partial_versions()),
+            inputs: if format.pins_images() { entry.inputs.clone() } else { Vec::new() },
             served_until: if format.separates_outages() { entry.served_until } else { Timestamp::default() },
         }
     }
@@ -697,6 +709,7 @@ impl TaskRecord {
             notice: task.notice,
             memory_kills: if format.counts_memory_kills() { task.memory_kills } else { 0 },
             devices: task.devices.to_vec(),
+            image_check: if format.pins_images() { task.image_check } else { ImageCheck::NotAwaited },
             checks_passed_at: task.checks_passed_at.filter(|_| format.keeps_check_results()),
         }
     }
@@ -716,7 +729,7 @@ pub(super) fn known_definition<'a>(
 
 impl RunRecord {
     fn of(run: &Run, previous: Option<&Run>, jobs: &OrdMap<JobId, Arc<JobEntry>>) -> Self {
-        let Run { info, job, retry_at, stop, gang } = run;
+        let Run { info, job, retry_at, stop, gang, images } = run;
         let known = known_definition(&info.id, previous, jobs);
         let is_known = known.is_some_and(|known| Arc::ptr_eq(known, job) || known == job);
         Self {
@@ -725,6 +738,7 @@ impl RunRecord {
             retry_at: *retry_at,
             stop: *stop,
             gang: gang.clone(),
+            images: images.clone(),
         }
     }
 }

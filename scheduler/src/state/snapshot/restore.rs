@@ -197,11 +197,11 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
 }
 
 fn run(state: &State, record: RunRecord) -> Result<Run, SnapshotError> {
-    let RunRecord { info, job, retry_at, stop, gang } = record;
+    let RunRecord { info, job, retry_at, stop, gang, images } = record;
     let previous = state.runs.values().next_back().map(|run| &**run);
     let job = job.or_else(|| known_definition(&info.id, previous, &state.jobs).cloned());
     let job = job.ok_or_else(|| inconsistent(format!("run {} has no definition", info.id)))?;
-    Ok(Run { info, job, retry_at, stop, gang })
+    Ok(Run { info, job, retry_at, stop, gang, images })
 }
 
 fn agent(record: AgentRecord) -> Agent {
@@ -234,6 +234,7 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
         earlier_stable: record.earlier_stable,
         recovered: record.recovered,
         partial: record.partial,
+        inputs: record.inputs,
         served_until: record.served_until,
         delay: record.delay.map(|(millis, since)| LaunchDelay {
             millis,
@@ -309,6 +310,7 @@ fn task(state: &State, record: TaskRecord) -> Result<Task, SnapshotError> {
         seq: record.seq,
         watched_since: record.watched_since,
         progress: record.progress.as_str().into(),
+        image_check: record.image_check,
         identity,
         waits_to_start: record.waits_to_start,
         notice: record.notice,

@@ -94,6 +94,7 @@ fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
         unhealthy_kill: true,
         exit: None,
         memory_kills: 0,
+        image: None,
     };
     [Staging, Starting, Running, Killing, Finished, Failed, Killed, Error, Gone, Dropped].map(report).to_vec()
 }

@@ -24,6 +24,7 @@ mod reports;
 mod resident;
 mod reverts;
 mod snapshots;
+mod task_inputs;
 mod trust;
 mod volumes;
 

@@ -367,7 +367,26 @@ impl App {
     }
 
     fn has_image(&self) -> bool {
-        self.container.as_ref().is_some_and(|container| container.docker.is_some())
+        self.image().is_some()
+    }
+
+    /// Returns the name of the app's image.
+    pub fn image(&self) -> Option<&str> {
+        Some(&self.container.as_ref()?.docker.as_ref()?.image)
+    }
+
+    /// Returns this definition with an image that never changes: a digest or an id. It is only pulled where it is missing.
+    pub fn with_fixed_image(&self, image: String) -> Self {
+        let mut app = self.clone();
+        if let Some(docker) = app.container.as_mut().and_then(|container| container.docker.as_mut()) {
+            (docker.image, docker.force_pull_image) = (image, false);
+        }
+        app
+    }
+
+    /// Whether the result of the image's own `HEALTHCHECK` counts.
+    pub fn heeds_image_check(&self) -> bool {
+        self.health_checks.is_empty() && self.upgrade_strategy.release.image_health_check != Some(false)
     }
 
     /// Whether the command, a variable or a check names one of the ports that a task gets.

@@ -117,6 +117,9 @@ pub struct ReleaseOptions {
     /// Seconds after which canaries that run well are promoted. Absent: never.
     #[serde(default, skip_serializing_if = "is_default")]
     pub canary_seconds: Option<u32>,
+    /// Whether new tasks have to pass their image's `HEALTHCHECK` if the old ones did. Absent: yes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_health_check: Option<bool>,
     /// Seconds for which a new task must run well before it replaces an old one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub min_healthy_seconds: Option<u32>,
@@ -142,6 +145,7 @@ impl ReleaseOptions {
             auto_revert: self.auto_revert.or(other.auto_revert),
             canary: self.canary.or(other.canary),
             canary_seconds: self.canary_seconds.or(other.canary_seconds),
+            image_health_check: self.image_health_check.or(other.image_health_check),
             min_healthy_seconds: self.min_healthy_seconds.or(other.min_healthy_seconds),
         }
     }

@@ -271,7 +271,8 @@ fn upgrade(node: JsonNode<'_>) -> Option<UpgradeStrategy> {
     Some(UpgradeStrategy::new(over?, healthy?))
 }
 
-const RELEASE_FIELDS: [&str; 4] = ["autoRevert", "canary", "canarySeconds", "minHealthySeconds"];
+const RELEASE_FIELDS: [&str; 5] =
+    ["autoRevert", "canary", "canarySeconds", "imageHealthCheck", "minHealthySeconds"];
 
 /// Parses our part of `upgradeStrategy`. [`upgrade`] reports it if that is no object.
 fn release(app: &JsonObject<'_>) -> ReleaseOptions {
@@ -281,11 +282,12 @@ fn release(app: &JsonObject<'_>) -> ReleaseOptions {
     };
     // [`upgrade`] finds the unknown fields.
     strategy.ignore_others();
-    let [auto_revert, canary, canary_seconds, min_healthy_seconds] = RELEASE_FIELDS;
+    let [auto_revert, canary, canary_seconds, image_health_check, min_healthy_seconds] = RELEASE_FIELDS;
     ReleaseOptions {
         auto_revert: strategy.optional(auto_revert, JsonNode::flag),
         canary: strategy.optional(canary, count),
         canary_seconds: strategy.optional(canary_seconds, count),
+        image_health_check: strategy.optional(image_health_check, JsonNode::flag),
         min_healthy_seconds: strategy.optional(min_healthy_seconds, count),
     }
 }

@@ -95,7 +95,14 @@ impl SimContainer {
             ContainerState::Exited(_) => RunStatus::Exited(self.exit()),
         };
         let (addresses, handle) = (Vec::new(), task.to_string());
-        ObservedTask { task: task.clone(), status, started_at: self.started_at, addresses, handle }
+        ObservedTask {
+            task: task.clone(),
+            status,
+            started_at: self.started_at,
+            addresses,
+            handle,
+            image: None,
+        }
     }
 }
 
