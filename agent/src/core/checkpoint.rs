@@ -106,13 +106,13 @@ impl Core {
         for checkpoint in checkpoints {
             let mut task = LocalTask::new(checkpoint.task, checkpoint.runtime, now);
             task.app = checkpoint.app;
-            task.host_ports = checkpoint.host_ports;
+            task.host_ports = checkpoint.host_ports.into();
             task.kill_grace_millis = checkpoint.kill_grace_millis;
             task.report.exit = checkpoint.exit;
             task.has_disk_limit = checkpoint.has_disk_limit;
             (task.has_rights, task.image) = (checkpoint.has_rights, checkpoint.image);
             (task.identity, task.term_at) = (checkpoint.identity, checkpoint.term_at);
-            (task.devices, task.volumes) = (checkpoint.devices, checkpoint.volumes.map(Box::new));
+            (task.devices, task.volumes) = (checkpoint.devices.into(), checkpoint.volumes.map(Box::new));
             (task.staged_at, task.kill_reason) = (checkpoint.staged_at, checkpoint.kill_reason);
             (task.report.health, task.report.readiness) = (checkpoint.health, checkpoint.readiness);
             self.insert_task(task, now, |task, cx| restore_task(task, checkpoint.stage, cx));

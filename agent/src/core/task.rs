@@ -107,9 +107,9 @@ pub(super) struct TaskContext<'a> {
 #[derive(Debug)]
 pub(super) struct LocalTask {
     pub(super) app: Option<Arc<App>>,
-    pub(super) host_ports: Vec<u16>,
+    pub(super) host_ports: Box<[u16]>,
     /// The devices that the task has for itself.
-    pub(super) devices: Vec<DeviceId>,
+    pub(super) devices: Box<[DeviceId]>,
     /// The persistent volumes of a job's instance. Those of an app's follow from the id of the task.
     pub(super) volumes: Option<Box<VolumeKey>>,
     /// See [`RunTask::has_data`].
@@ -161,8 +161,8 @@ impl LocalTask {
     pub(super) fn new(task: TaskId, runtime: Option<RuntimeKind>, now: Timestamp) -> Self {
         Self {
             app: None,
-            host_ports: Vec::new(),
-            devices: Vec::new(),
+            host_ports: Box::default(),
+            devices: Box::default(),
             volumes: None,
             has_data: false,
             image: None,
@@ -198,8 +198,8 @@ impl LocalTask {
 
     /// Records what the leader has chosen for the task.
     pub(super) fn set_allocated(&mut self, assignment: RunTask) {
-        (self.host_ports, self.identity) = (assignment.host_ports, assignment.identity);
-        (self.devices, self.volumes) = (assignment.devices, assignment.volumes.map(Box::new));
+        (self.host_ports, self.identity) = (assignment.host_ports.into(), assignment.identity);
+        (self.devices, self.volumes) = (assignment.devices.into(), assignment.volumes.map(Box::new));
         (self.staged_at, self.has_data) = (assignment.staged_at, assignment.has_data);
         self.image = assignment.image;
     }
@@ -286,10 +286,10 @@ impl LocalTask {
             task: self.id().clone(),
             runtime,
             app,
-            host_ports: self.host_ports.clone(),
+            host_ports: self.host_ports.to_vec(),
             identity: self.identity.clone(),
             rights: self.rights.clone(),
-            devices: self.devices.clone(),
+            devices: self.devices.to_vec(),
             volumes: self.volumes.as_deref().cloned(),
             has_data: self.has_data,
             image: self.image.clone(),
@@ -727,7 +727,7 @@ impl LocalTask {
         cx.effects.push(Effect::SaveCheckpoint(Box::new(TaskCheckpoint {
             task: self.id().clone(),
             app: self.app.clone(),
-            host_ports: self.host_ports.clone(),
+            host_ports: self.host_ports.to_vec(),
             runtime: self.runtime,
             kill_grace_millis: self.kill_grace_millis,
             stage,
@@ -736,7 +736,7 @@ impl LocalTask {
             has_rights: self.has_rights,
             identity: self.identity.clone(),
             term_at: self.term_at,
-            devices: self.devices.clone(),
+            devices: self.devices.to_vec(),
             volumes: self.volumes.as_deref().cloned(),
             staged_at: self.staged_at,
             kill_reason: self.kill_reason.clone(),

@@ -18,7 +18,7 @@ impl LocalTask {
         if app.health_checks.is_empty() && app.readiness_checks.is_empty() && !follows_image {
             return;
         }
-        let (host_ports, addresses) = (self.host_ports.clone(), self.report.addresses.clone());
+        let (host_ports, addresses) = (self.host_ports.to_vec(), self.report.addresses.clone());
         let age_millis = self.started_at.map_or(0, |at| cx.now.millis_since(at));
         let task = self.id().clone();
         cx.effects.push(Effect::StartChecks(CheckTarget {
