@@ -388,7 +388,7 @@ fn short_ids_are_accepted_where_they_are_printed() {
     cluster.run(&["deployments", "--cancel", deployment], "").expect_exit(0, &["is cancelled"], &[]);
 }
 
-/// Row 4 of the faults: `deploy` gave no reason during the five minutes of the grace period.
+/// A wrong health check kills no task during the grace period of five minutes, so `deploy` must not wait for a failure.
 #[test]
 fn deploy_says_why_a_task_is_not_healthy_within_its_grace_period() {
     let cluster = CliCluster::new();

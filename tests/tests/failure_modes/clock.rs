@@ -11,7 +11,7 @@ use system::clock;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 const DELAY_SECONDS: u64 = 30;
 
-/// Row 25 of the faults: `clusterctl queue` used to show a delay of 86,401 s.
+/// A delay of one second that began while the clock was a day ahead must not last a day once the clock is right.
 #[test]
 fn a_clock_that_is_set_back_lengthens_no_launch_delay() -> anyhow::Result<()> {
     let cluster = ProcessCluster::new()?;

@@ -80,7 +80,7 @@ fn containers_behind_a_bridge_are_reached_by_their_host_ports() -> anyhow::Resul
     cluster.remove_all()
 }
 
-/// Row 6 of the faults: a document that names a port waited on `clusterctl dev` for five minutes.
+/// A fixed port outside the default range must work on `clusterctl dev` without `--fixed-ports`.
 #[test]
 fn dev_gives_apps_the_ports_that_their_documents_name() -> anyhow::Result<()> {
     let image = TestImage::new("actor", "fixed")?;

@@ -5,7 +5,7 @@ use gantry_tests::TestImage;
 use harness::{ProcessCluster, RestClient, programs_dir, wait_until};
 use serde_json::{Value, json};
 
-/// Row 9 of the faults: the queue gave a reason only for tasks that find no agent.
+/// Tasks also wait for other causes than a lack of agents, and the queue has to name those too.
 #[test]
 fn the_queue_names_the_cause_of_every_fault() -> anyhow::Result<()> {
     let image = TestImage::new("actor", "causes")?;

@@ -534,7 +534,7 @@ fn a_canary_that_fails_stops_the_release_however_long_it_has_run() {
     assert_eq!((cluster.ids(&id), waits(&cluster)[0].cause), (before, WaitCause::Failure));
 }
 
-/// Row 19 of the faults: Marathon leaves such an app on the old version for ever.
+/// The forced change cancels an upgrade that has replaced only some tasks. Marathon leaves the others on the old version.
 #[test]
 fn a_forced_change_in_the_middle_of_an_upgrade_leaves_no_outdated_task() {
     for instances in [3, 4, 6] {
@@ -649,7 +649,7 @@ fn the_same_definition_again_does_not_stop_for_failures_before_it() {
     assert_eq!(commands(&cluster, &id), [BAD; 4]);
 }
 
-/// Row 23 of the faults.
+/// Tasks that a cancelled deployment has not replaced yet already run the right definition. Marathon restarts them.
 #[test]
 fn a_revert_keeps_the_tasks_that_run_what_it_goes_back_to() {
     let restart = |cluster: &mut TestCluster| {
