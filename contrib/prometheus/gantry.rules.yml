@@ -1,4 +1,4 @@
-# Alert rules for Gantry, for Prometheus 2.42 or newer. docs/operations.md says how to use them.
+# Alert rules for Gantry, for Prometheus 2.42 or newer. docs/monitoring.md says how to use them.
 #
 # Only the leader has metrics of single apps, agents and masters. Aggregations with `by` leave out the label of the
 # master, so that an alert goes on when another master leads; `keep_firing_for` covers the seconds between two leaders.

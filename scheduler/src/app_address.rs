@@ -81,8 +81,9 @@ pub(crate) fn address_notes(
     let ports = if address.contains(':') { "" } else { ", each task at its own port" };
     let condition = assumed_port.map_or_else(String::new, |port| format!(" if it listens on `{port}`"));
     let reached = format!("Other tasks reach it at `{address}`{ports}{condition}.");
-    let changes =
-        srv_record.map(|record| format!("Ports change: see `{record}` (SRV) and `/docs/names#which-port`."));
+    let changes = srv_record.map(|record| {
+        format!("Ports change: see `{record}` (SRV) and `/docs/service-discovery#which-port`.")
+    });
     std::iter::once(reached).chain(changes).collect()
 }
 
@@ -182,7 +183,8 @@ mod tests {
     #[test]
     fn one_or_two_short_lines_say_how_an_app_is_reached() {
         let srv_record = "_web._tcp.marathon.mesos";
-        let changes = "Ports change: see `_web._tcp.marathon.mesos` (SRV) and `/docs/names#which-port`.";
+        let changes =
+            "Ports change: see `_web._tcp.marathon.mesos` (SRV) and `/docs/service-discovery#which-port`.";
         for (address, is_dynamic, port, expected) in [
             ("web:8080", false, None, "Other tasks reach it at `web:8080`."),
             (
@@ -197,6 +199,6 @@ mod tests {
             let expected = if is_dynamic { vec![expected, changes] } else { vec![expected] };
             assert_eq!(notes, expected);
         }
-        assert!(include_str!("../../docs/names.md").contains("\n## Which port\n"));
+        assert!(include_str!("../../docs/service-discovery.md").contains("\n## Which port\n"));
     }
 }

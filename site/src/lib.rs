@@ -6,6 +6,7 @@
 
 mod contents;
 pub mod markdown;
+mod moved;
 mod search;
 
 use std::borrow::Cow;
@@ -42,6 +43,9 @@ pub fn find(path: &str, query: &str) -> Option<SiteFile> {
         let page = frame(&name, "", &markdown::render(text, &name));
         return Some(SiteFile { content_type: HTML, body: page.into_bytes().into() });
     }
+    if let Some(page) = moved::page(path) {
+        return Some(SiteFile { content_type: HTML, body: frame("", "", &page).into_bytes().into() });
+    }
     let (content_type, body) = match path {
         "site.css" => ("text/css; charset=utf-8", include_bytes!("site.css").as_slice()),
         "site.js" => ("text/javascript; charset=utf-8", include_bytes!("site.js").as_slice()),
@@ -77,7 +81,8 @@ fn content_type(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns a page with what all pages have around their text. `name` is its file, and empty for the results of a search for `query`.
+/// Returns a page with what all pages have around their text. `name` is its file, and empty if it has none, like the results of
+/// a search for `query`.
 fn frame(name: &str, query: &str, page: &RenderedPage) -> String {
     let sections: String = page
         .headings
@@ -128,10 +133,10 @@ mod tests {
 
     #[test]
     fn pages_have_a_title_the_contents_and_links_within_the_site() {
-        let page = html("operations");
-        assert!(page.contains("<title>Operating a cluster"), "{page}");
-        assert!(page.contains("<a href=\"/docs/operations\" aria-current=\"page\">"), "{page}");
-        assert!(page.contains("<h2 id=\"what-is-going-on-and-why\">"), "{page}");
+        let page = html("backup");
+        assert!(page.contains("<title>Backup and restore"), "{page}");
+        assert!(page.contains("<a href=\"/docs/backup\" aria-current=\"page\">"), "{page}");
+        assert!(page.contains("<h2 id=\"restore-a-backup\">"), "{page}");
         assert!(page.contains("href=\"/docs/changelog\""), "{page}");
         assert!(!page.contains("<script src=\"/docs/api.js\""), "{page}");
         assert!(html("").contains("<h1"));
@@ -145,7 +150,7 @@ mod tests {
             |query: &str| String::from_utf8(find("search", query).unwrap().body.into_owned()).unwrap();
         let page = found("\"><b>backup");
         assert!(page.contains("value=\"&quot;>&lt;b>backup\""), "{page}");
-        assert!(page.contains("<a href=\"/docs/operations#backup-and-restore\">"), "{page}");
+        assert!(page.contains("<a href=\"/docs/backup#backup-and-restore\">"), "{page}");
         assert!(!page.contains("<b>") && !page.contains("This page as Markdown"), "{page}");
         assert!(found(&"word ".repeat(10_000)).len() < 50_000);
     }

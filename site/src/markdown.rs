@@ -181,15 +181,15 @@ mod tests {
     #[test]
     fn links_lead_to_pages_of_the_site() {
         for (name, link, target) in [
-            ("apps.md", "operations.md#jobs", Some("/docs/operations#jobs")),
+            ("apps.md", "jobs.md#jobs", Some("/docs/jobs#jobs")),
             ("apps.md", "#jobs", Some("#jobs")),
             ("apps.md", "README.md", Some("/docs")),
             ("apps.md", "images/a.svg", Some("/docs/images/a.svg")),
             ("apps.md", "../CHANGELOG.md", Some("/docs/changelog")),
             ("changelog.md", "docs/apps.md", Some("/docs/apps")),
-            ("reference/marathon.md", "../apps.md", Some("/docs/apps")),
+            ("folder/page.md", "../apps.md", Some("/docs/apps")),
             ("apps.md", "https://example.com/a", Some("https://example.com/a")),
-            ("operations.md", "../contrib/grafana/gantry.json", Some("/docs/contrib/grafana/gantry.json")),
+            ("monitoring.md", "../contrib/grafana/gantry.json", Some("/docs/contrib/grafana/gantry.json")),
             ("apps.md", "../contrib/grafana", None),
         ] {
             assert_eq!(target_of(name, link).as_deref(), target, "{link} in {name}");

@@ -260,10 +260,10 @@ mod tests {
     #[test]
     fn questions_of_users_lead_to_the_section_with_the_answer() {
         for (text, section) in [
-            ("backup", "/docs/operations#backup-and-restore"),
-            ("how do I restore a cluster", "/docs/operations#backup-and-restore"),
-            ("rolling upgrade", "/docs/operations#rolling-upgrade"),
-            ("docker compose", "/docs/from-compose#coming-from-docker-compose"),
+            ("backup", "/docs/backup#backup-and-restore"),
+            ("how do I restore a cluster", "/docs/backup#restore-a-backup"),
+            ("rolling upgrade", "/docs/upgrades#rolling-upgrade"),
+            ("docker compose", "/docs/from-compose#migrate-from-docker-compose"),
             ("OOM", "/docs/apps#out-of-memory"),
             ("Memory limit exceeded", "/docs/apps#out-of-memory"),
             ("clusterctl exec", "/docs/commands#clusterctl-exec"),
@@ -271,6 +271,21 @@ mod tests {
         ] {
             let sections = found(&INDEX, text);
             assert!(sections.iter().take(3).any(|found| found == section), "{text}: {sections:?}");
+        }
+    }
+
+    #[test]
+    fn the_usual_terms_find_their_page_first() {
+        for (text, page) in [
+            ("environment variable", "/docs/apps#"),
+            ("troubleshooting", "/docs/troubleshooting#"),
+            ("rollback", "/docs/deployments#"),
+            ("backup", "/docs/backup#"),
+            ("service discovery", "/docs/service-discovery#"),
+            ("permissions", "/docs/access-control#"),
+        ] {
+            let sections = found(&INDEX, text);
+            assert!(sections.first().is_some_and(|first| first.starts_with(page)), "{text}: {sections:?}");
         }
     }
 

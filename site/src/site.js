@@ -24,3 +24,10 @@ function nameCells() {
 nameCells();
 updateTabStops();
 addEventListener("resize", updateTabStops);
+
+// A page that has moved lists its new address first, and then those of sections that went elsewhere.
+const moved = [...document.querySelectorAll("#moved a")];
+if (moved.length > 0) {
+  const section = moved.find((link) => `#${link.dataset.section}` === location.hash);
+  location.replace(section?.href ?? moved[0].href + (moved[0].hash ? "" : location.hash));
+}

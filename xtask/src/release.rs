@@ -21,8 +21,9 @@ const INSTALLED: &str = "/usr/bin/clusterctl";
 const SERVICES: [&str; 2] = ["gantry-master.service", "gantry-agent.service"];
 /// Type of the segment of a program that names its dynamic linker (`PT_INTERP` in `elf.h`).
 const LINKER_SEGMENT: usize = 3;
-/// Documents that the package contains.
-const DOCUMENTS: [&str; 3] = ["cluster.md", "operations.md", "security.md"];
+/// Pages that the package contains, for the times when no master serves them.
+const DOCUMENTS: [&str; 6] =
+    ["backup.md", "cluster.md", "high-availability.md", "security.md", "troubleshooting.md", "upgrades.md"];
 
 /// Options of `cargo xtask release`.
 #[derive(clap::Args)]

@@ -200,15 +200,15 @@ fn functions_take_plain_parameters_or_structs() {
 #[test]
 fn each_reference_that_a_comment_cites_exists() {
     // Comments cite these files by name; other documents have a path.
-    let citation = Regex::new(r"(?:^|[\s(]|docs/reference/)([\w-]+\.md)\b").expect("a valid pattern");
-    let folder = cargo::root().join("docs/reference");
+    let citation = Regex::new(r"(?:^|[\s(]|conformance/rules/)([\w-]+\.md)\b").expect("a valid pattern");
+    let folder = cargo::root().join("tests/conformance/rules");
     let mut missing = Vec::new();
     for (place, comment) in comments(&sources()) {
         let cited = citation.captures_iter(&comment).map(|found| found.get(1).unwrap().as_str());
         missing
             .extend(cited.filter(|name| !folder.join(name).exists()).map(|name| format!("{place}: {name}")));
     }
-    none(&missing, "comments cite files of docs/reference");
+    none(&missing, "comments cite files of tests/conformance/rules");
 }
 
 #[test]

@@ -30,8 +30,8 @@ const STRANGER_REQUESTS: [(&str, &str); 4] =
     [("http", "/ping"), ("https", "/ping"), ("http", "/v2/apps"), ("https", "/v2/apps")];
 /// What the addresses of the page begin with. The number of the machine follows.
 const ADDRESSES: &str = "10.0.0.";
-/// Names of the machines, in the order of their addresses.
-const MACHINES: [&str; 6] = ["m1", "m2", "m3", "a1", "a2", "a3"];
+/// Names of the machines, in the order of their addresses. Each runs an agent, and those with `m` also a master.
+const MACHINES: [&str; 4] = ["m1", "m2", "m3", "a1"];
 /// What tokens begin with, or what is printed before a value, and what stands for it in the page.
 const VALUES: [(&str, &str); 4] = [
     ("gantry-master-", "MASTER_TOKEN"),
@@ -262,10 +262,10 @@ impl Machines {
 
     /// Returns the last lines of the log of each service.
     fn logs(&self) -> String {
-        let tails = self.keepers.iter().filter_map(|keeper| {
-            let files = PathBuf::from(format!("/proc/{}/root/run", keeper.id()));
-            let logs = fs::read_dir(files).ok()?.flatten().map(|entry| entry.path());
-            let log = logs.into_iter().find(|path| path.extension().is_some_and(|end| end == "log"))?;
+        let folders =
+            self.keepers.iter().map(|keeper| PathBuf::from(format!("/proc/{}/root/run", keeper.id())));
+        let files = folders.flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
+        let tails = files.filter(|path| path.extension().is_some_and(|end| end == "log")).filter_map(|log| {
             let text = fs::read_to_string(log).ok()?;
             let lines: Vec<&str> = text.lines().rev().take(10).collect();
             Some(lines.into_iter().rev().collect::<Vec<_>>().join("\n"))
@@ -309,7 +309,7 @@ mod tests {
         let blocks = blocks(&page);
         assert_eq!(blocks.len(), page.lines().filter(|line| *line == "```sh").count());
         assert!(blocks[0].script.contains("--bootstrap") && blocks[0].machine == NetworkNode(0));
-        for node in (0..6).map(NetworkNode) {
+        for node in (0..4).map(NetworkNode) {
             assert!(blocks.iter().any(|block| block.machine == node), "{node:?}");
         }
         assert!(!page.contains("--insecure ") && !page.contains("--insecure\n"), "strangers are not served");

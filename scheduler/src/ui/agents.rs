@@ -143,7 +143,7 @@ pub(super) fn list_page_of_agents(context: &PageContext<'_>) -> Page {
             (list_status(agents.len(), "agent", !text.is_empty()))
             @if context.state.agents.is_empty() {
                 p {
-                    a href="/docs/machines" { "How to add a machine" } ". "
+                    a href="/docs/cluster#add-more-agents" { "How to add a machine" } ". "
                     code { "clusterctl agent --help" } " has all options."
                 }
             }

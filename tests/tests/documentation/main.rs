@@ -29,12 +29,10 @@ const PORTS_PER_PAGE: u16 = 60;
 /// Returns the names of all documents with their texts.
 fn documents() -> anyhow::Result<Vec<(String, String)>> {
     let mut names = vec!["README.md".to_owned(), "CONTRIBUTING.md".to_owned()];
-    for folder in ["docs", "docs/reference"] {
-        for entry in fs::read_dir(root().join(folder))? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            if name.ends_with(".md") {
-                names.push(format!("{folder}/{name}"));
-            }
+    for entry in fs::read_dir(root().join("docs"))? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.ends_with(".md") {
+            names.push(format!("docs/{name}"));
         }
     }
     names.sort();
@@ -90,7 +88,7 @@ fn the_commands_of_the_documentation_run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `docs/cluster.md` needs six machines.
+/// `docs/cluster.md` needs four machines.
 #[test]
 fn the_commands_for_several_machines_build_a_cluster() -> anyhow::Result<()> {
     let mut walkthrough = Command::new(programs_dir()?.join("xtask"));

@@ -1,6 +1,6 @@
 //! Attacks on running clusters. Each test does what an attacker would do and checks three things: what the
 //! attacker gets, what the cluster's ordinary clients notice meanwhile (see [`attacked_cluster`]), and that
-//! the cluster is the same afterwards, also after a restart. `docs/testing.md` lists the attacks.
+//! the cluster is the same afterwards, also after a restart.
 //!
 //! All traffic stays on loopback or in network namespaces that the test has created.
 

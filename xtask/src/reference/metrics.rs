@@ -8,7 +8,7 @@ use super::cell;
 /// Returns the page for metrics in the text format of Prometheus.
 pub fn page(metrics: &str) -> String {
     let mut page = "# Metrics\n\nAll metrics of `GET /metrics`. Only the leader has those of single apps and agents. \
-                    [Operations](operations.md#metrics-to-watch) says which ones to watch, and what to do.\n\n\
+                    [Monitoring](monitoring.md#metrics-to-watch) says which ones to watch, and what to do.\n\n\
                     | metric | type | labels | meaning |\n|---|---|---|---|\n"
         .to_owned();
     let mut help = ("", "");

@@ -1,5 +1,5 @@
-//! Reads a cluster and its tasks from two CSV files with column names, the format of public traces of GPU
-//! clusters. Other columns are ignored.
+//! Reads a cluster and its tasks from two CSV files with column names, the format of Alibaba's public
+//! cluster-trace-gpu-v2023 (Weng et al., USENIX ATC 2023). Other columns are ignored.
 
 use std::io::Read;
 use std::path::Path;
