@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn questions_of_users_lead_to_the_section_with_the_answer() {
         for (text, section) in [
-            ("backup", "/docs/backup#backup-and-restore"),
+            ("backup", "/docs/backup#create-a-backup"),
             ("how do I restore a cluster", "/docs/backup#restore-a-backup"),
             ("rolling upgrade", "/docs/upgrades#rolling-upgrade"),
             ("docker compose", "/docs/from-compose#migrate-from-docker-compose"),
