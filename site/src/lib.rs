@@ -39,12 +39,12 @@ pub fn find(path: &str, query: &str) -> Option<SiteFile> {
         "" => "README.md".to_owned(),
         page => format!("{page}.md"),
     };
+    if let Some(page) = moved::page(path) {
+        return Some(SiteFile { content_type: HTML, body: frame("", "", &page).into_bytes().into() });
+    }
     if let Some(text) = source(&name) {
         let page = frame(&name, "", &markdown::render(text, &name));
         return Some(SiteFile { content_type: HTML, body: page.into_bytes().into() });
-    }
-    if let Some(page) = moved::page(path) {
-        return Some(SiteFile { content_type: HTML, body: frame("", "", &page).into_bytes().into() });
     }
     let (content_type, body) = match path {
         "site.css" => ("text/css; charset=utf-8", include_bytes!("site.css").as_slice()),
