@@ -3,14 +3,16 @@
 //!
 //! It is a hidden subcommand of the program (`clusterctl shim --spec FILE`), with one process for each task.
 //! It outlives the agent, and it is the only process that must stay alive for the exit status to be known.
-//! Therefore it keeps few files open and makes no decisions. Beside its main thread, one writes the log of a task with a
-//! terminal, and one keeps the task's own files mounted. For an isolated task it has a second child, the socket server.
+//! Therefore it keeps few files open and makes no decisions. Beside its main thread, some copy the output of a task with a
+//! terminal or a spool, and one keeps the task's own files mounted. For an isolated task it has a second child, the socket
+//! server. A container has a shim only if its output is spooled (`relay`).
 
 mod confine;
 mod isolation;
+mod output;
 mod own_files;
+mod relay;
 mod supervise;
-mod terminal;
 
 use std::ffi::OsString;
 use std::fs;
@@ -20,6 +22,7 @@ use std::process::ExitCode;
 
 pub(crate) use confine::restore_signals;
 pub(crate) use isolation::{Isolation, spawn_in_task};
+pub(crate) use relay::RelaySpec;
 
 use crate::runtime::RuntimeError;
 use crate::runtime::process::task_dir::{self, ProcessSpec, SPEC_FILE};
@@ -62,7 +65,14 @@ pub(crate) fn refused(answer: &str) -> RuntimeError {
 /// Runs one task in a process that is detached from the caller. Has to be called before the program starts
 /// any thread. `args` are the arguments after the subcommand: `--spec FILE`.
 pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
-    match read_spec(args).and_then(|(directory, spec)| fork_supervisor(&directory, &spec)) {
+    let started = spec_path(args).and_then(|path| {
+        if path.extension().is_some_and(|extension| extension == relay::EXTENSION) {
+            return fork(|| relay::run(&path));
+        }
+        let (directory, spec) = read_spec(&path)?;
+        fork(|| supervise::supervise(&directory, &spec))
+    });
+    match started {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             println!("{error}");
@@ -71,12 +81,15 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn read_spec(mut args: impl Iterator<Item = OsString>) -> Result<(PathBuf, ProcessSpec), String> {
-    let (Some(option), Some(path), None) = (args.next(), args.next(), args.next()) else {
-        return Err("usage: shim --spec FILE (started by the agent, for one task)".to_owned());
-    };
-    let path = PathBuf::from(path);
-    let directory = path.parent().filter(|_| option == "--spec" && path.ends_with(SPEC_FILE));
+fn spec_path(mut args: impl Iterator<Item = OsString>) -> Result<PathBuf, String> {
+    match (args.next(), args.next(), args.next()) {
+        (Some(option), Some(path), None) if option == "--spec" => Ok(path.into()),
+        _ => Err("usage: shim --spec FILE (started by the agent, for one task)".to_owned()),
+    }
+}
+
+fn read_spec(path: &Path) -> Result<(PathBuf, ProcessSpec), String> {
+    let directory = path.parent().filter(|_| path.ends_with(SPEC_FILE));
     let directory = directory.ok_or_else(|| format!("expected --spec DIRECTORY/{SPEC_FILE}"))?;
     match task_dir::read_json(directory, SPEC_FILE) {
         Ok(Some(spec)) => Ok((directory.to_owned(), spec)),
@@ -86,7 +99,7 @@ fn read_spec(mut args: impl Iterator<Item = OsString>) -> Result<(PathBuf, Proce
 }
 
 /// Forks, so that the shim is a child of init from the start and the agent does not have to reap it.
-fn fork_supervisor(directory: &Path, spec: &ProcessSpec) -> Result<(), String> {
+fn fork(child: impl FnOnce()) -> Result<(), String> {
     let threads = fs::read_dir("/proc/self/task").map_err(|error| error.to_string())?.count();
     if threads != 1 {
         return Err(format!("the shim needs a process with one thread, but there are {threads}"));
@@ -98,7 +111,7 @@ fn fork_supervisor(directory: &Path, spec: &ProcessSpec) -> Result<(), String> {
             Err(refusal(&error, &format!("starting the shim failed: {error}")))
         }
         0 => {
-            supervise::supervise(directory, spec);
+            child();
             Ok(())
         }
         _ => Ok(()),

@@ -330,8 +330,10 @@ pub struct RunId {
     name: Arc<str>,
 }
 
-/// Longest name of a run in bytes; those of this release have 19.
+/// Longest name of a run in bytes; those of this release have 19, or 20 if the run is attached.
 pub(crate) const RUN_NAME_BYTES_MAX: usize = 32;
+/// What the name of an attached run has after the usual 19 characters.
+pub const ATTACHED_SUFFIX: &str = "a";
 
 impl RunId {
     /// Creates the id of a run with this name: lower-case letters and digits.
@@ -342,6 +344,12 @@ impl RunId {
         } else {
             Err(IdError::Run(format!("{job}/{name}")))
         }
+    }
+
+    /// Whether `clusterctl run` reads the output of this run, so that its tasks spool it ([`crate::run_output`]). This is part of
+    /// the name, since every component has the name with each task id.
+    pub fn is_attached(&self) -> bool {
+        self.name.get(19..) == Some(ATTACHED_SUFFIX)
     }
 
     /// Returns the lowest id that a run of the job can have.

@@ -32,6 +32,7 @@ pub mod protocol;
 pub mod random;
 pub mod repeated_fields;
 pub mod resources;
+pub mod run_output;
 pub mod runtime;
 pub mod tagged;
 pub mod task_ports;

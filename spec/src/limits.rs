@@ -132,6 +132,11 @@ limits! {
     ATTEMPTS_KEPT_MAX: usize = 20;
     /// The same for a run with roles, which has many instances.
     GANG_ATTEMPTS_KEPT_MAX: usize = 100;
+    /// Output of one task that waits on its agent's disk for `clusterctl run`. Then the task's writes block, as with a pipe.
+    OUTPUT_SPOOL_BYTES_MAX: u64 = 64 << 20;
+    /// Time for which a task with a full spool waits without a sign of `clusterctl run`; long enough to restart masters and
+    /// agents. Then the task continues, and its further output only goes to its log.
+    OUTPUT_READER_SECONDS_MAX: u64 = 600;
     /// Masters of a cluster. Further ones are refused when they join.
     MASTERS_MAX: usize = 16;
     /// Join tokens that have not expired. 409 beyond.

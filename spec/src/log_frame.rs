@@ -5,6 +5,10 @@
 const DATA: u8 = b'd';
 /// The only byte of the last frame.
 const END: u8 = b'e';
+/// The only byte of a frame that marks a gap.
+const GAP: u8 = b'g';
+/// Maximum number of bytes of data in one frame. Longer parts are split, and only their last frame has a new position.
+pub const PART_BYTES_MAX: usize = 32 * 1024;
 /// Bytes of a frame before its data.
 const HEAD_BYTES: usize = 1 + 8 + 4;
 
@@ -19,6 +23,8 @@ pub enum LogFrame {
         /// Bytes as the task has written them.
         data: Vec<u8>,
     },
+    /// Rotation has dropped output here. Only sent on request, since earlier clients do not know it.
+    Gap,
     /// The end of the log. Without it, the log was cut off.
     End,
 }
@@ -31,6 +37,7 @@ impl LogFrame {
                 let length = u32::try_from(data.len()).unwrap_or(u32::MAX).to_be_bytes();
                 [&[DATA][..], &position.to_be_bytes()[..], &length[..], &data[..]].concat()
             }
+            Self::Gap => vec![GAP],
             Self::End => vec![END],
         }
     }
@@ -58,6 +65,10 @@ impl LogFrameReader {
         match self.unread.first() {
             None => Ok(None),
             Some(&END) => Ok(Some(LogFrame::End)),
+            Some(&GAP) => {
+                self.unread.remove(0);
+                Ok(Some(LogFrame::Gap))
+            }
             Some(&DATA) => Ok(self.take_data()),
             Some(_) => Err(InvalidLogFrame),
         }
@@ -81,6 +92,7 @@ mod tests {
     fn frames_are_read_from_any_pieces() {
         let frames = [
             LogFrame::Data { position: 0, data: Vec::new() },
+            LogFrame::Gap,
             LogFrame::Data { position: u64::MAX, data: b"line\n".to_vec() },
             LogFrame::End,
         ];

@@ -765,6 +765,13 @@ pub struct OpenLog {
     /// know this field send all lines.
     #[serde(skip)]
     pub contains: Option<String>,
+    /// Read the spool of a task of an attached run instead of a log ([`crate::run_output`]). `after` confirms all output before
+    /// it, and without `follow` nothing else happens. Since version 9.
+    #[serde(skip)]
+    pub is_spool: bool,
+    /// Send [a frame](crate::log_frame::LogFrame::Gap) where rotation has dropped output. Earlier agents ignore it.
+    #[serde(skip)]
+    pub marks_gaps: bool,
 }
 
 tagged_fields!(OpenLog {
@@ -778,6 +785,8 @@ tagged_fields!(OpenLog {
     8 has_positions = false;
     9 after = None;
     10 contains = None;
+    11 is_spool = false;
+    12 marks_gaps = false;
 });
 
 impl OpenLog {
@@ -794,11 +803,16 @@ impl OpenLog {
             has_positions: false,
             after: None,
             contains: None,
+            is_spool: false,
+            marks_gaps: false,
         }
     }
 
     /// Returns the oldest version of an agent that knows every part of the request.
     pub fn version(&self) -> u16 {
+        if self.is_spool {
+            return 9;
+        }
         let is_plain = self.since.is_none() && !self.has_times && !self.has_positions && self.after.is_none();
         if is_plain { VERSION_MIN } else { 6 }
     }

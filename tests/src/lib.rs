@@ -14,6 +14,16 @@ use xtask::cargo::run_command;
 use xtask::docker;
 use xtask::faults::namespace;
 
+/// Size of a [`noise_block`]. A write of this size to a pipe is atomic.
+pub const NOISE_BLOCK_BYTES: usize = 4096;
+
+/// Returns random bytes that only depend on `number`.
+pub fn noise_block(number: usize) -> Vec<u8> {
+    let mut block = vec![0; NOISE_BLOCK_BYTES];
+    fastrand::Rng::with_seed(number as u64).fill(&mut block);
+    block
+}
+
 /// A Docker image with one of the test programs. It is removed when dropped, together with its containers.
 pub struct TestImage(pub String);
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use spec::ids::TaskId;
-use spec::log_frame::LogFrame;
+use spec::log_frame::{LogFrame, PART_BYTES_MAX};
 use spec::port_conflict;
 use spec::protocol::{LogFile, OpenLog, StreamError};
 use tokio::task::{spawn_blocking, yield_now};
@@ -19,10 +19,8 @@ use tokio::time::timeout;
 use super::task_streams::TaskStreamSender;
 use crate::core::exit_message;
 use crate::runtime::{Exit, LogPart, LogStream, Runtime, RuntimeError, cgroup};
-use crate::sandbox::{ConfinedDir, Sandboxes, log};
+use crate::sandbox::{ConfinedDir, Sandboxes, log, spool};
 
-/// Maximum number of bytes in one log message.
-const PART_BYTES_MAX: usize = 32 * 1024;
 /// Maximum number of lines of a container's log that are saved when it is removed.
 const SAVED_LINES: u32 = 10_000;
 /// Time to read one output of a container before the container is removed. Docker 23.0.0 never ends its answer if the output
@@ -65,7 +63,10 @@ async fn forward(
     // The first part is empty: it tells the client at once that there is a log.
     let mut is_open = sender.send(message(position, Vec::new())).await;
     while let Some(part) = parts.next().await.filter(|_| is_open) {
-        let LogPart { position: end, mut data } = part.map_err(|error| stream_error(&error))?;
+        let LogPart { position: end, mut data, follows_gap } = part.map_err(|error| stream_error(&error))?;
+        if follows_gap && request.marks_gaps && request.has_positions {
+            is_open = sender.send(LogFrame::Gap.encode()).await;
+        }
         if let Some(text) = &wanted {
             data = lines_with(text, &data);
             if data.is_empty() {
@@ -122,6 +123,15 @@ async fn open(
     runtime: Option<Arc<dyn Runtime>>,
     sandboxes: Sandboxes,
 ) -> Result<LogStream, StreamError> {
+    if request.is_spool {
+        let task = request.task.clone();
+        let path = log::read_blocking(move || spool::path(&sandboxes.path(&task))).await;
+        let path = path.map_err(|error| StreamError::Unavailable(error.to_string()))?;
+        return spool::read(path, request).await.map_err(|error| match error {
+            RuntimeError::NotFound => StreamError::NotFound("the agent no longer has it".to_owned()),
+            error => stream_error(&error),
+        });
+    }
     if let Some(runtime) = runtime {
         match runtime.log(request).await {
             Err(RuntimeError::NotFound) => {}
@@ -188,7 +198,7 @@ async fn message_with_cause(runtime: &dyn Runtime, task: &TaskId, message: &str)
     for file in LogFile::ALL {
         let request = OpenLog { tail_lines: Some(CAUSE_LINES), ..OpenLog::new(task.clone(), file) };
         let Ok(parts) = runtime.log(&request).await else { continue };
-        let lines: Vec<u8> = last_lines(parts, CAUSE_BYTES_MAX).await.into_iter().flatten().collect();
+        let lines: Vec<u8> = last_lines(parts, CAUSE_BYTES_MAX).await.0.into_iter().flatten().collect();
         let lines = String::from_utf8_lossy(&lines);
         if let Some(message) = port_conflict::with_logged_cause(message, &lines, &reserved) {
             return Some(message);
@@ -205,13 +215,22 @@ pub(super) async fn save_container_log(
     sandbox: &Path,
 ) -> Result<(), RuntimeError> {
     for file in LogFile::ALL {
-        let request =
-            OpenLog { tail_lines: Some(SAVED_LINES), has_times: true, ..OpenLog::new(task.clone(), file) };
-        let reading =
-            async { Some(last_lines(runtime.log(&request).await.ok()?, log::SAVED_BYTES_MAX).await) };
+        // One more line than is kept shows whether any are dropped.
+        let request = OpenLog {
+            tail_lines: Some(SAVED_LINES + 1),
+            has_times: true,
+            ..OpenLog::new(task.clone(), file)
+        };
+        let bytes_max = log::SAVED_BYTES_MAX - log::SAVED_GAP.len() as u64;
+        let reading = async { Some(last_lines(runtime.log(&request).await.ok()?, bytes_max).await) };
         let saved = match timeout(SAVED_LOG_TIMEOUT, reading).await {
             Ok(None) => continue,
-            Ok(Some(lines)) => write(lines, file, sandbox).await,
+            Ok(Some((mut lines, is_cut))) => {
+                if is_cut {
+                    lines.push_front(Bytes::from_static(log::SAVED_GAP));
+                }
+                write(lines, file, sandbox).await
+            }
             Err(_) => {
                 runtime.check().await?;
                 Err(io::ErrorKind::TimedOut.into())
@@ -233,19 +252,22 @@ async fn write(lines: VecDeque<Bytes>, file: LogFile, sandbox: &Path) -> io::Res
     spawn_blocking(writing).await.map_err(io::Error::other)?
 }
 
-/// Reads a log to its end, and returns as many of the last lines as have at most `bytes_max` together.
-async fn last_lines(mut parts: LogStream, bytes_max: u64) -> VecDeque<Bytes> {
-    let (mut lines, mut bytes) = (VecDeque::new(), 0);
-    while let Some(Ok(LogPart { data, .. })) = parts.next().await {
+/// Reads a log to its end, and returns at most [`SAVED_LINES`] last lines with at most `bytes_max` together, and whether earlier
+/// ones are missing.
+async fn last_lines(mut parts: LogStream, bytes_max: u64) -> (VecDeque<Bytes>, bool) {
+    let (mut lines, mut bytes, mut is_cut) = (VecDeque::new(), 0, false);
+    while let Some(Ok(LogPart { data, follows_gap, .. })) = parts.next().await {
+        is_cut |= follows_gap;
         bytes += data.len() as u64;
         lines.push_back(data);
-        while bytes > bytes_max
+        while (bytes > bytes_max || lines.len() > SAVED_LINES as usize)
             && let Some(oldest) = lines.pop_front()
         {
             bytes -= oldest.len() as u64;
+            is_cut = true;
         }
     }
-    lines
+    (lines, is_cut)
 }
 
 #[cfg(test)]
@@ -255,8 +277,9 @@ mod tests {
     use super::*;
 
     fn parts(lines: &[&'static str]) -> LogStream {
-        let part =
-            |line: &&'static str| Ok(LogPart { position: 0, data: Bytes::from_static(line.as_bytes()) });
+        let part = |line: &&'static str| {
+            Ok(LogPart { position: 0, data: Bytes::from_static(line.as_bytes()), follows_gap: false })
+        };
         futures_util::stream::iter(lines.iter().map(part).collect::<Vec<_>>()).boxed()
     }
 
@@ -270,7 +293,9 @@ mod tests {
     #[tokio::test]
     async fn of_a_long_log_the_end_is_saved() {
         for (bytes_max, expected) in [(6, &["a\n", "b\n", "c\n"][..]), (5, &["b\n", "c\n"]), (1, &[])] {
-            assert_eq!(last_lines(parts(&["a\n", "b\n", "c\n"]), bytes_max).await, expected);
+            let (lines, is_cut) = last_lines(parts(&["a\n", "b\n", "c\n"]), bytes_max).await;
+            assert_eq!(lines, expected);
+            assert_eq!(is_cut, expected.len() < 3);
         }
     }
 

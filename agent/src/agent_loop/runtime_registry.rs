@@ -145,6 +145,7 @@ pub(super) async fn connect_docker(
     let mut docker = DockerRuntime::connect(options.docker_socket.clone(), data_dir_id)
         .await
         .map_err(|error| error.to_string())?
+        .with_shim(options.shim.clone())
         .with_image_record(&options.data_dir.join("images.json"));
     docker.list().await.map_err(|error| error.to_string())?;
     let bridge = docker.bridge_gateway().await;

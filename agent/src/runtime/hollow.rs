@@ -260,7 +260,7 @@ impl Runtime for HollowRuntime {
         }
         let line = (*file == LogFile::Stdout && after.is_none()).then(|| {
             let data = Bytes::from(format!("{task} is simulated\n"));
-            Ok(LogPart { position: data.len() as u64, data })
+            Ok(LogPart { position: data.len() as u64, data, follows_gap: false })
         });
         Ok(Box::pin(stream::iter(line)))
     }

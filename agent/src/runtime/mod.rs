@@ -219,6 +219,8 @@ pub struct LogPart {
     pub position: u64,
     /// Bytes as the task has written them.
     pub data: Bytes,
+    /// Whether rotation has dropped output just before this part.
+    pub follows_gap: bool,
 }
 
 /// The parts of a log in order; an error ends it.

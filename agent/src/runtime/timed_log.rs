@@ -21,6 +21,8 @@ pub struct TimedLines {
     has_whole_lines: bool,
     /// Whether the next part continues a line. The Engine splits lines at 16 KiB, and writes the time before each part.
     is_within_line: bool,
+    /// Whether lines before the next one were dropped.
+    has_gap: bool,
 }
 
 impl TimedLines {
@@ -33,7 +35,14 @@ impl TimedLines {
             last: 0,
             has_whole_lines: request.contains.is_some(),
             is_within_line: false,
+            has_gap: false,
         }
+    }
+
+    /// Notes that lines before the next one were dropped. That is a gap if the client wants the next line, since it then would
+    /// have got the ones before it.
+    pub fn mark_dropped(&mut self) {
+        (self.has_gap, self.is_within_line) = (true, false);
     }
 
     /// The time in seconds before which no line is needed.
@@ -44,16 +53,19 @@ impl TimedLines {
 
     /// Returns the line as the client gets it; `None` if it is too old.
     pub fn select(&mut self, mut line: Bytes) -> Option<LogPart> {
-        let (position, length) = parse_line_time(&line).unwrap_or((self.last, 0));
-        self.last = position;
+        let (time, length) = parse_line_time(&line).unwrap_or((self.last, 0));
         let is_continued = mem::replace(&mut self.is_within_line, !line.ends_with(b"\n"));
+        // All parts of a long line have the same time, and a reader has to be able to continue between them.
+        let position = if is_continued { time.max(self.last + 1) } else { time };
+        self.last = position;
+        let follows_gap = mem::take(&mut self.has_gap);
         if position < self.since || self.after.is_some_and(|after| position <= after) {
             return None;
         }
         if !self.has_times || (is_continued && !self.has_whole_lines) {
             drop(line.split_to(length));
         }
-        Some(LogPart { position, data: line })
+        Some(LogPart { position, data: line, follows_gap })
     }
 }
 
@@ -82,6 +94,22 @@ mod tests {
         assert_eq!(select(|request| request.has_times = true), lines.concat());
         assert_eq!(select(|request| request.since = "2020-01-01T00:00:02Z".parse().ok()), "c\n");
         assert_eq!(select(|request| request.after = Some(1_577_836_801_000_000_001)), "b\nc\n");
+    }
+
+    #[test]
+    fn a_reader_continues_within_a_long_line_and_learns_of_dropped_lines() {
+        let parts = ["2020-01-01T00:00:01Z a", "2020-01-01T00:00:01Z b", "2020-01-01T00:00:01Z c\n"];
+        let select = |after| {
+            let mut times = TimedLines::new(&OpenLog { after, ..OpenLog::new(task(1), LogFile::Stdout) });
+            times.mark_dropped();
+            parts
+                .iter()
+                .filter_map(|part| times.select(Bytes::from_static(part.as_bytes())))
+                .collect::<Vec<_>>()
+        };
+        let all = select(None);
+        assert_eq!(all.iter().map(|part| part.follows_gap).collect::<Vec<_>>(), [true, false, false]);
+        assert_eq!(select(Some(all[0].position)), all[1..]);
     }
 
     #[test]

@@ -73,7 +73,8 @@ pub async fn read_ended(sandbox: &Path, request: &OpenLog) -> io::Result<LogStre
         return read(sandbox, request, None).await;
     };
     let (text, mut times) = (Bytes::from(text), TimedLines::new(request));
-    let lines = text.split_inclusive(|byte| *byte == b'\n');
+    let kept = text.strip_prefix(SAVED_GAP).inspect(|_| times.mark_dropped()).unwrap_or(&text);
+    let lines = kept.split_inclusive(|byte| *byte == b'\n');
     let mut parts: Vec<LogPart> = lines.filter_map(|line| times.select(text.slice_ref(line))).collect();
     if let Some(lines) = request.tail_lines.filter(|_| request.after.is_none()) {
         let excess = parts.len().saturating_sub(usize::try_from(lines).unwrap_or(usize::MAX));
@@ -96,6 +97,9 @@ fn read_saved(sandbox: &Path, file: LogFile) -> io::Result<Option<Vec<u8>>> {
 pub const LOG_MODE: u32 = 0o644;
 /// Largest size of the saved log of a container.
 pub const SAVED_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The first line of a saved log that lacks earlier lines.
+pub const SAVED_GAP: &[u8] = b"(earlier output was not kept)\n";
 
 /// The names of all files that the agent writes for a log. A task can have put links in their place.
 pub fn written_names(file: LogFile) -> [PathBuf; 7] {
@@ -251,6 +255,8 @@ struct LogFileReader {
     position: u64,
     /// Whether the log was shorter than the position when it was read last.
     was_short: bool,
+    /// Whether rotation has dropped output since the last part.
+    has_gap: bool,
     /// Whether the position is within a line that is left out.
     skips_line: bool,
     /// Whether each part ends with a line, since lines are searched. A line that is longer than a part counts as several.
@@ -274,8 +280,11 @@ impl LogFileReader {
         let mut log = directory.open_file(file_name(file), OFlags::RDONLY)?;
         let position = match (request.after, request.tail_lines) {
             (Some(after), _) => after,
-            (None, Some(lines)) => tail_position(&directory, file, &mut log, lines)?,
-            (None, None) => LogOffsets::read(&directory, file).rotated,
+            (None, Some(lines)) => Some(tail_position(&directory, file, &mut log, lines)?)
+                // If the log has no more lines than that, the dropped ones were wanted, too.
+                .filter(|tail| lines == 0 || *tail > LogOffsets::read(&directory, file).rotated)
+                .unwrap_or(0),
+            (None, None) => 0,
         };
         let mut reader = Self {
             directory,
@@ -283,6 +292,7 @@ impl LogFileReader {
             log,
             position,
             was_short: false,
+            has_gap: false,
             skips_line: false,
             has_whole_lines: request.contains.is_some(),
             line_times: None,
@@ -362,7 +372,7 @@ impl LogFileReader {
         let mut part = vec![0; PART];
         // A task can put sparse files of any length in place of what rotation has left.
         let first = (offsets.current + self.log.metadata()?.len()).saturating_sub(2 * LOG_BYTES_MAX);
-        self.position = self.position.max(offsets.rotated).max(first);
+        self.skip_to(offsets.rotated.max(first));
         while self.position < offsets.current {
             let log = self.directory.open_file(&rotated_name(self.file), OFlags::RDONLY);
             let length = log.and_then(|log| log.read_at(&mut part, self.position - offsets.rotated));
@@ -376,7 +386,7 @@ impl LogFileReader {
                 return Ok(self.advance(part, length));
             }
             // The rotated part ends early, or a rotation has replaced it.
-            self.position = offsets.current.max(now.rotated);
+            self.skip_to(offsets.current.max(now.rotated));
             offsets = now;
         }
         let current = offsets.current;
@@ -389,6 +399,14 @@ impl LogFileReader {
         }
         self.was_short = is_short;
         Ok(self.advance(part, length))
+    }
+
+    /// Skips output that is no longer there.
+    fn skip_to(&mut self, position: u64) {
+        if position > self.position {
+            (self.position, self.has_gap) = (position, true);
+            self.line_times.iter_mut().for_each(|times| times.is_line_start = true);
+        }
     }
 
     fn advance(&mut self, mut part: Vec<u8>, length: usize) -> Bytes {
@@ -411,8 +429,8 @@ impl LogFileReader {
         loop {
             let data = self.read()?;
             if !data.is_empty() {
-                let data = self.select(data);
-                return Ok(ControlFlow::Break(Some(LogPart { position: self.position, data })));
+                let (data, follows_gap) = (self.select(data), std::mem::take(&mut self.has_gap));
+                return Ok(ControlFlow::Break(Some(LogPart { position: self.position, data, follows_gap })));
             }
             match &self.follow {
                 // Reads once more after the task has ended, because it may have written something after the
@@ -575,6 +593,14 @@ mod tests {
         assert_eq!(text(path, &after(all)).await, "");
         // What is no longer there is left out.
         assert!(text(path, &after(0)).await.len() as u64 <= LOG_BYTES_MAX + 8);
+        let tail = |lines| OpenLog { tail_lines: Some(lines), ..stdout() };
+        for (request, gaps) in
+            [(stdout(), 1), (after(1), 1), (after(all - 17), 0), (tail(9), 0), (tail(u32::MAX), 1)]
+        {
+            let parts = read(path, &request, None).await.unwrap();
+            let marks: Vec<bool> = parts.map(|part| part.unwrap().follows_gap).collect().await;
+            assert_eq!(marks.iter().filter(|mark| **mark).count(), gaps, "{request:?}");
+        }
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ pub mod fetch;
 pub mod log;
 mod log_times;
 pub mod retention;
+pub(crate) mod spool;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -140,6 +141,7 @@ impl Sandboxes {
     /// Like [`Self::remove`], but ends after about this time. Returns whether the sandbox is gone; if not, the next call goes
     /// on.
     pub fn remove_within(&self, name: &str, time: Duration) -> io::Result<bool> {
+        spool::remove(&spool::path(&self.private.join(name)))?;
         for root in [&self.shared, &self.private] {
             if !ConfinedDir::open(root)?.remove_tree_within(OsStr::new(name), time)? {
                 return Ok(false);

@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, setsid, wait};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
+use spec::ids::RunId;
 use spec::protocol::LogFile;
 use system::clock::now;
 
-use super::terminal::TerminalLog;
+use super::output::{OutputCopy, OutputSource};
 use super::{READY, READY_WITHOUT_ISOLATION, confine, isolation, own_files, refusal};
 use crate::core::exit_message;
 use crate::runtime::Exit;
@@ -25,6 +26,7 @@ use crate::runtime::memory_kills::SeenKills;
 use crate::runtime::process::proc::ProcessRef;
 use crate::runtime::process::task_dir::{self, MEMORY_KILLS_FILE, ProcessSpec};
 use crate::runtime::process::{leave_service, proc, terminal};
+use crate::sandbox::spool::{self, SpoolWriter};
 use crate::sandbox::{ConfinedDir, log};
 
 /// Longest time for remaining processes of the task to end after SIGKILL.
@@ -40,7 +42,7 @@ pub(super) fn supervise(directory: &Path, spec: &ProcessSpec) {
         Ok((start(directory, spec, socket_server)?, socket_server.is_some()))
     });
     match started {
-        Ok(((task, log), is_isolated)) => {
+        Ok(((task, output), is_isolated)) => {
             answer(if is_isolated || spec.isolated_user().is_none() {
                 READY
             } else {
@@ -53,9 +55,7 @@ pub(super) fn supervise(directory: &Path, spec: &ProcessSpec) {
             let exit = exit(status, is_out_of_memory(directory, cgroup.as_ref()));
             let exit = with_process_limit(exit, cgroup.as_ref().and_then(Cgroup::exceeded_processes));
             end_leftovers(cgroup.as_ref());
-            if let Some(log) = log {
-                log.finish();
-            }
+            output.finish();
             // If the directory is gone, the task has been removed and its exit status is not needed.
             let _directory_gone = task_dir::record_exit(directory, exit);
         }
@@ -68,7 +68,7 @@ pub(super) fn supervise(directory: &Path, spec: &ProcessSpec) {
 }
 
 /// Tells the agent how the start has ended. If the agent was killed meanwhile, the task runs on without it.
-fn answer(text: &str) {
+pub(super) fn answer(text: &str) {
     let _agent_gone = writeln!(io::stdout(), "{text}");
 }
 
@@ -85,7 +85,7 @@ enum StartError {
 
 /// Detaches the shim from the agent's session, directory, signals and control group. It becomes the subreaper
 /// of all its descendants, so that none can escape.
-fn detach() {
+pub(super) fn detach() {
     close_inherited();
     let _already_leading = setsid();
     let _best_effort = std::env::set_current_dir("/");
@@ -117,12 +117,12 @@ fn start_socket_server(directory: &Path, spec: &ProcessSpec) -> Result<Option<Pr
     })
 }
 
-/// Starts the task. Its logs are its standard streams, unless it has a terminal.
+/// Starts the task. Its logs are its standard streams, unless it has a terminal or a spool.
 fn start(
     directory: &Path,
     spec: &ProcessSpec,
     socket_server: Option<ProcessRef>,
-) -> Result<(Pid, Option<TerminalLog>), StartError> {
+) -> Result<(Pid, OutputCopy), StartError> {
     let Some((program, arguments)) = spec.command.split_first() else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "no program").into());
     };
@@ -134,11 +134,18 @@ fn start(
         .envs(terminal::environment(spec, spec.has_terminal))
         .current_dir(&spec.sandbox);
     let (stdout, stderr) = (output(spec, LogFile::Stdout)?, output(spec, LogFile::Stderr)?);
-    let terminal = if spec.has_terminal {
-        Some((terminal::connect(&mut command, spec)?, stdout))
+    let is_attached = spec.task.run().is_some_and(RunId::is_attached);
+    let spool = is_attached.then(|| SpoolWriter::create(&spool::path(&spec.sandbox))).transpose()?;
+    let sources = if spec.has_terminal {
+        vec![OutputSource { file: LogFile::Stdout, end: terminal::connect(&mut command, spec)?, log: stdout }]
+    } else if is_attached {
+        let (stdout, its_stdout) = pipe(spec, LogFile::Stdout, stdout)?;
+        let (stderr, its_stderr) = pipe(spec, LogFile::Stderr, stderr)?;
+        command.stdin(Stdio::null()).stdout(its_stdout).stderr(its_stderr);
+        vec![stdout, stderr]
     } else {
         command.stdin(Stdio::null()).stdout(stdout).stderr(stderr);
-        None
+        Vec::new()
     };
     let (directory, spec) = (directory.to_owned(), spec.clone());
     // The standard library only passes the error number from the child. The message does not go by a file, since the disk
@@ -167,8 +174,16 @@ fn start(
     };
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("no process id"))?;
-    let log = terminal.map(|(controller, stdout)| TerminalLog::start(controller, stdout)).transpose()?;
-    Ok((pid, log))
+    Ok((pid, OutputCopy::start(sources, spool)?))
+}
+
+/// Creates the pipe for an output of the task. Only its owner can open it again, as `/dev/stderr` for example.
+fn pipe(spec: &ProcessSpec, file: LogFile, log: File) -> io::Result<(OutputSource, io::PipeWriter)> {
+    let (reader, writer) = io::pipe()?;
+    if let Some(user) = spec.user.as_ref().filter(|user| !user.is_current()) {
+        fchown(&reader, Some(user.uid), Some(user.gid))?;
+    }
+    Ok((OutputSource { file, end: reader.into(), log }, writer))
 }
 
 /// Creates a log in the sandbox, replacing a file of an earlier launch or an artifact. The file is in append

@@ -271,7 +271,9 @@ A master that lost its data directory joins again under its old name and replace
         after_help = "Example:\n  clusterctl run report.json\n  clusterctl run --cpus 2 --mem 512 -- python3 \
                       train.py\n\nA small job: {\"id\": \"report\", \"run\": {\"cpus\": 1, \"mem\": 128, \"disk\": 0, \
                       \"cmd\": \"date\"}}\n\nExits with the exit code of the last task, and with 1 if there is none. \
-                      Ctrl-C stops the run (130), and so does closing the terminal."
+                      Ctrl-C stops the run (130), and so does closing the terminal.\n\nA file or a pipe gets every byte of the \
+                      output unchanged, and a slow reader slows the command down. If any output cannot be delivered, the \
+                      reason is printed and the exit code is not 0."
     )]
     Run(RunArgs),
     /// List jobs with their schedules and results, or start, save or remove one.
@@ -292,7 +294,7 @@ A master that lost its data directory joins again under its old name and replace
         after_help = "Example:\n  clusterctl stop report\n  clusterctl stop report/20200101120000ab1c2"
     )]
     Stop {
-        /// Run id, as `clusterctl runs` shows it, or the id of a job with one active run.
+        /// Run id, with or without its job; the id of one of its tasks; or the id of a job with one active run.
         run: String,
     },
     /// Print what tasks wrote to their standard output and error.

@@ -24,7 +24,8 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::apps::get_of_app;
 use super::http::{MasterClient, app_path};
-use super::ids::find_app_or_task;
+use super::ids::find_logged;
+use super::jobs::{run_id, run_path};
 use crate::args::ExecArgs;
 use crate::terminal;
 
@@ -45,7 +46,7 @@ const KILLED: &str = "the command is killed. Check what it has done before you r
 
 /// Runs the command and returns its exit code.
 pub async fn run(master: &MasterClient, args: ExecArgs) -> anyhow::Result<ExitCode> {
-    let task = find_task(master, &find_app_or_task(master, &args.id).await?).await?;
+    let task = find_task(master, &find_logged(master, &args.id).await?).await?;
     let is_terminal = io::stdin().is_terminal();
     let has_terminal = args.tty || !args.no_tty && is_terminal && io::stdout().is_terminal();
     // Without a terminal of its own, the command would take key strokes away from other programs, such as a
@@ -66,18 +67,22 @@ pub async fn run(master: &MasterClient, args: ExecArgs) -> anyhow::Result<ExitCo
     }
 }
 
-/// Returns the task with this id, or a running task of the app with this id. The masters go on showing the tasks of an agent that
+/// Returns the task with this id, or a running task of the app or run with this id. The masters go on showing the tasks of an agent that
 /// does not answer as running, so such a task is taken only if there is no other.
 async fn find_task(master: &MasterClient, id: &str) -> anyhow::Result<String> {
     if id.parse::<TaskId>().is_ok() {
         return Ok(id.to_owned());
     }
-    let answer = get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?;
+    let (answer, kind, verb) = match run_id(id) {
+        Some(run) => (master.get(&run_path(&run)).await?, "run", "runs"),
+        None => (get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?, "app", "tasks"),
+    };
     let tasks = answer["tasks"].as_array().into_iter().flatten();
-    let mut running: Vec<&Value> = tasks.filter(|task| task["state"] == "TASK_RUNNING").collect();
+    let is_running = |task: &&Value| task["state"] == "TASK_RUNNING" || task["status"] == "TASK_RUNNING";
+    let mut running: Vec<&Value> = tasks.filter(is_running).collect();
     running.sort_by_key(|task| task["agentSilentSeconds"].is_u64());
     let Some(task) = running.first().and_then(|task| task["id"].as_str()) else {
-        bail!("app {id} has no running task; `clusterctl tasks {id}` lists its tasks");
+        bail!("{kind} {id} has no running task; `clusterctl {verb} {id}` lists its tasks");
     };
     if running.len() > 1 {
         terminal::print_error(&format!("{task} is one of {} tasks of {id}", running.len()));
@@ -124,7 +129,12 @@ async fn receive_output(source: &mut SplitStream<&mut ExecSocket>) -> anyhow::Re
         };
         match message {
             Message::Binary(message) => match ExecMessage::decode(&message) {
-                Some(ExecMessage::Output(file, data)) => printer.print(file, data).await?,
+                Some(ExecMessage::Output(file, data)) => {
+                    if let Err(error) = printer.print(file, data).await {
+                        // The thread has ended, and knows why.
+                        return printer.finish().await.and(Err(error));
+                    }
+                }
                 Some(ExecMessage::Result(result)) => break result,
                 _ => {}
             },

@@ -1,11 +1,13 @@
 //! Short ids: what tables print, and what verbs accept in place of a whole id. Names in URLs.
 
 use anyhow::{Context, bail};
+use reqwest::StatusCode;
 use serde_json::Value;
-use spec::ids::TaskId;
+use spec::ids::{JobId, TaskId};
 use uuid::Uuid;
 
-use super::http::{MasterClient, app_path};
+use super::http::{ErrorResponse, MasterClient, app_path};
+use super::jobs::{last_run, run_named};
 
 /// Number of characters of a UUID that are printed.
 const SHORT_CHARS: usize = 8;
@@ -50,10 +52,40 @@ pub async fn find_task(master: &MasterClient, id: &str) -> anyhow::Result<String
 
 /// Returns the id of an app as it is, or the whole id of a task, which may be given in its short form.
 pub async fn find_app_or_task(master: &MasterClient, id: &str) -> anyhow::Result<String> {
-    if !is_short(id) || master.get_optional(&app_path(id)).await?.is_some() {
+    if !is_short(id) || is_app(master, id).await? {
         return Ok(id.to_owned());
     }
     Ok(find_short(master, id).await?.unwrap_or_else(|| id.to_owned()))
+}
+
+/// Returns the id of the app, the task or the run that a user means. The id of a job stands for its last run, unless an app has the
+/// same id.
+pub async fn find_logged(master: &MasterClient, id: &str) -> anyhow::Result<String> {
+    let id = find_app_or_task(master, id).await?;
+    let can_be_job = JobId::parse(&id).is_ok() && id.parse::<TaskId>().is_err();
+    if !can_be_job || is_app(master, &id).await? {
+        return Ok(id);
+    }
+    if let Some(run) = run_named(master, &id).await? {
+        return Ok(run.to_string());
+    }
+    match last_run(master, &id).await {
+        // The caller's request for the app gets the error that names it.
+        Err(error) if is_forbidden(&error) => Ok(id),
+        run => Ok(run?.unwrap_or(id)),
+    }
+}
+
+/// Whether the client sees an app with this id. As an app's id, the id of a job or a task is outside of the group of a token.
+async fn is_app(master: &MasterClient, id: &str) -> anyhow::Result<bool> {
+    match master.get_optional(&app_path(id)).await {
+        Err(error) if is_forbidden(&error) => Ok(false),
+        app => Ok(app?.is_some()),
+    }
+}
+
+fn is_forbidden(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<ErrorResponse>().is_some_and(|response| response.status == StatusCode::FORBIDDEN)
 }
 
 async fn find_short(master: &MasterClient, short: &str) -> anyhow::Result<Option<String>> {

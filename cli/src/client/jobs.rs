@@ -6,9 +6,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use futures_util::FutureExt;
+use futures_util::future::FusedFuture;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
-use spec::ids::{JobId, RunId};
+use spec::ids::{JobId, RunId, TaskId};
 use spec::image_pull::without_counts;
 use spec::job::TEMPORARY_LABEL;
 use spec::time::Timestamp;
@@ -18,17 +20,19 @@ use uuid::Uuid;
 
 use super::apps::{has_persistent, require_wipe};
 use super::http::{ErrorResponse, MasterClient};
-use super::ids::short_task;
+use super::ids::{find_app_or_task, is_short, short_task};
 use super::listing::{Listing, show};
+use super::log_lines::Unwritable;
 use super::log_tasks::has_started;
+use super::run_output::{self, FollowedRun};
 use super::table::{age, number, paint, print_json, table, text, time_until};
-use super::{deploy, logs, misspelt};
-use crate::args::{GREEN, JobsArgs, LogsArgs, Output, RED, RunArgs, YELLOW};
+use super::{deploy, misspelt};
+use crate::args::{GREEN, JobsArgs, Output, RED, RunArgs, YELLOW};
 use crate::ended_by_signal::{EndedBySignal, StopSignals};
 use crate::shell::quote;
 use crate::terminal;
 
-/// Pause between two looks at a run that has no task yet, or whose output has ended.
+/// Pause between two looks at a run that has no task yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time to print what the tasks of a stopped run still write. It is longer than most take to end.
 const LAST_OUTPUT_MAX: Duration = Duration::from_secs(10);
@@ -45,6 +49,33 @@ pub fn run_id(text: &str) -> Option<RunId> {
     let run: RunId = text.parse().ok()?;
     let time = run.name().get(..TIME_DIGITS)?;
     time.bytes().all(|byte| byte.is_ascii_digit()).then_some(run)
+}
+
+/// Finds the run with this name, which is its `id` in JSON and lacks the job.
+pub async fn run_named(master: &MasterClient, name: &str) -> anyhow::Result<Option<RunId>> {
+    if run_id(&format!("job/{name}")).is_none() {
+        return Ok(None);
+    }
+    let jobs = master.get("/v1/jobs?embed=activeRuns,history").await?;
+    let has_run = |job: &&Value| runs_left(job, false).chain(ended_runs(job)).any(|run| run["id"] == name);
+    let job = jobs.as_array().into_iter().flatten().find(has_run);
+    Ok(job.and_then(|job| run_id(&format!("{}/{name}", text(&job["id"])))))
+}
+
+/// Returns the run that an id stands for: its own, its name, or the full or short id of one of its tasks.
+async fn find_run(master: &MasterClient, id: &str) -> anyhow::Result<Option<RunId>> {
+    if let Some(run) = run_id(id) {
+        return Ok(Some(run));
+    }
+    if let Some(run) = run_named(master, id).await? {
+        return Ok(Some(run));
+    }
+    // A job may have a name such as `feed`, which also looks like a short id.
+    if is_short(id) && find_job(master, id).await.is_ok_and(|job| job.is_some()) {
+        return Ok(None);
+    }
+    let task: Option<TaskId> = find_app_or_task(master, id).await?.parse().ok();
+    Ok(task.and_then(|task| task.run().cloned()))
 }
 
 /// Returns the REST path of a run.
@@ -112,7 +143,7 @@ fn not_run_text(job: &Value, now: Timestamp) -> String {
 
 /// Returns the run to stop: the one with this id, or the active one of the job with this id.
 async fn run_to_stop(master: &MasterClient, id: &str) -> anyhow::Result<RunId> {
-    if let Some(run) = run_id(id) {
+    if let Some(run) = find_run(master, id).await? {
         return Ok(run);
     }
     let job = find_job(master, id).await?.with_context(|| {
@@ -227,8 +258,10 @@ pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow
     };
     let ended = run_to_end(master, output, &args, &job).await;
     // After other errors the run may go on.
-    let is_over =
-        ended.as_ref().err().is_none_or(|error| error.is::<NotStarted>() || error.is::<EndedBySignal>());
+    let ends_run = |error: &anyhow::Error| {
+        error.is::<NotStarted>() || error.is::<EndedBySignal>() || error.is::<Unwritable>()
+    };
+    let is_over = ended.as_ref().err().is_none_or(ends_run);
     if is_temporary(&args) && is_over {
         let removal = format!("/v1/jobs/{}?stopCurrentJobRuns=true", text(&job["id"]));
         let removed = master.call(Method::DELETE, &removal, None).await;
@@ -259,8 +292,8 @@ async fn run_to_end(
 ) -> anyhow::Result<ExitCode> {
     // One listener for all steps: it also reports an interrupt that comes while a step ends.
     let mut interrupts = StopSignals::listen()?;
-    // Caught, so that a write without a reader does not end this program before it has stopped the run.
-    let mut unread = signal(SignalKind::pipe())?;
+    // Caught, so that a write without a reader fails, and does not end this program before it has stopped the run.
+    let _unread = signal(SignalKind::pipe())?;
     let id = job_id(job)?;
     tokio::select! {
         saved = put_job(master, job, false) => drop(saved?),
@@ -269,7 +302,7 @@ async fn run_to_end(
             return Err(signal.into());
         }
     }
-    let started = start(master, id, &mut interrupts).await;
+    let started = start(master, id, !args.detach, &mut interrupts).await;
     let StartedRun { answer, signal } = started.map_err(|error| match error.downcast::<ErrorResponse>() {
         Ok(refused) => anyhow::Error::new(NotStarted(refused.to_string())),
         Err(error) => error,
@@ -279,20 +312,23 @@ async fn run_to_end(
         print_answer(output, &answer, &run.to_string())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut following = pin!(follow(master, output, args, &run));
+    let mut following = pin!(follow(master, output, args, job, &run).fuse());
     let signal = match signal {
         Some(signal) => signal,
         None => {
             let signal = tokio::select! {
-                ended = &mut following => {
-                    let hint = || format!("{run} may still run; `clusterctl stop {run}` ends it");
-                    return ended.map(|ended| exit_code(args, &run, &ended)).with_context(hint);
-                }
+                ended = &mut following => match ended {
+                    Ok(ended) => return Ok(exit_code(args, &run, &ended)),
+                    Err(error) if is_unread(&error) => {
+                        let interrupted = tokio::time::timeout(INTERRUPT_DELAY_MAX, interrupts.received()).await;
+                        interrupted.map_err(|_| EndedBySignal::UNREAD)?
+                    }
+                    Err(error) if is_temporary(args) && error.is::<Unwritable>() => return Err(error),
+                    Err(error) => {
+                        return Err(error.context(format!("{run} may still run; `clusterctl stop {run}` ends it")));
+                    }
+                },
                 signal = interrupts.received() => signal,
-                _ = unread.recv() => {
-                    let interrupted = tokio::time::timeout(INTERRUPT_DELAY_MAX, interrupts.received()).await;
-                    interrupted.map_err(|_| EndedBySignal::UNREAD)?
-                }
             };
             // Not waited for: the reader of the output may pause, and the run has to be stopped all the same.
             spawn_blocking(|| terminal::print_error("interrupted; the run is stopped"));
@@ -307,6 +343,9 @@ async fn run_to_end(
             stopped => drop(stopped?),
         },
         _ = interrupts.received() => return Err(signal.into()),
+    }
+    if following.is_terminated() {
+        return Err(signal.into());
     }
     // Tasks say at their end what they have saved, for example.
     tokio::select! {
@@ -326,8 +365,13 @@ struct StartedRun {
 
 /// Starts a run. An interrupt does not end the request, since the run may have started, and only the answer says which run has to
 /// be stopped. A second interrupt ends the request.
-async fn start(master: &MasterClient, job: &str, interrupts: &mut StopSignals) -> anyhow::Result<StartedRun> {
-    let path = format!("/v1/jobs/{job}/runs");
+async fn start(
+    master: &MasterClient,
+    job: &str,
+    attaches: bool,
+    interrupts: &mut StopSignals,
+) -> anyhow::Result<StartedRun> {
+    let path = format!("/v1/jobs/{job}/runs{}", if attaches { "?attach=true" } else { "" });
     let mut request = pin!(master.call(Method::POST, &path, None));
     let signal = tokio::select! {
         answer = &mut request => return Ok(StartedRun { answer: answer?, signal: None }),
@@ -344,27 +388,24 @@ async fn start(master: &MasterClient, job: &str, interrupts: &mut StopSignals) -
 }
 
 /// Prints the output of a run until its end, and returns the ended run.
-async fn follow(master: &MasterClient, output: Output, args: &RunArgs, run: &RunId) -> anyhow::Result<Value> {
+async fn follow(
+    master: &MasterClient,
+    output: Output,
+    args: &RunArgs,
+    job: &Value,
+    run: &RunId,
+) -> anyhow::Result<FollowedRun> {
     wait_for_start(master, args.file.is_none(), run).await?;
-    let followed = LogsArgs {
-        id: run.to_string(),
-        follow: true,
-        tail: None,
-        since: None,
-        timestamps: false,
-        previous: false,
-        file: None,
-    };
-    if let Err(error) = logs::run(master, output, followed).await {
-        terminal::print_error(&format!("{error:#}"));
+    let followed = run_output::follow(master, output, job, run).await;
+    if followed.as_ref().is_err_and(|error| error.is::<Unwritable>()) {
+        run_output::release(master, run).await;
     }
-    loop {
-        let ended = master.get(&run_path(run)).await?;
-        if ended["completedAt"].is_string() {
-            return Ok(ended);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    followed
+}
+
+/// Whether the reader of the output has gone.
+fn is_unread(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Unwritable>().is_some_and(|error| error.0.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
 /// Names the options of a command that waits since no agent has as much left as it asks for.
@@ -399,9 +440,14 @@ async fn wait_for_start(master: &MasterClient, is_command: bool, run: &RunId) ->
 }
 
 /// Returns the exit code of a run that has ended, and prints why it has failed.
-fn exit_code(args: &RunArgs, run: &RunId, ended: &Value) -> ExitCode {
+fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
+    let ended = &followed.ended;
     if ended["status"] == "SUCCESS" {
-        return ExitCode::SUCCESS;
+        if followed.is_complete {
+            return ExitCode::SUCCESS;
+        }
+        terminal::print_error("the command succeeded, but not all of its output was delivered");
+        return ExitCode::FAILURE;
     }
     let reason = text(&ended["reason"]);
     terminal::print_error(&match is_temporary(args) {
@@ -476,7 +522,7 @@ fn job_lines(jobs: &Value, now: Timestamp) -> Vec<String> {
 
 /// Lists the runs of a job, the active ones first, or the tasks of a run.
 pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::Result<Listing> {
-    if let Some(run) = run_id(job) {
+    if let Some(run) = find_run(master, job).await? {
         let answer = master.get(&run_path(&run)).await?;
         if output == Output::Json {
             return Ok(Listing::Json(answer));

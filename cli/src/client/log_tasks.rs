@@ -23,7 +23,7 @@ use crate::args::LogFile;
 use crate::terminal;
 
 /// Number of tasks whose logs are printed at once. Each takes two connections, and a process may have about 1,000 files.
-const TASKS_MAX: usize = 200;
+pub const TASKS_MAX: usize = 200;
 /// Maximum number of agents that are searched for the log of a task that the masters no longer know.
 const AGENTS_ASKED_MAX: usize = 2_000;
 /// Number of agents that are asked at once for the log of a task, and of tasks whose logs are searched at once.
@@ -65,6 +65,17 @@ impl LogTask {
         split_task_id(&self.id).0
     }
 
+    /// Returns the task without the reason of its failure.
+    pub fn without_end(&self) -> Self {
+        Self { end: None, ..self.clone() }
+    }
+
+    /// Returns the previous attempt of its instance, assuming that it ran on the same agent.
+    pub fn attempt_before(&self) -> Option<Self> {
+        let (instance, number) = split_task_id(&self.id);
+        (number > 1).then(|| Self { id: format!("{instance}._app.{}", number - 1), ..self.without_end() })
+    }
+
     /// Returns the name that tells it apart from the other tasks of its app or run.
     pub fn name(&self) -> String {
         self.instance.clone().unwrap_or_else(|| short_task(&self.id))
@@ -74,6 +85,34 @@ impl LogTask {
     pub fn of_failure(failure: &Value) -> Option<Self> {
         let text = |field: &str| failure[field].as_str().map(str::to_owned);
         Some(Self { end: text("reason"), ..Self::new(text("taskId")?, text("agentId")) })
+    }
+}
+
+/// The tasks whose logs are still to be printed. The attempts of an instance are printed one after the other, so that the last
+/// line comes from the last attempt.
+#[derive(Debug, Default)]
+pub struct LogQueue {
+    /// The tasks, each with the number of lines that are wanted of it, if not all are.
+    pub waiting: Vec<(LogTask, Option<u32>)>,
+    /// The instances whose logs are being printed.
+    printing: Vec<String>,
+}
+
+impl LogQueue {
+    /// Removes and returns the first waiting task whose instance has no log that is being printed. [`Self::end`] must be called
+    /// when the log of the task was printed.
+    pub fn begin_next(&mut self) -> Option<(LogTask, Option<u32>)> {
+        let is_due =
+            |(task, _): &(LogTask, _)| self.printing.iter().all(|instance| instance != task.instance_id());
+        let position = self.waiting.iter().position(is_due)?;
+        let next = self.waiting.remove(position);
+        self.printing.push(next.0.instance_id().to_owned());
+        Some(next)
+    }
+
+    /// Records that the log of this instance was printed.
+    pub fn end(&mut self, instance: &str) {
+        self.printing.retain(|printing| printing != instance);
     }
 }
 
@@ -247,7 +286,8 @@ pub fn print_unseen_tasks(run: &Value, known: &[String]) {
     }
 }
 
-fn unseen_tasks(run: &Value, known: &[String]) -> usize {
+/// Returns how many tasks of a run have ended before they were found.
+pub fn unseen_tasks(run: &Value, known: &[String]) -> usize {
     let tasks = tasks_of_run(run);
     if tasks.len() < GANG_ATTEMPTS_KEPT_MAX {
         return 0;
@@ -371,6 +411,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn attempts_of_an_instance_are_printed_one_after_the_other() {
+        let task = |id: &str| (LogTask::new(id.to_owned(), None), None);
+        let waiting = ["a._app.1", "a._app.2", "b._app.1"].map(task).to_vec();
+        let mut queue = LogQueue { waiting, printing: Vec::new() };
+        let begin = |queue: &mut LogQueue| queue.begin_next().map(|(task, _)| task.id);
+        let begun = [begin(&mut queue), begin(&mut queue), begin(&mut queue)];
+        assert_eq!(begun, [Some("a._app.1".to_owned()), Some("b._app.1".to_owned()), None]);
+        queue.end("a");
+        assert_eq!(begin(&mut queue), Some("a._app.2".to_owned()));
+    }
 
     #[tokio::test]
     async fn logs_are_searched_at_once_and_found_in_the_order_of_their_tasks() {

@@ -1,61 +1,52 @@
 //! `clusterctl logs`: prints the output of a task or of the tasks of an app, a group or a run. A log that breaks off
 //! continues at the same position through another master, and with `--follow` new tasks are printed as well.
 
-use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, IsTerminal, Write};
 use std::mem;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use anstream::{AutoStream, ColorChoice};
-use anstyle::AnsiColor;
 use anyhow::{anyhow, bail, ensure};
-use futures_util::StreamExt;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use reqwest::{Response, StatusCode};
-use serde_json::{Value, json};
-use spec::ids::{JobId, TaskId};
-use spec::log_frame::{LogFrame, LogFrameReader};
+use serde_json::Value;
+use spec::ids::TaskId;
+use spec::log_frame::{LogFrame, LogFrameReader, PART_BYTES_MAX};
 use spec::log_time::parse_line_time;
 use tokio::sync::{Mutex, mpsc};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::apps::{IsGroup, below, get_of_app, is_missing};
 use super::http::{ErrorResponse, MasterClient, app_path};
-use super::ids::{find_app_or_task, is_short};
-use super::jobs::{last_run, run_id, run_path};
+use super::ids::{find_logged, is_short};
+use super::jobs::{run_id, run_path};
 use super::line_order::LineOrder;
 use super::listing::take_field;
+use super::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all, write_out};
 use super::log_tasks::{
-    LogTask, app_tasks_before, cut_tasks, failed_tasks_after, last_ended_task, last_failed_task, locate,
-    log_path, print_unseen_tasks, split_task_id, started_tasks, task_before, tasks_before, tasks_of_run,
-    unended_tasks, unstarted_text,
+    LogQueue, LogTask, app_tasks_before, cut_tasks, failed_tasks_after, last_ended_task, last_failed_task,
+    locate, log_path, print_unseen_tasks, split_task_id, started_tasks, task_before, tasks_before,
+    tasks_of_run, unended_tasks, unstarted_text,
 };
 use super::status::status_path;
 use crate::args::{LogFile, LogsArgs, Output};
 use crate::terminal;
 
 /// Pause before a broken log stream is opened again.
-const RESUME_PAUSE: Duration = Duration::from_millis(500);
+pub const RESUME_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum time to resume a log: a leader has to be elected, and the task's agent has to find it.
-const RESUME_MAX: Duration = Duration::from_secs(30);
+pub const RESUME_MAX: Duration = Duration::from_secs(30);
 /// Interval at which a followed app or run is searched for new tasks.
 const TASKS_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of bytes of a line that are kept until it is complete. A longer line is printed in parts.
-const LINE_BYTES_MAX: usize = 1 << 20;
 /// Number of bytes that are sorted at once by the times of their lines. Longer logs are sorted in parts.
 const SORTED_BYTES_MAX: usize = 64 << 20;
 /// How long the lines of one output wait for the other one while that sends nothing. Docker 23.0.0 never ends an empty output.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Number of characters that are shown of each last line of a task that has ended. It may have megabytes.
 const LAST_LINE_CHARS_MAX: usize = 500;
-/// Colours of the names before the lines of several tasks.
-const COLOURS: [AnsiColor; 5] =
-    [AnsiColor::Cyan, AnsiColor::Yellow, AnsiColor::Green, AnsiColor::Magenta, AnsiColor::Blue];
 
 /// The output of an attempt is lost with its agent, and a later attempt of the instance is printed. That is no failure.
 #[derive(Debug, thiserror::Error)]
@@ -65,53 +56,46 @@ struct EarlierOutputLost {
     reason: String,
 }
 
-/// The tasks whose logs are still to be printed. The attempts of an instance are printed one after the other, so that the last
-/// line comes from the last attempt.
-#[derive(Debug, Default)]
-struct LogQueue {
-    /// The tasks, each with the number of lines that are wanted of it, if not all are.
-    waiting: Vec<(LogTask, Option<u32>)>,
-    /// The instances whose logs are being printed.
-    printing: Vec<String>,
+/// What was printed of a task's logs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PrintedAmount {
+    pub bytes: usize,
+    pub lines: usize,
+    /// Whether the agent has marked a gap.
+    pub has_gap: bool,
+    /// Whether it contains U+FFFD, which Docker's `json-file` driver writes in place of invalid UTF-8.
+    pub has_replacement: bool,
 }
 
-impl LogQueue {
-    /// Removes and returns the first waiting task whose instance has no log that is being printed. [`Self::end`] must be called
-    /// when the log of the task was printed.
-    fn begin_next(&mut self) -> Option<(LogTask, Option<u32>)> {
-        let is_due =
-            |(task, _): &(LogTask, _)| self.printing.iter().all(|instance| instance != task.instance_id());
-        let position = self.waiting.iter().position(is_due)?;
-        let next = self.waiting.remove(position);
-        self.printing.push(next.0.instance_id().to_owned());
-        Some(next)
-    }
-
-    /// Records that the log of this instance was printed.
-    fn end(&mut self, instance: &str) {
-        self.printing.retain(|printing| printing != instance);
-    }
+/// Prints the logs of one task until it has exited. While it is in `unended`, its agent is waited for.
+pub async fn follow_task(
+    master: &MasterClient,
+    output: Output,
+    task: &LogTask,
+    unended: &RefCell<BTreeSet<String>>,
+) -> anyhow::Result<PrintedAmount> {
+    let id = task.id.clone();
+    let args = LogsArgs {
+        id,
+        follow: true,
+        tail: None,
+        since: None,
+        timestamps: false,
+        previous: false,
+        file: None,
+    };
+    let printer = LogPrinter::new(master, output, &args, unended);
+    printer.add_name(task);
+    // With the reason of its failure, the error for a missing log would no longer show that it is missing.
+    let errors = printer.print_task(&task.without_end(), None).await;
+    errors.into_iter().next().map_or(Ok(printer.amount.get()), Err)
 }
 
 /// Prints logs until they end, or until interrupted with `--follow`.
 pub async fn run(master: &MasterClient, output: Output, mut args: LogsArgs) -> anyhow::Result<()> {
     args.id = find_logged(master, &args.id).await?;
-    let printer = LogPrinter {
-        master,
-        output,
-        args: &args,
-        files: args.file.map_or(LogFile::ALL.to_vec(), |file| vec![file]),
-        broken: Cell::default(),
-        known: RefCell::default(),
-        last_failed: RefCell::default(),
-        silent: RefCell::default(),
-        unended: RefCell::default(),
-        names: RefCell::default(),
-        is_group: Cell::default(),
-        sorter: RefCell::default(),
-        writing: Mutex::default(),
-        begun: Instant::now(),
-    };
+    let unended = RefCell::default();
+    let printer = LogPrinter::new(master, output, &args, &unended);
     let (mut tasks, is_task) = printer.find_tasks().await?;
     cut_tasks(&mut tasks);
     let follows_others = !is_task && args.follow;
@@ -141,6 +125,7 @@ pub async fn run(master: &MasterClient, output: Output, mut args: LogsArgs) -> a
                 queue.end(task.instance_id());
                 for error in errors {
                     match error {
+                        error if error.is::<Unwritable>() => return Err(error),
                         // Both outputs of a task may be missing for the same reason.
                         error if !failures.insert(format!("{error:#}")) => {}
                         error if !follows_others && result.is_ok() && !error.is::<EarlierOutputLost>() => {
@@ -178,19 +163,8 @@ pub async fn run(master: &MasterClient, output: Output, mut args: LogsArgs) -> a
     }
 }
 
-/// Returns the id of the app, the task or the run whose logs are meant. The id of a job stands for its last run, unless an app
-/// has the same id.
-async fn find_logged(master: &MasterClient, id: &str) -> anyhow::Result<String> {
-    let id = find_app_or_task(master, id).await?;
-    let can_be_job = JobId::parse(&id).is_ok() && id.parse::<TaskId>().is_err();
-    if !can_be_job || master.get_optional(&app_path(&id)).await?.is_some() {
-        return Ok(id);
-    }
-    Ok(last_run(master, &id).await?.unwrap_or(id))
-}
-
 /// Whether a master has answered that the agent of the task is lost, so that its output is not waited for.
-fn is_agent_lost(error: &anyhow::Error) -> bool {
+pub fn is_agent_lost(error: &anyhow::Error) -> bool {
     error.downcast_ref::<ErrorResponse>().is_some_and(|refused| refused.lacks_agent)
 }
 
@@ -228,7 +202,8 @@ struct LogPrinter<'a> {
     /// Ids of the tasks of apps that were started after a failure of their instance, until a line of them is printed.
     silent: RefCell<BTreeSet<String>>,
     /// Ids of the tasks of a followed app or run that have not ended. Their output is waited for while their agent is away.
-    unended: RefCell<BTreeSet<String>>,
+    unended: &'a RefCell<BTreeSet<String>>,
+    amount: Cell<PrintedAmount>,
     /// Names of the printed tasks. If there are several, each line begins with one.
     names: RefCell<Vec<String>>,
     /// Whether the tasks are those of a group.
@@ -251,14 +226,14 @@ struct LineSorter {
 }
 
 impl LineSorter {
-    fn add(&mut self, time: u64, text: Vec<u8>, is_error: bool) -> io::Result<()> {
+    fn add(&mut self, time: u64, text: Vec<u8>, is_error: bool) -> Result<(), Unwritable> {
         self.bytes += text.len();
         self.lines.insert((time, self.lines.len()), (text, is_error));
         if self.bytes > SORTED_BYTES_MAX { self.print() } else { Ok(()) }
     }
 
     /// Prints the lines that have been collected.
-    fn print(&mut self) -> io::Result<()> {
+    fn print(&mut self) -> Result<(), Unwritable> {
         self.bytes = 0;
         mem::take(&mut self.lines).into_values().try_for_each(|(text, is_error)| write_out(&text, is_error))
     }
@@ -276,7 +251,32 @@ struct PrintedLog<'a> {
     line: Vec<u8>,
 }
 
-impl LogPrinter<'_> {
+impl<'a> LogPrinter<'a> {
+    fn new(
+        master: &'a MasterClient,
+        output: Output,
+        args: &'a LogsArgs,
+        unended: &'a RefCell<BTreeSet<String>>,
+    ) -> Self {
+        Self {
+            master,
+            output,
+            args,
+            files: args.file.map_or(LogFile::ALL.to_vec(), |file| vec![file]),
+            broken: Cell::default(),
+            known: RefCell::default(),
+            last_failed: RefCell::default(),
+            silent: RefCell::default(),
+            unended,
+            amount: Cell::default(),
+            names: RefCell::default(),
+            is_group: Cell::default(),
+            sorter: RefCell::default(),
+            writing: Mutex::default(),
+            begun: Instant::now(),
+        }
+    }
+
     /// Returns the tasks that the given id stands for, and whether it is the id of a task. A run or an app stands for its started
     /// tasks, and an app without started tasks for the last one that has ended.
     async fn find_tasks(&self) -> anyhow::Result<(Vec<LogTask>, bool)> {
@@ -475,7 +475,15 @@ impl LogPrinter<'_> {
         let (mut logs, mut errors): (Vec<_>, _) = (self.files.iter().map(log).collect(), Vec::new());
         while !logs.is_empty() {
             let printing = mem::take(&mut logs).into_iter().map(|log| self.print(task, tail, log));
-            for printed in join_all(printing).await {
+            let fatal = |printed: anyhow::Result<_>| match printed {
+                Err(error) if error.is::<Unwritable>() => Err(error),
+                printed => Ok(printed),
+            };
+            let printed = match try_join_all(printing.map(|printing| printing.map(fatal))).await {
+                Ok(printed) => printed,
+                Err(error) => return vec![error],
+            };
+            for printed in printed {
                 match printed {
                     Ok(log) if self.args.follow && log.order.is_some() => logs.push(self.unordered(log)),
                     Ok(_) => {}
@@ -614,7 +622,7 @@ impl LogPrinter<'_> {
         let elapsed = self.begun.elapsed().as_secs();
         path.push_str(&wanted_lines(self.args.since.as_deref(), tail, log.after, elapsed));
         let times = if log.order.is_some() && !self.args.timestamps { "&timestamps=true" } else { "" };
-        let framed = self.master.stream(&format!("{path}{times}&positions=true"), "*/*").await;
+        let framed = self.master.stream(&format!("{path}{times}&positions=true&gaps=true"), "*/*").await;
         let is_old = |error: &anyhow::Error| {
             error.downcast_ref::<ErrorResponse>().is_some_and(|error| error.status == StatusCode::CONFLICT)
         };
@@ -634,6 +642,8 @@ impl LogPrinter<'_> {
     ) -> anyhow::Result<bool> {
         let silence_max = if log.order.is_some() { SILENCE_MAX } else { Duration::MAX };
         let (mut chunks, mut frames) = (answer.bytes_stream(), LogFrameReader::default());
+        // The beginning of a part that was split. It would be sent again after a break, so it waits for the rest.
+        let mut unfinished = Vec::new();
         loop {
             let Ok(next) = timeout(silence_max, chunks.next()).await else {
                 self.stop_waiting(log).await?;
@@ -657,27 +667,38 @@ impl LogPrinter<'_> {
             }
             frames.push(&chunk);
             while let Some(frame) = frames.next_frame()? {
-                let LogFrame::Data { position, data } = frame else { return Ok(true) };
-                self.print_data(task, log, &data).await?;
-                log.after = Some(position);
+                match frame {
+                    LogFrame::Data { position, data } => {
+                        unfinished.extend_from_slice(&data);
+                        if data.len() < PART_BYTES_MAX || log.after != Some(position) {
+                            self.print_data(task, log, &mem::take(&mut unfinished)).await?;
+                            log.after = Some(position);
+                        }
+                    }
+                    LogFrame::Gap => self.print_gap(task, log).await?,
+                    LogFrame::End => return self.print_data(task, log, &unfinished).await.map(|()| true),
+                }
             }
         }
     }
 
     async fn print_data(&self, task: &LogTask, log: &mut PrintedLog<'_>, data: &[u8]) -> anyhow::Result<()> {
-        log.line.extend_from_slice(data);
-        let whole = match log.line.iter().rposition(|byte| *byte == b'\n') {
-            Some(end) => end + 1,
-            None if log.line.len() >= LINE_BYTES_MAX => log.line.len(),
-            None => 0,
-        };
-        let lines: Vec<u8> = log.line.drain(..whole).collect();
+        let lines = take_lines(&mut log.line, data);
         self.print_lines(task, log, &lines).await
     }
 
-    /// Whether the lines of an output are printed to standard error.
-    fn is_error(&self, file: LogFile) -> bool {
-        self.output == Output::Table && file == LogFile::Stderr
+    /// Says on standard error that output is missing, after the lines before the gap.
+    async fn print_gap(&self, task: &LogTask, log: &mut PrintedLog<'_>) -> anyhow::Result<()> {
+        self.amount.set(PrintedAmount { has_gap: true, ..self.amount.get() });
+        let mut line = mem::take(&mut log.line);
+        if !line.is_empty() {
+            line.push(b'\n');
+            self.print_lines(task, log, &line).await?;
+        }
+        let _writing = self.writing.lock().await;
+        let (name, file) = (self.name(task), log.file.name());
+        print_note(format!("{name}: a part of {file} is missing here, because the log was rotated")).await;
+        Ok(())
     }
 
     /// Prints lines of an output, or has them wait for older ones.
@@ -685,43 +706,19 @@ impl LogPrinter<'_> {
         if !lines.is_empty() {
             self.silent.borrow_mut().remove(&task.id);
         }
-        let is_error = self.is_error(log.file);
-        let (to_terminal, choice) = match is_error {
-            true => (io::stderr().is_terminal(), AutoStream::choice(&io::stderr())),
-            false => (io::stdout().is_terminal(), AutoStream::choice(&io::stdout())),
-        };
-        // Without colours also on a terminal if the user has set `NO_COLOR`.
-        let name = self.name_of(task, to_terminal && choice != ColorChoice::Never);
-        let mut text = Vec::new();
+        let (format, mut amount, mut text) = (self.format(task, log.file), self.amount.get(), Vec::new());
+        amount.bytes += lines.len();
+        amount.lines += lines.iter().filter(|byte| **byte == b'\n').count();
+        amount.has_replacement |=
+            lines.utf8_chunks().any(|chunk| chunk.valid().contains(char::REPLACEMENT_CHARACTER));
+        self.amount.set(amount);
         for line in lines.split_inclusive(|byte| *byte == b'\n') {
             let time = log.order.and_then(|_| parse_line_time(line));
             let line = match time {
                 Some((_, length)) if !self.args.timestamps => &line[length..],
                 _ => line,
             };
-            match self.output {
-                Output::Table => {
-                    text.extend_from_slice(name.as_bytes());
-                    text.extend_from_slice(&if to_terminal {
-                        for_terminal(line)
-                    } else {
-                        Cow::Borrowed(line)
-                    });
-                    // The last words of a task may lack a line break, and lines of other tasks follow.
-                    if !name.is_empty() && !line.ends_with(b"\n") {
-                        text.push(b'\n');
-                    }
-                }
-                Output::Json => {
-                    let (file, line) = (log.file.name(), String::from_utf8_lossy(line));
-                    let mut line =
-                        json!({"task": task.id, "file": file, "line": line.trim_end_matches('\n')});
-                    if let Some(instance) = &task.instance {
-                        line["instance"] = instance.as_str().into();
-                    }
-                    writeln!(text, "{}", terminal::escape_json(&line.to_string()))?;
-                }
-            }
+            format.add_line(line, &mut text);
             if let Some(order) = log.order {
                 order.borrow_mut().add(log.file, time.map(|(time, _)| time), mem::take(&mut text));
             }
@@ -730,7 +727,7 @@ impl LogPrinter<'_> {
             return self.print_ready(order).await;
         }
         let _writing = self.writing.lock().await;
-        write_all(vec![(text, is_error)]).await
+        write_all(vec![(text, is_error(self.output, log.file))]).await
     }
 
     /// Prints the lines of a task that no older ones can follow. With `--timestamps` they wait for those of other tasks, unless
@@ -740,7 +737,7 @@ impl LogPrinter<'_> {
         let _writing = self.writing.lock().await;
         let (ready, mut texts) = (order.borrow_mut().take_ready(), Vec::<(Vec<u8>, bool)>::new());
         for ((time, file, _), line) in ready {
-            let is_error = self.is_error(file);
+            let is_error = is_error(self.output, file);
             if self.args.timestamps && !self.args.follow {
                 self.sorter.borrow_mut().add(time, line, is_error)?;
                 continue;
@@ -753,17 +750,16 @@ impl LogPrinter<'_> {
         write_all(texts).await
     }
 
-    /// Returns what is printed before each line of a task: its name if there are several tasks, or if the task is an instance of
-    /// a run with roles. With `has_colour`, each name has a colour of its own.
-    fn name_of(&self, task: &LogTask, has_colour: bool) -> String {
-        let (name, names) = (self.name(task), self.names.borrow());
+    /// Returns the format of a task's lines. They begin with its name if there are several tasks, or if the task is an instance of
+    /// a run with roles.
+    fn format<'t>(&self, task: &'t LogTask, file: LogFile) -> LineFormat<'t> {
+        let (format, name, names) =
+            (LineFormat::new(self.output, task, file), self.name(task), self.names.borrow());
         // Other instances may start later.
         if names.len() < 2 && task.instance.is_none() {
-            return String::new();
+            return format;
         }
-        let number = names.iter().position(|known| *known == name).unwrap_or(0);
-        let style = COLOURS[number % COLOURS.len()].on_default();
-        if has_colour { format!("{style}{name} |{style:#} ") } else { format!("{name} | ") }
+        format.with_name(&name, names.iter().position(|known| *known == name).unwrap_or(0))
     }
 
     /// Prints one message when log streams break.
@@ -802,45 +798,9 @@ fn wanted_lines(since: Option<&str>, tail: Option<u32>, after: Option<u64>, elap
     }
 }
 
-/// Writes texts, each with whether it goes to standard error. On a thread of its own, since the reader may pause: `clusterctl
-/// run` still has to stop its run after a signal.
-async fn write_all(texts: Vec<(Vec<u8>, bool)>) -> anyhow::Result<()> {
-    let write = move || texts.iter().try_for_each(|(text, is_error)| write_out(text, *is_error));
-    spawn_blocking(write).await??;
-    Ok(())
-}
-
-/// Writes a text to standard output or standard error.
-fn write_out(text: &[u8], is_error: bool) -> io::Result<()> {
-    let mut out: Box<dyn Write> =
-        if is_error { Box::new(io::stderr().lock()) } else { Box::new(io::stdout().lock()) };
-    out.write_all(text)?;
-    terminal::record_output(text, is_error);
-    out.flush()
-}
-
-/// Escapes the control sequences of a line for a terminal, except colours.
-fn for_terminal(line: &[u8]) -> Cow<'_, [u8]> {
-    let text = String::from_utf8_lossy(line);
-    let (line, end) = text.strip_suffix('\n').map_or((&*text, ""), |line| (line, "\n"));
-    Cow::Owned((terminal::printable_log_line(line) + end).into_bytes())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn attempts_of_an_instance_are_printed_one_after_the_other() {
-        let task = |id: &str| (LogTask::new(id.to_owned(), None), None);
-        let waiting = ["a._app.1", "a._app.2", "b._app.1"].map(task).to_vec();
-        let mut queue = LogQueue { waiting, printing: Vec::new() };
-        let begin = |queue: &mut LogQueue| queue.begin_next().map(|(task, _)| task.id);
-        let begun = [begin(&mut queue), begin(&mut queue), begin(&mut queue)];
-        assert_eq!(begun, [Some("a._app.1".to_owned()), Some("b._app.1".to_owned()), None]);
-        queue.end("a");
-        assert_eq!(begin(&mut queue), Some("a._app.2".to_owned()));
-    }
 
     #[test]
     fn a_log_that_broke_off_before_its_first_line_does_not_begin_earlier_than_wanted() {

@@ -165,7 +165,7 @@ fn a_read_that_takes_long_is_sent_to_each_master_once() {
 fn ctrl_c_stops_a_run_that_the_master_has_not_confirmed_yet() {
     let (confirm, confirmed) = mpsc::channel();
     let slow = ScriptedMaster::new(move |_, line, _| match line {
-        "POST /v1/jobs/t/runs" => {
+        "POST /v1/jobs/t/runs?attach=true" => {
             confirmed.recv().unwrap();
             response("201 Created", "", r#"{"id":"20200101120000ab1c2"}"#)
         }
@@ -194,7 +194,9 @@ fn a_signal_at_the_end_of_a_run_removes_its_job() {
     for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP] {
         let has_ended = AtomicBool::new(false);
         let ended = ScriptedMaster::new(move |_, line, _| match line {
-            line if line.ends_with("/runs") => response("201 Created", "", r#"{"id":"20200101120000ab1c2"}"#),
+            line if line.ends_with("/runs?attach=true") => {
+                response("201 Created", "", r#"{"id":"20200101120000ab1c2"}"#)
+            }
             line if line.ends_with("/actions/stop") => {
                 has_ended.store(true, Ordering::Relaxed);
                 response("404 Not Found", "", r#"{"message":"Job Run not found"}"#)
@@ -219,7 +221,7 @@ fn a_signal_at_the_end_of_a_run_removes_its_job() {
 fn a_run_is_stopped_although_the_reader_of_the_messages_has_gone() {
     let has_ended = AtomicBool::new(false);
     let master = ScriptedMaster::new(move |_, line, _| match line {
-        "POST /v1/jobs/t/runs" => response("201 Created", "", r#"{"id":"20200101120000ab1c2"}"#),
+        "POST /v1/jobs/t/runs?attach=true" => response("201 Created", "", r#"{"id":"20200101120000ab1c2"}"#),
         line if line.ends_with("/actions/stop") => {
             has_ended.store(true, Ordering::Relaxed);
             response("200 OK", "", "{}")
@@ -242,7 +244,9 @@ fn a_run_is_stopped_although_the_reader_of_the_messages_has_gone() {
 #[test]
 fn a_run_that_may_have_started_can_be_found() {
     let unclear = ScriptedMaster::new(|_, line, _| match line {
-        "POST /v1/jobs/t/runs" => response("503 Service Unavailable", "", r#"{"message":"Unclear"}"#),
+        "POST /v1/jobs/t/runs?attach=true" => {
+            response("503 Service Unavailable", "", r#"{"message":"Unclear"}"#)
+        }
         _ => response("200 OK", "", "{}"),
     });
     let run =
@@ -253,7 +257,7 @@ fn a_run_that_may_have_started_can_be_found() {
 
 #[test]
 fn a_run_that_is_refused_leaves_no_job() {
-    let full = ScriptedMaster::new(|_, line, _| match line.ends_with("/runs") {
+    let full = ScriptedMaster::new(|_, line, _| match line.ends_with("/runs?attach=true") {
         true => response("409 Conflict", "", r#"{"message":"Too many runs"}"#),
         false => response("200 OK", "", "{}"),
     });
@@ -676,7 +680,7 @@ pub fn wait_until_full(output: BorrowedFd<'_>) {
 fn a_signal_stops_a_run_while_the_reader_of_its_output_pauses() {
     let log = frame(0, &"x\n".repeat(1 << 16));
     let master = ScriptedMaster::new(move |_, line, _| match line {
-        "POST /v1/jobs/a/runs" => response("201 Created", "", r#"{"id":"20200101120000ab1c2"}"#),
+        "POST /v1/jobs/a/runs?attach=true" => response("201 Created", "", r#"{"id":"20200101120000ab1c2"}"#),
         "GET /v1/jobs/a/runs/20200101120000ab1c2" => {
             response("200 OK", "", &json!({"tasks": [attempt(1, "n1", None)]}).to_string())
         }

@@ -160,3 +160,30 @@ fn a_person_who_has_logged_in_has_the_rights_of_the_token() {
     let group = r#"{"id": "/shop", "apps": []}"#;
     cluster.run_with_input(remote, &["deploy", "-"], group).expect_exit(0, &["ok /shop"], &[]);
 }
+
+#[test]
+fn every_printed_id_of_a_run_is_accepted_with_a_token_for_its_group() {
+    let cluster = TlsCluster::start();
+    let remote = |args: &[&str]| cluster.run(&cluster.https, args);
+    cluster.trust();
+    let created = cluster.run(&cluster.socket, &["token", "create", "deploy", "--group", "/shop"]);
+    cluster.run_with_input(&cluster.https, &["login"], &created.out).expect_exit(0, &[], &[]);
+    let job = r#"{"id": "shop.backup", "run": {"cmd": "sleep 1000", "cpus": 0.01, "user": "nobody"}}"#;
+    cluster.run_with_input(&cluster.https, &["jobs", "--save", "-"], job).expect_exit(0, &[], &[]);
+    for stopped_by in 0..5 {
+        let started = remote(&["jobs", "--start", "shop.backup", "-o", "json"]).json();
+        let name = started["id"].as_str().unwrap();
+        let task = wait_until("a running task", || {
+            let task = &remote(&["runs", name, "-o", "json"]).json()["tasks"][0];
+            ensure!(task["status"] == "TASK_RUNNING", "{task}");
+            Ok(task["id"].as_str().context("no id")?.to_owned())
+        });
+        let (task, run) = (task.unwrap(), format!("shop.backup/{name}"));
+        let short = &task.split_once(".instance-").unwrap().1[..8];
+        let id = [name, "shop.backup", &run, &task, short][stopped_by];
+        remote(&["logs", id]).expect_exit(0, &[&task], &[]);
+        remote(&["runs", id]).expect_exit(0, &[], &[]);
+        remote(&["stop", id]).expect_exit(0, &[&run], &[]);
+    }
+    remote(&["logs", "other.backup"]).expect_exit(1, &[], &["is for the group /shop"]);
+}

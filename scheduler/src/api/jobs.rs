@@ -372,7 +372,11 @@ fn list_runs(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
 }
 
 async fn start(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
-    let command = Command::Job(JobCommand::Start { job: job_id(id)?, planned_for: None });
+    let (job, level) = (job_id(id)?, api.cluster.unrestricted().state().feature_level());
+    let command = Command::Job(match request.query.flag("attach", false) && level.has_attached_runs() {
+        true => JobCommand::StartAttached { job },
+        false => JobCommand::Start { job, planned_for: None },
+    });
     let run = match changes::propose(api, command).await? {
         Outcome::RunStarted { id } => id,
         Outcome::Refused(refusal) => return Err(refusal.into()),

@@ -1,6 +1,7 @@
 //! `GET /v1/logs/{taskId}?file=stdout|stderr&tail=N&follow=true&since=TIME&timestamps=true`: streams the output
 //! of a task from its agent. With `positions=true` the answer has the frames of [`spec::log_frame`], and
-//! `after=POSITION` continues after one of them.
+//! `after=POSITION` continues after one of them, and `gaps=true` adds frames where output was dropped. `spool=true` reads the
+//! output of a task of an attached run instead ([`spec::run_output`]).
 
 use std::time::Duration;
 
@@ -74,6 +75,8 @@ fn log_request(task: TaskId, query: &QueryParams, now: Timestamp) -> ApiResult<O
         since: query.get("since").map(|text| since(text, now)).transpose()?,
         has_times: query.flag("timestamps", false),
         has_positions: query.flag("positions", false),
+        is_spool: query.flag("spool", false),
+        marks_gaps: query.flag("gaps", false),
         after: after.map_err(|_| invalid("after must be the position of a frame"))?,
         ..OpenLog::new(task, file.ok_or_else(|| invalid("file must be stdout or stderr"))?)
     })

@@ -368,6 +368,8 @@ rules! {
         /// A version of an app records the image that its first task ran, and later tasks get the same one. Releases
         /// wait for the `HEALTHCHECK` of an image.
         pub(crate) fn pins_images;
+        /// Runs can be attached. At earlier levels a client that asks for that gets an ordinary run.
+        pub(crate) fn has_attached_runs;
     }
 }
 
@@ -438,6 +440,7 @@ impl Command {
                 {
                     FeatureLevel::GROUPS
                 }
+                JobCommand::StartAttached { .. } => FeatureLevel::LEVEL_16,
                 JobCommand::PlaceGang(_) | JobCommand::ContinueGang { .. } | JobCommand::EvictGang { .. } => {
                     FeatureLevel::GROUPS
                 }

@@ -39,6 +39,8 @@ pub enum JobCommand {
     ContinueGang { run: RunId },
     /// Gives up the places of a run with roles that lacks one, so that it does not keep others from theirs.
     EvictGang { run: RunId },
+    /// Starts a run whose output the client reads ([`RunId::is_attached`]).
+    StartAttached { job: JobId },
 }
 
 /// An attempt that the control loop wants to begin.

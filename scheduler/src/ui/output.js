@@ -121,6 +121,8 @@ function showLog(section) {
   function receiveTimed(output, line) {
     const [time, ...words] = line.split(' ');
     const text = words.join(' ');
+    if (output.hasGap) receive(output, time, '(output is missing here: the log was rotated)');
+    output.hasGap = false;
     if (matches(output, time, text)) receive(output, time, text);
   }
 
@@ -188,6 +190,11 @@ function showLog(section) {
       // The last words of a task may lack a line break.
       receiveTimed(output, output.rest);
       output.rest = '';
+    }
+    if (kind === 'g') {
+      // The rest of the interrupted line is gone.
+      if (output.rest) receiveTimed(output, output.rest);
+      Object.assign(output, { rest: '', hasGap: true });
     }
     if (kind !== 'd') return;
     // Position (8 bytes) and length (4) are before the data.

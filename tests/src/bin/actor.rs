@@ -1,15 +1,16 @@
 //! A task that runs the actions given as arguments, one after another, for the tests of failure modes:
 //! `serve`, `hog`, `burn`, `fill N`, `flood N`, `ignore-term`, `resolve NAME...`, `fetch NAME PORT`, `pause MILLIS`,
-//! `sleep`, `exit N`.
+//! `say TEXT`, `noise BLOCKS`, `clog`, `sleep`, `exit N`.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
+use std::os::fd::AsFd;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use gantry_tests::system_resolver;
+use gantry_tests::{noise_block, system_resolver};
 use harness::http;
 
 fn main() -> ExitCode {
@@ -22,6 +23,9 @@ fn main() -> ExitCode {
             "burn" => burn(),
             "fill" => fill(number(words.next())),
             "flood" => flood(number(words.next())),
+            "say" => println!("{}", words.next().unwrap_or_default()),
+            "noise" => noise(number(words.next())),
+            "clog" => clog(),
             "ignore-term" => ignore_term(),
             "resolve" => resolve_for_ever(&words.by_ref().collect::<Vec<_>>()),
             "fetch" => fetch_for_ever(&words.next().unwrap_or_default(), number(words.next()) as u16),
@@ -99,6 +103,27 @@ fn burn() {
     loop {
         x = std::hint::black_box(x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
     }
+}
+
+static BLOCKS_WRITTEN: AtomicUsize = AtomicUsize::new(0);
+
+/// Prints this many blocks of random bytes, each with one write.
+fn noise(blocks: usize) {
+    let mut out = std::fs::File::from(std::io::stdout().as_fd().try_clone_to_owned().expect("an output"));
+    for number in 0..blocks {
+        out.write_all(&noise_block(number)).expect("a reader");
+        BLOCKS_WRITTEN.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Prints noise until a write blocks, and then the number of written blocks to standard error.
+fn clog() {
+    std::thread::spawn(|| noise(usize::MAX));
+    let mut before = None;
+    while before.replace(BLOCKS_WRITTEN.load(Ordering::Relaxed)) != before {
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    eprintln!("{}", before.unwrap_or_default());
 }
 
 /// Prints this many MiB of lines.

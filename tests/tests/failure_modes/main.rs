@@ -12,6 +12,7 @@ mod images;
 mod leader_search;
 mod name_lookup;
 mod observation;
+mod output;
 mod ports;
 mod reasons;
 mod resolver;

@@ -23,6 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::create::container_name;
+use super::log::OutputRelay;
 use super::transport::{ApiVersion, ContainerEnd};
 use super::{errors, network, usage};
 use crate::runtime::cgroup::Cgroup;
@@ -135,13 +136,14 @@ pub(super) async fn start_container(
     task: &TaskId,
     body: ContainerCreateBody,
     ports: Option<HostPorts>,
+    relay: Option<OutputRelay>,
     guard: OwnedMutexGuard<()>,
     silence: &mut EngineSilence,
 ) -> Result<String, RuntimeError> {
     let (api, name) = (api.clone(), container_name(task));
     let (created, mut is_created) = oneshot::channel();
     let step = tokio::spawn(async move {
-        let mut starting = pin!(create_and_start(&api, &name, body, ports, created));
+        let mut starting = pin!(create_and_start(&api, &name, body, ports, relay, created));
         let started = timeout(REMOVAL_DELAY_MAX, &mut starting).await;
         drop(guard);
         match started {
@@ -185,12 +187,19 @@ async fn create_and_start(
     name: &str,
     body: ContainerCreateBody,
     ports: Option<HostPorts>,
+    relay: Option<OutputRelay>,
     created: oneshot::Sender<()>,
 ) -> Result<String, RuntimeError> {
     let id = create(api, name, body).await?;
     if created.send(()).is_err() {
         discard(api, &id).await;
         return Err(RuntimeError::Failed("the launch was cancelled".to_owned()));
+    }
+    if let Some(relay) = relay
+        && let Err(error) = relay.attach(&id).await
+    {
+        discard(api, &id).await;
+        return Err(error);
     }
     let cgroup = match ports {
         Some(ports) => Some(ports.reserve(&id).await),
@@ -497,7 +506,7 @@ mod tests {
         let (created, is_created) = oneshot::channel();
         drop(is_created);
         let body = ContainerCreateBody::default();
-        assert!(create_and_start(&api, "mesos-1", body, None, created).await.is_err());
+        assert!(create_and_start(&api, "mesos-1", body, None, None, created).await.is_err());
         assert_eq!(*removed.lock().unwrap(), ["/v1.41/containers/late"]);
     }
 

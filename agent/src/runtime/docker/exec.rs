@@ -1,6 +1,7 @@
 //! Runs commands inside running containers, for COMMAND health checks and for clients.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,6 +14,9 @@ use hyper_util::rt::TokioIo;
 use spec::exec::TerminalSize;
 use spec::protocol::{LogFile, OpenExec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::errors;
 use super::transport::ExecTransport;
@@ -38,11 +42,10 @@ pub(super) async fn open(
     if let Some(size) = request.terminal {
         input.resize(size).await;
     }
-    let output = stream::unfold(Some(output), |output| async {
-        let mut output = output?;
-        let next = output.next().await;
-        let is_last = !matches!(next, Ok(ExecOutput::Data(..)));
-        Some((next, (!is_last).then_some(output)))
+    let (sender, parts) = mpsc::unbounded_channel();
+    let reading = AbortOnDropHandle::new(tokio::spawn(output.forward(sender)));
+    let output = stream::unfold((parts, reading), |(mut parts, reading)| async move {
+        Some((parts.recv().await?.0, (parts, reading)))
     });
     Ok(ExecSession { output: output.boxed(), input: Box::new(input) })
 }
@@ -66,6 +69,16 @@ async fn start(
 const EXIT_PAUSE_MIN: Duration = Duration::from_millis(10);
 const EXIT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// Bytes of output that wait for a slow client while the command runs.
+const WAITING_BYTES_MAX: usize = 1 << 20;
+/// Interval at which the Engine is asked whether a command that is kept waiting has exited, and its time to answer.
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Bytes that may wait once the command has exited. The Engine and the pipes before it hold less than 2 MiB.
+const WAITING_AFTER_EXIT_MAX: usize = 8 << 20;
+
+/// Output that waits for the client, with the share of the limit that it takes.
+type WaitingOutput = (Result<ExecOutput, RuntimeError>, Option<OwnedSemaphorePermit>);
+
 /// The output of a command in a container.
 struct ContainerOutput {
     reader: ReadHalf<TokioIo<Upgraded>>,
@@ -78,6 +91,31 @@ struct ContainerOutput {
 }
 
 impl ContainerOutput {
+    /// Passes the output on as fast as the client reads. The Engine discards what it still holds two seconds after the command has
+    /// exited, so from then on the rest is read without waiting.
+    async fn forward(mut self, parts: mpsc::UnboundedSender<WaitingOutput>) {
+        let room = Arc::new(Semaphore::new(WAITING_AFTER_EXIT_MAX));
+        let (mut has_exited, mut checked_at) = (false, Instant::now());
+        loop {
+            while WAITING_AFTER_EXIT_MAX - room.available_permits() >= WAITING_BYTES_MAX {
+                if checked_at.elapsed() >= EXIT_CHECK_INTERVAL {
+                    (has_exited, checked_at) = (!self.guard.is_running().await, Instant::now());
+                }
+                if has_exited {
+                    break;
+                }
+                let reserve = (WAITING_AFTER_EXIT_MAX - WAITING_BYTES_MAX + 1) as u32;
+                let _checked_again = timeout(EXIT_CHECK_INTERVAL, room.acquire_many(reserve)).await;
+            }
+            let next = self.next().await;
+            let Ok(ExecOutput::Data(_, data)) = &next else { return drop(parts.send((next, None))) };
+            let permit = room.clone().acquire_many_owned(data.len() as u32).await.ok();
+            if parts.send((next, permit)).is_err() {
+                return;
+            }
+        }
+    }
+
     /// Returns the next output, or the exit code after the last one.
     async fn next(&mut self) -> Result<ExecOutput, RuntimeError> {
         let (file, data) = match self.read().await {
@@ -112,6 +150,7 @@ impl ContainerOutput {
             vec![0; if self.has_terminal { EXEC_PART_BYTES } else { self.frame.1.min(EXEC_PART_BYTES) }];
         let length = self.reader.read(&mut data).await?;
         data.truncate(length);
+        data.shrink_to_fit();
         self.frame.1 = self.frame.1.saturating_sub(length);
         Ok((length > 0).then(|| (self.frame.0, data.into())))
     }
@@ -181,6 +220,13 @@ struct KillOnDrop {
 }
 
 impl KillOnDrop {
+    /// Whether the Engine confirms that the command runs. Newer ones do not answer while they wait for its last output to be read.
+    async fn is_running(&self) -> bool {
+        let Some(exec) = &self.exec else { return false };
+        let state = timeout(EXIT_CHECK_INTERVAL, self.api.inspect_exec(exec)).await;
+        matches!(state, Ok(Ok(state)) if state.running == Some(true))
+    }
+
     /// Whether the Engine could not start the command. It notes that before it writes the reason, while a command may write the
     /// same words, from a log for example.
     async fn has_failed_to_start(&self) -> Result<bool, RuntimeError> {

@@ -79,6 +79,7 @@ pub struct DockerRuntime {
     memory_kills: Mutex<HashMap<TaskId, SeenKills>>,
     /// Where the Engine keeps images and containers; the first one has the images.
     storage_dirs: Vec<PathBuf>,
+    logs: log::ContainerLogs,
 }
 
 /// The properties of a container that do not change while it runs.
@@ -101,6 +102,7 @@ impl DockerRuntime {
             transport::connect(&transport::socket_path(socket, host.as_deref())?).await?;
         let info = api.info().await.map_err(errors::runtime_error)?;
         Ok(Self {
+            logs: log::ContainerLogs::new(&info),
             has_systemd_cgroups: info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD),
             has_live_restore: info.live_restore_enabled == Some(true),
             storage_dirs: image_store::storage_dirs(&exec_transport.version, &info).await,
@@ -123,6 +125,12 @@ impl DockerRuntime {
     /// Remembers in `file` which images it pulls, so that they can be deleted after a restart, too.
     pub fn with_image_record(mut self, file: &Path) -> Self {
         self.images.record_in(file);
+        self
+    }
+
+    /// Sets the command that starts the shims of containers whose output is spooled.
+    pub fn with_shim(mut self, shim: super::process::ShimCommand) -> Self {
+        self.logs.shim = shim;
         self
     }
 
@@ -285,7 +293,10 @@ impl DockerRuntime {
         let holding = async { Ok(self.locks.hold(&launch.task).await) };
         let guard = container::unless_silent(&mut silence, holding).await?;
         let ports = self.host_ports(launch, &body);
-        let starting = container::start_container(&self.api, &launch.task, body, ports, guard, &mut silence);
+        self.logs.choose_driver(&launch.app, &mut body);
+        let relay = self.logs.relay(launch, &body, &self.exec_transport.version);
+        let starting =
+            container::start_container(&self.api, &launch.task, body, ports, relay, guard, &mut silence);
         let id = container::report_if_slow(starting, &progress).await?;
         let started = self.started_task(launch, id);
         let started = container::unless_silent(&mut silence, started).await.map_err(errors::after_start)?;
@@ -472,8 +483,8 @@ impl Runtime for DockerRuntime {
 
     async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError> {
         // The log stream reports a missing container too late, so that is checked first.
-        self.inspect(&request.task).await?;
-        log::read(&self.api, &container_name(&request.task), request).await
+        let container = self.inspect(&request.task).await?;
+        self.logs.read(&self.api, container, request).await
     }
 }
 

@@ -79,7 +79,7 @@ pub(super) async fn connect(socket: &Path) -> Result<(Docker, ExecTransport), Ru
 /// The API version in the paths of all requests to the Engine at one socket. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct ApiVersion {
-    socket: PathBuf,
+    pub(super) socket: PathBuf,
     /// The beginning of each path, such as `/v1.44`.
     prefix: Arc<Mutex<String>>,
 }
@@ -95,7 +95,7 @@ impl ApiVersion {
         Ok(())
     }
 
-    fn prefix(&self) -> String {
+    pub(super) fn prefix(&self) -> String {
         self.prefix.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

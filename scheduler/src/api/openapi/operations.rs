@@ -191,6 +191,12 @@ const TASKS: &[ApiOperation] = &[
         Field("timestamps", Flag, "Begins each line with its time."),
         Field("positions", Flag, "Sends frames with positions in the log, as `clusterctl` reads them."),
         Field("after", Text, "Continues after the frame with this position."),
+        Field("gaps", Flag, "With `positions`: sends a frame where rotation has dropped output."),
+        Field(
+            "spool",
+            Flag,
+            "Sends the spooled output of an attached run, and frees what is before `after`.",
+        ),
         Field("agent", Text, "The id of the agent, for a task that the masters have forgotten."),
     ]),
     get("/v1/exec/{taskId}", "Runs a command in a task. The answer is a WebSocket.").with_status(101).query(
@@ -325,7 +331,17 @@ const JOBS: &[ApiOperation] = &[
     get("/v1/jobs/{jobId}/runs", "Lists the active runs of a job.")
         .query(&[EXTENSIONS, STALE])
         .returns("Run[]"),
-    post("/v1/jobs/{jobId}/runs", "Starts a run.").query(&[EXTENSIONS]).returns("Run").with_status(201),
+    post("/v1/jobs/{jobId}/runs", "Starts a run.")
+        .query(&[
+            Field(
+                "attach",
+                Flag,
+                "Its tasks spool their output for `clusterctl run`, and wait while the spool is full.",
+            ),
+            EXTENSIONS,
+        ])
+        .returns("Run")
+        .with_status(201),
     get("/v1/jobs/{jobId}/runs/{runId}", "Shows a run, also one that has ended.")
         .query(&[EXTENSIONS, STALE])
         .returns("Run"),

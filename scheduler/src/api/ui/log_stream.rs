@@ -117,6 +117,7 @@ impl LogSelection {
             since: self.since,
             has_times: true,
             has_positions: true,
+            marks_gaps: true,
             after,
             contains: self.find.clone().filter(|text| !name.contains(&text.to_lowercase())),
             ..OpenLog::new(task.clone(), file)

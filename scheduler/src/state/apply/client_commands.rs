@@ -112,6 +112,7 @@ impl ApplyContext<'_> {
             | JobCommand::AddSchedule { job, .. }
             | JobCommand::SetSchedule { job, .. }
             | JobCommand::RemoveSchedule { job, .. }
+            | JobCommand::StartAttached { job }
             | JobCommand::Start { job, .. } => self.check_path(&job.path()),
             JobCommand::Stop { run, .. } => self.check_path(&run.job.path()),
             _ => self.check_path("/"),

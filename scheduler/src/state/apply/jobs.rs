@@ -41,7 +41,10 @@ impl ApplyContext<'_> {
             }
             JobCommand::RemoveSchedule { job, schedule } => self.change_schedule(&job, &schedule, None)?,
             JobCommand::Start { job, planned_for: None } => {
-                return Ok(Outcome::RunStarted { id: self.start_run(&job)? });
+                return Ok(Outcome::RunStarted { id: self.start_run(&job, "")? });
+            }
+            JobCommand::StartAttached { job } => {
+                return Ok(Outcome::RunStarted { id: self.start_run(&job, spec::ids::ATTACHED_SUFFIX)? });
             }
             JobCommand::Start { job, planned_for: Some(planned_for) } => {
                 return Ok(self.start_planned_run(&job, planned_for));

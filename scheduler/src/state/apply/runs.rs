@@ -28,15 +28,15 @@ const NAME_CHARACTERS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 const NAME_CHARACTERS_COUNT: u32 = 5;
 
 impl ApplyContext<'_> {
-    /// Starts a run on request.
-    pub(super) fn start_run(&mut self, job: &JobId) -> Result<RunId, JobRefusal> {
+    /// Starts a run on request. Its name ends with `suffix`.
+    pub(super) fn start_run(&mut self, job: &JobId, suffix: &str) -> Result<RunId, JobRefusal> {
         if self.state.runs_of(job).count() >= JOB_RUNS_MAX {
             return Err(JobRefusal::TooManyRuns(JOB_RUNS_MAX));
         }
         if let Some((_, limit)) = self.limit_against(job) {
             return Err(JobRefusal::OverLimit(limit));
         }
-        self.create_run(job, None).ok_or_else(|| JobRefusal::NoJob(job.clone()))
+        self.create_named_run(job, None, suffix).ok_or_else(|| JobRefusal::NoJob(job.clone()))
     }
 
     /// Returns the group whose limit another run of a job would exceed, with the limit in words.
@@ -69,9 +69,18 @@ impl ApplyContext<'_> {
 
     /// Creates a run. If a limit of its group leaves no room for it, it waits for that as others wait for an agent.
     fn create_run(&mut self, job: &JobId, planned_for: Option<Timestamp>) -> Option<RunId> {
+        self.create_named_run(job, planned_for, "")
+    }
+
+    fn create_named_run(
+        &mut self,
+        job: &JobId,
+        planned_for: Option<Timestamp>,
+        suffix: &str,
+    ) -> Option<RunId> {
         let over_limit = self.limit_against(job).map(|(group, _)| group);
         let (now, instance) = (self.state.now, self.ids.generate());
-        let id = self.new_run_id(job, instance);
+        let id = self.new_run_id(job, instance, suffix);
         let entry = self.state.jobs.get_mut(job).map(Arc::make_mut)?;
         self.ids.skip(entry.job.instances().saturating_sub(1));
         entry.last_start = now;
@@ -107,14 +116,14 @@ impl ApplyContext<'_> {
     }
 
     /// Returns a new id: the time to the second, and characters that follow from the id of the instance.
-    fn new_run_id(&self, job: &JobId, instance: Uuid) -> RunId {
+    fn new_run_id(&self, job: &JobId, instance: Uuid, suffix: &str) -> RunId {
         let time = self.state.now.to_string();
         let time: String = time.chars().filter(char::is_ascii_digit).take(14).collect();
         let (high, low) = instance.as_u64_pair();
         let name = |salt| {
             let number = splitmix64(high ^ low, salt);
             let character = |place| NAME_CHARACTERS[(number / 36_u64.pow(place) % 36) as usize] as char;
-            time.chars().chain((0..NAME_CHARACTERS_COUNT).map(character)).collect::<String>()
+            time.chars().chain((0..NAME_CHARACTERS_COUNT).map(character)).collect::<String>() + suffix
         };
         let mut salt = 0;
         loop {

@@ -1,0 +1,457 @@
+//! The output of `clusterctl run`: reads the spool of each task of an attached run ([`spec::run_output`]), confirms what it has
+//! printed so that the task can write more, and reports whatever cannot be delivered.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{anyhow, ensure};
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use reqwest::{Response, StatusCode};
+use serde_json::Value;
+use spec::ids::RunId;
+use spec::limits::OUTPUT_SPOOL_BYTES_MAX;
+use spec::log_frame::{LogFrame, LogFrameReader};
+use spec::run_output::{OutputDecoder, RELEASED};
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{sleep, timeout};
+
+use super::apps::is_missing;
+use super::http::{ErrorResponse, MasterClient};
+use super::jobs::run_path;
+use super::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all};
+use super::log_tasks::{
+    LogQueue, LogTask, TASKS_MAX, log_path, split_task_id, tasks_of_run, unended_tasks, unseen_tasks,
+};
+use super::logs::{self, PrintedAmount, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
+use super::table::text;
+use crate::args::{LogFile, Output};
+
+/// Interval at which a small run is checked for new tasks and for its end. It grows with the run, up to five times.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Bytes after which output is confirmed; a fraction of the spool, so that the task need not wait for the confirmation.
+const CONFIRMED_BYTES: u64 = OUTPUT_SPOOL_BYTES_MAX / 8;
+/// Interval at which the agent is told that this program is still there, and after which a silent stream is opened again: its
+/// master may hang.
+const HEARTBEAT: Duration = Duration::from_secs(20);
+/// The least that remains of the log of a process, and of a container, once a part of it was dropped.
+const PROCESS_BYTES_KEPT_MIN: usize = 8 << 20;
+const CONTAINER_BYTES_KEPT_MIN: usize = 512 << 10;
+const CONTAINER_LINES_KEPT_MIN: usize = 10_000;
+
+/// A run that has ended, and whose output was printed.
+pub struct FollowedRun {
+    /// The run, as the masters describe it.
+    pub ended: Value,
+    /// Whether all its output was delivered. If not, the reason was printed.
+    pub is_complete: bool,
+}
+
+/// Prints the output of a run of this job until the run has ended.
+pub async fn follow(
+    master: &MasterClient,
+    output: Output,
+    job: &Value,
+    id: &RunId,
+) -> anyhow::Result<FollowedRun> {
+    master.discover_masters().await;
+    let mut parts = std::iter::once(&job["run"]).chain(job["roles"].as_array().into_iter().flatten());
+    let printer = &RunPrinter {
+        master,
+        output,
+        id,
+        has_containers: parts.any(|part| part["docker"].is_object() || part["ucr"].is_object()),
+        run: RefCell::default(),
+        queue: RefCell::default(),
+        known: RefCell::default(),
+        unended: RefCell::default(),
+        have_run: RefCell::default(),
+        announced: RefCell::default(),
+        names: RefCell::default(),
+        open_lines: Mutex::default(),
+        changed: Notify::new(),
+    };
+    let print = |task: LogTask| async move { (printer.print_task(&task).await, task) };
+    let (mut printing, mut watching) = (FuturesUnordered::new(), std::pin::pin!(printer.watch()));
+    let (mut is_watching, mut is_complete) = (true, true);
+    loop {
+        while printing.len() < 2 * TASKS_MAX {
+            let Some((task, _)) = printer.queue.borrow_mut().begin_next() else { break };
+            printing.push(print(task));
+        }
+        tokio::select! {
+            Some((printed, task)) = printing.next() => {
+                printer.queue.borrow_mut().end(task.instance_id());
+                is_complete &= printed?;
+            }
+            watched = &mut watching, if is_watching => {
+                is_complete &= watched?;
+                is_watching = false;
+            }
+            () = printer.changed.notified(), if is_watching => {}
+            else => return Ok(FollowedRun { ended: printer.run.take(), is_complete }),
+        }
+    }
+}
+
+/// Lets the tasks of a run continue without waiting for this program, which stops reading.
+pub async fn release(master: &MasterClient, id: &RunId) {
+    let Ok(run) = master.get(&run_path(id)).await else { return };
+    let paths: Vec<String> =
+        tasks_of_run(&run).iter().map(|task| spool_path(task, RELEASED, false)).collect();
+    for paths in paths.chunks(TASKS_MAX) {
+        join_all(paths.iter().map(|path| master.text_now(path))).await;
+    }
+}
+
+fn spool_path(task: &LogTask, after: u64, follow: bool) -> String {
+    format!("{}&spool=true&positions=true&after={after}&follow={follow}", log_path(task, LogFile::Stdout))
+}
+
+fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
+    error.downcast_ref::<ErrorResponse>().map(|response| response.status)
+}
+
+/// Returns the tasks of a run that are not `known`, the earlier attempts first. Masters do not list attempts that were only stopped
+/// because another instance failed, so these are looked for on the agent of the next one.
+fn new_tasks(run: &Value, known: &BTreeSet<String>) -> Vec<LogTask> {
+    let mut tasks = tasks_of_run(run);
+    tasks.retain(|task| !known.contains(&task.id));
+    let listed: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();
+    let is_new = |task: &LogTask| !known.contains(&task.id) && !listed.contains(&task.id);
+    let earlier = |task: &LogTask| std::iter::successors(task.attempt_before(), LogTask::attempt_before);
+    let unlisted: Vec<LogTask> = tasks.iter().flat_map(|task| earlier(task).take_while(is_new)).collect();
+    tasks.extend(unlisted);
+    tasks.sort_by_key(|task| split_task_id(&task.id).1);
+    tasks
+}
+
+/// Returns the attempts of a run that did not succeed and are followed by another one, each with the message that says so.
+fn retries(run: &Value) -> Vec<(String, String)> {
+    let tasks = run["tasks"].as_array().map_or(&[][..], Vec::as_slice);
+    let retry = |task: &Value| {
+        let how = match task["status"].as_str()? {
+            "TASK_FAILED" => "failed",
+            "TASK_KILLED" => "was stopped",
+            _ => return None,
+        };
+        let (instance, number) = split_task_id(task["id"].as_str()?);
+        let mut others = tasks.iter().filter_map(|other| other["id"].as_str()).map(split_task_id);
+        others.find(|other| other.0 == instance && other.1 > number)?;
+        let (name, host) = (task["instance"].as_str().unwrap_or("the command"), text(&task["host"]));
+        let message =
+            format!("{name} {how} on {host}: {}; attempt {} begins", text(&task["message"]), number + 1);
+        Some((text(&task["id"]), message))
+    };
+    tasks.iter().filter_map(retry).collect()
+}
+
+/// Whether a log certainly was the whole output of its task, unchanged.
+fn is_certainly_whole(printed: PrintedAmount, is_container: bool) -> bool {
+    let PrintedAmount { bytes, lines, has_gap, has_replacement } = printed;
+    !has_gap
+        && match is_container {
+            true => bytes < CONTAINER_BYTES_KEPT_MIN && lines < CONTAINER_LINES_KEPT_MIN && !has_replacement,
+            false => bytes < PROCESS_BYTES_KEPT_MIN,
+        }
+}
+
+struct RunPrinter<'a> {
+    master: &'a MasterClient,
+    output: Output,
+    id: &'a RunId,
+    has_containers: bool,
+    /// The run, as the masters described it last.
+    run: RefCell<Value>,
+    queue: RefCell<LogQueue>,
+    /// Ids of the tasks that were queued.
+    known: RefCell<BTreeSet<String>>,
+    /// Ids of the tasks that have not ended. Their output is waited for while their agent is away.
+    unended: RefCell<BTreeSet<String>>,
+    /// Ids of the tasks whose command is known to have started. Others may have no output at all.
+    have_run: RefCell<BTreeSet<String>>,
+    /// Ids of the tasks whose retry was announced.
+    announced: RefCell<BTreeSet<String>>,
+    /// Names of the instances, for their colours.
+    names: RefCell<Vec<String>>,
+    /// The tasks whose prefixed lines are incomplete on standard output and standard error. Locked while output is written, since
+    /// both may be one pipe.
+    open_lines: Mutex<[Option<String>; 2]>,
+    /// Notified when tasks were queued.
+    changed: Notify,
+}
+
+/// How far the spool of a task was printed.
+struct SpoolProgress {
+    position: Cell<u64>,
+    /// Notified when enough was printed for a confirmation.
+    is_due: Notify,
+}
+
+/// The output of one task on its way from records to lines.
+struct TaskOutput<'a> {
+    task: &'a LogTask,
+    decoder: OutputDecoder,
+    /// These two have an entry for each [`LogFile`].
+    formats: [LineFormat<'a>; 2],
+    incomplete_lines: [Vec<u8>; 2],
+}
+
+impl RunPrinter<'_> {
+    /// Queues the tasks of the run until it has ended. Returns whether all were found.
+    async fn watch(&self) -> anyhow::Result<bool> {
+        let mut answered_at = Instant::now();
+        loop {
+            let run = match self.master.get(&run_path(self.id)).await {
+                Ok(run) => run,
+                Err(error) if is_missing(&error) || answered_at.elapsed() > RESUME_MAX => return Err(error),
+                Err(_) => {
+                    sleep(RESUME_PAUSE).await;
+                    continue;
+                }
+            };
+            answered_at = Instant::now();
+            let (is_over, size) =
+                (run["completedAt"].is_string(), run["tasks"].as_array().map_or(0, Vec::len));
+            self.note(run);
+            if is_over {
+                break;
+            }
+            sleep(POLL_INTERVAL * (1 + size.min(200) as u32 / 50)).await;
+        }
+        let unseen =
+            unseen_tasks(&self.run.borrow(), &self.known.borrow().iter().cloned().collect::<Vec<_>>());
+        if unseen > 0 {
+            print_note(format!(
+                "the output of {unseen} tasks is missing: they exited before they were found"
+            ))
+            .await;
+        }
+        Ok(unseen == 0)
+    }
+
+    fn note(&self, run: Value) {
+        let tasks = new_tasks(&run, &self.known.borrow());
+        self.known.borrow_mut().extend(tasks.iter().map(|task| task.id.clone()));
+        self.queue.borrow_mut().waiting.extend(tasks.into_iter().map(|task| (task, None)));
+        let has_run = |task: &&Value| task["status"] == "TASK_RUNNING" || task["exitCode"].is_number();
+        let have_run = run["tasks"].as_array().into_iter().flatten().filter(has_run);
+        self.have_run.borrow_mut().extend(have_run.map(|task| text(&task["id"])));
+        *self.unended.borrow_mut() = unended_tasks(&run);
+        *self.run.borrow_mut() = run;
+        self.changed.notify_one();
+    }
+
+    /// Prints the output of a task. Returns whether it was complete, and fails only if this program cannot write.
+    async fn print_task(&self, task: &LogTask) -> anyhow::Result<bool> {
+        self.announce_retries(task).await;
+        let spooled = if self.id.is_attached() { self.print_spool(task).await } else { Ok(false) };
+        let printed = match spooled {
+            Ok(false) => self.print_log(task).await,
+            spooled => spooled.map(drop),
+        };
+        let error = match printed {
+            Ok(()) => return Ok(true),
+            Err(error) if error.is::<Unwritable>() => return Err(error),
+            Err(error) if is_missing(&error) && !self.have_run.borrow().contains(&task.id) => {
+                return Ok(true);
+            }
+            Err(error) => error,
+        };
+        let name = task.instance.as_deref().unwrap_or("the command");
+        let attempt = split_task_id(&task.id).1;
+        print_note(format!("the output of {name} (attempt {attempt}) is incomplete: {error:#}")).await;
+        Ok(false)
+    }
+
+    /// Says why attempts before that of this task have ended, unless that was said.
+    async fn announce_retries(&self, task: &LogTask) {
+        let attempt = split_task_id(&task.id).1;
+        let retries = if attempt > 1 { retries(&self.run.borrow()) } else { Vec::new() };
+        // Held so that no output of the next attempt comes first.
+        let _writing = self.open_lines.lock().await;
+        for (id, message) in retries {
+            if split_task_id(&id).1 < attempt && self.announced.borrow_mut().insert(id) {
+                print_note(message).await;
+            }
+        }
+    }
+
+    /// Prints the log of a task that has no spool. Fails if it may lack something.
+    async fn print_log(&self, task: &LogTask) -> anyhow::Result<()> {
+        let printed = logs::follow_task(self.master, self.output, task, &self.unended).await?;
+        ensure!(
+            is_certainly_whole(printed, self.has_containers),
+            "it was read from the task's log, which may drop or change large or binary output. To get every byte, upgrade \
+             all masters and agents to 0.4 or later"
+        );
+        Ok(())
+    }
+
+    /// Prints the spool of a task to its end. Returns false if the task has none.
+    async fn print_spool(&self, task: &LogTask) -> anyhow::Result<bool> {
+        let format = |file| {
+            let format = LineFormat::new(self.output, task, file);
+            let Some(name) = &task.instance else { return format };
+            let mut names = self.names.borrow_mut();
+            if !names.contains(name) {
+                names.push(name.clone());
+            }
+            format.with_name(name, names.iter().position(|known| known == name).unwrap_or(0))
+        };
+        let formats = LogFile::ALL.map(format);
+        let mut output = TaskOutput {
+            task,
+            decoder: OutputDecoder::default(),
+            formats,
+            incomplete_lines: Default::default(),
+        };
+        let progress = SpoolProgress { position: Cell::new(0), is_due: Notify::new() };
+        let read = tokio::select! {
+            read = self.read_spool(&mut output, &progress) => read,
+            never = self.confirm(task, &progress) => never,
+        };
+        let rest =
+            LogFile::ALL.map(|file| (file, std::mem::take(&mut output.incomplete_lines[file as usize])));
+        self.write(&output, rest.into(), true).await?;
+        if progress.position.get() > 0 {
+            self.master.text_now(&spool_path(task, RELEASED, false)).await;
+        }
+        read
+    }
+
+    /// Tells the agent how far the output was printed, also while the reader of this program's output pauses. Never returns.
+    async fn confirm(&self, task: &LogTask, progress: &SpoolProgress) -> anyhow::Result<bool> {
+        loop {
+            let _heartbeat = timeout(HEARTBEAT, progress.is_due.notified()).await;
+            // If this fails, so does the stream, and opening that again confirms as well.
+            self.master.text_now(&spool_path(task, progress.position.get(), false)).await;
+        }
+    }
+
+    /// Reads a spool to its end, through other masters if necessary. Returns false if the task has none.
+    async fn read_spool(
+        &self,
+        output: &mut TaskOutput<'_>,
+        progress: &SpoolProgress,
+    ) -> anyhow::Result<bool> {
+        let (task, mut needed_at) = (output.task, Instant::now());
+        loop {
+            let position = progress.position.get();
+            let error = match self.master.stream(&spool_path(task, position, true), "*/*").await {
+                Ok(response) => {
+                    if self.print_stream(response, output, progress).await? {
+                        return match output.decoder.is_within_record() {
+                            true => Err(anyhow!("Docker has cut it off")),
+                            false => Ok(true),
+                        };
+                    }
+                    needed_at = Instant::now();
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            match status_of(&error) {
+                Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND) if position == 0 => return Ok(false),
+                Some(status) if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
+                    return Err(error);
+                }
+                // The agent may come back, and has the rest.
+                _ if self.unended.borrow().contains(&task.id) => needed_at = Instant::now(),
+                _ if is_agent_lost(&error) || needed_at.elapsed() > RESUME_MAX => return Err(error),
+                _ => {}
+            }
+            sleep(RESUME_PAUSE).await;
+            self.master.fail_over();
+        }
+    }
+
+    /// Prints what a response contains. Returns whether that was the end of the output.
+    async fn print_stream(
+        &self,
+        response: Response,
+        output: &mut TaskOutput<'_>,
+        progress: &SpoolProgress,
+    ) -> anyhow::Result<bool> {
+        let (mut chunks, mut frames) = (response.bytes_stream(), LogFrameReader::default());
+        while let Ok(Some(Ok(chunk))) = timeout(HEARTBEAT, chunks.next()).await {
+            frames.push(&chunk);
+            while let Some(frame) = frames.next_frame()? {
+                let (position, data) = match frame {
+                    LogFrame::Data { position, data } => (position, data),
+                    LogFrame::Gap => return Err(anyhow!("a part of it was dropped")),
+                    LogFrame::End => return Ok(true),
+                };
+                let mut parts = output.decoder.decode(&data);
+                for (file, data) in &mut parts {
+                    if !output.formats[*file as usize].is_verbatim() {
+                        *data = take_lines(&mut output.incomplete_lines[*file as usize], data);
+                    }
+                }
+                self.write(output, parts, false).await?;
+                if progress.position.replace(position) / CONFIRMED_BYTES != position / CONFIRMED_BYTES {
+                    progress.is_due.notify_one();
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Writes output of a task. A very long line with a prefix is only broken if output of another task comes between its parts.
+    async fn write(
+        &self,
+        output: &TaskOutput<'_>,
+        parts: Vec<(LogFile, Vec<u8>)>,
+        is_last: bool,
+    ) -> anyhow::Result<()> {
+        let (mut open_lines, id, mut texts) = (self.open_lines.lock().await, &output.task.id, Vec::new());
+        for (file, data) in parts {
+            let (format, open, mut text) =
+                (&output.formats[file as usize], &mut open_lines[file as usize], Vec::new());
+            if format.is_verbatim() {
+                texts.push((data, is_error(self.output, file)));
+                continue;
+            }
+            for line in data.split_inclusive(|byte| *byte == b'\n') {
+                if open.take_if(|other| other != id).is_some() {
+                    text.push(b'\n');
+                }
+                format.add_part(line, open.is_none(), &mut text);
+                *open = (format.has_prefix() && !line.ends_with(b"\n")).then(|| id.clone());
+            }
+            if open.take_if(|open| is_last && open == id).is_some() {
+                text.push(b'\n');
+            }
+            texts.push((text, is_error(self.output, file)));
+        }
+        texts.retain(|(text, _)| !text.is_empty());
+        if texts.is_empty() { Ok(()) } else { write_all(texts).await }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn attempts_that_the_masters_do_not_list_are_printed_before_the_next_one() {
+        let run = json!({"tasks": [
+            {"id": "b._app.1", "instance": "worker-1", "status": "TASK_FAILED", "host": "n1", "message": "status 5"},
+            {"id": "a._app.2", "status": "TASK_RUNNING"},
+            {"id": "b._app.2", "status": "TASK_STAGING"},
+        ]});
+        let ids = |known: &[&str]| {
+            let known = known.iter().map(|id| (*id).to_owned()).collect();
+            new_tasks(&run, &known).into_iter().map(|task| task.id).collect::<Vec<_>>()
+        };
+        assert_eq!(ids(&[]), ["b._app.1", "a._app.1", "a._app.2"]);
+        assert_eq!(ids(&["a._app.1", "b._app.1"]), ["a._app.2"]);
+        let message = "worker-1 failed on n1: status 5; attempt 2 begins";
+        assert_eq!(retries(&run), [("b._app.1".to_owned(), message.to_owned())]);
+    }
+}
