@@ -14,7 +14,7 @@ use super::transport::ApiVersion;
 const ESCAPED: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'`');
 /// The fields of an inspection that the agent uses.
-const INSPECTED_FIELDS: [&str; 4] = ["Id", "RepoTags", "RepoDigests", "Config"];
+const INSPECTED_FIELDS: [&str; 6] = ["Id", "RepoTags", "RepoDigests", "Config", "Created", "Metadata"];
 /// The socket and the root directory of a containerd that runs as a service with its default settings.
 const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 const CONTAINERD_ROOT: &str = "/var/lib/containerd";
