@@ -8,6 +8,7 @@ pub mod alerts;
 pub mod bench;
 pub mod cargo;
 pub mod crash_loops;
+pub mod current_docker;
 pub mod demo;
 mod dns_clients;
 pub mod dns_query;

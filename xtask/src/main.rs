@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use xtask::{
-    alerts, bench, crash_loops, demo, examples, faults, fuzz, load, reference, release, sim, test, ui_test,
-    walkthrough,
+    alerts, bench, crash_loops, current_docker, demo, examples, faults, fuzz, load, reference, release, sim,
+    test, ui_test, walkthrough,
 };
 
 #[derive(Parser)]
@@ -21,6 +21,8 @@ enum XtaskCommand {
     Demo(demo::DemoArgs),
     /// Run every test; installs and starts Docker if possible. `test examples` runs only the examples.
     Test(test::TestArgs),
+    /// Run the container tests against Debian sid's Docker, with the containerd image store. Needs root and nextest.
+    CurrentDocker(current_docker::CurrentDockerArgs),
     /// Write the pages of the documentation that are made from the programs.
     Docs,
     /// Use the web UI with a browser. Installs what it needs if run as root on Debian.
@@ -56,6 +58,7 @@ fn main() -> ExitCode {
     let done = match Xtask::parse().task {
         XtaskCommand::Demo(demo) => demo::run(&demo),
         XtaskCommand::Test(test) => test::run(&test),
+        XtaskCommand::CurrentDocker(docker) => current_docker::run(&docker),
         XtaskCommand::Docs => reference::run(),
         XtaskCommand::UiTest(test) => ui_test::run(&test),
         XtaskCommand::Examples(examples) => examples::run(&examples),
