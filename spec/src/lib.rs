@@ -30,6 +30,7 @@ pub mod policy;
 pub mod port_conflict;
 pub mod protocol;
 pub mod random;
+pub mod reader;
 pub mod repeated_fields;
 pub mod resources;
 pub mod run_output;

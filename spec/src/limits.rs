@@ -90,6 +90,11 @@ limits! {
     BODY_BYTES_MAX: usize = 1 << 20;
     /// Levels of arrays and objects in a request's body, the limit of `serde_json`. 400 beyond.
     JSON_DEPTH_MAX: usize = 127;
+    /// Size of a definition or settings file. A definition is sent without its spaces and comments, which may be most of it.
+    TEXT_FILE_BYTES_MAX: usize = 16 << 20;
+    /// Size of all that the aliases of a YAML text repeat, with 8 bytes for each value. A few lines of aliases can stand for
+    /// gigabytes, and no request holds more than half of this.
+    ALIAS_BYTES_MAX: usize = 2 << 20;
     /// Bytes of one entry of the replicated log. 413 beyond.
     ENTRY_BYTES_MAX: usize = 1 << 20;
 

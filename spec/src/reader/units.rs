@@ -1,0 +1,57 @@
+//! Parses booleans, and numbers with units, as people write them.
+
+/// Parses `true`, `yes`, `on`, `1` and their opposites, in any case.
+pub fn parse_flag(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+/// Parses a size such as `512`, `512M`, `2G` or `1.5GiB`, in MiB. All units are powers of 1024, as in Docker.
+pub fn parse_mebibytes(text: &str) -> Option<f64> {
+    let (number, unit) = split_unit(text)?;
+    let power = match unit.to_ascii_lowercase().as_str() {
+        "b" => -2,
+        "k" | "kb" | "ki" | "kib" => -1,
+        "" | "m" | "mb" | "mi" | "mib" => 0,
+        "g" | "gb" | "gi" | "gib" => 1,
+        "t" | "tb" | "ti" | "tib" => 2,
+        _ => return None,
+    };
+    Some(number * 1024_f64.powi(power))
+}
+
+/// Parses a duration such as `90`, `90s` or `1.5m`, in seconds.
+pub(super) fn parse_seconds(text: &str) -> Option<f64> {
+    let (number, unit) = split_unit(text)?;
+    let factor = match unit {
+        "" | "s" => 1.0,
+        "m" | "min" => 60.0,
+        "h" => 3600.0,
+        "d" => 86_400.0,
+        _ => return None,
+    };
+    Some(number * factor)
+}
+
+/// Parses a number of CPUs, or of thousandths as Kubernetes writes them: `500m`.
+pub(super) fn parse_cpus(text: &str) -> Option<f64> {
+    match split_unit(text)? {
+        (number, "") => Some(number),
+        (number, "m") => Some(number / 1000.0),
+        _ => None,
+    }
+}
+
+/// Parses a decimal number without a unit.
+pub(super) fn parse_number(text: &str) -> Option<f64> {
+    text.trim().parse().ok().filter(|number: &f64| number.is_finite())
+}
+
+fn split_unit(text: &str) -> Option<(f64, &str)> {
+    let text = text.trim();
+    let (number, unit) = text.split_at(text.trim_end_matches(|c: char| c.is_ascii_alphabetic()).len());
+    Some((parse_number(number)?, unit))
+}
