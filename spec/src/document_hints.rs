@@ -88,7 +88,7 @@ const PORT_MAPPING: &str = "a port of a container is written with numbers: `\"co
                             [{\"containerPort\": 80, \"hostPort\": 8000}]}`";
 /// Parts of errors, and what a person can do: the path of a field, what is wrong with it, or the refusal of an app whose persistent
 /// volumes differ from before, also if it had none.
-const REFUSALS: [(&str, &str); 10] = [
+const REFUSALS: [(&str, &str); 15] = [
     ("App Update must have app id set", "each app needs an id: write `\"id\": \"/hello\"`"),
     (
         "Persistent volumes can not be changed",
@@ -119,6 +119,25 @@ const REFUSALS: [(&str, &str); 10] = [
         "ports are counted from 0: `\"portIndex\": 0` is the first one of the app",
     ),
     ("Ports must be unique.", "one port for TCP and UDP is one definition with `\"protocol\": \"udp,tcp\"`"),
+    (
+        "acceptedResourceRoles can only contain",
+        "leave out `acceptedResourceRoles` to run on any ordinary agent. To reserve agents for a role such as slave_public, start \
+         them with `--role slave_public`, and the masters with `--mesos-role slave_public`",
+    ),
+    (
+        ", expected one of: [",
+        "leave out `role`, or make it the default by starting the masters with `--mesos-role ROLE`",
+    ),
+    (
+        "GPU resources only work with the Mesos",
+        "set `\"type\": \"MESOS\"` in `container`; Docker still runs the image",
+    ),
+    // Marathon's message has Marathon's spelling of the flag.
+    ("Feature gpu_resources is not enabled", "here the masters' flag is `--enable-features gpu_resources`"),
+    (
+        "Feature external_volumes is not enabled",
+        "here the masters' flag is `--enable-features external_volumes`",
+    ),
     ("/containerPort", PORT_MAPPING),
     ("/ports(", PORT_MAPPING),
 ];
@@ -255,8 +274,7 @@ fn beginning<'p>(path: &'p str, place: &str) -> Option<&'p str> {
     (rest.is_empty() || rest.starts_with(['/', '('])).then_some(part)
 }
 
-/// Returns why a text is not JSON, with what to write in place of a line break. The place of the error comes last, where the web UI
-/// looks for it.
+/// Returns why a text is not JSON, with what to write in place of a line break.
 pub fn syntax_error(error: &serde_json::Error) -> String {
     let reason = error.to_string();
     match reason.split_once(" found while parsing a string") {
@@ -440,6 +458,20 @@ mod tests {
             let lines = explain(&Value::Null, &refusal);
             assert!(lines.len() == 1 && lines[0].starts_with(expected), "{lines:?}");
         }
+    }
+
+    #[test]
+    fn the_hint_for_a_public_role_names_both_flags_and_leads_to_a_valid_app() {
+        let app = json!({"id": "/shop/web", "cmd": "serve", "acceptedResourceRoles": ["slave_public"]});
+        let mut features = crate::features::Features::default();
+        let lines = explain(&app, &crate::app::create(&app, &features).unwrap_err().to_json());
+        for way_out in
+            ["leave out `acceptedResourceRoles`", "`--role slave_public`", "`--mesos-role slave_public`"]
+        {
+            assert!(lines[0].contains(way_out), "{lines:?}");
+        }
+        features.default_role = "slave_public".into();
+        crate::app::create(&app, &features).unwrap();
     }
 
     #[test]

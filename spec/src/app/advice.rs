@@ -23,16 +23,16 @@ pub(super) fn misleading_fields<'a>(
     if container.is_null() && !may_mislead {
         return Vec::new();
     }
-    let mut found = lost_data(container);
+    let mut found = lost_data(document);
     // Most documents with a container name a network and ports for it, and need not be read once more.
     let has_network = elements(&document["networks"]).iter().any(|network| network["mode"] != "host");
     if has_network && container["portMappings"].is_array() && !may_mislead {
         return found;
     }
     let Some(app) = unchecked_definition(document, current()) else { return found };
-    let without_effect = if app.is_host_mode() { mappings_without_effect(container) } else { Vec::new() };
+    let without_effect = if app.is_host_mode() { mappings_without_effect(document) } else { Vec::new() };
     found.extend(match without_effect.is_empty() {
-        true => misleading_ports(&app),
+        true => misleading_ports(&app, document),
         false => without_effect,
     });
     found.extend(user_of_container(&app));
@@ -41,8 +41,9 @@ pub(super) fn misleading_fields<'a>(
 
 /// Like [`misleading_fields`], for the definition that an app has. It has no fields without an effect any more.
 pub(super) fn misleading_parts(app: &App) -> Vec<Violation> {
-    let mut found = lost_data(&serde_json::to_value(&app.container).unwrap_or_default());
-    found.extend(misleading_ports(app));
+    let document = serde_json::to_value(app).unwrap_or_default();
+    let mut found = lost_data(&document);
+    found.extend(misleading_ports(app, &document));
     found.extend(user_of_container(app));
     found
 }
@@ -66,8 +67,30 @@ pub(crate) fn user_without_effect(
     (!has_own_user && !matches!(user, "root" | "0")).then(|| Violation::new(path, message))
 }
 
+/// Says how a document gets Docker's bridge. The masters reject `networks` beside `container.docker.network`, and the bridge
+/// beside the ports of the machine.
+fn way_to_bridge(document: &Value) -> String {
+    let change = if !document["container"]["docker"]["network"].is_null() {
+        r#"set "network": "BRIDGE" in "docker""#
+    } else if document["networks"].is_null() {
+        r#"add "networks": [{"mode": "container/bridge"}] to the app"#
+    } else {
+        r#"replace the app's network with "networks": [{"mode": "container/bridge"}]"#
+    };
+    change.to_owned() + &leaving_out(document, &["portDefinitions", "ports"])
+}
+
+/// Names those of these fields that a document has, because they would contradict the advice.
+fn leaving_out(document: &Value, fields: &[&str]) -> String {
+    let present = fields.iter().filter(|field| !document[**field].is_null());
+    let present: Vec<String> = present.map(|field| format!("\"{field}\"")).collect();
+    if present.is_empty() { String::new() } else { format!(" (leave out {})", present.join(", ")) }
+}
+
 /// Returns the ports of the container that a document publishes although the app uses the network of its machine.
-fn mappings_without_effect(container: &Value) -> Vec<Violation> {
+fn mappings_without_effect(document: &Value) -> Vec<Violation> {
+    let container = &document["container"];
+    let (bridge, without_ports) = (way_to_bridge(document), leaving_out(document, &["ports"]));
     let places = [("/container", container), ("/container/docker", &container["docker"])];
     let with_ports = places.into_iter().filter(|(_, place)| !elements(&place["portMappings"]).is_empty());
     let without_effect = with_ports.map(|(path, place)| {
@@ -75,9 +98,8 @@ fn mappings_without_effect(container: &Value) -> Vec<Violation> {
         let ports = [&mapping["hostPort"], &mapping["containerPort"]];
         let port = ports.into_iter().filter_map(Value::as_u64).find(|port| *port > 0).unwrap_or(80);
         let message = format!(
-            "has no effect, since the app uses the network of its machine; for these ports add \
-             \"networks\": [{{\"mode\": \"container/bridge\"}}], or in their place, for a port of the machine, \
-             \"portDefinitions\": [{{\"port\": {port}}}] and \"requirePorts\": true"
+            "has no effect, since the app uses the network of its machine; for these ports {bridge}, or in their place, for a \
+             port of the machine, set \"portDefinitions\": [{{\"port\": {port}}}] and \"requirePorts\": true{without_ports}"
         );
         Violation::new(format!("{path}/portMappings"), message)
     });
@@ -85,18 +107,21 @@ fn mappings_without_effect(container: &Value) -> Vec<Violation> {
 }
 
 /// Returns the parts of a definition that lead to ports where its program probably does not listen.
-fn misleading_ports(app: &App) -> Vec<Violation> {
+fn misleading_ports(app: &App, document: &Value) -> Vec<Violation> {
     let is_bridged = app.networks.iter().any(|network| network.mode == NetworkMode::Bridge);
     let mut found = if is_bridged { checks_of_other_ports(app) } else { Vec::new() };
     let message = if is_bridged {
         "publishes no port, so other tasks reach its program only if that listens on $PORT0. To publish another port of the \
          container, such as 80, add \"portMappings\": [{\"containerPort\": 80}] to \"container\". If it needs no port, add \
-         \"portMappings\": [] there"
+         \"portMappings\": [] there".to_owned()
     } else {
-        "uses the network of its machine, so its program has to listen on $PORT0. To publish a port of the container, such as \
-         80, add \"networks\": [{\"mode\": \"container/bridge\"}] to the app and \"portMappings\": [{\"containerPort\": 80}] \
-         to \"container\". To have port 80 of the machine, add \"portDefinitions\": [{\"port\": 80}] and \"requirePorts\": \
-         true to the app. If it needs no port, add \"portDefinitions\": [] to the app"
+        let (bridge, without_ports) = (way_to_bridge(document), leaving_out(document, &["ports"]));
+        format!(
+            "uses the network of its machine, so its program has to listen on $PORT0. To publish a port of the container, such \
+             as 80, {bridge} and add \"portMappings\": [{{\"containerPort\": 80}}] to \"container\". To have port 80 of the \
+             machine, set \"portDefinitions\": [{{\"port\": 80}}] and \"requirePorts\": true in the app{without_ports}. If it \
+             needs no port, set \"portDefinitions\": []"
+        )
     };
     if (is_bridged || app.is_host_mode()) && app.has_image_with_unused_port() {
         found.push(Violation::new("/container", message));
@@ -114,10 +139,15 @@ fn checks_of_other_ports(app: &App) -> Vec<Violation> {
     let numbers = checks.filter_map(|(n, check)| Some((n, check.port?)));
     let others = numbers.filter(|(_, number)| ports.iter().all(|port| port.host != HostPort::Fixed(*number)));
     let named = others.map(|(n, number)| {
-        let index = ports.iter().position(|port| port.container_port == Some(number)).unwrap_or(0);
+        let index = ports.iter().position(|port| port.container_port == Some(number));
+        let mapping = match index {
+            Some(_) => String::new(),
+            None => format!("add {{\"containerPort\": {number}}} to the end of \"portMappings\" and "),
+        };
+        let index = index.unwrap_or(ports.len());
         let message = format!(
             "names a port of the machine that the app does not have, so another program may answer there. For a port of the \
-             container write \"portIndex\": {index} in its place, which counts \"portMappings\" from 0"
+             container {mapping}write \"portIndex\": {index} in its place, which counts \"portMappings\" from 0"
         );
         Violation::new(format!("/healthChecks({n})/port"), message)
     });
@@ -140,8 +170,8 @@ fn unchecked_definition(document: &Value, current: Option<&App>) -> Option<App> 
 
 /// Returns the volumes whose data goes with each task: those at a relative path of the sandbox, unless a persistent volume
 /// is there.
-fn lost_data(container: &Value) -> Vec<Violation> {
-    let volumes = elements(&container["volumes"]);
+fn lost_data(document: &Value) -> Vec<Violation> {
+    let volumes = elements(&document["container"]["volumes"]);
     let volumes = &volumes[..volumes.len().min(VOLUMES_MAX)];
     let first_part = |path: &str| {
         let path = path.trim_start_matches("./");
@@ -158,10 +188,12 @@ fn lost_data(container: &Value) -> Vec<Violation> {
         if path.starts_with('/') || name.is_empty() || volume["mode"] != "RW" || stays.contains(&name) {
             continue;
         }
+        let without =
+            leaving_out(document, &["upgradeStrategy", "unreachableStrategy", "acceptedResourceRoles"]);
         let message = format!(
             "is in the sandbox of the task, so its data is gone after each update; for a directory of the machine write its \
              whole path, and for data that stays add the volume {{\"containerPath\": \"{name}\", \"mode\": \"RW\", \
-             \"persistent\": {{\"size\": 100}}}}. Only a new app can get it: if this one exists, copy data that you need, \
+             \"persistent\": {{\"size\": 100}}}}{without}. Only a new app can get it: if this one exists, copy data that you need, \
              remove it, and deploy it again"
         );
         found.push(Violation::new(format!("/container/volumes({n})/hostPath"), message));
@@ -227,6 +259,30 @@ mod tests {
         assert_eq!(paths(&document, Some(&current)), [""; 0], "an update keeps the network");
         document["networks"] = networks;
         assert_eq!(paths(&document, None), [""; 0]);
+    }
+
+    #[test]
+    fn advice_about_the_bridge_fits_the_way_a_document_names_its_network() {
+        let docker = |network: &str| json!({"image": "x", "network": network});
+        let mappings = json!([{"containerPort": 80}]);
+        for container in
+            [json!({"docker": docker("HOST")}), json!({"docker": docker("HOST"), "portMappings": mappings})]
+        {
+            let found = misleading_fields(&json!({"id": "/web", "container": container}), || None);
+            let message = &found[0].message;
+            assert!(
+                message.contains(r#"set "network": "BRIDGE""#) && !message.contains("networks"),
+                "{message}"
+            );
+        }
+        let followed =
+            json!({"id": "/web", "container": {"docker": docker("BRIDGE"), "portMappings": mappings}});
+        crate::app::create_from_update(&followed, &Features::default()).unwrap();
+        assert_eq!(paths(&followed, None), [""; 0]);
+
+        let container = json!({"docker": {"image": "x"}, "portMappings": mappings});
+        let found = misleading_fields(&json!({"container": container, "ports": [80]}), || None);
+        assert_eq!(found[0].message.matches(r#"(leave out "ports")"#).count(), 2, "{found:?}");
     }
 
     #[test]

@@ -17,6 +17,7 @@ pub mod pattern;
 mod raw;
 mod read;
 mod stored;
+mod unsupported;
 mod update;
 mod validate;
 
@@ -25,6 +26,7 @@ pub use context::DocumentContext;
 pub use hidden_values::{HIDDEN_VALUE, message_without_values, uri_without_values};
 pub use model::*;
 pub use stored::{PackedApp, StoredApp};
+pub(crate) use unsupported::unsupported_fields;
 pub(crate) use validate::persistent_volume_violations;
 
 use serde_json::Value;
@@ -95,12 +97,12 @@ pub fn unknown_fields(document: &Value) -> Vec<Violation> {
 /// Returns the fields of a valid definition or update that do something else than they seem to, with what to write instead.
 /// `current` is the app that the document updates, if there is one: an update need not name again what stays.
 pub fn misleading_fields<'a>(document: &Value, current: impl FnOnce() -> Option<&'a App>) -> Vec<Violation> {
-    advice::misleading_fields(document, current)
+    [advice::misleading_fields(document, current), unsupported_fields(document)].concat()
 }
 
 /// Returns the parts of the definition of an app that do something else than they seem to, with what to write instead.
 pub fn misleading_parts(app: &App) -> Vec<Violation> {
-    advice::misleading_parts(app)
+    [advice::misleading_parts(app), unsupported_fields(&serde_json::json!(app))].concat()
 }
 
 /// Normalises and validates a complete definition whose ids are relative to the group `base` (canonical).

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::app::user_without_effect;
+use crate::app::{unsupported_fields, user_without_effect};
 use crate::violation::{Violation, Violations};
 
 /// Reads and validates a job (`POST /v1/jobs`).
@@ -40,6 +40,10 @@ pub fn unknown_fields(document: &Value) -> Vec<Violation> {
 
 /// Returns the fields of a job that do something else than they seem to, with what to write instead.
 pub fn misleading_fields(job: &Job) -> Vec<Violation> {
+    [users_without_effect(job), unsupported_fields(&serde_json::json!(job))].concat()
+}
+
+fn users_without_effect(job: &Job) -> Vec<Violation> {
     let user = |path: &str, run: &RunSpec| {
         user_without_effect(path, run.user.as_deref()?, &run.docker.as_ref()?.parameters)
     };
