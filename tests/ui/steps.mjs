@@ -56,6 +56,8 @@ export async function deploy(page) {
   await page.locator('.plan').getByRole('link', { name: '/docs/apps#a-container' }).waitFor();
   await page.locator('#document').fill('{"id": "/shop/web", "cmd": "one\ntwo"}');
   await page.locator('.plan.error', { hasText: '1: {"id": "/shop/web", "cmd": "one' }).waitFor();
+  await page.locator('#document').fill('# The shop.\nid: /shop/web\ncmd: true\nmem: 32M\n');
+  await page.locator('.plan:not(.error)', { hasText: '/shop/web is new' }).waitFor();
   await page.locator('#document').fill('{"id": "/shop/web", "cmd": "true", "cpus": "many"}');
   await page.locator('.plan.error', { hasText: '/cpus: has to be a number without quotes, such as' }).waitFor();
   check(await page.getByRole('button', { name: 'Deploy' }).isDisabled(), 'a wrong document can be sent');

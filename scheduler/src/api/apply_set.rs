@@ -26,30 +26,62 @@ use super::request::{ApiRequest, JsonDocument};
 use super::response;
 use crate::state::{GroupRequest, PutApp, State};
 
+/// The query of a request that applies a set of definitions.
+#[derive(Clone, Copy)]
+pub(super) struct ApplySet<'r> {
+    name: &'r str,
+    pub prunes: bool,
+    /// Whether unknown fields are rejected.
+    pub is_strict: bool,
+}
+
+impl<'r> ApplySet<'r> {
+    pub fn of(request: &'r ApiRequest) -> ApiResult<Self> {
+        let name = request.query.get("name").filter(|name| !name.is_empty());
+        let name =
+            name.ok_or_else(|| ApiError::unprocessable("name= is missing: it says what belongs together"))?;
+        if name.len() > APPLY_NAME_BYTES_MAX {
+            return Err(ApiError::unprocessable(format!("name= may have {APPLY_NAME_BYTES_MAX} bytes")));
+        }
+        Ok(Self {
+            name,
+            prunes: request.query.flag("prune", false),
+            is_strict: request.query.flag("strict", false),
+        })
+    }
+
+    /// Returns the changes that give a state the groups and apps of all documents.
+    pub fn changes(self, state: &State, tree: GroupTree) -> ApiResult<AppChanges> {
+        let put = tree.apps.into_iter().map(|app| PutApp::replacing_current(state, app)).collect();
+        let request = GroupRequest::Apply {
+            name: self.name.to_owned(),
+            prune: self.prunes,
+            groups: merge(tree.groups)?,
+        };
+        Ok(AppChanges { put, groups: Some((GroupId::root(), request)), ..AppChanges::default() })
+    }
+}
+
 /// `PUT /v1/apply?name=...`. With `dryRun=true` it only says what would happen. With `strict=true` unknown fields are
 /// refused.
 pub(super) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
-    let name = request.query.get("name").filter(|name| !name.is_empty());
-    let name =
-        name.ok_or_else(|| ApiError::unprocessable("name= is missing: it says what belongs together"))?;
-    if name.len() > APPLY_NAME_BYTES_MAX {
-        return Err(ApiError::unprocessable(format!("name= may have {APPLY_NAME_BYTES_MAX} bytes")));
-    }
-    let (prune, force) = (request.query.flag("prune", false), request.query.flag("force", false));
+    let (set, force) = (ApplySet::of(request)?, request.query.flag("force", false));
     let JsonDocument { json, is_large } = JsonDocument::parse(request, body)?;
     let documents = json.as_array().ok_or_else(|| ApiError::malformed("/", "error.expected.jsarray"))?;
     let fields = |find: fn(&Value) -> Vec<Violation>| -> Vec<Violation> {
         documents.iter().flat_map(find).take(response::WARNINGS_MAX).collect()
     };
-    let is_strict = request.query.flag("strict", false);
-    Violations::check(if is_strict { fields(unknown_fields) } else { Vec::new() })?;
+    Violations::check(if set.is_strict { fields(unknown_fields) } else { Vec::new() })?;
     let warned = fields(warned_fields);
     let changes = |state: &State| {
         let context = StateContext::new(api, state).with_query(&request.query);
-        let GroupTree { groups, apps } = read(documents, context)?;
-        let put = apps.into_iter().map(|app| PutApp::replacing_current(state, app)).collect();
-        let group_request = GroupRequest::Apply { name: name.to_owned(), prune, groups };
-        Ok(AppChanges { put, groups: Some((GroupId::root(), group_request)), ..AppChanges::default() })
+        let mut all = GroupTree::default();
+        for tree in read_each(documents, context, 1)? {
+            let GroupTree { groups, apps } = tree?;
+            all.groups.extend(groups);
+            all.apps.extend(apps);
+        }
+        set.changes(state, all)
     };
     let response = if request.query.flag("dryRun", false) {
         let respond = |plan: &ChangePlan| response::dry_run(plan, FieldSet::Extended);
@@ -63,7 +95,7 @@ pub(super) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes) ->
 }
 
 /// Returns the fields that are ignored.
-fn unknown_fields(document: &Value) -> Vec<Violation> {
+pub(super) fn unknown_fields(document: &Value) -> Vec<Violation> {
     let find = if group::is_group(document) { group::unknown_fields } else { app::unknown_fields };
     find(document).into_iter().map(|violation| inside(document, violation)).collect()
 }
@@ -86,10 +118,15 @@ pub(super) fn inside(document: &Value, violation: Violation) -> Violation {
     Violation::new(format!("/{id}{}", violation.path), violation.message)
 }
 
-/// Returns the groups and apps of all documents.
-fn read(documents: &[Value], context: StateContext<'_>) -> ApiResult<GroupTree> {
+/// Returns the groups and apps of each document, or its violations. Stops after `invalid_max` invalid ones.
+pub(super) fn read_each(
+    documents: &[Value],
+    context: StateContext<'_>,
+    invalid_max: usize,
+) -> ApiResult<Vec<Result<GroupTree, Violations>>> {
     let context = &EnforcedRoles::of_all(documents, &context);
-    let (mut tree, mut patterns) = (GroupTree::default(), PatternSet::default());
+    let (mut trees, mut patterns) = (Vec::new(), PatternSet::default());
+    let (mut count, mut invalid) = (0, 0);
     for document in documents {
         let with_id = |mut violations: Violations| {
             violations.list = violations.list.into_iter().map(|one| inside(document, one)).collect();
@@ -100,19 +137,26 @@ fn read(documents: &[Value], context: StateContext<'_>) -> ApiResult<GroupTree> 
         } else {
             app::create(document, context).map(|app| GroupTree { groups: Vec::new(), apps: vec![app] })
         };
-        let GroupTree { groups, apps } = found.map_err(with_id)?;
-        apps.iter().for_each(|app| patterns.add(app));
+        match &found {
+            Ok(GroupTree { groups, apps }) => {
+                apps.iter().for_each(|app| patterns.add(app));
+                count += groups.len() + apps.len();
+            }
+            Err(_) => invalid += 1,
+        }
+        trees.push(found.map_err(with_id));
+        if invalid == invalid_max {
+            break;
+        }
         patterns.check_size().map_err(ApiError::unprocessable)?;
-        tree.groups.extend(groups);
-        tree.apps.extend(apps);
-        if tree.apps.len() + tree.groups.len() > APPS_PER_CHANGE_MAX {
+        if count > APPS_PER_CHANGE_MAX {
             // Parts under one name would remove each other with `--prune`.
             let message = "apps and groups can be changed by one request: apply parts of the folder, each with \
                            a `--name` of its own";
             return Err(ApiError::unprocessable(format!("at most {APPS_PER_CHANGE_MAX} {message}")));
         }
     }
-    Ok(GroupTree { groups: merge(tree.groups)?, ..tree })
+    Ok(trees)
 }
 
 /// Joins what several documents say of one group. They may not contradict each other, since the order of the files would

@@ -128,6 +128,12 @@ impl ApiError {
         self
     }
 
+    /// Returns the message and what is wrong with each field of `document`, in words.
+    pub fn lines(&self, document: &Value) -> Vec<String> {
+        let message = Some(self.text()).filter(|message| !Violations::is_headline(message));
+        message.into_iter().chain(explain(document, &self.body)).collect()
+    }
+
     /// Adds to the errors of the fields of an app which one it is, since the document has several.
     pub fn of_app(mut self, id: &str) -> Self {
         if let Some(details) = self.body.get_mut("details").and_then(Value::as_array_mut) {

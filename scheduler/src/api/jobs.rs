@@ -27,7 +27,7 @@ use super::json::task::agent_hostname;
 use super::paging::{self, RequestedPage};
 use super::query::{FieldSet, JobEmbed};
 use super::request::{self, ApiRequest};
-use super::{etag, json_stream, masters, response};
+use super::{etag, json_stream, masters, rejections, response};
 use crate::feasibility::exceeds_agents;
 use crate::state::{Command, EndedRuns, JobCommand, JobEntry, JobRefusal, Outcome, State, StopReason};
 use crate::waits::RunWaits;
@@ -211,7 +211,7 @@ async fn execute(api: &ApiContext, command: JobCommand) -> ApiResult<()> {
 
 /// Limits how many jobs depend on one, since all of them may start when a run of it ends. Those that depend on it already may
 /// be changed.
-fn check_dependents(api: &ApiContext, job: &Job) -> ApiResult<()> {
+pub(super) fn check_dependents(api: &ApiContext, job: &Job) -> ApiResult<()> {
     let state = api.cluster.unrestricted().state();
     let has_room = |on: &JobDependency| {
         let dependents = state.dependents.get(&on.id);
@@ -309,6 +309,7 @@ fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
     let document = parse_json(request, body)?;
     let read = parse_job(api, request, &document, job::create);
     let (job, mut warned) = read.map_err(|error| error.with_hints(&document))?;
+    rejections::check_job_alone(api, &job)?;
     warned.extend(repeated_fields(body));
     let state = api.cluster.state();
     if exceeds_all_agents(&state, &job) {

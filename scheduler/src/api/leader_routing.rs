@@ -152,6 +152,7 @@ fn needs_current_state(route: &Route) -> bool {
             | Route::Trust(_)
             | Route::Access(_)
             | Route::Plan
+            | Route::PlanApply
             | Route::Apply
     )
 }

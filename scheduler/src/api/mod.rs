@@ -48,6 +48,7 @@ mod openapi;
 mod paging;
 mod query;
 mod queue;
+mod rejections;
 mod request;
 mod request_handler;
 mod response;

@@ -21,6 +21,7 @@ use super::error::{ApiError, ApiResult};
 use super::jobs::JobRoute;
 use super::routes::Route;
 use super::server::ClientConnection;
+use crate::ui::UiRoute;
 
 /// A request as handlers see it, without its body.
 #[derive(Debug)]
@@ -84,7 +85,10 @@ impl ApiRequest {
     /// Returns whether the request reads, or only says what a change would do.
     pub fn changes_nothing(&self) -> bool {
         self.is_read()
-            || matches!(self.route, Route::Plan | Route::Jobs(JobRoute::Plan))
+            || matches!(
+                self.route,
+                Route::Plan | Route::PlanApply | Route::Jobs(JobRoute::Plan) | Route::Ui(UiRoute::Definition)
+            )
             || self.query.flag("dryRun", false)
     }
 

@@ -21,8 +21,8 @@ use super::request_handler::RequestHandler;
 use super::trust::TrustRoute;
 use super::{
     access, access_routes, agents, apply_set, apps, browser_security, client_limits, deployments, docs, etag,
-    events, exec, groups, jobs, leader_routing, logs, masters, metrics, openapi, queue, status, tasks, trust,
-    ui,
+    events, exec, groups, jobs, leader_routing, logs, masters, metrics, openapi, queue, rejections, status,
+    tasks, trust, ui,
 };
 use crate::ui::UiRoute;
 
@@ -51,6 +51,7 @@ pub(super) enum Route {
     AppVersion { app: String, version: String },
     Plan,
     Apply,
+    PlanApply,
     Tasks,
     TasksDelete,
     TasksByShortId(String),
@@ -144,6 +145,7 @@ impl Route {
             }
             ["v1", "tasks", short] => Self::TasksByShortId(short.to_owned()),
             ["v1", "plan"] => Self::Plan,
+            ["v1", "plan", "apply"] => Self::PlanApply,
             ["v1", "apply"] => Self::Apply,
             ["v1", "plan", "job"] => Self::Jobs(JobRoute::Plan),
             ["v1", "ca"] => Self::Trust(TrustRoute::Authority),
@@ -229,6 +231,8 @@ impl Route {
             Self::AppTasks(_) | Self::Leader | Self::Agent(_) => "GET, HEAD, DELETE",
             Self::AppTask { .. } | Self::Deployment(_) | Self::QueueDelay(_) | Self::Master(_) => "DELETE",
             Self::Plan
+            | Self::PlanApply
+            | Self::Ui(UiRoute::Definition)
             | Self::TasksDelete
             | Self::DeploymentRetry(_)
             | Self::AgentScheduling { .. }
@@ -284,7 +288,7 @@ pub(super) async fn dispatch(api: &Arc<ApiContext>, request: &ApiRequest, body: 
         Route::Root if method == "GET" => Ok(ui::redirect()),
         Route::Root => Err(ApiError::method_not_allowed(request.route.methods())),
         Route::Unknown => Err(ApiError::unknown_route()),
-        Route::Ui(route) => ui::dispatch(api, method, request, route).await,
+        Route::Ui(route) => ui::dispatch(api, method, request, route, body).await,
         Route::Pods => Err(ApiError::not_found("Pods are not supported")),
         Route::Apps
         | Route::App(_)
@@ -293,6 +297,7 @@ pub(super) async fn dispatch(api: &Arc<ApiContext>, request: &ApiRequest, body: 
         | Route::AppVersions(_)
         | Route::AppVersion { .. }
         | Route::Plan
+        | Route::PlanApply
         | Route::Apply => dispatch_apps(api, method, request, body).await,
         Route::Group(_) | Route::GroupApps(_) | Route::GroupVersions(_) | Route::GroupVersion { .. } => {
             dispatch_groups(api, method, request, body).await
@@ -318,7 +323,7 @@ pub(super) async fn dispatch(api: &Arc<ApiContext>, request: &ApiRequest, body: 
 fn check_dry_run(request: &ApiRequest) -> ApiResult<()> {
     let changes_nothing = match (request.method.as_str(), &request.route) {
         ("GET" | "HEAD", _) | ("PUT", Route::Group(_) | Route::Apply) => true,
-        (_, Route::Plan | Route::Pods | Route::Unknown) => true,
+        (_, Route::Plan | Route::PlanApply | Route::Pods | Route::Unknown) => true,
         (_, Route::Jobs(route)) => matches!(route, JobRoute::Plan | JobRoute::Unknown),
         _ => false,
     };
@@ -350,6 +355,7 @@ async fn dispatch_apps(api: &ApiContext, method: &str, request: &ApiRequest, bod
         // Marathon deletes an app whose id ends in `/restart` this way.
         ("DELETE", Route::AppRestart(id)) => apps::remove(api, request, &format!("{id}/restart")).await,
         ("POST", Route::Plan) => apps::plan(api, request, body),
+        ("POST", Route::PlanApply) => rejections::list(api, request, body),
         ("PUT", Route::Apply) => apply_set::put(api, request, body).await,
         ("GET", Route::AppVersions(id)) => apps::versions(api, id),
         ("GET", Route::AppVersion { app, version }) => apps::version(api, request, app, version),

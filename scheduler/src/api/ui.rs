@@ -6,6 +6,7 @@
 //! through the leader, which has the sessions of the agents.
 
 mod changes;
+mod definition;
 mod leader_data;
 mod log_stream;
 mod usage;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
+use bytes::Bytes;
 use system::clock::now;
 
 use super::context::ApiContext;
@@ -35,8 +37,9 @@ pub(super) async fn dispatch(
     method: &str,
     request: &ApiRequest,
     route: &UiRoute,
+    body: &Bytes,
 ) -> ApiResult {
-    if method != "GET" {
+    if method != if *route == UiRoute::Definition { "POST" } else { "GET" } {
         return Err(ApiError::method_not_allowed(request.route.methods()));
     }
     match route {
@@ -45,6 +48,7 @@ pub(super) async fn dispatch(
         UiRoute::Usage => usage::charts(api, request).await,
         UiRoute::Changes => Ok(changes::stream(api, request)),
         UiRoute::LogStream => log_stream::stream(api, request).await,
+        UiRoute::Definition => definition::read(request, body),
         UiRoute::Asset(name) => asset(name),
     }
 }

@@ -92,12 +92,12 @@ const SHELL_COMMAND = /^\s*cat > \S+ <<'?(\w+)'?\n([^]*?)\n\1(\n[^]*)?$/;
 /** Characters that are shown of a wrong line: some programs write a whole document into one. */
 const LINE_CHARS_MAX = 200;
 
-/** Says what is wrong with a document. Shows the line where it is not JSON, and the one before, which often lacks a comma. */
+/** Says what is wrong with a document. Shows the line that cannot be read, and the one before, which often lacks a comma. */
 function errorText(written, error) {
   if (written.trim() === '') return 'The document is empty.';
   const hints = OF_DOCKER.filter(([pattern]) => pattern.test(written)).map(([, hint]) => hint);
   const reason = explain(error);
-  const last = Number(reason.match(/ at line (\d+) column \d+$/m)?.[1] ?? 0);
+  const last = error.line ?? 0;
   const numbered = (line, index) => `  ${index + 1}: ${line.slice(0, LINE_CHARS_MAX)}`;
   const lines = written.split('\n').map(numbered).slice(Math.max(0, last - 2), last);
   return [...hints, reason, ...lines].join('\n');
@@ -124,6 +124,8 @@ function checkDocument(form) {
   const [output, warning, button, command] = parts.map((part) => form.querySelector(part));
   const [line, name] = [command.textContent, button.textContent];
   let [timer, checks, plan] = [0, 0, null];
+  /** The strict JSON of the text that `plan` is about. */
+  let definition = '';
   /** Whether the person has sent the document before its plan was there. */
   let isSent = false;
 
@@ -143,13 +145,18 @@ function checkDocument(form) {
   async function check() {
     const number = ++checks;
     clearTimeout(timer);
-    const group = isApp ? groupOf(text.value) : null;
+    const typed = text.value;
+    const read = await call('POST', '/ui/definition', JSON.stringify({ text: typed }));
+    // A leader of an earlier release lacks this address, and takes strict JSON only.
+    const isRead = read.ok || read.status === 404 || read.status === 405;
+    const json = read.json.definition ?? typed;
+    const group = isApp ? groupOf(json) : null;
     // A deployment that is in the way, perhaps one that fails, must not prevent the plan of what would replace it.
-    const url = isApp ? `/v1/plan?${replacement(text.value)}&force=true` : '/v1/plan/job';
-    const answer = group
-      ? await call('PUT', `${group.url}&dryRun=true&extensions=true`, text.value)
-      : await call('POST', url, text.value);
+    const url = isApp ? `/v1/plan?${replacement(json)}&force=true` : '/v1/plan/job';
+    const ask = () => (group ? call('PUT', `${group.url}&dryRun=true&extensions=true`, json) : call('POST', url, json));
+    const answer = isRead ? await ask() : read;
     if (number !== checks) return;
+    definition = json;
     const [known, knownLabel] = [warning.textContent, button.textContent];
     plan = { ...answer.json, group: group && { ...group, tag: answer.tag } };
     // A master that has just started may know no leader.
@@ -166,7 +173,8 @@ function checkDocument(form) {
     // Screen readers read each change aloud.
     if (output.textContent !== shown) output.replaceChildren(...linked(shown));
     // Masters accept fields that they do not know, as Marathon does. Misspelt ones are refused here, as by the verb `deploy`.
-    warning.textContent = answer.ok ? warningText(answer.warning) : '';
+    const warnings = [...(read.json.warnings ?? []), warningText(answer.warning)];
+    warning.textContent = answer.ok ? warnings.filter(Boolean).join('\n') : '';
     const isMisspelt = warning.textContent.includes(MISSPELT);
     button.disabled = !answer.ok || isMisspelt;
     const label = (warning.textContent && `${name} in spite of the warning`) || (lacksRoom && `${name} although room is missing`);
@@ -201,7 +209,7 @@ function checkDocument(form) {
   /** Deploys a group that is still as it was when its plan was made: apps that the document does not list are removed. */
   function deployGroup({ group: { id, url, tag }, removed }) {
     const done = leaveFor(`/ui/apps?group=${id}`, '', warning.textContent);
-    const request = { method: 'PUT', url, body: text.value, done, refused: check };
+    const request = { method: 'PUT', url, body: definition, done, refused: check };
     const send = () => change(name, { ...request, headers: tag ? { 'if-match': tag } : { 'if-none-match': '*' } });
     if (!tag) return send();
     const ended = listed(removed.map(({ app }) => app));
@@ -244,19 +252,19 @@ function checkDocument(form) {
     const planned = plan.apps ?? [plan];
     if (planned.length === 0) return say('The document has no app.', 'error');
     const id = idOf(planned[0]);
-    const isList = text.value.trim().startsWith('[');
+    const isList = definition.trim().startsWith('[');
     const { edited, tag } = form.dataset;
     const isEdited = !isList && id === edited;
     const page = planned.length > 1 ? listOf(planned.map(idOf)) : `/ui/app${id}`;
     // Fields that no app or job has are only in the document, so that stays in view with them.
     const accepted = warning.textContent.includes(NOT_KEPT) ? '' : warning.textContent;
     const done = leaveFor(isApp ? page : `/ui/job/${id}`, isList ? '' : id, accepted);
-    const request = { method: 'PUT', body: text.value, done, refused: check };
+    const request = { method: 'PUT', body: definition, done, refused: check };
     if (isApp && isEdited) {
-      request.url = `/v2/apps${id}?${replacement(text.value)}`;
+      request.url = `/v2/apps${id}?${replacement(definition)}`;
     } else if (isApp) {
-      request.url = `/v2/apps?${replacement(text.value)}`;
-      if (!isList) request.body = `[${text.value.trim()}]`;
+      request.url = `/v2/apps?${replacement(definition)}`;
+      if (!isList) request.body = `[${definition}]`;
     } else if (plan.created) {
       [request.method, request.url] = ['POST', '/v1/jobs'];
     } else {

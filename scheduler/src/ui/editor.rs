@@ -1,4 +1,4 @@
-//! The editors of apps and jobs: the JSON document itself, never a form that rebuilds it from the fields that it knows.
+//! The editors of apps and jobs: the definition itself, in JSON or YAML, never a form that rebuilds it from the fields that it knows.
 //! While the person types, the script asks the REST API what the document would change (`/v1/plan`, or a dry run for a group),
 //! and shows the answer or what is wrong.
 
@@ -88,7 +88,7 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
         document,
         command: "clusterctl deploy FILE",
         help: html! {
-            "An app, an array of apps, or " a href="/docs/groups" { "a group" } ". "
+            "An app, an array of apps, or " a href="/docs/groups" { "a group" } ", in JSON or YAML. "
             a href="/docs/apps" { "What an app may say" } "." (others)
         },
     };
@@ -117,7 +117,7 @@ pub(super) fn job_page(context: &PageContext<'_>, id: Option<&str>) -> Page {
         edited,
         document,
         command: "clusterctl jobs --save FILE",
-        help: html! { "A job with its schedules. " a href="/docs/fields#job" { "What a job may say" } "." },
+        help: html! { "A job with its schedules, in JSON or YAML. " a href="/docs/fields#job" { "What a job may say" } "." },
     };
     editor.page(context.principal)
 }

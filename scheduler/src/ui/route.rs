@@ -22,6 +22,8 @@ pub(crate) enum UiRoute {
     Changes,
     /// The logs of all tasks of an app, or of one task, in one response.
     LogStream,
+    /// The strict JSON of what was typed into an editor.
+    Definition,
     /// The style sheet, a script or the icon.
     Asset(String),
 }
@@ -57,6 +59,7 @@ impl UiRoute {
             ["usage"] => Self::Usage,
             ["changes"] => Self::Changes,
             ["log-stream"] => Self::LogStream,
+            ["definition"] => Self::Definition,
             ["assets", _, name] => Self::Asset(name.to_owned()),
             _ => Self::Page(PageRoute::parse(segments)),
         }

@@ -56,7 +56,7 @@ async function call(method, url, body, headers = {}) {
     const [warning, tag, retry] = ['warning', 'etag', 'retry-after'].map((name) => response.headers.get(name));
     return { ok: response.ok, status: response.status, json, warning, tag, mayRepeat: retry !== null };
   } catch {
-    const isChange = method !== 'GET' && !/^\/v1\/plan|[?&]dryRun=true/.test(url);
+    const isChange = method !== 'GET' && !/^\/v1\/plan|^\/ui\/|[?&]dryRun=true/.test(url);
     const message = `The master does not answer.${isChange ? ' Look whether the change was made.' : ''}`;
     return { ok: false, status: 0, json: { message } };
   }

@@ -71,6 +71,11 @@ fn add_object(page: &mut String, name: &str, schema: &Value) {
         let _ = write!(page, "See [the fields of documents](fields.md).\n\n");
         return;
     }
+    // One that is derived from others says how.
+    if let Some(description) = schema["description"].as_str() {
+        let _ = write!(page, "{description}\n\n");
+        return;
+    }
     let parts: Vec<&Value> =
         schema["allOf"].as_array().map_or_else(|| vec![schema], |parts| parts.iter().collect());
     if let Some(base) = parts.iter().find(|part| part.get("$ref").is_some()) {

@@ -45,6 +45,7 @@ fn requirement(route: &Route, reads: bool) -> Option<(AccessRole, Subject)> {
         | Route::Apps
         | Route::AppsBelow(_)
         | Route::Plan
+        | Route::PlanApply
         | Route::Apply
         | Route::Tasks
         | Route::TasksBelow(_)
@@ -216,6 +217,7 @@ mod tests {
         ("/v2/apps", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/apps/shop/*", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/plan", View, Deploy, VISIBLE, VISIBLE),
+        ("/v1/plan/apply", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/apply", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/tasks", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/apps/shop/*/tasks", View, Deploy, VISIBLE, VISIBLE),

@@ -1,6 +1,7 @@
 //! `GET /v2/openapi.json`: describes the API for people and programs. `operations` has a line for each method of each route,
 //! `schemas` the objects in requests and responses; tests compare both with what masters answer.
 
+mod changes;
 mod operations;
 mod schemas;
 
@@ -21,9 +22,11 @@ pub(super) struct ApiOperation {
     pub path: &'static str,
     summary: &'static str,
     query: &'static [Field],
-    /// The schema of the body.
+    /// The schema of the body; `Bytes` stands for a body that is not JSON.
     body: Option<&'static str>,
     status: u16,
+    /// Whether the status is 201 instead if the object is new.
+    may_create: bool,
     content: Content,
 }
 
@@ -39,7 +42,16 @@ enum Content {
 
 impl ApiOperation {
     const fn new(method: &'static str, path: &'static str, summary: &'static str) -> Self {
-        Self { method, path, summary, query: &[], body: None, status: 200, content: Content::Nothing }
+        Self {
+            method,
+            path,
+            summary,
+            query: &[],
+            body: None,
+            status: 200,
+            may_create: false,
+            content: Content::Nothing,
+        }
     }
 
     /// Sets the query parameters.
@@ -67,6 +79,10 @@ impl ApiOperation {
         Self { status, ..self }
     }
 
+    const fn may_create(self) -> Self {
+        Self { may_create: true, ..self }
+    }
+
     fn json(&self) -> Value {
         let path = self.path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
         let path = path.map(|name| {
@@ -87,17 +103,23 @@ impl ApiOperation {
         let mut operation = json!({
             "summary": self.summary,
             "parameters": path.chain(query).collect::<Vec<_>>(),
-            "responses": {self.status.to_string(): self.response(), "default": {"$ref": "#/components/responses/Error"}},
+            "responses": {self.status.to_string(): self.response(self.status), "default": {"$ref": "#/components/responses/Error"}},
         });
+        if self.may_create {
+            operation["responses"]["201"] = self.response(201);
+        }
         if let Some(schema) = self.body {
-            let content = json!({"application/json": {"schema": schema_named(schema)}});
+            let content = match schema {
+                "Bytes" => json!({"application/octet-stream": {}}),
+                _ => json!({"application/json": {"schema": schema_named(schema)}}),
+            };
             operation["requestBody"] = json!({"required": true, "content": content});
         }
         operation
     }
 
-    fn response(&self) -> Value {
-        let reason = StatusCode::from_u16(self.status).ok().and_then(|status| status.canonical_reason());
+    fn response(&self, status: u16) -> Value {
+        let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
         let mut response = json!({"description": reason.unwrap_or_default()});
         match self.content {
             Content::Nothing => {}
@@ -133,6 +155,8 @@ pub(super) fn document() -> Value {
         path[&method] = operation.json();
         path[&method]["tags"] = json!([group]);
     }
+    let mut schemas = schemas::all();
+    changes::add_to(&mut schemas);
     let tags =
         operations::GROUPS.iter().map(|(name, meaning, _)| json!({"name": name, "description": meaning}));
     json!({
@@ -147,7 +171,7 @@ pub(super) fn document() -> Value {
         "tags": tags.collect::<Vec<_>>(),
         "paths": paths,
         "components": {
-            "schemas": schemas::all(),
+            "schemas": schemas,
             "responses": {"Error": {
                 "description": "The request was refused or failed, and the message says why. With `Retry-After` nothing was \
                                 changed, and the same request may be sent again.",

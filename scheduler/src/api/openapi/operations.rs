@@ -118,20 +118,21 @@ const APPS: &[ApiOperation] = &[
         .with_status(201),
     put("/v2/apps", "Creates or changes several apps with one deployment.")
         .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES])
-        .takes("App[]")
+        .takes("NamedAppUpdate[]")
         .returns("DeploymentResult"),
     patch("/v2/apps", "Changes several apps, which must exist, with one deployment.")
         .query(&[FORCE, STRICT])
-        .takes("App[]")
+        .takes("NamedAppUpdate[]")
         .returns("DeploymentResult"),
     get("/v2/apps/{appId}", "Shows an app.").query(&[EMBED_APP, EXTENSIONS, STALE]).returns("OneApp"),
     put("/v2/apps/{appId}", "Changes an app or creates it. With only a `version` it goes back to that one.")
         .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES_OF_APP])
-        .takes("App")
+        .takes("AppUpdate")
+        .may_create()
         .returns("DeploymentResult"),
     patch("/v2/apps/{appId}", "Changes an app, which must exist.")
         .query(&[FORCE, STRICT, OF_STABLE])
-        .takes("App")
+        .takes("AppUpdate")
         .returns("DeploymentResult"),
     delete("/v2/apps/{appId}", "Removes an app and ends its tasks.")
         .query(&[Field("force", Flag, "With `false` the app is kept while a deployment changes it.")])
@@ -152,7 +153,7 @@ const APPS: &[ApiOperation] = &[
         .returns("App"),
     post("/v1/plan", "Says what `PUT /v2/apps` would do with the same body, and changes nothing.")
         .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES])
-        .takes("App[]")
+        .takes("AppUpdates")
         .returns("ChangePlan"),
 ];
 
@@ -292,6 +293,19 @@ const GROUP: &[ApiOperation] = &[
     ])
     .takes("AppOrGroup[]")
     .returns("DeploymentResult"),
+    post(
+        "/v1/plan/apply",
+        "Lists up to 20 definitions that would be rejected, and changes nothing. The apps and groups for `PUT /v1/apply` \
+         come first, then jobs in the order in which they would be saved.",
+    )
+    .query(&[
+        Field("name", Text, "As for `PUT /v1/apply`."),
+        Field("prune", Flag, "As for `PUT /v1/apply`."),
+        STRICT,
+        KEEP_INSTANCES,
+    ])
+    .takes("Definition[]")
+    .returns("Rejections"),
 ];
 
 const JOBS: &[ApiOperation] = &[
@@ -478,7 +492,7 @@ const RIGHTS: &[ApiOperation] = &[
          list adds to the one that applies in the group.",
     )
     .query(&[Field("strict", Flag, "Begins with the policy of a new cluster.")])
-    .takes("Policy")
+    .takes("PolicyUpdate")
     .with_status(204),
     delete(
         "/v1/policies/{group}",
@@ -488,7 +502,9 @@ const RIGHTS: &[ApiOperation] = &[
     get("/v1/secrets", "Lists the names of secrets. Their values are never shown.")
         .query(&[STALE])
         .returns("SecretList"),
-    put("/v1/secrets/{secretName}", "Saves a secret. The body is its value, as it is.").with_status(204),
+    put("/v1/secrets/{secretName}", "Saves a secret. The body is its value, as it is.")
+        .takes("Bytes")
+        .with_status(204),
     delete("/v1/secrets/{secretName}", "Removes a secret.").with_status(204),
     get("/v1/audit", "Shows who has changed what, and which requests were refused.")
         .query(&[

@@ -114,6 +114,17 @@ fn is_of_type(value: &Value, name: &str) -> bool {
 fn compare(document: &Value, schema: &Value, value: &Value, path: &str, found: &mut Vec<String>) {
     let parts = parts(document, schema);
     for part in &parts {
+        let required = part["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let missing = required.filter(|name| value.is_object() && value.get(name).is_none());
+        found.extend(missing.map(|name| format!("{path}.{name} is missing")));
+        let fits = |form: &Value| {
+            let mut differences = Vec::new();
+            compare(document, form, value, path, &mut differences);
+            differences.is_empty()
+        };
+        if part["anyOf"].as_array().is_some_and(|forms| !forms.iter().any(fits)) {
+            found.push(format!("{path} is {value}"));
+        }
         let types: Vec<&str> = match &part["type"] {
             Value::Array(types) => types.iter().filter_map(Value::as_str).collect(),
             one => one.as_str().into_iter().collect(),
@@ -165,6 +176,39 @@ async fn busy_master() -> TestMaster {
 }
 
 #[tokio::test]
+async fn the_schema_of_a_change_accepts_what_the_master_accepts() {
+    let (leader, document) = (TestMaster::new(0).await, document());
+    let described = described(&document);
+    let nulls = json!({"cmd": null, "instances": 0, "killSelection": null, "fetch": [{"uri": "/a", "extract": null}]});
+    for (method, path, body, is_accepted) in [
+        ("PUT", "/v2/apps/a", json!({"cmd": "true", "instances": 0}), true),
+        ("PUT", "/v2/apps/a?force=true", nulls, true),
+        ("PATCH", "/v2/apps/a?force=true", json!({"mem": 64}), true),
+        ("PATCH", "/v2/apps/a?force=true", json!({"mem": "64M"}), false),
+        ("PATCH", "/v2/apps?force=true", json!([{"id": "/a", "mem": 32}]), true),
+        ("PUT", "/v2/apps?force=true", json!([{"mem": 32}]), false),
+        ("POST", "/v1/plan?force=true", json!({"id": "/a", "mem": 16}), true),
+        ("POST", "/v2/apps", json!({"cmd": "true"}), false),
+        ("PATCH", "/v1/policies/shop", json!({"maxCpus": null, "images": {"add": ["a"]}, "fetch": []}), true),
+        ("PATCH", "/v1/policies/shop", json!({"maxCpus": "1"}), false),
+    ] {
+        let response = leader.call(method, path, body.to_string()).await;
+        assert_eq!(response.status.is_success(), is_accepted, "{method} {path}: {}", response.text);
+        let (.., operation) =
+            described.iter().find(|(its, route, _)| its == method && *route == route_of(path)).unwrap();
+        let mut found = Vec::new();
+        compare(
+            &document,
+            &operation["requestBody"]["content"]["application/json"]["schema"],
+            &body,
+            "",
+            &mut found,
+        );
+        assert_eq!(found.is_empty(), is_accepted, "{method} {path} {body}: {found:?}");
+    }
+}
+
+#[tokio::test]
 async fn responses_have_the_fields_that_are_described() {
     let (leader, document) = (busy_master().await, document());
     let described = described(&document);
@@ -204,6 +248,8 @@ async fn responses_have_the_fields_that_are_described() {
         ("GET", "/logging".to_owned(), Value::Null),
         ("GET", "/v2/plugins".to_owned(), Value::Null),
         ("POST", "/v1/plan".to_owned(), json!([app])),
+        ("POST", "/v1/plan/apply?name=test".to_owned(), json!([{"id": "/a", "cpus": -1}])),
+        ("PUT", "/v2/apps/created".to_owned(), json!({"cmd": "true"})),
         ("POST", "/v1/plan/job".to_owned(), job),
         ("PUT", "/v2/apps/shop/web?force=true".to_owned(), json!({"instances": 1})),
         ("POST", "/v2/apps?extensions=true".to_owned(), json!({"id": "/more", "cmd": "true"})),

@@ -228,3 +228,52 @@ async fn a_plan_that_would_take_much_memory_is_refused() {
     let refused = master.post("/v1/plan", change(count)).await.expect(422);
     assert!(refused["message"].as_str().unwrap().contains("more than 32 MiB"), "{refused}");
 }
+
+#[tokio::test]
+async fn the_plan_of_a_set_finds_each_rejected_definition_and_changes_nothing() {
+    let master = TestMaster::new(0).await;
+    let policy = json!({"allowPrivileged": false, "maxCpus": 3});
+    assert!(master.call("PATCH", "/v1/policies/shop", policy.to_string()).await.status.is_success());
+    let privileged = json!({"image": "x", "privileged": true});
+    let job =
+        |id: &str, cpus: u32| json!({"id": id, "run": {"cmd": "date", "cpus": cpus, "mem": 32, "disk": 0}});
+    let (mut forbidden, mut dependent) = (job("shop.root", 1), job("second", 1));
+    forbidden["run"]["docker"] = privileged.clone();
+    dependent["dependencies"] = json!([{"id": "first"}]);
+    let set = json!([
+        {"id": "/shop/web", "cmd": "serve", "cpus": 2},
+        {"id": "/shop/bad", "cmd": "serve", "instances": -1},
+        {"id": "/shop/in", "apps": [{"id": "root", "container": {"docker": privileged}}]},
+        forbidden,
+        // Within the limit on its own, and not beside the app.
+        job("shop.large", 2),
+        job("first", 1),
+        dependent,
+    ]);
+    let found = master.post("/v1/plan/apply?name=a", set).await.expect(200);
+    let expected =
+        [(1, "/shop/bad/instances: "), (2, "/shop/in/root/container/"), (3, "privileged"), (4, "would have")];
+    assert_eq!(found["rejections"].as_array().unwrap().len(), expected.len(), "{found}");
+    for (rejection, (index, error)) in found["rejections"].as_array().unwrap().iter().zip(expected) {
+        assert!(
+            rejection["index"] == index && rejection["errors"][0].as_str().unwrap().contains(error),
+            "{found}"
+        );
+    }
+    master.get("/v2/apps/shop/web").await.expect(404);
+    master.get("/v1/jobs/first").await.expect(404);
+    master.post("/v1/plan/job", forbidden).await.expect(422);
+    master.post("/v1/plan/job", dependent).await.expect(200);
+}
+
+#[tokio::test]
+async fn the_editor_reads_yaml_and_the_rest_api_does_not() {
+    let (master, text) = (TestMaster::new(0).await, "id: /a\nmem: 1G\n");
+    let read = master.post("/ui/definition", json!({"text": text})).await.expect(200);
+    assert_eq!(read, json!({"definition": r#"{"id":"/a","mem":1024}"#, "warnings": []}));
+    let wrong = master.post("/ui/definition", json!({"text": "id: /a\nmem: lots\n"})).await.expect(422);
+    assert_eq!(wrong["line"], 2);
+    for body in [text, r#"{"id": "/a", "cmd": "true",}"#] {
+        master.call("POST", "/v2/apps", body).await.expect(400);
+    }
+}

@@ -1,0 +1,73 @@
+//! The schemas of requests that change a part of an object, derived from the schema of the whole, and of what a plan rejects.
+
+use serde_json::{Map, Value, json};
+use spec::field::FieldKind::{Integer, Text};
+use spec::field::{self, Field, reference};
+
+/// Adds them to the other schemas.
+pub(super) fn add_to(schemas: &mut Map<String, Value>) {
+    let mut update = schemas["App"].clone();
+    make_optional(&mut update);
+    update["properties"]["id"]["description"] = "Ignored if the address has the id.".into();
+    update["required"] = json!([]);
+    // What an update leaves out keeps its value. Objects inside it are replaced, so their defaults do apply.
+    for field in fields_of(&mut update).filter_map(Value::as_object_mut) {
+        field.shift_remove("default");
+    }
+    update["description"] =
+        "Any fields of an `App`. A field that is left out or `null` keeps its value, or gets its default \
+                             if the app is new or `partialUpdate` is `false`."
+            .into();
+
+    let mut policy = schemas["Policy"].clone();
+    for field in fields_of(&mut policy) {
+        let mut forms = vec![field.clone(), json!({"type": "null"})];
+        if field["type"] == "array" {
+            forms.push(json!({"type": "object", "properties": {"add": field}, "required": ["add"]}));
+        }
+        *field = json!({"anyOf": forms});
+    }
+    policy["description"] =
+        "Any fields of a `Policy`. `null` removes one, and `{\"add\": [...]}` extends a list.".into();
+
+    let one = reference("NamedAppUpdate");
+    let added = json!({
+        "AppUpdate": update,
+        "NamedAppUpdate": {
+            "description": "An `AppUpdate` with an `id`.",
+            "allOf": [reference("AppUpdate"), {"required": ["id"], "properties": {"id": {"type": "string"}}}],
+        },
+        "AppUpdates": {"description": "A `NamedAppUpdate`, or a list of them.", "anyOf": [one, {"type": "array", "items": one}]},
+        "Definition": {"description": "An `AppOrGroup` or a `Job`.", "anyOf": [reference("AppOrGroup"), reference("Job")]},
+        "PolicyUpdate": policy,
+        "Rejections": field::json_schema(&[
+            Field("rejections[].index", Integer, "The position of the definition; absent if several are rejected together."),
+            Field("rejections[].errors[]", Text, "The reasons."),
+        ]),
+    });
+    schemas.extend(added.as_object().cloned().unwrap_or_default());
+}
+
+fn fields_of(schema: &mut Value) -> impl Iterator<Item = &mut Value> {
+    schema
+        .get_mut("properties")
+        .and_then(Value::as_object_mut)
+        .into_iter()
+        .flat_map(|fields| fields.values_mut())
+}
+
+/// Lets each field be null, which the parser of apps takes for an absent field.
+fn make_optional(schema: &mut Value) {
+    for field in fields_of(schema) {
+        make_optional(field);
+        let mut types = field["type"].as_array().cloned().unwrap_or_else(|| vec![field["type"].clone()]);
+        types.push("null".into());
+        field["type"] = types.into();
+        if let Some(choices) = field.get_mut("enum").and_then(Value::as_array_mut) {
+            choices.push(Value::Null);
+        }
+    }
+    if let Some(items) = schema.get_mut("items") {
+        make_optional(items);
+    }
+}
