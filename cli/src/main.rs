@@ -21,6 +21,7 @@ mod reference;
 mod settings;
 mod shell;
 mod terminal;
+mod text_file;
 
 use std::process::ExitCode;
 

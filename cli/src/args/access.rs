@@ -173,10 +173,10 @@ pub struct PolicyArgs {
     #[arg(long, value_parser = maximum, value_name = "N")]
     pub max_cpus: Option<Value>,
     /// Maximum memory of these instances, in MiB.
-    #[arg(long, value_parser = maximum, value_name = "MIB")]
+    #[arg(long, value_parser = maximum_size, value_name = "MIB")]
     pub max_mem: Option<Value>,
     /// Maximum disk space of these instances, in MiB.
-    #[arg(long, value_parser = maximum, value_name = "MIB")]
+    #[arg(long, value_parser = maximum_size, value_name = "MIB")]
     pub max_disk: Option<Value>,
     /// Maximum GPUs of these instances.
     #[arg(long, value_parser = maximum, value_name = "N")]
@@ -219,11 +219,12 @@ pub struct AuditArgs {
 }
 
 fn yes_or_no(text: &str) -> Result<Value, String> {
-    match text {
-        "yes" => Ok(true.into()),
-        "no" => Ok(false.into()),
-        _ => Err("use yes or no".to_owned()),
-    }
+    spec::reader::parse_flag(text).map(Value::from).ok_or_else(|| "use yes or no".to_owned())
+}
+
+/// Parses a limit in MiB, or with a unit.
+fn maximum_size(text: &str) -> Result<Value, String> {
+    maximum(&spec::reader::parse_mebibytes(text).map_or_else(|| text.to_owned(), |size| size.to_string()))
 }
 
 /// Parses a limit; `none` is null.

@@ -261,11 +261,11 @@ pub struct AgentArgs {
     /// CPU cores for tasks; all cores of the machine by default.
     #[arg(long)]
     pub cpus: Option<f64>,
-    /// Memory for tasks in MiB; all memory of the machine by default.
-    #[arg(long, value_name = "MiB")]
+    /// Memory for tasks, in MiB or with a unit such as 8G; all memory of the machine by default.
+    #[arg(long, value_parser = mebibytes::<u64>, value_name = "MiB")]
     pub mem: Option<u64>,
-    /// Disk for tasks in MiB; the size of the disk with the data directory by default.
-    #[arg(long, value_name = "MiB")]
+    /// Disk for tasks, in MiB or with a unit; the size of the disk with the data directory by default.
+    #[arg(long, value_parser = mebibytes::<u64>, value_name = "MiB")]
     pub disk: Option<u64>,
     /// NVIDIA GPUs for tasks; all GPUs of the machine by default. Of the agents on one machine, only one can have
     /// them: start the others with 0.
@@ -319,6 +319,14 @@ pub struct AgentArgs {
 fn host_and_port(text: &str) -> Result<String, String> {
     let parts = text.rsplit_once(':').filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     parts.map(|_| text.to_owned()).ok_or_else(|| "write HOST:PORT, such as 10.0.0.1:5050".to_owned())
+}
+
+/// Parses a size in MiB, or with a unit.
+pub(super) fn mebibytes<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+    let size =
+        spec::reader::parse_mebibytes(text).filter(|size| (0.0..1e15).contains(size) && size.fract() == 0.0);
+    let size = size.and_then(|size| T::try_from(size as u64).ok());
+    size.ok_or_else(|| "write a whole number of MiB, or a size with a unit such as 2G".to_owned())
 }
 
 /// Parses a share, 0 to 1.

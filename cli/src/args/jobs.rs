@@ -3,13 +3,14 @@
 use clap::Args;
 
 use super::ListArgs;
+use super::daemon::mebibytes;
 
 #[derive(Debug, Args)]
 pub struct JobsArgs {
     /// Start a run of this job and return.
     #[arg(long, value_name = "JOB", conflicts_with_all = ["save", "remove"])]
     pub start: Option<String>,
-    /// Create the job of this JSON file, or change it and its schedules, without a run; - reads standard input.
+    /// Create the job of this JSON or YAML file, or change it and its schedules, without a run; - reads standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "remove")]
     pub save: Option<String>,
     /// With --save: ignore fields that do not exist, with a warning, also those that resemble a known one.
@@ -28,7 +29,7 @@ pub struct JobsArgs {
 
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// JSON file with a job; - reads standard input. The job is created. A job that exists is changed, and keeps its schedule.
+    /// JSON or YAML file with a job; - reads standard input. The job is created. A job that exists is changed, and keeps its schedule.
     #[arg(required_unless_present = "command", conflicts_with = "command")]
     pub file: Option<String>,
     /// Ignore fields of the file that do not exist, with a warning, also those that resemble a known one.
@@ -37,11 +38,11 @@ pub struct RunArgs {
     /// CPUs that the command needs.
     #[arg(long, default_value_t = RunArgs::CPUS_DEFAULT, conflicts_with = "file")]
     pub cpus: f64,
-    /// Memory that the command needs, in MiB.
-    #[arg(long, default_value_t = RunArgs::MEM_DEFAULT, conflicts_with = "file", value_name = "MIB")]
+    /// Memory that the command needs, in MiB or with a unit such as 2G.
+    #[arg(long, default_value_t = RunArgs::MEM_DEFAULT, conflicts_with = "file", value_parser = mebibytes::<u32>, value_name = "MIB")]
     pub mem: u32,
     /// Disk space for the files of the command, in MiB; 0 is no limit.
-    #[arg(long, default_value_t = 0, conflicts_with = "file", value_name = "MIB")]
+    #[arg(long, default_value_t = 0, conflicts_with = "file", value_parser = mebibytes::<u32>, value_name = "MIB")]
     pub disk: u32,
     /// Image to run the command in. Without an image the command runs as a process.
     #[arg(long, conflicts_with = "file")]

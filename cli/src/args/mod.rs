@@ -124,7 +124,7 @@ A master that lost its data directory joins again under its old name and replace
         after_help = "Example:\n  clusterctl agent --masters 127.0.0.1:5050 --data-dir agent --ip 127.0.0.1"
     )]
     Agent(AgentArgs),
-    /// Create or change apps from a JSON document and wait until they run.
+    /// Create or change apps from a JSON or YAML file and wait until they run.
     #[command(
         after_help = "Example:\n  clusterctl deploy web.json --plan\n  clusterctl deploy web.json\n\nA small app, in single quotes, so that \
                       the shell keeps $PORT:\n  echo '{\"id\": \"/web\", \"cmd\": \"exec python3 -m http.server \
@@ -132,7 +132,7 @@ A master that lost its data directory joins again under its old name and replace
                       when the deployment fails or times out. Ctrl-C ends the wait (130), not the deployment."
     )]
     Deploy(DeployArgs),
-    /// Make the cluster what the JSON files of a folder say, and wait until it is.
+    /// Make the cluster what the JSON and YAML files of a folder say, and wait until it is.
     #[command(
         after_help = "Example:\n  clusterctl apply shop --plan\n  clusterctl apply shop --prune\n\nThe files hold \
                       apps, groups and arrays of them. What has no file stays as it is; with --prune, apps and groups \
@@ -468,7 +468,7 @@ pub struct WaitArgs {
 
 #[derive(Debug, Args)]
 pub struct DeployArgs {
-    /// JSON file with an app, a group or an array of apps; - reads standard input. A group becomes what the file
+    /// JSON or YAML file with an app, a group or an array of apps; - reads standard input. A group becomes what the file
     /// says: where it lists apps or groups, others are removed.
     pub file: String,
     #[command(flatten)]
@@ -477,7 +477,7 @@ pub struct DeployArgs {
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// Folder with JSON files; files in the folders below it count, too.
+    /// Folder with JSON or YAML files; files in the folders below it count, too. YAML of other programs is skipped.
     pub folder: PathBuf,
     /// Remove apps and groups that were applied under the same name before and have no file now.
     #[arg(long)]

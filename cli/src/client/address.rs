@@ -79,7 +79,11 @@ impl MasterAddress {
             "--master or CLUSTERCTL_MASTER is empty; write an address like http://10.0.0.1:8080"
         );
         let saved = login::saved_tokens()?;
-        let given = std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty());
+        let given = std::env::var(TOKEN_VARIABLE).ok();
+        // `$(cat FILE)` keeps the byte order mark and the carriage return of a file from Windows.
+        let given = given
+            .map(|token| token.trim_start_matches('\u{feff}').trim().to_owned())
+            .filter(|token| !token.is_empty());
         for address in &mut addresses {
             address.token = given.clone().or_else(|| saved.get(&address.name).cloned());
         }
@@ -169,7 +173,7 @@ fn trusted_masters(given: Option<&Path>) -> anyhow::Result<TrustedMasters> {
         .flatten()
         .find(|file| file.exists());
     let Some(file) = given.map(Path::to_owned).or(known) else { return Ok(TrustedMasters::default()) };
-    let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let text = crate::text_file::read(&file)?;
     // While the CA is replaced, `clusterctl ca show` prints two.
     let parts = text.split_inclusive("-----END CERTIFICATE-----");
     let roots: Vec<Vec<u8>> = parts.filter_map(|part| key_file::from_pem(CERTIFICATE, part)).collect();

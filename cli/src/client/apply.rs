@@ -1,7 +1,8 @@
-//! `clusterctl apply`: makes the cluster what the JSON files of a folder say, by one deployment.
+//! `clusterctl apply`: makes the cluster what the files of a folder say, by one deployment.
 //!
 //! The masters remember under a name which apps and groups came from the folder, so that `--prune` removes those whose
-//! files are gone, and nothing that others have made. Jobs are saved beside the deployment, and never removed.
+//! files are gone, and nothing that others have made. Jobs are saved after the deployment has begun, and never removed. So the
+//! masters check everything together first, and nothing is applied unless all of it can be.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
@@ -9,17 +10,19 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use reqwest::Method;
-use serde_json::{Value, json};
+use reqwest::{Method, StatusCode};
+use serde_json::Value;
 use spec::job::TEMPORARY_LABEL;
 
-use super::http::MasterClient;
+use super::definition::SourcedDefinition;
+use super::folder::FolderContent;
+use super::http::{ErrorResponse, MasterClient};
+use super::jobs;
 use super::listing::Listing;
 use super::plan::{self, PlannedChange};
-use super::table::text;
+use super::table::{paint, text};
 use super::wait::{AcceptedChange, wait_for_deployment};
-use super::{deploy, jobs, misspelt};
-use crate::args::{ApplyArgs, ChangeArgs, Output};
+use crate::args::{ApplyArgs, ChangeArgs, Output, RED};
 use crate::shell::quote;
 use crate::terminal;
 
@@ -32,39 +35,46 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     let folder = args.folder.canonicalize().with_context(|| format!("cannot open {shown}"))?;
     let quoted = quote(&shown);
     ensure!(folder.is_dir(), "{shown} is a file, not a folder. For one file: clusterctl deploy {quoted}");
-    let mut content = FolderContent::default();
-    read_folder(&folder, &mut content)?;
+    let FolderContent { files, definitions, jobs, mut errors } = FolderContent::read(&args.folder)?;
+    let all: Vec<&SourcedDefinition> = definitions.iter().chain(&jobs).collect();
+    if args.change.refuses_misspelt() {
+        errors
+            .extend(all.iter().filter_map(|one| one.refuse_misspelt().err()).map(|error| error.to_string()));
+    }
     // A folder can be empty by mistake, and `--prune` would remove everything.
     ensure!(
-        content.files > 0,
-        "{shown} has no JSON files. To remove what it has made, leave a file with [] in it, and use --prune"
+        files > 0 || !errors.is_empty(),
+        "{shown} has no JSON files, and no YAML with a definition. To remove what it has made, leave a .json file with [] in \
+         it, and use --prune"
     );
-    if args.change.refuses_misspelt() {
-        for (document, source) in content.documents.iter().zip(&content.sources) {
-            misspelt::refuse(document).with_context(|| source.clone())?;
-        }
-        for job in &content.jobs {
-            misspelt::refuse(job).with_context(|| format!("the job {}", text(&job["id"])))?;
-        }
-    }
     let ChangeArgs { wait, max_failures, plan: only_plan, wipe, strict, .. } = args.change;
     let name = args.name.unwrap_or_else(|| default_name(&folder));
-    let path = |prune: bool, force: bool| {
-        let query = form_urlencoded::Serializer::new(String::new())
+    let query = |prune: bool, force: bool| {
+        form_urlencoded::Serializer::new(String::new())
             .append_pair("name", &name)
             .append_pair("prune", &prune.to_string())
             .append_pair("force", &force.to_string())
             .append_pair("strict", &strict.to_string())
             .append_pair("keepInstances", "true")
-            .finish();
-        format!("/v1/apply?{query}")
+            .finish()
     };
-    let ids: Vec<String> = content.documents.iter().map(|document| text(&document["id"])).collect();
-    let (documents, sources, jobs) = (Value::Array(content.documents), content.sources, content.jobs);
-    let with_files = |error| name_files(error, &ids, &sources);
+    let path = |prune: bool, force: bool| format!("/v1/apply?{}", query(prune, force));
+    // A file that cannot be read is not gone.
+    let prunes = args.prune && errors.is_empty();
+    match rejections(master, &query(prunes, true), &all).await {
+        Ok(rejected) => errors.extend(rejected),
+        Err(error) if errors.is_empty() => return Err(error),
+        Err(_) => {}
+    }
+    if !errors.is_empty() {
+        errors.iter().for_each(|error| terminal::print_error(&format!("{}: {error}", paint(RED, "error"))));
+        terminal::print_error("nothing was changed");
+        return Ok(ExitCode::FAILURE);
+    }
+    let documents: Value = definitions.iter().map(|definition| definition.json.clone()).collect();
     let job_plans = plan_jobs(master, &jobs, strict).await?;
     let planned = jobs.iter().zip(&job_plans);
-    let changed_jobs: Vec<&Value> =
+    let changed_jobs: Vec<&SourcedDefinition> =
         planned.filter(|(_, plan)| !plan::is_unchanged(plan)).map(|(job, _)| job).collect();
     let job_plans = Value::Array(job_plans);
     if args.prune {
@@ -74,14 +84,12 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     }
     if only_plan {
         let path = path(args.prune, wait.force) + "&dryRun=true";
-        let plan = plan::preview(master, Method::PUT, path, &documents).await;
-        let mut plan = plan.map_err(with_files)?;
+        let mut plan = plan::preview(master, Method::PUT, path, &documents).await?;
         plan["jobs"] = job_plans;
         Listing::of(output, plan, plan::lines).print()?;
         return Ok(ExitCode::SUCCESS);
     }
-    let change = PlannedChange::ask(master, path(args.prune, wait.force), &documents).await;
-    let mut change = change.map_err(with_files)?;
+    let mut change = PlannedChange::ask(master, path(args.prune, wait.force), &documents).await?;
     change.plan["jobs"] = job_plans;
     let (changed, removed) = (change.changed_apps(), change.removed_apps());
     if output == Output::Table {
@@ -98,32 +106,63 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     }
     let answer = change.send().await?;
     for job in changed_jobs {
-        jobs::put_job(master, job, true).await?;
+        let saved = jobs::put_job(master, &job.json, true).await;
+        let partly = || {
+            format!("{}: this job and those after it are not saved; apply the folder again", job.beginning())
+        };
+        saved.with_context(partly)?;
     }
     let accepted = AcceptedChange::of_many(&answer, shown, changed, removed);
     wait_for_deployment(master, output, accepted, &wait, max_failures).await
 }
 
-/// Adds the files of the refused documents to the error. The masters put the id of a document before the path of a field:
-/// `/shop/web/cpus: ...`.
-fn name_files(error: anyhow::Error, ids: &[String], sources: &[String]) -> anyhow::Error {
-    let refusal = error.to_string();
-    let source = |part: &str| {
-        let is_inside = |id: &str| part.starts_with(&format!("/{}/", id.trim_matches('/')));
-        let documents = ids.iter().zip(sources).filter(|(id, _)| is_inside(id));
-        // The document of a group may have those of its apps beside it.
-        documents.max_by_key(|(id, _)| id.len()).map(|(_, source)| source.as_str())
+/// Returns all that the masters would reject, each error with its file.
+async fn rejections(
+    master: &MasterClient,
+    query: &str,
+    all: &[&SourcedDefinition],
+) -> anyhow::Result<Vec<String>> {
+    let documents: Value = all.iter().map(|definition| definition.json.clone()).collect();
+    let answer = match master.call(Method::POST, &format!("/v1/plan/apply?{query}"), Some(&documents)).await {
+        // Masters before 0.4 lack this check. Their plans still find most errors.
+        Err(error)
+            if error
+                .downcast_ref::<ErrorResponse>()
+                .is_some_and(|answer| answer.status == StatusCode::NOT_FOUND) =>
+        {
+            return Ok(Vec::new());
+        }
+        answer => answer?,
     };
-    let files: BTreeSet<&str> = refusal.split("; ").filter_map(source).collect();
-    if files.is_empty() { error } else { error.context(Vec::from_iter(files).join(", ")) }
+    let mut found = Vec::new();
+    for rejection in answer["rejections"].as_array().into_iter().flatten() {
+        let definition = rejection["index"].as_u64().and_then(|index| all.get(index as usize));
+        for error in rejection["errors"].as_array().into_iter().flatten().map(text) {
+            found.push(match definition {
+                Some(definition) => definition.place(&error),
+                None => {
+                    let places: Vec<String> =
+                        all.iter().filter_map(|one| one.mentioned_in(&error)).take(LEFT_NAMED_MAX).collect();
+                    let places =
+                        if places.is_empty() { "the files together".to_owned() } else { places.join(", ") };
+                    format!("{places}: {error}")
+                }
+            });
+        }
+    }
+    Ok(found)
 }
 
 /// Returns what saving each job would change.
-async fn plan_jobs(master: &MasterClient, jobs: &[Value], strict: bool) -> anyhow::Result<Vec<Value>> {
+async fn plan_jobs(
+    master: &MasterClient,
+    jobs: &[SourcedDefinition],
+    strict: bool,
+) -> anyhow::Result<Vec<Value>> {
     let (path, mut plans) = (format!("/v1/plan/job?strict={strict}"), Vec::new());
     for job in jobs {
-        let plan = master.call(Method::POST, &path, Some(job)).await;
-        plans.push(plan.with_context(|| format!("the job {}", text(&job["id"])))?);
+        let plan = master.call(Method::POST, &path, Some(&job.json)).await;
+        plans.push(plan.map_err(|error| job.locate(error))?);
     }
     Ok(plans)
 }
@@ -138,8 +177,8 @@ async fn name_without_file(master: &MasterClient, pruning_path: &str, documents:
 
 /// Names the jobs that have no file. The masters do not remember which jobs came from the folder, so these jobs may belong to
 /// other users, and all of them stay.
-async fn name_other_jobs(master: &MasterClient, jobs: &[Value]) {
-    let own: BTreeSet<String> = jobs.iter().map(|job| text(&job["id"])).collect();
+async fn name_other_jobs(master: &MasterClient, jobs: &[SourcedDefinition]) {
+    let own: BTreeSet<String> = jobs.iter().map(|job| text(&job.json["id"])).collect();
     // Without an answer none is named, as above.
     let saved = master.get("/v1/jobs").await.unwrap_or_default();
     let others = saved.as_array().into_iter().flatten();
@@ -163,53 +202,6 @@ fn default_name(folder: &Path) -> String {
     format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), folder.display())
 }
 
-/// What the JSON files of a folder contain.
-#[derive(Debug, Default)]
-struct FolderContent {
-    /// Number of files.
-    files: usize,
-    /// Apps and groups.
-    documents: Vec<Value>,
-    /// The file of each document.
-    sources: Vec<String>,
-    jobs: Vec<Value>,
-}
-
-/// Adds the documents of all JSON files in a folder and in the folders in it, in the order of their names. Files and
-/// folders whose names begin with a dot are left out.
-fn read_folder(folder: &Path, content: &mut FolderContent) -> anyhow::Result<()> {
-    let cannot_read = || format!("cannot read {}", folder.display());
-    let entries = std::fs::read_dir(folder).with_context(cannot_read)?;
-    let mut entries = entries.collect::<Result<Vec<_>, _>>().with_context(cannot_read)?;
-    entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
-    entries.sort_by_key(std::fs::DirEntry::file_name);
-    for entry in entries {
-        let path = entry.path();
-        if entry.file_type()?.is_dir() {
-            read_folder(&path, content)?;
-        } else if path.extension().is_some_and(|extension| extension == "json") {
-            let file = path.display().to_string();
-            let document = deploy::parse_json(&deploy::read(&file)?, &file)?;
-            content.files += 1;
-            if jobs::is_job(&document) {
-                content.jobs.push(jobs::complete_job(document, &file)?);
-            } else if document != json!([]) {
-                let documents = match deploy::check_kind(document, &file)? {
-                    Value::Array(list) => list,
-                    document => vec![document],
-                };
-                for document in documents {
-                    // The folder may have JSON files of other programs.
-                    deploy::id(&document).with_context(|| file.clone())?;
-                    content.documents.push(document);
-                    content.sources.push(file.clone());
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Asks a question if a person can answer it. Elsewhere the answer is yes.
 async fn confirm(question: &str) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
@@ -225,50 +217,4 @@ async fn confirm(question: &str) -> anyhow::Result<bool> {
     });
     let line = answer.await?.context("cannot read the answer")?;
     Ok(matches!(line.trim(), "y" | "Y" | "yes"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_documents_of_a_folder_are_read_in_order() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(dir.path().join("shop")).unwrap();
-        std::fs::create_dir_all(dir.path().join(".git")).unwrap();
-        for (file, text) in [
-            ("z.json", r#"{"id": "/z", "cmd": "x"}"#),
-            ("shop/a.json", r#"[{"id": "/shop/a", "cmd": "x"}, {"id": "/shop/b", "cmd": "x"}]"#),
-            ("shop/group.json", r#"{"id": "/shop", "dependencies": ["/z"]}"#),
-            (".git/hidden.json", "{}"),
-            (".z.json", "of an editor"),
-            ("none.json", "[]\n"),
-            ("report.json", r#"{"id": "report", "run": {"cmd": "date"}}"#),
-            ("README.md", "no JSON"),
-        ] {
-            std::fs::write(dir.path().join(file), text).unwrap();
-        }
-        let mut content = FolderContent::default();
-        read_folder(dir.path(), &mut content).unwrap();
-        let ids = |documents: &[Value]| documents.iter().map(|one| text(&one["id"])).collect::<Vec<_>>();
-        assert_eq!(ids(&content.documents), ["/shop/a", "/shop/b", "/shop", "/z"]);
-        assert_eq!((content.files, ids(&content.jobs)), (5, vec!["report".to_owned()]));
-        std::fs::write(dir.path().join("broken.json"), "{").unwrap();
-        let error = read_folder(dir.path(), &mut content).unwrap_err().to_string();
-        assert!(error.ends_with("broken.json is not JSON"), "{error}");
-        std::fs::write(dir.path().join("broken.json"), r#"{"name": "shop", "version": "1.0.0"}"#).unwrap();
-        let error = format!("{:#}", read_folder(dir.path(), &mut content).unwrap_err());
-        assert!(error.contains("broken.json: every app and group needs an `id`"), "{error}");
-    }
-
-    #[test]
-    fn a_refusal_names_the_files_of_the_refused_documents() {
-        let ids = ["/shop", "/shop/web", "db"].map(str::to_owned);
-        let files = ["group.json", "web.json", "db.json"].map(str::to_owned);
-        let named =
-            |refusal: &'static str| format!("{:#}", name_files(anyhow::Error::msg(refusal), &ids, &files));
-        let refusal = "/shop/web/cpus: is negative; /db/cmd: is no text";
-        assert_eq!(named(refusal), format!("db.json, web.json: {refusal}"));
-        assert_eq!(named("the app is locked"), "the app is locked");
-    }
 }

@@ -1,47 +1,52 @@
-//! `clusterctl deploy`: sends a JSON document to a master and follows the deployment that it started.
+//! `clusterctl deploy`: sends a definition to a master and follows the deployment that it started.
 
-use std::io::Read;
-use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use reqwest::Method;
 use serde_json::Value;
 use spec::app::group;
-use spec::document_hints::syntax_error;
-use spec::repeated_fields::repeated_fields;
-use spec::violation::Violation;
 
+use super::definition::SourcedDefinition;
 use super::http::{MasterClient, app_path};
+use super::jobs;
 use super::plan::{self, PlannedChange};
-use super::table::paint;
 use super::wait::{AcceptedChange, wait_for_deployment};
-use super::{jobs, misspelt};
-use crate::args::{ChangeArgs, DeployArgs, Output, YELLOW};
+use crate::args::{ChangeArgs, DeployArgs, Output};
 use crate::shell::quote;
 use crate::terminal;
+pub use crate::text_file::shown_name;
 
-/// Maximum size of a file. The document is sent without its spaces and line ends, which may be most of the file.
-const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Where people find how to write what they have for Docker Compose.
 const FROM_COMPOSE: &str =
     "the page /docs/from-compose of each master shows how the services of a compose.yaml become apps";
 
 /// Deploys a document and waits until its apps run.
 pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> anyhow::Result<ExitCode> {
-    let document = check_kind(parse_json(&read(&args.file)?, &args.file)?, &args.file)?;
+    let definition = SourcedDefinition::read(&args.file)?;
+    check_kind(&definition.json, &args.file)?;
     if args.change.refuses_misspelt() {
-        misspelt::refuse(&document)?;
+        definition.refuse_misspelt()?;
     }
-    if group::is_group(&document) {
-        return deploy_group(master, output, args.change, &document).await;
-    }
-    let ChangeArgs { wait, max_failures, plan: only_plan, strict, .. } = args.change;
+    let deployed = match group::is_group(&definition.json) {
+        true => deploy_group(master, output, args.change, &definition.json).await,
+        false => deploy_apps(master, output, args.change, &definition.json).await,
+    };
+    deployed.map_err(|error| definition.locate(error))
+}
+
+async fn deploy_apps(
+    master: &MasterClient,
+    output: Output,
+    args: ChangeArgs,
+    document: &Value,
+) -> anyhow::Result<ExitCode> {
+    let ChangeArgs { wait, max_failures, plan: only_plan, strict, .. } = args;
     // With `true`, masters of earlier versions would keep the number of an app also if its document names another one.
     let keeps_instances = document["instances"].is_null();
     let query =
         format!("force={}&partialUpdate=false&strict={strict}&keepInstances={keeps_instances}", wait.force);
-    let (mut path, apps) = match &document {
+    let (mut path, apps) = match document {
         Value::Array(list) => {
             let apps = list.iter().map(id).collect::<anyhow::Result<Vec<_>>>()?;
             (format!("/v2/apps?{query}"), apps)
@@ -53,12 +58,12 @@ pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> any
     };
     if only_plan {
         let path = format!("/v1/plan?{query}");
-        let exit = plan::show(master, output, Method::POST, path, &document).await?;
-        name_kept_instances(master, output, &document, only_plan).await;
+        let exit = plan::show(master, output, Method::POST, path, document).await?;
+        name_kept_instances(master, output, document, only_plan).await;
         return Ok(exit);
     }
-    let answer = master.change(Method::PUT, &mut path, Some(&document)).await?;
-    name_kept_instances(master, output, &document, only_plan).await;
+    let answer = master.change(Method::PUT, &mut path, Some(document)).await?;
+    name_kept_instances(master, output, document, only_plan).await;
     let change = AcceptedChange::update(&answer, apps.iter().map(String::as_str));
     wait_for_deployment(master, output, change, &wait, max_failures).await
 }
@@ -103,65 +108,23 @@ async fn deploy_group(
     wait_for_deployment(master, output, accepted, &wait, max_failures).await
 }
 
-/// Reads a document from a file, or from standard input if `file` is `-`.
-pub fn read(file: &str) -> anyhow::Result<String> {
-    let mut text = String::new();
-    if file == "-" {
-        std::io::stdin()
-            .lock()
-            .take(FILE_BYTES_MAX + 1)
-            .read_to_string(&mut text)
-            .context("cannot read standard input")?;
-    } else {
-        let open = std::fs::File::open(file).with_context(|| format!("cannot open {file}"))?;
-        open.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).with_context(|| {
-            match Path::new(file).is_dir() {
-                true => format!("{file} is a folder, which `clusterctl apply {}` takes", quote(file)),
-                false => format!("cannot read {file}"),
-            }
-        })?;
-    }
-    if text.len() as u64 > FILE_BYTES_MAX {
-        bail!("{} is larger than 16 MiB: send its apps in several files", shown_name(file));
-    }
-    Ok(text)
+/// Reads a definition from a file, or from standard input if `file` is `-`.
+pub fn read(file: &str) -> anyhow::Result<SourcedDefinition> {
+    SourcedDefinition::read(file)
 }
 
-/// Parses the text of a document of any kind. Warns of fields that it has twice.
-pub fn parse_json(text: &str, file: &str) -> anyhow::Result<Value> {
-    // Editors on Windows begin a file with a byte order mark.
-    let text = text.trim_start_matches('\u{feff}');
-    for Violation { path, message } in repeated_fields(text.as_bytes()) {
-        let warning = paint(YELLOW, "warning");
-        terminal::print_error(&format!("{warning}: {}: \"{path}\" {message}", shown_name(file)));
-    }
-    let is_compose = text.lines().any(|line| line.starts_with("services:"));
-    let is_yaml = is_compose || [".yaml", ".yml"].iter().any(|ending| file.ends_with(ending));
-    match serde_json::from_str(text) {
-        // The place of the first error in a text of another format helps no one.
-        Err(_) if is_yaml => {
-            bail!("{} is YAML, and apps are written in JSON: {FROM_COMPOSE}", shown_name(file))
-        }
-        document => {
-            let document = document.map_err(|error| anyhow::Error::msg(syntax_error(&error)));
-            document.with_context(|| format!("{} is not JSON", shown_name(file)))
-        }
-    }
-}
-
-/// Returns how messages name a file.
-pub fn shown_name(file: &str) -> &str {
-    if file == "-" { "standard input" } else { file }
+/// Returns the JSON of a definition.
+pub fn parse_json(definition: &SourcedDefinition, _file: &str) -> anyhow::Result<Value> {
+    Ok(definition.json.clone())
 }
 
 /// Refuses a document that is neither an app, nor a group, nor an array.
-pub fn check_kind(document: Value, file: &str) -> anyhow::Result<Value> {
+pub fn check_kind(document: &Value, file: &str) -> anyhow::Result<()> {
     let name = shown_name(file);
-    match &document {
+    match document {
         Value::Object(fields) if fields.contains_key("containers") => {
             bail!("{name} is a pod: pods are not supported yet. Write an app for each of its containers")
         }
-        // `docker compose config --format json` writes it.
         Value::Object(fields) if fields.get("services").is_some_and(Value::is_object) => {
             bail!("{name} is a file of Docker Compose: {FROM_COMPOSE}")
         }
@@ -179,8 +142,19 @@ pub fn check_kind(document: Value, file: &str) -> anyhow::Result<Value> {
                  `\"container\": {{\"docker\": {{\"image\": ...}}}}`, and a group has `apps`"
             )
         }
-        Value::Object(_) => Ok(document),
-        Value::Array(list) if !list.is_empty() => Ok(document),
+        Value::Object(fields) if fields.contains_key("apiVersion") && !fields.contains_key("id") => {
+            bail!("{name} is a Kubernetes manifest, not an app, a group or a job")
+        }
+        Value::Object(fields) if !fields.get("id").is_some_and(Value::is_string) => {
+            bail!("{name}: every app and group needs an `id`, a string such as \"/shop/web\"")
+        }
+        Value::Array(list) if list.iter().any(|part| jobs::is_job(part) || !part["apps"].is_null()) => {
+            bail!(
+                "{name} has jobs or groups among several definitions: `clusterctl apply` takes the folder that it is in"
+            )
+        }
+        Value::Object(_) => Ok(()),
+        Value::Array(list) if !list.is_empty() => Ok(()),
         _ => bail!("{name} holds neither an app nor an array of apps, nor a group"),
     }
 }
@@ -195,8 +169,9 @@ pub fn id(app: &Value) -> anyhow::Result<String> {
 mod tests {
     use super::*;
 
-    fn parse(text: &str, file: &str) -> anyhow::Result<Value> {
-        check_kind(parse_json(text, file)?, file)
+    fn parse(text: &str, file: &str) -> anyhow::Result<()> {
+        let source = spec::reader::parse(&spec::reader::decode(text.as_bytes())?, file)?;
+        check_kind(&SourcedDefinition::new(source, file)?.json, file)
     }
 
     #[test]
@@ -220,12 +195,11 @@ mod tests {
         assert!(job.contains("clusterctl jobs --save f"), "{job}");
         for (text, file) in [
             ("services: {}", "-"),
-            ("version: 3\n", "compose.yaml"),
+            ("version: 3\nservices:\n  web: {}\n", "compose.yaml"),
             (r#"{"name": "shop", "services": {"web": {"image": "nginx"}}}"#, "-"),
         ] {
             let compose = format!("{:#}", parse(text, file).unwrap_err());
             assert!(compose.ends_with(FROM_COMPOSE), "{compose}");
         }
-        assert_eq!(parse("{", "-").unwrap_err().to_string(), "standard input is not JSON");
     }
 }

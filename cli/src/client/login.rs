@@ -19,11 +19,11 @@ const TOKENS: &str = "tokens.json";
 /// Returns the saved tokens by the addresses of their masters, as users write them.
 pub fn saved_tokens() -> anyhow::Result<BTreeMap<String, String>> {
     let Some(file) = settings_file(TOKENS) else { return Ok(BTreeMap::new()) };
-    match std::fs::read_to_string(&file) {
+    match std::fs::read(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
         text => text
             .map_err(anyhow::Error::from)
-            .and_then(|text| Ok(serde_json::from_str(&text)?))
+            .and_then(|bytes| Ok(serde_json::from_str(&spec::reader::decode(&bytes)?)?))
             .with_context(|| format!("cannot read the access tokens in {}", file.display())),
     }
 }
@@ -41,7 +41,7 @@ pub async fn run(master: &MasterClient, args: &LoginArgs) -> anyhow::Result<()> 
         return save(&saved);
     }
     let given = terminal::read_hidden("access token: ").context("cannot read the access token")?;
-    let token: AccessToken = String::from_utf8_lossy(&given).parse()?;
+    let token: AccessToken = spec::reader::decode(&given)?.parse()?;
     master.set_token(&token.to_string());
     let caller = master.get("/v1/whoami").await?;
     // The token is good for all masters of the cluster.

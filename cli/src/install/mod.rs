@@ -120,9 +120,8 @@ fn check_master(options: &MasterArgs) -> anyhow::Result<()> {
 
 /// Returns the command that starts the master which is installed below `root`, if `dir` is its data directory.
 pub fn start_command(root: &Path, dir: &Path) -> Option<String> {
-    let settings = fs::read_to_string(root.join(SETTINGS).join("master.conf")).ok()?;
-    let mut options = settings.lines().filter_map(|line| line.split_once('='));
-    let is_own = options.any(|(name, value)| name.trim() == "data-dir" && Path::new(value.trim()) == dir);
+    let text = crate::text_file::read(root.join(SETTINGS).join("master.conf")).ok()?;
+    let is_own = Path::new(&settings::data_dir_in(&text)?) == dir;
     // It may be disabled, so that no old master starts.
     is_own.then(|| "systemctl enable --now gantry-master".to_owned())
 }

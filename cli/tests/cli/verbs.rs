@@ -284,6 +284,42 @@ fn a_folder_is_applied_and_pruned() {
 }
 
 #[test]
+fn a_folder_with_a_rejected_job_changes_nothing_and_each_error_names_its_line() {
+    let cluster = CliCluster::new();
+    let folder = cluster.dir.path().join("folder");
+    std::fs::create_dir(&folder).unwrap();
+    let write = |file: &str, text: &str| std::fs::write(folder.join(file), text).unwrap();
+    let apply = |more: &[&str]| cluster.run(&[&["apply", folder.to_str().unwrap()], more].concat(), "");
+    cluster.run(&["policy", "set", "/t", "--privileged", "no"], "").expect_exit(0, &[], &[]);
+    let app = "id: /t/web\ncmd: exec sleep 1000\ncpus: 10m\nmem: 32M\nlabels: {HAPROXY_GROUP: external}\n";
+    let job = "id: t.backup\nrun:\n  docker:\n    image: box\n    privileged: yes\n";
+    write("compose.yaml", "services:\n  web:\n    image: nginx\n");
+    write("web.yaml", app);
+    write("job.yaml", job);
+    for more in [&["--plan"][..], &[]] {
+        apply(more).expect_exit(1, &[], &["job.yaml: line 5: the job t.backup", "nothing was changed"]);
+    }
+    let wrong = "{\n  // Two.\n  \"id\": \"/t/db\", \"cmd\": \"serve\",\n  \"instances\": -2,\n}";
+    write("db.json", wrong);
+    write("copy.yml", app);
+    let errors = ["db.json: line 4: /t/db/instances", "copy.yml: line 1, ", "job.yaml: line 5"];
+    apply(&["--plan"]).expect_exit(1, &[], &errors);
+    deploy(&cluster, &[], wrong).expect_exit(1, &[], &["standard input: line 4: /instances"]);
+    cluster.run(&["apps"], "").expect_exit(0, &["no apps"], &[]);
+
+    write("db.json", "[]");
+    write("copy.yml", "id: t.after\ndependencies: [{id: t.backup}]\nrun: {cmd: date}\n");
+    write("job.yaml", &job.replace("yes", "no"));
+    apply(&["--detach"]).expect_exit(
+        0,
+        &["/t/web is new"],
+        &["note: skipped ", "compose.yaml", "HAPROXY_GROUP"],
+    );
+    cluster.run(&["jobs"], "").expect_exit(0, &["t.after", "t.backup"], &[]);
+    assert_eq!(cluster.run(&["show", "/t/web"], "").json()["mem"].as_f64(), Some(32.0));
+}
+
+#[test]
 fn data_is_deleted_only_on_request() {
     let cluster = CliCluster::new();
     let volumes = json!([{"containerPath": "data", "mode": "RW", "persistent": {"size": 1}}]);

@@ -1,0 +1,242 @@
+//! Reads the definitions in a folder for `clusterctl apply`.
+//!
+//! A `.json` file has to hold definitions. Files of the other syntaxes often belong to other programs, such as a
+//! `compose.yaml`, and are skipped with a note. In doubt a file counts as a definition: skipping a broken one would let
+//! `--prune` remove its app.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, anyhow, bail};
+use spec::reader::{self, SourceNode};
+
+use super::definition::SourcedDefinition;
+use super::table::text;
+use super::{deploy, jobs};
+use crate::{terminal, text_file};
+
+/// Top-level keys of Compose and Kubernetes.
+const FOREIGN_KEYS: [&str; 2] = ["services", "apiVersion"];
+/// Keys that make a definition of a map with an `id`.
+const KEYS_BESIDE_ID: [&str; 11] = [
+    "args",
+    "container",
+    "cpus",
+    "mem",
+    "instances",
+    "run",
+    "schedules",
+    "apps",
+    "groups",
+    "dependencies",
+    "enforceRole",
+];
+
+/// What the files of a folder contain.
+#[derive(Debug, Default)]
+pub struct FolderContent {
+    /// Number of files that were not skipped.
+    pub files: usize,
+    /// Apps and groups.
+    pub definitions: Vec<SourcedDefinition>,
+    /// Jobs, each after those that it depends on.
+    pub jobs: Vec<SourcedDefinition>,
+    /// What is wrong with the files that cannot be read.
+    pub errors: Vec<String>,
+}
+
+impl FolderContent {
+    /// Reads a folder and the folders in it, in the order of their names. Names that begin with a dot are left out.
+    pub fn read(folder: &Path) -> anyhow::Result<Self> {
+        let mut content = Self::default();
+        content.add_folder(folder)?;
+        content.sort_jobs();
+        Ok(content)
+    }
+
+    fn add_folder(&mut self, folder: &Path) -> anyhow::Result<()> {
+        let cannot_read = || format!("cannot read {}", folder.display());
+        let entries = std::fs::read_dir(folder).with_context(cannot_read)?;
+        let mut entries = entries.collect::<Result<Vec<_>, _>>().with_context(cannot_read)?;
+        entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+        entries.sort_by_key(std::fs::DirEntry::file_name);
+        for entry in entries {
+            let path = entry.path();
+            if entry.file_type()?.is_dir() {
+                self.add_folder(&path)?;
+                continue;
+            }
+            let (file, extension) = (path.display().to_string(), path.extension().unwrap_or_default());
+            let added = if extension == "json" {
+                SourcedDefinition::read(&file).and_then(|definition| self.add(&definition))
+            } else if ["yaml", "yml", "json", "jsonc", "json5"]
+                .iter()
+                .any(|known| extension.eq_ignore_ascii_case(known))
+            {
+                self.add_or_skip(&file)
+            } else {
+                continue;
+            };
+            self.errors.extend(added.err().map(|error| format!("{error:#}")));
+        }
+        Ok(())
+    }
+
+    fn add_or_skip(&mut self, file: &str) -> anyhow::Result<()> {
+        let (parsed, text) = match text_file::read(file) {
+            Ok(text) => (reader::parse(&text, file), text),
+            // Other programs may use another encoding.
+            Err(error) => {
+                (Err(error.downcast()?), String::from_utf8_lossy(&std::fs::read(file)?).into_owned())
+            }
+        };
+        match parsed {
+            Ok(source) if source.parts().iter().any(is_definition) => {
+                self.add(&SourcedDefinition::new(source, file)?)
+            }
+            Err(error) if resembles_definition(&text) => Err(anyhow!("{file}: {error}")),
+            other => {
+                let reason = other.err().map(|error| format!(" ({error})")).unwrap_or_default();
+                terminal::print_error(&format!(
+                    "note: skipped {file}, which is not an app, a group or a job{reason}"
+                ));
+                Ok(())
+            }
+        }
+    }
+
+    fn add(&mut self, file: &SourcedDefinition) -> anyhow::Result<()> {
+        self.files += 1;
+        // In a list, an id alone is an empty group.
+        if !file.json.is_array() && !jobs::is_job(&file.json) {
+            deploy::check_kind(&file.json, &file.file)?;
+        }
+        for mut part in file.parts() {
+            if !part.json["id"].is_string() {
+                bail!(
+                    "{}: every app, group and job needs an `id`, a string such as \"web\"",
+                    part.beginning()
+                );
+            }
+            if jobs::is_job(&part.json) {
+                part.json = jobs::complete_job(part.json, &part.file)?;
+                self.jobs.push(part);
+            } else {
+                self.definitions.push(part);
+            }
+        }
+        Ok(())
+    }
+
+    /// The masters reject a job whose dependencies do not exist yet. Jobs in a cycle come last, and are rejected for that.
+    fn sort_jobs(&mut self) {
+        let mut waiting: BTreeMap<String, SourcedDefinition> = BTreeMap::new();
+        for job in std::mem::take(&mut self.jobs) {
+            let (id, place) = (text(&job.json["id"]), job.beginning());
+            if let Some(other) = waiting.insert(id.clone(), job) {
+                self.errors.push(format!("{place}: the job {id} is also defined in {}", other.beginning()));
+            }
+        }
+        loop {
+            let is_ready = |job: &SourcedDefinition| {
+                let mut dependencies = job.json["dependencies"].as_array().into_iter().flatten();
+                dependencies.all(|on| !waiting.contains_key(&text(&on["id"])))
+            };
+            let ready: Vec<String> =
+                waiting.iter().filter(|(_, job)| is_ready(job)).map(|(id, _)| id.clone()).collect();
+            if ready.is_empty() {
+                return self.jobs.extend(waiting.into_values());
+            }
+            self.jobs.extend(ready.iter().filter_map(|id| waiting.remove(id)));
+        }
+    }
+}
+
+fn is_definition(node: &SourceNode) -> bool {
+    let has = |key: &&str| node.get(key).is_some();
+    let has_inside = |outer: &str, key: &str| node.get(outer).and_then(|outer| outer.get(key)).is_some();
+    let has_id = node
+        .get("id")
+        .and_then(SourceNode::text)
+        .is_some_and(|id| id.starts_with('/') || KEYS_BESIDE_ID.iter().any(has));
+    let runs = has(&"cmd")
+        || has_inside("container", "docker")
+        || has_inside("run", "cmd")
+        || has_inside("run", "docker");
+    has_id || runs && !FOREIGN_KEYS.iter().any(has)
+}
+
+/// Tells a broken definition from a template of Helm, for example, which cannot be parsed either.
+fn resembles_definition(text: &str) -> bool {
+    let is_key = |word: &str, keys: &[&str]| {
+        word.split_once(':').is_some_and(|(key, _)| keys.contains(&key.trim_matches(['"', '\'', '{', '['])))
+    };
+    text.split([' ', '\t', '\n', ',']).any(|word| is_key(word, &["id", "cmd"]))
+        && !text.lines().any(|line| is_key(line, &FOREIGN_KEYS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(files: &[(&str, &str)]) -> FolderContent {
+        let dir = tempfile::tempdir().unwrap();
+        for (file, text) in files {
+            let path = dir.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        FolderContent::read(dir.path()).unwrap()
+    }
+
+    #[test]
+    fn definitions_are_read_in_order_and_files_of_other_programs_are_skipped() {
+        let content = read(&[
+            ("z.json", r#"{"id": "/z", "cmd": "x"}"#),
+            (
+                "shop/a.yml",
+                "id: /shop/a\ncmd: x\n---\nid: /shop/b\ncmd: x\n---\nid: import\nrun: {cmd: date}\n",
+            ),
+            ("shop/group.jsonc", "// Order.\n{\"id\": \"/shop\", \"dependencies\": [\"/z\"],}"),
+            (".git/hidden.json", "{}"),
+            (".z.json", "of an editor"),
+            ("none.json", "[]\n"),
+            ("a.json", r#"{"id": "export", "dependencies": [{"id": "import"}], "run": {"cmd": "date"}}"#),
+            ("README.md", "no JSON"),
+            ("compose.yaml", "services:\n  web:\n    image: nginx\n    ports: !reset []\n"),
+            ("alerts.yml", "groups:\n  - name: a\n"),
+            ("chart/service.yaml", "apiVersion: v1\nid: {{ .Values.id }}\n{{- end }}\n"),
+            ("data.yaml", "- id: 1\n  title: a\n"),
+            ("empty.yaml", ""),
+        ]);
+        let ids = |all: &[SourcedDefinition]| all.iter().map(|one| text(&one.json["id"])).collect::<Vec<_>>();
+        assert_eq!(content.errors, [""; 0]);
+        assert_eq!(ids(&content.definitions), ["/shop/a", "/shop/b", "/shop", "/z"]);
+        assert_eq!(ids(&content.jobs), ["import", "export"]);
+        assert_eq!(content.files, 5);
+    }
+
+    #[test]
+    fn each_broken_definition_is_an_error_with_its_file() {
+        let job = "id: report\nrun: {cmd: date}\n";
+        let content = read(&[
+            ("a.json", "{"),
+            ("b.json", r#"{"name": "shop", "version": "1.0.0"}"#),
+            ("c.yaml", "id: web\ncmd: a: b\n"),
+            ("d.yaml", "name: web\ncmd: serve\n"),
+            ("e.yaml", job),
+            ("f.yaml", job),
+        ]);
+        let expected = [
+            "a.json: line 1: this is not JSON",
+            "b.json: every app and group needs an `id`",
+            "c.yaml: line 2: this is not YAML",
+            "d.yaml: every app",
+            "f.yaml: line 1: the job report is also defined in ",
+        ];
+        assert_eq!(content.errors.len(), expected.len(), "{:?}", content.errors);
+        for (error, expected) in content.errors.iter().zip(expected) {
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
