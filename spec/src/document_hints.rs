@@ -97,7 +97,7 @@ const REFUSALS: [(&str, &str); 15] = [
     ),
     (
         "Services with persistent volumes configured may not change",
-        "the page /docs/operations#copy-the-data-of-an-app of each master says how to copy the data to a new app",
+        "the page /docs/volumes#copy-data-to-a-new-app of each master says how to copy the data to a new app",
     ),
     (
         "/networks",
@@ -528,7 +528,7 @@ mod tests {
             ("Persistent volumes can not be changed!", "remove the app"),
             (
                 "Services with persistent volumes configured may not change host ports.",
-                "/docs/operations#copy-the-data-of-an-app",
+                "/docs/volumes#copy-data-to-a-new-app",
             ),
             (
                 "/networks(0)/mode: error.unknown.enum.literal",
@@ -551,7 +551,7 @@ mod tests {
             let found = hints(&right, error);
             assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
         }
-        assert!(include_str!("../../docs/operations.md").contains("\n### Copy the data of an app\n"));
+        assert!(include_str!("../../docs/volumes.md").contains("\n## Copy data to a new app\n"));
     }
 
     #[test]

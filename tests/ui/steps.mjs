@@ -79,7 +79,9 @@ export async function searchDocs(page) {
   await page.getByRole('searchbox').fill('rolling upgrade');
   await page.keyboard.press('Enter');
   await page.getByRole('link', { name: 'Rolling upgrade', exact: true }).first().click();
-  await page.waitForURL('**/docs/operations#rolling-upgrade');
+  await page.waitForURL('**/docs/upgrades#rolling-upgrade');
+  await page.goto('/docs/operations#replace-a-master', { waitUntil: 'commit' });
+  await page.waitForURL('**/docs/high-availability#replace-a-master');
 }
 
 /** The page about the REST API sends a request, and shows the answer with the line for `curl`. */
@@ -811,7 +813,7 @@ async function allPages() {
     docs: '/docs',
     'docs-api': '/docs/api',
     'docs-fields': '/docs/fields',
-    'docs-operations': '/docs/operations',
+    'docs-troubleshooting': '/docs/troubleshooting',
     'docs-search': '/docs/search?q=deploy',
   };
 }

@@ -88,7 +88,7 @@ fn a_deployment_of_many_apps_is_followed() {
     deploy(&cluster, &[], &apps).expect_exit(0, &["nothing to do"], &[]);
 }
 
-/// Row 3 of the faults: this release used to replace every good task, and `deploy` said `ok`.
+/// The new tasks run long enough to count as started, which in Marathon replaces every good task.
 #[test]
 fn a_release_that_dies_after_a_second_keeps_the_good_tasks() {
     let cluster = CliCluster::new();
