@@ -16,19 +16,20 @@ use super::app_view::AppView;
 use super::work_queue::WorkQueue;
 use super::{RECHECK_MILLIS, TASKS_EXAMINED_MAX, kill_selection, migrate};
 use crate::state::{
-    AppEntry, AppPhase, Command, Condition, Deployment, KillReason, State, Task, canary_count, max_capacity,
-    resources_by_agent,
+    AppEntry, AppPhase, Command, Condition, Deployment, Goal, KillReason, State, Task, canary_count,
+    max_capacity, resources_by_agent,
 };
 
 /// Time after which a revert that was refused is tried again. What prevents it may end without a change of the app.
 const REVERT_RETRY_MILLIS: u64 = 10_000;
 
 /// Ends the watch of tasks that have served for long enough, and sets the time of the next one. Canaries are
-/// watched until they are promoted, and tasks whose agents do not answer until these do.
+/// watched until they are promoted or stopped, and tasks whose agents do not answer until these do.
 pub(super) fn end_watch(view: &AppView<'_>, actions: &mut AppActions) {
     let Some(entry) = view.entry else { return };
     let has_canaries = view.state.deployment_of(view.id).is_some_and(|one| one.has_canaries(view.id));
-    let is_canary = |task: &Task| has_canaries && !task.is_outdated(&entry.app);
+    let is_canary =
+        |task: &Task| has_canaries && !task.is_outdated(&entry.app) || is_superseded_canary(view, task);
     for task in view.unsettled.iter().filter(|task| !is_canary(task)) {
         match view.watched_until(task) {
             Some(until) if until <= view.now && view.is_silent(task) => {
@@ -39,6 +40,31 @@ pub(super) fn end_watch(view: &AppView<'_>, actions: &mut AppActions) {
             None => {}
         }
     }
+}
+
+/// Whether a task is a canary of a release that another one has replaced before its promotion. It stays watched, which marks it,
+/// and makes it the first healthy task that a rolling update replaces.
+fn is_superseded_canary(view: &AppView<'_>, task: &Task) -> bool {
+    let is_left = |entry: &Arc<AppEntry>| {
+        task.is_outdated(&entry.app)
+            && entry.stable_definition().is_some_and(|stable| task.is_outdated(stable))
+    };
+    task.watched_since.is_some()
+        && canary_count(&task.app) > 0
+        && view.entry.is_some_and(is_left)
+        && view.state.deployment_of(view.id).is_some()
+}
+
+/// Stops superseded canaries, and returns whether there were any. They stop even without a surplus: otherwise one would take
+/// the place of a missing stable task, and serve although nobody has promoted it.
+fn end_superseded_canaries(view: &AppView<'_>, actions: &mut AppActions) -> bool {
+    let before = actions.decommission.len();
+    let superseded = view
+        .unsettled
+        .iter()
+        .filter(|task| task.goal != Goal::Decommissioned && is_superseded_canary(view, task));
+    actions.decommission.extend(superseded.map(|task| (task.id.clone(), KillReason::Surplus)));
+    actions.decommission.len() > before
 }
 
 /// Whether launches are delayed because tasks had failed before this deployment. `apply` ends the delay only if the definition
@@ -86,6 +112,9 @@ pub(super) fn keep_tasks(view: &AppView<'_>, app: &App, deployment: &Deployment,
     }
     let Some(entry) = view.entry else { return };
     let Some(stable) = entry.stable_definition() else { return };
+    if end_superseded_canaries(view, actions) {
+        return;
+    }
     let most = stable.instances.max(app.instances);
     if deployment.awaited().is_some() && !deployment.has_canaries(view.id) {
         // The other deployment will probably need their resources.
@@ -106,6 +135,9 @@ pub(super) fn keep_tasks(view: &AppView<'_>, app: &App, deployment: &Deployment,
 /// Starts canaries beside the old tasks, and moves tasks to other agents if they have to. Canaries are promoted when all
 /// of them have served for `canarySeconds`, if the app has that.
 pub(super) fn run_canaries(view: &AppView<'_>, app: &App, actions: &mut AppActions) {
+    if end_superseded_canaries(view, actions) {
+        return;
+    }
     let promotion = promotion_time(view, app);
     if promotion.is_some_and(|at| at <= view.now) {
         actions.promote = Some(app.id.clone());
@@ -260,8 +292,12 @@ fn end_surplus_old(view: &AppView<'_>, app: &App, most: u32, actions: &mut AppAc
     let settled = if is_current { view.settled_current() } else { view.settled.outdated };
     let count = settled + view.unsettled.iter().filter(|task| is_old(task)).count();
     let surplus = count.saturating_sub(most as usize);
-    // Tasks without clients go first.
+    // Tasks without clients go first, then those of a release that was never completed.
     let unhealthy = view.unsettled.iter().filter(|task| is_old(task) && !task.is_healthy());
-    let unhealthy: Vec<_> = unhealthy.map(|task| task.id.clone()).collect();
-    kill_selection::end_surplus(view, app, is_old, &unhealthy, surplus, actions);
+    let mut first: Vec<_> = unhealthy.map(|task| task.id.clone()).collect();
+    if surplus > first.len() {
+        let unproven = view.all_tasks().into_iter().filter(|task| is_old(task) && task.is_outdated(stable));
+        first.extend(unproven.map(|task| task.id.clone()));
+    }
+    kill_selection::end_surplus(view, app, is_old, &first, surplus, actions);
 }

@@ -492,6 +492,46 @@ fn canaries_run_beside_the_old_tasks_until_they_are_promoted() {
 }
 
 #[test]
+fn a_superseded_canary_stops_whatever_its_age_and_the_kill_selection() {
+    let cases =
+        [1, 3].into_iter().flat_map(|instances| ["YOUNGEST_FIRST", "OLDEST_FIRST"].map(|it| (instances, it)));
+    // The stable tasks are older than the canary, younger, or still being replaced.
+    for ((instances, selection), replaced) in
+        cases.flat_map(|case| [None, Some(MINUTE), Some(0)].map(|it| (case, it)))
+    {
+        let (mut cluster, id) = (TestCluster::new(3, 1), app_id("/web"));
+        let version = |command: &str| {
+            let fields = json!({"instances": instances, "killSelection": selection});
+            App {
+                cmd: Some(command.to_owned()),
+                upgrade_strategy: release("", json!({"canary": 1})).upgrade_strategy,
+                ..web(fields)
+            }
+        };
+        cluster.deploy(vec![version("v1")]);
+        cluster.run(MINUTE);
+        let stable = cluster.ids(&id);
+        cluster.deploy(vec![version("v2")]);
+        cluster.run(MINUTE);
+        if let Some(millis) = replaced {
+            cluster.apply(vec![Command::KillTasks {
+                tasks: stable,
+                wipe: false,
+                reason: KillReason::Requested,
+            }]);
+            if millis > 0 {
+                cluster.run(millis);
+            }
+        }
+        cluster.change(vec![version("v3")], |deploy| deploy.force = true);
+        cluster.run(10 * MINUTE);
+        let mut serving = commands(&cluster, &id);
+        serving.sort();
+        assert_eq!(serving, [vec!["v1"; instances], vec!["v3"]].concat(), "{selection} {replaced:?}");
+    }
+}
+
+#[test]
 fn canaries_are_promoted_by_themselves_when_their_time_has_come() {
     let (mut cluster, id) = settled(json!({}));
     cluster.deploy(vec![release("sleep 2", json!({"canary": 1, "canarySeconds": 600}))]);
