@@ -172,6 +172,27 @@ groups:
           summary: Scheduled jobs have failed
           description: "`clusterctl status` names them, and `clusterctl runs JOB` says why."
 
+      # A frequent job whose run takes a little longer than its interval does not fire.
+      - alert: GantryJobBlocked
+        expr: max by (job_id, run) (gantry_job_skipped_starts{run!=""}) > 0
+        for: 5m
+        keep_firing_for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Job {{ $labels.job_id }} skips scheduled starts because run {{ $labels.run }} is still active"
+          description: "`clusterctl runs {{ $labels.job_id }}` shows the run, and `clusterctl stop {{ $labels.run }}` stops it."
+
+      - alert: GantryJobMissed
+        expr: max by (job_id) (gantry_job_skipped_starts{run=""}) > 0
+        for: 5m
+        keep_firing_for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Job {{ $labels.job_id }} missed a scheduled start while the cluster had no leader"
+          description: "`clusterctl jobs --start {{ $labels.job_id }}` runs it now."
+
       # Certificates are valid for 90 days and renewed after half of that.
       - alert: GantryCertificateNotRenewed
         expr: min by (role) (gantry_certificate_days_left) < 30

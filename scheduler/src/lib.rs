@@ -55,6 +55,7 @@ mod problem_reporter;
 mod problems;
 mod proposer;
 pub mod recovery;
+mod removal_warnings;
 mod rpc;
 pub mod state;
 mod state_machine;

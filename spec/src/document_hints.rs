@@ -92,12 +92,13 @@ const REFUSALS: [(&str, &str); 15] = [
     ("App Update must have app id set", "each app needs an id: write `\"id\": \"/hello\"`"),
     (
         "Persistent volumes can not be changed",
-        "an app keeps those that it was created with, or none. Their `size` is reserved and not enforced, so the data may grow. \
-         For other volumes copy data that you need, remove the app, and deploy it again",
+        "an app keeps those that it was created with, or none. Only their `size` can change, with `clusterctl`, the web UI or \
+         `?extensions=true`. For other volumes copy data that you need, remove the app, and deploy it again",
     ),
     (
         "Services with persistent volumes configured may not change",
-        "the page /docs/volumes#copy-data-to-a-new-app of each master says how to copy the data to a new app",
+        "`clusterctl`, the web UI and `?extensions=true` change `cpus`, `mem` and `disk` in place. For other changes the page \
+         /docs/volumes#copy-data-to-a-new-app of each master says how to copy the data to a new app",
     ),
     (
         "/networks",

@@ -63,9 +63,8 @@ async fn with_waits(master: &MasterClient, output: Output, apps: Value) -> anyho
     Ok(Listing::Lines(app_lines(&apps, &deployments, &queue, master.now())))
 }
 
-/// Whether tasks of an app are missing that no deployment starts.
 fn lacks_tasks(app: &Value) -> bool {
-    !is_deploying(app) && Some(running_count(app)) < app["instances"].as_u64()
+    Some(running_count(app)) < app["instances"].as_u64()
 }
 
 fn is_deploying(app: &Value) -> bool {
@@ -80,14 +79,14 @@ fn app_lines(apps: &Value, deployments: &Value, queue: &[Value], now: Timestamp)
     for wait in all_waits(deployments) {
         waits.entry(wait["app"].as_str().unwrap_or_default()).or_insert(wait);
     }
-    for item in queue.iter().filter(|item| item["reason"].is_string()) {
-        waits.entry(item["app"]["id"].as_str().unwrap_or_default()).or_insert(item);
-    }
+    let queued = queue.iter().filter(|item| item["reason"].is_string());
+    let queued: BTreeMap<&str, &Value> =
+        queued.filter_map(|item| Some((item["app"]["id"].as_str()?, item))).collect();
     let stopped = deployments.as_array().into_iter().flatten().filter(|one| stopping_failure(one).is_some());
     let stopped: BTreeSet<&str> = stopped.filter_map(|one| one["id"].as_str()).collect();
     for app in apps.as_array().into_iter().flatten() {
-        let wait = app["id"].as_str().and_then(|id| waits.get(id));
-        let wait = wait.map(|wait| format!("waits: {}", text(&wait["reason"]))).unwrap_or_default();
+        let id = app["id"].as_str().unwrap_or_default();
+        let reasons = wait_reasons(app, queued.get(id).copied(), waits.get(id).copied());
         // The definition that most serving tasks run.
         let serving = if app["serves"].is_object() { &app["serves"] } else { app };
         rows.add_row([
@@ -100,14 +99,34 @@ fn app_lines(apps: &Value, deployments: &Value, queue: &[Value], now: Timestamp)
             deployment_state(app, &stopped),
             image_or_command(app),
         ]);
-        rows.add_note(&wait);
+        reasons.iter().for_each(|reason| rows.add_note(&format!("waits: {reason}")));
         rows.add_note(&other_version(app).unwrap_or_default());
         // Some waits name the failure that they follow.
-        if !wait.contains(&text(&app["lastFailure"]["reason"])) {
+        if !reasons.iter().any(|reason| reason.contains(&text(&app["lastFailure"]["reason"]))) {
             rows.add_note(&last_failure(app, now).unwrap_or_default());
         }
     }
     rows.lines(&[1, 2, 3, 4, 5], "no apps; `clusterctl deploy FILE` makes one")
+}
+
+/// Returns what an app waits for, the present cause first. A deployment that waits for a decision does not explain why tasks
+/// are missing, and neither does one whose old tasks are on lost agents.
+fn wait_reasons(app: &Value, queued: Option<&Value>, of_deployment: Option<&Value>) -> Vec<String> {
+    let silent = app["tasksSilent"].as_u64().map(|count| {
+        let tasks = if count == 1 {
+            "1 task is on an agent that is".to_owned()
+        } else {
+            format!("{count} tasks are on agents that are")
+        };
+        format!("{tasks} not responding: `clusterctl status {}` shows which", text(&app["id"]))
+    });
+    let is_explained =
+        of_deployment.is_some_and(|wait| !matches!(wait["cause"].as_str(), Some("failure" | "promotion")));
+    let queued = queued.filter(|item| !is_explained || item["unreachable"].as_u64() > Some(0));
+    let others = queued.into_iter().chain(of_deployment).map(|wait| text(&wait["reason"]));
+    let mut reasons: Vec<String> = silent.into_iter().chain(others).collect();
+    reasons.dedup_by(|later, first| first.starts_with(later.as_str()));
+    reasons
 }
 
 /// Says whether a deployment changes an app, or would if a failure had not stopped it.
@@ -458,6 +477,21 @@ pub fn is_missing(error: &anyhow::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dead_machine_is_listed_before_a_release_that_stopped_earlier() {
+        let stopped = json!({"cause": "failure", "reason": "cannot pull image"});
+        let silent = wait_reasons(&json!({"id": "/db", "tasksSilent": 1}), None, Some(&stopped));
+        assert!(silent[0].contains("is not responding") && silent[1] == "cannot pull image", "{silent:?}");
+        let (app, lost) = (json!({"id": "/db"}), json!({"reason": "agent n1 is lost", "unreachable": 1}));
+        assert_eq!(
+            wait_reasons(&app, Some(&lost), Some(&stopped)),
+            ["agent n1 is lost", "cannot pull image"]
+        );
+        let (queued, starting) =
+            (json!({"reason": "queued"}), json!({"cause": "start", "reason": "starting"}));
+        assert_eq!(wait_reasons(&app, Some(&queued), Some(&starting)), ["starting"]);
+    }
 
     #[test]
     fn apps_have_their_restarts_and_a_recent_failure() {

@@ -559,7 +559,12 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
         ]);
         rows.add_note(wait.or_else(|| run["reason"].as_str()).unwrap_or_default());
     }
-    Ok(Listing::Lines(rows.lines(&[2, 3, 4], "the job has not run yet")))
+    let (mut lines, history) = (rows.lines(&[2, 3, 4], "the job has not run yet"), &answer["history"]);
+    if let Some(reason) = history["skipReason"].as_str() {
+        let (count, last) = (number(&history["skippedCount"]), age(&history["lastSkippedAt"], now));
+        lines.extend([format!("skipped starts: {count}, the last one {last} ago"), format!("  {reason}")]);
+    }
+    Ok(Listing::Lines(lines))
 }
 
 /// Lists the tasks of a run, and below them what the run waits for.

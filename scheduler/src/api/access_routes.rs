@@ -20,6 +20,7 @@ use super::error::{ApiError, ApiResult};
 use super::json::policy;
 use super::request::ApiRequest;
 use super::{changes, request, response};
+use crate::removal_warnings;
 use crate::state::{
     AccessCommand, AccessRole, AccessTokenRecord, AuditEntry, Command, SecretRecord, secret_purpose,
 };
@@ -120,8 +121,16 @@ pub(super) async fn dispatch(
         ("GET", AccessRoute::Principal) => return Ok(principal(request)),
         _ => return Err(ApiError::method_not_allowed(route.methods())),
     };
-    changes::execute(api, Command::Access(command)).await?;
-    Ok(response::plain(StatusCode::NO_CONTENT, ""))
+    let before = api.cluster.unrestricted().state();
+    changes::execute(api, Command::Access(command.clone())).await?;
+    let warnings = match &command {
+        AccessCommand::RemoveSecret { name } => Vec::from_iter(removal_warnings::of_secret(&before, name)),
+        AccessCommand::SetPolicy { group, .. } => {
+            removal_warnings::of_policy(&before, &api.cluster.unrestricted().state(), group)
+        }
+        _ => Vec::new(),
+    };
+    Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), &warnings))
 }
 
 /// Leaves out the fields of an object that have no value.

@@ -1,8 +1,6 @@
 //! Handlers of Gantry's own `/v2/agents`: list agents with their resources, cordon, drain and resume them, give
 //! up the tasks of one whose machine is off, and forget one that does not come back.
 
-use std::collections::BTreeSet;
-
 use axum::http::StatusCode;
 use spec::ids::{AgentId, TaskId};
 
@@ -13,6 +11,7 @@ use super::paging::{self, RequestedPage};
 use super::request::ApiRequest;
 use super::routes::SchedulingVerb;
 use super::{changes, json_stream, response};
+use crate::removal_warnings::{self, AgentWithdrawal};
 use crate::state::{Command, Presence, RefusalReason, SchedulingChange, Task};
 
 /// `GET /v2/agents`. `embed=tasks` adds the tasks of each agent with their measured resource use.
@@ -51,8 +50,14 @@ pub(super) async fn schedule(
         SchedulingVerb::Resume => SchedulingChange::Resume,
         SchedulingVerb::Drain => SchedulingChange::Drain { timeout_millis: drain_timeout(request)? },
     };
-    changes::execute(api, Command::SetScheduling { agent: AgentId::new(id), change }).await?;
-    get(api, request, id)
+    let (agent, before) = (AgentId::new(id), api.cluster.state());
+    let warnings = match verb {
+        SchedulingVerb::Cordon => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Cordon),
+        SchedulingVerb::Drain => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Stop),
+        SchedulingVerb::Resume => Vec::new(),
+    };
+    changes::execute(api, Command::SetScheduling { agent, change }).await?;
+    Ok(response::with_warnings(get(api, request, id)?, &warnings))
 }
 
 fn drain_timeout(request: &ApiRequest) -> ApiResult<Option<u64>> {
@@ -73,12 +78,13 @@ pub(super) async fn forget(api: &ApiContext, request: &ApiRequest, id: &str) -> 
         return Err(RefusalReason::AgentBusy(id).into());
     }
     let owners = api.cluster.state().owners_of_data_on(&id);
-    if !owners.is_empty() && !request.query.flag("wipe", false) {
+    if let Some(owners) = removal_warnings::listed(&owners).filter(|_| !request.query.flag("wipe", false)) {
         return Err(ApiError::conflict(data_refusal(&id, &owners)));
     }
+    let warnings = removal_warnings::of_agent(&api.cluster.state(), &id, AgentWithdrawal::Removal);
     expunge_tasks(api, &id, |_| true).await?;
     changes::execute(api, Command::ForgetAgent { id }).await?;
-    Ok(response::plain(StatusCode::NO_CONTENT, ""))
+    Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), &warnings))
 }
 
 /// `POST /v2/agents/{id}/off`: a person says that the machine of the agent is off, so nothing runs there any more. Tasks are
@@ -92,8 +98,9 @@ pub(super) async fn give_up_tasks(api: &ApiContext, request: &ApiRequest, id: &s
              `clusterctl agents` shows it as silent, within 5 s"
         )));
     }
+    let warnings = removal_warnings::of_agent(&api.cluster.state(), &agent, AgentWithdrawal::Stop);
     expunge_tasks(api, &agent, Task::can_move).await?;
-    get(api, request, id)
+    Ok(response::with_warnings(get(api, request, id)?, &warnings))
 }
 
 /// Whether an agent is silent, or was declared lost.
@@ -116,39 +123,15 @@ async fn expunge_tasks(api: &ApiContext, id: &AgentId, is_removed: impl Fn(&Task
     Ok(())
 }
 
-/// Number of apps and jobs that the refusal to forget an agent names.
-const OWNERS_NAMED_MAX: usize = 5;
-
 /// Returns why an agent is not forgotten on which these apps and jobs have data, and what to do.
-fn data_refusal(id: &AgentId, owners: &BTreeSet<String>) -> String {
-    let named: Vec<&str> = owners.iter().take(OWNERS_NAMED_MAX).map(String::as_str).collect();
-    let more = match owners.len() - named.len() {
-        0 => String::new(),
-        count => format!(" and {count} more"),
-    };
+fn data_refusal(id: &AgentId, owners: &str) -> String {
     format!(
-        "Agent '{id}' has persistent volumes of {}{more}, which would begin again with empty ones, so nothing is changed. \
+        "Agent '{id}' has persistent volumes of {owners}, which would begin again with empty ones, so nothing is changed. \
          If its machine is only off: `clusterctl agents off {id}` starts other tasks elsewhere and keeps the data. To give \
-         the data up: `clusterctl agents remove {id} --wipe`",
-        named.join(", ")
+         the data up: `clusterctl agents remove {id} --wipe`"
     )
 }
 
 fn embeds_tasks(request: &ApiRequest) -> bool {
     request.query.get_all("embed").any(|value| matches!(value, "tasks" | "agent.tasks" | "agents.tasks"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_refusal_names_a_few_of_those_that_have_data() {
-        let refusal = |count: usize| {
-            let owners = (1..=count).map(|n| format!("/db{n}")).collect();
-            data_refusal(&AgentId::new("c-S1"), &owners)
-        };
-        assert!(refusal(2).contains("of /db1, /db2, which"), "{}", refusal(2));
-        assert!(refusal(7).contains("of /db1, /db2, /db3, /db4, /db5 and 2 more, which"), "{}", refusal(7));
-    }
 }

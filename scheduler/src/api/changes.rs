@@ -23,6 +23,7 @@ use crate::deployment_conflicts::{LockHolder, LockedChange};
 use crate::dns_zone;
 use crate::master_context::CommandError;
 use crate::placement::PlanOptions;
+use crate::removal_warnings;
 use crate::state::{
     CHANGE_ATTEMPTS_MAX, Command, Deploy, Expect, GroupCommand, GroupDeploy, GroupRequest, Outcome, PutApp,
     RefusalReason, State,
@@ -87,6 +88,9 @@ fn computed_command<T>(
     let is_scaling = changes.is_scaling;
     let command = api.cluster.requested(changes.into_command(force));
     check_step_count(&state, &command)?;
+    if api.cluster.expects_marathon() {
+        state.check_without_resizing(&command)?;
+    }
     Ok(ComputedCommand { command, is_scaling, state, value })
 }
 
@@ -133,7 +137,8 @@ pub(super) async fn deploy_validated<T>(
             let removal =
                 matches!(command.change(), Command::Group(_)).then(|| RemovedByChange::of(&state, &command));
             let unchanged = state.is_unchanged_by(&command).then(|| state.next_version());
-            Ok((command, unchanged, (is_scaling, removal, value)))
+            let stopped = stopped_apps(&state, &command);
+            Ok((command, unchanged, (is_scaling, removal, stopped, value)))
         };
         let computed = in_time(deadline, Some(Ok(computed())))?;
         let is_proposed = computed.as_ref().is_ok_and(|(_, unchanged, _)| unchanged.is_none());
@@ -145,7 +150,7 @@ pub(super) async fn deploy_validated<T>(
             is_confirmed = true;
             continue;
         }
-        let (command, unchanged, (is_scaling, removal, computed_value)) = computed?;
+        let (command, unchanged, (is_scaling, removal, stopped, computed_value)) = computed?;
         if let Some(version) = unchanged {
             let accepted = AcceptedDeployment::new(DeploymentId(Uuid::new_v4()), version);
             return Ok((AcceptedDeployment { removal, ..accepted }, computed_value));
@@ -153,20 +158,11 @@ pub(super) async fn deploy_validated<T>(
         let created = command.put_apps().iter().filter(|put| put.expect == Expect::Absent);
         let created: Vec<AppId> = created.map(|put| put.app.0.id.clone()).collect();
         let changed: Vec<Arc<App>> = command.put_apps().iter().map(|put| put.app.0.clone()).collect();
-        let removed = match command.change() {
-            Command::Deploy(deploy) => deploy.remove.clone(),
-            _ => Vec::new(),
-        };
         match api.cluster.propose(command.clone(), deadline).await? {
             Outcome::Deployed { id, version } => {
                 let (state, group) = (api.cluster.unrestricted().state(), api.cluster.token_group());
                 let mut warnings = shared_names(api, &created);
-                if !removed.is_empty() {
-                    let visible = api.cluster.state();
-                    let dependents: Vec<_> =
-                        dependents(&visible, &removed).take(WARNINGS_MAX).cloned().collect();
-                    warnings.extend(dependency_warnings(&state, &group, &dependents));
-                }
+                warnings.extend(stop_warnings(api, &state, &stopped));
                 warnings.extend(change_warnings(&state, &group, &changed));
                 return Ok((AcceptedDeployment { id, version, warnings, removal }, computed_value));
             }
@@ -208,6 +204,29 @@ fn change_warnings(state: &State, group: &GroupId, changed: &[Arc<App>]) -> Vec<
     let may_be_blocked = entries.filter(|entry| may_be_blocked(entry)).take(WARNINGS_MAX);
     let blocked = may_be_blocked.filter_map(|entry| blocked_upgrade(state, entry));
     dependency_warnings(state, group, changed).into_iter().chain(blocked).collect()
+}
+
+/// Returns the apps that a command removes or scales to 0.
+fn stopped_apps(state: &State, command: &Command) -> Vec<AppId> {
+    let Some(deploy) = state.resolved_deploy(command) else { return Vec::new() };
+    let suspended =
+        deploy.put.iter().map(|put| &put.app.0).filter(|app| {
+            app.instances == 0 && state.app(&app.id).is_some_and(|entry| entry.app.instances > 0)
+        });
+    suspended.map(|app| &app.id).chain(&deploy.remove).cloned().collect()
+}
+
+/// Returns who still uses the apps that a change has stopped. `state` is the one after the change.
+fn stop_warnings(api: &ApiContext, state: &State, stopped: &[AppId]) -> Vec<String> {
+    if stopped.is_empty() {
+        return Vec::new();
+    }
+    let (group, domain) = (api.cluster.token_group(), &api.cluster.options().zone.domain);
+    let dependents: Vec<_> =
+        dependents(state, stopped).filter(|app| group.contains(app.id.as_str())).cloned().collect();
+    let users =
+        removal_warnings::of_stopped_apps(state, stopped, &group, domain).into_iter().take(WARNINGS_MAX);
+    dependency_warnings(state, &group, &dependents).into_iter().chain(users).collect()
 }
 
 /// Returns a warning for each dependency of these apps that does not exist.
@@ -264,7 +283,8 @@ pub(super) fn plan(
     let mark = |holders: &mut [LockHolder]| mark_replaceable(api, &command, is_scaling, holders);
     let plan = ChangePlan::of(&state, command.clone(), options);
     let plan = plan.map_err(|refused| refused.mark_replaceable(mark))?.visible_in(&group);
-    let warnings = change_warnings(&plan.after, &group, &plan.changed_definitions());
+    let mut warnings = stop_warnings(api, &plan.after, &stopped_apps(&state, &command));
+    warnings.extend(change_warnings(&plan.after, &group, &plan.changed_definitions()));
     Ok(warnings.iter().fold(respond(&plan), |response, text| with_warning(response, text)))
 }
 

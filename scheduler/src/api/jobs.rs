@@ -29,8 +29,10 @@ use super::query::{FieldSet, JobEmbed};
 use super::request::{self, ApiRequest};
 use super::{etag, json_stream, masters, rejections, response};
 use crate::feasibility::exceeds_agents;
-use crate::state::{Command, EndedRuns, JobCommand, JobEntry, JobRefusal, Outcome, State, StopReason};
-use crate::waits::RunWaits;
+use crate::state::{
+    Command, EndedRuns, JobCommand, JobEntry, JobRefusal, Outcome, SkippedStarts, State, StopReason,
+};
+use crate::waits::{RunWaits, job_shortfall};
 
 /// What a path of Metronome's API names; `Plan` is ours. Ids are not validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -201,8 +203,15 @@ fn parse_job(
     if request.query.flag("strict", false) {
         Violations::check(unknown.clone())?;
     }
-    let warned = [unknown, job::misleading_fields(&job)].concat();
-    Ok((api.cluster.unrestricted().state().with_job_defaults(job), warned))
+    let state = api.cluster.unrestricted().state();
+    let mut warned = [unknown, job::misleading_fields(&job)].concat();
+    // Whoever starts a run by hand reads why it waits.
+    if job.active_schedule().is_some() || !job.dependencies.is_empty() {
+        warned.extend(
+            job_shortfall(&state, &job).map(|shortfall| Violation::new("/run", shortfall.to_string())),
+        );
+    }
+    Ok((state.with_job_defaults(job), warned))
 }
 
 async fn execute(api: &ApiContext, command: JobCommand) -> ApiResult<()> {
@@ -353,6 +362,7 @@ fn removed_job(api: &ApiContext, request: &ApiRequest, id: &JobId) -> Option<Res
         last_start: run.info.created_at,
         successes: EndedRuns::default(),
         failures: EndedRuns::default(),
+        skipped: SkippedStarts::default(),
     };
     let embed = JobEmbed::none(FieldSet::of(&request.query));
     Some(response::ok(&job_json(&state, &removed, embed, now())))

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::context::ApiContext;
 use super::error::{ApiError, ApiResult};
 use super::request::QueryParams;
-use crate::state::{AppEntry, State, Task, task_id_range};
+use crate::state::{AppEntry, State, Task, groups_around, task_id_range};
 
 /// The cluster as the rules for documents see it.
 #[derive(Clone, Copy)]
@@ -74,9 +74,10 @@ pub(super) fn apps(state: &State) -> impl Iterator<Item = &Arc<AppEntry>> {
     state.apps.values().filter(|entry| !entry.is_removed)
 }
 
-/// Returns the apps that depend on one of `named` by its id. All apps are searched for them.
+/// Returns the apps that depend on one of `named`, by its id or that of a group around it. All apps are searched for them.
 pub(super) fn dependents<'s>(state: &'s State, named: &[AppId]) -> impl Iterator<Item = &'s Arc<App>> {
-    let named: BTreeSet<&str> = named.iter().map(AppId::as_str).collect();
+    let named = named.iter().map(AppId::as_str);
+    let named: BTreeSet<&str> = named.flat_map(|id| groups_around(id).chain([id])).collect();
     let depends = move |app: &&Arc<App>| app.dependencies.iter().any(|path| named.contains(path.as_str()));
     apps(state).map(|entry| &entry.app).filter(depends)
 }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
+use spec::limits::METRICS_APPS_MAX;
 use spec::protocol::ResourceUsage;
 use spec::resources::Resources;
 use system::clock::now;
@@ -37,7 +38,7 @@ use crate::disk_guard;
 use crate::feasibility::Reason;
 use crate::master_context::{MasterContext, MasterRole, MasterStatus};
 use crate::membership::disk_health;
-use crate::problems::job_failure;
+use crate::problems::{job_failure, unresolved_skips};
 use crate::state::{AppliedEntry, Condition, ConditionCounts, Event, Presence, State};
 
 /// `GET /metrics`, `/metrics/prometheus`, and `/v1/metrics` of Metronome, which has only JSON. Only clients that see the whole
@@ -172,6 +173,13 @@ fn add_apps(samples: &mut Samples, state: &State, counts: &StateCounts) {
     samples.gauge("gantry_queue_apps", f64::from(counts.queued_apps));
     samples.gauge("gantry_queue_instances", counts.queued as f64);
     samples.gauge("gantry_scheduled_jobs_failing", counts.failing_jobs as f64);
+    let skipping = state.jobs.iter().filter_map(|(id, entry)| Some((id, unresolved_skips(state, entry)?)));
+    for (id, skipped) in skipping.take(METRICS_APPS_MAX) {
+        // Prometheus uses the label `job` itself.
+        let run = skipped.blocked_by.as_ref().map(ToString::to_string).unwrap_or_default();
+        let labels = [("job_id", id.as_str()), ("run", &*run)];
+        samples.gauge_with("gantry_job_skipped_starts", &labels, skipped.in_a_row as f64);
+    }
 }
 
 fn add_tasks(samples: &mut Samples, conditions: &ConditionCounts) {

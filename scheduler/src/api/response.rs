@@ -148,6 +148,11 @@ pub(super) fn with_warning(mut response: Response, text: &str) -> Response {
     response
 }
 
+/// Adds the first [`WARNINGS_MAX`] warnings.
+pub(super) fn with_warnings(response: Response, warnings: &[String]) -> Response {
+    warnings.iter().take(WARNINGS_MAX).fold(response, |response, text| with_warning(response, text))
+}
+
 /// Names the fields of a document that have no effect, or another one than they seem to.
 pub(super) fn with_warned_fields(response: Response, fields: &[Violation]) -> Response {
     fields.iter().fold(response, |response, field| with_warning(response, &warning_text(field)))

@@ -11,6 +11,7 @@ use super::error::{ApiError, ApiResult};
 use super::request::ApiRequest;
 use super::{changes, response};
 use crate::certificates;
+use crate::removal_warnings::{self, AgentWithdrawal};
 use crate::state::{Command, TrustCommand, TrustRefusal};
 
 /// Time for which a token is valid unless the request says otherwise.
@@ -71,7 +72,10 @@ pub(super) async fn dispatch(
         ("POST", TrustRoute::Tokens) => create_token(api, request).await,
         ("DELETE", TrustRoute::Token(id)) => execute(api, TrustCommand::RemoveToken { id: id.clone() }).await,
         ("POST", TrustRoute::Revocation(id)) => {
-            execute(api, TrustCommand::RevokeAgent { agent: AgentId::new(id.as_str()) }).await
+            let agent = AgentId::new(id.as_str());
+            let warnings =
+                removal_warnings::of_agent(&api.cluster.state(), &agent, AgentWithdrawal::Revocation);
+            Ok(response::with_warnings(execute(api, TrustCommand::RevokeAgent { agent }).await?, &warnings))
         }
         _ => Err(ApiError::method_not_allowed(request.route.methods())),
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use spec::app::App;
 use spec::ids::{AppId, JobId, RunId};
-use spec::job::{Job, TEMPORARY_LABEL};
+use spec::job::{Job, Schedule, TEMPORARY_LABEL};
 use spec::time::Timestamp;
 
 use super::actions::{AppActions, CommandBuilder, DEMANDS_MAX, PatternBudget};
@@ -20,12 +20,17 @@ use super::failed_agents::AGENTS_MAX;
 use super::reservation::{self, Reservation};
 use super::{ControlSettings, RECHECK_MILLIS, failing_tasks, gangs, migrate};
 use crate::placement::{FailedAgent, PlacementPlan, TaskDemand, placement_failure_reason};
-use crate::state::{Event, JobCommand, JobEntry, Placement, Run, RunPlacement, State, StopReason, Task};
+use crate::state::{
+    Event, JobCommand, JobEntry, MissedStarts, Placement, Run, RunPlacement, State, StopReason, Task,
+};
 
 /// Maximum number of jobs and runs that one pass examines. The placements fit into one log entry.
 const ITEMS_EXAMINED_MAX: usize = 1_000;
 /// Time for which a temporary job is kept after its last run, so that its result and its output can be read.
 const TEMPORARY_KEPT_MILLIS: u64 = 24 * 60 * 60 * 1000;
+
+/// Maximum number of missed starts that are counted for one outage. The clock may have jumped by years.
+const MISSED_COUNTED_MAX: usize = 1_000;
 
 /// Time between two looks at whether a run fits into the limits of its group.
 const LIMIT_RECHECK_MILLIS: u64 = 5_000;
@@ -310,12 +315,27 @@ fn examine_job(state: &State, id: &JobId, now: Timestamp) -> RunActions {
     let Some((planned_until, schedule)) = planned else { return RunActions::default() };
     let deadline_millis = u64::from(schedule.starting_deadline_seconds) * 1000;
     let earliest = Timestamp::from_millis(now.millis().saturating_sub(deadline_millis));
-    match schedule.latest_run(planned_until.max(earliest), now) {
+    let due = schedule.latest_run(planned_until.max(earliest), now);
+    let missed_until = due.map_or(now, |at| Timestamp::from_millis(at.millis().saturating_sub(1)));
+    if state.feature_level().counts_skipped_starts()
+        && let Some(starts) = missed_starts(schedule, planned_until, missed_until)
+    {
+        return RunActions::propose(JobCommand::Miss { job: id.clone(), starts });
+    }
+    match due {
         Some(planned_for) => {
             RunActions::propose(JobCommand::Start { job: id.clone(), planned_for: Some(planned_for) })
         }
         None => RunActions { due: schedule.next_run(now.max(planned_until)), ..RunActions::default() },
     }
+}
+
+/// Returns the starts that a schedule has planned after `after` and up to `until`, if there are any.
+fn missed_starts(schedule: &Schedule, after: Timestamp, until: Timestamp) -> Option<MissedStarts> {
+    let next = |after: &Timestamp| schedule.next_run(*after).filter(|at| *at <= until);
+    let first = next(&after)?;
+    let count = std::iter::successors(Some(first), next).take(MISSED_COUNTED_MAX).count();
+    Some(MissedStarts { first, last: schedule.latest_run(after, until)?, count: count as u32 })
 }
 
 fn examine_run(

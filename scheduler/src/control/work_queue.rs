@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use spec::app::App;
 use spec::ids::{AgentId, AppId, DeploymentId, TaskId};
@@ -15,7 +16,7 @@ use spec::volumes::VolumeKey;
 use super::RECHECK_MILLIS;
 use super::actions::DEMANDS_MAX;
 use crate::agent_condition::AgentConditions;
-use crate::state::{Deployment, Event, State};
+use crate::state::{Deployment, Event, State, VolumeClaim};
 
 /// Minimum time between two attempts to place tasks of blocked apps. They are tried again when resources were
 /// freed; in a busy cluster that happens all the time, and each attempt has a cost.
@@ -47,6 +48,8 @@ pub(super) struct WorkQueue {
     has_new_agent: bool,
     /// The released volumes at the last pass.
     released_volumes: OrdMap<AgentId, OrdSet<VolumeKey>>,
+    /// The claims of volumes at the last pass.
+    claims: OrdMap<VolumeKey, Arc<VolumeClaim>>,
     /// Whether a task that waits would fit on an agent whose resources are kept for an app that is restarted. No event says when
     /// these resources are free for all again.
     pub(super) leaves_resources: bool,
@@ -205,10 +208,15 @@ impl WorkQueue {
     }
 
     /// Has tasks that wait tried again if volumes were released: their instances can start anywhere. No event says so if only the
-    /// data was left.
+    /// data was left, nor if the claim of an instance without a task has shrunk.
     pub(super) fn note_released_volumes(&mut self, state: &State) {
         self.has_new_agent |= !self.released_volumes.ptr_eq(&state.released_volumes);
         self.released_volumes.clone_from(&state.released_volumes);
+        self.has_freed_resources |= self.claims.diff(&state.volumes).any(|change| match change {
+            DiffItem::Update { old, new } => !old.1.reserved.fits(&new.1.reserved),
+            _ => false,
+        });
+        self.claims.clone_from(&state.volumes);
     }
 
     /// Marks apps to be examined whose timers have expired, and blocked apps if an agent may take their tasks now. Returns

@@ -10,6 +10,7 @@
 
 mod agent_view;
 mod amounts;
+mod capacity;
 mod devices;
 mod host_ports;
 mod requirement;
@@ -24,6 +25,7 @@ use spec::runtime::RuntimeKind;
 
 pub(crate) use agent_view::AgentView;
 pub(crate) use amounts::Amounts;
+pub(crate) use capacity::{CapacityShortfall, ResourceKind};
 pub(crate) use devices::DeviceRequirements;
 pub(crate) use host_ports::{PortProblem, PortRequirements};
 pub(crate) use requirement::{

@@ -4,6 +4,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod access;
+mod jobs;
 mod log;
 mod missing_agents;
 mod problem_times;
@@ -24,13 +25,14 @@ use crate::disk_guard;
 use crate::master_context::{MasterRole, MasterStatus};
 use crate::membership::disk_health;
 use crate::state::{
-    Agent, AppEntry, Condition, JobEntry, Presence, REPEATED_FAILURES_MIN, RunOutcome, Scheduling, State,
-    StopReason, TaskFailure,
+    Agent, AppEntry, Condition, Presence, REPEATED_FAILURES_MIN, Scheduling, State, TaskFailure,
 };
 use crate::waits::{
     QueueReports, RunWaits, Wait, WaitCause, app_waits_without_advice, awaits_silent_agent, deployment_waits,
 };
 
+use jobs::job_problems;
+pub use jobs::{job_failure, skip_reason, unresolved_skips};
 pub use log::{ProblemChange, ProblemLog};
 pub use problem_times::ProblemTimes;
 pub use silent_tasks::{SilentCounts, SilentTasks};
@@ -126,6 +128,8 @@ pub enum ProblemCause {
     App,
     /// The last run of a job has failed.
     Job,
+    /// Scheduled starts of a job did not happen.
+    SkippedStarts,
     /// Clients need no access token.
     NoTokens,
     /// The cluster has a CA, and accepts connections without TLS.
@@ -159,6 +163,7 @@ impl ProblemCause {
             Self::Decision => "release is stopped",
             Self::App => "app does not run as it should",
             Self::Job => "job has failed",
+            Self::SkippedStarts => "job has skipped scheduled starts",
             Self::NoTokens => "clients need no access token",
             Self::OptionalTls => "connections without TLS are accepted",
             Self::NoPolicy => "apps may do everything on the machines",
@@ -253,7 +258,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
     let silent = SilentTasks::of(state, view.agents);
     let apps = apps.filter_map(|entry| app_problem(view, entry, &silent));
     let run_waits = RunWaits::of(state, view.waiting_runs, view.agents);
-    let jobs = state.jobs.values().filter_map(|entry| job_problem(view, &run_waits, entry));
+    let jobs = state.jobs.values().flat_map(|entry| job_problems(view, &run_waits, entry));
     let mut problems: Vec<Problem> = masters
         .chain(agents)
         .chain(deployments)
@@ -569,7 +574,8 @@ fn lost_data(problem: Problem, name: &str, is_revoked: bool) -> Problem {
 }
 
 /// Returns the deployments that go on only if a person decides.
-fn deployment_problems(ClusterView { state, reports, now, .. }: ClusterView<'_>) -> Vec<Problem> {
+fn deployment_problems(view: ClusterView<'_>) -> Vec<Problem> {
+    let ClusterView { state, reports, agents, now, .. } = view;
     let may_wait = state.deployments.values().filter(|deployment| {
         deployment.is_stopped() || deployment.releases.iter().any(|release| release.has_canaries)
     });
@@ -579,7 +585,14 @@ fn deployment_problems(ClusterView { state, reports, now, .. }: ClusterView<'_>)
     });
     waits
         .map(|(deployment, wait)| {
-            let is_down = |entry: &Arc<AppEntry>| entry.app.instances > 0 && state.serving_now(entry) == 0;
+            // An outage with another cause is the problem of the app, which then comes first.
+            let has_other_cause = |entry: &AppEntry| {
+                let waits = app_waits_without_advice(state, entry, reports, now);
+                waits.iter().any(|wait| wait.is_for_absent_agents(state, agents) || wait.is_for_capacity())
+            };
+            let is_down = |entry: &Arc<AppEntry>| {
+                entry.app.instances > 0 && state.serving_now(entry) == 0 && !has_other_cause(entry)
+            };
             let severity = match wait.cause {
                 _ if state.app(&wait.app).is_some_and(is_down) => Severity::Critical,
                 WaitCause::Promotion => Severity::Notice,
@@ -625,8 +638,12 @@ fn app_problem(view: ClusterView<'_>, entry: &AppEntry, silent_tasks: &SilentTas
     let lacks_agents = silent.total + lost > 0 && serving < wanted as usize;
     // What keeps an agent from ending a task is a problem of the agent, and the app misses nothing once others have its places.
     let has_all = serving >= wanted as usize && state.deployment_of(id).is_none();
-    let is_explained =
-        |wait: &Wait| has_all && wait.cause == WaitCause::End || wait.is_for_silent_agents(state, agents);
+    // That tasks are outdated does not explain why they are gone.
+    let is_explained = |wait: &Wait| match wait.cause {
+        WaitCause::End if has_all => true,
+        WaitCause::OldDefinition | WaitCause::Outdated => lacks_agents,
+        _ => wait.is_for_silent_agents(state, agents),
+    };
     let waits = app_waits_without_advice(state, entry, reports, now);
     // A person may have to end that, so it is a problem at once.
     let is_held = |wait: &Wait| serving < wanted as usize && wait.held_task(state, agents, now).is_some();
@@ -793,74 +810,5 @@ fn is_problem(state: &State, wait: &Wait, now: Timestamp) -> bool {
         }
         WaitCause::Start => is_late || wait.has_failed_pull(),
         WaitCause::Dependency | WaitCause::Readiness | WaitCause::End | WaitCause::Outdated => is_late,
-    }
-}
-
-/// Returns the problem of a job that fails, or that has a run which waits for an agent. Such waits are only a notice: those
-/// for room are usual where jobs fill the machines, and a lost agent is a problem of its own.
-fn job_problem(
-    ClusterView { state, now, .. }: ClusterView<'_>,
-    run_waits: &RunWaits<'_>,
-    entry: &JobEntry,
-) -> Option<Problem> {
-    let id = &entry.job.id;
-    let failure = job_failure(state, entry).map(|(reason, since)| (Severity::Warning, reason, since));
-    let waiting = || {
-        let is_late = |at: Timestamp| now.millis_since(at) >= EXPECTED_MILLIS;
-        let mut late = state.runs_of(id).filter(|run| is_late(run.info.created_at));
-        let (run, reason) = late.find_map(|run| Some((run, run_waits.room_reason(run)?)))?;
-        let waiting = match state.missing_instances(run) {
-            _ if !run_waits.has_started(run) => "a run waits".to_owned(),
-            1 => "an instance of a run waits".to_owned(),
-            count => format!("{count} instances of a run wait"),
-        };
-        Some((Severity::Notice, format!("{waiting} to be started: {reason}"), run.info.created_at))
-    };
-    let stuck = || {
-        let (run, reason) = state.runs_of(id).find_map(|run| Some((run, run_waits.away_reason(run)?)))?;
-        Some((Severity::Notice, format!("run {} waits: {reason}", run.info.id), run.info.created_at))
-    };
-    let (severity, reason, since) = failure.or_else(stuck).or_else(waiting)?;
-    Some(Problem {
-        severity,
-        kind: ProblemKind::Job,
-        name: id.to_string(),
-        reason,
-        since: Some(since),
-        command: format!("clusterctl runs {id}"),
-        cause: ProblemCause::Job,
-        host: None,
-        agent: String::new(),
-        is_unknown: false,
-    })
-}
-
-/// Returns how a job fails, and since when: its latest run has failed, or a run is started again after a failure and is not
-/// up yet.
-pub fn job_failure(state: &State, entry: &JobEntry) -> Option<(String, Timestamp)> {
-    let mut retried = state.runs_of(&entry.job.id).filter(|run| {
-        let has_delayed = run.gang.as_ref().is_some_and(|gang| !gang.delayed.is_empty());
-        // The time stays set while the next attempt of a run without roles is in progress.
-        let is_up = || state.tasks_of_run(&run.info.id).any(|task| task.condition == Condition::Running);
-        has_delayed || run.retry_at.is_some() && !is_up()
-    });
-    if let Some(attempt) = retried.find_map(|run| run.info.last_failure()) {
-        return Some((
-            format!("a run is started again after a failure: {}", attempt.message),
-            attempt.ended_at,
-        ));
-    }
-    // One that has waited for an earlier run until it was too late says nothing of the job.
-    let last = entry.ended_runs().into_iter().find(|run| run.info.waited_for.is_none());
-    let last = last.filter(|run| is_failure(run.outcome))?;
-    Some((format!("its last run has failed: {}", last.reason()), last.ended_at))
-}
-
-/// Whether a run has failed. One that a person has stopped has not.
-fn is_failure(outcome: RunOutcome) -> bool {
-    match outcome {
-        RunOutcome::Succeeded => false,
-        RunOutcome::Failed => true,
-        RunOutcome::Stopped(reason) => matches!(reason, StopReason::TooLong | StopReason::NotStarted),
     }
 }

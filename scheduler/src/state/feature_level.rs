@@ -368,6 +368,10 @@ rules! {
         /// A version of an app records the image that its first task ran, and later tasks get the same one. Releases
         /// wait for the `HEALTHCHECK` of an image.
         pub(crate) fn pins_images;
+        /// Apps with persistent volumes may change their CPU, memory, disk and the size of the volumes. Their claims follow.
+        pub(crate) fn resizes_resident_apps;
+        /// A job records the scheduled starts that did not happen.
+        pub(crate) fn counts_skipped_starts;
         /// Runs can be attached. At earlier levels a client that asks for that gets an ordinary run.
         pub(crate) fn has_attached_runs;
     }
@@ -444,6 +448,7 @@ impl Command {
                 JobCommand::PlaceGang(_) | JobCommand::ContinueGang { .. } | JobCommand::EvictGang { .. } => {
                     FeatureLevel::GROUPS
                 }
+                JobCommand::Miss { .. } => FeatureLevel::LEVEL_16,
                 _ => FeatureLevel::RELEASES,
             },
             Command::ForgetVolumes { .. } | Command::Trust(_) => FeatureLevel::GROUPS,

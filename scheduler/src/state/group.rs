@@ -75,7 +75,7 @@ pub(super) struct FormerTree {
 
 /// Returns the ids of the groups around an app or a group, without the root: `/a` and `/a/b` for `/a/b/c`. Of longer
 /// ids than are accepted today only the first groups count.
-pub(super) fn groups_around(path: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn groups_around(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').skip(1).take(ID_SEGMENTS_MAX).map(|(end, _)| &path[..end])
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
+use spec::app::App;
 use spec::ids::{AgentId, GroupId, InstanceId, RunId, TaskId};
 use spec::image::ImagePin;
 use spec::job::Job;
@@ -18,7 +19,7 @@ use spec::time::Timestamp;
 use uuid::Uuid;
 
 use super::apply::nth_instance;
-use super::{FeatureLevel, Gang};
+use super::{FeatureLevel, Gang, MissedStarts};
 use crate::mutants::{self, Mutant};
 
 /// Maximum number of tasks that may be dropped before they are started, for each instance of a run. Agents try for some time
@@ -39,6 +40,8 @@ pub struct JobEntry {
     pub successes: EndedRuns,
     /// The runs that have failed or were stopped.
     pub failures: EndedRuns,
+    /// The scheduled starts that did not happen.
+    pub skipped: SkippedStarts,
 }
 
 spec::tagged_fields!(JobEntry {
@@ -47,7 +50,41 @@ spec::tagged_fields!(JobEntry {
     3 last_start;
     4 successes = EndedRuns::default();
     5 failures = EndedRuns::default();
+    6 skipped = SkippedStarts::default();
 });
+
+/// The scheduled starts of a job that did not happen. Empty at feature levels that do not have them (`counts_skipped_starts`).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SkippedStarts {
+    /// Their number since the job was created.
+    pub count: u64,
+    /// The number of the latest ones that have the same cause.
+    pub in_a_row: u64,
+    /// Planned time of the first one with that cause.
+    pub since: Timestamp,
+    /// Planned time of the last one.
+    pub last: Timestamp,
+    /// The run that was in the way; `None` if no leader started them within `startingDeadlineSeconds`.
+    pub blocked_by: Option<RunId>,
+}
+
+spec::tagged_fields!(SkippedStarts {
+    1 count;
+    2 in_a_row;
+    3 since;
+    4 last;
+    5 blocked_by = None;
+});
+
+/// Returns the definitions of the tasks of a run, one for each role, with its number of instances.
+pub(crate) fn definitions_of(job: &Job) -> Vec<App> {
+    let run = RunId::lowest(job.id.clone());
+    if job.roles.is_empty() {
+        return vec![job.definition(&run)];
+    }
+    let roles = job.roles.iter().enumerate();
+    roles.map(|(n, role)| App { instances: role.instances, ..job.role_definition(&run, n) }).collect()
+}
 
 /// How many jobs a job depends on, and how many of them have succeeded since it was last started. It is counted as
 /// they succeed, because thousands of jobs may depend on the same thousand.
@@ -272,7 +309,7 @@ spec::tagged_fields!(Attempt {
     11 instance = String::new();
 });
 
-spec::serde_as_tagged_fields!(JobEntry, EndedRuns, RunInfo, Run, EndedRun, Attempt);
+spec::serde_as_tagged_fields!(JobEntry, SkippedStarts, EndedRuns, RunInfo, Run, EndedRun, Attempt);
 
 impl EndedRuns {
     /// Adds a run.
@@ -284,6 +321,19 @@ impl EndedRuns {
 }
 
 impl JobEntry {
+    /// Adds starts that did not happen. They continue the row of those before if they have the same cause.
+    pub(super) fn skip(&mut self, starts: MissedStarts, blocked_by: Option<RunId>) {
+        let before = &self.skipped;
+        let is_same_cause = before.count > 0
+            && before.blocked_by == blocked_by
+            && (blocked_by.is_some() || self.last_start < before.last);
+        let (earlier, since) =
+            if is_same_cause { (before.in_a_row, before.since) } else { (0, starts.first) };
+        let added = u64::from(starts.count);
+        let (count, in_a_row) = (before.count + added, earlier + added);
+        self.skipped = SkippedStarts { count, in_a_row, since, last: starts.last, blocked_by };
+    }
+
     /// Returns the ended runs that are kept, the newest first.
     pub fn ended_runs(&self) -> Vec<&Arc<EndedRun>> {
         let mut runs: Vec<_> = self.successes.latest.iter().chain(&self.failures.latest).collect();

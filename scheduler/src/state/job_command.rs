@@ -41,6 +41,24 @@ pub enum JobCommand {
     EvictGang { run: RunId },
     /// Starts a run whose output the client reads ([`RunId::is_attached`]).
     StartAttached { job: JobId },
+    /// Records scheduled starts whose deadline has passed. The leader counts them, since masters may differ in their rules for
+    /// time zones.
+    Miss { job: JobId, starts: MissedStarts },
+}
+
+/// Consecutive scheduled starts that did not happen, by their planned times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissedStarts {
+    pub first: Timestamp,
+    pub last: Timestamp,
+    pub count: u32,
+}
+
+impl MissedStarts {
+    /// Returns the single start that was planned for this time.
+    pub fn at(planned_for: Timestamp) -> Self {
+        Self { first: planned_for, last: planned_for, count: 1 }
+    }
 }
 
 /// An attempt that the control loop wants to begin.

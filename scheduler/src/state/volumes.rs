@@ -158,7 +158,7 @@ impl State {
     }
 
     /// Returns what the next task of an instance with volumes requires of an agent, given the requirements of the app:
-    /// that it has the volumes. All resources are reserved there, unless the app has got more `disk`; for a job only the size of the
+    /// that it has the volumes. All resources are reserved there, unless the task is of a larger definition than the claim; for a job only the size of the
     /// volumes is.
     pub(crate) fn requirements_with_claim(
         &self,
@@ -170,6 +170,7 @@ impl State {
         let more = requirements.amounts.resources.minus(&claim.reserved);
         let needed = match claim.job_key {
             Some(_) => more,
+            None if self.feature_level().resizes_resident_apps() => more,
             None if self.feature_level().lets_resident_apps_change_disk() => {
                 Resources { disk_mib: more.disk_mib, ..Resources::default() }
             }

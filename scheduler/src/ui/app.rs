@@ -33,7 +33,10 @@ use crate::state::{
     AppEntry, Condition, Deployment, State, Task, TaskFailure, VersionVerdict,
     healthy_tasks_left_by_strategy, short_task,
 };
-use crate::waits::{Wait, WaitCause, app_waits, deployment_waits, failing_wait, stays_because, task_reason};
+use crate::waits::{
+    Wait, WaitCause, app_waits, deployment_waits, failing_wait, present_cause_first, stays_because,
+    task_reason,
+};
 
 /// The columns of the list of tasks.
 const TASK_COLUMNS: [TableColumn; 8] = [
@@ -268,10 +271,11 @@ pub(super) fn present_waits(context: &PageContext<'_>, entry: &AppEntry) -> Vec<
     let names_failure = |wait: &Wait| wait.cause <= WaitCause::LaunchDelay || wait.advice.is_some();
     let down = entry.failures.last().map(AsRef::as_ref).filter(|_| state.down_since(entry, now).is_some());
     let last = down.or_else(|| repeated_failure(entry, now));
-    match last.filter(|_| !waits.iter().any(names_failure)) {
+    let waits = match last.filter(|_| !waits.iter().any(names_failure)) {
         Some(last) => failing_wait(state, entry, last, reports, now).into_iter().chain(waits).collect(),
         None => waits,
-    }
+    };
+    present_cause_first(state, entry, &context.measured.conditions, waits, now)
 }
 
 /// Says why the app is not as it is defined, with what each agent lacks for tasks that wait. `offered` is what can be done with

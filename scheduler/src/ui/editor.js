@@ -2,12 +2,6 @@
 // `ui.js` is loaded before it, and has what all pages share.
 'use strict';
 
-/** Returns the texts of a header `Warning`, a line for each. */
-function warningText(header) {
-  const texts = [...(header ?? '').matchAll(/299 - "((?:[^"\\]|\\.)*)"/g)];
-  return texts.map(([, text]) => text.replace(/\\(["\\])/g, '$1')).join('\n');
-}
-
 /** The same rule as `count` in elements.rs. */
 function count(number, noun) {
   return `${number} ${noun}${number === 1 ? '' : 's'}`;

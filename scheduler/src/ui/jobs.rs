@@ -17,6 +17,7 @@ use super::elements::{
 use super::log_view::last_lines;
 use super::route::{job_url, segment, task_url};
 use super::{Page, PageContext};
+use crate::problems::skip_reason;
 use crate::state::{
     Attempt, Condition, EndedRun, JobEntry, Run, RunInfo, RunOutcome, State, Task, short_task,
 };
@@ -113,6 +114,9 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
         section data-key="schedules" aria-labelledby="schedules" {
             h2 #schedules { "Schedules" }
             @if entry.job.schedules.is_empty() { p { "It runs only on request." } }
+            @if let Some(reason) = skip_reason(context.state, entry) {
+                p data-key="skipped" { (badge("grey", &format!("{} skipped", entry.skipped.count))) " " (sentence(&reason)) }
+            }
             ul {
                 @for schedule in &entry.job.schedules {
                     li data-key=(schedule.id) {

@@ -114,6 +114,7 @@ fn job_entry(job: &Job) -> JobEntry {
         last_start: Timestamp::default(),
         successes: EndedRuns::default(),
         failures: EndedRuns::default(),
+        skipped: Default::default(),
     }
 }
 

@@ -62,6 +62,12 @@ async function call(method, url, body, headers = {}) {
   }
 }
 
+/** Returns the texts of a header `Warning`, a line for each. */
+function warningText(header) {
+  const texts = [...(header ?? '').matchAll(/299 - "((?:[^"\\]|\\.)*)"/g)];
+  return texts.map(([, text]) => text.replace(/\\(["\\])/g, '$1')).join('\n');
+}
+
 /** Returns what is wrong. Plans say that in words, and what to write instead. */
 function explain({ message, details, hints }) {
   const fields = Array.isArray(details) ? details.map(({ path, errors }) => `${path}: ${errors.join(', ')}`) : [details];
@@ -97,7 +103,9 @@ async function change(name, request) {
   extended.searchParams.set('extensions', 'true');
   const answer = await call(method, extended, body, headers);
   if (answer.ok) {
-    say(`${name}: accepted.`);
+    const warned = warningText(answer.warning);
+    if (warned) say(`${name}: accepted, with a warning:\n${warned}`, 'warning');
+    else say(`${name}: accepted.`);
     done(answer);
     return;
   }

@@ -5,6 +5,7 @@
 //! `pending` says why tasks are missing, `port_obstacles` whether that is because of a port that they can never get, or on which
 //! they cannot listen, `room_holders` which others have their room, and `advice` what a person has to do if that does not end by
 //! itself. `drains` says what becomes of the tasks of drained agents, and `run_waits` what runs of jobs wait for.
+//! `present_cause` decides which wait people read first.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -12,6 +13,7 @@ mod advice;
 mod drains;
 mod pending;
 mod port_obstacles;
+mod present_cause;
 mod room_holders;
 mod run_waits;
 mod task_inputs;
@@ -42,9 +44,11 @@ use drains::{drained_reason, replacement_wait};
 use pending::pending_cause;
 use port_obstacles::failure_reason;
 pub use port_obstacles::{blocked_upgrade, conflict_with_master, has_port_by_number, may_be_blocked};
+pub use present_cause::present_cause_first;
 pub use room_holders::old_tasks_advice;
 use room_holders::{blocked_by_old_tasks, is_room_kept};
 pub use run_waits::RunWaits;
+pub(crate) use run_waits::job_shortfall;
 pub use task_inputs::input_warnings;
 
 /// Maximum number of tasks that are named for one cause.

@@ -7,6 +7,7 @@ use super::advice::is_infeasible;
 use super::drains::closed_agent;
 use super::port_obstacles::{PortObstacle, failure_reason};
 use super::{QueueReports, WaitCause, step_waits, task_waits};
+use crate::feasibility::CapacityShortfall;
 use crate::placement::placement_reason;
 use crate::state::{AppEntry, AppPhase, Deployment, DeploymentAction, Presence, State};
 
@@ -55,7 +56,15 @@ pub(super) fn pending_cause(
     };
     let reason = obstacle.and_then(PortObstacle::reason);
     let no_room = || {
-        let (report, lacking) = (report?, placement_reason(state, report?)?);
+        let (report, mut lacking) = (report?, placement_reason(state, report?)?);
+        // Lost agents count, since they may come back.
+        let agents = state.agents.values().map(|agent| &*agent.info);
+        match CapacityShortfall::of(&[&*entry.app], agents) {
+            // The reason has these numbers already.
+            Some(CapacityShortfall::Task { .. }) if state.agents.len() == 1 => {}
+            Some(shortfall) => lacking = format!("{lacking}; the app {shortfall}"),
+            None => {}
+        }
         Some(match closed_agent(state, &entry.app.id, report) {
             Some(agent) => {
                 let closed = if agent.is_draining() { "drained" } else { "cordoned" };

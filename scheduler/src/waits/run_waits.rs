@@ -7,9 +7,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use spec::app::UnreachableStrategy;
 use spec::ids::RunId;
+use spec::job::Job;
 
 use crate::agent_condition::ObservedConditions;
-use crate::state::{Agent, Goal, Presence, Run, State, Task};
+use crate::feasibility::CapacityShortfall;
+use crate::state::{Agent, Goal, Presence, Run, State, Task, definitions_of};
 
 /// Why runs wait, at one moment.
 #[derive(Clone, Debug)]
@@ -22,6 +24,15 @@ pub struct RunWaits<'s> {
     away: BTreeMap<&'s RunId, &'s Agent>,
     /// The host names of several agents ([`Agent::name_in_commands`]).
     shared_hosts: BTreeSet<&'s str>,
+}
+
+/// Returns why a run of a job would not fit into the idle cluster. Lost agents count, since they may come back.
+pub(crate) fn job_shortfall(state: &State, job: &Job) -> Option<CapacityShortfall> {
+    let definitions = definitions_of(job);
+    CapacityShortfall::of(
+        &definitions.iter().collect::<Vec<_>>(),
+        state.agents.values().map(|agent| &*agent.info),
+    )
 }
 
 impl<'s> RunWaits<'s> {
@@ -54,7 +65,12 @@ impl<'s> RunWaits<'s> {
     /// Returns why a run has no agent yet: none has room, or a limit of its group leaves none.
     pub fn room_reason(&self, run: &Run) -> Option<String> {
         let no_room = self.waiting_runs.get(&run.info.id);
-        let no_room = no_room.map(|reason| format!("{reason}{}", self.lost_data(run).unwrap_or_default()));
+        let no_room = no_room.map(|reason| match self.shortfall(run) {
+            Some(shortfall @ CapacityShortfall::Task { .. }) => format!("{reason}; it {shortfall}"),
+            // The last attempt stopped where the instances before had used everything up, which says nothing.
+            Some(shortfall) => format!("it {shortfall}. Ask for less, or add agents"),
+            None => format!("{reason}{}", self.lost_data(run).unwrap_or_default()),
+        });
         let over_limit = || {
             let group = run.info.over_limit.as_ref()?;
             Some(format!(
@@ -63,6 +79,12 @@ impl<'s> RunWaits<'s> {
             ))
         };
         no_room.or_else(over_limit).filter(|_| !run.is_ending())
+    }
+
+    /// Returns why a run that waits for agents would not fit into an idle cluster either.
+    pub(crate) fn shortfall(&self, run: &Run) -> Option<CapacityShortfall> {
+        let is_first_start = run.info.attempts_count == 0 && self.waiting_runs.contains_key(&run.info.id);
+        is_first_start.then(|| job_shortfall(self.state, &run.job)).flatten()
     }
 
     /// Names a lost agent with data of the job, without which the run cannot start, and says what to do.

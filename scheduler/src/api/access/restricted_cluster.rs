@@ -20,6 +20,7 @@ use crate::agent_condition::ObservedConditions;
 use crate::api::client_limits::client_address;
 use crate::api::fair_queue::{FairQueue, FairQueueLimits, QueueClient, WorkKind};
 use crate::api::json::agent::MeasuredAgents;
+use crate::api::query::FieldSet;
 use crate::api::request::{ApiRequest, SMALL_BYTES_MAX};
 use crate::batching::COMMAND_BYTES_MAX;
 use crate::master_context::{CommandError, MasterContext, StreamPart, StreamSource};
@@ -51,6 +52,8 @@ const LOG_TIME_MIN: Duration = Duration::from_secs(3);
 pub(in crate::api) struct RestrictedCluster {
     master: Arc<MasterContext>,
     requester: Option<Arc<Requester>>,
+    /// Whether the client uses Marathon's routes without `extensions=true`.
+    expects_marathon: bool,
     /// Large changes wait here for a free slot.
     large_changes: Arc<FairQueue>,
     /// What clients with tokens for groups see.
@@ -61,14 +64,28 @@ impl RestrictedCluster {
     /// Returns the cluster as this master itself sees and changes it.
     pub fn own(master: Arc<MasterContext>) -> Self {
         let large_changes = FairQueue::new(LARGE_CHANGES);
-        Self { master, requester: None, large_changes, visible_states: Arc::default() }
+        Self {
+            master,
+            requester: None,
+            expects_marathon: false,
+            large_changes,
+            visible_states: Arc::default(),
+        }
     }
 
     /// Returns the cluster in the name of the client that has sent a request.
     pub fn of(&self, principal: &Principal, request: &ApiRequest) -> Self {
         let Principal { name, token_group, .. } = principal.clone();
         let requester = requester(name, request, &self.master.state());
-        Self { requester: Some(Arc::new(Requester { group: token_group, ..requester })), ..self.clone() }
+        let requester = Some(Arc::new(Requester { group: token_group, ..requester }));
+        let expects_marathon =
+            !request.path.starts_with("/v1/") && !FieldSet::of(&request.query).is_extended();
+        Self { requester, expects_marathon, ..self.clone() }
+    }
+
+    /// Whether changes that Marathon rejects have to be rejected for this client.
+    pub fn expects_marathon(&self) -> bool {
+        self.expects_marathon
     }
 
     /// Returns the cluster without the restrictions of the client, as this master itself sees and changes it: for what is the

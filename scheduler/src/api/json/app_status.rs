@@ -22,7 +22,9 @@ use crate::state::{
     AppEntry, AppliedEntry, Condition, Event, FailureCause, State, Task, TaskFailure, VersionVerdict,
     VolumeClaim,
 };
-use crate::waits::{app_waits, awaits_silent_agent, input_warnings, task_reason, with_machine_problem};
+use crate::waits::{
+    app_waits, awaits_silent_agent, input_warnings, present_cause_first, task_reason, with_machine_problem,
+};
 
 /// Number of tasks that are listed, those that are not well first.
 const TASKS_SHOWN_MAX: usize = 100;
@@ -220,6 +222,8 @@ impl<'s> AppStatus<'s> {
         let shared = shared_names(&whole, own, &cluster.token_group(), &zone.domain);
         let mut warnings: Vec<String> = misleading_parts(app).iter().map(warning_text).collect();
         warnings.extend(shared.into_iter().take(WARNINGS_MAX));
+        let waits = app_waits(state, entry, &measured.queue_reports, now).into_iter();
+        let waits = waits.map(|wait| wait.with_agent(state, &measured.conditions, now)).collect();
         Self {
             app: &app.id,
             version: app.version,
@@ -234,9 +238,9 @@ impl<'s> AppStatus<'s> {
             srv_record,
             warnings,
             task_warnings: input_warnings(state, entry),
-            waits: app_waits(state, entry, &measured.queue_reports, now)
+            waits: present_cause_first(state, entry, &measured.conditions, waits, now)
                 .into_iter()
-                .map(|wait| WaitJson::from(wait.with_agent(state, &measured.conditions, now)))
+                .map(WaitJson::from)
                 .collect(),
             tasks: task_statuses(state, entry, &tasks, measured, now),
             tasks_left_out: left_out,

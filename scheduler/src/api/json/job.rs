@@ -9,6 +9,7 @@ use spec::protocol::TaskState;
 use spec::time::Timestamp;
 
 use crate::api::query::{FieldSet, JobEmbed};
+use crate::problems::skip_reason;
 use crate::state::{Condition, EndedRun, EndedRuns, JobEntry, Run, RunInfo, RunOutcome, State, Task};
 
 /// Formats a time as Metronome does: `2016-07-15T13:02:59.735+0000`.
@@ -33,13 +34,13 @@ pub(in crate::api) fn job_json(state: &State, entry: &JobEntry, embed: JobEmbed,
         }
     }
     if embed.history {
-        let mut history = summary_json(entry);
+        let mut history = summary_json(state, entry, embed.fields);
         history["successfulFinishedRuns"] = finished_runs_json(&entry.successes, embed.fields);
         history["failedFinishedRuns"] = finished_runs_json(&entry.failures, embed.fields);
         shown["history"] = history;
     }
     if embed.history_summary {
-        shown["historySummary"] = summary_json(entry);
+        shown["historySummary"] = summary_json(state, entry, embed.fields);
     }
     shown
 }
@@ -82,14 +83,22 @@ pub(in crate::api) fn schedule_json(schedule: &Schedule, now: Timestamp) -> Valu
     shown
 }
 
-fn summary_json(entry: &JobEntry) -> Value {
+fn summary_json(state: &State, entry: &JobEntry, fields: FieldSet) -> Value {
     let last = |runs: &EndedRuns| runs.latest.front().map(|run| time(run.ended_at));
-    json!({
+    let mut shown = json!({
         "successCount": entry.successes.count,
         "failureCount": entry.failures.count,
         "lastSuccessAt": last(&entry.successes),
         "lastFailureAt": last(&entry.failures),
-    })
+    });
+    if fields.is_extended() {
+        shown["skippedCount"] = entry.skipped.count.into();
+        if let Some(reason) = skip_reason(state, entry) {
+            shown["lastSkippedAt"] = time(entry.skipped.last).into();
+            shown["skipReason"] = reason.into();
+        }
+    }
+    shown
 }
 
 fn finished_runs_json(runs: &EndedRuns, fields: FieldSet) -> Value {
@@ -127,6 +136,10 @@ pub(in crate::api) fn active_run_json(state: &State, run: &Run, fields: FieldSet
     let mut shown = run_json(&run.info, status, ended_at, &current, fields);
     if let Some(result) = &result {
         add_result(&mut shown, result, fields);
+    }
+    let skipped = state.job(&run.info.id.job).map(|entry| &entry.skipped).filter(|_| fields.is_extended());
+    if let Some(skipped) = skipped.filter(|skipped| skipped.blocked_by.as_ref() == Some(&run.info.id)) {
+        shown["skippedStarts"] = skipped.in_a_row.into();
     }
     if let Some(gang) = run.gang.as_ref().filter(|_| fields.is_extended()) {
         let running = tasks.iter().filter(|task| task.condition == Condition::Running);

@@ -70,6 +70,10 @@ const HELP: &[(&str, &str)] = &[
     ("gantry_http_request_seconds_total", "Duration of all requests together, by method."),
     ("gantry_http_requests_total", "Requests that were answered, by method."),
     ("gantry_http_responses_total", "Responses, by the first digit of their status."),
+    (
+        "gantry_job_skipped_starts",
+        "Scheduled starts that a job has skipped because `run` is still active, or has missed since its last run.",
+    ),
     ("gantry_leader_cut_off", "Whether hardly any agent answers this leader, so that it declares none lost."),
     ("gantry_leading", "Whether this master leads. Only the leader has metrics of single apps and agents."),
     ("gantry_log_commit_seconds_total", "Time that this master's disk took for its commits."),

@@ -353,6 +353,9 @@ const JOB_HISTORY: &[Field] = &[
     Field("failureCount", Integer, ""),
     Field("lastSuccessAt", AnyOf(&["string", "null"]), ""),
     Field("lastFailureAt", AnyOf(&["string", "null"]), ""),
+    Field("skippedCount", Integer, "With `extensions=true`: scheduled starts that did not happen."),
+    Field("lastSkippedAt", Text, "Planned time of the last one."),
+    Field("skipReason", Text, "Why the latest ones were skipped."),
     Field("successfulFinishedRuns[]", Schema("EndedRun"), "The latest ones."),
     Field("failedFinishedRuns[]", Schema("EndedRun"), "The latest ones."),
 ];
@@ -392,6 +395,7 @@ const RUN: &[Field] = &[
     Field("attempts", Integer, "How often its tasks were started."),
     Field("exitCode", AnyOf(&["integer", "null"]), "The exit code of the task with which the run has ended."),
     Field("plannedFor", AnyOf(&["string", "null"]), "The time of the schedule."),
+    Field("skippedStarts", Integer, "Scheduled starts that were skipped because this run is active."),
     Field("reason", AnyOf(&["string", "null"]), "Why the run has failed."),
 ];
 

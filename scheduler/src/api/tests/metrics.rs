@@ -6,9 +6,11 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::json;
+use spec::ids::JobId;
 use spec::protocol::TaskState;
 
 use super::TestMaster;
+use crate::state::{Command, JobCommand};
 
 /// Returns the metrics of a leader with an app, agents and DNS.
 async fn metrics() -> String {
@@ -18,7 +20,20 @@ async fn metrics() -> String {
     master.cluster.dns_metrics.set(std::sync::Arc::default()).unwrap();
     *master.fake.known.lock().unwrap() = vec![super::fake_membership::master(1, "m1")];
     master.post("/v1/ca", json!(null)).await.expect(200);
+    skip_a_start(&master).await;
     master.get("/metrics").await.text
+}
+
+/// Creates the job `a`, whose run blocks a scheduled start. Returns the name of the run.
+async fn skip_a_start(master: &TestMaster) -> String {
+    let schedule = json!({"id": "s", "cron": "* * * * *", "concurrencyPolicy": "FORBID"});
+    let job =
+        json!({"id": "a", "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "true"}, "schedules": [schedule]});
+    master.post("/v1/jobs", job).await.expect(201);
+    let run = master.post("/v1/jobs/a/runs", json!({})).await.expect(201);
+    let (job, planned_for) = (JobId::parse("a").unwrap(), Some(master.cluster.state().now));
+    master.propose(Command::Job(JobCommand::Start { job, planned_for })).await;
+    run["id"].as_str().unwrap().to_owned()
 }
 
 #[tokio::test]
@@ -61,4 +76,22 @@ async fn rules_and_dashboard_use_metrics_that_masters_have() {
     assert!(named.len() > 10, "{named:?}");
     let unknown: Vec<_> = named.iter().filter(|name| !known.contains(name.as_str())).collect();
     assert!(unknown.is_empty(), "contrib uses metrics that no master has: {unknown:?}");
+}
+
+#[tokio::test]
+async fn skipped_starts_are_counted_with_the_run_that_blocks_them() {
+    let master = TestMaster::new(1).await;
+    let run = skip_a_start(&master).await;
+    let job = master.get("/v1/jobs/a?embed=activeRuns,history&extensions=true").await.expect(200);
+    assert_eq!(
+        (&job["history"]["skippedCount"], &job["activeRuns"][0]["skippedStarts"]),
+        (&json!(1), &json!(1))
+    );
+    assert!(!master.get("/v1/jobs/a?embed=activeRuns,history").await.text.contains("kipped"));
+    let metrics = master.get("/metrics/prometheus").await.text;
+    assert!(
+        metrics.contains(&format!("gantry_job_skipped_starts{{job_id=\"a\",run=\"a/{run}\"}} 1")),
+        "{metrics}"
+    );
+    assert!(master.get("/ui/job/a").await.text.contains("1 skipped"));
 }

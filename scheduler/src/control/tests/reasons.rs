@@ -189,7 +189,8 @@ fn an_app_that_finds_no_agent_says_what_they_lack() {
     let (cause, reason) = first(&cluster, "/large");
     assert_eq!(cause, WaitCause::Placement);
     assert!(reason.starts_with("not enough cpus on 2 of 2 agents (a"), "{reason}");
-    assert!(reason.ends_with(": needs 100.0 cpus, the agent has 4.0)"), "{reason}");
+    let end = ": needs 100.0 cpus, the agent has 4.0); the app needs 100 CPUs for one task; the largest agent has 4";
+    assert!(reason.ends_with(end), "{reason}");
     let mut cluster = TestCluster::new(0, 1);
     cluster.deploy(vec![large()]);
     cluster.run(500);

@@ -81,6 +81,62 @@ fn planned_runs_begin_when_they_are_due() {
 }
 
 #[test]
+fn starts_that_a_hanging_run_blocks_are_counted_and_name_it() {
+    let nightly = json!({"schedules": [{"id": "s", "cron": "0 3 * * *", "concurrencyPolicy": "FORBID"}]});
+    let mut cluster = TestCluster::with_job(1, nightly, json!({"cmd": "sleep"}));
+    cluster.run(4 * 24 * 60 * MINUTE);
+    let run = cluster.state.runs.keys().next().unwrap().clone();
+    let expected =
+        format!("3 scheduled starts were skipped because run {run} is still active (FORBID); to do: ");
+    let found = listed(&cluster);
+    assert!(found.len() == 1 && found[0].1.starts_with(&expected), "{found:?}");
+    cluster.apply(vec![Command::Job(JobCommand::Stop { run, reason: StopReason::Requested })]);
+    cluster.run(MINUTE);
+    assert_eq!((listed(&cluster), cluster.state.jobs[&id()].skipped.count), (Vec::new(), 3));
+}
+
+#[test]
+fn starts_that_no_leader_made_in_time_are_counted_until_the_job_runs() {
+    let nightly = json!({"schedules": [{"id": "s", "cron": "0 3 * * *"}]});
+    let mut cluster = TestCluster::with_job(1, nightly, json!({}));
+    cluster.now = cluster.now.plus_millis(2 * 24 * 60 * MINUTE);
+    cluster.change_leader();
+    cluster.run(MINUTE);
+    let found = listed(&cluster);
+    assert!(
+        found.len() == 1 && found[0].1.starts_with("2 scheduled starts were missed because"),
+        "{found:?}"
+    );
+    cluster.start();
+    cluster.run(MINUTE);
+    assert_eq!((listed(&cluster), cluster.state.jobs[&id()].skipped.count), (Vec::new(), 2));
+}
+
+#[test]
+fn what_the_idle_cluster_cannot_hold_is_compared_with_its_size() {
+    let many = json!({"roles": [{"name": "worker", "instances": 300}]});
+    for (fields, run, expected) in [
+        (many, json!({}), "needs 300 CPUs; the cluster has 12"),
+        (
+            json!({}),
+            json!({"mem": 2000}),
+            "needs 2000 MiB of memory for one task; the largest agent has 1000",
+        ),
+    ] {
+        let mut cluster = TestCluster::with_job(3, fields, run);
+        cluster.start();
+        cluster.run(1_000);
+        let wait = cluster.latest_wait();
+        assert!(wait.contains(expected) && !wait.contains("0.0 free"), "{wait}");
+        assert!(listed(&cluster)[0].1.ends_with(expected), "{:?}", listed(&cluster));
+    }
+    let mut cluster = TestCluster::new(3, 1);
+    cluster.deploy(vec![app("/web", json!({"instances": 300, "cpus": 1}))]);
+    cluster.run(MINUTE);
+    assert!(listed(&cluster)[0].1.contains("needs 300 CPUs; the cluster has 12"), "{:?}", listed(&cluster));
+}
+
+#[test]
 fn runs_wait_for_an_agent_with_room() {
     let mut cluster = TestCluster::with_job(1, json!({}), json!({"cmd": "sleep", "cpus": 3}));
     let (first, second) = (cluster.start(), cluster.start());

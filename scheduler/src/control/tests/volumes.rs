@@ -1,8 +1,6 @@
 //! Tests of apps with persistent volumes: the tasks of an instance return to its data, or wait for it.
 
 use serde_json::{Value, json};
-use spec::ids::GroupId;
-use spec::policy::GroupLimits;
 
 use super::*;
 use crate::feasibility::Reason;
@@ -60,21 +58,67 @@ fn an_upgrade_keeps_each_instance_where_its_data_is() {
 }
 
 #[test]
-fn an_instance_reserves_another_disk_size_where_its_data_is_or_waits_for_it() {
+fn an_instance_is_resized_where_its_data_is() {
     let (mut cluster, id) = settled(json!({}));
     let before = places(&cluster, &id);
     let agent = before.values().next().unwrap();
-    let limits = GroupLimits { disk: Some(1e6), ..GroupLimits::default() };
-    let policy = Some(GroupPolicy { limits, ..GroupPolicy::default() });
-    cluster.apply(vec![Command::Access(AccessCommand::SetPolicy { group: GroupId::root(), policy })]);
-    // The agent has 10,000 MiB, and the volume takes 10.
-    for (disk, tasks, reserved) in [(9_990, 1, 10_000), (9_991, 0, 10_000), (20, 1, 30)] {
-        cluster.change(vec![resident(json!({"disk": disk}))], |deploy| deploy.force = true);
+    // The agent has 4 CPUs, 1,000 MiB of memory and 10,000 MiB of disk.
+    for (cpus, mem, disk, size) in [(4.0, 1_000, 9_000, 1_000), (0.5, 64, 20, 10)] {
+        let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": size}});
+        let container = json!({"type": "MESOS", "volumes": [volume]});
+        let resized = resident(json!({"cpus": cpus, "mem": mem, "disk": disk, "container": container}));
+        let wanted = resized.resources_with_volumes();
+        cluster.deploy(vec![resized]);
+        assert!(wanted.fits(&cluster.state.agents[agent].reserved), "no other app can take it meanwhile");
         cluster.run(MINUTE);
-        let found = (cluster.ids(&id).len(), cluster.state.agents[agent].reserved.disk_mib);
-        assert_eq!(found, (tasks, reserved), "{disk}");
+        cluster.assert_settled(&id, 1);
+        assert_eq!((&places(&cluster, &id), cluster.state.agents[agent].reserved), (&before, wanted));
     }
-    assert_eq!(places(&cluster, &id), before);
+}
+
+#[test]
+fn a_resize_that_the_agent_cannot_hold_is_rejected_and_stops_no_task() {
+    let mut cluster = TestCluster::new(1, 1);
+    cluster.deploy(vec![resident(json!({"instances": 2, "mem": 100})), app("/web", json!({"mem": 500}))]);
+    cluster.run(MINUTE);
+    let before = cluster.state.clone();
+    let outcome = cluster.deploy(vec![resident(json!({"instances": 2, "mem": 300}))]);
+    let Outcome::Refused(RefusalReason::Invalid(found)) = outcome else { panic!("{outcome:?}") };
+    let expected =
+        "/db needs another 400 MiB of memory on agent a0, which holds its volumes and has 300 free";
+    assert!(found.list.len() == 1 && found.list[0].message.starts_with(expected), "{found:?}");
+    cluster.run(MINUTE);
+    assert!(cluster.state.tasks == before.tasks && cluster.state.volumes == before.volumes);
+}
+
+#[test]
+fn a_resize_that_fails_is_reverted_with_its_reservation() {
+    for mem in [16, 900] {
+        let (mut cluster, id) = settled(json!({}));
+        let (before, reserved) = (places(&cluster, &id), resident(json!({})).resources_with_volumes());
+        cluster.failing_commands.insert("bad".to_owned());
+        let strategy = json!({"maximumOverCapacity": 0, "minimumHealthCapacity": 0, "autoRevert": true});
+        cluster.deploy(vec![resident(json!({"cmd": "bad", "mem": mem, "upgradeStrategy": strategy}))]);
+        cluster.run(10 * MINUTE);
+        cluster.assert_settled(&id, 1);
+        assert_eq!(places(&cluster, &id), before);
+        assert_eq!(cluster.state.volume_claims(&id).next().unwrap().reserved, reserved);
+    }
+}
+
+#[test]
+fn what_a_suspended_app_gives_up_goes_to_tasks_that_wait() {
+    let (mut cluster, web) = (TestCluster::new(1, 1), app_id("/web"));
+    for instances in [1, 0] {
+        cluster.deploy(vec![resident(json!({"instances": instances, "mem": 900}))]);
+        cluster.run(MINUTE);
+    }
+    cluster.deploy(vec![app("/web", json!({"mem": 500}))]);
+    cluster.run(MINUTE);
+    assert_eq!(cluster.ids(&web), []);
+    cluster.deploy(vec![resident(json!({"instances": 0, "mem": 100}))]);
+    cluster.run(MINUTE);
+    cluster.assert_settled(&web, 1);
 }
 
 #[test]

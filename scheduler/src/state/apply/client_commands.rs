@@ -4,7 +4,7 @@
 //! All of this happens when a change is applied, and not before, since only then is it known what it changes.
 
 use spec::app::{App, Volume, message_without_values};
-use spec::ids::{AppId, DeploymentId, GroupId, RunId, TaskId};
+use spec::ids::{AppId, DeploymentId, GroupId, TaskId};
 use spec::job::{Job, JobDependency};
 use spec::limits::TASK_SECRETS_MAX;
 use spec::policy::{GroupLimits, Policy};
@@ -17,7 +17,7 @@ use crate::mutants::{self, Mutant};
 use crate::state::group_use::{Counting, Use, use_of_app, use_of_instances};
 use crate::state::{
     AccessCommand, AccessRefusal, AuditEntry, ClientCommand, Command, Deploy, Deployment, GroupCommand,
-    JobCommand, Outcome, RefusalReason, Requester, Run, State, secret_group,
+    JobCommand, Outcome, RefusalReason, Requester, Run, State, definitions_of, secret_group,
 };
 
 impl ApplyContext<'_> {
@@ -204,16 +204,6 @@ fn group_around(deployment: &Deployment) -> GroupId {
     })
 }
 
-/// Returns the definitions of the tasks of a run, one for each role, with its number of instances.
-fn definitions_of(job: &Job) -> Vec<App> {
-    let run = RunId::lowest(job.id.clone());
-    if job.roles.is_empty() {
-        return vec![job.definition(&run)];
-    }
-    let roles = job.roles.iter().enumerate();
-    roles.map(|(n, role)| App { instances: role.instances, ..job.role_definition(&run, n) }).collect()
-}
-
 /// Returns what one run of a job uses. Its definitions are not built, since a change may count thousands of jobs.
 fn use_of_run(job: &Job, counting: Counting) -> Use {
     let run = &job.run;
@@ -340,7 +330,7 @@ impl State {
     }
 
     /// Returns what a definition uses that its policy forbids, or that does not exist. `path` is that of its app or job.
-    fn violations(&self, definition: &App, path: &str) -> Vec<Violation> {
+    pub(crate) fn violations(&self, definition: &App, path: &str) -> Vec<Violation> {
         let policy = self.policy_of(&definition.id);
         let mut found = policy.violations(definition);
         if self.feature_level().judges_containers() {
@@ -382,6 +372,12 @@ impl State {
             found.push(Violation::new(format!("/secrets/{name}/source"), message));
         }
         found
+    }
+
+    /// Returns which of its own limits a group exceeds, in words.
+    pub(crate) fn exceeded_limit_of(&self, group: &GroupId) -> Option<String> {
+        let (tasks, used) = self.use_in(group);
+        self.access.policies.get(group)?.limits.exceeded(tasks, &used)
     }
 
     /// Returns the outermost group around the app or job at `path` that has a limit for the disk.

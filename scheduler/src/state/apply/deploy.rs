@@ -17,6 +17,7 @@ use spec::{Violation, Violations};
 
 use super::dependencies::{DependencyGraph, TargetApps};
 use super::groups::{self, GroupEdits, ResolvedDeploy};
+use super::resident::ResidentChange;
 use super::{ApplyContext, deployments, external_volumes, resident, service_ports, shared};
 use crate::state::{
     ActionKind, AppEntry, Command, Deploy, Deployment, DeploymentAction, DeploymentStep, Event, Expect,
@@ -190,6 +191,9 @@ impl ApplyContext<'_> {
         let (created, definition) =
             (changed.kind == ChangeKind::Created, entry.versions.kept_version_of(app));
         self.state.apps.insert(app.id.clone(), Arc::new(entry));
+        if level.resizes_resident_apps() && resident::is_resized(changed) {
+            self.resize_claims(app);
+        }
         self.emit(Event::AppPut { id: app.id.clone(), definition, created, bytes: app.memory_bytes() });
         if delayed {
             self.emit(Event::DelayChanged { id: app.id.clone() });
@@ -322,6 +326,25 @@ impl State {
         prepare_deploy(self, change, &GroupId::root()).ok().map(|prepared| prepared.deployment.steps.len())
     }
 
+    /// Judges a command as Marathon does, which does not resize apps with persistent volumes. Whatever else is wrong with the
+    /// command is left to `apply`.
+    pub fn check_without_resizing(&self, command: &Command) -> Result<(), RefusalReason> {
+        let is_affected = |deploy: &Cow<'_, Deploy>| {
+            self.feature_level().resizes_resident_apps()
+                && deploy.put.iter().any(|put| put.app.0.has_persistent_volumes())
+                && check_expectations(self, deploy).is_ok()
+        };
+        let Some(deploy) = self.resolved_deploy(command).filter(is_affected) else { return Ok(()) };
+        let Ok(changed) = changed_apps(self, deploy.put.clone(), &deploy, None, self.next_version()) else {
+            return Ok(());
+        };
+        resident::check(
+            self,
+            &changed,
+            ResidentChange { force: deploy.force, is_revert: false, may_resize: false },
+        )
+    }
+
     /// Returns why the apps of a deployment that a failure has stopped do not go back by themselves at `now`; `None` if they can.
     pub fn revert_refusal(&self, stopped: &Deployment, now: Timestamp) -> Option<RefusalReason> {
         if let Some(failure) = self.failure_before(stopped, now) {
@@ -357,7 +380,8 @@ pub(super) fn prepare_deploy(
     let groups = groups::complete(&target, &changed, &deploy.remove, groups, version)?;
     let heights = DependencyGraph::new(&target, &groups).heights()?;
     let steps = deployment_steps(&changed, &deploy.remove, &heights);
-    resident::check(state, &changed, deploy.force, reverts.is_some())?;
+    let (is_revert, may_resize) = (reverts.is_some(), state.feature_level().resizes_resident_apps());
+    resident::check(state, &changed, ResidentChange { force: deploy.force, is_revert, may_resize })?;
     external_volumes::check(&target, &changed, token_group)?;
     let conflicts = conflicts(state, &steps);
     if !deploy.force && !conflicts.is_empty() {

@@ -14,7 +14,7 @@ use super::ApplyContext;
 use crate::mutants::{self, Mutant};
 use crate::state::{
     DependencyProgress, EndedRuns, Event, GroupRefusal, JobCommand, JobEntry, JobRefusal, Outcome,
-    RefusalReason, State, StopReason,
+    RefusalReason, SkippedStarts, State, StopReason,
 };
 
 /// Returns what determines when a job is due, if it has a schedule that is enabled.
@@ -54,6 +54,7 @@ impl ApplyContext<'_> {
             JobCommand::PlaceGang(placement) => self.place_gang(&placement),
             JobCommand::ContinueGang { run } => self.continue_gang(&run),
             JobCommand::EvictGang { run } => self.evict_gang(&run),
+            JobCommand::Miss { job, starts } => self.miss_starts(&job, starts),
         }
         Ok(Outcome::Done)
     }
@@ -83,6 +84,7 @@ impl ApplyContext<'_> {
             last_start: self.state.now,
             successes: EndedRuns::default(),
             failures: EndedRuns::default(),
+            skipped: SkippedStarts::default(),
         });
         Ok(())
     }

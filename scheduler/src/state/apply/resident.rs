@@ -1,13 +1,15 @@
-//! Checks changes of apps with persistent volumes: their resources, volumes and ports may not change, since
-//! their tasks are bound to what was reserved for them (marathon.md section 2.12). These rules compare a
-//! definition with the one before.
+//! Checks changes of apps with persistent volumes, whose tasks are bound to what was reserved for them (marathon.md section
+//! 2.12). Marathon lets neither their resources, volumes nor ports change. Here they can be resized in place if their agents
+//! have the capacity. These rules compare a definition with the one before.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use spec::app::{App, DeclaredPort, HostPort, Volume};
-use spec::{Violation, Violations};
+use spec::ids::AgentId;
+use spec::{Resources, Violation, Violations};
 
 use super::deploy::{ChangeKind, ChangedApp};
+use crate::feasibility::ResourceKind;
 use crate::state::{RefusalReason, State};
 
 const VOLUMES: &str = "Persistent volumes can not be changed!";
@@ -16,26 +18,75 @@ const RESOURCES: &str = "Services with persistent volumes configured may not cha
 const HOST_PORTS: &str = "Services with persistent volumes configured may not change host ports. If you need \
                           to make this change, please create a new service.";
 
-/// Checks every app that changes. `force` allows a change of the role, and nothing else. `is_revert`: the change takes a
-/// deployment back.
+/// What is known of a change besides its definitions.
+#[derive(Clone, Copy)]
+pub(super) struct ResidentChange {
+    /// Allows a change of the role, and nothing else.
+    pub(super) force: bool,
+    /// Whether the change takes a deployment back.
+    pub(super) is_revert: bool,
+    /// Whether CPU, memory, disk and the size of volumes may change.
+    pub(super) may_resize: bool,
+}
+
+/// Checks every app that changes.
 pub(super) fn check(
     state: &State,
     changed: &[ChangedApp],
-    force: bool,
-    is_revert: bool,
+    change: ResidentChange,
 ) -> Result<(), RefusalReason> {
     let is_bound =
         |changed: &&ChangedApp| changed.kind != ChangeKind::Unchanged && !has_never_started(state, changed);
-    let changed = changed.iter().filter(is_bound);
     let mut found = Vec::new();
-    for (n, changed) in changed.enumerate() {
+    for (n, changed) in changed.iter().filter(is_bound).enumerate() {
         if let Some(original) = changed.original() {
-            let allowed =
-                AllowedChanges { role: force, disk: may_change_disk(state, &changed.app, is_revert) };
+            let disk = change.may_resize || may_change_disk(state, &changed.app, change.is_revert);
+            let allowed = AllowedChanges { role: change.force, disk, size: change.may_resize };
             check_app(n, original, &changed.app, allowed, &mut found);
         }
     }
+    if change.may_resize && found.is_empty() {
+        found = missing_capacity(state, changed);
+    }
     Violations::check(found).map_err(RefusalReason::Invalid)
+}
+
+/// Returns what agents lack for the apps that grow. If the change was accepted all the same, a task would be stopped whose
+/// successor cannot start.
+fn missing_capacity(state: &State, changed: &[ChangedApp]) -> Vec<Violation> {
+    let mut taken: BTreeMap<&AgentId, Resources> = BTreeMap::new();
+    let mut found = Vec::new();
+    for ChangedApp { app, .. } in changed.iter().filter(|changed| is_resized(changed)) {
+        let mut growth: BTreeMap<&AgentId, Resources> = BTreeMap::new();
+        for claim in state.volume_claims(&app.id).filter(|claim| !claim.is_released) {
+            let sum = growth.entry(&claim.agent).or_default();
+            *sum = sum.plus(&app.resources_with_volumes().minus(&claim.reserved));
+        }
+        for (id, more) in growth {
+            let Some(agent) = state.agents.get(id) else { continue };
+            let taken = taken.entry(id).or_default();
+            let free = agent.free().minus(taken);
+            *taken = taken.plus(&more);
+            found.extend(ResourceKind::lacking(&more, &free).map(|kind| {
+                let message = format!(
+                    "{} needs another {} on agent {}, which holds its volumes and has {} free. Ask for less, or free up \
+                     capacity on that agent",
+                    app.id,
+                    kind.with_unit(&more),
+                    agent.info.hostname,
+                    kind.number(&free)
+                );
+                Violation::new(format!("/{}", kind.field()), message)
+            }));
+        }
+    }
+    found
+}
+
+/// Whether the change gives an app with persistent volumes other resources.
+pub(super) fn is_resized(changed: &ChangedApp) -> bool {
+    let differs = |original: &App| original.resources_with_volumes() != changed.app.resources_with_volumes();
+    changed.app.has_persistent_volumes() && changed.original().is_some_and(differs)
 }
 
 /// Whether nothing is reserved for an app yet, because its first deployment has found no place for a task: its document can
@@ -60,10 +111,12 @@ fn may_change_disk(state: &State, app: &App, is_revert: bool) -> bool {
 struct AllowedChanges {
     role: bool,
     disk: bool,
+    /// CPU, memory and the size of volumes.
+    size: bool,
 }
 
 fn check_app(n: usize, from: &App, to: &App, allowed: AllowedChanges, found: &mut Vec<Violation>) {
-    let (old_volumes, new_volumes) = (persistent(from), persistent(to));
+    let (old_volumes, new_volumes) = (persistent(from, allowed), persistent(to, allowed));
     if old_volumes.is_empty() && new_volumes.is_empty() {
         return;
     }
@@ -71,8 +124,8 @@ fn check_app(n: usize, from: &App, to: &App, allowed: AllowedChanges, found: &mu
     let same_volumes = old_volumes.len() == new_volumes.len()
         && old_volumes.iter().all(|volume| new_volumes.contains(volume));
     let fixed = [
-        ("cpus", from.cpus == to.cpus),
-        ("mem", from.mem == to.mem),
+        ("cpus", allowed.size || from.cpus == to.cpus),
+        ("mem", allowed.size || from.mem == to.mem),
         ("disk", allowed.disk || from.disk == to.disk),
         ("gpus", from.gpus == to.gpus),
         ("devices", from.devices == to.devices),
@@ -92,9 +145,17 @@ fn check_app(n: usize, from: &App, to: &App, allowed: AllowedChanges, found: &mu
     need(allowed.role || from.role == to.role, "/role".to_owned(), &role_message(&from.role, &to.role));
 }
 
-fn persistent(app: &App) -> Vec<&Volume> {
+/// Returns the persistent volumes without what may change. Their size is only reserved, so data outlasts a smaller one.
+fn persistent(app: &App, allowed: AllowedChanges) -> Vec<Volume> {
     let volumes = app.container.iter().flat_map(|container| &container.volumes);
-    volumes.filter(|volume| matches!(volume, Volume::Persistent { .. })).collect()
+    let mut volumes: Vec<Volume> =
+        volumes.filter(|volume| matches!(volume, Volume::Persistent { .. })).cloned().collect();
+    for volume in volumes.iter_mut().filter(|_| allowed.size) {
+        if let Volume::Persistent { persistent, .. } = volume {
+            persistent.size = 0;
+        }
+    }
+    volumes
 }
 
 /// Compares host ports as sets, as Marathon does: ports for which any host port will do are equal.

@@ -17,8 +17,8 @@ use super::ApplyContext;
 use super::task_endings::Ending;
 use crate::feasibility::{Allocated, AppTaskCounts, Reason};
 use crate::state::{
-    Attempt, EndedRun, Event, Gang, Goal, JobRefusal, KillReason, Outcome, Run, RunInfo, RunOutcome,
-    RunPlacement, StopReason, Task,
+    Attempt, EndedRun, Event, Gang, Goal, JobRefusal, KillReason, MissedStarts, Outcome, Run, RunInfo,
+    RunOutcome, RunPlacement, StopReason, Task,
 };
 
 /// Longer messages of attempts are truncated, since they are kept with the run.
@@ -64,7 +64,26 @@ impl ApplyContext<'_> {
         {
             return Outcome::RunStarted { id };
         }
+        let oldest = self.state.runs_of(id).min_by_key(|run| (!is_own(run), run.info.created_at));
+        self.skip_starts(id, MissedStarts::at(planned_for), oldest.map(|run| run.info.id.clone()));
         Outcome::Done
+    }
+
+    /// Records starts whose deadline has passed, unless the schedule was followed or changed since the leader counted them.
+    pub(super) fn miss_starts(&mut self, id: &JobId, starts: MissedStarts) {
+        let entry = self.state.jobs.get_mut(id).filter(|entry| entry.planned_until < starts.first);
+        let Some(entry) = entry else { return };
+        Arc::make_mut(entry).planned_until = starts.last;
+        self.skip_starts(id, starts, None);
+        self.emit(Event::JobChanged { id: id.clone() });
+    }
+
+    fn skip_starts(&mut self, id: &JobId, starts: MissedStarts, blocked_by: Option<RunId>) {
+        if self.state.feature_level().counts_skipped_starts()
+            && let Some(entry) = self.state.jobs.get_mut(id)
+        {
+            Arc::make_mut(entry).skip(starts, blocked_by);
+        }
     }
 
     /// Creates a run. If a limit of its group leaves no room for it, it waits for that as others wait for an agent.
@@ -312,6 +331,9 @@ impl ApplyContext<'_> {
                 self.start_dependents(job);
             }
             return;
+        }
+        if let (Some(planned_for), Some(earlier)) = (run.info.planned_for, &run.info.waited_for) {
+            self.skip_starts(job, MissedStarts::at(planned_for), Some(earlier.clone()));
         }
         let last_success = self.state.last_success(job);
         if let Some(entry) = self.state.jobs.get_mut(job).map(Arc::make_mut) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use spec::app::App;
 use spec::ids::{AgentId, AppId, JobId};
 use spec::volumes::VolumeKey;
 
@@ -77,10 +78,25 @@ impl ApplyContext<'_> {
         if claim.job_key.is_some() {
             // The task reserves the rest itself. A job may change the sizes from run to run.
             claim.reserved = all.minus(&task.app.resources());
+        } else if self.state.feature_level().resizes_resident_apps() {
+            claim.reserved = claim.reserved.zip(&all, u64::max);
         } else if self.state.feature_level().lets_resident_apps_change_disk() {
             claim.reserved.disk_mib = all.disk_mib;
         }
         self.state.insert_claim(claim);
+    }
+
+    /// Reserves the new resources of an app wherever it has volumes, so that no other app takes them while its tasks are
+    /// replaced. What a task has beyond them stays reserved until it ends.
+    pub(super) fn resize_claims(&mut self, app: &App) {
+        let claims = self.state.volume_claims(&app.id).filter(|claim| !claim.is_released);
+        for claim in claims.cloned().collect::<Vec<_>>() {
+            let task = self.state.tasks.get(&claim.task);
+            let in_use = task.map(|task| task.app.resources_with_volumes()).unwrap_or_default();
+            let reserved = app.resources_with_volumes().zip(&in_use, u64::max);
+            self.state.remove_claim(&claim.key());
+            self.state.insert_claim(VolumeClaim { reserved, ..VolumeClaim::clone(&claim) });
+        }
     }
 
     /// Takes back [`Self::claim_volumes`] for a task that does not start after all. `before` are the claims from before.
@@ -103,9 +119,13 @@ impl ApplyContext<'_> {
         if claim.is_released || !has_data || mutants::is_enabled(Mutant::ForgetVolumes) {
             return self.release_volumes(&key);
         }
-        if let Some(claim) = self.state.volumes.get_mut(&key).map(Arc::make_mut) {
-            (claim.has_data, claim.used_at) = (true, now);
-        }
+        let entry =
+            self.state.app_of(&task.id).filter(|_| self.state.feature_level().resizes_resident_apps());
+        let wanted = entry.map_or(claim.reserved, |entry| entry.app.resources_with_volumes());
+        let reserved = claim.reserved.zip(&wanted, u64::min);
+        let left = VolumeClaim { has_data: true, used_at: now, reserved, ..VolumeClaim::clone(claim) };
+        self.state.remove_claim(&key);
+        self.state.insert_claim(left);
     }
 
     /// Releases the volumes of an instance: their agent deletes them. While a task uses them, they are only marked.

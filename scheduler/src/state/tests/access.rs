@@ -387,8 +387,8 @@ fn an_app_with_persistent_volumes_changes_its_disk_where_a_group_limits_it() {
     let with_disk =
         |disk: u32| vec![super::resident::with(json!({"disk": disk, "cmd": format!("run {disk}")}))];
     let fixed = ["/app(0)/disk"];
-    // Masters of level 13 refuse it, and all must agree.
-    for (master, refused) in [(None, &[][..]), (Some("0.3.0+level.13"), &fixed)] {
+    // Masters of level 13 refuse it, and all must agree. From level 16 on no limit is needed.
+    for (master, refused) in [(Some("0.3.0+level.15"), &[][..]), (Some("0.3.0+level.13"), &fixed)] {
         let mut test = TestState::new(1);
         test.add_master(master);
         test.settle(with_disk(0));

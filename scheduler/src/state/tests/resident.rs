@@ -37,7 +37,15 @@ fn refused_put(fields: Value) -> Vec<(String, String)> {
 }
 
 #[test]
-fn volumes_and_resources_of_a_resident_app_cannot_change() {
+fn a_resident_app_is_not_resized_while_a_master_does_not_know_how() {
+    let refused_put = |fields: Value| {
+        let mut test = state_with_resident_app();
+        let info =
+            MasterInfo { version: "0.3.0+level.15".to_owned(), ..crate::membership::fixture::info("old") };
+        test.run(Command::AddMaster { info, ticket: uuid::Uuid::from_u128(9) });
+        let change = test.change(vec![with(fields)]);
+        refused(&mut test, change)
+    };
     let other = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 11}});
     let none: [Value; 0] = [];
     for volumes in [json!([other]), json!(none)] {
@@ -49,6 +57,17 @@ fn volumes_and_resources_of_a_resident_app_cannot_change() {
         let expected = [(format!("/app(0)/{field}"), "Services with persistent".to_owned())];
         assert_eq!(refused_put(json!({ field: value })), expected);
     }
+}
+
+#[test]
+fn paths_of_volumes_and_gpus_of_a_resident_app_cannot_change() {
+    let other = json!({"containerPath": "other", "mode": "RW", "persistent": {"size": 10}});
+    let container = json!({"container": {"type": "MESOS", "volumes": [other]}});
+    assert_eq!(refused_put(container), [("/app(0)".to_owned(), "Persistent volumes can".to_owned())]);
+    assert_eq!(
+        refused_put(json!({"gpus": 1})),
+        [("/app(0)/gpus".to_owned(), "Services with persistent".to_owned())]
+    );
 }
 
 #[test]
@@ -78,10 +97,10 @@ fn a_resident_app_without_a_place_can_change_in_any_way() {
         assert!(matches!(outcome, Outcome::Deployed { .. }), "{outcome:?}");
         assert_eq!(test.entry("/db").stable_version, None, "the first definition has never run");
         assert_eq!(test.place("/db", 0, &[31_000]).len(), 1);
-        let late = Deploy { force: true, ..test.change(vec![with(json!({"instances": 1, "cpus": 2}))]) };
+        let late = Deploy { force: true, ..test.change(vec![with(json!({"instances": 1, "gpus": 1}))]) };
         assert_eq!(
             refused(&mut test, late),
-            [("/app(0)/cpus".to_owned(), "Services with persistent".to_owned())]
+            [("/app(0)/gpus".to_owned(), "Services with persistent".to_owned())]
         );
     }
 }
