@@ -11,6 +11,7 @@
 //! connects these parts and decides nothing itself.
 
 pub mod agent_loop;
+mod bridge_probe;
 mod certificates;
 pub mod checks;
 pub mod conditions;

@@ -14,12 +14,14 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dns::resolver::{ClusterNames, Listener, ServedCluster, cluster_at};
 use dns::{DnsMetrics, ForwardSettings, LastAnswers, Upstream};
-use rustix::process::{Pid, getpid};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+use rustix::process::{Pid, geteuid, getpid};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
@@ -27,9 +29,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
+use crate::bridge_probe::BridgeProbe;
 use crate::data_dir::AgentIdentity;
 use crate::options::ResolverChoice;
-use crate::runtime::Resolvers;
+use crate::runtime::{Resolvers, Runtime};
 use crate::shared_sockets;
 use crate::standby::StandbyProcess;
 
@@ -58,6 +61,8 @@ pub struct TaskResolver {
     bridge: watch::Sender<Option<IpAddr>>,
     /// Whether the resolver has yet to try to listen on the bridge. It does once it knows its cluster.
     awaits_bridge: bool,
+    /// Checks that containers reach the resolver, once it listens for them.
+    bridge_probe: Option<BridgeProbe>,
     /// The next attempt to listen on the bridge, after the first one has failed.
     bridge_attempt: Option<AbortOnDropHandle<io::Result<ResolverSockets>>>,
     /// All addresses on which this resolver listens; they are never used as upstream.
@@ -118,6 +123,7 @@ pub async fn start(
         cluster: watch::Sender::default(),
         bridge: watch::Sender::new(bridge),
         awaits_bridge: bridge.is_some(),
+        bridge_probe: None,
         bridge_attempt: None,
         own_addresses,
         upstream: Upstream::new(forwarding, servers),
@@ -178,6 +184,28 @@ impl TaskResolver {
             self.serve_bridge().await;
             self.update_standby().await;
         }
+    }
+
+    /// Begins to check that the containers of `docker` reach the resolver, as soon as it listens for them.
+    pub fn probe_bridge(&mut self, docker: Option<Arc<dyn Runtime>>) {
+        if self.bridge_probe.is_none()
+            && let (Some(docker), Some(ip)) = (docker, self.addresses.bridge)
+            && let Some(cluster) = self.cluster.borrow().as_ref()
+        {
+            self.bridge_probe = Some(BridgeProbe::start(docker, (ip, PORT).into(), cluster.domain.clone()));
+        }
+    }
+
+    /// Returns why some tasks do not resolve names of the cluster, and what to do about it. `of_engine` is why the container engine
+    /// has no bridge on this machine. `has_commands`: tasks without a container are running.
+    pub fn condition(&self, of_engine: Option<String>, has_commands: bool) -> Option<String> {
+        let is_wanted = !self.is_off || self.problem.is_some();
+        let lacks_mount = has_commands && self.addresses.host.is_some() && !geteuid().is_root();
+        of_engine
+            .filter(|_| is_wanted && self.addresses.bridge.is_none())
+            .or_else(|| self.problem.clone())
+            .or_else(|| self.bridge_probe.as_ref()?.problem())
+            .or_else(|| lacks_mount.then(|| COMMANDS_NEED_ROOT.to_owned()))
     }
 
     /// Sets what the agent knows of its cluster, if it has been in one.
@@ -333,6 +361,21 @@ async fn bind(ip: IpAddr) -> io::Result<ResolverSockets> {
     Ok((UdpSocket::bind((ip, PORT)).await?, TcpListener::bind((ip, PORT)).await?))
 }
 
+/// Opens port 53 of an address that the machine will have later. Podman's bridge exists only while containers use it.
+fn bind_absent(ip: IpAddr) -> io::Result<ResolverSockets> {
+    let open = |kind| -> io::Result<OwnedFd> {
+        let family = if ip.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+        let socket = net::socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+        sockopt::set_ip_freebind(&socket, true)?;
+        sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
+        net::bind(&socket, &SocketAddr::new(ip, PORT))?;
+        Ok(socket)
+    };
+    let (udp, tcp) = (open(SocketType::DGRAM)?, open(SocketType::STREAM)?);
+    net::listen(&tcp, libc::SOMAXCONN)?;
+    Ok((UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?))
+}
+
 /// Opens port 53 of an address. If the process `holder` has the port, both share it: for a moment if that is the standby
 /// process of this agent, from then on if it is this process, with another agent.
 async fn bind_or_join(ip: IpAddr, holder: Option<Pid>) -> io::Result<ResolverSockets> {
@@ -346,13 +389,14 @@ async fn bind_or_join(ip: IpAddr, holder: Option<Pid>) -> io::Result<ResolverSoc
 
 /// Opens port 53 of an address that the agents of this cluster share.
 async fn bind_shared(ip: IpAddr, cluster: &ServedCluster) -> io::Result<ResolverSockets> {
-    match bind(ip).await {
+    let is_present = dns::has_address(ip);
+    match if is_present { bind(ip).await } else { bind_absent(ip) } {
         Ok((udp, tcp)) => {
             // If agents of different clusters start at the same time, one of them gets the port.
             shared_sockets::offer(&udp, &tcp)?;
             Ok((udp, tcp))
         }
-        Err(taken) if taken.kind() == io::ErrorKind::AddrInUse => {
+        Err(taken) if is_present && taken.kind() == io::ErrorKind::AddrInUse => {
             let address = SocketAddr::new(ip, PORT);
             match cluster_at(address, &cluster.domain).await {
                 Ok(Some(id)) if id == cluster.id => {
@@ -367,13 +411,17 @@ async fn bind_shared(ip: IpAddr, cluster: &ServedCluster) -> io::Result<Resolver
     }
 }
 
+const COMMANDS_NEED_ROOT: &str = "commands without a container cannot resolve names of the cluster, because only root can give \
+                                  them a resolv.conf of their own. Run the agent as root, or give them an image";
+
 const LOSS: &str = "tasks get the machine's own resolvers and do not see names of the cluster";
 
 /// Logs why tasks get no resolver, and returns it.
 fn complain(ip: IpAddr, error: &io::Error) -> String {
     let remedy = match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            "run the agent as root, or allow it the port with `setcap cap_net_bind_service=+ep` on its program"
+            "run the agent as root. `setcap cap_net_bind_service=+ep` on its program is enough for containers, but not for \
+             commands without one"
         }
         _ => "choose a free address with --resolver-ip",
     };
@@ -425,6 +473,13 @@ mod tests {
         assert_eq!(resolver.addresses.bridge, None);
         resolver.add_bridge(Some(bridge)).await;
         assert_eq!(resolver.addresses.bridge, possible.then_some(bridge));
+    }
+
+    #[tokio::test]
+    async fn a_bridge_that_does_not_exist_yet_is_served() {
+        let bridge: IpAddr = "192.0.2.53".parse().unwrap();
+        let resolver = on_bridge(bridge, &cluster(1)).await;
+        assert_eq!((resolver.addresses.bridge, resolver.condition(None, true)), (Some(bridge), None));
     }
 
     #[tokio::test]

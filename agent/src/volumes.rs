@@ -15,6 +15,7 @@ use spec::volumes::VolumeKey;
 use system::files;
 use tokio_util::sync::CancellationToken;
 
+use crate::runtime::docker::remove_if_denied;
 use crate::runtime::process::user::UnixUser;
 use crate::sandbox::ConfinedDir;
 use crate::task_users::NUMBERS;
@@ -124,10 +125,11 @@ impl Volumes {
         symlink(runtime, record).map(|()| None)
     }
 
-    /// Deletes volumes with everything in them. Returns those that are gone; none while others are being deleted.
-    pub fn remove(&self, keys: Vec<VolumeKey>) -> Vec<VolumeKey> {
+    /// Deletes volumes with everything in them. Returns those that are gone; none while others are being deleted. The Engine
+    /// at `docker_socket` deletes what the agent may not.
+    pub fn remove(&self, keys: Vec<VolumeKey>, docker_socket: Option<&Path>) -> Vec<VolumeKey> {
         let Ok(_one_at_a_time) = self.removing.try_lock() else { return Vec::new() };
-        let is_gone = |key: &VolumeKey| match self.remove_one(key) {
+        let is_gone = |key: &VolumeKey| match self.remove_one(key, docker_socket) {
             Ok(()) => true,
             Err(error) => {
                 tracing::warn!(volumes = %key, %error, "deleting volumes failed; it will be tried again");
@@ -137,12 +139,13 @@ impl Volumes {
         keys.into_iter().filter(is_gone).collect()
     }
 
-    fn remove_one(&self, key: &VolumeKey) -> io::Result<()> {
+    fn remove_one(&self, key: &VolumeKey, docker_socket: Option<&Path>) -> io::Result<()> {
         match ConfinedDir::open(&self.root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             root => {
                 let (root, name) = (root?, PathBuf::from(directory_name(key)));
-                root.remove_tree(name.as_os_str())?;
+                root.remove_tree(name.as_os_str())
+                    .or_else(|error| remove_if_denied(docker_socket, &self.path(key), error))?;
                 root.remove_tree(runtime_record(&name).as_os_str())
             }
         }
@@ -195,7 +198,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let volumes = Volumes::new(data.path());
         let (one, other) = (key("/shop/db", "1"), key("/shop/db", "2"));
-        assert_eq!(volumes.remove(vec![one.clone()]), std::slice::from_ref(&one), "there is none");
+        assert_eq!(volumes.remove(vec![one.clone()], None), std::slice::from_ref(&one), "there is none");
         for key in [&one, &other] {
             volumes.create(&volumes.path(key), &with_volume("data"), None).unwrap();
         }
@@ -203,7 +206,7 @@ mod tests {
         fs::write(&file, "x").unwrap();
         volumes.create(&volumes.path(&one), &with_volume("data"), None).unwrap();
         assert!(file.exists());
-        assert_eq!(volumes.remove(vec![one.clone()]), std::slice::from_ref(&one));
+        assert_eq!(volumes.remove(vec![one.clone()], None), std::slice::from_ref(&one));
         assert!(!volumes.path(&one).exists() && volumes.path(&other).exists());
     }
 
@@ -228,7 +231,7 @@ mod tests {
                 "{runtime}"
             );
         }
-        volumes.remove(vec![key]);
+        volumes.remove(vec![key], None);
         assert_eq!(fs::read_dir(data.path().join(DIR)).unwrap().count(), 0);
     }
 

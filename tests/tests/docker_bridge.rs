@@ -89,6 +89,28 @@ fn containers_reach_each_other_by_name_also_when_an_agent_has_ended() -> anyhow:
     })
 }
 
+#[test]
+fn a_firewall_between_containers_and_the_resolver_is_reported() -> anyhow::Result<()> {
+    in_namespace("a_firewall_between_containers_and_the_resolver_is_reported", |scratch| {
+        let _engine = start_engine(scratch)?;
+        let firewall = |rule: &str| run_command(Command::new("iptables").args(rule.split(' ')));
+        firewall("-A INPUT -i lo -j ACCEPT")?;
+        firewall("-P INPUT DROP")?;
+        let image = TestImage::new("actor", "firewall")?;
+        let cluster = ProcessCluster::new()?;
+        let _master = cluster.master()?;
+        let _agent = agent(&cluster, 1, &[])?;
+        cluster.wait_for_agents(1)?;
+        cluster.create_app(&app("/web", 1, &image, &["sleep"], json!([])))?;
+        let advice = format!("ufw allow in on docker0 to {BRIDGE} port 53");
+        let is_reported = || anyhow::Ok(cluster.get("/v2/agents")?.to_string().contains(&advice));
+        wait_for("the firewall to be reported", is_reported)?;
+        firewall("-A INPUT -i docker0 -p udp --dport 53 -j ACCEPT")?;
+        wait_for("the report to end", || Ok(!is_reported()?))?;
+        cluster.remove_all()
+    })
+}
+
 /// Returns whether a connection to this address succeeds.
 fn accepts(ip: Ipv4Addr, port: u16) -> bool {
     TcpStream::connect_timeout(&SocketAddr::from((ip, port)), Duration::from_secs(5)).is_ok()

@@ -387,6 +387,7 @@ impl AgentLoop {
                 LoopAction::Maintain => {
                     self.maintain();
                     self.resolver.retry_bridge().await;
+                    self.resolver.probe_bridge(self.registry.get(RuntimeKind::Docker));
                     // The standby process may have been killed.
                     self.resolver.update_standby().await;
                 }
@@ -534,10 +535,11 @@ impl AgentLoop {
         if let Some(reason) = now.disk.as_ref().filter(|_| now.is_disk_silent && !before.is_disk_silent) {
             warn!(reason, "tasks can neither start nor end on this machine");
         }
-        // The resolver and the runtime write these to the log.
-        let dns = self.resolver.problem.clone();
+        let engine = self.registry.get(RuntimeKind::Docker).map(|it| it.conditions()).unwrap_or_default();
+        let has_commands = self.core.running().any(|(_, kind)| kind == RuntimeKind::Process);
+        let dns = self.resolver.condition(engine.dns, has_commands);
         let lacks_limits = self.registry.all().any(|runtime| !runtime.has_limits());
-        let limits = lacks_limits.then(|| NO_LIMITS.to_owned());
+        let limits = engine.limits.or_else(|| lacks_limits.then(|| NO_LIMITS.to_owned()));
         self.leader.set_conditions(MachineConditions { dns, limits, ..now });
     }
 

@@ -150,16 +150,19 @@ pub(super) async fn connect_docker(
     docker.list().await.map_err(|error| error.to_string())?;
     let bridge = docker.bridge_gateway().await;
     // The Engine may run in another network namespace, or in a virtual machine.
-    if let Some(ip) = bridge.filter(|ip| !dns::has_address(*ip)) {
+    let is_here = |ip: &IpAddr| dns::has_address(*ip) || docker.has_transient_bridge();
+    if let Some(ip) = bridge.filter(|ip| !is_here(ip)) {
         info!(%ip, "Docker's bridge is not on this machine: its containers get the machine's resolvers");
     }
-    let bridge = bridge.filter(|ip| dns::has_address(*ip));
+    let bridge = bridge.filter(is_here);
     let own = own_address(options.ip, dns::has_address, dns::address_towards);
     if own != options.ip && options.publish_ips.is_empty() {
         info!(ip = %options.ip, %own, "this machine does not have the address of --ip: containers publish their ports \
             on its own one; --publish-ip names others");
     }
-    let publish_on = publish_addresses(own, &options.publish_ips, bridge);
+    // Podman binds the ports of a container before it creates the bridge.
+    let lasting_bridge = bridge.filter(|_| !docker.has_transient_bridge());
+    let publish_on = publish_addresses(own, &options.publish_ips, lasting_bridge);
     for ip in publish_on.iter().filter(|ip| !ip.is_unspecified() && !dns::has_address(**ip)) {
         warn!(%ip, "containers cannot publish ports on this address, since it is not one of this machine: name an \
             address of the machine with --publish-ip");

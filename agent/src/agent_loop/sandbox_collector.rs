@@ -22,6 +22,7 @@ use crate::data_dir::DataDir;
 use crate::reserve_files::ReserveFiles;
 use crate::rights;
 use crate::runtime::RuntimeError;
+use crate::runtime::docker::remove_if_denied;
 use crate::sandbox::Sandboxes;
 use crate::sandbox::retention::SandboxRetention;
 
@@ -93,6 +94,8 @@ pub(super) struct SandboxCollector {
     reserve: Option<Arc<ReserveFiles>>,
     /// A directory on the disk.
     dir: PathBuf,
+    /// The socket of the Engine that deletes what the agent may not, if it is not the usual one.
+    pub(super) docker_socket: Option<PathBuf>,
     /// Share of the disk that has to stay free.
     headroom: f64,
     /// Whether the last measurement was [`DiskPressure::Critical`].
@@ -136,6 +139,7 @@ impl SandboxCollector {
             retention,
             reserve: disk.reserve().cloned(),
             dir: disk.root().to_owned(),
+            docker_socket: None,
             headroom,
             is_critical: false,
             launches: Vec::new(),
@@ -289,7 +293,11 @@ impl SandboxCollector {
     /// Deletes the next sandbox that has to go under this pressure, or a part of it; returns whether there was one.
     fn delete(&mut self, before: DiskSpace, pressure: DiskPressure) -> bool {
         let Some(sandbox) = self.next_deletion(pressure) else { return false };
-        match self.sandboxes.remove_within(&sandbox, self.turn) {
+        let removed = self.sandboxes.remove_within(&sandbox, self.turn).or_else(|error| {
+            let dir = self.sandboxes.of_container(&sandbox);
+            remove_if_denied(self.docker_socket.as_deref(), &dir, error).map(|()| true)
+        });
+        match removed {
             Ok(true) => debug!(sandbox, ?pressure, "deleted a sandbox"),
             Ok(false) => self.unfinished.push_back(sandbox),
             Err(error) => {

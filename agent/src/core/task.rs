@@ -531,10 +531,8 @@ impl LocalTask {
 
     /// The task has exited, by itself or after a signal.
     pub(super) fn exited(&mut self, exit: &Exit, cx: &mut TaskContext<'_>) {
-        // The task of a job may have completed its work before.
-        let is_app = self.id().app().is_some();
         let has_own_cause = self.is_kill_requested() || self.limit_exceeded.is_some() || exit.out_of_memory;
-        if exit.engine_stopped && is_app && !has_own_cause {
+        if exit.engine_stopped && !has_own_cause {
             return self.lost("It ended when the Docker Engine was stopped", cx);
         }
         if matches!(self.phase, Phase::Running | Phase::Killing | Phase::Unknown) {

@@ -31,7 +31,7 @@ use spec::exec::TerminalSize;
 use spec::ids::{AgentId, TaskId};
 use spec::image::{ImageHealth, ImagePin, TaskImage};
 use spec::job::NoticeSignal;
-use spec::protocol::{LogFile, OpenExec, OpenLog, ResourceUsage};
+use spec::protocol::{LogFile, MachineConditions, OpenExec, OpenLog, ResourceUsage};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
 
@@ -312,6 +312,16 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Whether the runtime keeps tasks within the CPU and memory of their apps on this machine.
     fn has_limits(&self) -> bool {
         true
+    }
+
+    /// What the tasks of this runtime have to do without on this machine.
+    fn conditions(&self) -> MachineConditions {
+        MachineConditions::default()
+    }
+
+    /// The file of the network namespace of any task that runs behind the default bridge.
+    async fn bridge_namespace(&self) -> Option<PathBuf> {
+        None
     }
 
     /// Lists every task of this agent that exists, running or ended, and is not removed yet.

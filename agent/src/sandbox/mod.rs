@@ -60,6 +60,11 @@ impl Sandboxes {
         if has_user { &self.shared } else { &self.private }.join(task_key(task))
     }
 
+    /// The path of the sandbox `name` of a container.
+    pub fn of_container(&self, name: &str) -> PathBuf {
+        self.private.join(name)
+    }
+
     /// The path of a task's existing sandbox. If there is none, the path does not exist either.
     pub fn path(&self, task: &TaskId) -> PathBuf {
         let private = self.new_path(task, false);

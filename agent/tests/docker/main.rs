@@ -4,6 +4,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod exec;
+mod files;
 mod fixture;
 mod proxy;
 

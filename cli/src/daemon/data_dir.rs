@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use agent::options::AgentOptions;
+use agent::runtime::docker::remove_if_denied;
 use agent::sandbox::ConfinedDir;
 use anyhow::{Context, bail};
 use rustix::process::geteuid;
@@ -89,10 +90,10 @@ pub async fn remove_any(dir: &Path) -> anyhow::Result<()> {
     for path in dirs.iter().filter(|path| !is_master(path)) {
         let options = AgentOptions::new(Vec::new(), path.clone(), IpAddr::V4(Ipv4Addr::LOCALHOST));
         agent::agent_loop::remove_everything(options).await?;
-        remove_all(path)?;
+        remove_all(path).await?;
     }
     for master in dirs.iter().filter(|path| is_master(path)) {
-        remove_all(master)?;
+        remove_all(master).await?;
     }
     if let Err(error) = std::fs::remove_dir(dir) {
         warn!(dir = %dir.display(), %error, "data directory not removed: it holds other files, or removing \
@@ -101,11 +102,16 @@ pub async fn remove_any(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes a directory tree. A task may have made it too deep for a recursive function.
-fn remove_all(dir: &Path) -> anyhow::Result<()> {
-    let name = dir.file_name().unwrap_or_default();
-    let removed = ConfinedDir::open(dir.parent().unwrap_or(dir)).and_then(|parent| parent.remove_tree(name));
-    removed.with_context(|| format!("cannot remove {}", dir.display()))
+/// Removes a directory tree. A task may have made it too deep for a recursive function, and what containers have written belongs to
+/// other users.
+async fn remove_all(dir: &Path) -> anyhow::Result<()> {
+    let tree = dir.to_owned();
+    let remove = move || {
+        let parent = ConfinedDir::open(tree.parent().unwrap_or(&tree))?;
+        let removed = parent.remove_tree(tree.file_name().unwrap_or_default());
+        removed.or_else(|error| remove_if_denied(None, &tree, error))
+    };
+    tokio::task::spawn_blocking(remove).await?.with_context(|| format!("cannot remove {}", dir.display()))
 }
 
 fn is_master(path: &Path) -> bool {

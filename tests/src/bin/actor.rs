@@ -1,6 +1,6 @@
 //! A task that runs the actions given as arguments, one after another, for the tests of failure modes:
 //! `serve`, `hog`, `burn`, `fill N`, `flood N`, `ignore-term`, `resolve NAME...`, `fetch NAME PORT`, `pause MILLIS`,
-//! `say TEXT`, `noise BLOCKS`, `clog`, `sleep`, `exit N`.
+//! `obey-term`, `say TEXT`, `noise BLOCKS`, `clog`, `sleep`, `exit N`.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -27,6 +27,7 @@ fn main() -> ExitCode {
             "noise" => noise(number(words.next())),
             "clog" => clog(),
             "ignore-term" => ignore_term(),
+            "obey-term" => obey_term(),
             "resolve" => resolve_for_ever(&words.by_ref().collect::<Vec<_>>()),
             "fetch" => fetch_for_ever(&words.next().unwrap_or_default(), number(words.next()) as u16),
             "pause" => std::thread::sleep(Duration::from_millis(number(words.next()) as u64)),
@@ -141,12 +142,27 @@ fn flood(mebibytes: usize) {
     }
 }
 
-fn ignore_term() {
-    const SIGTERM: i32 = 15;
-    const SIG_IGN: usize = 1;
-    unsafe extern "C" {
-        fn signal(number: i32, handler: usize) -> usize;
+const SIGTERM: i32 = 15;
+
+unsafe extern "C" {
+    fn signal(number: i32, handler: usize) -> usize;
+    safe fn _exit(code: i32) -> !;
+}
+
+/// Exits with 0 on SIGTERM.
+fn obey_term() {
+    extern "C" fn exit(_: i32) {
+        _exit(0)
     }
+    // SAFETY: the handler only calls `_exit`, which is async-signal-safe.
+    unsafe {
+        signal(SIGTERM, exit as extern "C" fn(i32) as usize);
+    }
+    println!("obeying");
+}
+
+fn ignore_term() {
+    const SIG_IGN: usize = 1;
     // SAFETY: `SIG_IGN` is a valid disposition.
     unsafe {
         signal(SIGTERM, SIG_IGN);

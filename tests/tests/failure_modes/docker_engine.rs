@@ -126,6 +126,57 @@ fn docker_engine_starts_late_stops_and_returns() -> anyhow::Result<()> {
     wait_for("no containers", || Ok(containers(&socket, &image.0)?.is_empty()))
 }
 
+/// At a shutdown of the machine the agent stops before the Engine.
+#[test]
+fn a_job_that_the_engine_stops_has_not_succeeded_with_or_without_its_agent() -> anyhow::Result<()> {
+    let image = TestImage::new("actor", "stopped-job")?;
+    let mut cluster = ProcessCluster::new()?;
+    let mut private = PrivateEngine::new(cluster.path("e"));
+    let socket = private.socket();
+    cluster.engine = Some(socket.clone());
+    private.start()?;
+    copy(&image, &socket)?;
+    let [_master, agent] = cluster.start("docker")?;
+    let run = json!({"cpus": 0.01, "mem": 32, "disk": 0, "args": ["obey-term", "sleep"],
+        "docker": {"image": image.0}});
+    cluster.request_ok("POST", "/v1/jobs", &json!({"id": "long", "run": run}))?;
+    let start_run = || {
+        cluster.request_ok("POST", "/v1/jobs/long/runs", &Value::Null)?;
+        wait_until("the job to handle SIGTERM", || {
+            let all = containers(&socket, &image.0)?;
+            let (_, id, _) = all.iter().find(|(.., state)| state == "running").context("none runs")?;
+            let log =
+                http::unix(&socket, "GET", &format!("/containers/{id}/logs?stdout=1"), "text/plain", &[])?;
+            anyhow::ensure!(log.body.contains("obeying"));
+            Ok(id.clone())
+        })
+    };
+    let wait_for_history = |successes: u32, failures: u32| {
+        wait_for(&format!("{successes} successes and {failures} failures"), || {
+            let history = &cluster.get("/v1/jobs/long?embed=history")?["history"];
+            Ok(history["successCount"] == successes && history["failureCount"] == failures)
+        })
+    };
+    start_run()?;
+    private.stop()?;
+    wait_for_history(0, 1)?;
+    private.start()?;
+
+    start_run()?;
+    drop(agent);
+    private.stop()?;
+    private.start()?;
+    let agent = cluster.agent("agent-1", "docker")?;
+    wait_for_history(0, 2)?;
+
+    // An exit under an Engine that runs on is the job's own.
+    let id = start_run()?;
+    drop(agent);
+    docker_request(&socket, "POST", &format!("/containers/{id}/stop"))?;
+    let _agent = cluster.agent("agent-1", "docker")?;
+    wait_for_history(1, 2)
+}
+
 fn create(socket: &Path, name: &str, image: &TestImage, labels: &Value) -> anyhow::Result<String> {
     let body =
         json!({"Image": image.0, "Cmd": ["serve"], "Labels": labels, "HostConfig": {"NetworkMode": "host"}});

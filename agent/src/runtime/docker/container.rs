@@ -23,6 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::create::container_name;
+use super::engine::AT_AGENT_LABEL;
 use super::log::OutputRelay;
 use super::transport::{ApiVersion, ContainerEnd};
 use super::{errors, network, usage};
@@ -128,22 +129,36 @@ impl HostPorts {
     }
 }
 
+/// The containers that a launch creates.
+pub(super) struct CreateRequests {
+    /// That of the task.
+    pub(super) body: ContainerCreateBody,
+    /// One that exists briefly before it, and fills its [new volumes](super::new_volumes).
+    pub(super) filler: Option<ContainerCreateBody>,
+}
+
 /// Creates and starts a container, and returns its id. `ports` is `None` if it is not in the machine's network. The guard
 /// is held until this is done, even if the caller has dropped the future, but for at most [`REMOVAL_DELAY_MAX`]. A container
 /// that is created after the caller has dropped the future is removed.
 pub(super) async fn start_container(
     api: &bollard::Docker,
     task: &TaskId,
-    body: ContainerCreateBody,
+    requests: CreateRequests,
     ports: Option<HostPorts>,
     relay: Option<OutputRelay>,
     guard: OwnedMutexGuard<()>,
     silence: &mut EngineSilence,
 ) -> Result<String, RuntimeError> {
     let (api, name) = (api.clone(), container_name(task));
+    let CreateRequests { body, filler } = requests;
     let (created, mut is_created) = oneshot::channel();
     let step = tokio::spawn(async move {
-        let mut starting = pin!(create_and_start(&api, &name, body, ports, relay, created));
+        let mut starting = pin!(async {
+            if let Some(filler) = filler {
+                discard(&api, &create(&api, &name, filler).await?).await;
+            }
+            create_and_start(&api, &name, body, ports, relay, created).await
+        });
         let started = timeout(REMOVAL_DELAY_MAX, &mut starting).await;
         drop(guard);
         match started {
@@ -236,7 +251,7 @@ fn create_error(error: bollard::errors::Error) -> RuntimeError {
     if errors::is_missing_image(&error) { RuntimeError::NotFetched } else { errors::runtime_error(error) }
 }
 
-async fn try_create(
+pub(super) async fn try_create(
     api: &bollard::Docker,
     name: &str,
     body: ContainerCreateBody,
@@ -250,7 +265,7 @@ async fn try_create(
     Ok(created.id)
 }
 
-async fn discard(api: &bollard::Docker, name: &str) {
+pub(super) async fn discard(api: &bollard::Docker, name: &str) {
     if let Err(error) = remove(api, name).await {
         tracing::warn!(name, %error, "removing a container that did not start failed");
     }
@@ -291,12 +306,14 @@ pub(super) struct InspectedContainer {
 /// Extracts these fields from the Engine's answer.
 pub(super) fn parse_inspected(answer: ContainerInspectResponse) -> InspectedContainer {
     let (state, config) = (answer.state.unwrap_or_default(), answer.config.unwrap_or_default());
+    let is_at_agent = config.labels.as_ref().is_some_and(|labels| labels.contains_key(AT_AGENT_LABEL));
+    let settings = answer.network_settings.filter(|_| !is_at_agent);
     InspectedContainer {
         id: answer.id.unwrap_or_default(),
         image: config.image.unwrap_or_default(),
         status: status(&state),
         started_at: parse_time(state.started_at.as_deref()),
-        addresses: network::addresses(answer.network_settings.and_then(|settings| settings.networks)),
+        addresses: network::addresses(settings.and_then(|settings| settings.networks)),
         stop_signal: config.stop_signal.filter(|signal| !signal.is_empty()),
     }
 }
@@ -351,12 +368,8 @@ const FAILED_INSPECTIONS_MAX: u32 = 10;
 
 /// Waits until the container is not running. It waits as long as the Engine is unavailable, because the
 /// container may keep running without it; the caller drops the future to stop waiting.
-pub(super) async fn wait_for_exit(
-    api: &bollard::Docker,
-    version: &ApiVersion,
-    name: &str,
-) -> Result<Exit, RuntimeError> {
-    let inspect = || async { api.inspect_container(name, None).await.map(parse_inspected) };
+pub(super) async fn wait_for_exit(version: &ApiVersion, name: &str) -> Result<Exit, RuntimeError> {
+    let inspect = || async { version.inspect(name).await.map(parse_inspected) };
     until_exited(|| version.wait_for_end(name), inspect).await
 }
 

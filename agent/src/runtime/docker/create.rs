@@ -88,6 +88,8 @@ fn base(launch: &LaunchSpec, docker: &DockerImage, data_dir_id: &str) -> Contain
         env: Some(env_list(launch)),
         labels: Some(labels(&launch.task, data_dir_id)),
         tty: app.tty,
+        // The Engine waits this long when it stops containers itself, as at a shutdown. Its default is longer than the agent's.
+        stop_timeout: app.task_kill_grace_period_seconds.map(i64::from),
         host_config: Some(HostConfig {
             privileged: Some(docker.privileged && is_docker_type(app)),
             // Only the leader decides on restarts; Docker must never restart a container by itself.

@@ -3,29 +3,35 @@
 //! The containers themselves hold all persistent state: their names follow from the task ids, and their
 //! labels identify task and agent. What this module keeps in memory only saves requests.
 
+mod client_config;
 mod container;
 mod create;
 mod credentials;
 mod devices;
+mod engine;
 mod errors;
 mod exec;
 #[cfg(test)]
 mod fake_engine;
+mod foreign_files;
 mod image_store;
 mod images;
 mod log;
 mod mesos;
 mod network;
+mod new_volumes;
 mod parameters;
 mod pull_progress;
 mod pulled_images;
 mod task_image;
 mod transport;
+mod unseen_exits;
 mod usage;
 mod volumes;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -33,20 +39,22 @@ use async_trait::async_trait;
 use bollard::models::{
     ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, SystemInfoCgroupDriverEnum,
 };
-use bollard::query_parameters::{KillContainerOptionsBuilder, ListContainersOptionsBuilder};
+use bollard::query_parameters::KillContainerOptionsBuilder;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use spec::app::{DATA_DIR_LABEL, TASK_LABEL};
 use spec::ids::TaskId;
 use spec::image::ImageHealth;
-use spec::protocol::{OpenExec, OpenLog, ResourceUsage};
+use spec::protocol::{MachineConditions, OpenExec, OpenLog, ResourceUsage};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
 use system::clock::now;
 
 pub use create::{SANDBOX, container_name, create_body};
+pub use foreign_files::{remove_by_engine, remove_if_denied};
 pub(crate) use network::{own_address, publish_addresses};
 
 use self::container::InspectedContainer;
+use self::engine::EngineTraits;
 use super::cgroup::task_processes_max;
 use super::memory_kills::SeenKills;
 use super::task_locks::TaskLocks;
@@ -69,8 +77,7 @@ pub struct DockerRuntime {
     publish_on: Vec<IpAddr>,
     /// Whether systemd makes the control groups of containers.
     has_systemd_cgroups: bool,
-    /// Whether containers run on while the Engine is stopped.
-    has_live_restore: bool,
+    engine: EngineTraits,
     images: images::Images,
     locks: TaskLocks,
     known: Mutex<HashMap<TaskId, KnownContainer>>,
@@ -94,17 +101,16 @@ struct KnownContainer {
 }
 
 impl DockerRuntime {
-    /// Connects to the Engine at `socket` (`None`: that of `DOCKER_HOST`, else `/var/run/docker.sock`).
+    /// Connects to the Engine at `socket` (`None`: the one that the `docker` command uses).
     /// `data_dir_id` is the permanent id of the agent's data directory; containers of other data directories are ignored.
     pub async fn connect(socket: Option<PathBuf>, data_dir_id: &str) -> Result<Self, RuntimeError> {
-        let host = std::env::var("DOCKER_HOST").ok();
-        let (api, exec_transport) =
-            transport::connect(&transport::socket_path(socket, host.as_deref())?).await?;
+        let (api, exec_transport) = transport::connect(&transport::find_socket(socket).await?).await?;
+        let version = api.version().await.map_err(errors::runtime_error)?;
         let info = api.info().await.map_err(errors::runtime_error)?;
         Ok(Self {
             logs: log::ContainerLogs::new(&info),
             has_systemd_cgroups: info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD),
-            has_live_restore: info.live_restore_enabled == Some(true),
+            engine: EngineTraits::of(&info, &version),
             storage_dirs: image_store::storage_dirs(&exec_transport.version, &info).await,
             images: images::Images::new(
                 api.clone(),
@@ -149,14 +155,23 @@ impl DockerRuntime {
         })
     }
 
-    /// The host's address on Docker's default bridge, where containers can reach the agent.
+    /// The host's address on Docker's default bridge, where containers can reach the agent. The bridge of a rootless engine is
+    /// in another network namespace.
     pub async fn bridge_gateway(&self) -> Option<IpAddr> {
+        if self.engine.is_rootless {
+            return None;
+        }
         let bridge = self.api.inspect_network("bridge", None).await.ok()?;
         bridge.ipam?.config?.into_iter().find_map(network::gateway)
     }
 
+    /// Whether the default bridge exists only while containers use it.
+    pub fn has_transient_bridge(&self) -> bool {
+        self.engine.is_podman
+    }
+
     async fn inspect(&self, task: &TaskId) -> Result<InspectedContainer, RuntimeError> {
-        let answer = self.api.inspect_container(&container_name(task), None).await;
+        let answer = self.exec_transport.version.inspect(&container_name(task)).await;
         Ok(container::parse_inspected(answer.map_err(errors::container_error)?))
     }
 
@@ -289,18 +304,46 @@ impl DockerRuntime {
         create::limit_processes(&mut body, task_processes_max());
         container::unless_silent(&mut silence, self.check_login(launch)).await?;
         container::unless_silent(&mut silence, mesos::adapt(&self.images, &launch.app, &mut body)).await?;
+        container::unless_silent(&mut silence, self.adapt_to_engine(launch, &mut body)).await?;
+        // Podman ignores the options of an anonymous volume.
+        let filler = if self.engine.is_podman { None } else { new_volumes::filler(launch, &body).await };
         self.images.on_used(&create::image_of(&launch.app)?.image);
         let holding = async { Ok(self.locks.hold(&launch.task).await) };
         let guard = container::unless_silent(&mut silence, holding).await?;
         let ports = self.host_ports(launch, &body);
         self.logs.choose_driver(&launch.app, &mut body);
         let relay = self.logs.relay(launch, &body, &self.exec_transport.version);
+        let requests = container::CreateRequests { body, filler };
         let starting =
-            container::start_container(&self.api, &launch.task, body, ports, relay, guard, &mut silence);
+            container::start_container(&self.api, &launch.task, requests, ports, relay, guard, &mut silence);
         let id = container::report_if_slow(starting, &progress).await?;
         let started = self.started_task(launch, id);
         let started = container::unless_silent(&mut silence, started).await.map_err(errors::after_start)?;
         Ok(ObservedTask { image: self.image_of_task(&launch.task).await, ..started })
+    }
+
+    /// Adds to the request what depends on this engine and on the configuration of its client.
+    async fn adapt_to_engine(
+        &self,
+        launch: &LaunchSpec,
+        body: &mut ContainerCreateBody,
+    ) -> Result<(), RuntimeError> {
+        let version = &self.exec_transport.version;
+        self.engine.adapt(launch, &self.publish_on, body);
+        client_config::add_proxies(&version.socket, body).await;
+        if devices::has_gpus(body) {
+            let offered = version.cdi_devices().await.map_err(errors::runtime_error)?;
+            // Podman lists no devices, and ignores any other kind of request.
+            devices::prefer_cdi(body, |name| self.engine.is_podman || offered.iter().any(|it| it == name));
+        }
+        if self.engine.remaps_users {
+            // The container's root does not own the sandbox. Other users of the machine cannot enter its parent.
+            let opened = tokio::fs::set_permissions(&launch.sandbox, PermissionsExt::from_mode(0o777)).await;
+            opened.map_err(|error| {
+                RuntimeError::of_io(&error, format!("opening the sandbox failed: {error}"))
+            })?;
+        }
+        Ok(())
     }
 
     /// Finds out whether a call has failed because the Engine's disk is full.
@@ -352,18 +395,36 @@ impl Runtime for DockerRuntime {
         &self.storage_dirs
     }
 
+    fn conditions(&self) -> MachineConditions {
+        self.engine.conditions()
+    }
+
+    async fn bridge_namespace(&self) -> Option<PathBuf> {
+        let ids: Vec<String> = {
+            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+            let bridged = known.values().filter(|known| !known.addresses.is_empty());
+            bridged.take(INSPECTIONS_MAX).map(|known| known.id.clone()).collect()
+        };
+        for id in ids {
+            let inspected = self.exec_transport.version.inspect(&id).await.ok();
+            if let Some(namespace) = inspected.and_then(network::bridge_namespace) {
+                return Some(namespace);
+            }
+        }
+        None
+    }
+
     async fn list(&self) -> Result<Vec<ObservedTask>, RuntimeError> {
-        let ours =
-            HashMap::from([("label".to_owned(), vec![format!("{DATA_DIR_LABEL}={}", self.data_dir_id)])]);
-        let options = ListContainersOptionsBuilder::default().all(true).filters(&ours).build();
-        let summaries = self.api.list_containers(Some(options)).await.map_err(errors::runtime_error)?;
+        let ours = format!("{DATA_DIR_LABEL}={}", self.data_dir_id);
+        let summaries = self.exec_transport.version.list(&ours).await.map_err(errors::runtime_error)?;
         let tasks: Vec<_> = summaries.into_iter().filter_map(|one| Some((task_of(&one)?, one))).collect();
         let observed: Vec<Option<ObservedTask>> = stream::iter(tasks)
             .map(|(task, summary)| self.observed_task(task, summary))
             .buffer_unordered(INSPECTIONS_MAX)
             .try_collect()
             .await?;
-        let observed: Vec<ObservedTask> = observed.into_iter().flatten().collect();
+        let mut observed: Vec<ObservedTask> = observed.into_iter().flatten().collect();
+        unseen_exits::mark(&self.api, self.engine, &mut observed).await;
         self.retain_known(&observed);
         Ok(observed)
     }
@@ -382,8 +443,8 @@ impl Runtime for DockerRuntime {
 
     async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError> {
         let version = &self.exec_transport.version;
-        let mut exit = container::wait_for_exit(&self.api, version, &container_name(task)).await?;
-        exit.engine_stopped &= !self.has_live_restore;
+        let mut exit = container::wait_for_exit(version, &container_name(task)).await?;
+        exit.engine_stopped &= !self.engine.keeps_containers;
         if !self.known(task).is_some_and(|known| known.is_killed) {
             let inspect = || async {
                 match self.inspect(task).await.ok()?.status {

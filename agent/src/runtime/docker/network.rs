@@ -4,8 +4,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::path::PathBuf;
 
-use bollard::models::{ContainerCreateBody, EndpointSettings, HostConfig, IpamConfig, PortBinding, PortMap};
+use bollard::models::{
+    ContainerCreateBody, ContainerInspectResponse, EndpointSettings, HostConfig, IpamConfig, PortBinding,
+    PortMap,
+};
 use spec::app::{HostPort, NetworkMode, Protocol};
 use spec::task_ports::{TaskPort, task_ports};
 
@@ -30,6 +34,34 @@ pub(super) fn apply(launch: &LaunchSpec, body: &mut ContainerCreateBody) -> Resu
     body.exposed_ports = Some(exposed.into_iter().collect());
     host(body).port_bindings = Some(bindings);
     Ok(())
+}
+
+/// Puts a container behind the bridge instead of the host's network, and publishes each of its host ports under the same number on
+/// `addresses`.
+pub(super) fn replace_host_network(
+    launch: &LaunchSpec,
+    addresses: &[IpAddr],
+    body: &mut ContainerCreateBody,
+) {
+    for port in &launch.host_ports {
+        for protocol in protocols(Protocol::UdpTcp) {
+            let key = format!("{port}/{protocol}");
+            body.exposed_ports.get_or_insert_default().push(key.clone());
+            bind(host(body).port_bindings.get_or_insert_default(), key, None, port.to_string());
+        }
+    }
+    let host = host(body);
+    host.network_mode = Some(BRIDGE.to_owned());
+    bind_to(addresses, launch.resolvers.bridge, host);
+    let agent = launch.resolvers.host.map(|ip| ip.to_string());
+    host.dns.take_if(|servers| servers.first() == agent.as_ref());
+    default_dns(launch, host);
+}
+
+/// The file of the network namespace of a container that runs behind the default bridge.
+pub(super) fn bridge_namespace(container: ContainerInspectResponse) -> Option<PathBuf> {
+    container.host_config?.network_mode.filter(|mode| mode == BRIDGE)?;
+    container.network_settings?.sandbox_key.filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 fn mode(launch: &LaunchSpec) -> Result<String, String> {

@@ -22,7 +22,7 @@ impl DockerRuntime {
     /// Describes the image of a task's container.
     pub(super) async fn image_of_task(&self, task: &TaskId) -> Option<Box<TaskImage>> {
         let inspect = async {
-            let container = self.api.inspect_container(&container_name(task), None).await.ok()?;
+            let container = self.exec_transport.version.inspect(&container_name(task)).await.ok()?;
             let (id, name) = (container.image?, container.config?.image?);
             let found = self.find_image(&id).await.ok().flatten();
             let hashes = found.map_or(ImageHashes { id, digest: None }, |found| hashes(&found, &name));
@@ -33,7 +33,7 @@ impl DockerRuntime {
 
     /// Returns the state of the check that Docker runs in a task's container.
     pub(super) async fn health_of_task(&self, task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
-        let container = self.api.inspect_container(&container_name(task), None).await;
+        let container = self.exec_transport.version.inspect(&container_name(task)).await;
         Ok(container.map_err(errors::container_error)?.state.and_then(|state| health(state.health?)))
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bollard::errors::Error;
-use bollard::models::ContainerWaitResponse;
+use bollard::models::{ContainerInspectResponse, ContainerSummary, ContainerWaitResponse};
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -23,11 +23,12 @@ use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyperlocal::UnixConnector;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use spec::hex;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
-use super::errors;
+use super::{client_config, credentials, engine, errors};
 use crate::runtime::RuntimeError;
 
 /// The default path of the Engine's socket.
@@ -43,20 +44,31 @@ const TIMEOUT_SECONDS: u64 = 120;
 /// kept.
 const IDLE_MAX: usize = 64;
 const IDLE: Duration = Duration::from_secs(30);
-/// Exit codes that containers have after an Engine that is stopped has ended them with SIGTERM or SIGKILL. With any other code a
-/// container may have failed by itself.
-const STOPPED_CODES: [i64; 3] = [0, 137, 143];
+/// Exit codes that containers have after an Engine that is stopped has ended them with SIGTERM, SIGKILL, or one of the other usual
+/// stop signals of images, SIGINT and SIGQUIT. With any other code a container may have failed by itself.
+pub(super) const STOPPED_CODES: [i64; 5] = [0, 130, 131, 137, 143];
 /// Pause between two attempts to reach an Engine that does not listen.
 const PING_PAUSE: Duration = Duration::from_millis(100);
 
-/// The socket to use: the given one, else that of `DOCKER_HOST`, else the default.
-pub(super) fn socket_path(
+/// Finds the socket as Docker's client does, unless one is given.
+pub(super) async fn find_socket(given: Option<PathBuf>) -> Result<PathBuf, RuntimeError> {
+    let [host, context] = ["DOCKER_HOST", "DOCKER_CONTEXT"].map(|name| std::env::var(name).ok());
+    let of_context = match credentials::config_dir() {
+        Some(dir) if given.is_none() => client_config::context_socket(&dir, context.as_deref()).await,
+        _ => None,
+    };
+    socket_path(given, host.as_deref(), of_context)
+}
+
+/// The socket to use: the given one, else that of `DOCKER_HOST`, else that of the client's context, else the default.
+fn socket_path(
     given: Option<PathBuf>,
     docker_host: Option<&str>,
+    of_context: Option<PathBuf>,
 ) -> Result<PathBuf, RuntimeError> {
     match (given, docker_host.filter(|host| !host.is_empty())) {
         (Some(path), _) => Ok(path),
-        (None, None) => Ok(PathBuf::from(DEFAULT_SOCKET)),
+        (None, None) => Ok(of_context.unwrap_or_else(|| DEFAULT_SOCKET.into())),
         (None, Some(host)) => host.strip_prefix("unix://").map(PathBuf::from).ok_or_else(|| {
             RuntimeError::Unsupported(format!(
                 "DOCKER_HOST={host}: only unix:// is supported, tasks run on this machine"
@@ -122,6 +134,31 @@ impl ApiVersion {
         Ok(serde_json::from_slice(&response.into_body().collect().await?.to_bytes())?)
     }
 
+    /// Inspects a container. `bollard` would fail on the states that only Podman has.
+    pub(super) async fn inspect(&self, container: &str) -> Result<ContainerInspectResponse, Error> {
+        let mut answer = self.get_json(&format!("/containers/{container}/json")).await?;
+        engine::translate_states(&mut answer);
+        Ok(serde_json::from_value(answer)?)
+    }
+
+    /// Lists the containers with a label (`key=value`) in any state, also in those of Podman.
+    pub(super) async fn list(&self, label: &str) -> Result<Vec<ContainerSummary>, Error> {
+        let filters = serde_json::json!({"label": [label]}).to_string();
+        let filters = utf8_percent_encode(&filters, NON_ALPHANUMERIC);
+        let path = format!("/containers/json?all=true&filters={filters}");
+        let mut answer = self.get_json(&path).await?;
+        answer.as_array_mut().into_iter().flatten().for_each(engine::translate_states);
+        Ok(serde_json::from_value(answer)?)
+    }
+
+    /// The names of the CDI devices that the Engine has found. Only API versions after [`API_VERSION_MAX`] have them, so the
+    /// request names none.
+    pub(super) async fn cdi_devices(&self) -> Result<Vec<String>, Error> {
+        let info = self.get_newest_json("/info").await?;
+        let devices = info["DiscoveredDevices"].as_array().into_iter().flatten();
+        Ok(devices.filter_map(|device| device["ID"].as_str()).map(str::to_owned).collect())
+    }
+
     /// Waits until an Engine answers on a new connection. Fails if none listens.
     async fn ping(&self) -> Result<(), Error> {
         ask(&mut self.open_connection().await?, Request::get("/_ping")).await.map(drop)
@@ -136,10 +173,14 @@ impl ApiVersion {
         if response.status() != StatusCode::OK {
             return Err(refusal(response).await?);
         }
+        let closes_anyway = response.headers().get(header::CONNECTION).is_some_and(|value| value == "close");
         let body = response.into_body().collect().await?.to_bytes();
         let code = serde_json::from_slice::<ContainerWaitResponse>(&body)?.status_code;
         if !STOPPED_CODES.contains(&code) {
             return Ok(ContainerEnd { code, engine_stopped: false });
+        }
+        if closes_anyway {
+            return Ok(ContainerEnd { code, engine_stopped: self.ping().await.is_err() });
         }
         while self.ping().await.is_err() && !connection.is_closed() {
             sleep(PING_PAUSE).await;
@@ -325,11 +366,13 @@ mod tests {
 
     #[test]
     fn the_socket_comes_from_the_option_then_from_docker_host() {
-        let path = |given: Option<&str>, host| socket_path(given.map(PathBuf::from), host).ok();
+        let path = |given: Option<&str>, host| socket_path(given.map(PathBuf::from), host, None).ok();
         assert_eq!(path(None, None), Some(DEFAULT_SOCKET.into()));
         assert_eq!(path(None, Some("")), Some(DEFAULT_SOCKET.into()));
         assert_eq!(path(None, Some("unix:///run/x.sock")), Some("/run/x.sock".into()));
         assert_eq!(path(Some("/a"), Some("unix:///b")), Some("/a".into()));
         assert_eq!(path(None, Some("tcp://host:2375")), None);
+        let with_context = |host| socket_path(None, host, Some("/c".into())).unwrap();
+        assert_eq!([None, Some("unix:///b")].map(with_context), ["/c", "/b"].map(PathBuf::from));
     }
 }

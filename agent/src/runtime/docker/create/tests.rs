@@ -198,6 +198,29 @@ fn a_container_has_the_devices_of_its_task() {
 }
 
 #[test]
+fn gpus_are_requested_by_cdi_names_where_the_engine_offers_them() {
+    let parameters =
+        ["a.com/nic=1", "nvidia.com/gpu=all"].map(|name| json!({"key": "device", "value": name}));
+    let fields = container(json!({"docker": docker(json!({ "parameters": parameters }))}));
+    let launch = LaunchSpec { devices: vec!["GPU-1".into()], ..launch(fields) };
+    let cdi = |name| json!({"Driver": "cdi", "DeviceIDs": [name]});
+    let hook = json!({"DeviceIDs": ["GPU-1"], "Capabilities": [["gpu"]]});
+    for (offered, expected) in
+        [("nvidia.com/gpu=GPU-1", cdi("nvidia.com/gpu=GPU-1")), ("nvidia.com/gpu=0", hook)]
+    {
+        let mut body = create_body(&launch, "owner1", &publish_on()).unwrap();
+        devices::prefer_cdi(&mut body, |name| name == offered);
+        assert_eq!(json!(host(&mut body).device_requests), json!([cdi("a.com/nic=1"), expected]));
+    }
+}
+
+#[test]
+fn the_engine_waits_for_the_grace_period_when_it_stops_a_container() {
+    assert_eq!(body(json!({"taskKillGracePeriodSeconds": 60}))["StopTimeout"], 60);
+    assert_eq!(body(json!({})).get("StopTimeout"), None);
+}
+
+#[test]
 fn bridge_ports_follow_the_declared_order() {
     let mut fields = container(json!({"portMappings": [
         {"containerPort": 80, "hostPort": 0, "protocol": "tcp", "servicePort": 0},

@@ -19,7 +19,7 @@ type Setter = fn(&mut ContainerCreateBody, &str) -> Result<(), String>;
 /// All supported options. If an option is repeated, a list gets another entry and a single value is replaced,
 /// as on the command line.
 const TABLE: &[(&str, Setter)] = &[
-    ("add-host", |body, value| setters::push(&mut setters::host(body).extra_hosts, value)),
+    ("add-host", setters::extra_host),
     ("blkio-weight", |body, value| setters::parsed(&mut setters::host(body).blkio_weight, value)),
     ("cap-add", |body, value| setters::push(&mut setters::host(body).cap_add, value)),
     ("cap-drop", |body, value| setters::push(&mut setters::host(body).cap_drop, value)),

@@ -10,6 +10,7 @@ use bollard::models::{
 use spec::app::check_docker_label;
 
 pub(super) use super::super::create::host;
+use super::super::devices::{cdi_request, is_cdi_name};
 use super::super::network::bind;
 use super::values;
 
@@ -58,13 +59,24 @@ pub(super) fn pair(field: &mut Option<HashMap<String, String>>, value: &str) -> 
     Ok(())
 }
 
+/// Adds a line to `/etc/hosts`. The Engine only takes `name:address`, the client also `name=address` and an address in brackets.
+pub(super) fn extra_host(body: &mut ContainerCreateBody, value: &str) -> SetResult {
+    let (name, address) =
+        value.split_once('=').or_else(|| value.split_once(':')).ok_or("expected name:address")?;
+    push(&mut host(body).extra_hosts, &format!("{name}:{}", address.trim_matches(['[', ']'])))
+}
+
 pub(super) fn cpus(body: &mut ContainerCreateBody, value: &str) -> SetResult {
     host(body).nano_cpus = Some(values::nano_cpus(value)?);
     Ok(())
 }
 
 pub(super) fn device(body: &mut ContainerCreateBody, value: &str) -> SetResult {
-    host(body).devices.get_or_insert_default().push(values::device(value)?);
+    if is_cdi_name(value) {
+        host(body).device_requests.get_or_insert_default().push(cdi_request(vec![value.to_owned()]));
+    } else {
+        host(body).devices.get_or_insert_default().push(values::device(value)?);
+    }
     Ok(())
 }
 
