@@ -3,11 +3,13 @@
 //! if a level has no fixtures: `WRITE_FIXTURES=1` writes them.
 
 use spec::ids::GroupId;
+use spec::image::ImageHealth;
 use spec::policy::{GroupLimits, Policy};
 
 use super::formats::fixture;
 use super::histories::{check, health};
 use super::releases::{run_and_fail, web};
+use super::task_inputs::{report_image, shop};
 use super::*;
 use crate::placement::fixture::job;
 
@@ -27,7 +29,33 @@ fn history(level: FeatureLevel) -> TestState {
         let group = GroupId::parse("/backend").unwrap();
         test.run(Command::Access(AccessCommand::SetPolicy { group, policy }));
     }
+    if level >= FeatureLevel::LEVEL_16 {
+        use_release_0_4(&mut test);
+    }
     test
+}
+
+/// Pins the images of an app and of an attached run, lets a release wait for the check of an image, and misses a scheduled start.
+fn use_release_0_4(test: &mut TestState) {
+    let strategy = json!({"maximumOverCapacity": 1, "minimumHealthCapacity": 1, "imageHealthCheck": true});
+    for (mem, port, health) in [(32, 31_010, ImageHealth::Healthy), (64, 31_011, ImageHealth::Starting(None))]
+    {
+        test.deploy(vec![App { id: id("/image"), ..shop(json!({"mem": mem, "upgradeStrategy": strategy})) }]);
+        let tasks = test.place("/image", 0, &[port]);
+        let new = tasks.into_iter().find(|task| test.task(task).is_unconfirmed()).expect("a new task");
+        report_image(test, &new, "sha256:1", Some(health));
+        test.advance(5_000);
+    }
+    let schedule = json!({"schedules": [{"id": "s", "cron": "* * * * *"}]});
+    let export = job("export", schedule, json!({"docker": {"image": "export"}}));
+    test.run_job(JobCommand::Create { job: export.clone() });
+    test.advance(60_000);
+    let starts = MissedStarts::at(Timestamp::from_millis(test.at));
+    test.run_job(JobCommand::Miss { job: export.id.clone(), starts });
+    let started = test.run_job(JobCommand::StartAttached { job: export.id.clone() });
+    let Outcome::RunStarted { id: run } = started else { panic!("{started:?}") };
+    let task = test.place_run(&run);
+    report_image(test, &task, "sha256:2", None);
 }
 
 fn change_apps(test: &mut TestState) {
@@ -129,6 +157,14 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
         ("served_until", is_set(web.served_until), level.separates_outages()),
         ("a refused change among refusals", state.access.audit.refusals.len() == 1, level.shares_audit_log()),
         ("networks", policies.any(|one| one.policy.networks.is_some()), level >= FeatureLevel::LEVEL_13),
+        ("inputs", state.apps.values().any(|entry| !entry.inputs.is_empty()), level.pins_images()),
+        (
+            "image_check",
+            state.tasks.values().any(|task| task.image_check == ImageCheck::Awaited),
+            level.pins_images(),
+        ),
+        ("images", state.runs.values().any(|run| !run.images.is_empty()), level.pins_images()),
+        ("skipped", state.jobs.values().any(|entry| entry.skipped.count > 0), level.counts_skipped_starts()),
     ] {
         assert_eq!(is_filled, is_known, "{field} at level {level}");
     }

@@ -5,7 +5,7 @@ use spec::image::{ImageHashes, ImageHealth, TaskImage};
 use super::*;
 use crate::placement::fixture::job;
 
-fn shop(mut fields: Value) -> App {
+pub(super) fn shop(mut fields: Value) -> App {
     fields["container"] = json!({"type": "DOCKER", "docker": {"image": "shop:latest", "forcePullImage": true,
         "privileged": false, "parameters": []}, "volumes": []});
     fields["instances"] = json!(1);
