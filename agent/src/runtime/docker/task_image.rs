@@ -79,8 +79,8 @@ impl DockerRuntime {
             (None, None) => Ok(tag.clone()),
             (Some(_), None) => Err(RuntimeError::Failed(format!(
                 "the image {:.19} that this version ran is not on this machine, and {tag} is another image now. Load the \
-                 old one, or use the new one with `clusterctl restart`",
-                pin.hashes.id
+                 old one, or use the new one with `clusterctl restart {}`",
+                pin.hashes.id, launch.app.id
             ))),
         }
     }
