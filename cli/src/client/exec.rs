@@ -73,16 +73,20 @@ async fn find_task(master: &MasterClient, id: &str) -> anyhow::Result<String> {
     if id.parse::<TaskId>().is_ok() {
         return Ok(id.to_owned());
     }
-    let (answer, kind, verb) = match run_id(id) {
-        Some(run) => (master.get(&run_path(&run)).await?, "run", "runs"),
-        None => (get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?, "app", "tasks"),
+    let (answer, kind, listing) = match run_id(id) {
+        Some(run) => (master.get(&run_path(&run)).await?, "run", format!("`clusterctl runs {id}`")),
+        None => (
+            get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?,
+            "app",
+            format!("`clusterctl tasks {id}`"),
+        ),
     };
     let tasks = answer["tasks"].as_array().into_iter().flatten();
     let is_running = |task: &&Value| task["state"] == "TASK_RUNNING" || task["status"] == "TASK_RUNNING";
     let mut running: Vec<&Value> = tasks.filter(is_running).collect();
     running.sort_by_key(|task| task["agentSilentSeconds"].is_u64());
     let Some(task) = running.first().and_then(|task| task["id"].as_str()) else {
-        bail!("{kind} {id} has no running task; `clusterctl {verb} {id}` lists its tasks");
+        bail!("{kind} {id} has no running task; {listing} lists its tasks");
     };
     if running.len() > 1 {
         terminal::print_error(&format!("{task} is one of {} tasks of {id}", running.len()));

@@ -47,11 +47,12 @@ fn the_cause_of_a_fault_is_named_within_two_commands() {
     cluster.run_until(&["tasks"], &["/t/full", "needs 512.0 cpus", "the task is not healthy"]);
     let job = ["run", "--cpus", "0.01", "--mem", "32", "--name", "t.report", "--", "true"];
     cluster.run(&job, "").expect_exit(0, &[], &[]);
-    for verb in ["status", "versions", "tasks", "exec"] {
-        let more: &[&str] = if verb == "exec" { &["--", "true"] } else { &[] };
+    for verb in ["status", "versions", "tasks"] {
         let told = ["is a job: `clusterctl runs t.report`"];
-        cluster.run(&[&[verb, "t.report"], more].concat(), "").expect_exit(1, &[], &told);
+        cluster.run(&[verb, "t.report"], "").expect_exit(1, &[], &told);
     }
+    let told = ["has no running task; `clusterctl runs t.report/"];
+    cluster.run(&["exec", "t.report", "--", "true"], "").expect_exit(1, &[], &told);
     for command in [&["versions", "/t"][..], &["restart", "/t"], &["scale", "/t", "2"]] {
         cluster.run(command, "").expect_exit(1, &[], &["is a group: `clusterctl status /t`"]);
     }
