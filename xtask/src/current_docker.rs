@@ -91,7 +91,7 @@ fn download(root: &Path, mirror: Option<&str>) -> anyhow::Result<()> {
     )?;
     let mut command = Command::new("mmdebstrap");
     command.args(settings.iter().map(|setting| format!("--aptopt={setting}")));
-    command.args(["--variant=essential", "--include=docker.io,iptables,ca-certificates", "sid"]);
+    command.args(["--variant=essential", "--include=docker.io,iptables,ca-certificates,procps", "sid"]);
     run_command(command.arg(&partial).arg(mirror))?;
     Ok(fs::rename(partial, root)?)
 }

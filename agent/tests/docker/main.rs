@@ -224,8 +224,14 @@ async fn bridge_networks_publish_ports_and_have_addresses() {
         assert_eq!(addresses.collect::<Vec<_>>(), [(Some("127.0.0.1"), Some(port.to_string().as_str()))]);
     }
     let mut log = fixture.docker.log(&log_of(&task, LogFile::Stdout, None, true)).await.unwrap();
-    let first = String::from_utf8(log.next().await.unwrap().unwrap().data.to_vec()).unwrap();
-    assert_eq!(first.trim(), format!("nameserver {gateway}"));
+    // Newer Engines start the file with comments.
+    let first = loop {
+        let part = String::from_utf8(log.next().await.unwrap().unwrap().data.to_vec()).unwrap();
+        if let Some(line) = part.lines().find(|line| !line.is_empty() && !line.starts_with('#')) {
+            break line.to_owned();
+        }
+    };
+    assert_eq!(first, format!("nameserver {gateway}"));
 }
 
 #[tokio::test]
