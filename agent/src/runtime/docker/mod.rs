@@ -434,7 +434,7 @@ impl Runtime for DockerRuntime {
     async fn fetch(&self, launch: &LaunchSpec, progress: &ProgressFn) -> Result<(), RuntimeError> {
         let mut silence = container::engine_silence(&self.api, progress.clone());
         let fetched = container::unless_silent(&mut silence, self.fetch_image(launch, progress)).await;
-        self.with_space(fetched).await
+        self.with_space(fetched.map_err(|error| task_image::with_pin(error, launch))).await
     }
 
     async fn start(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError> {

@@ -86,10 +86,24 @@ impl DockerRuntime {
     }
 
     async fn find_image(&self, name: &str) -> Result<Option<ImageInspect>, RuntimeError> {
-        match self.api.inspect_image(name).await {
+        match self.images.inspect(name).await {
             Err(error) if errors::is_status(&error, 404) => Ok(None),
             found => found.map(Some).map_err(errors::runtime_error),
         }
+    }
+}
+
+/// Explains a failed pull of a pinned image. With the containerd image store, even an image that no registry has ever had is
+/// pinned by a digest, so a failed pull is the only sign that it is gone.
+pub(super) fn with_pin(error: RuntimeError, launch: &LaunchSpec) -> RuntimeError {
+    match (error, &launch.image) {
+        (RuntimeError::Failed(reason), Some(pin)) if reason.starts_with("cannot pull image ") => {
+            RuntimeError::Failed(format!(
+                "{reason}; it is the image {:.19} that this version ran, and `clusterctl restart` uses the current one",
+                pin.hashes.id
+            ))
+        }
+        (error, _) => error,
     }
 }
 
