@@ -36,10 +36,11 @@ const CONTAINER_TESTS: [&str; 5] =
 const WORKSPACE: [&str; 3] = ["--workspace", "--exclude", "simulation"];
 
 /// Takes the place of `dockerd`, also in tests that start a daemon of their own. Only the daemon sees sid's `/usr`. All other
-/// paths stay those of the machine, because tests mount their directories into containers.
+/// paths stay those of the machine, because tests mount their directories into containers. `/run` is shared, because the
+/// agent enters the network namespaces that the daemon mounts there.
 const DOCKERD: &str = r#"#!/bin/sh
-exec unshare --mount --propagation slave sh -c '
-  mount --bind "$(dirname "$0")/../usr" /usr &&
+mount --make-shared /run && exec unshare --mount --propagation unchanged sh -c '
+  mount --make-slave "$(stat --format %m /usr)" && mount --bind "$(dirname "$0")/../usr" /usr &&
   PATH=/usr/sbin:/usr/bin exec dockerd --feature containerd-snapshotter=true "$@"' "$0" "$@"
 "#;
 
