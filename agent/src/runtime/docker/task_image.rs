@@ -99,8 +99,8 @@ pub(super) fn with_pin(error: RuntimeError, launch: &LaunchSpec) -> RuntimeError
     match (error, &launch.image) {
         (RuntimeError::Failed(reason), Some(pin)) if reason.starts_with("cannot pull image ") => {
             RuntimeError::Failed(format!(
-                "{reason}; it is the image {:.19} that this version ran, and `clusterctl restart` uses the current one",
-                pin.hashes.id
+                "{reason}; it is the image {:.19} that this version ran, and `clusterctl restart {}` uses the current one",
+                pin.hashes.id, launch.app.id
             ))
         }
         (error, _) => error,
