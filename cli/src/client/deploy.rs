@@ -15,7 +15,7 @@ use super::wait::{AcceptedChange, wait_for_deployment};
 use crate::args::{ChangeArgs, DeployArgs, Output};
 use crate::shell::quote;
 use crate::terminal;
-pub use crate::text_file::shown_name;
+use crate::text_file::shown_name;
 
 /// Where people find how to write what they have for Docker Compose.
 const FROM_COMPOSE: &str =
@@ -106,16 +106,6 @@ async fn deploy_group(
     let (changed, removed) = (change.changed_apps(), change.removed_apps());
     let accepted = AcceptedChange::of_many(&change.send().await?, id, changed, removed);
     wait_for_deployment(master, output, accepted, &wait, max_failures).await
-}
-
-/// Reads a definition from a file, or from standard input if `file` is `-`.
-pub fn read(file: &str) -> anyhow::Result<SourcedDefinition> {
-    SourcedDefinition::read(file)
-}
-
-/// Returns the JSON of a definition.
-pub fn parse_json(definition: &SourcedDefinition, _file: &str) -> anyhow::Result<Value> {
-    Ok(definition.json.clone())
 }
 
 /// Refuses a document that is neither an app, nor a group, nor an array.

@@ -19,6 +19,7 @@ use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
 use super::apps::{has_persistent, require_wipe};
+use super::definition::SourcedDefinition;
 use super::http::{ErrorResponse, MasterClient};
 use super::ids::{find_app_or_task, is_short, short_task};
 use super::listing::{Listing, show};
@@ -26,7 +27,6 @@ use super::log_lines::Unwritable;
 use super::log_tasks::has_started;
 use super::run_output::{self, FollowedRun};
 use super::table::{age, number, paint, print_json, table, text, time_until};
-use super::{deploy, misspelt};
 use crate::args::{GREEN, JobsArgs, Output, RED, RunArgs, YELLOW};
 use crate::ended_by_signal::{EndedBySignal, StopSignals};
 use crate::shell::quote;
@@ -194,10 +194,11 @@ fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
 }
 
 /// Reads a job from a file, or from standard input if that is `-`. Refuses misspelt fields unless unknown ones are allowed.
-fn read_job(file: &str, allows_unknown: bool) -> anyhow::Result<Value> {
-    let job = complete_job(deploy::parse_json(&deploy::read(file)?, file)?, file)?;
+fn read_job(file: &str, allows_unknown: bool) -> anyhow::Result<SourcedDefinition> {
+    let mut job = SourcedDefinition::read(file)?;
+    job.json = complete_job(job.json, file)?;
     if !allows_unknown {
-        misspelt::refuse(&job)?;
+        job.refuse_misspelt()?;
     }
     Ok(job)
 }
@@ -211,7 +212,7 @@ pub fn is_job(document: &Value) -> bool {
 /// as an app.
 pub fn complete_job(mut job: Value, file: &str) -> anyhow::Result<Value> {
     let run = job.get_mut("run").and_then(Value::as_object_mut).with_context(|| {
-        let (name, file) = (deploy::shown_name(file), quote(file));
+        let (name, file) = (crate::text_file::shown_name(file), quote(file));
         format!("{name} is not a job, which has an object `run`. For an app: clusterctl deploy {file}")
     })?;
     let defaults =
@@ -240,6 +241,7 @@ pub async fn put_job(master: &MasterClient, job: &Value, replaces_schedules: boo
 /// Starts a run, prints its output, and returns its exit code. Ctrl-C, SIGTERM and the end of the terminal stop the run, and
 /// then end this program. When only the reader of the output has gone, the run of a job that is kept goes on.
 pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow::Result<ExitCode> {
+    let mut from_file = None;
     let job = match &args.file {
         Some(file) => {
             let quoted = quote(file);
@@ -248,7 +250,7 @@ pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow
                 "there is no file {file}. To start a saved job: clusterctl jobs --start {quoted}. To run a command: \
                  clusterctl run -- {quoted}"
             );
-            read_job(file, args.allow_unknown)?
+            from_file.insert(read_job(file, args.allow_unknown)?).json.clone()
         }
         None if args.name.is_some() => job_of(&args, "/"),
         None => {
@@ -256,7 +258,10 @@ pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow
             job_of(&args, caller["group"].as_str().unwrap_or("/"))
         }
     };
-    let ended = run_to_end(master, output, &args, &job).await;
+    let mut ended = run_to_end(master, output, &args, &job).await;
+    if let Some(definition) = &from_file {
+        ended = ended.map_err(|error| definition.locate(error));
+    }
     // After other errors the run may go on.
     let ends_run = |error: &anyhow::Error| {
         error.is::<NotStarted>() || error.is::<EndedBySignal>() || error.is::<Unwritable>()
@@ -476,8 +481,8 @@ pub async fn jobs(master: &MasterClient, output: Output, args: JobsArgs) -> anyh
     }
     if let Some(file) = args.save {
         let job = read_job(&file, args.allow_unknown)?;
-        let saved = put_job(master, &job, true).await?;
-        return print_answer(output, &saved, &format!("job {} is saved", job_id(&job)?));
+        let saved = put_job(master, &job.json, true).await.map_err(|error| job.locate(error))?;
+        return print_answer(output, &saved, &format!("job {} is saved", job_id(&job.json)?));
     }
     if let Some(job) = args.remove {
         if let Some(found) = master.get_optional(&format!("/v1/jobs/{job}")).await? {

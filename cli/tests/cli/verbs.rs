@@ -299,15 +299,21 @@ fn a_folder_with_a_rejected_job_changes_nothing_and_each_error_names_its_line() 
     for more in [&["--plan"][..], &[]] {
         apply(more).expect_exit(1, &[], &["job.yaml: line 5: the job t.backup", "nothing was changed"]);
     }
+    for verb in [&["run", "-"][..], &["jobs", "--save", "-"]] {
+        cluster.run(verb, job).expect_exit(1, &[], &["standard input: line 5: the job t.backup"]);
+    }
     let wrong = "{\n  // Two.\n  \"id\": \"/t/db\", \"cmd\": \"serve\",\n  \"instances\": -2,\n}";
     write("db.json", wrong);
     write("copy.yml", app);
-    let errors = ["db.json: line 4: /t/db/instances", "copy.yml: line 1, ", "job.yaml: line 5"];
+    write("root.yaml", "id: /t/root\ncontainer:\n  docker: {image: box, privileged: true}\n");
+    let errors =
+        ["db.json: line 4: /t/db/instances", "copy.yml: line 1, ", "root.yaml: line 3", "job.yaml: line 5"];
     apply(&["--plan"]).expect_exit(1, &[], &errors);
     deploy(&cluster, &[], wrong).expect_exit(1, &[], &["standard input: line 4: /instances"]);
     cluster.run(&["apps"], "").expect_exit(0, &["no apps"], &[]);
 
     write("db.json", "[]");
+    write("root.yaml", "");
     write("copy.yml", "id: t.after\ndependencies: [{id: t.backup}]\nrun: {cmd: date}\n");
     write("job.yaml", &job.replace("yes", "no"));
     apply(&["--detach"]).expect_exit(

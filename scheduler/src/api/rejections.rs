@@ -118,7 +118,11 @@ impl TrialApply<'_> {
                 is_kept
             });
             if apps.len() == count {
+                // Without the apps that these errors name, those that they hide come to light.
+                apps.retain(|(_, app)| !errors.iter().any(|error| error.contains(&format!("'{}'", app.id))));
                 self.found.push(RejectedDefinition { index: None, errors });
+            }
+            if apps.len() == count {
                 break;
             }
         }

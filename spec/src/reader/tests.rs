@@ -161,6 +161,7 @@ fn an_error_names_the_line_and_the_key() {
         ("id: /a\ncmd: ! test -f x\n", 2, "quote a value that begins with !"),
         ("id: /a\nmem: {{ mem }}\n", 2, "fill in the template"),
         ("id: /a\nenv: &a {A: *a}\n", 2, "contains it"),
+        ("id:\u{a0}/a\ncmd: x\n", 2, "no-break spaces"),
         ("id: /a\n<<: 3\n", 2, "takes a map"),
         ("id: /a\n\0mem: 3\n", 2, "save the file as UTF-8"),
     ] {

@@ -50,6 +50,8 @@ impl YamlBuilder {
         let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
         let advice = if written.trim_start_matches(' ').starts_with('\t') {
             "; indent with spaces, not tabs"
+        } else if text.lines().take(line).any(|line| line.contains(":\u{a0}") || line.starts_with('\u{a0}')) {
+            "; the text has no-break spaces, as copied from a web page: replace them with spaces"
         } else if error.info().starts_with("mapping values are not allowed") {
             "; check the indentation, and quote a value that contains \": \""
         } else {
