@@ -17,12 +17,12 @@ use crate::state::{Agent, AppEntry, Presence, State, definitions_of};
 const USERS_NAMED_MAX: usize = 10;
 
 /// A definition from which tasks of an app or a job will be started.
-struct Workload<'s> {
+struct AppOrJob<'s> {
     job: Option<&'s JobId>,
     definition: Arc<App>,
 }
 
-impl Workload<'_> {
+impl AppOrJob<'_> {
     fn name(&self) -> String {
         self.job.map_or_else(|| self.definition.id.to_string(), |job| format!("job {job}"))
     }
@@ -33,14 +33,14 @@ impl Workload<'_> {
 }
 
 /// Returns the current definition of an app, and the stable one while a release that is not over falls back on it.
-fn workloads_of_app<'s>(state: &'s State, entry: &'s AppEntry) -> impl Iterator<Item = Workload<'s>> {
+fn workloads_of_app<'s>(state: &'s State, entry: &'s AppEntry) -> impl Iterator<Item = AppOrJob<'s>> {
     let stable = entry.stable_definition().filter(|_| state.deployment_of(&entry.app.id).is_some());
     let definitions = std::iter::once(&entry.app).chain(stable);
-    definitions.map(|definition| Workload { job: None, definition: definition.clone() })
+    definitions.map(|definition| AppOrJob { job: None, definition: definition.clone() })
 }
 
 /// Returns the definitions of all jobs, except those that `clusterctl run` has left behind.
-fn workloads_of_jobs(state: &State) -> impl Iterator<Item = Workload<'_>> {
+fn workloads_of_jobs(state: &State) -> impl Iterator<Item = AppOrJob<'_>> {
     let jobs = state.jobs.values().map(|entry| &*entry.job).filter(|job| {
         !job.labels.contains_key(TEMPORARY_LABEL)
             || job.active_schedule().is_some()
@@ -49,11 +49,11 @@ fn workloads_of_jobs(state: &State) -> impl Iterator<Item = Workload<'_>> {
     jobs.flat_map(|job| {
         definitions_of(job)
             .into_iter()
-            .map(move |app| Workload { job: Some(&job.id), definition: app.into() })
+            .map(move |app| AppOrJob { job: Some(&job.id), definition: app.into() })
     })
 }
 
-fn workloads(state: &State) -> impl Iterator<Item = Workload<'_>> {
+fn workloads(state: &State) -> impl Iterator<Item = AppOrJob<'_>> {
     let apps = state.apps.values().filter(|entry| !entry.is_removed);
     apps.flat_map(|entry| workloads_of_app(state, entry)).chain(workloads_of_jobs(state))
 }
@@ -70,7 +70,7 @@ pub(crate) fn listed(names: &BTreeSet<String>) -> Option<String> {
 
 /// Returns the warning about the removal of a secret. Its users are in its group, which the client may see.
 pub(crate) fn of_secret(state: &State, name: &str) -> Option<String> {
-    let uses = |user: &Workload<'_>| {
+    let uses = |user: &AppOrJob<'_>| {
         user.definition.secrets.values().any(|secret| secret.source.trim_start_matches('/') == name)
             && state.secret_for(&user.path(), name).is_some()
     };

@@ -18,7 +18,8 @@ pub fn present_cause_first(
     now: Timestamp,
 ) -> Vec<Wait> {
     waits.sort_by_cached_key(|wait| (!wait.is_for_absent_agents(state, agents), !wait.is_for_capacity()));
-    silent_wait(state, entry, agents, now).into_iter().chain(waits).collect()
+    let is_named = waits.first().is_some_and(|wait| wait.is_for_silent_agents(state, agents));
+    silent_wait(state, entry, agents, now).filter(|_| !is_named).into_iter().chain(waits).collect()
 }
 
 impl Wait {

@@ -143,6 +143,9 @@ fn a_job_that_the_engine_stops_has_not_succeeded_with_or_without_its_agent() -> 
     let start_run = || {
         cluster.request_ok("POST", "/v1/jobs/long/runs", &Value::Null)?;
         wait_until("the job to handle SIGTERM", || {
+            // Until then the agent may not be waiting for the exit yet.
+            let runs = cluster.get("/v1/jobs/long/runs")?;
+            anyhow::ensure!(runs[0]["tasks"][0]["status"] == "TASK_RUNNING", "{runs}");
             let all = containers(&socket, &image.0)?;
             let (_, id, _) = all.iter().find(|(.., state)| state == "running").context("none runs")?;
             let log =

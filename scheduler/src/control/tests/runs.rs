@@ -113,7 +113,7 @@ fn starts_that_no_leader_made_in_time_are_counted_until_the_job_runs() {
 }
 
 #[test]
-fn what_the_idle_cluster_cannot_hold_is_compared_with_its_size() {
+fn a_run_that_the_idle_cluster_cannot_hold_is_compared_with_its_size() {
     let many = json!({"roles": [{"name": "worker", "instances": 300}]});
     for (fields, run, expected) in [
         (many, json!({}), "needs 300 CPUs; the cluster has 12"),
@@ -177,7 +177,9 @@ fn the_run_that_has_waited_longest_gets_the_next_place() {
 
 #[test]
 fn the_status_of_the_cluster_lists_a_run_that_waits_for_long() {
-    let mut cluster = TestCluster::with_job(1, json!({}), json!({"cmd": "sleep", "cpus": 100}));
+    let mut cluster = TestCluster::with_job(1, json!({}), json!({"cmd": "sleep", "cpus": 3}));
+    // The second one would fit into the idle cluster.
+    cluster.start();
     cluster.start();
     cluster.run(MINUTE / 2);
     assert!(listed(&cluster).is_empty());

@@ -107,7 +107,7 @@ fn a_resize_that_fails_is_reverted_with_its_reservation() {
 }
 
 #[test]
-fn what_a_suspended_app_gives_up_goes_to_tasks_that_wait() {
+fn capacity_that_a_suspended_app_gives_up_goes_to_tasks_that_wait() {
     let (mut cluster, web) = (TestCluster::new(1, 1), app_id("/web"));
     for instances in [1, 0] {
         cluster.deploy(vec![resident(json!({"instances": instances, "mem": 900}))]);
