@@ -9,13 +9,13 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use spec::job::TEMPORARY_LABEL;
 
 use super::definition::SourcedDefinition;
-use super::folder::FolderContent;
+use super::folder::{FolderContent, mentions};
 use super::http::{ErrorResponse, MasterClient};
 use super::jobs;
 use super::listing::Listing;
@@ -35,7 +35,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     let folder = args.folder.canonicalize().with_context(|| format!("cannot open {shown}"))?;
     let quoted = quote(&shown);
     ensure!(folder.is_dir(), "{shown} is a file, not a folder. For one file: clusterctl deploy {quoted}");
-    let FolderContent { files, definitions, jobs, mut errors } = FolderContent::read(&args.folder)?;
+    let FolderContent { files, definitions, jobs, mut errors, doubtful } = FolderContent::read(&args.folder)?;
     let all: Vec<&SourcedDefinition> = definitions.iter().chain(&jobs).collect();
     if args.change.refuses_misspelt() {
         errors
@@ -72,6 +72,17 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         return Ok(ExitCode::FAILURE);
     }
     let documents: Value = definitions.iter().map(|definition| definition.json.clone()).collect();
+    if args.prune && !doubtful.is_empty() {
+        let plan = plan::preview(master, Method::PUT, path(true, true) + "&dryRun=true", &documents).await?;
+        for app in plan::removed_apps(&plan) {
+            if let Some((file, _)) = doubtful.iter().find(|(_, text)| mentions(text, &app)) {
+                bail!(
+                    "--prune would remove {app}, but the skipped file {file} mentions it and may be its definition. Correct \
+                     or move that file, or use `clusterctl remove {app}`. Nothing was changed"
+                );
+            }
+        }
+    }
     let job_plans = plan_jobs(master, &jobs, strict).await?;
     let planned = jobs.iter().zip(&job_plans);
     let changed_jobs: Vec<&SourcedDefinition> =

@@ -43,6 +43,8 @@ pub struct FolderContent {
     pub jobs: Vec<SourcedDefinition>,
     /// What is wrong with the files that cannot be read.
     pub errors: Vec<String>,
+    /// The skipped files that are not known to be of another program, each with its text.
+    pub doubtful: Vec<(String, String)>,
 }
 
 impl FolderContent {
@@ -95,7 +97,13 @@ impl FolderContent {
                 self.add(&SourcedDefinition::new(source, file)?)
             }
             Err(error) if resembles_definition(&text) => Err(anyhow!("{file}: {error}")),
+            Ok(_) if names_app(&text) => {
+                Err(anyhow!("{file}: it has the id of an app, but not as a top-level `id: /NAME`"))
+            }
             other => {
+                if !is_foreign(&text) {
+                    self.doubtful.push((file.to_owned(), text));
+                }
                 let reason = other.err().map(|error| format!(" ({error})")).unwrap_or_default();
                 terminal::print_error(&format!(
                     "note: skipped {file}, which is not an app, a group or a job{reason}"
@@ -166,13 +174,29 @@ fn is_definition(node: &SourceNode) -> bool {
     has_id || runs && !FOREIGN_KEYS.iter().any(has)
 }
 
+fn is_key(word: &str, keys: &[&str]) -> bool {
+    word.split_once(':').is_some_and(|(key, _)| keys.contains(&key.trim_matches(['"', '\'', '{', '['])))
+}
+
+fn is_foreign(text: &str) -> bool {
+    text.lines().any(|line| is_key(line, &FOREIGN_KEYS))
+}
+
 /// Tells a broken definition from a template of Helm, for example, which cannot be parsed either.
 fn resembles_definition(text: &str) -> bool {
-    let is_key = |word: &str, keys: &[&str]| {
-        word.split_once(':').is_some_and(|(key, _)| keys.contains(&key.trim_matches(['"', '\'', '{', '['])))
-    };
-    text.split([' ', '\t', '\n', ',']).any(|word| is_key(word, &["id", "cmd"]))
-        && !text.lines().any(|line| is_key(line, &FOREIGN_KEYS))
+    text.split([' ', '\t', '\n', ',']).any(|word| is_key(word, &["id", "cmd"])) && !is_foreign(text)
+}
+
+/// Whether a line gives an absolute id, at whatever depth.
+fn names_app(text: &str) -> bool {
+    let mut values = text.lines().filter_map(|line| line.trim_start_matches([' ', '-']).strip_prefix("id:"));
+    values.any(|value| value.trim_start_matches([' ', '"', '\'']).starts_with('/')) && !is_foreign(text)
+}
+
+/// Whether a text has the name of an app as a word.
+pub fn mentions(text: &str, app: &str) -> bool {
+    let name = app.rsplit('/').next();
+    text.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '.')).any(|word| Some(word) == name)
 }
 
 #[cfg(test)]
@@ -214,6 +238,17 @@ mod tests {
         assert_eq!(ids(&content.definitions), ["/shop/a", "/shop/b", "/shop", "/z"]);
         assert_eq!(ids(&content.jobs), ["import", "export"]);
         assert_eq!(content.files, 5);
+    }
+
+    #[test]
+    fn a_misshapen_definition_is_an_error_or_keeps_its_app_from_being_pruned() {
+        for text in ["apps:\n- id: /t/web\n  cmd: x\n", "id:/t/web\ncmd:x\n", "app:\n  id: \"/t/web\"\n"] {
+            assert_eq!(read(&[("web.yaml", text)]).errors.len(), 1, "{text}");
+        }
+        let content =
+            read(&[("a.yaml", "name: web\nimage: box\n"), ("compose.yaml", "services:\n  web: {}\n")]);
+        let [(_, text)] = &content.doubtful[..] else { panic!("{:?}", content.doubtful) };
+        assert!(mentions(text, "/t/web") && !mentions(text, "/t/we"));
     }
 
     #[test]
