@@ -367,7 +367,9 @@ fn add_field_hints(part: &Value, at: &str, other_names: &[(&str, &str)], hints: 
     }
     let variables = part["env"].as_object().into_iter().flatten();
     for (variable, _) in variables.filter(|(_, value)| value.is_null()).take(HINTS_MAX) {
-        let text = format!("to remove the variable `{variable}`, write `env` with all the others");
+        let text = format!(
+            "`{variable}` has no value: write `\"\"` for an empty one; to remove the variable `{variable}`, leave it out of `env`"
+        );
         hints.push(Hint::new(format!("{at}/env/{variable}"), text));
     }
 }

@@ -58,6 +58,8 @@ pub struct TaskImage {
     pub hashes: ImageHashes,
     /// `None` if Docker runs no health check in the container.
     pub health: Option<ImageHealth>,
+    /// The path of a `VOLUME` of the image that no volume of the app covers. Its data is deleted with the task.
+    pub anonymous_volume: Option<String>,
 }
 
 /// The state of the health check that Docker runs in a container.

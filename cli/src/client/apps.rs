@@ -242,8 +242,18 @@ pub async fn rollback(
     let answer = master.change(Method::PUT, &mut path, Some(&json!({"version": version}))).await?;
     // The masters may restore the version with other capacities. If nothing has changed, there is no new definition.
     let restored = definition(master, app, &text(&answer["version"])).await;
+    let image_of = |version: &str| {
+        let mut versions = status["versions"].as_array().into_iter().flatten();
+        versions.find(|one| one["version"] == version)?["imageDigest"].as_str()
+    };
     let changes = current.ok().zip(restored.ok()).map(|(current, restored)| {
-        format!(": {}", one_line(&summary(&rollback_changes(&current, &restored)), LINE_WIDTH))
+        let fields = rollback_changes(&current, &restored);
+        match (image_of(&text(&status["version"])), image_of(&version)) {
+            (from, Some(to)) if fields.is_empty() && from != Some(to) => {
+                format!(": image {:.19} -> {to:.19}", from.unwrap_or("of the tag"))
+            }
+            _ => format!(": {}", one_line(&summary(&fields), LINE_WIDTH)),
+        }
     });
     terminal::print_error(&format!("{app} goes back to version {version}{}", changes.unwrap_or_default()));
     if let Ok(changed) = master.get(&app_path(app)).await {

@@ -180,6 +180,7 @@ pub fn removed(plan: &Value) -> Vec<String> {
     removed_apps(plan).chain(groups).collect()
 }
 
+/// Returns the ids of the apps that a plan removes.
 pub fn removed_apps(plan: &Value) -> impl Iterator<Item = String> {
     plan["removed"].as_array().into_iter().flatten().map(|app| text(&app["app"]))
 }

@@ -129,6 +129,9 @@ fn truncated(mut report: TaskReport) -> TaskReport {
     {
         truncate_text(failure, REPORT_TEXT_BYTES_MAX);
     }
+    if let Some(path) = report.image.as_mut().and_then(|image| image.anonymous_volume.as_mut()) {
+        truncate_text(path, REPORT_TEXT_BYTES_MAX);
+    }
     truncate_list(&mut report.addresses, REPORT_ADDRESSES_MAX);
     truncate_list(&mut report.health, HEALTH_CHECKS_MAX);
     for HealthReport { last_failure_cause, .. } in &mut report.health {

@@ -29,6 +29,7 @@ use crate::state::{
 };
 use crate::waits::{
     QueueReports, RunWaits, Wait, WaitCause, app_waits_without_advice, awaits_silent_agent, deployment_waits,
+    missing_secret,
 };
 
 use jobs::job_problems;
@@ -256,7 +257,8 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
     let deployments = deployment_problems(view);
     let apps = state.apps.values().filter(|entry| !entry.is_removed);
     let silent = SilentTasks::of(state, view.agents);
-    let apps = apps.filter_map(|entry| app_problem(view, entry, &silent));
+    let apps =
+        apps.filter_map(|entry| app_problem(view, entry, &silent).or_else(|| secret_problem(state, entry)));
     let run_waits = RunWaits::of(state, view.waiting_runs, view.agents);
     let jobs = state.jobs.values().flat_map(|entry| job_problems(view, &run_waits, entry));
     let mut problems: Vec<Problem> = masters
@@ -811,4 +813,22 @@ fn is_problem(state: &State, wait: &Wait, now: Timestamp) -> bool {
         WaitCause::Start => is_late || wait.has_failed_pull(),
         WaitCause::Dependency | WaitCause::Readiness | WaitCause::End | WaitCause::Outdated => is_late,
     }
+}
+
+/// Returns the problem of an app whose tasks run with a secret that has been removed since.
+fn secret_problem(state: &State, entry: &AppEntry) -> Option<Problem> {
+    let id = &entry.app.id;
+    let reason = missing_secret(state, entry).filter(|_| state.serving_now(entry) > 0)?;
+    Some(Problem {
+        severity: Severity::Warning,
+        kind: ProblemKind::App,
+        name: id.to_string(),
+        reason,
+        since: None,
+        command: format!("clusterctl status {id}"),
+        cause: ProblemCause::App,
+        host: None,
+        agent: String::new(),
+        is_unknown: false,
+    })
 }

@@ -24,13 +24,22 @@ pub struct TaskInputs {
     pub image: Option<ImageHashes>,
     /// Whether the last result of the image's `HEALTHCHECK` in a wanted task was a pass.
     pub passes_image_check: bool,
+    /// See [`TaskImage::anonymous_volume`](spec::image::TaskImage::anonymous_volume).
+    pub anonymous_volume: Option<String>,
     /// Whether a rollback has brought the configuration back.
     pub is_restored: bool,
 }
 
 impl TaskInputs {
     pub(super) fn new(config: Timestamp, since: Timestamp) -> Self {
-        Self { config, since, image: None, passes_image_check: false, is_restored: false }
+        Self {
+            config,
+            since,
+            image: None,
+            passes_image_check: false,
+            anonymous_volume: None,
+            is_restored: false,
+        }
     }
 }
 

@@ -50,6 +50,7 @@ use room_holders::{blocked_by_old_tasks, is_room_kept};
 pub use run_waits::RunWaits;
 pub(crate) use run_waits::job_shortfall;
 pub use task_inputs::input_warnings;
+pub(crate) use task_inputs::missing_secret;
 
 /// Maximum number of tasks that are named for one cause.
 const TASKS_NAMED_MAX: usize = 10;

@@ -1,4 +1,5 @@
-//! Words for what tasks take from outside their definitions: the `HEALTHCHECK` of an image, and what a rollback leaves as it is.
+//! Words for what tasks take from outside their definitions: the `HEALTHCHECK` and `VOLUME` of an image, secrets, and what a
+//! rollback leaves as it is.
 
 use crate::state::{AppEntry, ImageCheck, State, Task, Unrestored};
 
@@ -30,5 +31,21 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
              `upgradeStrategy.imageHealthCheck` to false to ignore it"
         )
     });
-    unrestored.chain(failing).collect()
+    let inputs = entry.inputs_of(entry.app.config_version());
+    let anonymous = inputs.and_then(|inputs| inputs.anonymous_volume.as_ref()).map(|path| {
+        format!(
+            "its image declares the VOLUME {path}, whose data is deleted with each task. To keep it, mount a persistent \
+             volume there"
+        )
+    });
+    unrestored.chain(failing).chain(anonymous).chain(missing_secret(state, entry)).collect()
+}
+
+/// Names a secret of an app that does not exist. Tasks that run have its value, so only the next one fails.
+pub(crate) fn missing_secret(state: &State, entry: &AppEntry) -> Option<String> {
+    let mut names = entry.app.secrets.values().map(|secret| &secret.source);
+    let name = names.find(|name| state.secret_for(entry.app.id.as_str(), name).is_none())?;
+    Some(format!(
+        "its secret {name} does not exist, so no new task can start; to do: `clusterctl secret put {name}`"
+    ))
 }

@@ -27,15 +27,15 @@ fn clusterctl(cluster: &DevCluster, args: &[&str]) -> anyhow::Result<(bool, Stri
     Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
 }
 
-/// Deploys `/shop` with the image `tag`, and waits until it has served.
-fn deploy(setup: &DevSetup, cluster: &DevCluster, tag: &TestImage) -> anyhow::Result<()> {
+/// Deploys `/shop` with the image `tag`, and waits until it has served. Returns all that was printed.
+fn deploy(setup: &DevSetup, cluster: &DevCluster, tag: &TestImage) -> anyhow::Result<String> {
     let app = json!({"id": "/shop", "cpus": 0.01, "mem": 32, "taskKillGracePeriodSeconds": 0, "taskKillDelaySeconds": 0,
         "container": {"type": "DOCKER", "docker": {"image": tag.0}}, "upgradeStrategy": {"autoRevert": true}});
     let file = setup.dir.path().join("shop.json");
     std::fs::write(&file, app.to_string())?;
     let (is_ok, printed) = clusterctl(cluster, &["deploy", file.to_str().context("the path is text")?])?;
     ensure!(is_ok, "{printed}");
-    Ok(())
+    Ok(printed)
 }
 
 /// Waits until the app has one task, other than `not`, and no deployment. Returns the task and the id of its image.
@@ -81,7 +81,10 @@ fn replacements_and_rollbacks_run_the_image_that_their_version_ran() -> anyhow::
     let (third, image) = only_task(&cluster, &second)?;
     assert_eq!(image, newer_id);
     let (is_ok, printed) = clusterctl(&cluster, &["rollback", "/shop"])?;
-    ensure!(is_ok, "{printed}");
+    ensure!(
+        is_ok && printed.contains(&format!("-> {:.19}", good_id.as_str().unwrap_or_default())),
+        "{printed}"
+    );
     assert_eq!(only_task(&cluster, &third)?.1, good_id);
 
     // The next rollback needs the newer image, which is gone by then.
@@ -92,6 +95,17 @@ fn replacements_and_rollbacks_run_the_image_that_their_version_ran() -> anyhow::
     let (is_ok, printed) = clusterctl(&cluster, &["rollback", "/shop"])?;
     let missing = format!("the image {:.19} that this version ran", newer_id.as_str().unwrap_or_default());
     ensure!(!is_ok && printed.contains(&missing), "{printed}");
+    Ok(())
+}
+
+#[test]
+fn a_volume_of_the_image_that_the_app_does_not_keep_is_a_warning() -> anyhow::Result<()> {
+    let image =
+        TestImage::with("actor", "volume", &["CMD [\"sleep\"]".to_owned(), "VOLUME /data".to_owned()])?;
+    let mut setup = DevSetup::new("docker")?;
+    let cluster = setup.start()?;
+    let printed = deploy(&setup, &cluster, &image)?;
+    ensure!(printed.contains("VOLUME /data, whose data is deleted"), "{printed}");
     Ok(())
 }
 

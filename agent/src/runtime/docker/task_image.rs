@@ -26,7 +26,17 @@ impl DockerRuntime {
             let (id, name) = (container.image?, container.config?.image?);
             let found = self.find_image(&id).await.ok().flatten();
             let hashes = found.map_or(ImageHashes { id, digest: None }, |found| hashes(&found, &name));
-            Some(Box::new(TaskImage { hashes, health: container.state?.health.and_then(health) }))
+            // Docker names an anonymous volume with 64 hexadecimal digits.
+            let is_generated =
+                |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+            let mounts = container.mounts.into_iter().flatten();
+            let anonymous = mounts.filter(|mount| mount.name.as_deref().is_some_and(is_generated));
+            let anonymous_volume = anonymous.filter_map(|mount| mount.destination).min();
+            Some(Box::new(TaskImage {
+                hashes,
+                health: container.state?.health.and_then(health),
+                anonymous_volume,
+            }))
         };
         tokio::time::timeout(INSPECT_TIMEOUT, inspect).await.ok()?
     }

@@ -62,7 +62,7 @@ pub(in crate::api) struct AppStatus<'s> {
     /// What its definition says without the effect that its author probably expects, and which apps have the same DNS name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
-    /// What a rollback has not brought back, and whether the `HEALTHCHECK` of its image fails.
+    /// What a rollback has not brought back, a missing secret, and the image's failing `HEALTHCHECK` or anonymous `VOLUME`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     task_warnings: Vec<String>,
     /// What keeps the app from running as it is defined, the most important cause first.

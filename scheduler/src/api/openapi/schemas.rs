@@ -479,7 +479,7 @@ const APP_STATUS: &[Field] = &[
     Field(
         "taskWarnings[]",
         Text,
-        "What a rollback has not brought back, and whether the `HEALTHCHECK` of its image fails.",
+        "What a rollback has not brought back, a missing secret, and the image's failing `HEALTHCHECK` or anonymous `VOLUME`.",
     ),
     Field(
         "warnings[]",

@@ -47,6 +47,7 @@ impl ApplyContext<'_> {
         let before = self.state.app_of(&task.id).and_then(|entry| entry.inputs_of(config));
         let mut inputs = before.cloned().unwrap_or_else(|| TaskInputs::new(config, now));
         inputs.image.get_or_insert_with(|| image.hashes.clone());
+        inputs.anonymous_volume = image.anonymous_volume.as_deref().map(truncated);
         match image.health {
             Some(ImageHealth::Healthy) => inputs.passes_image_check = true,
             Some(ImageHealth::Unhealthy(_)) => inputs.passes_image_check = false,

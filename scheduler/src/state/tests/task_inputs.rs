@@ -14,7 +14,8 @@ pub(super) fn shop(mut fields: Value) -> App {
 
 /// Reports that a task runs the image with this id.
 pub(super) fn report_image(test: &mut TestState, task: &TaskId, id: &str, health: Option<ImageHealth>) {
-    let image = TaskImage { hashes: ImageHashes { id: id.to_owned(), digest: None }, health };
+    let image =
+        TaskImage { hashes: ImageHashes { id: id.to_owned(), digest: None }, health, anonymous_volume: None };
     let report = test.task_report(task, test.task(task).seq + 1, TaskState::Running);
     test.report(TaskReport { image: Some(Box::new(image)), ..report });
 }
@@ -177,6 +178,10 @@ fn a_revert_names_changed_secrets_and_artifacts_without_a_checksum() {
         test.state.unrestored(test.entry("/web")),
         [Unrestored::Secret("new", now), Unrestored::Artifact(1)]
     );
+    assert_eq!(crate::waits::missing_secret(&test.state, test.entry("/web")), None);
+    test.state.access.secrets.remove("old");
+    let warning = crate::waits::missing_secret(&test.state, test.entry("/web"));
+    assert!(warning.is_some_and(|text| text.contains("secret put old")));
 }
 
 #[test]
