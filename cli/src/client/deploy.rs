@@ -140,7 +140,7 @@ pub fn check_kind(document: &Value, file: &str) -> anyhow::Result<()> {
         }
         Value::Array(list) if list.iter().any(|part| jobs::is_job(part) || !part["apps"].is_null()) => {
             bail!(
-                "{name} has jobs or groups among several definitions: `clusterctl apply` takes the folder that it is in"
+                "{name} has jobs or groups among several definitions: `clusterctl apply FOLDER` takes the folder that it is in"
             )
         }
         Value::Object(_) => Ok(()),

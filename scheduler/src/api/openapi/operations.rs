@@ -350,7 +350,7 @@ const JOBS: &[ApiOperation] = &[
             Field(
                 "attach",
                 Flag,
-                "Its tasks spool their output for `clusterctl run`, and wait while the spool is full.",
+                "Its tasks spool their output for the client, and wait while the spool is full.",
             ),
             EXTENSIONS,
         ])

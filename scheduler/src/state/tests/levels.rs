@@ -40,7 +40,9 @@ fn use_release_0_4(test: &mut TestState) {
     let strategy = json!({"maximumOverCapacity": 1, "minimumHealthCapacity": 1, "imageHealthCheck": true});
     for (mem, port, health) in [(32, 31_010, ImageHealth::Healthy), (64, 31_011, ImageHealth::Starting(None))]
     {
-        test.deploy(vec![App { id: id("/image"), ..shop(json!({"mem": mem, "upgradeStrategy": strategy})) }]);
+        let change = test
+            .change(vec![App { id: id("/image"), ..shop(json!({"mem": mem, "upgradeStrategy": strategy})) }]);
+        test.run(Command::Deploy(Deploy { force: true, ..change }));
         let tasks = test.place("/image", 0, &[port]);
         let new = tasks.into_iter().find(|task| test.task(task).is_unconfirmed()).expect("a new task");
         report_image(test, &new, "sha256:1", Some(health));
