@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const CASES: usize = 178;
 
 fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests").join(name)
 }
 
 fn read(path: &Path) -> Value {
@@ -266,6 +266,6 @@ fn each_field_that_the_parser_knows_is_described() {
         let mut found = Vec::new();
         undescribed(&document, &schema, "", &mut found);
         found.retain(|path| !unknown_fields(&document).iter().any(|unknown| unknown.path == *path));
-        assert!(found.is_empty(), "{}: `spec/src/app/fields.rs` lacks {found:?}", case["file"]);
+        assert!(found.is_empty(), "{}: `libs/spec/src/app/fields.rs` lacks {found:?}", case["file"]);
     }
 }

@@ -7,7 +7,7 @@ use gantry_site::markdown::{headings_of, repository_path};
 use pulldown_cmark::{Event, Options, Parser, Tag};
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// Adds the paths of all Markdown files in a folder, from the root of the repository.
@@ -16,7 +16,7 @@ fn add_documents(folder: &str, found: &mut Vec<String>) {
         let entry = entry.unwrap();
         let name = entry.file_name().to_string_lossy().into_owned();
         let path = if folder.is_empty() { name.clone() } else { format!("{folder}/{name}") };
-        if name.starts_with('.') || path == "target" || path == "shared" {
+        if name.starts_with('.') || path == "target" {
             continue;
         }
         if entry.path().is_dir() {

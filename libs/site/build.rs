@@ -8,11 +8,11 @@ use std::{env, fs, io};
 const KINDS: [&str; 5] = ["md", "svg", "png", "yml", "json"];
 
 fn main() -> io::Result<()> {
-    println!("cargo::rerun-if-changed=../docs");
-    println!("cargo::rerun-if-changed=../contrib");
-    println!("cargo::rerun-if-changed=../CHANGELOG.md");
+    println!("cargo::rerun-if-changed=../../docs");
+    println!("cargo::rerun-if-changed=../../contrib");
+    println!("cargo::rerun-if-changed=../../CHANGELOG.md");
     let variable = |name| PathBuf::from(env::var_os(name).expect("cargo sets it"));
-    let root = variable("CARGO_MANIFEST_DIR").join("..");
+    let root = variable("CARGO_MANIFEST_DIR").join("../..");
     let mut files = vec![("changelog.md".to_owned(), root.join("CHANGELOG.md"))];
     add_files(&root.join("docs"), "", &mut files)?;
     add_files(&root.join("contrib"), "contrib/", &mut files)?;

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 /// Every document of the conformance suite, valid and invalid, as the seeds of mutation.
 static DOCUMENTS: LazyLock<Vec<Value>> = LazyLock::new(|| {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/conformance/marathon");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/conformance/marathon");
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let documents = paths.iter().filter(|path| path.extension().is_some_and(|end| end == "json"));
