@@ -5,6 +5,8 @@ use std::ops::Index;
 use std::path::Path;
 use std::time::Duration;
 
+use harness::http::{self, HttpResponse, RequestError};
+use harness::{WAIT_TIMEOUT, wait_until};
 use scheduler::control::ControlSettings;
 use scheduler::master::{Master, MasterError, MasterSetup, MasterStart};
 use scheduler::master_context::{MasterContext, MasterRole, MasterStatus};
@@ -16,9 +18,6 @@ use spec::features::Features;
 use spec::ids::{AppId, DeploymentId, MasterId};
 use tempfile::TempDir;
 use uuid::Uuid;
-
-use crate::http::{self, HttpResponse, RequestError};
-use crate::{WAIT_TIMEOUT, wait_until};
 
 /// Time between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

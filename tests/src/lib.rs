@@ -1,6 +1,7 @@
 //! Helpers that the tests of whole clusters share in addition to the [`harness`]: Docker images of the test
 //! programs, and tests that run in namespaces of their own. The tests themselves are in `tests/`.
 
+pub mod in_process;
 pub mod system_resolver;
 
 use std::collections::BTreeSet;
@@ -8,11 +9,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{bail, ensure};
-use harness::{Daemon, http, programs_dir};
+use faults::namespace;
+use harness::cargo::run_command;
+use harness::{Daemon, docker, http, programs_dir};
 use serde_json::Value;
-use xtask::cargo::run_command;
-use xtask::docker;
-use xtask::faults::namespace;
 
 /// Size of a [`noise_block`]. A write of this size to a pipe is atomic.
 pub const NOISE_BLOCK_BYTES: usize = 4096;

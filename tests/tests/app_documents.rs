@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, anyhow, ensure};
+use devtools::suites::DOCUMENTS_FOLDER;
 use gantry_tests::{TestImage, in_namespace, start_engine};
+use harness::cargo::run_command;
 use harness::{ProcessCluster, RestClient, programs_dir, wait_until};
 use serde_json::{Value, json};
-use xtask::cargo::run_command;
-use xtask::test::DOCUMENTS_FOLDER;
 
 /// Number of apps that run at the same time.
 const AT_ONCE: usize = 8;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use agent::options::{AgentOptions, RuntimeChoice};
 use anyhow::{Context, ensure};
-use harness::in_process::{options, setup, with_timeout};
+use gantry_tests::in_process::{options, setup, with_timeout};
 use harness::{MasterAddresses, http, wait_until};
 use identity::TlsMode;
 use identity::authority::CERTIFICATE_SECONDS;

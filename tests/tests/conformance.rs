@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use gantry_tests::in_process::start_master;
 use harness::http::{self, HttpResponse};
-use harness::in_process::start_master;
 use scheduler::master_options::MasterOptions;
 use serde_json::Value;
 use spec::features::Features;

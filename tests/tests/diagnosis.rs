@@ -2,8 +2,8 @@
 //! are called at night.
 
 use anyhow::ensure;
+use faults::alerts::{FAULTS, FaultyCluster, GOOD_APP};
 use harness::wait_until;
-use xtask::alerts::{FAULTS, FaultyCluster, GOOD_APP};
 
 #[test]
 fn the_cause_of_each_fault_is_named_within_two_commands() -> anyhow::Result<()> {

@@ -6,10 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use gantry_tests::{TestImage, containers, in_namespace, start_engine};
-use harness::{Daemon, ProcessCluster, RestClient, add_agent_args, wait_for};
+use harness::cargo::run_command;
+use harness::{Daemon, ProcessCluster, RestClient, add_agent_args, docker, wait_for};
 use serde_json::{Value, json};
-use xtask::cargo::run_command;
-use xtask::docker;
 
 /// The host's address on Docker's bridge.
 const BRIDGE: Ipv4Addr = Ipv4Addr::new(172, 17, 0, 1);

@@ -1,9 +1,9 @@
 //! Tests that the pages of the documentation that are made from the programs are up to date.
 
 use anyhow::ensure;
+use devtools::reference::pages;
+use harness::cargo::root;
 use harness::programs_dir;
-use xtask::cargo::root;
-use xtask::reference::pages;
 
 #[test]
 fn the_reference_is_up_to_date() -> anyhow::Result<()> {

@@ -9,9 +9,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use gantry_tests::{TestImage, containers};
-use harness::{DevSetup, RestClient, http, wait_for};
+use harness::{DevSetup, RestClient, docker, http, wait_for};
 use serde_json::{Value, json};
-use xtask::docker;
 
 /// Number of times that the cluster is killed.
 const KILLS: u32 = 50;

@@ -220,7 +220,7 @@ struct MountedDisk {
 
 impl MountedDisk {
     fn new(dir: &Path, mount: &str) -> anyhow::Result<Self> {
-        ensure!(xtask::docker::is_root(), "cannot mount a file system: run the tests as root");
+        ensure!(harness::docker::is_root(), "cannot mount a file system: run the tests as root");
         std::fs::create_dir_all(dir)?;
         let script = format!("{mount} && echo mounted && exec sleep 1000000");
         let mut unshare = Command::new("unshare");

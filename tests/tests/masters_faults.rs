@@ -9,15 +9,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use faults::injection::upgrade::{UpgradeArgs, upgrade_cluster};
+use faults::injection::{FaultsArgs, run_faults};
+use faults::netns_cluster::{AGENT_TIMEOUT, NetnsCluster, NodeProcess, Role};
+use faults::{namespace, prepare_cluster, rest, start_cluster, start_processes, verify};
 use gantry_tests::in_namespace;
+use harness::cargo::{Profile, run_command};
 use harness::{Daemon, http, programs_dir, wait_until};
 use serde_json::{Value, json};
-use xtask::cargo::{Profile, run_command};
-use xtask::faults::netns_cluster::{AGENT_TIMEOUT, NetnsCluster, NodeProcess, Role};
-use xtask::faults::upgrade::{UpgradeArgs, upgrade_cluster};
-use xtask::faults::{
-    FaultsArgs, namespace, prepare_cluster, rest, run_faults, start_cluster, start_processes, verify,
-};
 
 /// Duration of the phase with faults, in minutes.
 const MINUTES: f64 = 0.75;

@@ -2,9 +2,9 @@
 //! are replaced and moved, and while an agent, the leader and a machine are lost: a short form of `cargo xtask load`. It
 //! runs in namespaces of its own and needs root.
 
+use faults::load::{LoadArgs, run_events};
 use gantry_tests::in_namespace;
 use harness::programs_dir;
-use xtask::load::{LoadArgs, run_events};
 
 /// Few clients are enough: each sends about a hundred requests a second. With a short TTL, tasks end sooner after they have left
 /// DNS, and less time has to pass between two events.

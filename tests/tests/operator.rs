@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
+use faults::netns_cluster::{NetnsCluster, Role};
+use faults::{namespace, rest, start_cluster, verify};
 use gantry_tests::in_namespace;
 use harness::{Daemon, programs_dir, wait_until};
 use serde_json::Value;
-use xtask::faults::netns_cluster::{NetnsCluster, Role};
-use xtask::faults::{namespace, rest, start_cluster, verify};
 
 /// Runs `clusterctl` against all masters.
 struct OperatorCli {
@@ -170,7 +170,7 @@ fn masters_come_and_go(cluster: &mut NetnsCluster, operator: &OperatorCli) -> an
 fn replace(
     cluster: &mut NetnsCluster,
     operator: &OperatorCli,
-    node: xtask::faults::network::NetworkNode,
+    node: faults::network::NetworkNode,
 ) -> anyhow::Result<()> {
     let before = operator.masters()?;
     cluster.process(node).lose_disk()?;

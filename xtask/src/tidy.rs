@@ -6,7 +6,7 @@ use std::path::Path;
 
 use regex::Regex;
 
-use crate::cargo;
+use crate::root;
 
 /// Maximum number of lines of a source file.
 const FILE_LINES_MAX: usize = 900;
@@ -33,7 +33,7 @@ const COUNTERPARTS: [&str; 15] = [
 /// Returns every source file of the workspace with its text.
 fn sources() -> Vec<(String, String)> {
     let found = files(&[".rs"]);
-    assert!(found.len() > 100, "there are hardly any source files below {}", cargo::root().display());
+    assert!(found.len() > 100, "there are hardly any source files below {}", root().display());
     found
 }
 
@@ -46,13 +46,13 @@ fn files(endings: &[&str]) -> Vec<(String, String)> {
             if path.is_dir() && name != "target" && !name.starts_with('.') {
                 walk(&path, endings, found);
             } else if endings.iter().any(|ending| name.ends_with(ending)) {
-                let relative = path.strip_prefix(cargo::root()).unwrap().display().to_string();
+                let relative = path.strip_prefix(root()).unwrap().display().to_string();
                 found.push((relative, fs::read_to_string(&path).unwrap()));
             }
         }
     }
     let mut found = Vec::new();
-    walk(&cargo::root(), endings, &mut found);
+    walk(root(), endings, &mut found);
     found
 }
 
@@ -201,7 +201,7 @@ fn functions_take_plain_parameters_or_structs() {
 fn each_reference_that_a_comment_cites_exists() {
     // Comments cite these files by name; other documents have a path.
     let citation = Regex::new(r"(?:^|[\s(]|conformance/rules/)([\w-]+\.md)\b").expect("a valid pattern");
-    let folder = cargo::root().join("tests/conformance/rules");
+    let folder = root().join("tests/conformance/rules");
     let mut missing = Vec::new();
     for (place, comment) in comments(&sources()) {
         let cited = citation.captures_iter(&comment).map(|found| found.get(1).unwrap().as_str());

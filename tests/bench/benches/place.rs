@@ -1,5 +1,5 @@
 //! Measures placement with criterion, in CPU time of the thread that places. Other work on the machine
-//! therefore only matters through the caches. `xtask::bench::place` defines the workloads and runs the plans.
+//! therefore only matters through the caches. `bench::place` defines the workloads and runs the plans.
 //!
 //! Each workload is placed into an empty cluster and into one whose agents already have tasks, because
 //! existing tasks must not slow placement down.
@@ -7,14 +7,14 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bench::place::PlaceArgs;
+use bench::place::bench_cluster::{BenchCluster, app_document};
+use bench::place::plan_runner::PlanRunner;
+use bench::place::shapes::WorkloadShape;
 use clap::{Parser, ValueEnum};
 use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{Criterion, SamplingMode, Throughput};
 use serde_json::json;
-use xtask::bench::place::PlaceArgs;
-use xtask::bench::place::bench_cluster::{BenchCluster, app_document};
-use xtask::bench::place::plan_runner::PlanRunner;
-use xtask::bench::place::shapes::WorkloadShape;
 
 /// The argument that cargo passes to benchmarks, and not to tests.
 const BENCH_FLAG: &str = "--bench";

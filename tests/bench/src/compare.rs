@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, ensure};
-
-use crate::cargo::{self, Profile};
+use harness::cargo::{self, Profile};
 
 /// Environment variable with the directory of the programs that a benchmark starts, instead of those of this build.
-pub(super) const PROGRAMS: &str = "GANTRY_BENCH_PROGRAMS";
+pub(crate) const PROGRAMS: &str = "GANTRY_BENCH_PROGRAMS";
 
 /// The benchmarks that start `clusterctl` from that directory.
 const COMPARABLE: [&str; 12] = [
@@ -55,14 +54,14 @@ pub fn run(options: &CompareArgs) -> anyhow::Result<ExitCode> {
     );
     let old = options.old.canonicalize().with_context(|| format!("cannot read {}", options.old.display()))?;
     ensure!(old.join("clusterctl").is_file(), "there is no clusterctl in {}", old.display());
-    let builds = [("old", old), ("new", cargo::programs_dir(Profile::Release))];
+    let builds = [("old", old), ("new", cargo::programs_dir(Profile::Packaging))];
     let mut printed = [Vec::new(), Vec::new()];
     for round in 0..options.rounds as usize {
         for number in [round % 2, 1 - round % 2] {
             let (build, programs) = &builds[number];
             println!("round {} of {}: {build}", round + 1, options.rounds);
             let mut command = Command::new(cargo::own_program());
-            command.arg("bench").args(&options.bench).env(PROGRAMS, programs).stderr(Stdio::inherit());
+            command.args(&options.bench).env(PROGRAMS, programs).stderr(Stdio::inherit());
             let output = command.output()?;
             let text = String::from_utf8_lossy(&output.stdout);
             ensure!(output.status.success(), "the benchmark of the {build} build failed:\n{text}");

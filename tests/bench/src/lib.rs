@@ -1,26 +1,15 @@
 //! Benchmarks. Each prints measurements and ratios of one run on one machine.
 
-mod bad_release;
 mod compare;
-mod disk_usage;
-pub mod dns;
-mod etcd;
-mod failover;
-mod gantry;
-mod groups;
-mod growth;
-mod idle;
-mod launch;
+mod containers;
+mod dns;
+mod jobs;
+mod masters;
+mod measurements;
 mod million;
 mod pack;
 pub mod place;
-pub mod process_memory;
-mod protection;
-mod runs;
-mod server_group;
-mod swarm;
-pub mod training;
-mod writes;
+mod servers;
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -28,13 +17,17 @@ use std::process::{Command, ExitCode, Termination};
 use std::time::Duration;
 
 use anyhow::Context;
+use harness::cargo::{self, Profile};
 use harness::stop;
 use tokio::task::LocalSet;
 
-use crate::cargo::{self, Profile};
+use self::containers::{bad_release, idle, launch};
+use self::jobs::{runs, training};
+use self::masters::{failover, groups, protection, writes};
 
-/// The benchmark to run.
-#[derive(clap::Subcommand)]
+/// Runs a benchmark and prints its results.
+#[derive(clap::Parser)]
+#[command(name = "cargo xtask bench", bin_name = "cargo xtask bench")]
 pub enum BenchCommand {
     /// Time to start one app with N containers, compared with the Docker API and Docker Swarm.
     Launch(launch::LaunchArgs),
@@ -100,14 +93,14 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
 /// Builds this program, the servers and a task with optimisation, and replaces this process by the result. A
 /// slow client would distort the measurement.
 fn exec_optimized() -> anyhow::Result<ExitCode> {
-    let programs = cargo::build(&["clusterctl", "xtask", "hello"], Profile::Release)?;
-    let mut command = Command::new(programs.join("xtask"));
-    Err(command.args(std::env::args_os().skip(1)).exec()).context("cannot run the optimized xtask")
+    let programs = cargo::build(&["clusterctl", "bench", "hello"], Profile::Packaging)?;
+    let mut command = Command::new(programs.join("bench"));
+    Err(command.args(std::env::args_os().skip(1)).exec()).context("cannot run the optimized benchmark")
 }
 
 /// Returns the directory of the programs to measure: those of this build, unless [`compare`] has named others.
 fn measured_programs() -> PathBuf {
-    std::env::var_os(compare::PROGRAMS).map_or_else(|| cargo::programs_dir(Profile::Release), PathBuf::from)
+    std::env::var_os(compare::PROGRAMS).map_or_else(|| cargo::programs_dir(Profile::Packaging), PathBuf::from)
 }
 
 /// Runs a benchmark that Ctrl-C ends.

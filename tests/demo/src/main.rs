@@ -5,16 +5,16 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use harness::{DevCluster, DevOptions, http, stop};
+use anyhow::{Context, bail};
+use clap::Parser;
+use harness::cargo::{self, Profile, run_command};
+use harness::{DevCluster, DevOptions, dns_query, docker, http, stop};
 use serde_json::{Value, json};
 
-use crate::cargo::{self, Profile, run_command};
-use crate::{dns_query, docker};
-
-/// Options of `cargo xtask demo`.
-#[derive(clap::Args)]
-pub struct DemoArgs {
+/// Starts a one-process cluster, runs the search-engine demo and stays up until Ctrl-C.
+#[derive(Parser)]
+#[command(name = "cargo xtask demo", bin_name = "cargo xtask demo")]
+struct DemoArgs {
     /// Check that the demo works, clean up, and exit with 0 or 1.
     #[arg(long)]
     once: bool,
@@ -28,7 +28,7 @@ pub struct DemoArgs {
 
 /// How tasks are run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum DemoRuntime {
+enum DemoRuntime {
     /// As Docker containers.
     Docker,
     /// As processes.
@@ -42,26 +42,22 @@ const FEED_TIMEOUT: Duration = Duration::from_secs(60);
 /// A word that occurs in the corpus.
 const QUERY: &str = "whale";
 
-/// Runs the demo.
-pub fn run(demo: &DemoArgs) -> anyhow::Result<ExitCode> {
+fn main() -> ExitCode {
+    let demo = DemoArgs::parse();
     stop::catch_signals();
-    let runtime = demo.runtime.unwrap_or_else(choose_runtime);
-    println!("building clusterctl and the search engine (the first time takes some minutes)");
-    let programs = cargo::build(&["clusterctl", "search-engine"], demo.profile)?;
-    run_built(demo, runtime, &programs)?;
-    // Ctrl-C is the normal end of the demo, but it interrupts the check of `--once`.
-    Ok(if demo.once && stop::requested() { ExitCode::from(130) } else { ExitCode::SUCCESS })
+    // `cargo xtask` has built the programs together with this one.
+    match run_demo(&demo, demo.runtime.unwrap_or_else(choose_runtime), &cargo::programs_dir(demo.profile)) {
+        // Ctrl-C is the normal end of the demo, but it interrupts the check of `--once`.
+        Ok(()) if demo.once && stop::requested() => ExitCode::from(130),
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
 }
 
-/// Checks that the demo works with this runtime. The programs are built.
-pub fn check(runtime: DemoRuntime) -> anyhow::Result<()> {
-    let demo = DemoArgs { once: true, runtime: Some(runtime), profile: Profile::Dev };
-    run_built(&demo, runtime, &cargo::programs_dir(demo.profile))?;
-    ensure!(!stop::requested(), "interrupted");
-    Ok(())
-}
-
-fn run_built(demo: &DemoArgs, runtime: DemoRuntime, programs: &Path) -> anyhow::Result<()> {
+fn run_demo(demo: &DemoArgs, runtime: DemoRuntime, programs: &Path) -> anyhow::Result<()> {
     // `scratch_dir` empties the folder, so the cluster of an earlier demo, whose data is in it, is removed
     // first.
     let scratch = cargo::root().join("target/xtask/demo");

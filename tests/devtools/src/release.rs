@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, ensure};
+use harness::cargo::{self, Profile, run_command};
+use harness::packages::{self, PackagedProgram};
 use serde_json::{Value, json};
-
-use crate::cargo::{self, Profile, run_command};
-use crate::packages::{self, PackagedProgram};
 
 /// What checks the services and builds the package.
 pub const PROGRAMS: [PackagedProgram; 2] = [("systemd-analyze", "systemd"), ("dpkg-deb", "dpkg")];
@@ -38,7 +37,7 @@ pub fn run(args: &ReleaseArgs) -> anyhow::Result<ExitCode> {
     packages::ensure_programs(&PROGRAMS)?;
     let out = args.out.clone().unwrap_or_else(|| cargo::root().join("target/dist"));
     fs::create_dir_all(&out).with_context(|| format!("cannot create {}", out.display()))?;
-    let program = cargo::build(&[PROGRAM], Profile::Release)?.join(PROGRAM);
+    let program = cargo::build(&[PROGRAM], Profile::Packaging)?.join(PROGRAM);
     let built = fs::read(&program).with_context(|| format!("cannot read {}", program.display()))?;
     ensure!(
         is_static(&built),

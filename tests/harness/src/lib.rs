@@ -1,18 +1,11 @@
-//! Starts masters and agents for tests, benchmarks and the demo, on free loopback ports, and waits for
-//! conditions.
-//! [`DevCluster`] is `clusterctl dev`, a whole cluster in one process; [`ProcessCluster`] has one process for
-//! each master and agent; [`in_process`] runs masters in this process. [`RestClient`] calls the REST API of
-//! any of them.
+//! What tests, benchmarks and the demo share: clusters on free loopback ports, clients for them, and the programs that they need.
+//!
+//! [`DevCluster`] is `clusterctl dev`, a whole cluster in one process; [`ProcessCluster`] has one process for each master and
+//! agent. [`RestClient`] calls the REST API of either.
 
-mod daemon;
-mod dev_cluster;
-mod engine_relay;
-pub mod http;
-pub mod in_process;
-mod process_cluster;
-mod rest;
-mod small_disk;
-pub mod stop;
+mod clients;
+mod clusters;
+mod host;
 
 use std::collections::BTreeSet;
 use std::fs::DirEntry;
@@ -21,12 +14,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-pub use daemon::{Daemon, MasterAddresses, add_agent_args, add_master_args, free_address, join_addresses};
-pub use dev_cluster::{DevCluster, DevOptions, DevSetup, remove_dev_cluster};
-pub use engine_relay::{EngineRelay, RelayMode};
-pub use process_cluster::{ProcessCluster, TASK_PORTS};
-pub use rest::RestClient;
-pub use small_disk::SmallDisk;
+pub use clients::rest::RestClient;
+pub use clients::{dns_query, http};
+pub use clusters::dev_cluster::{DevCluster, DevOptions, DevSetup, remove_dev_cluster};
+pub use clusters::process_cluster::{ProcessCluster, TASK_PORTS};
+pub use host::daemon::{
+    Daemon, MasterAddresses, add_agent_args, add_master_args, free_address, join_addresses,
+};
+pub use host::engine_relay::{EngineRelay, RelayMode};
+pub use host::small_disk::SmallDisk;
+pub use host::{cargo, docker, packages, process_memory, prometheus, python, side_by_side, stop};
 
 /// Maximum time to wait for a condition. It is generous because CI machines are small and shared.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);

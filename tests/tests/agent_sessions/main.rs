@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use harness::in_process;
+use gantry_tests::in_process;
 use scheduler::agent_sessions::session::IDLE_HEARTBEAT_AFTER;
 use scheduler::master_context::CommandError;
 use scheduler::state::{Command, Condition, Outcome, Presence};
@@ -21,6 +21,7 @@ use spec::ids::{AgentId, TaskId};
 use spec::protocol::{
     AgentMessage, Assignments, KillTask, MachineConditions, MasterMessage, TaskState, Usage, Welcome,
 };
+
 use test_agent::{
     RESPONSE_TIMEOUT, TestAgent, app, deploy, deploy_where, hello, hello_back, master, master_in, report,
     until,

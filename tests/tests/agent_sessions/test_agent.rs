@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
-use harness::in_process;
+use gantry_tests::in_process;
 use scheduler::control::ControlSettings;
 use scheduler::master::Master;
 use scheduler::master_context::MasterContext;

@@ -8,12 +8,12 @@ use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 use harness::{
-    Daemon, ProcessCluster, RestClient, add_agent_args, free_address, http, programs_dir, wait_until,
+    Daemon, ProcessCluster, RestClient, add_agent_args, dns_query, free_address, http, programs_dir,
+    wait_until,
 };
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{RData, RecordType};
 use serde_json::{Value, json};
-use xtask::dns_query;
 
 /// The types of records, as the cases, the HTTP API and DNS name them.
 const TYPES: [(&str, &str, RecordType); 3] =

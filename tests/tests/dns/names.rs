@@ -1,8 +1,7 @@
 //! Tests that a DNS name resolves when its task runs, and no longer after the task has ended.
 
-use harness::{DevSetup, RestClient, programs_dir, wait_for, wait_until};
+use harness::{DevSetup, RestClient, dns_query, programs_dir, wait_for, wait_until};
 use serde_json::json;
-use xtask::{bench, dns_query};
 
 #[test]
 fn names_follow_tasks() -> anyhow::Result<()> {
@@ -32,13 +31,6 @@ fn names_follow_tasks() -> anyhow::Result<()> {
     wait_for("the name to disappear", || {
         Ok(dns_query::address(cluster.dns, "api-prod-shop.marathon.mesos").is_err())
     })
-}
-
-/// A short form of `cargo xtask bench dns`.
-#[test]
-fn all_masters_and_the_agent_have_the_names_of_tasks_that_change() -> anyhow::Result<()> {
-    let dir = tempfile::Builder::new().prefix("gantry-test-").tempdir()?;
-    bench::dns::check(&programs_dir()?, dir.path())
 }
 
 #[test]

@@ -5,15 +5,16 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use faults::netns_cluster::{DNS, Role};
+use faults::network::NetworkNode;
+use faults::{namespace, rest, start_cluster};
 use gantry_tests::in_namespace;
-use harness::{ProcessCluster, RestClient, free_address, http, programs_dir, wait_for, wait_until};
+use harness::{
+    ProcessCluster, RestClient, dns_query, free_address, http, programs_dir, wait_for, wait_until,
+};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
-use xtask::dns_query;
-use xtask::faults::netns_cluster::{DNS, Role};
-use xtask::faults::network::NetworkNode;
-use xtask::faults::{namespace, rest, start_cluster};
 
 const WEB: &str = "web.marathon.mesos";
 

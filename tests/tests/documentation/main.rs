@@ -10,11 +10,11 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
 use anyhow::{Context, bail, ensure};
+use devtools::suites::DOCUMENTED_PROGRAMS;
 use gantry_tests::TestImage;
+use harness::cargo::root;
+use harness::packages::ensure_programs;
 use harness::{DevCluster, DevOptions, free_address, programs_dir};
-use xtask::cargo::root;
-use xtask::packages::ensure_programs;
-use xtask::test::DOCUMENTED_PROGRAMS;
 
 use code_blocks::code_blocks;
 use script::{Addresses, script};
@@ -91,8 +91,8 @@ fn the_commands_of_the_documentation_run() -> anyhow::Result<()> {
 /// `docs/cluster.md` needs four machines.
 #[test]
 fn the_commands_for_several_machines_build_a_cluster() -> anyhow::Result<()> {
-    let mut walkthrough = Command::new(programs_dir()?.join("xtask"));
-    let status = walkthrough.args(["walkthrough", "--short"]).status().context("cannot run xtask")?;
+    let mut walkthrough = Command::new(programs_dir()?.join("devtools"));
+    let status = walkthrough.args(["walkthrough", "--short"]).status().context("cannot run devtools")?;
     ensure!(status.success(), "`cargo xtask walkthrough` has failed: {status}");
     Ok(())
 }

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use gantry_tests::TestImage;
-use harness::{Daemon, ProcessCluster, RestClient, wait_for};
+use harness::{Daemon, ProcessCluster, RestClient, docker, wait_for};
 use serde_json::{Value, json};
-use xtask::docker;
 
 use crate::observation::{events, record_events, task_of, unique_seconds};
 

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use harness::{
-    Daemon, ProcessCluster, RestClient, add_agent_args, find_processes, programs_dir, wait_for, wait_until,
+    Daemon, ProcessCluster, RestClient, add_agent_args, dns_query, find_processes, programs_dir, wait_for,
+    wait_until,
 };
 use serde_json::json;
-use xtask::dns_query;
 
 use crate::observation::unique_seconds;
 use crate::ports::agent_without_ports;

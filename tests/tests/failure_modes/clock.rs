@@ -1,7 +1,7 @@
 //! Test of a machine whose clock was set back by a day.
 
 use anyhow::ensure;
-use harness::in_process::{start_master, store_apps};
+use gantry_tests::in_process::{start_master, store_apps};
 use harness::{ProcessCluster, RestClient, wait_until};
 use scheduler::master_options::MasterOptions;
 use serde_json::json;

@@ -6,12 +6,12 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use faults::load::crash_loops::{CrashLoopsArgs, run_crash_loops};
 use gantry_tests::{TestImage, in_namespace};
 use harness::{
     Daemon, ProcessCluster, RestClient, SmallDisk, add_agent_args, add_master_args, programs_dir, wait_for,
 };
 use serde_json::json;
-use xtask::crash_loops::{CrashLoopsArgs, run_crash_loops};
 
 use crate::observation::{events, record_events, unique_seconds};
 

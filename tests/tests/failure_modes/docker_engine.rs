@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use gantry_tests::{TestImage, containers, docker_request};
-use harness::{Daemon, ProcessCluster, RestClient, http, stop, wait_for, wait_until};
+use harness::{Daemon, ProcessCluster, RestClient, docker, http, stop, wait_for, wait_until};
 use serde_json::{Value, json};
-use xtask::docker;
 
 fn app(id: &str, image: &TestImage) -> Value {
     json!({"id": id, "args": ["serve"], "cpus": 0.01, "mem": 16, "taskKillGracePeriodSeconds": 1,

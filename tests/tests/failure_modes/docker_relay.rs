@@ -3,9 +3,8 @@
 
 use anyhow::ensure;
 use gantry_tests::TestImage;
-use harness::{Daemon, EngineRelay, ProcessCluster, RelayMode, RestClient, wait_for, wait_until};
+use harness::{Daemon, EngineRelay, ProcessCluster, RelayMode, RestClient, docker, wait_for, wait_until};
 use serde_json::{Value, json};
-use xtask::docker;
 
 fn app(id: &str, image: &TestImage, more: &Value) -> Value {
     let mut app = json!({"id": id, "args": ["serve"], "cpus": 0.01, "mem": 16, "portDefinitions": [],

@@ -2,9 +2,8 @@
 
 use anyhow::{Context, ensure};
 use gantry_tests::{TestImage, docker_request};
-use harness::{DevCluster, DevSetup, RestClient, wait_until};
+use harness::{DevCluster, DevSetup, RestClient, docker, wait_until};
 use serde_json::{Value, json};
-use xtask::docker;
 
 /// Builds an image of the actor, which does `action`.
 fn build(name: &str, action: &str, check: Option<&str>) -> anyhow::Result<TestImage> {

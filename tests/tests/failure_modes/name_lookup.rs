@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::ensure;
 use gantry_tests::in_namespace;
+use harness::cargo::run_command;
 use harness::{DevSetup, programs_dir};
-use xtask::cargo::run_command;
 
 #[test]
 fn a_host_name_is_found_without_loading_the_nss_modules_of_the_machine() -> anyhow::Result<()> {

@@ -5,12 +5,12 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use gantry_tests::{TestImage, in_namespace};
+use harness::cargo::run_command;
 use harness::{
     Daemon, DevSetup, ProcessCluster, RestClient, TASK_PORTS, add_agent_args, free_address, http,
     programs_dir, wait_for, wait_until,
 };
 use serde_json::{Value, json};
-use xtask::cargo::run_command;
 
 /// Other programs use most of the port range, and the app must get a port from the rest.
 #[test]

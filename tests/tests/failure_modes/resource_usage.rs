@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use gantry_tests::{TestImage, containers};
-use harness::{ProcessCluster, RestClient, programs_dir, wait_for, wait_until};
+use harness::{ProcessCluster, RestClient, docker, programs_dir, wait_for, wait_until};
 use serde_json::{Value, json};
-use xtask::docker;
 
 use crate::observation::unique_seconds;
 

@@ -1,6 +1,6 @@
 //! Tests of a leader whose REST API the other masters do not reach, although the log works.
 
-use harness::in_process::{options, request, setup, start_master, with_timeout};
+use gantry_tests::in_process::{options, request, setup, start_master, with_timeout};
 use scheduler::master::{Master, MasterStart};
 use scheduler::master_options::MasterOptions;
 use serde_json::Value;

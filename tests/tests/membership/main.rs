@@ -10,7 +10,7 @@ mod startup;
 
 use std::time::Duration;
 
-use harness::in_process::{TestMasters, with_timeout};
+use gantry_tests::in_process::{TestMasters, with_timeout};
 use scheduler::master::MasterStart;
 use scheduler::master_context::{CommandError, MasterRole, MasterStatus, MembershipError};
 use spec::ids::MasterId;

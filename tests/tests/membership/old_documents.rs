@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use harness::in_process::{TestMasters, request, store_apps};
+use gantry_tests::in_process::{TestMasters, request, store_apps};
 use scheduler::master::MasterStart;
 use serde_json::{Value, json};
 use spec::app::App;

@@ -1,6 +1,6 @@
 //! Tests of connections to a master from invalid clients and from masters of other clusters.
 
-use harness::in_process::{TestMasters, options, setup, start_master, with_timeout};
+use gantry_tests::in_process::{TestMasters, options, setup, start_master, with_timeout};
 use scheduler::master::Master;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

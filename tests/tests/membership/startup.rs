@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use gantry_tests::in_process::{TestMasters, options, poll_until, request, with_timeout};
 use harness::free_address;
-use harness::in_process::{TestMasters, options, poll_until, request, with_timeout};
 use scheduler::master::{Master, MasterSetup, MasterStart};
 use scheduler::master_context::{MasterRole, MasterStatus};
 use scheduler::state::{Command, FeatureLevel, MasterInfo};

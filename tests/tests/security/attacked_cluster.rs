@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use faults::history::Call;
+use faults::netns_cluster::{NetnsCluster, Role};
+use faults::{namespace, prepare_cluster, rest, start_processes, verify};
+use harness::process_memory::ProcessMemory;
 use harness::{programs_dir, wait_until};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
-use xtask::bench::process_memory::ProcessMemory;
-use xtask::faults::netns_cluster::{NetnsCluster, Role};
-use xtask::faults::{namespace, prepare_cluster, rest, start_processes, verify};
-use xtask::history::Call;
 
 /// Number of ordinary requests that are measured before an attack, and at least during it.
 const SAMPLES: usize = 24;

@@ -6,12 +6,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use faults::netns_cluster::{NetnsCluster, NodeProcess, Role};
+use faults::network::NetworkNode;
+use faults::{rest, start_cluster, task_processes, verify};
 use gantry_tests::in_namespace;
 use harness::{http, programs_dir, wait_until};
 use serde_json::{Value, json};
-use xtask::faults::netns_cluster::{NetnsCluster, NodeProcess, Role};
-use xtask::faults::network::NetworkNode;
-use xtask::faults::{rest, start_cluster, task_processes, verify};
 
 use crate::attacked_cluster::app;
 use crate::masters::agent_opening;

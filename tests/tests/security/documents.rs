@@ -5,8 +5,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use faults::rest;
 use gantry_tests::in_namespace;
-use harness::{in_process, wait_until};
+use gantry_tests::in_process;
+use harness::wait_until;
 use scheduler::master_options::MasterOptions;
 use scheduler::state::SERVICE_PORTS;
 use serde_json::{Value, json};
@@ -14,7 +16,6 @@ use spec::app::App;
 use spec::features::Features;
 use spec::ids::AppId;
 use spec::limits::{DEPENDENCIES_FOLLOWED_MAX, DEPENDENCIES_MAX, DEPLOYMENTS_MAX, PORTS_MAX};
-use xtask::faults::rest;
 
 use crate::attacked_cluster::{AttackedCluster, app, wait_until_running};
 

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anyhow::{Context, ensure};
+use faults::netns_cluster::Role;
+use faults::rest;
 use gantry_tests::in_namespace;
 use harness::{DevCluster, DevSetup, RestClient, programs_dir, wait_until};
 use serde_json::json;
-use xtask::faults::netns_cluster::Role;
-use xtask::faults::rest;
 
 use crate::attacked_cluster::AttackedCluster;
 
@@ -25,7 +25,7 @@ fn readable(dir: &Path) -> anyhow::Result<String> {
 }
 
 fn make_readable(dir: &Path) -> anyhow::Result<()> {
-    xtask::cargo::run_command(Command::new("chmod").args(["-R", "a+rX"]).arg(dir))
+    harness::cargo::run_command(Command::new("chmod").args(["-R", "a+rX"]).arg(dir))
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn other_users_read_nothing_of_a_master() -> anyhow::Result<()> {
         let backup = scratch.join("backup.gantry");
         let master = format!("http://{}", target.leader()?);
         let mut command = Command::new(programs_dir()?.join("clusterctl"));
-        xtask::cargo::run_command(command.args(["--master", &master, "backup"]).arg(&backup))?;
+        harness::cargo::run_command(command.args(["--master", &master, "backup"]).arg(&backup))?;
         ensure!(readable(&backup)?.is_empty(), "another user reads the backup");
         damaged_backups_are_refused(scratch, &backup)
     })

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use faults::rest;
 use gantry_tests::in_namespace;
 use harness::{DevSetup, RestClient};
 use serde_json::{Value, json};
-use xtask::faults::rest;
 
 use crate::attacked_cluster::{AttackedCluster, app};
 use crate::raw;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gantry_tests::in_process::{options, poll_until, start_master, with_timeout};
 use harness::http;
-use harness::in_process::{options, poll_until, start_master, with_timeout};
 use identity::authority::CERTIFICATE_SECONDS;
 use identity::request::{self, CertificateReply, CertificateRequest};
 use identity::stream::CertificateStatus;

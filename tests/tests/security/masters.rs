@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use faults::netns_cluster::Role;
+use faults::{rest, verify};
 use gantry_tests::in_namespace;
 use harness::{programs_dir, wait_until};
 use scheduler::state::MasterInfo;
@@ -17,9 +19,6 @@ use spec::limits::MASTERS_MAX;
 use spec::protocol::{AgentInfo, AgentMessage, Fence, Hello, Runtimes};
 use spec::resources::Resources;
 use uuid::Uuid;
-use xtask::faults::netns_cluster::Role;
-use xtask::faults::rest;
-use xtask::faults::verify;
 
 use crate::attacked_cluster::AttackedCluster;
 use crate::raw;

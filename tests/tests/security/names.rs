@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use faults::netns_cluster::{DNS, NetnsCluster};
 use gantry_tests::in_namespace;
+use harness::dns_query;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use xtask::dns_query;
-use xtask::faults::netns_cluster::{DNS, NetnsCluster};
 
 use crate::attacked_cluster::{AttackedCluster, app};
 
@@ -40,7 +40,7 @@ fn resolve_through(scratch: &Path, servers: &[SocketAddr]) -> anyhow::Result<()>
     let file = scratch.join("resolv.conf");
     let lines: String = servers.iter().map(|server| format!("nameserver {}\n", server.ip())).collect();
     std::fs::write(&file, lines)?;
-    xtask::cargo::run_command(Command::new("mount").arg("--bind").arg(&file).arg("/etc/resolv.conf"))
+    harness::cargo::run_command(Command::new("mount").arg("--bind").arg(&file).arg("/etc/resolv.conf"))
 }
 
 /// Returns the number of datagrams that the masters have received, from the counters of their network
@@ -59,7 +59,7 @@ fn received(cluster: &NetnsCluster) -> anyhow::Result<u64> {
 fn masters_that_are_their_own_resolvers_start_no_storm() -> anyhow::Result<()> {
     in_namespace("names::masters_that_are_their_own_resolvers_start_no_storm", |scratch| {
         // The masters get the first addresses of the network, so their addresses are known before they start.
-        let nodes = (0..3).map(|n| SocketAddr::new(xtask::faults::network::NetworkNode(n).ip(), DNS));
+        let nodes = (0..3).map(|n| SocketAddr::new(faults::network::NetworkNode(n).ip(), DNS));
         resolve_through(scratch, &nodes.collect::<Vec<_>>())?;
         let mut target = AttackedCluster::start_with(scratch, 3, 0, &FORWARD)?;
         target.run_attack(|target| {
@@ -200,7 +200,7 @@ fn damaged_packets_are_survived() -> anyhow::Result<()> {
     in_namespace("names::damaged_packets_are_survived", |scratch| {
         let mut target = AttackedCluster::start(scratch, 1, 1)?;
         let server = servers(&target.cluster)[0];
-        let name = format!("running-{}.marathon.mesos", xtask::faults::namespace::APP_GROUP);
+        let name = format!("running-{}.marathon.mesos", faults::namespace::APP_GROUP);
         let mut random = fastrand::Rng::with_seed(11);
         target.run_attack(|_| {
             let client = UdpSocket::bind("0.0.0.0:0")?;

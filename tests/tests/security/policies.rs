@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, ensure};
+use faults::netns_cluster::Role;
+use faults::rest;
 use gantry_tests::{TestImage, in_namespace};
 use harness::{DevSetup, RestClient, wait_until};
 use serde_json::{Value, json};
-use xtask::faults::netns_cluster::Role;
-use xtask::faults::rest;
 
 use crate::attacked_cluster::{AttackedCluster, app, wait_until_running};
 use crate::raw;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use gantry_tests::in_process::{options, poll_until, with_timeout};
 use harness::http::{self, HttpResponse};
-use harness::in_process::{options, poll_until, with_timeout};
 use identity::tls::anonymous_client_config;
 use identity::{AccessToken, ClientConfig, NodeName, NodeRole, NodeStream, TlsMode};
 use scheduler::certificates;

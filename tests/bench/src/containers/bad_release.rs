@@ -8,12 +8,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::cargo::{self, Profile};
+use harness::docker::{self, DockerEngine};
 use harness::{DevCluster, DevOptions, RestClient, http, stop, wait_for};
 use serde_json::{Value, json};
 
-use super::swarm::Swarm;
-use crate::cargo::{self, Profile};
-use crate::docker::{self, DockerEngine};
+use crate::servers::swarm::Swarm;
 
 /// Options of `cargo xtask bench bad-release`.
 #[derive(clap::Args)]
@@ -125,7 +125,7 @@ impl ReleaseResult {
 pub fn run(options: &BadReleaseArgs) -> anyhow::Result<ExitCode> {
     stop::catch_signals();
     let _engine = DockerEngine::ensure()?;
-    let programs = cargo::build(&["clusterctl", "gantry-tests"], Profile::Dev)?;
+    let programs = cargo::build(&["clusterctl", "actor"], Profile::Dev)?;
     docker::create_image(IMAGE, &programs.join("actor"))?;
     let scratch = cargo::scratch_dir("bench-bad-release")?;
     let dev = DevOptions { runtime: "docker", ..DevOptions::default() };

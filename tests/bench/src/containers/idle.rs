@@ -10,15 +10,14 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use harness::{Daemon, DevCluster, DevOptions, RestClient, http, stop};
+use harness::docker::{self, DockerEngine};
+use harness::process_memory::ProcessMemory;
+use harness::{Daemon, DevCluster, DevOptions, RestClient, cargo, http, stop};
 use serde_json::{Value, json};
 
-use super::gantry::GantryServers;
-use super::process_memory::ProcessMemory;
-use super::server_group::{ServerGroup, ServerKind, cpu_time};
-use super::{measured_programs, single_threaded};
-use crate::cargo;
-use crate::docker::{self, DockerEngine};
+use crate::servers::gantry::GantryServers;
+use crate::servers::server_group::{ServerGroup, ServerKind, cpu_time};
+use crate::{measured_programs, single_threaded};
 
 /// Time for pending work to finish before the measurement.
 const SETTLE_TIME: Duration = Duration::from_secs(5);

@@ -11,13 +11,13 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use harness::cargo::{self, Profile, run_command};
+use harness::docker::{self, DockerEngine};
 use harness::{DevCluster, DevOptions, RestClient, http, stop};
 use serde_json::{Value, json};
 
-use super::DurationSummary;
-use super::swarm::Swarm;
-use crate::cargo::{self, Profile, run_command};
-use crate::docker::{self, DockerEngine};
+use crate::DurationSummary;
+use crate::servers::swarm::Swarm;
 
 /// Options of `cargo xtask bench launch`.
 #[derive(clap::Args)]
@@ -46,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub fn run(options: &LaunchArgs) -> anyhow::Result<ExitCode> {
     stop::catch_signals();
     let _engine = DockerEngine::ensure()?;
-    let programs = cargo::build(&["clusterctl", "hello"], Profile::Release)?;
+    let programs = cargo::build(&["clusterctl", "hello"], Profile::Packaging)?;
     docker::create_image(IMAGE, &programs.join("hello"))?;
     let swarm =
         if options.no_swarm { None } else { Some(Swarm::start().context("--no-swarm leaves it out")?) };

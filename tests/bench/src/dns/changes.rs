@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use dns::names::{TaskHash, hash_in_name, task_hash};
-use harness::{RestClient, stop, wait_until};
+use harness::{RestClient, dns_query, stop, wait_until};
 use hickory_proto::rr::{RData, RecordType};
 use serde_json::Value;
 use spec::ids::TaskId;
@@ -19,7 +19,6 @@ use spec::time::Timestamp;
 
 use super::processors;
 use super::servers::DnsCluster;
-use crate::dns_query;
 
 /// Number of tasks of each app. All of them fit in one answer.
 const INSTANCES: usize = 5;
@@ -57,6 +56,7 @@ impl ChangeLoad {
     }
 
     /// For tests, which run beside others and have programs that were built without optimisation.
+    #[cfg(test)]
     pub(super) const SHORT: Self = Self {
         agents: 10,
         apps: 40,

@@ -6,17 +6,17 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
-use harness::{RestClient, stop, wait_until};
+use harness::{RestClient, dns_query, stop, wait_until};
 use serde_json::{Value, json};
 
 use super::processors;
 use super::servers::DnsCluster;
-use crate::bench::Percentiles;
-use crate::dns_query;
+use crate::Percentiles;
 
 /// Number of tasks, which are started one after another.
 pub(super) const TASKS: usize = 200;
 /// Number of tasks when the benchmark runs as a test.
+#[cfg(test)]
 pub(super) const TASKS_OF_TEST: usize = 5;
 /// Pause between two questions for a name that does not exist yet.
 const PAUSE: Duration = Duration::from_millis(1);

@@ -8,14 +8,11 @@ mod dnsperf;
 mod servers;
 mod speed;
 
-use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::ensure;
-use harness::stop;
+use harness::{cargo, stop};
 
-use super::measured_programs;
-use crate::cargo;
+use crate::measured_programs;
 use changes::ChangeLoad;
 
 /// Options of `cargo xtask bench dns`.
@@ -66,13 +63,6 @@ pub fn run(options: &DnsArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// Runs the parts that need no other program as a test, with few tasks. It does not judge the speed.
-pub fn check(programs: &Path, dir: &Path) -> anyhow::Result<()> {
-    let missed = changes::run(&ChangeLoad::SHORT, programs, dir)?;
-    ensure!(missed.is_empty(), "{}", missed.join("; "));
-    delay::run(delay::TASKS_OF_TEST, programs, dir).map(drop)
-}
-
 /// Returns a list for `taskset` with the processors that this program may use: those at `first..end`, or all if there are
 /// none.
 fn processors(first: usize, end: usize) -> String {
@@ -95,6 +85,15 @@ fn processor_numbers(list: &str) -> Vec<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The parts that need no other program, with few tasks. It does not judge the speed.
+    #[test]
+    fn all_masters_and_the_agent_have_the_names_of_tasks_that_change() -> anyhow::Result<()> {
+        let (programs, dir) = (harness::programs_dir()?, tempfile::tempdir()?);
+        let missed = changes::run(&ChangeLoad::SHORT, &programs, dir.path())?;
+        anyhow::ensure!(missed.is_empty(), "{}", missed.join("; "));
+        delay::run(delay::TASKS_OF_TEST, &programs, dir.path()).map(drop)
+    }
 
     #[test]
     fn lists_of_processors_are_read() {

@@ -8,12 +8,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Daemon, MasterAddresses, RestClient, free_address, stop, wait_until};
+use harness::docker::which;
+use harness::{Daemon, MasterAddresses, RestClient, dns_query, free_address, stop, wait_until};
 use serde_json::{Value, json};
 
-use crate::bench::server_group::cpu_time;
-use crate::dns_query;
-use crate::docker::which;
+use crate::servers::server_group::cpu_time;
 
 /// Number of apps in one request.
 const APPS_PER_REQUEST: usize = 2_000;

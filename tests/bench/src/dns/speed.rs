@@ -5,17 +5,16 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::ensure;
-use harness::wait_until;
+use harness::packages::{self, PackagedProgram};
+use harness::{dns_query, wait_until};
 use hickory_proto::op::Message;
 use hickory_proto::rr::RecordType;
 
 use super::dnsperf::{self, DnsLoad};
 use super::servers::{DnsCluster, KnotServer};
 use super::{DnsArgs, processors};
-use crate::bench::median;
-use crate::bench::server_group::cpu_time;
-use crate::dns_query;
-use crate::packages::{self, PackagedProgram};
+use crate::median;
+use crate::servers::server_group::cpu_time;
 
 /// Programs that are needed.
 const PROGRAMS: [PackagedProgram; 2] = [("dnsperf", "dnsperf"), ("knotd", "knot")];

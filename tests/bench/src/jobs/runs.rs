@@ -10,18 +10,17 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Daemon, RestClient, stop};
+use harness::process_memory::ProcessMemory;
+use harness::{Daemon, RestClient, cargo, stop};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use spec::time::Timestamp;
 
-use super::disk_usage::{MIB, disk_usage};
-use super::gantry::{GantryServers, RestConnection, get};
-use super::growth::{Series, SeriesKind};
-use super::process_memory::ProcessMemory;
-use super::server_group::{ServerGroup, ServerKind, cpu_time};
-use super::{Percentiles, measured_programs};
-use crate::cargo;
+use crate::measurements::disk_usage::{MIB, disk_usage};
+use crate::measurements::growth::{Series, SeriesKind};
+use crate::servers::gantry::{GantryServers, RestConnection, get};
+use crate::servers::server_group::{ServerGroup, ServerKind, cpu_time};
+use crate::{Percentiles, measured_programs};
 
 /// Runs between two requests for the latest ended ones, fewer than a job keeps.
 const RUNS_LISTED: u32 = 10;

@@ -12,12 +12,13 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use devtools::examples;
+use faults::task_processes::kill_task;
+use harness::cargo;
 use harness::{DevCluster, DevOptions, RestClient, stop, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use super::measured_programs;
-use crate::cargo::{self, Profile};
-use crate::examples::{self, kill_task};
+use crate::measured_programs;
 
 /// Number of processes in the document.
 const PROCESSES: usize = 8;
@@ -42,11 +43,6 @@ pub struct TrainingArgs {
     pub drain_after: u32,
 }
 
-impl TrainingArgs {
-    /// The short form for tests: three kills and a drain.
-    pub const SHORT: Self = Self { minutes: 0.6, every: 12, drain_after: 2 };
-}
-
 /// Runs the benchmark.
 pub fn run(options: &TrainingArgs) -> anyhow::Result<ExitCode> {
     stop::catch_signals();
@@ -59,14 +55,6 @@ pub fn run(options: &TrainingArgs) -> anyhow::Result<ExitCode> {
         "ok: at least {minimum:.0} %, no attempt without all processes, no step lost after an announced end"
     );
     Ok(ExitCode::SUCCESS)
-}
-
-/// Runs the benchmark as a test, which does not judge the speed.
-pub fn check(options: &TrainingArgs) -> anyhow::Result<()> {
-    let programs = cargo::programs_dir(Profile::Dev);
-    let report = measure(options, &programs).context("training that survives")?;
-    println!("training that survives: {report}");
-    Ok(())
 }
 
 fn measure(options: &TrainingArgs, programs: &Path) -> anyhow::Result<TrainingReport> {
@@ -275,6 +263,13 @@ impl fmt::Display for TrainingReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Three kills and a drain. It does not judge the speed.
+    #[test]
+    fn a_training_survives_kills_and_a_drain() -> anyhow::Result<()> {
+        measure(&TrainingArgs { minutes: 0.6, every: 12, drain_after: 2 }, &harness::programs_dir()?)
+            .map(drop)
+    }
 
     fn records<T: FromStr>(text: &str) -> Vec<T> {
         text.lines().filter_map(|line| line.trim().parse().ok()).collect()

@@ -7,16 +7,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use harness::stop;
+use harness::{cargo, stop};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::etcd::{self, EtcdServers};
-use super::gantry::GantryServers;
-use super::server_group::{Client, ServerGroup, ServerKind};
-use super::{Percentiles, measured_programs};
-use crate::cargo;
+use crate::servers::etcd::{self, EtcdServers};
+use crate::servers::gantry::GantryServers;
+use crate::servers::server_group::{Client, ServerGroup, ServerKind};
+use crate::{Percentiles, measured_programs};
 
 const MEMBERS: usize = 3;
 /// Maximum time until a write is accepted after a kill.

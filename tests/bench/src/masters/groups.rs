@@ -9,14 +9,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use harness::stop;
+use harness::{cargo, stop};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::gantry::{GantryServers, RestConnection};
-use super::server_group::{ServerGroup, ServerKind};
-use super::{Percentiles, measured_programs};
-use crate::cargo;
+use crate::servers::gantry::{GantryServers, RestConnection};
+use crate::servers::server_group::{ServerGroup, ServerKind};
+use crate::{Percentiles, measured_programs};
 
 /// Number of apps in the group that is measured.
 const APPS_MEASURED: usize = 10;

@@ -24,18 +24,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use harness::{DevCluster, DevOptions, RestClient, stop};
+use harness::{DevCluster, DevOptions, RestClient, cargo, stop};
 use hyper::Method;
 use identity::key_file;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::gantry::{EventStream, Login, RestConnection};
-use super::server_group::cpu_time;
 use super::writes::write_for;
-use super::{measured_programs, median};
-use crate::cargo;
+use crate::servers::gantry::{EventStream, Login, RestConnection};
+use crate::servers::server_group::cpu_time;
+use crate::{measured_programs, median};
 
 /// Lowest rate that the protected cluster has to reach, as a share of the rate of the other cluster.
 const RATIO_MIN: f64 = 0.85;

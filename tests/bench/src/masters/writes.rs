@@ -11,15 +11,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use harness::stop;
+use harness::{cargo, stop};
 use serde_json::json;
 use tokio::task::LocalSet;
 
-use super::etcd::{self, EtcdServers};
-use super::gantry::GantryServers;
-use super::server_group::{Client, ServerGroup, ServerKind, cpu_time};
-use super::{Percentiles, measured_programs};
-use crate::cargo;
+use crate::servers::etcd::{self, EtcdServers};
+use crate::servers::gantry::GantryServers;
+use crate::servers::server_group::{Client, ServerGroup, ServerKind, cpu_time};
+use crate::{Percentiles, measured_programs};
 
 /// Number of apps (keys) of each client, which it changes in turn.
 const APPS_PER_CLIENT: usize = 4;
@@ -94,15 +93,15 @@ pub async fn run(options: &WritesArgs) -> anyhow::Result<()> {
 
 /// The result of one run.
 #[derive(Clone, Debug, Default)]
-pub(super) struct WritesResult {
-    pub(super) acknowledged: usize,
+pub(crate) struct WritesResult {
+    pub(crate) acknowledged: usize,
     refused: usize,
-    pub(super) took: Duration,
+    pub(crate) took: Duration,
     /// Time from each request to its acknowledgement.
     latencies: Vec<Duration>,
     /// CPU time of the members, and of the clients in this process.
-    pub(super) members_cpu: Duration,
-    pub(super) clients_cpu: Duration,
+    pub(crate) members_cpu: Duration,
+    pub(crate) clients_cpu: Duration,
 }
 
 impl WritesResult {
@@ -166,7 +165,7 @@ async fn run_once<K: ServerKind>(
 
 /// Lets all clients change apps for some time, after each has created its own. `members_cpu` returns the CPU time of the
 /// servers so far.
-pub(super) async fn write_for<C: Client>(
+pub(crate) async fn write_for<C: Client>(
     time: Duration,
     clients: Vec<C>,
     members_cpu: impl Fn() -> Duration,

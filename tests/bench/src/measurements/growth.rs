@@ -18,7 +18,7 @@ const SAWTOOTH_MIB_MAX: f64 = 160.0;
 
 /// The normal behaviour of a series that does not grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SeriesKind {
+pub(crate) enum SeriesKind {
     /// The values stay at one level.
     Level,
     /// The values rise and fall, like a log that is truncated after each snapshot.
@@ -27,17 +27,17 @@ pub(super) enum SeriesKind {
 
 /// Measured values in MiB over time.
 #[derive(Clone, Debug)]
-pub(super) struct Series {
-    pub(super) name: String,
+pub(crate) struct Series {
+    pub(crate) name: String,
     kind: SeriesKind,
     seen: Vec<(Duration, f64)>,
 }
 
 /// The growth of a series.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Growth {
+pub(crate) struct Growth {
     first: f64,
-    pub(super) last: f64,
+    pub(crate) last: f64,
     most: f64,
     /// Slope per minute of the least-squares line through the values after the warm-up.
     per_minute: f64,
@@ -45,7 +45,7 @@ pub(super) struct Growth {
     rise: f64,
     /// The highest rise without a fall.
     longest_rise: f64,
-    pub(super) is_ok: bool,
+    pub(crate) is_ok: bool,
 }
 
 impl fmt::Display for Growth {
@@ -62,16 +62,16 @@ impl fmt::Display for Growth {
 }
 
 impl Series {
-    pub(super) fn of(name: String, kind: SeriesKind) -> Self {
+    pub(crate) fn of(name: String, kind: SeriesKind) -> Self {
         Self { name, kind, seen: Vec::new() }
     }
 
-    pub(super) fn push(&mut self, at: Duration, mib: f64) {
+    pub(crate) fn push(&mut self, at: Duration, mib: f64) {
         self.seen.push((at, mib));
     }
 
     /// Returns the growth; `None` if there are too few values for a line.
-    pub(super) fn growth(&self) -> Option<Growth> {
+    pub(crate) fn growth(&self) -> Option<Growth> {
         let ((_, first), (end, last)) = (self.seen.first()?, self.seen.last()?);
         let counts = |(at, _): &&(Duration, f64)| at.as_secs_f64() >= end.as_secs_f64() * WARM_UP_SHARE;
         let points: Vec<_> =

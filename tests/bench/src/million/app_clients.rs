@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::app_shape::AppShape;
 use super::{MillionArgs, check_interrupted};
-use crate::bench::gantry::RestConnection;
+use crate::servers::gantry::RestConnection;
 
 /// Pause after a request that was refused because too many deployments run.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use harness::cargo;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
@@ -12,9 +13,8 @@ use super::app_shape::AppShape;
 use super::processes::ClusterProcesses;
 use super::watch::{self, ClusterCounts};
 use super::{MillionArgs, check_interrupted};
-use crate::bench::gantry::{GantryServers, RestConnection};
-use crate::bench::{DurationSummary, measured_programs};
-use crate::cargo;
+use crate::servers::gantry::{GantryServers, RestConnection};
+use crate::{DurationSummary, measured_programs};
 
 /// Time between two polls. Each measured time may be too long by this.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::app_clients::app_id;
 use super::{MillionArgs, check_interrupted};
-use crate::bench::gantry::RestConnection;
+use crate::servers::gantry::RestConnection;
 
 /// Marathon's state of a running task.
 const RUNNING: &str = "TASK_RUNNING";

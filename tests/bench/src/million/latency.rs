@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use super::app_clients::app_id;
 use super::app_shape::AppShape;
 use super::{MillionArgs, check_interrupted};
-use crate::bench::Percentiles;
-use crate::bench::gantry::RestConnection;
+use crate::Percentiles;
+use crate::servers::gantry::RestConnection;
 
 /// Number of requests of each kind.
 const REQUESTS: usize = 20;

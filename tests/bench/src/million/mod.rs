@@ -18,13 +18,12 @@ mod watch;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use harness::stop;
+use harness::{cargo, stop};
 use serde_json::Value;
 
-use super::gantry::GantryServers;
-use super::measured_programs;
-use super::server_group::ServerKind;
-use crate::cargo;
+use crate::measured_programs;
+use crate::servers::gantry::GantryServers;
+use crate::servers::server_group::ServerKind;
 use app_clients::{AppClients, probe_write};
 use app_shape::{AppShape, ValueRange};
 use inventory::TaskInventory;

@@ -8,12 +8,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use harness::Daemon;
+use harness::process_memory::ProcessMemory;
 
 use super::MillionArgs;
 use super::app_shape::AppShape;
-use crate::bench::gantry::GantryServers;
-use crate::bench::process_memory::ProcessMemory;
-use crate::bench::server_group::{ServerGroup, ServerKind, cpu_time};
+use crate::servers::gantry::GantryServers;
+use crate::servers::server_group::{ServerGroup, ServerKind, cpu_time};
 
 /// Factor between the resources of all agents and the demand of all tasks.
 const SPARE_FACTOR: f64 = 1.1;

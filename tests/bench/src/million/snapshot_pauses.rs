@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use anyhow::Context;
 use hyper::Method;
 
-use crate::bench::gantry::RestConnection;
+use crate::servers::gantry::RestConnection;
 
 /// Pauses of one master since it was started, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -5,16 +5,17 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use devtools::clients::ui_test;
+use harness::cargo;
 use hyper::Method;
 use serde_json::json;
 
 use super::app_clients::app_id;
 use super::processes::ClusterProcesses;
 use super::{MillionArgs, watch};
-use crate::bench::gantry::{GantryServers, RestConnection};
-use crate::bench::server_group::ServerKind;
-use crate::bench::{Percentiles, measured_programs};
-use crate::{cargo, ui_test};
+use crate::servers::gantry::{GantryServers, RestConnection};
+use crate::servers::server_group::ServerKind;
+use crate::{Percentiles, measured_programs};
 
 /// Largest page in bytes, uncompressed.
 const PAGE_BYTES_MAX: usize = 1_000_000;

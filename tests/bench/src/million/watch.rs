@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use hyper::Method;
 
 use super::check_interrupted;
-use crate::bench::gantry::RestConnection;
+use crate::servers::gantry::RestConnection;
 
 /// Time between two polls. The metrics of a large cluster are thousands of lines: at ten polls a second, they took a
 /// quarter of the leader's processor time.

@@ -230,7 +230,7 @@ fn balanced(candidate: &CandidateMachine<'_>, counts_gpus: bool) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::place::bench_cluster::agent_info;
+    use crate::place::bench_cluster::agent_info;
 
     fn resources(cpus_milli: u64, mem_mib: u64, gpus: u64) -> Resources {
         Resources { cpus_milli, mem_mib, disk_mib: 0, gpus }

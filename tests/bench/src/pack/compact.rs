@@ -91,7 +91,7 @@ fn fits(machines: &[AgentInfo], work: &PackWorkload, method: PackMethod, seed: u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::place::bench_cluster::{AGENT_CAPACITY, agent_info};
+    use crate::place::bench_cluster::{AGENT_CAPACITY, agent_info};
 
     #[test]
     fn the_smallest_sufficient_number_of_machines_is_found() {

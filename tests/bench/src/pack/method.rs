@@ -11,7 +11,7 @@ use spec::limits;
 use spec::protocol::AgentInfo;
 
 use super::baselines::{self, Baseline};
-use crate::bench::place::bench_cluster::BenchCluster;
+use crate::place::bench_cluster::BenchCluster;
 
 /// A placement method.
 #[derive(Clone, Copy, Debug)]

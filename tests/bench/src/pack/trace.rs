@@ -12,7 +12,7 @@ use spec::app::App;
 use spec::protocol::AgentInfo;
 use spec::resources::Resources;
 
-use crate::bench::place::bench_cluster::{agent_info, app_document};
+use crate::place::bench_cluster::{agent_info, app_document};
 
 /// Number of parts of a GPU that can be requested.
 const GPU_PARTS: u64 = 1_000;

@@ -26,30 +26,30 @@ use super::server_group::{Client, ServerKind};
 const BEHIND_MAX: u64 = 64;
 
 /// The addresses and data directories of the masters.
-pub(super) struct GantryServers {
+pub(crate) struct GantryServers {
     clusterctl: PathBuf,
     dir: PathBuf,
     at: Vec<MasterAddresses>,
 }
 
 impl GantryServers {
-    pub(super) fn new(programs: &Path, dir: &Path, count: usize) -> anyhow::Result<Self> {
+    pub(crate) fn new(programs: &Path, dir: &Path, count: usize) -> anyhow::Result<Self> {
         let at = (0..count).map(|_| MasterAddresses::free()).collect::<anyhow::Result<_>>()?;
         Ok(Self { clusterctl: programs.join("clusterctl"), dir: dir.to_owned(), at })
     }
 
     /// Returns the addresses for agents.
-    pub(super) fn rpc(&self) -> Vec<SocketAddr> {
+    pub(crate) fn rpc(&self) -> Vec<SocketAddr> {
         self.at.iter().map(|at| at.rpc).collect()
     }
 
     /// Returns the data directory of a master.
-    pub(super) fn data(&self, member: usize) -> PathBuf {
+    pub(crate) fn data(&self, member: usize) -> PathBuf {
         self.dir.join(name(member))
     }
 
     /// Returns the DNS address of a master.
-    pub(super) fn dns(&self, member: usize) -> SocketAddr {
+    pub(crate) fn dns(&self, member: usize) -> SocketAddr {
         self.at[member].dns
     }
 }
@@ -105,13 +105,13 @@ fn is_caught_up(master: &Value) -> bool {
 }
 
 /// Sends a GET request, which must succeed, and returns its JSON.
-pub(super) async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Value> {
+pub(crate) async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Value> {
     let mut client = RestConnection::open(address).await?;
     Ok(serde_json::from_slice(&client.send_ok(Method::GET, path, String::new()).await?)?)
 }
 
 /// What a client needs in a cluster with TLS.
-pub(super) struct Login {
+pub(crate) struct Login {
     config: Arc<ClientConfig>,
     /// The header `Authorization`.
     authorization: String,
@@ -119,26 +119,26 @@ pub(super) struct Login {
 
 impl Login {
     /// Trusts the masters whose certificates lead to this CA (DER), and sends this access token.
-    pub(super) fn new(root: Vec<u8>, token: &str) -> anyhow::Result<Self> {
+    pub(crate) fn new(root: Vec<u8>, token: &str) -> anyhow::Result<Self> {
         let config = anonymous_client_config(TrustedMasters::certified_by(root))?;
         Ok(Self { config: Arc::new(config), authorization: format!("Bearer {token}") })
     }
 }
 
 /// A persistent connection to a master's REST API.
-pub(super) struct RestConnection {
+pub(crate) struct RestConnection {
     sender: SendRequest<Full<Bytes>>,
     host: String,
     authorization: Option<String>,
 }
 
 impl RestConnection {
-    pub(super) async fn open(address: SocketAddr) -> anyhow::Result<Self> {
+    pub(crate) async fn open(address: SocketAddr) -> anyhow::Result<Self> {
         Self::open_as(address, None).await
     }
 
     /// Connects to a master, with TLS if there is a login.
-    pub(super) async fn open_as(address: SocketAddr, login: Option<&Login>) -> anyhow::Result<Self> {
+    pub(crate) async fn open_as(address: SocketAddr, login: Option<&Login>) -> anyhow::Result<Self> {
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
         let stream = match login {
@@ -151,7 +151,7 @@ impl RestConnection {
         Ok(Self { sender, host: address.to_string(), authorization })
     }
 
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &mut self,
         method: Method,
         path: &str,
@@ -164,7 +164,7 @@ impl RestConnection {
     }
 
     /// Sends a request that must succeed, and returns the body of the response.
-    pub(super) async fn send_ok(
+    pub(crate) async fn send_ok(
         &mut self,
         method: Method,
         path: &str,
@@ -176,7 +176,7 @@ impl RestConnection {
     }
 
     /// Opens an event stream.
-    pub(super) async fn events(mut self, path: &str) -> anyhow::Result<EventStream> {
+    pub(crate) async fn events(mut self, path: &str) -> anyhow::Result<EventStream> {
         let response = self.respond(Method::GET, path, "text/event-stream", String::new()).await?;
         ensure!(response.status().is_success(), "GET {path}: {}", response.status());
         Ok(EventStream { body: response.into_body(), _connection: self })
@@ -204,14 +204,14 @@ impl RestConnection {
 }
 
 /// An open event stream of a master.
-pub(super) struct EventStream {
+pub(crate) struct EventStream {
     body: Incoming,
     _connection: RestConnection,
 }
 
 impl EventStream {
     /// Returns the next part, which may end within an event.
-    pub(super) async fn read(&mut self) -> anyhow::Result<Bytes> {
+    pub(crate) async fn read(&mut self) -> anyhow::Result<Bytes> {
         let frame = self.body.frame().await.context("the master has closed an event stream")??;
         Ok(frame.into_data().unwrap_or_default())
     }

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A kind of server that can be measured.
-pub(super) trait ServerKind {
+pub(crate) trait ServerKind {
     /// Name in the output.
     const NAME: &'static str;
     /// The client that writes to these servers.
@@ -33,7 +33,7 @@ pub(super) trait ServerKind {
 }
 
 /// A client that writes to a server.
-pub(super) trait Client: Sized + 'static {
+pub(crate) trait Client: Sized + 'static {
     /// Connects several clients to one member. `share` of them use one connection together if the protocol
     /// allows it.
     async fn connect(address: SocketAddr, clients: usize, share: usize) -> anyhow::Result<Vec<Self>>;
@@ -43,15 +43,15 @@ pub(super) trait Client: Sized + 'static {
 }
 
 /// A group of servers of one kind.
-pub(super) struct ServerGroup<K: ServerKind> {
-    pub(super) kind: K,
+pub(crate) struct ServerGroup<K: ServerKind> {
+    pub(crate) kind: K,
     members: Vec<Option<Daemon>>,
     dir: PathBuf,
 }
 
 impl<K: ServerKind> ServerGroup<K> {
     /// Starts all members and waits until the group is healthy. Logs go to `dir`.
-    pub(super) async fn start(kind: K, dir: &Path, count: usize) -> anyhow::Result<Self> {
+    pub(crate) async fn start(kind: K, dir: &Path, count: usize) -> anyhow::Result<Self> {
         let mut group = Self { kind, members: (0..count).map(|_| None).collect(), dir: dir.to_owned() };
         (0..count).try_for_each(|member| group.spawn(member))?;
         group.wait_until_healthy().await?;
@@ -59,7 +59,7 @@ impl<K: ServerKind> ServerGroup<K> {
     }
 
     /// Starts a member that does not run.
-    pub(super) fn spawn(&mut self, member: usize) -> anyhow::Result<()> {
+    pub(crate) fn spawn(&mut self, member: usize) -> anyhow::Result<()> {
         let log = self.dir.join(format!("{}-{}.log", K::NAME, member + 1));
         // Its own process group keeps Ctrl-C away from it; this program stops it.
         self.members[member] = Some(Daemon::start(self.kind.command(member).process_group(0), &log)?);
@@ -68,7 +68,7 @@ impl<K: ServerKind> ServerGroup<K> {
 
     /// Kills a member with SIGKILL. Returns the time before the signal and the time when the process had
     /// ended.
-    pub(super) fn kill(&mut self, member: usize) -> anyhow::Result<(Instant, Instant)> {
+    pub(crate) fn kill(&mut self, member: usize) -> anyhow::Result<(Instant, Instant)> {
         let mut daemon = self.members[member].take().context("the server does not run")?;
         let sent = Instant::now();
         daemon.kill()?;
@@ -76,7 +76,7 @@ impl<K: ServerKind> ServerGroup<K> {
     }
 
     /// Waits for a leader and returns its number.
-    pub(super) async fn leader(&self) -> anyhow::Result<usize> {
+    pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(leader) = self.kind.leader().await {
@@ -87,7 +87,7 @@ impl<K: ServerKind> ServerGroup<K> {
     }
 
     /// Waits until all members are healthy.
-    pub(super) async fn wait_until_healthy(&self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_healthy(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         while !self.kind.is_healthy().await {
             self.pause(deadline, "does not become healthy").await?;
@@ -107,19 +107,19 @@ impl<K: ServerKind> ServerGroup<K> {
     }
 
     /// Returns the numbers and pids of the running members.
-    pub(super) fn processes(&self) -> impl Iterator<Item = (usize, u32)> {
+    pub(crate) fn processes(&self) -> impl Iterator<Item = (usize, u32)> {
         let running = |(number, daemon): (usize, &Option<Daemon>)| Some((number, daemon.as_ref()?.pid()));
         self.members.iter().enumerate().filter_map(running)
     }
 
     /// Returns the CPU time of all members since they were started.
-    pub(super) fn cpu(&self) -> Duration {
+    pub(crate) fn cpu(&self) -> Duration {
         self.members.iter().flatten().map(|daemon| cpu_time(daemon.pid())).sum()
     }
 }
 
 /// Returns user and system time of a process, from `/proc` (in ticks of 10 ms).
-pub(super) fn cpu_time(process: u32) -> Duration {
+pub(crate) fn cpu_time(process: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     // The process name is in parentheses and may contain any character.
     let fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest);

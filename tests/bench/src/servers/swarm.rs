@@ -3,20 +3,18 @@
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
-use harness::http;
-
-use crate::cargo::run_command;
-use crate::docker;
+use harness::cargo::run_command;
+use harness::{docker, http};
 
 /// A Docker Swarm with one node. Dropping it leaves the swarm if this benchmark created it; an existing swarm
 /// stays.
-pub(super) struct Swarm {
+pub(crate) struct Swarm {
     made: bool,
 }
 
 impl Swarm {
     /// Uses the swarm of the engine, or creates one on loopback.
-    pub(super) fn start() -> anyhow::Result<Self> {
+    pub(crate) fn start() -> anyhow::Result<Self> {
         let info = http::unix(&docker::socket(), "GET", "/info", "text/plain", &[])?.json();
         if info["Swarm"]["LocalNodeState"] == "active" {
             return Ok(Self { made: false });

@@ -6,13 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use harness::{DevCluster, DevOptions, RestClient, free_address, wait_until};
+use harness::cargo::{root, run_command, scratch_dir};
+use harness::packages::{self, PackagedProgram};
+use harness::{DevCluster, DevOptions, RestClient, dns_query, free_address, prometheus, wait_until};
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
-
-use crate::cargo::{root, run_command, scratch_dir};
-use crate::packages::{self, PackagedProgram};
-use crate::{dns_query, prometheus};
 
 /// Programs that are needed. Go itself is large: Prometheus has its resolver, too.
 pub const PROGRAMS: [PackagedProgram; 4] =

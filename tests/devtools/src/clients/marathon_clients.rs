@@ -6,13 +6,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
-use harness::{DevCluster, DevOptions, RestClient, free_address};
+use harness::cargo::{root, run_command, scratch_dir};
+use harness::python::{self, PythonEnv};
+use harness::side_by_side::{self, ParallelPart};
+use harness::{DevCluster, DevOptions, RestClient, free_address, prometheus};
 use serde_json::{Value, json};
-
-use crate::cargo::{root, run_command, scratch_dir};
-use crate::prometheus;
-use crate::python::{self, PythonEnv};
-use crate::side_by_side::{self, ParallelPart};
 
 /// A Python program that was written for Marathon, and the script in `tests/clients` that uses it.
 struct PythonClient {

@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
+use harness::cargo::{self, Profile, root, run_command, scratch_dir};
+use harness::docker::which;
+use harness::packages::{self, PackagedProgram};
 use harness::{Daemon, MasterAddresses, ProcessCluster, RestClient, add_master_args, stop, wait_for};
 use serde_json::{Value, json};
-
-use crate::cargo::{self, Profile, root, run_command, scratch_dir};
-use crate::docker::which;
-use crate::packages::{self, PackagedProgram};
 
 /// Packages of npm with their versions: the first controls the browser, the second checks accessibility. This version
 /// of the first runs with Debian's Node.js.

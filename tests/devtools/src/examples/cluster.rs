@@ -6,12 +6,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use faults::netns_cluster::NetnsCluster;
+use faults::network::NetworkNode;
+use faults::{prepare_cluster, rest, start_processes, task_processes, verify};
 use harness::{stop, wait_until};
 
 use super::client::{ClusterClient, TaskPlace};
-use crate::faults::netns_cluster::NetnsCluster;
-use crate::faults::network::NetworkNode;
-use crate::faults::{prepare_cluster, rest, start_processes, task_processes, verify};
 
 /// Number of agents. Without one of them the others still have room for every example.
 const AGENTS: u8 = 3;
@@ -73,7 +73,7 @@ impl ExampleCluster {
     pub fn disrupt(&self, disruption: Disruption, place: &TaskPlace) -> anyhow::Result<()> {
         let mut cluster = self.processes();
         match disruption {
-            Disruption::Task => kill_task(&place.task),
+            Disruption::Task => task_processes::kill_task(&place.task),
             Disruption::Leader => {
                 let leader = rest::wait_for_leader(&cluster)?;
                 cluster.process(leader).kill()?;
@@ -117,12 +117,4 @@ impl ExampleCluster {
         let process = cluster.processes.iter().find(|process| process.name == name);
         Ok(process.with_context(|| format!("no machine is called {name}"))?.node)
     }
-}
-
-/// Kills the processes of a task, also those in a container.
-pub fn kill_task(task: &str) -> anyhow::Result<()> {
-    let processes = task_processes::running().remove(task).unwrap_or_default();
-    ensure!(!processes.is_empty(), "task {task} has no process");
-    processes.into_iter().for_each(|process| stop::send_signal(process, libc::SIGKILL));
-    Ok(())
 }

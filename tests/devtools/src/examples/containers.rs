@@ -4,14 +4,13 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use harness::{Daemon, ProcessCluster, RestClient};
+use harness::{Daemon, ProcessCluster, RestClient, cargo, docker};
 use serde_json::{Value, json};
 
 use super::client::{self, ClusterClient, TaskPlace};
 use super::cluster::{Disruption, kill_task};
 use super::word2vec::{self, Lesson};
 use super::{ExampleName, debian, document, folder, ps_lite, set_env};
-use crate::{cargo, docker};
 
 /// Where the image of ps-lite is kept for later runs.
 const PS_LITE_REPOSITORY: &str = "gantry/ps-lite";

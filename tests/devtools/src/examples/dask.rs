@@ -3,12 +3,12 @@
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use harness::python::PythonEnv;
 use serde_json::{Value, json};
 
 use super::client::{self, ClusterClient};
 use super::cluster::{Disruption, ExampleCluster};
 use super::{document, folder, output_of, set_env};
-use crate::python::PythonEnv;
 
 /// What scheduler, workers and client need.
 pub const DASK: PythonEnv = PythonEnv {

@@ -4,12 +4,11 @@
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
+use harness::cargo::{run_command, scratch_dir};
+use harness::python::{self, PythonEnv};
+use harness::{docker, packages};
 
 use super::output_of;
-use crate::cargo::{run_command, scratch_dir};
-use crate::docker;
-use crate::packages;
-use crate::python::{self, PythonEnv};
 
 /// The release of Debian. Its Python is the version for which the packages of [`PythonEnv`] exist.
 const RELEASE: &str = "bookworm";

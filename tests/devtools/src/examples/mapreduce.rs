@@ -3,10 +3,10 @@
 use std::process::Command;
 
 use anyhow::ensure;
+use harness::python;
 
 use super::cluster::{Disruption, ExampleCluster};
 use super::{document, folder, output_of, set_env};
-use crate::python;
 
 /// The worker that never finishes its task.
 const SLOW: &str = "3";

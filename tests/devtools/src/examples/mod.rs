@@ -23,19 +23,15 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use harness::stop;
+use faults::{copy_logs, namespace};
+use harness::cargo::{self, Profile, root};
+use harness::docker::DockerEngine;
+use harness::side_by_side::{self, ParallelPart};
+use harness::{python, stop};
 use serde_json::{Value, json};
 
-pub(crate) use self::cluster::kill_task;
 use self::cluster::{Disruption, ExampleCluster};
 pub(crate) use self::mpi::PROGRAMS;
-use crate::bench::training::TrainingArgs;
-use crate::cargo::{self, Profile, root};
-use crate::demo::{self, DemoRuntime};
-use crate::docker::DockerEngine;
-use crate::faults::{copy_logs, namespace};
-use crate::python;
-use crate::side_by_side::{self, ParallelPart};
 
 /// The folder below `target/xtask` with the logs of the masters and agents, if an example fails.
 const LOGS: &str = "examples-logs";
@@ -124,7 +120,7 @@ pub fn run(options: &ExamplesArgs) -> anyhow::Result<ExitCode> {
         }
         None => {
             let _engine = DockerEngine::ensure()?;
-            cargo::build(&["clusterctl", "search-engine", "word2vec"], Profile::Dev)?;
+            cargo::build(&["clusterctl", "demo", "search-engine", "word2vec"], Profile::Dev)?;
             install(&options.names())?;
             run_everywhere(options, false)?;
         }
@@ -155,9 +151,6 @@ fn run_everywhere(options: &ExamplesArgs, is_short: bool) -> anyhow::Result<()> 
     let names = options.names();
     let mut parts: Vec<ParallelPart<'_>> =
         vec![Box::new(|| run_in_namespace(options)), Box::new(|| containers::run(&names, is_short))];
-    if names.contains(&ExampleName::Training) {
-        parts.push(Box::new(|| crate::bench::training::check(&TrainingArgs::SHORT)));
-    }
     if options.names.is_empty() {
         parts.push(Box::new(run_search_engine));
     }
@@ -178,8 +171,9 @@ fn run_in_namespace(options: &ExamplesArgs) -> anyhow::Result<()> {
 
 /// Runs the example that people see first, with both runtimes.
 fn run_search_engine() -> anyhow::Result<()> {
-    for runtime in [DemoRuntime::Docker, DemoRuntime::Process] {
-        demo::check(runtime).with_context(|| format!("examples/search-engine with {runtime:?}"))?;
+    for runtime in ["docker", "process"] {
+        let mut demo = Command::new(cargo::programs_dir(Profile::Dev).join("demo"));
+        cargo::run_command(demo.args(["--once", "--runtime", runtime]))?;
     }
     Ok(())
 }
@@ -254,7 +248,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::cargo::scratch_dir;
+    use harness::cargo::scratch_dir;
 
     /// Runs the command of each README in a directory like this one, with a program that lists the build context
     /// in place of `docker build`.

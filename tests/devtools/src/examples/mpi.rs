@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::ensure;
+use harness::cargo::{root, run_command};
+use harness::packages::{self, PackagedProgram};
 
 use super::cluster::{Disruption, ExampleCluster};
 use super::{document, folder, set_env};
-use crate::cargo::{root, run_command};
-use crate::packages::{self, PackagedProgram};
 
 const COMPILER: &str = "mpicc.mpich";
 /// The compiler, whose package also brings what runs the program.

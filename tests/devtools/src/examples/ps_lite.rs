@@ -1,12 +1,12 @@
 //! The real parameter server of MXNet: all workers must get the right sums.
 
 use anyhow::ensure;
+use harness::python::PythonEnv;
 use serde_json::Value;
 
 use super::client::{ClusterClient, TaskPlace};
 use super::cluster::{Disruption, ExampleCluster};
 use super::{document, folder, set_env};
-use crate::python::PythonEnv;
 
 /// What the members need.
 pub const MXNET: PythonEnv = PythonEnv {

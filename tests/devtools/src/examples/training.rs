@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use anyhow::ensure;
+use harness::{cargo, python};
 use serde_json::Value;
 
 use super::cluster::{Disruption, ExampleCluster};
 use super::{document, folder, set_env};
-use crate::{cargo, python};
 
 /// Returns the job, which keeps its files in this folder.
 pub fn job(work: &Path) -> anyhow::Result<Value> {

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::ensure;
+use harness::cargo::{self, Profile};
 use serde_json::{Value, json};
 
 use super::client::{ClusterClient, TaskPlace};
 use super::cluster::{Disruption, ExampleCluster};
 use super::{document, output_of, set_env};
-use crate::cargo::{self, Profile};
 
 /// Number of workers in the documents.
 pub const WORKERS: usize = 4;

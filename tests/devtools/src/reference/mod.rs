@@ -9,11 +9,10 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, ensure};
+use harness::cargo::{self, Profile, root, scratch_dir};
 use harness::{DevCluster, DevOptions, RestClient, http};
 use serde_json::{Value, json};
 use spec::limits;
-
-use crate::cargo::{self, Profile, root, scratch_dir};
 
 /// Stands below the title of each page.
 const NOTICE: &str = "<!-- Written by `cargo xtask docs`: change the program instead. -->\n\n";

@@ -9,12 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, ensure};
-use harness::{http, stop};
-
-use crate::cargo::{self, cargo, run_command};
-use crate::docker::{self, DockerEngine};
-use crate::faults::namespace;
-use crate::packages;
+use faults::namespace;
+use harness::cargo::{self, cargo, run_command};
+use harness::docker::{self, DockerEngine};
+use harness::{http, packages, stop};
 
 /// Options of `cargo xtask current-docker`.
 #[derive(clap::Args)]

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
-
-use crate::cargo::{self, Profile, cargo, run_command};
-use crate::packages;
+use harness::cargo::{self, Profile, cargo, run_command};
+use harness::packages;
 
 /// The compiler flags of cargo-fuzz, except the address sanitizer, which needs a nightly compiler.
 const FLAGS: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \

@@ -1,17 +1,23 @@
 //! `cargo xtask test`: runs every test, and provides the Docker Engine and the other programs that they need.
 
+pub mod current_docker;
+pub mod fuzz;
+pub mod walkthrough;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Output};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use faults::namespace;
+use harness::cargo::{self, Profile, cargo, run_command};
+use harness::docker::{self, DockerEngine};
+use harness::packages::{self, PackagedProgram};
+use harness::side_by_side::{self, ParallelPart};
+use harness::{prometheus, python};
 
-use crate::cargo::{self, Profile, cargo, run_command};
-use crate::docker::{self, DockerEngine};
-use crate::faults::namespace;
-use crate::packages::{self, PackagedProgram};
-use crate::side_by_side::{self, ParallelPart};
-use crate::{dns_clients, examples, marathon_clients, prometheus, python, release, ui_test};
+use crate::clients::{dns_clients, marathon_clients, ui_test};
+use crate::{examples, release};
 
 /// Options of `cargo xtask test`.
 #[derive(clap::Args)]

@@ -13,14 +13,13 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use harness::stop;
+use faults::namespace;
+use faults::netns_cluster::DNS;
+use faults::network::{BridgeNetwork, NetworkNode};
+use harness::cargo::{self, Profile};
+use harness::{packages, stop};
 
-use crate::cargo::{self, Profile};
-use crate::faults::namespace;
-use crate::faults::netns_cluster::DNS;
-use crate::faults::network::{BridgeNetwork, NetworkNode};
-use crate::packages;
-use crate::test::DOCUMENTED_PROGRAMS;
+use crate::suites::DOCUMENTED_PROGRAMS;
 
 const PAGE: &str = "docs/cluster.md";
 /// Maximum time for all commands of the page.

@@ -2,10 +2,8 @@
 //! `clusterctl` names the cause of each, and `cargo xtask alerts` that each raises an alert.
 
 use anyhow::{Context, ensure};
-use harness::{Daemon, EngineRelay, ProcessCluster, RelayMode, RestClient, SmallDisk, programs_dir};
+use harness::{Daemon, EngineRelay, ProcessCluster, RelayMode, RestClient, SmallDisk, docker, programs_dir};
 use serde_json::{Value, json};
-
-use crate::docker;
 
 /// A fault, and how it shows.
 #[derive(Clone, Copy, Debug)]

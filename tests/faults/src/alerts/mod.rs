@@ -11,13 +11,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use harness::{Daemon, RestClient, stop, wait_until};
+use harness::cargo::{self, Profile, scratch_dir};
+use harness::docker::DockerEngine;
+use harness::{Daemon, RestClient, prometheus, stop, wait_until};
 use serde_json::{Value, json};
 
 pub use self::faulty_cluster::{FAULTS, FaultyCluster, GOOD_APP, KnownFault};
-use crate::cargo::{self, Profile, scratch_dir};
-use crate::docker::DockerEngine;
-use crate::prometheus;
 
 /// Time within which each fault has to raise its alert. An app has to be down for five minutes before that raises an alert.
 const ALERTS_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -43,7 +42,7 @@ pub fn run(args: &AlertsArgs) -> anyhow::Result<ExitCode> {
     let _engine = DockerEngine::ensure()?;
     // A download that fails does so before the build, which takes minutes.
     prometheus::program("prometheus")?;
-    cargo::build(&["clusterctl", "gantry-tests"], Profile::Dev)?;
+    cargo::build(&["clusterctl", "actor"], Profile::Dev)?;
     // While the system still writes what was built, the disk of the master is slow, and that is an alert.
     cargo::run_command(&mut Command::new("sync"))?;
     let mut cluster = FaultyCluster::start()?;

@@ -11,12 +11,9 @@ use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-
-use harness::stop;
-
-use crate::cargo::{self, Profile};
-use crate::docker;
-use crate::packages::{self, PackagedProgram};
+use harness::cargo::{self, Profile};
+use harness::packages::{self, PackagedProgram};
+use harness::{docker, stop};
 
 /// What fault namespaces need, and the tests in them.
 pub const PROGRAMS: [PackagedProgram; 3] =
@@ -35,10 +32,10 @@ pub fn current_scratch() -> Option<PathBuf> {
     std::env::var_os(SCRATCH_VARIABLE).map(PathBuf::from)
 }
 
-/// Runs the body of a command of `cargo xtask` inside a new fault namespace: the command builds `packages`, and starts
+/// Runs the body of a command of `cargo xtask` inside a new fault namespace: the command builds `programs`, and starts
 /// itself once more inside. The body gets the directory of the programs, and the scratch directory.
 pub fn run_command(
-    packages: &[&str],
+    programs: &[&str],
     profile: Profile,
     body: impl FnOnce(&Path, &Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<ExitCode> {
@@ -46,7 +43,7 @@ pub fn run_command(
         initialize()?;
         return body(&cargo::programs_dir(profile), &scratch).map(|()| ExitCode::SUCCESS);
     }
-    cargo::build(packages, profile)?;
+    cargo::build(programs, profile)?;
     let status = run_inside(&std::env::args_os().skip(1).collect::<Vec<_>>())?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -64,7 +61,7 @@ pub fn run_inside(args: &[OsString]) -> anyhow::Result<ExitStatus> {
     let mut command = Command::new("unshare");
     command.args(["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     // The shell is process 1 inside: it adopts orphaned processes and reaps them.
-    command.args(["sh", "-c", "\"$0\" \"$@\"; exit $?"]).arg(crate::cargo::own_program()).args(args);
+    command.args(["sh", "-c", "\"$0\" \"$@\"; exit $?"]).arg(harness::cargo::own_program()).args(args);
     let child = command
         .env(SCRATCH_VARIABLE, &scratch)
         .stdin(Stdio::piped())

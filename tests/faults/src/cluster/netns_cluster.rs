@@ -108,8 +108,8 @@ pub struct NetnsCluster {
     pub master_args: Vec<String>,
     /// Additional arguments of every agent. By default tasks get no DNS resolver.
     pub agent_args: Vec<String>,
-    /// `--agent-timeout` of the masters.
-    pub agent_timeout: Duration,
+    /// `--agent-timeout` of the masters; `None` leaves the default of masters.
+    pub agent_timeout: Option<Duration>,
     /// The `clusterctl` of processes that are started from now on.
     pub program: PathBuf,
 }
@@ -134,7 +134,7 @@ impl NetnsCluster {
             processes,
             master_args: Vec::new(),
             agent_args: vec!["--no-resolver".to_owned()],
-            agent_timeout: AGENT_TIMEOUT,
+            agent_timeout: Some(AGENT_TIMEOUT),
             network,
             program,
         })
@@ -161,7 +161,7 @@ impl NetnsCluster {
         if self.process(node).is_started() {
             return Ok(());
         }
-        let agent_timeout = format!("{}s", self.agent_timeout.as_secs());
+        let agent_timeout = self.agent_timeout.map(|time| format!("--agent-timeout={}s", time.as_secs()));
         let mut command = self.network.command(node, &self.program);
         let masters = self.nodes(Role::Master);
         let others = masters.iter().filter(|other| **other != node);
@@ -176,7 +176,7 @@ impl NetnsCluster {
                     &member.dir,
                     &MasterAddresses { http, rpc, dns },
                 );
-                command.args(["--insecure", "--agent-timeout", &agent_timeout]).args(&self.master_args);
+                command.arg("--insecure").args(agent_timeout).args(&self.master_args);
                 if is_founder {
                     command.arg("--bootstrap")
                 } else {

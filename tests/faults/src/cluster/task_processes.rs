@@ -54,3 +54,11 @@ pub fn other_processes(own: u32) -> Vec<String> {
     };
     pids().filter(|pid| *pid != own && *pid != 1).filter_map(shown).collect()
 }
+
+/// Kills the processes of a task, also those in a container.
+pub fn kill_task(task: &str) -> anyhow::Result<()> {
+    let processes = running().remove(task).unwrap_or_default();
+    anyhow::ensure!(!processes.is_empty(), "task {task} has no process");
+    processes.into_iter().for_each(|process| harness::stop::send_signal(process, libc::SIGKILL));
+    Ok(())
+}

@@ -6,15 +6,9 @@
 //! compares the state of the masters with the processes of the machine. `upgrade` is a command of its own that replaces
 //! the program of a running cluster.
 
-pub mod namespace;
 mod nemesis;
-pub mod netns_cluster;
-pub mod network;
-pub mod rest;
 mod script;
-pub mod task_processes;
 pub mod upgrade;
-pub mod verify;
 mod workload;
 mod write_gaps;
 
@@ -24,15 +18,16 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use harness::cargo::{self, Profile};
 use harness::{stop, wait_until};
 use serde_json::{Value, json};
 
-use self::namespace::APP_GROUP;
 use self::nemesis::Nemesis;
-use self::netns_cluster::NetnsCluster;
 use self::script::{Fault, FaultStep, script};
 use self::workload::Workload;
-use crate::cargo::{self, Profile};
+use crate::cluster::namespace::{self, APP_GROUP};
+use crate::cluster::netns_cluster::NetnsCluster;
+use crate::cluster::{copy_logs, rest, start_cluster, task_processes, verify};
 use crate::history::{self, Call, CallOutcome, Operation};
 
 /// Time between two lines of statistics.
@@ -276,46 +271,6 @@ impl FaultsRun {
     }
 }
 
-/// Starts a cluster and waits until it is healthy.
-pub fn start_cluster(
-    programs: &Path,
-    scratch: &Path,
-    masters: u8,
-    agents: u8,
-) -> anyhow::Result<NetnsCluster> {
-    let mut cluster = prepare_cluster(programs, scratch, masters, agents)?;
-    start_processes(&mut cluster)?;
-    Ok(cluster)
-}
-
-/// Creates the nodes of a cluster without starting processes.
-pub fn prepare_cluster(
-    programs: &Path,
-    scratch: &Path,
-    masters: u8,
-    agents: u8,
-) -> anyhow::Result<NetnsCluster> {
-    // The copy keeps a later build from replacing the program during the run.
-    let clusterctl = scratch.join("clusterctl");
-    std::fs::copy(programs.join("clusterctl"), &clusterctl).context("cannot copy clusterctl")?;
-    NetnsCluster::new(clusterctl, scratch, masters, agents)
-}
-
-/// Starts all processes and waits until the cluster is healthy.
-pub fn start_processes(cluster: &mut NetnsCluster) -> anyhow::Result<()> {
-    for (index, node) in cluster.network.nodes().into_iter().enumerate() {
-        cluster.start(node, index == 0)?;
-        if index == 0 {
-            // A joining master also asks the others, and those that have not joined yet answer late.
-            wait_until("the first master", || rest::leader(cluster).context("no leader"))?;
-        }
-    }
-    wait_until("the cluster to be healthy", || {
-        cluster.check()?;
-        verify::check_healthy(cluster)
-    })
-}
-
 /// Returns the time of day in UTC, in the format of the processes' logs.
 fn time_of_day() -> String {
     let seconds =
@@ -342,14 +297,4 @@ fn save_logs(scratch: &Path, seed: u64, history: &[Operation]) -> anyhow::Result
     history::write(std::io::BufWriter::new(std::fs::File::create(dir.join("history.jsonl"))?), history)?;
     copy_logs(scratch, &dir)?;
     Ok(dir)
-}
-
-/// Copies the log of every process.
-pub fn copy_logs(scratch: &Path, to: &Path) -> anyhow::Result<()> {
-    for log in std::fs::read_dir(scratch)?.flatten() {
-        if log.path().extension().is_some_and(|extension| extension == "log") {
-            std::fs::copy(log.path(), to.join(log.file_name()))?;
-        }
-    }
-    Ok(())
 }

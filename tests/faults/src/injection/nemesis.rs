@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 
-use super::netns_cluster::{NetnsCluster, Role};
-use super::network::NetworkNode;
-use super::rest;
 use super::script::{Fault, MasterChoice};
+use crate::cluster::netns_cluster::{NetnsCluster, Role};
+use crate::cluster::network::NetworkNode;
+use crate::cluster::rest;
 
 /// The faults that are active now.
 #[derive(Default)]

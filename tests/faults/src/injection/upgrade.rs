@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::cargo::{self, Profile, run_command};
 use harness::wait_until;
 use serde_json::{Value, json};
 
-use super::namespace::{self, APP_GROUP};
-use super::netns_cluster::{NetnsCluster, Role};
-use super::network::NetworkNode;
 use super::workload::{self, WorkloadStats};
-use super::{rest, start_processes, verify};
-use crate::cargo::{self, Profile, run_command};
+use crate::cluster::namespace::{self, APP_GROUP};
+use crate::cluster::netns_cluster::{NetnsCluster, Role};
+use crate::cluster::network::NetworkNode;
+use crate::cluster::{rest, start_processes, verify};
 use crate::history::{self, Call, CallOutcome, Operation, RegisterField};
 
 /// Number of apps without tasks that are written to in turn, and number of writes to one app before the next one. Short histories

@@ -13,10 +13,9 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-use super::rest;
+use crate::cluster::namespace::APP_GROUP;
+use crate::cluster::rest;
 use crate::history::{Call, CallOutcome, Operation, RegisterField};
-
-use super::namespace::APP_GROUP;
 
 /// Number of clients that use registers, and number of registers at a time.
 const REGISTER_CLIENTS: u32 = 5;

@@ -74,8 +74,8 @@ impl fmt::Display for WriteGap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::script::{Fault, MasterChoice};
     use crate::history::{Call, RegisterField};
+    use crate::injection::script::{Fault, MasterChoice};
 
     #[test]
     fn a_write_gap_is_reported_with_its_faults_and_operations() {

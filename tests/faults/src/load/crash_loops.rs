@@ -9,14 +9,14 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::cargo::{Profile, run_command};
 use harness::{Daemon, stop, wait_until};
 use serde_json::{Value, json};
 
-use crate::cargo::{Profile, run_command};
-use crate::faults::namespace::{self, APP_GROUP};
-use crate::faults::netns_cluster::{DNS, Role};
-use crate::faults::{prepare_cluster, rest, start_processes, verify};
-use crate::http_load::HttpLoad;
+use crate::cluster::namespace::{self, APP_GROUP};
+use crate::cluster::netns_cluster::{DNS, Role};
+use crate::cluster::{prepare_cluster, rest, start_processes, verify};
+use crate::load::http_load::HttpLoad;
 
 /// What each task of a crash loop writes to its sandbox.
 const WRITTEN_BYTES: u32 = 2_000_000;

@@ -9,9 +9,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use harness::dns_query::{self, ServiceAnswer};
 use harness::http;
-
-use crate::dns_query::{self, ServiceAnswer};
 
 /// Pause of a client between two requests.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -4,6 +4,9 @@
 //!
 //! Masters, agents and their tasks run in network namespaces, as in `cargo xtask faults`; the clients are outside.
 
+pub mod crash_loops;
+pub mod http_load;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,17 +15,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use harness::wait_until;
-use scheduler::control;
+use harness::cargo::Profile;
+use harness::{dns_query, wait_until};
 use serde_json::{Value, json};
 
-use crate::cargo::Profile;
-use crate::dns_query;
-use crate::faults::namespace::{self, APP_GROUP};
-use crate::faults::netns_cluster::{DNS, NetnsCluster, Role};
-use crate::faults::network::NetworkNode;
-use crate::faults::{prepare_cluster, rest, start_processes, verify};
-use crate::http_load::{self, HttpLoad, LoadReport};
+use self::http_load::{HttpLoad, LoadReport};
+use crate::cluster::namespace::{self, APP_GROUP};
+use crate::cluster::netns_cluster::{DNS, NetnsCluster, Role};
+use crate::cluster::network::NetworkNode;
+use crate::cluster::{prepare_cluster, rest, start_processes, verify};
 
 /// Time for which a killed agent is away: longer than the silence after which its tasks leave the names that they share.
 const AGENT_AWAY: Duration = Duration::from_secs(12);
@@ -143,7 +144,7 @@ pub fn run_events(
     server: &str,
 ) -> anyhow::Result<Vec<EventReport>> {
     let mut cluster = prepare_cluster(programs, scratch, 3, 3)?;
-    cluster.agent_timeout = Duration::from_millis(control::AGENT_TIMEOUT_MILLIS);
+    cluster.agent_timeout = None;
     cluster.master_args = vec!["--dns-ttl".to_owned(), options.dns_ttl.to_string()];
     start_processes(&mut cluster)?;
     let mut test = LoadTest { cluster, options, server, version: 0 };

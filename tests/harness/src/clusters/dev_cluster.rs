@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::daemon::is_free;
+use crate::host::daemon::is_free;
 use crate::http::{self, HttpResponse};
 use crate::{Daemon, RestClient, free_address, programs_dir};
 

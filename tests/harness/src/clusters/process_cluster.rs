@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use crate::daemon::{CLUSTER_PORTS, own_ports};
+use crate::host::daemon::{CLUSTER_PORTS, own_ports};
 use crate::{
     Daemon, MasterAddresses, RestClient, add_agent_args, add_master_args, programs_dir, remove_dev_cluster,
 };

@@ -8,11 +8,14 @@ use anyhow::{Context, bail};
 
 /// Returns the root of the workspace.
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().map_or_else(|| PathBuf::from("."), Path::to_path_buf)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .map_or_else(|| PathBuf::from("."), Path::to_path_buf)
 }
 
 /// Returns the path of this program as it was at the first call, which `main` makes. A build of the workspace replaces the file,
-/// and from then on Linux reports its path as `xtask (deleted)`.
+/// and from then on Linux reports its path as `NAME (deleted)`.
 pub fn own_program() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| std::env::current_exe().expect("/proc is mounted"))
@@ -43,20 +46,33 @@ pub fn run_command(command: &mut Command) -> anyhow::Result<()> {
 pub enum Profile {
     /// Unoptimised, fast to build.
     Dev,
-    /// Optimised, fast to run.
+    /// Optimised, as `cargo install` builds.
     Release,
+    /// Fully optimised, as in the package. Slow to build.
+    Packaging,
 }
 
-/// Builds packages and returns the directory that holds their programs.
-pub fn build(packages: &[&str], profile: Profile) -> anyhow::Result<PathBuf> {
+impl Profile {
+    /// Returns the folder of the programs. Except for `Dev`, that is the name of the profile.
+    fn folder(self) -> &'static str {
+        match self {
+            Self::Dev => "debug",
+            Self::Release => "release",
+            Self::Packaging => "packaging",
+        }
+    }
+}
+
+/// Builds programs and returns their directory. `Dev` shares the build of the tests. The other profiles build only the packages
+/// that have the programs' names, with no features but their own.
+pub fn build(programs: &[&str], profile: Profile) -> anyhow::Result<PathBuf> {
     let mut command = cargo();
-    command.arg("build");
-    for package in packages {
-        command.args(["--package", package]);
-    }
-    if profile == Profile::Release {
-        command.arg("--release");
-    }
+    match profile {
+        Profile::Dev => command.arg("build-for-tests").args(programs.iter().flat_map(|name| ["--bin", name])),
+        _ => command
+            .args(["build", "--profile", profile.folder()])
+            .args(programs.iter().flat_map(|name| ["-p", name])),
+    };
     run_command(&mut command)?;
     Ok(programs_dir(profile))
 }
@@ -64,8 +80,7 @@ pub fn build(packages: &[&str], profile: Profile) -> anyhow::Result<PathBuf> {
 /// Returns the directory of the programs of a profile. This program is in `<target>/<triple>/debug` itself.
 pub fn programs_dir(profile: Profile) -> PathBuf {
     let own = own_program().ancestors().nth(2).map(Path::to_path_buf);
-    let folder = if profile == Profile::Release { "release" } else { "debug" };
-    own.unwrap_or_else(|| root().join("target")).join(folder)
+    own.unwrap_or_else(|| root().join("target")).join(profile.folder())
 }
 
 /// Creates an empty scratch directory below `target`.

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use tokio::net::TcpSocket;
 
-use crate::{stop, wait_until};
+use crate::{WAIT_TIMEOUT, stop, wait_until};
 
 /// Lines at the end of a log that explain a failure.
 const LAST_LINES: usize = 20;
@@ -78,8 +79,12 @@ impl Daemon {
 
     /// Waits until the program has ended.
     pub fn wait(&mut self) -> anyhow::Result<ExitStatus> {
-        let ended = wait_until("a program to end", || self.ended().context("it still runs"));
-        ended.with_context(|| self.last_lines())
+        // Not `wait_until`, which gives up after Ctrl-C: that is when programs are stopped and waited for.
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while self.ended().is_none() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        self.ended().with_context(|| format!("the program does not end:\n{}", self.last_lines()))
     }
 
     /// Kills the program, also if it is stopped (SIGSTOP).

@@ -5,10 +5,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use harness::{http, stop};
 
 use crate::cargo::scratch_dir;
 use crate::packages::{self, PackagedProgram};
+use crate::{http, stop};
 
 /// The engine, and what it needs.
 pub const PROGRAMS: [PackagedProgram; 2] = [("dockerd", "docker.io"), ("iptables", "iptables")];

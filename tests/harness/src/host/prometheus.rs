@@ -4,12 +4,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use harness::{Daemon, free_address};
 use serde_json::Value;
 
 use crate::cargo::{root, run_command};
 use crate::docker::which;
-use crate::packages;
+use crate::{Daemon, free_address, packages};
 
 /// Returns the directory with the alert rules.
 pub fn rules_dir() -> PathBuf {
@@ -45,7 +44,7 @@ pub fn start(scratch: &Path, config: &Value) -> anyhow::Result<(Daemon, SocketAd
 }
 
 /// Returns a program of Prometheus: an installed one, or the one of Debian's package, which is unpacked below `target`.
-pub(crate) fn program(name: &str) -> anyhow::Result<PathBuf> {
+pub fn program(name: &str) -> anyhow::Result<PathBuf> {
     if let Some(program) = which(name) {
         return Ok(program);
     }

@@ -4,7 +4,8 @@
 use std::thread;
 
 use anyhow::{anyhow, ensure};
-use harness::stop;
+
+use crate::stop;
 
 /// A function that runs beside others, or after them.
 pub type ParallelPart<'a> = Box<dyn FnOnce() -> anyhow::Result<()> + Send + 'a>;

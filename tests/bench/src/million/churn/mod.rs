@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use harness::cargo;
 use serde_json::json;
 
 use super::app_clients::AppClients;
@@ -17,9 +18,8 @@ use super::inventory::TaskInventory;
 use super::processes::ClusterProcesses;
 use super::watch::{self, ProgressWatch};
 use super::{MillionArgs, check_interrupted};
-use crate::bench::gantry::{GantryServers, RestConnection};
-use crate::bench::measured_programs;
-use crate::cargo;
+use crate::measured_programs;
+use crate::servers::gantry::{GantryServers, RestConnection};
 use report::{ChurnReport, ChurnSample};
 
 /// Percentage of tasks that must run at once before the measurement starts. Some are always being replaced.

@@ -12,14 +12,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
 use super::wire::{self, EtcdStatus};
-use crate::bench::server_group::Client;
+use crate::servers::server_group::Client;
 
 /// Size of the prefix of a message: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
 /// A client with its own or a shared connection.
 #[derive(Clone)]
-pub(in crate::bench) struct GrpcClient {
+pub(crate) struct GrpcClient {
     sender: SendRequest<Full<Bytes>>,
     base: String,
 }

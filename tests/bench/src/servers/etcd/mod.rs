@@ -19,24 +19,24 @@ use wire::EtcdStatus;
 const BEHIND_MAX: u64 = 64;
 
 /// Message when etcd is not installed.
-pub(super) const INSTALL: &str =
+pub(crate) const INSTALL: &str =
     "etcd is not installed, so there is nothing to compare with: apt-get install etcd-server etcd-client";
 
 /// Returns whether `etcd` can be run.
-pub(super) fn is_installed() -> bool {
+pub(crate) fn is_installed() -> bool {
     let version = Command::new("etcd").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     version.is_ok_and(|status| status.success())
 }
 
 /// The addresses and data directories of the members.
-pub(super) struct EtcdServers {
+pub(crate) struct EtcdServers {
     dir: PathBuf,
     clients: Vec<SocketAddr>,
     peers: Vec<SocketAddr>,
 }
 
 impl EtcdServers {
-    pub(super) fn new(dir: &Path, count: usize) -> anyhow::Result<Self> {
+    pub(crate) fn new(dir: &Path, count: usize) -> anyhow::Result<Self> {
         let free = || (0..count).map(|_| free_address()).collect::<anyhow::Result<Vec<_>>>();
         Ok(Self { dir: dir.to_owned(), clients: free()?, peers: free()? })
     }

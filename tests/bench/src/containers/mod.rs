@@ -1,0 +1,5 @@
+//! Benchmarks with real containers.
+
+pub mod bad_release;
+pub mod idle;
+pub mod launch;

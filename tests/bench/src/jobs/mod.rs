@@ -1,0 +1,4 @@
+//! Benchmarks of jobs.
+
+pub mod runs;
+pub mod training;

@@ -1,0 +1,6 @@
+//! Benchmarks of masters under writes.
+
+pub mod failover;
+pub mod groups;
+pub mod protection;
+pub mod writes;

@@ -1,0 +1,4 @@
+//! What benchmarks measure besides time.
+
+pub mod disk_usage;
+pub mod growth;

@@ -1,0 +1,12 @@
+//! Runs that inject faults into clusters of real processes, and check what clients and operators see. Most need root.
+
+pub mod alerts;
+mod cluster;
+pub mod history;
+pub mod injection;
+pub mod load;
+
+pub use cluster::{
+    copy_logs, namespace, netns_cluster, network, prepare_cluster, rest, start_cluster, start_processes,
+    task_processes, verify,
+};

@@ -1,0 +1,5 @@
+//! Clients for HTTP, the REST API and DNS.
+
+pub mod dns_query;
+pub mod http;
+pub mod rest;

@@ -1,0 +1,4 @@
+//! Clusters on loopback ports.
+
+pub mod dev_cluster;
+pub mod process_cluster;

@@ -1,0 +1,13 @@
+//! The machine that tests run on: its processes, packages and disks, cargo, and the Docker Engine.
+
+pub mod cargo;
+pub mod daemon;
+pub mod docker;
+pub mod engine_relay;
+pub mod packages;
+pub mod process_memory;
+pub mod prometheus;
+pub mod python;
+pub mod side_by_side;
+pub mod small_disk;
+pub mod stop;
