@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use faults::netns_cluster::NetnsCluster;
 use faults::network::NetworkNode;
 use faults::{prepare_cluster, rest, start_processes, task_processes, verify};
-use harness::{stop, wait_until};
+use harness::wait_until;
 
 use super::client::{ClusterClient, TaskPlace};
 

@@ -4,11 +4,12 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use faults::task_processes::kill_task;
 use harness::{Daemon, ProcessCluster, RestClient, cargo, docker};
 use serde_json::{Value, json};
 
 use super::client::{self, ClusterClient, TaskPlace};
-use super::cluster::{Disruption, kill_task};
+use super::cluster::Disruption;
 use super::word2vec::{self, Lesson};
 use super::{ExampleName, debian, document, folder, ps_lite, set_env};
 
