@@ -11,7 +11,7 @@ use spec::protocol::MasterMessage;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent_loop::master_connection;
-use crate::definition_cache::DefinitionCache;
+use crate::connection::definition_cache::DefinitionCache;
 use crate::sandbox::ConfinedDir;
 use crate::sandbox::fetch::archive::{self, ArchiveLimits, Destination};
 use crate::sandbox::fetch::zip;

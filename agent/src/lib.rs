@@ -1,44 +1,58 @@
 //! The agent: runs the tasks that the leader assigns to this machine and reports their state.
 //!
-//! [`core`] (pure) compares assignments with running tasks and decides what to launch, kill and report.
-//! [`runtime`] starts and ends tasks, [`checks`] probes them, [`sandbox`] and [`volumes`] keep their files. [`leader`]
-//! (pure) is the agent's side of the protocol: discovery, registration and heartbeats. [`conditions`] (pure)
-//! judges whether the machine can take new tasks, and [`devices`] finds its GPUs. `certificates` opens connections to
-//! masters, with TLS if the cluster uses it. [`definition_cache`] shares app definitions between tasks, and
-//! `port_ranges` keeps the host ports of agents on one machine apart. `rights` judges tasks before their launch, and
-//! `task_users` gives commands a user without rights. [`resolver`] answers the DNS queries of tasks. [`standby`] does
-//! that while the agent does not run, and ends tasks that must not run without a leader for long. [`agent_loop`]
-//! connects these parts and decides nothing itself.
+//! [`core`] (pure) compares assignments with running tasks, decides what to launch, kill and report, and speaks the
+//! protocol with the leader. [`task`] says what a runtime has to do, and [`runtimes`] do it. [`launch`] prepares tasks,
+//! [`probes`] check them, [`sandbox`] and [`storage`] keep their files. [`host`] knows the machine, and [`monitoring`]
+//! measures it. [`resolver`] answers the DNS queries of tasks. [`standby`] does that while the agent does not run, and ends
+//! tasks that must not run without a leader for long. [`agent_loop`] connects these parts and decides nothing itself.
 
 pub mod agent_loop;
-mod bridge_probe;
-mod certificates;
-pub mod checks;
-pub mod conditions;
+mod connection;
 pub mod core;
-pub mod data_dir;
-pub mod definition_cache;
-pub mod devices;
-pub mod environment;
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod hollow_identities;
-pub mod leader;
-pub mod machine;
-mod metrics;
+pub mod host;
+pub mod launch;
+pub mod monitoring;
 pub mod mutants;
 pub mod options;
-mod port_ranges;
-mod reserve_files;
+pub mod probes;
 pub mod resolver;
-mod rights;
-pub mod runtime;
+pub mod runtimes;
 pub mod sandbox;
-mod shared_sockets;
-pub mod shim;
 pub mod standby;
-mod task_users;
-mod timer;
-pub mod usage;
-pub mod usage_history;
-pub mod volumes;
+pub mod storage;
+pub mod task;
+
+pub use crate::connection::definition_cache;
+pub use crate::core::leader;
+pub use crate::host::{conditions, devices, machine};
+pub use crate::launch::environment;
+pub use crate::monitoring::{usage, usage_history};
+pub use crate::runtimes::shim;
+pub use crate::storage::{hollow_identities, volumes};
+
+/// Health checks and readiness checks: their plans and results, and the probes.
+pub mod checks {
+    pub use crate::core::checks::*;
+    pub use crate::probes::*;
+}
+
+/// The data directory, and the identity that it holds.
+pub mod data_dir {
+    pub use crate::core::AgentIdentity;
+    pub use crate::storage::data_dir::*;
+}
+
+/// The trait of runtimes, and its implementations.
+pub mod runtime {
+    pub use crate::runtimes::*;
+    pub use crate::task::*;
+
+    /// The runtime for processes, with the users and the shim that they need.
+    pub mod process {
+        pub use crate::host::user;
+        pub use crate::options::ShimCommand;
+        pub use crate::runtimes::process::*;
+    }
+}

@@ -3,6 +3,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,8 +13,6 @@ use identity::{JoinToken, TlsMode};
 use spec::devices::{Device, check_devices, is_node};
 use spec::protocol::check_attributes;
 use system::disk_space::DISK_HEADROOM;
-
-use crate::runtime::process::ShimCommand;
 
 /// Host ports that placement may use by default, the same range as in Mesos.
 pub const DEFAULT_PORTS: (u16, u16) = (31_000, 32_000);
@@ -263,6 +262,24 @@ pub(crate) fn join_ranges(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
         }
     }
     joined
+}
+
+/// The command that starts this program as a shim.
+#[derive(Clone, Debug)]
+pub struct ShimCommand {
+    /// The program file.
+    pub program: PathBuf,
+    /// Arguments before `--spec FILE`.
+    pub args: Vec<OsString>,
+    /// Additional environment of the shim, not of the task.
+    pub env: Vec<(OsString, OsString)>,
+}
+
+impl ShimCommand {
+    /// The subcommand `shim` of the running program, which also works if its file has been replaced.
+    pub fn of_this_program() -> Self {
+        Self { program: "/proc/self/exe".into(), args: vec!["shim".into()], env: Vec::new() }
+    }
 }
 
 #[cfg(test)]

@@ -16,42 +16,26 @@
 //! servers, `in_flight` sends equal questions once, and `loop_detection` detects resolvers that lead back
 //! here.
 
-pub mod answer;
-mod cache;
-mod client;
-mod datagrams;
-mod encoded_answers;
 pub mod forward;
-mod forward_clients;
-mod in_flight;
-mod large_record_set;
-mod last_answers;
-mod loop_detection;
-mod machine;
-mod masters;
 mod metrics;
 pub mod names;
-pub mod packet;
-mod resolv_conf;
+mod net;
 pub mod resolver;
-mod response_rates;
 pub mod server;
-mod settings;
-pub mod shared_port;
-mod shared_zone;
-mod sockets;
 #[cfg(test)]
 mod testing;
-mod time_shares;
+mod wire;
 pub mod zone;
 
 pub use forward::Upstream;
-pub use last_answers::LastAnswers;
-pub use machine::{address_towards, has_address};
+pub use forward::machine::{address_towards, has_address};
+pub use forward::resolv_conf::ClusterServers;
+pub use forward::settings::{ForwardSettings, ForwardZone, IpNetwork, ResolverList};
 pub use metrics::DnsMetrics;
-pub use resolv_conf::ClusterServers;
-pub use settings::{ForwardSettings, ForwardZone, IpNetwork, ResolverList};
-pub use shared_zone::SharedZone;
+pub use net::shared_port;
+pub use resolver::last_answers::LastAnswers;
+pub use server::shared_zone::SharedZone;
+pub use wire::{answer, packet};
 pub use zone::{
     EndpointReadiness, ListedService, SrvProtocol, TTL_SECONDS, Zone, ZonePort, ZoneSettings, ZoneTask,
     is_valid_domain, list_names,

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::packet::{self, DnsTransport};
+use crate::wire::packet::{self, DnsTransport};
 
 /// Transports of questions.
 const TRANSPORTS: [&str; 2] = ["udp", "tcp"];

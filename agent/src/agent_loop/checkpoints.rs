@@ -3,7 +3,7 @@
 //! until then. When a write is on disk, the session and the core go on with what has waited for it.
 //!
 //! A write of the identity that fails is repeated until it succeeds, since assignments wait for it. Leaders know meanwhile that
-//! the agent can take none ([`ConditionMonitor`](crate::conditions::ConditionMonitor)).
+//! the agent can take none ([`ConditionMonitor`](crate::host::conditions::ConditionMonitor)).
 
 use std::time::Duration;
 

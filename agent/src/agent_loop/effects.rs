@@ -17,20 +17,21 @@ use tokio::time::timeout;
 use tracing::{error, info};
 
 use super::master_connection::MasterConnection;
-use super::operations::{AgentEvent, DISK_WAIT};
+use super::operations::{self, AgentEvent, DISK_WAIT};
 use super::sandbox_collector::{SandboxChange, SandboxCollector};
 use super::task_streams::{TaskStream, TaskStreamSender};
-use super::{AgentError, AgentLoop, RUNTIME_PAUSE, exec, logs, operations, runtime_registry};
-use crate::checks::probe_spec::probe_specs;
-use crate::conditions::{ConditionMonitor, MachineCheck};
+use super::{AgentError, AgentLoop, RUNTIME_PAUSE, exec, logs, runtime_registry};
+use crate::core::checks::probe_spec::probe_specs;
 use crate::core::{Effect, LaunchRequest};
-use crate::devices;
-use crate::environment::{EnvInput, environment};
+use crate::host::conditions::{ConditionMonitor, MachineCheck};
+use crate::host::devices;
+use crate::launch::environment::{EnvInput, environment};
+use crate::launch::rights::{self, LaunchSecrets};
 use crate::options::join_ranges;
-use crate::rights::{self, LaunchSecrets};
-use crate::runtime::task_key::task_key;
-use crate::runtime::{LaunchSpec, ObservedTask, Runtime, RuntimeError, docker};
+use crate::runtimes::docker;
 use crate::sandbox::FetchRules;
+use crate::task::task_key::task_key;
+use crate::task::{LaunchSpec, ObservedTask, Runtime, RuntimeError};
 
 /// Time after which a listing of tasks begins anew: Docker may begin an answer and never finish it. It takes long for
 /// hundreds of containers.

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::task_streams::TaskStreamSender;
-use crate::runtime::{ExecInput, ExecOutput, ExecSession, Runtime, RuntimeError};
+use crate::task::{ExecInput, ExecOutput, ExecSession, Runtime, RuntimeError};
 
 /// What a person types at a terminal to end the input (Ctrl-D).
 const END_OF_TRANSMISSION: u8 = 4;

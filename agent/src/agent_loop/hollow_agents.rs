@@ -14,13 +14,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{AgentError, RuntimeRegistry, run_with};
-use crate::certificates::MasterDialer;
-use crate::data_dir::{DataDir, DiskError, io_error};
-use crate::definition_cache::DefinitionCache;
-use crate::hollow_identities::HollowIdentities;
-use crate::machine;
+use crate::connection::certificates::MasterDialer;
+use crate::connection::definition_cache::DefinitionCache;
+use crate::host::machine;
 use crate::options::{AgentOptions, CapacityOptions};
 use crate::sandbox::Sandboxes;
+use crate::storage::data_dir::{DataDir, DiskError, io_error};
+use crate::storage::hollow_identities::HollowIdentities;
 
 /// Maximum number of agents that connect to a master at once. Masters accept 512 unregistered connections of one address
 /// ([`spec::limits::OPENING_CONNECTIONS_PER_ADDRESS_MAX`]).

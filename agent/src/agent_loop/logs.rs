@@ -18,8 +18,9 @@ use tokio::time::timeout;
 
 use super::task_streams::TaskStreamSender;
 use crate::core::exit_message;
-use crate::runtime::{Exit, LogPart, LogStream, Runtime, RuntimeError, cgroup};
+use crate::runtimes::cgroup;
 use crate::sandbox::{ConfinedDir, Sandboxes, log, spool};
+use crate::task::{Exit, LogPart, LogStream, Runtime, RuntimeError};
 
 /// Maximum number of lines of a container's log that are saved when it is removed.
 const SAVED_LINES: u32 = 10_000;

@@ -1,6 +1,6 @@
 //! The connection to one master: connects, sends and receives frames, and sends heartbeats when
 //! [`Heartbeat`] says so. It passes messages between the master and
-//! [`LeaderSession`](crate::leader::session::LeaderSession) and decides nothing.
+//! [`LeaderSession`](crate::core::leader::session::LeaderSession) and decides nothing.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,13 +27,13 @@ use tracing::{debug, info, warn};
 use super::hollow_agents::{ProcessContext, SessionSlot};
 use super::operations::AgentEvent;
 use super::{AgentError, AgentLoop};
+use crate::agent_loop::timer::WakeupTimer;
+use crate::connection::definition_cache::DefinitionCache;
 use crate::core::Effect;
-use crate::definition_cache::DefinitionCache;
-use crate::leader::discovery::ConnectAttempt;
-use crate::leader::heartbeat::{Heartbeat, HeartbeatAction, on_grid};
-use crate::leader::last_contact::LeaderContact;
-use crate::leader::session::DisconnectReason;
-use crate::timer::WakeupTimer;
+use crate::core::leader::discovery::ConnectAttempt;
+use crate::core::leader::heartbeat::{Heartbeat, HeartbeatAction, on_grid};
+use crate::core::leader::last_contact::LeaderContact;
+use crate::core::leader::session::DisconnectReason;
 
 /// Maximum number of messages that wait to be sent; then senders wait.
 const OUTGOING_MAX: usize = 64;

@@ -27,14 +27,16 @@ use tracing::{debug, info, warn};
 
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
-use crate::checks::probe_spec::ProbeSpec;
-use crate::checks::{CheckKey, ProbeResult, image_health, prober};
-use crate::conditions::MachineCheck;
-use crate::data_dir::{AgentIdentity, DataDir, DiskError};
-use crate::machine;
-use crate::rights::{self, LaunchSecrets};
-use crate::runtime::{Exit, LaunchSpec, ObservedTask, ProgressFn, Runtime, RuntimeError, Signal};
+use crate::core::AgentIdentity;
+use crate::core::checks::probe_spec::ProbeSpec;
+use crate::core::checks::{CheckKey, ProbeResult};
+use crate::host::conditions::MachineCheck;
+use crate::host::machine;
+use crate::launch::rights::{self, LaunchSecrets};
+use crate::probes::{image_health, prober};
 use crate::sandbox::{self, FetchRules, FetchUsers};
+use crate::storage::data_dir::{DataDir, DiskError};
+use crate::task::{Exit, LaunchSpec, ObservedTask, ProgressFn, Runtime, RuntimeError, Signal};
 
 /// Maximum number of signals and removals at the same time, for each runtime.
 const CALLS_MAX: usize = 32;

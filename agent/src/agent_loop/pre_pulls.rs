@@ -10,10 +10,10 @@ use uuid::Uuid;
 use super::sandbox_collector::{SandboxChange, with_room};
 use super::{AgentLoop, logs, operations};
 use crate::core::{LaunchRequest, select_runtime};
-use crate::data_dir::DataDir;
-use crate::runtime::task_key::task_key;
-use crate::runtime::{LaunchSpec, ProgressFn, Runtime, RuntimeError};
 use crate::sandbox::FetchRules;
+use crate::storage::data_dir::DataDir;
+use crate::task::task_key::task_key;
+use crate::task::{LaunchSpec, ProgressFn, Runtime, RuntimeError};
 
 /// A pre-pull, as the launch of a task that is never started.
 struct PrePullLaunch {

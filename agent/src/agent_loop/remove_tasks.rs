@@ -8,10 +8,10 @@ use spec::protocol::KILL_GRACE_MILLIS;
 use tracing::{info, warn};
 
 use super::{AgentError, RuntimeRegistry, open};
-use crate::data_dir::DataDir;
 use crate::options::AgentOptions;
-use crate::runtime::{ObservedTask, RunStatus, Runtime, Signal};
 use crate::standby;
+use crate::storage::data_dir::DataDir;
+use crate::task::{ObservedTask, RunStatus, Runtime, Signal};
 
 /// Time between SIGTERM and SIGKILL, whatever `taskKillGracePeriodSeconds` says: `clusterctl dev` waits for it
 /// when it ends.

@@ -11,10 +11,10 @@ use tracing::{info, warn};
 
 use super::operations::ask_docker;
 use crate::options::{AgentOptions, RuntimeChoice};
-use crate::runtime::Runtime;
-use crate::runtime::docker::{DockerRuntime, own_address, publish_addresses};
-use crate::runtime::hollow::HollowRuntime;
-use crate::runtime::process::ProcessRuntime;
+use crate::runtimes::docker::{DockerRuntime, own_address, publish_addresses};
+use crate::runtimes::hollow::HollowRuntime;
+use crate::runtimes::process::ProcessRuntime;
+use crate::task::Runtime;
 
 /// The available and the missing runtimes of one agent.
 #[derive(Clone, Debug, Default)]

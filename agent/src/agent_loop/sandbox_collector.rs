@@ -18,13 +18,13 @@ use system::disk_space::{DiskPressure, DiskSpace};
 use tokio::sync::oneshot;
 use tracing::{debug, error, info, warn};
 
-use crate::data_dir::DataDir;
-use crate::reserve_files::ReserveFiles;
-use crate::rights;
-use crate::runtime::RuntimeError;
-use crate::runtime::docker::remove_if_denied;
+use crate::host::reserve_files::ReserveFiles;
+use crate::launch::rights;
+use crate::runtimes::docker::remove_if_denied;
 use crate::sandbox::Sandboxes;
 use crate::sandbox::retention::SandboxRetention;
+use crate::storage::data_dir::DataDir;
+use crate::task::RuntimeError;
 
 /// Longest time between two measurements of the free space. It is also measured after each ended task.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 const CHECKPOINT_FILE: &str = "sandbox-deletions.json";
 
 /// What the agent loop tells the collector. Sandboxes are named after their tasks
-/// ([`task_key`](crate::runtime::task_key::task_key)).
+/// ([`task_key`](crate::task::task_key::task_key)).
 #[derive(Debug)]
 pub(super) enum SandboxChange {
     /// The task has ended.
@@ -372,8 +372,8 @@ mod tests {
 
     use super::*;
     use crate::core::tests::task;
-    use crate::machine::tests::SmallDisk;
-    use crate::runtime::task_key::task_key;
+    use crate::host::machine::tests::SmallDisk;
+    use crate::task::task_key::task_key;
 
     /// Creates the sandbox of an ended task with 64 KiB of data.
     fn ended(disk: &DataDir, n: u32) -> String {

@@ -19,7 +19,7 @@ use spec::volumes::VolumeKey;
 use super::Core;
 use super::effect::Effect;
 use super::task::{LocalTask, Phase, TaskContext};
-use crate::runtime::{ObservedTask, RunStatus};
+use crate::task::{ObservedTask, RunStatus};
 
 /// The checkpoint of the agent itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,9 +17,9 @@ use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
 
 use super::checkpoint::TaskCheckpoint;
-use crate::leader::discovery::ConnectAttempt;
-use crate::leader::session::DisconnectReason;
-use crate::runtime::Signal;
+use crate::core::leader::discovery::ConnectAttempt;
+use crate::core::leader::session::DisconnectReason;
+use crate::task::Signal;
 
 /// One action to carry out.
 #[derive(Clone, Debug, PartialEq)]

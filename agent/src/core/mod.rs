@@ -19,13 +19,15 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod checkpoint;
+pub mod checks;
 mod effect;
+mod identity;
 mod launch_gate;
+pub mod leader;
 mod recently_ended;
 mod report_sequence;
 pub mod runtime_selection;
 mod task;
-mod task_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,12 +45,13 @@ use uuid::Uuid;
 
 pub use checkpoint::{AgentCheckpoint, TaskCheckpoint, TaskStage};
 pub use effect::{CheckTarget, Effect, LaunchRequest};
+pub use identity::AgentIdentity;
 pub use runtime_selection::{LaunchRejection, select_runtime};
-pub use task::exit_message;
+pub use task::exit::exit_message;
 
-use crate::checks::{CheckKey, ProbeResult};
+use crate::core::checks::{CheckKey, ProbeResult};
 use crate::mutants::{self, Mutant};
-use crate::runtime::{Exit, ObservedTask, RuntimeError};
+use crate::task::{Exit, ObservedTask, RuntimeError};
 use launch_gate::{LaunchGate, LaunchStep};
 use recently_ended::RecentlyEnded;
 use report_sequence::ReportSequence;

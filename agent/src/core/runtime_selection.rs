@@ -80,7 +80,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::environment::tests::app;
+    use crate::launch::environment::tests::app;
 
     fn container(kind: &str, image: bool, volumes: Value) -> Value {
         let mut container = json!({"type": kind, "volumes": volumes});

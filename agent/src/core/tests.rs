@@ -12,9 +12,9 @@ use spec::policy::Policy;
 use spec::protocol::{KillTask, TaskExit, TaskRights};
 
 use super::*;
-use crate::checks::results;
-use crate::environment::tests::app as app_of;
-use crate::runtime::{RunStatus, Signal};
+use crate::core::checks::results;
+use crate::launch::environment::tests::app as app_of;
+use crate::task::{RunStatus, Signal};
 use saved_core::SavedCore;
 
 pub(crate) fn task(n: u32) -> TaskId {

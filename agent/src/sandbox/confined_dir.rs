@@ -408,7 +408,7 @@ mod tests {
     use rustix::fs::{CWD, mknodat};
 
     use super::*;
-    use crate::runtime::process::user::{UnixUser, run_as};
+    use crate::host::user::{UnixUser, run_as};
 
     /// A sandbox, and a directory outside of it that must not change.
     struct LinkFixture {

@@ -35,8 +35,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::proxy::ProxySettings;
 use super::ConfinedDir;
-use crate::reserve_files::is_full;
-use crate::runtime::process::user::{UnixUser, run_as};
+use crate::host::reserve_files::is_full;
+use crate::host::user::{UnixUser, run_as};
 
 /// Longest time for one artifact, and longest time without data from its source.
 const TOTAL_MAX: Duration = Duration::from_secs(FETCH_SECONDS_MAX);

@@ -4,7 +4,6 @@
 pub mod confined_dir;
 pub mod fetch;
 pub mod log;
-mod log_times;
 pub mod retention;
 pub(crate) mod spool;
 
@@ -23,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 pub use confined_dir::ConfinedDir;
 pub use fetch::{FetchRules, FetchUsers, fetch};
 
-use crate::runtime::process::user::UnixUser;
-use crate::runtime::task_key::task_key;
+use crate::host::user::UnixUser;
+use crate::task::task_key::task_key;
 
 /// Mode of sandboxes in the private directory, which already excludes other users. Containers may run as any
 /// user.

@@ -21,7 +21,7 @@ use spec::run_output::RELEASED;
 use system::{clock, files};
 
 use super::log::read_blocking;
-use crate::runtime::{LogPart, LogStream, RuntimeError};
+use crate::task::{LogPart, LogStream, RuntimeError};
 
 /// The directory of spools, in the agent's data directory.
 pub(crate) const SPOOL_DIR: &str = "spools";
@@ -257,7 +257,7 @@ mod tests {
 
     use super::*;
     use crate::core::tests::task;
-    use crate::machine::tests::SmallDisk;
+    use crate::host::machine::tests::SmallDisk;
 
     const FULL: u64 = OUTPUT_SPOOL_BYTES_MAX;
 

@@ -8,6 +8,7 @@
 //! The names of its files in the data directory begin with `resolver`, since agents of earlier builds look for them.
 
 mod resolver;
+pub(crate) mod shared_sockets;
 mod stop_tasks;
 
 use std::io;
@@ -30,9 +31,8 @@ use tracing::info;
 
 use self::resolver::{ANSWERS_FILE, InheritedSockets, StandbyResolver};
 use crate::options::AgentOptions;
-use crate::runtime::process::proc::{ProcessRef, boot_id};
-use crate::runtime::process::{PROCESS_NAME, leave_service};
-use crate::shared_sockets;
+use crate::runtimes::process::proc::{ProcessRef, boot_id};
+use crate::runtimes::process::{PROCESS_NAME, leave_service};
 
 /// The file in the agent's data directory that says which process it is.
 const PROCESS_FILE: &str = "resolver.json";

@@ -22,10 +22,11 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::core::{TaskCheckpoint, TaskStage};
-use crate::data_dir::{self, DiskError};
-use crate::runtime::docker::DockerRuntime;
-use crate::runtime::process::{ProcessRuntime, ShimCommand};
-use crate::runtime::{Runtime, RuntimeError, Signal};
+use crate::options::ShimCommand;
+use crate::runtimes::docker::DockerRuntime;
+use crate::runtimes::process::ProcessRuntime;
+use crate::storage::data_dir::{self, DiskError};
+use crate::task::{Runtime, RuntimeError, Signal};
 
 /// Time until the data directory is looked at after the end of an agent, and again while one uses it. It is shorter than the
 /// pause of a service manager, so that tasks also end when each start of the agent fails.
@@ -231,9 +232,9 @@ mod tests {
     use spec::time::Timestamp;
 
     use super::*;
-    use crate::data_dir::DataDir;
-    use crate::data_dir::tests::record;
-    use crate::environment::tests::app;
+    use crate::launch::environment::tests::app;
+    use crate::storage::data_dir::DataDir;
+    use crate::storage::data_dir::tests::record;
 
     /// A running task that ends after a minute without a leader, and gets SIGKILL 20 s later.
     fn stoppable() -> TaskCheckpoint {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::name_parser::{self, APP, INSTANCE};
 use super::{EndpointReadiness, NameScope, SrvProtocol, TaskEntry, TaskKey, Zone, canonical_names, fqdn};
-use crate::answer::{NameRecords, Selection};
 use crate::names::{self, MARATHON, MASTER_NAMES, METRONOME};
+use crate::wire::answer::{NameRecords, Selection};
 
 /// Number of apps or tasks whose names are listed at once, since each lookup searches from the root of a map.
 const ENTRIES_PER_LOOKUP: usize = 64;

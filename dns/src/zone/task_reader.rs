@@ -12,7 +12,7 @@ use spec::ids::AppId;
 use super::listing::ALL_RECORDS;
 use super::name_parser::{self, ParsedName};
 use super::{TaskEntry, TaskKey, Zone, index_key};
-use crate::answer::{CANDIDATES_MIN, NameRecords, TASKS_READ_MIN};
+use crate::wire::answer::{CANDIDATES_MIN, NameRecords, TASKS_READ_MIN};
 
 /// Number of records after which a part ends, with all records of its last task. A datagram has space for about as many.
 const RECORDS_MIN: usize = 16;

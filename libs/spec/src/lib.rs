@@ -10,37 +10,33 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod app;
-pub mod devices;
-pub mod document_hints;
-pub mod error_words;
-pub mod exec;
-pub mod features;
-pub mod field;
-pub mod field_change;
-pub mod hex;
+pub mod explain;
 pub mod ids;
-pub mod image;
-pub mod image_pull;
 pub mod job;
 pub mod limits;
-pub mod log_frame;
-pub mod log_time;
-pub mod lru;
 pub mod policy;
-pub mod port_conflict;
-pub mod protocol;
-pub mod random;
+pub mod primitives;
 pub mod reader;
-pub mod repeated_fields;
-pub mod resources;
-pub mod run_output;
-pub mod runtime;
-pub mod tagged;
-pub mod task_ports;
-pub mod time;
-pub mod usage_history;
-pub mod violation;
-pub mod volumes;
+pub mod streams;
+pub mod task;
+pub mod validation;
+pub mod wire;
+
+/// The protocol between agents and masters, with the types that its messages carry.
+pub mod protocol {
+    pub use crate::app::KILL_GRACE_MILLIS;
+    pub use crate::job::InstanceIdentity;
+    pub use crate::task::runtime::Runtimes;
+    pub use crate::wire::*;
+}
+
+pub use app::devices;
+pub use explain::{document_hints, error_words, field_change};
+pub use primitives::{hex, lru, random, resources, tagged, time};
+pub use streams::{log_frame, log_time, run_output, usage_history};
+pub use task::{image, image_pull, port_conflict, runtime, task_ports, volumes};
+pub use validation::{features, field, repeated_fields, violation};
+pub use wire::exec;
 
 pub use app::App;
 pub use ids::{AgentId, AppId, DeploymentId, GroupId, InstanceId, JobId, KeyId, RunId, TaskId};

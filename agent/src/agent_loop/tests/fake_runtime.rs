@@ -14,7 +14,7 @@ use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 
-use crate::runtime::{
+use crate::task::{
     ExecInput, ExecOutput, ExecSession, Exit, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus,
     Runtime, RuntimeError, Signal,
 };

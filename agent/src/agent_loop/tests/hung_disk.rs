@@ -5,8 +5,8 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use system::disk_space::DiskSpace;
 
 use super::*;
-use crate::checks::{CheckKey, ProbeResult};
-use crate::conditions::{CheckedDisk, MachineCheck};
+use crate::core::checks::{CheckKey, ProbeResult};
+use crate::host::conditions::{CheckedDisk, MachineCheck};
 
 /// An agent that is registered with a leader.
 struct DrivenAgent {

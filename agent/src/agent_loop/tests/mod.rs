@@ -23,16 +23,16 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::checks::probe_spec::{ProbeAction, ProbeSpec};
-use crate::checks::prober::{PROBES_MAX, probe};
+use crate::core::checks::probe_spec::{ProbeAction, ProbeSpec};
 use crate::core::tests::task;
-use crate::environment::tests::app;
-use crate::machine::tests::SmallDisk;
+use crate::host::machine::tests::SmallDisk;
+use crate::launch::environment::tests::app;
 use crate::options::RuntimeChoice;
-use crate::runtime::task_key::task_key;
-use crate::runtime::{Exit, Runtime, Signal};
+use crate::probes::prober::{PROBES_MAX, probe};
 use crate::sandbox::Sandboxes;
 use crate::sandbox::log::LOG_BYTES_MAX;
+use crate::task::task_key::task_key;
+use crate::task::{Exit, Runtime, Signal};
 use fake_master::{AgentPeer, FakeMaster, welcome};
 use fake_runtime::FakeRuntime;
 
@@ -228,7 +228,7 @@ async fn volumes_that_had_data_and_are_missing_are_not_created_again() {
     wanted.to_run[0].has_data = true;
     test.peer.send(MasterMessage::Assignments(wanted)).await;
     test.peer.report(|report| report.message.contains("its persistent volumes are missing")).await;
-    assert!(fake.last().is_none() && !test.dir.path().join(crate::volumes::DIR).exists());
+    assert!(fake.last().is_none() && !test.dir.path().join(crate::storage::volumes::DIR).exists());
     test.agent.stop().await;
 }
 
@@ -242,8 +242,8 @@ async fn a_task_gets_no_volumes_of_the_other_runtime_if_its_policy_forbids_root(
         panic!("it is an assignment")
     };
     let key = spec::volumes::VolumeKey { owner: "/shop/db".to_owned(), member: "1".to_owned() };
-    let volumes = crate::volumes::Volumes::new(test.dir.path());
-    volumes.create(&volumes.path(&key), &crate::environment::tests::app(document), None).unwrap();
+    let volumes = crate::storage::volumes::Volumes::new(test.dir.path());
+    volumes.create(&volumes.path(&key), &crate::launch::environment::tests::app(document), None).unwrap();
     volumes.record_runtime(&volumes.path(&key), RuntimeKind::Docker, false).unwrap();
     wanted.to_run[0].volumes = Some(key);
     wanted.to_run[0].rights = Some(Box::new(TaskRights { policy: Policy::strict(), secrets: Vec::new() }));
@@ -396,7 +396,7 @@ async fn a_process_is_killed_while_docker_hangs_and_signals_to_containers_do_not
 
 fn probe_spec(action: ProbeAction) -> ProbeSpec {
     ProbeSpec {
-        key: crate::checks::CheckKey::Health(0),
+        key: crate::core::checks::CheckKey::Health(0),
         initial_delay: Duration::ZERO,
         start_period: Duration::ZERO,
         interval: Duration::from_secs(60),
@@ -417,7 +417,7 @@ async fn a_check_in_a_container_that_takes_too_long_fails_only_while_docker_answ
     ] {
         docker.add(&task(1));
         let result = probe(&spec, &task(1), &*docker).await;
-        assert_eq!(matches!(result, crate::checks::ProbeResult::Failed(..)), fails, "{result:?}");
+        assert_eq!(matches!(result, crate::core::checks::ProbeResult::Failed(..)), fails, "{result:?}");
     }
 }
 

@@ -10,7 +10,7 @@ use spec::limits::FETCH_BYTES_MAX;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::{SourceContent, too_large, with_silence_limit};
-use crate::runtime::process::user::{UnixUser, run_as};
+use crate::host::user::{UnixUser, run_as};
 use crate::sandbox::confined_dir::{open_regular, proc_path};
 
 /// Maximum number of files that are read at the same time. A file system that does not answer (NFS, FUSE)

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use dns::resolver::ServedCluster;
 
 use super::*;
-use crate::machine::tests::SmallDisk;
+use crate::host::machine::tests::SmallDisk;
 
 fn artifact(uri: &str) -> Artifact {
     let uri = uri.to_owned();

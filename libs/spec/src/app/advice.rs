@@ -6,9 +6,9 @@ use super::context::AppRoles;
 use super::model::{App, ContainerType, DockerParameter, HostPort, NetworkMode};
 use super::raw::RawApp;
 use super::{normalize, read, update};
-use crate::features::Features;
 use crate::limits::{HEALTH_CHECKS_MAX, VOLUMES_MAX};
-use crate::violation::Violation;
+use crate::validation::features::Features;
+use crate::validation::violation::Violation;
 
 /// Returns the fields of a definition or update that do something else than they seem to, with what to write instead.
 /// `current` is the app that the document updates, if there is one.

@@ -2,7 +2,7 @@
 //! groups that exist.
 
 use super::model::App;
-use crate::features::Features;
+use crate::validation::features::Features;
 
 /// The cluster that a document is sent to. [`Features`] alone stand for a cluster without apps.
 pub trait DocumentContext {

@@ -3,9 +3,9 @@
 
 use serde_json::{Value, json};
 
-use crate::features::Features;
-use crate::field::FieldKind::{AnyOf, Choice, Flag, Integer, Number, Object, Text, Time};
-use crate::field::{self, Field};
+use crate::validation::features::Features;
+use crate::validation::field::FieldKind::{AnyOf, Choice, Flag, Integer, Number, Object, Text, Time};
+use crate::validation::field::{self, Field};
 
 const HTTP_SCHEMES: &[&str] = &["HTTP", "HTTPS"];
 const PORT_PROTOCOLS: &[&str] = &["tcp", "udp", "udp,tcp"];
@@ -375,7 +375,7 @@ pub fn json_schema() -> Value {
 mod tests {
     use super::*;
     use crate::app::{create, unknown_fields};
-    use crate::violation::Violations;
+    use crate::validation::violation::Violations;
 
     /// The fields without which the parser takes a volume for one of another kind.
     const VOLUMES: &[(&str, &str)] = &[

@@ -13,11 +13,11 @@ use super::model::App;
 use super::pattern::PatternSet;
 use super::read::group::{RawGroup, group, unknown_fields_of_group};
 use super::validate;
-use crate::features::Features;
 use crate::ids::GroupId;
 use crate::limits::{APPS_PER_CHANGE_MAX, DEPENDENCIES_MAX, ID_BYTES_MAX};
-use crate::time::Timestamp;
-use crate::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
+use crate::primitives::time::Timestamp;
+use crate::validation::features::Features;
+use crate::validation::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
 
 /// The change that a document requests.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +42,7 @@ pub struct GroupTree {
 /// Most misleading fields that are looked for. Each becomes a header of the response.
 const MISLEADING_FIELDS_MAX: usize = 16;
 
-/// What a document says of one group. Log entries contain it, so new fields get the next tag ([`crate::tagged`]).
+/// What a document says of one group. Log entries contain it, so new fields get the next tag ([`crate::primitives::tagged`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupDefinition {
     /// The group.

@@ -8,6 +8,7 @@
 
 mod advice;
 mod context;
+pub mod devices;
 pub mod fields;
 pub mod group;
 mod hidden_values;
@@ -31,8 +32,8 @@ pub(crate) use validate::persistent_volume_violations;
 
 use serde_json::Value;
 
-use crate::time::Timestamp;
-use crate::violation::{Violation, Violations};
+use crate::primitives::time::Timestamp;
+use crate::validation::violation::{Violation, Violations};
 use context::AppRoles;
 use raw::RawApp;
 use validate::ValidationInput;

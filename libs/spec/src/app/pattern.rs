@@ -14,7 +14,7 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 
 use super::model::{App, Operator};
 use crate::limits::{CHANGE_PATTERNS_BYTES_MAX, PATTERN_TEXT_BYTES_MAX};
-use crate::lru::LruCache;
+use crate::primitives::lru::LruCache;
 
 /// Largest compiled size of a pattern; a larger one is refused. `apply` depends on it, so masters of
 /// different releases must have the same value.

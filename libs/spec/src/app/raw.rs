@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::app::model::*;
-use crate::time::Timestamp;
+use crate::primitives::time::Timestamp;
 
 /// The fields of a document. `None` means that the document does not contain the field.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -3,8 +3,7 @@
 
 use serde_json::Value;
 
-use crate::reader::shortened;
-use crate::violation::Violation;
+use crate::validation::violation::{Violation, shortened};
 
 /// Number of warnings for one definition.
 const WARNINGS_MAX: usize = 8;

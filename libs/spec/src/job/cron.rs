@@ -13,7 +13,7 @@ use jiff::tz::{Offset, TimeZone, TimeZoneDatabase};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::limits::CRON_BYTES_MAX;
-use crate::time::Timestamp;
+use crate::primitives::time::Timestamp;
 
 /// Zones that Java does not know by these names, and Metronome so refuses.
 const UNKNOWN_TO_JAVA: [&str; 5] = ["EST", "HST", "MST", "ROC", "Factory"];

@@ -9,7 +9,7 @@ use crate::app::{
     Operator, PortDefinition, PortMapping, ReleaseOptions, UnreachableStrategy, UpgradeStrategy, Volume,
 };
 use crate::ids::{AppId, RunId};
-use crate::time::Timestamp;
+use crate::primitives::time::Timestamp;
 
 /// Seconds for which a task on an unreachable agent may come back, if the job does not restart its tasks.
 const UNREACHABLE_SECONDS: u64 = 300;

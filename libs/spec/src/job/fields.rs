@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::schema::{self, Schema, SchemaField, type_of_schema};
-use crate::field::{self, schema_at};
+use crate::validation::field::{self, schema_at};
 
 /// The end of a field's path, with its meaning. The longest end that fits a path counts, so fields that several objects
 /// have are described once.

@@ -8,11 +8,13 @@
 pub mod cron;
 mod definition;
 pub mod fields;
+mod identity;
 pub mod model;
 mod roles;
 mod schema;
 mod validate;
 
+pub use identity::InstanceIdentity;
 pub use model::*;
 pub use roles::*;
 
@@ -21,7 +23,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::app::{unsupported_fields, user_without_effect};
-use crate::violation::{Violation, Violations};
+use crate::validation::violation::{Violation, Violations};
 
 /// Reads and validates a job (`POST /v1/jobs`).
 pub fn create(document: &Value) -> Result<Job, Violations> {

@@ -15,7 +15,7 @@ use super::cron::{Cron, time_zone};
 use super::roles::{Notice, RoleSpec};
 use crate::app::{DockerParameter, EnvValue, Network, Secret, Volume};
 use crate::ids::JobId;
-use crate::time::Timestamp;
+use crate::primitives::time::Timestamp;
 
 /// The label of a job that is removed some time after its last run. Its value is `true`.
 pub const TEMPORARY_LABEL: &str = "GANTRY_TEMPORARY";

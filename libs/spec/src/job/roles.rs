@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::model::{DockerSpec, Job, JobArtifact, PlacementSpec, RestartPolicy, RunSpec, UcrSpec};
 use crate::app::{EnvValue, Network, Protocol, Secret, Volume};
-use crate::protocol::InstanceIdentity;
+use crate::job::InstanceIdentity;
 
 /// `stopAfterSeconds` of a job that needs it and does not name it. The instances run on while the machine of a single master
 /// is restarted.

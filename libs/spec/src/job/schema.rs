@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::fields::place_of;
 use super::roles::NoticeSignal;
 use crate::ids::JobId;
-use crate::violation::{NUL_MESSAGE, VARIABLE_MESSAGE, Violation, has_nul};
+use crate::validation::violation::{NUL_MESSAGE, VARIABLE_MESSAGE, Violation, has_nul};
 
 use SchemaField::{Optional, Required};
 

@@ -10,19 +10,19 @@ use super::cron::{Cron, time_zone};
 use super::model::{Job, JobOperator, RunSpec, Schedule};
 use super::roles::{RolePort, RoleSpec};
 use super::schema::ERRORS_MAX;
+use crate::app::devices::check_requested_kind;
 use crate::app::pattern::compile_new;
 use crate::app::{
     EnvValue, NetworkMode, Protocol, UnreachableStrategy, Volume, check_docker_label,
     persistent_volume_violations,
 };
-use crate::devices::check_requested_kind;
 use crate::ids::RUN_NAME_BYTES_MAX;
 use crate::limits::{
     CONSTRAINTS_MAX, DEPENDENCIES_MAX, DEVICE_KINDS_MAX, ID_BYTES_MAX, ID_SEGMENTS_MAX, JOB_INSTANCES_MAX,
     JOB_PORTS_MAX, JOB_ROLES_BYTES_MAX, NOTICE_SECONDS_MAX, PATTERNS_BYTES_MAX, PORTS_MAX, ROLES_MAX,
     STOP_AFTER_SECONDS_MAX, VOLUMES_MAX,
 };
-use crate::violation::{Violation, all_distinct};
+use crate::validation::violation::{Violation, all_distinct};
 
 /// Longest job id in bytes, and its most names. The definition of a run has the id `/prod/report/RUN`.
 const JOB_ID_BYTES_MAX: usize = ID_BYTES_MAX - RUN_NAME_BYTES_MAX - 2;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::app;
-use crate::features::Features;
+use crate::validation::features::Features;
 
 /// Returns the paths of what a policy does not allow in an app of the group `/shop`.
 fn refused(policy: &Policy, document: Value) -> Vec<String> {

@@ -5,6 +5,8 @@
 //! they were written. `values` then gives each scalar the type of its field, so that `512M` is a number under `mem`, and `1.10`
 //! stays a string under `env`.
 
+use crate::validation::violation::shortened;
+
 mod json;
 mod locate;
 mod text;
@@ -41,11 +43,6 @@ impl SourceError {
         let near = key.map(|key| format!(" (near the key \"{}\")", shortened(key))).unwrap_or_default();
         Self::new(line, format!("this is not {syntax}: {reason}{near}"))
     }
-}
-
-/// Cuts a key or a value to the length that a message quotes.
-pub(crate) fn shortened(text: &str) -> &str {
-    &text[..text.floor_char_boundary(64)]
 }
 
 /// Parses a text. The extension of `file` decides the syntax; without a known one, the text itself does. Several YAML

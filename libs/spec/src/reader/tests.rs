@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::features::Features;
 use crate::limits::JSON_DEPTH_MAX;
+use crate::validation::features::Features;
 
 const APP_JSON: &str = r#"// The shop.
 {

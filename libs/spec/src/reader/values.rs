@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
 
+use super::SourceError;
 use super::tree::{Scalar, SourceEntry, SourceNode, SourceValue};
 use super::units::{parse_cpus, parse_flag, parse_mebibytes, parse_number, parse_seconds};
-use super::{SourceError, shortened};
-use crate::field::schema_at;
+use crate::validation::field::schema_at;
+use crate::validation::violation::shortened;
 use crate::{app, job};
 
 /// Fields that hold a size.

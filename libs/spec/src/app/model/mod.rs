@@ -26,9 +26,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ids::AppId;
-use crate::protocol::KILL_GRACE_MILLIS;
-use crate::resources::Resources;
-use crate::time::Timestamp;
+use crate::primitives::resources::Resources;
+use crate::primitives::time::Timestamp;
 
 /// Writes a whole number as an integer, as Marathon does with doubles.
 pub fn whole_as_integer<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
@@ -452,3 +451,6 @@ impl serde::de::Visitor<'_> for JsonAppVisitor {
         serde_json::from_slice(bytes).map(|app| JsonApp(Arc::new(app))).map_err(E::custom)
     }
 }
+
+/// Default time between SIGTERM and SIGKILL when the app names none (Mesos' agent default).
+pub const KILL_GRACE_MILLIS: u64 = 3_000;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::app::context::AppRoles;
 use crate::app::model::*;
 use crate::app::raw::{RawApp, RawContainer};
-use crate::features::Features;
+use crate::validation::features::Features;
 
 /// Fills in everything that validation needs, after the deprecated fields are gone.
 pub(in crate::app) fn complete(raw: &mut RawApp, features: &Features, roles: &AppRoles) {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use crate::app::model::*;
 use crate::app::raw::{DockerNetwork, RawApp, RawContainer, RawIpAddress};
-use crate::features::Features;
-use crate::violation::{Violation, Violations};
+use crate::validation::features::Features;
+use crate::validation::violation::{Violation, Violations};
 
 /// Replaces the deprecated fields of `raw`. Fails if the old and the new form of a field contradict each
 /// other.

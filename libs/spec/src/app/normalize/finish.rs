@@ -5,8 +5,8 @@
 use crate::app::model::*;
 use crate::app::raw::{RawApp, RawContainer, RawLimit, RawLimits};
 use crate::ids::AppId;
-use crate::time::Timestamp;
-use crate::violation::{Violation, Violations};
+use crate::primitives::time::Timestamp;
+use crate::validation::violation::{Violation, Violations};
 
 /// Returns the app that `raw` describes.
 pub(in crate::app) fn finish(raw: RawApp) -> Result<App, Violations> {

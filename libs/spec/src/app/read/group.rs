@@ -6,8 +6,8 @@ use super::grammar::{amount, path_id};
 use super::json::{JsonErrors, JsonNode, JsonObject};
 use super::{fields, timestamp};
 use crate::app::raw::RawApp;
-use crate::time::Timestamp;
-use crate::violation::{Violation, Violations};
+use crate::primitives::time::Timestamp;
+use crate::validation::violation::{Violation, Violations};
 
 /// The fields of a document. `None` means that the document does not contain the field.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -16,7 +16,7 @@ use regex::Regex;
 use serde_json::{Map, Value};
 
 use crate::app::fields::place_of;
-use crate::violation::{NUL_MESSAGE, Violation, has_nul};
+use crate::validation::violation::{NUL_MESSAGE, Violation, has_nul};
 
 /// Maximum number of errors that are collected: more are not useful, and a small document must not cause a
 /// huge response.

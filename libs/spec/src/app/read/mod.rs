@@ -18,9 +18,9 @@ use serde_json::Value;
 use super::fields::FIELDS;
 use super::model::*;
 use super::raw::{RawApp, RawLimit, RawLimits};
-use crate::field::Field;
-use crate::time::Timestamp;
-use crate::violation::{Violation, Violations};
+use crate::primitives::time::Timestamp;
+use crate::validation::field::Field;
+use crate::validation::violation::{Violation, Violations};
 use grammar::*;
 use json::{JsonErrors, JsonNode, JsonObject};
 

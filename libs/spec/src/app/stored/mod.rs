@@ -21,7 +21,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use self::values::{env, json, networks, plain, ports, unreachable, upgrade};
 use super::model::*;
 use crate::ids::AppId;
-use crate::time::Timestamp;
+use crate::primitives::time::Timestamp;
 
 /// First byte of this format. Older data is JSON, which begins with a brace and is still read.
 const FORMAT: u8 = 1;

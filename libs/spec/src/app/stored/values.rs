@@ -10,7 +10,7 @@ use crate::app::model::*;
 
 /// As `postcard` writes it: for types without serde attributes that skip or guess.
 pub(super) mod plain {
-    pub(in crate::app::stored) use crate::tagged::{put, take};
+    pub(in crate::app::stored) use crate::primitives::tagged::{put, take};
 }
 
 /// As JSON, as in documents.

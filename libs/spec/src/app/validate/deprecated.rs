@@ -4,7 +4,7 @@
 use super::{Findings, uri};
 use crate::app::model::*;
 use crate::app::raw::{RawApp, RawContainer};
-use crate::violation::{Violation, all_distinct};
+use crate::validation::violation::{Violation, all_distinct};
 
 /// Checks the deprecated fields of a definition or an update.
 pub(in crate::app) fn deprecated(app: &RawApp) -> Vec<Violation> {

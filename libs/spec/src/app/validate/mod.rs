@@ -21,10 +21,10 @@ use std::fmt::Display;
 use super::context::AppRoles;
 use super::model::App;
 use super::raw::RawApp;
-use crate::features::Features;
 use crate::ids::canonical_path;
 use crate::limits::{DEPENDENCIES_MAX, ID_BYTES_MAX, ID_SEGMENTS_MAX};
-use crate::violation::Violation;
+use crate::validation::features::Features;
+use crate::validation::violation::Violation;
 
 /// The input of the rules.
 #[derive(Clone, Copy)]

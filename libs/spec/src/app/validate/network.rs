@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Findings, ValidationInput};
 use crate::app::model::*;
 use crate::limits::PORTS_MAX;
-use crate::violation::all_distinct;
+use crate::validation::violation::all_distinct;
 
 pub(super) fn networks(subject: ValidationInput<'_>, found: &mut Findings) {
     let networks = subject.app.networks();

@@ -1,8 +1,8 @@
 //! Rules about resources and their limits (marathon.md section 2.1).
 
 use super::{Findings, ValidationInput, format_double};
+use crate::app::devices::check_requested_kind;
 use crate::app::raw::RawLimit;
-use crate::devices::check_requested_kind;
 use crate::limits::DEVICE_KINDS_MAX;
 
 pub(super) fn resources(subject: ValidationInput<'_>, found: &mut Findings) {

@@ -2,7 +2,7 @@
 
 use super::{Findings, ValidationInput};
 use crate::app::model::EnvValue;
-use crate::violation::VARIABLE_MESSAGE;
+use crate::validation::violation::VARIABLE_MESSAGE;
 
 pub(super) fn secrets(subject: ValidationInput<'_>, found: &mut Findings) {
     let (env, secrets) = (&subject.app.env, &subject.app.secrets);

@@ -11,7 +11,7 @@ use super::{Findings, ValidationInput};
 use crate::app::model::*;
 use crate::app::pattern;
 use crate::limits::{VOLUME_CONSTRAINTS_MAX, VOLUMES_MAX};
-use crate::violation::{Violation, all_distinct};
+use crate::validation::violation::{Violation, all_distinct};
 
 /// Names that no persistent or secret volume may have.
 pub(super) const DOTS: [&str; 2] = [".", ".."];

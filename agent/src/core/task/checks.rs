@@ -1,0 +1,102 @@
+//! Starts the checks of a running task, and applies their results to its report (`checks::results` counts them). Pure.
+
+use spec::app::App;
+use spec::image::ImageHealth;
+use spec::time::Timestamp;
+
+use super::{LocalTask, Phase, TaskContext};
+use crate::core::checks::{CheckKey, ProbeResult, results};
+use crate::core::effect::{CheckTarget, Effect};
+
+impl LocalTask {
+    pub(in crate::core) fn start_checks(&self, cx: &mut TaskContext<'_>) {
+        let (Some(app), Some(runtime)) = (self.app.clone(), self.runtime) else {
+            return;
+        };
+        let has_image_check = self.report.image.as_ref().is_some_and(|image| image.health.is_some());
+        let follows_image = has_image_check && self.id().app().is_some();
+        if app.health_checks.is_empty() && app.readiness_checks.is_empty() && !follows_image {
+            return;
+        }
+        let (host_ports, addresses) = (self.host_ports.to_vec(), self.report.addresses.clone());
+        let age_millis = self.started_at.map_or(0, |at| cx.now.millis_since(at));
+        let task = self.id().clone();
+        cx.effects.push(Effect::StartChecks(CheckTarget {
+            task,
+            runtime,
+            app,
+            host_ports,
+            addresses,
+            age_millis,
+        }));
+    }
+
+    /// Applies one check result to the report.
+    pub(in crate::core) fn probed(&mut self, key: &CheckKey, result: &ProbeResult, cx: &mut TaskContext<'_>) {
+        let (Phase::Running, Some(app), Some(since)) = (self.phase, self.app.clone(), self.started_at) else {
+            return;
+        };
+        let before = results::verdict(&self.report, &app);
+        let changed = match *key {
+            CheckKey::Health(index) => self.on_health_result(index, &app, since, result, cx.now),
+            CheckKey::Readiness(index) => self.on_readiness_result(index, &app, result),
+        };
+        let is_urgent = results::verdict(&self.report, &app) != before;
+        let (waited, pause) = (cx.now.millis_since(self.reported_at), results::pause_millis(&app));
+        if waited >= results::REPORT_MILLIS || changed && (is_urgent || waited >= pause) {
+            self.report_results(cx);
+        } else if changed {
+            self.timer.get_or_insert(cx.now.plus_millis(pause - waited));
+        }
+    }
+
+    /// Applies the state of the `HEALTHCHECK` of the task's image to the report.
+    pub(in crate::core) fn image_checked(&mut self, health: ImageHealth, cx: &mut TaskContext<'_>) {
+        if self.phase == Phase::Running
+            && let Some(image) = &mut self.report.image
+            && image.health.as_ref().is_none_or(|known| known.differs_from(&health))
+        {
+            image.health = Some(health);
+            self.queue_report(cx);
+        }
+    }
+
+    pub(in crate::core) fn report_results(&mut self, cx: &mut TaskContext<'_>) {
+        self.timer = None;
+        self.queue_report(cx);
+        self.save_checkpoint(cx);
+    }
+
+    fn on_health_result(
+        &mut self,
+        index: u32,
+        app: &App,
+        since: Timestamp,
+        result: &ProbeResult,
+        now: Timestamp,
+    ) -> bool {
+        let Some(check) = app.health_checks.get(index as usize) else {
+            return false;
+        };
+        let reports = &mut self.report.health;
+        let position = reports.iter().position(|report| report.check == index);
+        let mut report = position.map(|index| reports.remove(index));
+        let changed = results::note_health(&mut report, index, check, since, result, now);
+        reports.extend(report);
+        reports.sort_by_key(|report| report.check);
+        changed
+    }
+
+    fn on_readiness_result(&mut self, index: u32, app: &App, result: &ProbeResult) -> bool {
+        let Some(check) = app.readiness_checks.get(index as usize) else {
+            return false;
+        };
+        let reports = &mut self.report.readiness;
+        let position = reports.iter().position(|report| report.name == check.name);
+        let mut report = position.map(|index| reports.remove(index));
+        let changed = results::note_readiness(&mut report, check, result);
+        reports.extend(report);
+        reports.sort_by(|a, b| a.name.cmp(&b.name));
+        changed
+    }
+}

@@ -1,0 +1,118 @@
+//! The transitions of a task from its end until nothing is left of it.
+
+use spec::protocol::{TaskExit, TaskState};
+use spec::time::Timestamp;
+
+use super::exit::{exit_outcome, truncate_message};
+use super::kill::{ID_TAKEN_MESSAGE, ISOLATED_MESSAGE, KILLED_EARLY_MESSAGE};
+use super::{LocalTask, Phase, TaskContext};
+use crate::core::effect::Effect;
+use crate::core::launch_gate::LaunchStep;
+use crate::task::Exit;
+
+impl LocalTask {
+    /// The task has exited, by itself or after a signal.
+    pub(in crate::core) fn exited(&mut self, exit: &Exit, cx: &mut TaskContext<'_>) {
+        let has_own_cause = self.is_kill_requested() || self.limit_exceeded.is_some() || exit.out_of_memory;
+        if exit.engine_stopped && !has_own_cause {
+            return self.lost("It ended when the Docker Engine was stopped", cx);
+        }
+        if matches!(self.phase, Phase::Running | Phase::Killing | Phase::Unknown) {
+            let (state, message) = match self.limit_exceeded.take() {
+                _ if self.is_isolated => (TaskState::Killed, ISOLATED_MESSAGE.to_owned()),
+                Some(message) if !self.is_kill_requested() => (TaskState::Failed, message.into()),
+                _ => exit_outcome(exit, self.is_kill_requested().then_some(&*self.kill_reason)),
+            };
+            self.report.exit = Some(TaskExit { code: exit.code, out_of_memory: exit.out_of_memory });
+            self.end(state, &message, exit.at.unwrap_or(cx.now), cx);
+        }
+    }
+
+    /// The task no longer exists in its runtime, and its exit status is unknown.
+    pub(in crate::core) fn vanished(&mut self, cx: &mut TaskContext<'_>) {
+        self.lost("Its container or process no longer exists", cx);
+    }
+
+    /// The task has ended without a fault of its own.
+    pub(in crate::core) fn lost(&mut self, message: &str, cx: &mut TaskContext<'_>) {
+        if !matches!(self.phase, Phase::Running | Phase::Killing | Phase::Unknown) {
+            return;
+        }
+        let kill_requested = self.is_kill_requested();
+        let state = if kill_requested { TaskState::Killed } else { TaskState::Gone };
+        self.end(state, message, cx.now, cx);
+    }
+
+    /// Records the end of the task. Once it is on disk, it is reported until the leader acknowledges it.
+    pub(in crate::core) fn end(
+        &mut self,
+        state: TaskState,
+        message: &str,
+        at: Timestamp,
+        cx: &mut TaskContext<'_>,
+    ) {
+        if matches!(self.phase, Phase::Running | Phase::Killing) {
+            cx.effects.push(Effect::StopChecks(self.id().clone()));
+        }
+        let (state, message) = if self.has_lost_id {
+            self.report.exit = None;
+            (self.unstarted_state(), ID_TAKEN_MESSAGE)
+        } else {
+            (state, message)
+        };
+        // A report that was not sent yet would tell of the end before that is on disk.
+        cx.reports.forget(self.report.seq);
+        self.phase = Phase::Ending;
+        self.timer = None;
+        self.report.state = state;
+        self.report.message = truncate_message(message);
+        self.report.at = at;
+        self.save_checkpoint(cx);
+    }
+
+    /// The leader has acknowledged the end: removes the container or process files of the task.
+    pub(in crate::core) fn acknowledged(&mut self, cx: &mut TaskContext<'_>) {
+        if self.phase != Phase::Ended {
+            return;
+        }
+        cx.reports.forget(self.report.seq);
+        self.phase = Phase::Removing;
+        self.retries = 0;
+        if self.runtime.is_some() { self.remove(cx) } else { self.finish_removal(cx) }
+    }
+
+    pub(super) fn remove(&self, cx: &mut TaskContext<'_>) {
+        if let Some(runtime) = self.runtime {
+            cx.effects.push(Effect::Remove { task: self.id().clone(), runtime });
+        }
+    }
+
+    fn finish_removal(&mut self, cx: &mut TaskContext<'_>) {
+        self.phase = Phase::Removed;
+        self.timer = None;
+        cx.effects.push(Effect::DeleteCheckpoint(self.id().clone()));
+    }
+
+    /// The removal has completed.
+    pub(in crate::core) fn removed(&mut self, cx: &mut TaskContext<'_>) {
+        self.may_run = false;
+        match self.phase {
+            Phase::Removing => self.finish_removal(cx),
+            Phase::CleaningUp if self.is_kill_requested() && self.launch_step() == LaunchStep::Fetch => {
+                self.end_unstarted(cx);
+            }
+            Phase::CleaningUp if self.is_kill_requested() => {
+                self.end(TaskState::Killed, KILLED_EARLY_MESSAGE, cx.now, cx);
+            }
+            Phase::CleaningUp => self.set_pending(),
+            _ => {}
+        }
+    }
+
+    /// The removal failed: it is tried again after a delay.
+    pub(in crate::core) fn remove_failed(&mut self, cx: &mut TaskContext<'_>) {
+        if matches!(self.phase, Phase::Removing | Phase::CleaningUp) {
+            self.timer = Some(cx.now.plus_millis(self.next_backoff_millis()));
+        }
+    }
+}

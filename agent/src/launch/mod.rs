@@ -1,0 +1,4 @@
+//! Prepares the launch of a task: its environment, and what its rights allow.
+
+pub mod environment;
+pub(crate) mod rights;

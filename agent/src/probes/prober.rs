@@ -1,0 +1,322 @@
+//! Runs the probes of one check and passes the results to the agent loop.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::body::Incoming;
+use hyper::header::{ACCEPT, CONNECTION, CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use spec::app::HttpScheme;
+use spec::ids::TaskId;
+use spec::runtime::RuntimeKind;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use super::tls;
+use crate::core::checks::probe_spec::{ContainerPort, HttpProbe, ProbeAction, ProbeSpec};
+use crate::core::checks::{CheckKey, ProbeResponse, ProbeResult};
+use crate::host::machine;
+use crate::task::{Runtime, RuntimeError};
+
+/// Maximum number of probes at the same time for the tasks of one runtime (Marathon's limit for its leader).
+pub const PROBES_MAX: usize = 256;
+/// Maximum time to wait for the container's own answer after a failed probe of a port that Docker publishes.
+const CONTAINER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time to wait for an answer of Docker after a command in a container has taken too long.
+const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between probes of a task that is still starting, if the interval of its check is longer (Docker's `start_interval`).
+const START_INTERVAL: Duration = Duration::from_secs(5);
+/// The end of the cause when nothing listens at an address.
+const REFUSED: &str = ": connection refused";
+/// Maximum number of bytes of a response body that are read.
+const BODY_BYTES_MAX: usize = 64 * 1024;
+
+/// Why a probe has not passed.
+#[derive(Debug)]
+enum ProbeError {
+    /// The task is at fault.
+    Failed(String),
+    /// The machine could not run the probe ([`ProbeResult::NotRun`]).
+    NotRun(String),
+}
+
+/// Probes one check until the future is dropped. A readiness check ends when it has passed. `result` takes
+/// each result and returns whether to continue. It does not get the failures of further probes in the start period, so a task
+/// fails its check as often as without these.
+pub async fn run<F>(
+    spec: ProbeSpec,
+    task: TaskId,
+    runtime: Arc<dyn Runtime>,
+    limit: Arc<Semaphore>,
+    mut result: impl FnMut(CheckKey, ProbeResult) -> F,
+) where
+    F: Future<Output = bool>,
+{
+    let mut start_period_end = Instant::now() + spec.start_period;
+    let mut due = Instant::now() + spec.initial_delay;
+    let (mut next, mut was_run) = (due, true);
+    loop {
+        sleep_until(next).await;
+        let Ok(permit) = limit.acquire().await else {
+            return;
+        };
+        let outcome = probe(&spec, &task, &*runtime).await;
+        drop(permit);
+        if let ProbeResult::NotRun(cause) = &outcome
+            && was_run
+        {
+            warn!(%task, %cause, "the machine cannot run a check of a task, whose last result stays");
+        }
+        was_run = !matches!(outcome, ProbeResult::NotRun(_));
+        let has_passed = matches!(outcome, ProbeResult::Passed(_));
+        if has_passed {
+            start_period_end = Instant::now();
+        }
+        if has_passed || next == due {
+            let is_done = has_passed && matches!(spec.key, CheckKey::Readiness(_));
+            if !result(spec.key.clone(), outcome).await || is_done {
+                return;
+            }
+            due = Instant::now() + spec.interval;
+        }
+        let early = Instant::now() + START_INTERVAL;
+        next = if early < start_period_end { due.min(early) } else { due };
+    }
+}
+
+/// Runs one probe within its timeout. After that it may ask the container itself or Docker why the probe has failed.
+pub async fn probe(spec: &ProbeSpec, task: &TaskId, runtime: &dyn Runtime) -> ProbeResult {
+    let mut has_started = false;
+    let probing = async {
+        match &spec.action {
+            ProbeAction::Http(http) => get(http).await,
+            ProbeAction::Connect(target) => connect(*target).await.map(|_| ProbeResult::Passed(None)),
+            ProbeAction::Command(command) => exec(command, task, runtime, &mut has_started).await,
+            ProbeAction::Impossible(why) => Err(ProbeError::Failed(why.clone())),
+            ProbeAction::AlwaysPasses => Ok(ProbeResult::Passed(None)),
+        }
+    };
+    let outcome = tokio::time::timeout(spec.timeout, probing).await;
+    let outcome = match outcome {
+        Ok(outcome) => outcome,
+        Err(_) => Err(timeout_error(spec, has_started, runtime).await),
+    };
+    let outcome = match spec.forwarded_to {
+        Some(port) if may_be_of_proxy(&spec.action, &outcome) => {
+            container_error(port).await.map_or(outcome, Err)
+        }
+        _ => outcome,
+    };
+    match outcome {
+        Ok(result) => result,
+        Err(ProbeError::NotRun(cause)) => ProbeResult::NotRun(cause),
+        Err(ProbeError::Failed(cause)) => {
+            let cause = match &spec.if_refused {
+                Some(advice) if cause.ends_with(REFUSED) => advice.clone(),
+                _ => cause,
+            };
+            failed_result(&spec.action, cause)
+        }
+    }
+}
+
+/// Whether this may be the result of Docker's proxy and not of the container. The proxy takes connections to loopback, and closes
+/// them when nothing in the container listens: a check of TCP alone passes.
+fn may_be_of_proxy(probe: &ProbeAction, outcome: &Result<ProbeResult, ProbeError>) -> bool {
+    outcome.is_err() || matches!(probe, ProbeAction::Connect(target) if target.ip().is_loopback())
+}
+
+/// Connects to the container itself. Returns an error if nothing listens there, or if the machine lacks what a connection needs:
+/// the proxy lacks that, too. Without an answer nothing is known, since the machine may not reach the container.
+async fn container_error(port: ContainerPort) -> Option<ProbeError> {
+    let connected = tokio::time::timeout(CONTAINER_TIMEOUT, connect(port.address)).await;
+    match connected.ok()?.err()? {
+        ProbeError::Failed(cause) => {
+            cause.ends_with(REFUSED).then(|| ProbeError::Failed(not_listening(port)))
+        }
+        not_run @ ProbeError::NotRun(_) => Some(not_run),
+    }
+}
+
+fn not_listening(port: ContainerPort) -> String {
+    let number = port.address.port();
+    // A person looks for the number in the document, also if a field is misspelt there.
+    let origin =
+        if port.is_left_open { "the masters chose this number, since the app names none; " } else { "" };
+    format!(
+        "nothing in the container listens on containerPort {number}, or not yet: {origin}set containerPort to the port of \
+         the app (0 if it listens on $PORT), and let the app listen on 0.0.0.0"
+    )
+}
+
+/// Returns why a probe has taken too long. If that was a command in a container, Docker may not have started it, or may not
+/// answer: that says nothing of the task.
+async fn timeout_error(spec: &ProbeSpec, has_started: bool, runtime: &dyn Runtime) -> ProbeError {
+    let cause = format!("no answer within {} s", spec.timeout.as_secs());
+    let needs_docker =
+        matches!(spec.action, ProbeAction::Command(_)) && runtime.kind() == RuntimeKind::Docker;
+    let answer = tokio::time::timeout(DOCKER_TIMEOUT, runtime.check());
+    if !needs_docker || has_started && matches!(answer.await, Ok(Ok(()))) {
+        return ProbeError::Failed(cause);
+    }
+    ProbeError::NotRun(format!("Docker does not run its command: {cause}"))
+}
+
+/// A failed probe. A readiness check without a response gets the response that Marathon invents (section
+/// 5.6).
+fn failed_result(probe: &ProbeAction, cause: String) -> ProbeResult {
+    let response = match probe {
+        ProbeAction::Http(http) if http.keep_body => Some(ProbeResponse {
+            status: StatusCode::GATEWAY_TIMEOUT.as_u16(),
+            content_type: "text/plain".to_owned(),
+            body: format!("Marathon could not query {}: {cause}", http.url()),
+        }),
+        _ => None,
+    };
+    ProbeResult::Failed(cause, response)
+}
+
+/// Opens a connection, or says why it failed: `127.0.0.1:80: connection refused`.
+async fn connect(target: SocketAddr) -> Result<TcpStream, ProbeError> {
+    TcpStream::connect(target).await.map_err(|error| connect_error(target, &error))
+}
+
+fn connect_error(target: SocketAddr, error: &io::Error) -> ProbeError {
+    let text = error.to_string().to_lowercase();
+    let cause = format!("{target}: {}", text.split(" (os error").next().unwrap_or_default());
+    match error.kind() {
+        io::ErrorKind::AddrNotAvailable if !is_missing_loopback(target.ip()) => {
+            ProbeError::NotRun(format!("{cause}: programs of this machine use all local ports towards it"))
+        }
+        _ if machine::is_exhausted(error) => ProbeError::NotRun(cause),
+        _ => ProbeError::Failed(cause),
+    }
+}
+
+/// Whether the machine lacks this loopback address, since its IPv6 is off. A connection then fails as without local ports.
+fn is_missing_loopback(address: IpAddr) -> bool {
+    let is_missing = |error: io::Error| error.kind() == io::ErrorKind::AddrNotAvailable;
+    address.is_loopback() && UdpSocket::bind((address, 0)).is_err_and(is_missing)
+}
+
+/// Runs a command in the task. Notes in `has_started` when the runtime has started it.
+async fn exec(
+    command: &str,
+    task: &TaskId,
+    runtime: &dyn Runtime,
+    has_started: &mut bool,
+) -> Result<ProbeResult, ProbeError> {
+    let running = async {
+        let session = runtime.start_check(task, command).await?;
+        *has_started = true;
+        session.last_line().await
+    };
+    match running.await {
+        Ok((0, _)) => Ok(ProbeResult::Passed(None)),
+        Ok((code, last_line)) => {
+            let separator = if last_line.is_empty() { "" } else { ": " };
+            Err(ProbeError::Failed(format!("Command returned exit code {code}{separator}{last_line}")))
+        }
+        Err(RuntimeError::Unavailable(cause)) => Err(ProbeError::NotRun(cause)),
+        Err(error) => Err(ProbeError::Failed(error.to_string())),
+    }
+}
+
+async fn get(probe: &HttpProbe) -> Result<ProbeResult, ProbeError> {
+    let stream = connect(probe.target).await?;
+    let answer = match probe.scheme {
+        HttpScheme::Http => get_over(stream, probe).await,
+        HttpScheme::Https => match tls::handshake(stream, probe.target).await {
+            Ok(stream) => get_over(stream, probe).await,
+            Err(cause) => Err(cause),
+        },
+    };
+    answer.map_err(ProbeError::Failed)
+}
+
+/// Sends the request over an open connection and evaluates the response.
+async fn get_over<S>(stream: S, probe: &HttpProbe) -> Result<ProbeResult, String>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(|error| error.to_string())?;
+    // The connection runs in a task of its own and ends with the request.
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let informational = Arc::new(Mutex::new(None));
+    let answer = sender.send_request(request(probe, informational.clone())?).await;
+    let informational = *informational.lock().unwrap_or_else(PoisonError::into_inner);
+    match (answer, informational) {
+        (Ok(response), _) => evaluate(probe, response).await,
+        (Err(_), Some(_)) if probe.ignore_1xx => Ok(ProbeResult::Ignored),
+        (Err(_), Some(status)) => {
+            Err(format!("the server answered only with the informational status {status}"))
+        }
+        (Err(error), None) if error.is_parse() => Err(error.to_string()),
+        // hyper has several texts for this, depending on when it notices.
+        (Err(_), None) => {
+            Err(format!("{}: the server closed the connection without an answer", probe.target))
+        }
+    }
+}
+
+/// Builds the request. `informational` receives the last 1xx status, which hyper does not return as a
+/// response.
+fn request(
+    probe: &HttpProbe,
+    informational: Arc<Mutex<Option<StatusCode>>>,
+) -> Result<Request<Empty<Bytes>>, String> {
+    let mut request = Request::get(&probe.path)
+        .header(HOST, probe.target.to_string())
+        .header(USER_AGENT, concat!("gantry-agent/", env!("CARGO_PKG_VERSION")))
+        .header(ACCEPT, "*/*")
+        .header(CONNECTION, "close")
+        .body(Empty::new())
+        .map_err(|error| format!("'{}': {error}", probe.path))?;
+    hyper::ext::on_informational(&mut request, move |response| {
+        *informational.lock().unwrap_or_else(PoisonError::into_inner) = Some(response.status());
+    });
+    Ok(request)
+}
+
+async fn evaluate(probe: &HttpProbe, response: hyper::Response<Incoming>) -> Result<ProbeResult, String> {
+    let status = response.status();
+    let passes = match probe.codes.as_slice() {
+        [] => (200..400).contains(&status.as_u16()),
+        codes => codes.contains(&status.as_u16()),
+    };
+    if status.is_informational() && probe.ignore_1xx {
+        return Ok(ProbeResult::Ignored);
+    }
+    let response = if probe.keep_body { Some(read_response(response).await) } else { None };
+    Ok(if passes {
+        ProbeResult::Passed(response)
+    } else {
+        ProbeResult::Failed(format!("HTTP status {status} from {}", probe.url()), response)
+    })
+}
+
+async fn read_response(response: hyper::Response<Incoming>) -> ProbeResponse {
+    let status = response.status().as_u16();
+    let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let content_type = content_type.unwrap_or("application/octet-stream").to_owned();
+    let body = match Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await {
+        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
+        Err(error) => format!("(body not read: {error})"),
+    };
+    ProbeResponse { status, content_type, body }
+}
+
+#[cfg(test)]
+#[path = "prober_tests.rs"]
+mod tests;

@@ -1,0 +1,278 @@
+//! The output of containers: chooses their log driver, has the output of attached runs spooled, and reads logs.
+//!
+//! The Engine applies `tail` to stdout and stderr together and selects the stream afterwards, so the last
+//! hundred lines may contain none of the requested stream. Therefore it is first determined how many lines of
+//! the combined log are needed.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bollard::container::LogOutput;
+use bollard::errors::Error;
+use bollard::models::{ContainerCreateBody, SystemInfo};
+use bollard::query_parameters::{LogsOptions, LogsOptionsBuilder};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use spec::app::App;
+use spec::ids::RunId;
+use spec::log_time::{NANOS_PER_MILLI, parse_line_time};
+use spec::protocol::{LogFile, OpenLog};
+use tokio::time::timeout;
+
+use super::container::InspectedContainer;
+use super::transport::ApiVersion;
+use super::{create, errors};
+use crate::options::ShimCommand;
+use crate::runtimes::shim::RelaySpec;
+use crate::sandbox::log::read_blocking;
+use crate::sandbox::spool;
+use crate::task::timed_log::TimedLines;
+use crate::task::{LaunchSpec, LogPart, LogStream, RuntimeError};
+
+/// The log driver that stores bytes as they are. `json-file` replaces invalid UTF-8, and also a character that it has split itself.
+const EXACT_DRIVER: &str = "local";
+/// Size of the parts into which the Engine splits a long line.
+const LINE_PART_BYTES: usize = 16 * 1024;
+/// Less time than it takes to fill a log file, in nanoseconds. A reader that lags by less cannot miss one.
+const ROTATION_NANOS_MIN: u64 = 10 * NANOS_PER_MILLI;
+
+/// Factor by which the tail of the combined log grows with each attempt. The log driver's options bound the
+/// log's size.
+const GROWTH: u64 = 8;
+
+/// Time for the Engine to send an error instead of the log.
+const ERROR_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Where to start reading in the combined log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct TailStart {
+    /// Number of lines from the end, of both streams together; `None` for all.
+    tail: Option<u64>,
+    /// Number of lines of the requested stream to skip after that.
+    skip: usize,
+}
+
+/// How the containers of one Engine log.
+#[derive(Debug)]
+pub(super) struct ContainerLogs {
+    /// Podman lacks [`EXACT_DRIVER`].
+    has_exact_driver: bool,
+    /// The Engine's directory with one directory for each container.
+    containers_dir: Option<PathBuf>,
+    pub(super) shim: ShimCommand,
+}
+
+/// The relay of a container that is not created yet.
+pub(super) struct OutputRelay {
+    spec: RelaySpec,
+    shim: ShimCommand,
+}
+
+impl OutputRelay {
+    /// Starts the relay; returns when the container may start.
+    pub(super) async fn attach(self, id: &str) -> Result<(), RuntimeError> {
+        RelaySpec { container: id.to_owned(), ..self.spec }.start(self.shim).await
+    }
+}
+
+impl ContainerLogs {
+    pub(super) fn new(info: &SystemInfo) -> Self {
+        let mut drivers = info.plugins.iter().flat_map(|plugins| plugins.log.iter().flatten());
+        Self {
+            has_exact_driver: drivers.any(|driver| driver == EXACT_DRIVER),
+            containers_dir: info.docker_root_dir.as_ref().map(|root| PathBuf::from(root).join("containers")),
+            shim: ShimCommand::of_this_program(),
+        }
+    }
+
+    /// Replaces the default driver by [`EXACT_DRIVER`], unless the app names a driver or an option that this one may not know.
+    pub(super) fn choose_driver(&self, app: &App, body: &mut ContainerCreateBody) {
+        let parameters = create::image_of(app).map_or(&[][..], |image| &image.parameters[..]);
+        let is_chosen = parameters.iter().any(|parameter| parameter.key == "log-driver");
+        let Some(log) = &mut create::host(body).log_config else { return };
+        let mut options = log.config.iter().flat_map(|options| options.keys());
+        if self.has_exact_driver && !is_chosen && options.all(|key| key == "max-size" || key == "max-file") {
+            log.typ = Some(EXACT_DRIVER.to_owned());
+            log.config.get_or_insert_default().insert("compress".to_owned(), "false".to_owned());
+        }
+    }
+
+    /// Returns the relay that a task needs if its run is attached.
+    pub(super) fn relay(
+        &self,
+        launch: &LaunchSpec,
+        body: &ContainerCreateBody,
+        api: &ApiVersion,
+    ) -> Option<OutputRelay> {
+        launch.task.run().is_some_and(RunId::is_attached).then(|| OutputRelay {
+            spec: RelaySpec {
+                socket: api.socket.clone(),
+                api_prefix: api.prefix(),
+                container: String::new(),
+                has_terminal: body.tty == Some(true),
+                spool: spool::path(&launch.sandbox),
+            },
+            shim: self.shim.clone(),
+        })
+    }
+
+    /// Reads one stream of a container's log.
+    pub(super) async fn read(
+        &self,
+        api: &bollard::Docker,
+        container: InspectedContainer,
+        request: &OpenLog,
+    ) -> Result<LogStream, RuntimeError> {
+        let start = match request.tail_lines.filter(|_| request.after.is_none()) {
+            None => TailStart { tail: None, skip: 0 },
+            Some(lines) => find_tail_start(api, &container.id, request.file, u64::from(lines)).await?,
+        };
+        let mut reader = ContainerLogReader {
+            api: api.clone(),
+            directory: self.containers_dir.as_ref().map(|directory| directory.join(&container.id)),
+            started_at: container
+                .started_at
+                .map_or(u64::MAX, |at| at.millis().saturating_mul(NANOS_PER_MILLI)),
+            container: container.id,
+            request: request.clone(),
+            lines: stream::empty().boxed(),
+            times: TimedLines::new(request),
+            opened_at: 0,
+            lagging_at: None,
+            omits_line_breaks: self.has_exact_driver,
+            // A tail may begin with the last part of a long line.
+            is_within_line: start.tail.is_some() && request.tail_lines > Some(1),
+        };
+        reader.open(start).await?;
+        Ok(stream::try_unfold(reader, ContainerLogReader::next).boxed())
+    }
+}
+
+/// Reads a log, and finds out where rotation has dropped lines. The Engine does not report that.
+struct ContainerLogReader {
+    api: bollard::Docker,
+    container: String,
+    /// The container's directory in the Engine's storage.
+    directory: Option<PathBuf>,
+    /// This and the other times are nanoseconds since the Unix epoch.
+    started_at: u64,
+    request: OpenLog,
+    lines: BoxStream<'static, Result<LogOutput, Error>>,
+    times: TimedLines,
+    opened_at: u64,
+    /// The position of the last line, if it was read long after it was written.
+    lagging_at: Option<u64>,
+    /// In most releases [`EXACT_DRIVER`] omits the line break after the last part of a long line. It is added back, also in the
+    /// rare case that the output has ended with a long line without one: the two look the same.
+    omits_line_breaks: bool,
+    is_within_line: bool,
+}
+
+impl ContainerLogReader {
+    async fn open(&mut self, start: TailStart) -> Result<(), RuntimeError> {
+        let OpenLog { file, follow, after, since, .. } = self.request;
+        self.times = TimedLines::new(&self.request);
+        (self.opened_at, self.lagging_at) = (nanos(SystemTime::now()), None);
+        let first =
+            since.map_or(0, |since| since.millis().saturating_mul(NANOS_PER_MILLI)).max(after.unwrap_or(0));
+        if start.tail.is_none() && self.is_dropped(first).await {
+            self.times.mark_dropped();
+        }
+        // The lines before the tail are counted, so the Engine must not leave out any.
+        let since = if start.tail.is_none() { self.times.first_second() } else { 0 };
+        let options = LogsOptions { timestamps: true, since, ..options(Some(file), start.tail, follow) };
+        let mut lines = Box::pin(self.api.logs(&self.container, Some(options)).peekable());
+        // While a container is being removed, the log contains only an error; the caller then reads the log
+        // elsewhere. A log that is followed may have no first line for a long time.
+        if let Ok(Some(Err(error))) = timeout(ERROR_TIMEOUT, lines.as_mut().next_if(Result::is_err)).await {
+            return Err(errors::log_error(error));
+        }
+        self.lines = lines.skip(start.skip).boxed();
+        Ok(())
+    }
+
+    async fn next(mut self) -> Result<Option<(LogPart, Self)>, RuntimeError> {
+        while let Some(line) = self.lines.try_next().await.map_err(errors::runtime_error)? {
+            let mut line = line.into_bytes();
+            let (time, time_bytes) = parse_line_time(&line).unwrap_or_default();
+            let is_last_part = self.is_within_line && line.len() - time_bytes < LINE_PART_BYTES;
+            if self.omits_line_breaks && is_last_part && !line.ends_with(b"\n") {
+                line = [&line[..], b"\n"].concat().into();
+            }
+            self.is_within_line = !line.ends_with(b"\n");
+            // When the Engine has sent a file that was deleted meanwhile, it continues with the newest one and skips those between.
+            if let Some(last) = self.lagging_at
+                && time > self.opened_at.max(last + ROTATION_NANOS_MIN)
+                && self.is_dropped(last).await
+            {
+                self.request.after = Some(last);
+                self.open(TailStart { tail: None, skip: 0 }).await?;
+                continue;
+            }
+            if let Some(part) = self.times.select(line) {
+                let is_late = nanos(SystemTime::now()) > part.position + ROTATION_NANOS_MIN;
+                self.lagging_at = (is_late && part.position > 0).then_some(part.position);
+                return Ok(Some((part, self)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the file with the lines of this time was deleted: all log files are younger than that time and than the container.
+    /// False if the agent may not read the Engine's storage.
+    async fn is_dropped(&mut self, time: u64) -> bool {
+        let Some(directory) = self.directory.clone() else { return false };
+        let oldest = read_blocking(move || {
+            let directories = [directory.join("local-logs"), directory].map(std::fs::read_dir);
+            let files = directories.into_iter().flatten().flatten().flatten();
+            let logs = files.filter(|file| file.file_name().to_string_lossy().contains(".log"));
+            logs.filter_map(|log| log.metadata().ok()?.created().ok()).min()
+        });
+        let first = time.max(self.started_at.saturating_add(NANOS_PER_MILLI));
+        oldest.await.ok().flatten().is_some_and(|oldest| nanos(oldest) > first)
+    }
+}
+
+fn nanos(time: SystemTime) -> u64 {
+    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
+}
+
+async fn find_tail_start(
+    api: &bollard::Docker,
+    container: &str,
+    file: LogFile,
+    lines: u64,
+) -> Result<TailStart, RuntimeError> {
+    let mut tail = lines;
+    loop {
+        let (mut total, mut matching) = (0_u64, 0_u64);
+        let mut parts = api.logs(container, Some(options(None, Some(tail), false)));
+        while let Some(part) = parts.try_next().await.map_err(errors::log_error)? {
+            total += 1;
+            matching += u64::from(is_of(file, &part));
+        }
+        if matching < lines && total < tail {
+            return Ok(TailStart { tail: None, skip: 0 });
+        }
+        if matching >= lines {
+            let skip = usize::try_from(matching.saturating_sub(lines)).unwrap_or(usize::MAX);
+            return Ok(TailStart { tail: Some(tail), skip });
+        }
+        tail = tail.saturating_mul(GROWTH);
+    }
+}
+
+/// Whether this output belongs to the stream. A terminal has only one stream, which counts as stdout.
+fn is_of(file: LogFile, part: &LogOutput) -> bool {
+    matches!(part, LogOutput::StdErr { .. }) == (file == LogFile::Stderr)
+}
+
+fn options(file: Option<LogFile>, tail: Option<u64>, follow: bool) -> LogsOptions {
+    let tail = tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
+    LogsOptionsBuilder::default()
+        .follow(follow)
+        .stdout(file != Some(LogFile::Stderr))
+        .stderr(file != Some(LogFile::Stdout))
+        .tail(&tail)
+        .build()
+}

@@ -1,0 +1,553 @@
+//! Runs tasks as containers of a Docker Engine on this machine.
+//!
+//! The containers themselves hold all persistent state: their names follow from the task ids, and their
+//! labels identify task and agent. What this module keeps in memory only saves requests.
+
+mod client_config;
+mod container;
+mod create;
+mod credentials;
+mod devices;
+mod engine;
+mod errors;
+mod exec;
+#[cfg(test)]
+mod fake_engine;
+mod foreign_files;
+mod image_store;
+mod images;
+mod log;
+mod mesos;
+mod network;
+mod new_volumes;
+mod parameters;
+mod pull_progress;
+mod pulled_images;
+mod task_image;
+mod transport;
+mod unseen_exits;
+mod usage;
+mod volumes;
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use async_trait::async_trait;
+use bollard::models::{
+    ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, SystemInfoCgroupDriverEnum,
+};
+use bollard::query_parameters::KillContainerOptionsBuilder;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use spec::app::{DATA_DIR_LABEL, TASK_LABEL};
+use spec::ids::TaskId;
+use spec::image::ImageHealth;
+use spec::protocol::{MachineConditions, OpenExec, OpenLog, ResourceUsage};
+use spec::runtime::RuntimeKind;
+use spec::time::Timestamp;
+use system::clock::now;
+
+pub use create::{SANDBOX, container_name, create_body};
+pub use foreign_files::{remove_by_engine, remove_if_denied};
+pub(crate) use network::{own_address, publish_addresses};
+
+use self::container::InspectedContainer;
+use self::engine::EngineTraits;
+use super::cgroup::task_processes_max;
+use super::memory_kills::SeenKills;
+use super::task_locks::TaskLocks;
+use super::task_meter::TaskMeter;
+use crate::task::{
+    ExecSession, Exit, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus, Runtime, RuntimeError,
+    Signal,
+};
+
+/// Maximum number of containers that are inspected at the same time when the agent recovers its tasks.
+const INSPECTIONS_MAX: usize = 16;
+
+/// The Docker runtime of one agent.
+#[derive(Debug)]
+pub struct DockerRuntime {
+    api: bollard::Docker,
+    exec_transport: transport::ExecTransport,
+    data_dir_id: String,
+    /// Addresses of the host on which containers publish their ports.
+    publish_on: Vec<IpAddr>,
+    /// Whether systemd makes the control groups of containers.
+    has_systemd_cgroups: bool,
+    engine: EngineTraits,
+    images: images::Images,
+    locks: TaskLocks,
+    known: Mutex<HashMap<TaskId, KnownContainer>>,
+    meter: TaskMeter,
+    /// Processes that were killed for memory in containers that run on.
+    memory_kills: Mutex<HashMap<TaskId, SeenKills>>,
+    /// Where the Engine keeps images and containers; the first one has the images.
+    storage_dirs: Vec<PathBuf>,
+    logs: log::ContainerLogs,
+}
+
+/// The properties of a container that do not change while it runs.
+#[derive(Clone, Debug)]
+struct KnownContainer {
+    id: String,
+    image: String,
+    started_at: Option<Timestamp>,
+    addresses: Vec<IpAddr>,
+    /// Whether the agent has sent SIGKILL.
+    is_killed: bool,
+}
+
+impl DockerRuntime {
+    /// Connects to the Engine at `socket` (`None`: the one that the `docker` command uses).
+    /// `data_dir_id` is the permanent id of the agent's data directory; containers of other data directories are ignored.
+    pub async fn connect(socket: Option<PathBuf>, data_dir_id: &str) -> Result<Self, RuntimeError> {
+        let (api, exec_transport) = transport::connect(&transport::find_socket(socket).await?).await?;
+        let version = api.version().await.map_err(errors::runtime_error)?;
+        let info = api.info().await.map_err(errors::runtime_error)?;
+        Ok(Self {
+            logs: log::ContainerLogs::new(&info),
+            has_systemd_cgroups: info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD),
+            engine: EngineTraits::of(&info, &version),
+            storage_dirs: image_store::storage_dirs(&exec_transport.version, &info).await,
+            images: images::Images::new(
+                api.clone(),
+                exec_transport.version.clone(),
+                credentials::config_dir(),
+            ),
+            locks: TaskLocks::default(),
+            known: Mutex::default(),
+            meter: TaskMeter::default(),
+            memory_kills: Mutex::default(),
+            data_dir_id: data_dir_id.to_owned(),
+            exec_transport,
+            publish_on: vec![Ipv4Addr::LOCALHOST.into()],
+            api,
+        })
+    }
+
+    /// Remembers in `file` which images it pulls, so that they can be deleted after a restart, too.
+    pub fn with_image_record(mut self, file: &Path) -> Self {
+        self.images.record_in(file);
+        self
+    }
+
+    /// Sets the command that starts the shims of containers whose output is spooled.
+    pub fn with_shim(mut self, shim: crate::options::ShimCommand) -> Self {
+        self.logs.shim = shim;
+        self
+    }
+
+    /// Sets the addresses on which containers publish their ports; until then it is 127.0.0.1.
+    pub fn publish_on(&mut self, addresses: Vec<IpAddr>) {
+        self.publish_on = addresses;
+    }
+
+    /// The host ports of a container; `None` if it is not in the machine's network.
+    fn host_ports(&self, launch: &LaunchSpec, body: &ContainerCreateBody) -> Option<container::HostPorts> {
+        let mode = body.host_config.as_ref()?.network_mode.as_deref();
+        (mode == Some(network::HOST)).then(|| container::HostPorts {
+            reserved: launch.reserved_ports.clone(),
+            own: launch.host_ports.clone(),
+            by_systemd: self.has_systemd_cgroups,
+        })
+    }
+
+    /// The host's address on Docker's default bridge, where containers can reach the agent. The bridge of a rootless engine is
+    /// in another network namespace.
+    pub async fn bridge_gateway(&self) -> Option<IpAddr> {
+        if self.engine.is_rootless {
+            return None;
+        }
+        let bridge = self.api.inspect_network("bridge", None).await.ok()?;
+        bridge.ipam?.config?.into_iter().find_map(network::gateway)
+    }
+
+    /// Whether the default bridge exists only while containers use it.
+    pub fn has_transient_bridge(&self) -> bool {
+        self.engine.is_podman
+    }
+
+    async fn inspect(&self, task: &TaskId) -> Result<InspectedContainer, RuntimeError> {
+        let answer = self.exec_transport.version.inspect(&container_name(task)).await;
+        Ok(container::parse_inspected(answer.map_err(errors::container_error)?))
+    }
+
+    fn known(&self, task: &TaskId) -> Option<KnownContainer> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).get(task).cloned()
+    }
+
+    fn remember(&self, task: &TaskId, known: KnownContainer) {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(task.clone(), known);
+    }
+
+    /// Describes a started task, including its addresses. A task in the host's network has no address of its
+    /// own, so no request is necessary.
+    async fn started_task(&self, launch: &LaunchSpec, id: String) -> Result<ObservedTask, RuntimeError> {
+        if launch.app.is_host_mode() {
+            let started_at = Some(now());
+            let image = create::image_of(&launch.app)?.image.clone();
+            let known =
+                KnownContainer { id: id.clone(), image, started_at, addresses: Vec::new(), is_killed: false };
+            self.remember(&launch.task, known);
+            let (task, status) = (launch.task.clone(), RunStatus::Running);
+            return Ok(ObservedTask {
+                task,
+                status,
+                started_at,
+                addresses: Vec::new(),
+                handle: id,
+                image: None,
+            });
+        }
+        Ok(self.remember_inspected(&launch.task, self.inspect(&launch.task).await?))
+    }
+
+    fn remember_inspected(&self, task: &TaskId, inspected: InspectedContainer) -> ObservedTask {
+        let InspectedContainer { id, image, status, started_at, addresses, .. } = inspected;
+        let known = KnownContainer {
+            id: id.clone(),
+            image,
+            started_at,
+            addresses: addresses.clone(),
+            is_killed: false,
+        };
+        self.remember(task, known);
+        ObservedTask { task: task.clone(), status, started_at, addresses, handle: id, image: None }
+    }
+
+    /// Describes one listed container. Only containers that are unknown or have ended are inspected.
+    async fn observed_task(
+        &self,
+        task: TaskId,
+        summary: ContainerSummary,
+    ) -> Result<Option<ObservedTask>, RuntimeError> {
+        let id = summary.id.clone().unwrap_or_default();
+        let known = self.known(&task).filter(|known| known.id == id);
+        if let (Some(ContainerSummaryStateEnum::RUNNING), Some(known)) = (summary.state, known) {
+            let KnownContainer { id, started_at, addresses, .. } = known;
+            return Ok(Some(ObservedTask {
+                task,
+                status: RunStatus::Running,
+                started_at,
+                addresses,
+                handle: id,
+                image: None,
+            }));
+        }
+        match self.inspect(&task).await {
+            Ok(inspected) => {
+                let image = self.image_of_task(&task).await;
+                Ok(Some(ObservedTask { image, ..self.remember_inspected(&task, inspected) }))
+            }
+            // The container was removed after it was listed.
+            Err(RuntimeError::NotFound) => Ok(None),
+            // The Engine has lost a part of its data, for example when its disk was full. That must not hide the other
+            // containers.
+            Err(RuntimeError::Failed(reason)) => {
+                tracing::warn!(%task, reason, "Docker cannot inspect a container: its state is that of the list");
+                let status = container::listed_status(&summary);
+                let networks = summary.network_settings.and_then(|settings| settings.networks);
+                let addresses = network::addresses(networks);
+                Ok(Some(ObservedTask { task, status, started_at: None, addresses, handle: id, image: None }))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn fetch_image(&self, launch: &LaunchSpec, progress: &ProgressFn) -> Result<(), RuntimeError> {
+        let launch = &*self.with_pinned_image(launch).await?;
+        let image = create::image_of(&launch.app)?;
+        let login = credentials::in_sandbox(&launch.sandbox, images::registry(&image.image));
+        if image.force_pull_image {
+            return self.images.refresh(&image.image, login, progress).await;
+        }
+        let is_missing = match self.images.inspect(&image.image).await {
+            Ok(found) => self.images.is_withheld(found.id.as_deref(), &image.image, login.as_ref()),
+            // Any other error will occur again when the container is created.
+            Err(error) => errors::is_status(&error, 404),
+        };
+        if is_missing {
+            return self.images.pull(&image.image, login, progress).await;
+        }
+        // It has to stay until the task uses it, which may be some time later.
+        self.images.on_used(&image.image);
+        Ok(())
+    }
+
+    /// Returns an error if the image is on this machine only because another app has a login for it. The image is then pulled
+    /// with the login of this app.
+    async fn check_login(&self, launch: &LaunchSpec) -> Result<(), RuntimeError> {
+        if !self.images.has_private() {
+            return Ok(());
+        }
+        let image = &create::image_of(&launch.app)?.image;
+        let login = credentials::in_sandbox(&launch.sandbox, images::registry(image));
+        match self.images.inspect(image).await {
+            Ok(found) if self.images.is_withheld(found.id.as_deref(), image, login.as_ref()) => {
+                Err(RuntimeError::NotFetched)
+            }
+            Err(error) if !errors::is_status(&error, 404) => Err(errors::runtime_error(error)),
+            // The creation of the container reports a missing image.
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates and starts the container. Its creation reports a missing image.
+    async fn launch(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError> {
+        let mut silence = container::engine_silence(&self.api, progress.clone());
+        let launch = &*container::unless_silent(&mut silence, self.with_pinned_image(launch)).await?;
+        volumes::check_links(launch)?;
+        let mut body = create_body(launch, &self.data_dir_id, &self.publish_on)?;
+        create::limit_processes(&mut body, task_processes_max());
+        container::unless_silent(&mut silence, self.check_login(launch)).await?;
+        container::unless_silent(&mut silence, mesos::adapt(&self.images, &launch.app, &mut body)).await?;
+        container::unless_silent(&mut silence, self.adapt_to_engine(launch, &mut body)).await?;
+        // Podman ignores the options of an anonymous volume.
+        let filler = if self.engine.is_podman { None } else { new_volumes::filler(launch, &body).await };
+        self.images.on_used(&create::image_of(&launch.app)?.image);
+        let holding = async { Ok(self.locks.hold(&launch.task).await) };
+        let guard = container::unless_silent(&mut silence, holding).await?;
+        let ports = self.host_ports(launch, &body);
+        self.logs.choose_driver(&launch.app, &mut body);
+        let relay = self.logs.relay(launch, &body, &self.exec_transport.version);
+        let requests = container::CreateRequests { body, filler };
+        let starting =
+            container::start_container(&self.api, &launch.task, requests, ports, relay, guard, &mut silence);
+        let id = container::report_if_slow(starting, &progress).await?;
+        let started = self.started_task(launch, id);
+        let started = container::unless_silent(&mut silence, started).await.map_err(errors::after_start)?;
+        Ok(ObservedTask { image: self.image_of_task(&launch.task).await, ..started })
+    }
+
+    /// Adds to the request what depends on this engine and on the configuration of its client.
+    async fn adapt_to_engine(
+        &self,
+        launch: &LaunchSpec,
+        body: &mut ContainerCreateBody,
+    ) -> Result<(), RuntimeError> {
+        let version = &self.exec_transport.version;
+        self.engine.adapt(launch, &self.publish_on, body);
+        client_config::add_proxies(&version.socket, body).await;
+        if devices::has_gpus(body) {
+            let offered = version.cdi_devices().await.map_err(errors::runtime_error)?;
+            // Podman lists no devices, and ignores any other kind of request.
+            devices::prefer_cdi(body, |name| self.engine.is_podman || offered.iter().any(|it| it == name));
+        }
+        if self.engine.remaps_users {
+            // The container's root does not own the sandbox. Other users of the machine cannot enter its parent.
+            let opened = tokio::fs::set_permissions(&launch.sandbox, PermissionsExt::from_mode(0o777)).await;
+            opened.map_err(|error| {
+                RuntimeError::of_io(&error, format!("opening the sandbox failed: {error}"))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Finds out whether a call has failed because the Engine's disk is full.
+    async fn with_space<T>(&self, result: Result<T, RuntimeError>) -> Result<T, RuntimeError> {
+        match result {
+            Err(error) if errors::says_full(&error) => {
+                let dirs = self.storage_dirs.clone();
+                // A disk that hangs blocks a thread, and no event loop.
+                let measured = tokio::task::spawn_blocking(move || errors::with_space(error, &dirs)).await;
+                Err(measured.unwrap_or_else(|error| RuntimeError::Failed(error.to_string())))
+            }
+            result => result,
+        }
+    }
+
+    fn retain_known(&self, tasks: &[ObservedTask]) {
+        let keep: BTreeMap<&TaskId, ()> = tasks.iter().map(|observed| (&observed.task, ())).collect();
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|task, _| keep.contains_key(task) || self.locks.is_held(task));
+    }
+}
+
+/// The task id in a container's label.
+fn task_of(summary: &ContainerSummary) -> Option<TaskId> {
+    let label = summary.labels.as_ref()?.get(TASK_LABEL)?;
+    label
+        .parse()
+        .inspect_err(
+            |error| tracing::warn!(label, %error, "ignoring a container whose label is not a task id"),
+        )
+        .ok()
+}
+
+#[async_trait]
+impl Runtime for DockerRuntime {
+    fn kind(&self) -> RuntimeKind {
+        RuntimeKind::Docker
+    }
+
+    async fn check(&self) -> Result<(), RuntimeError> {
+        match self.api.ping().await {
+            // The Engine was replaced by another release, which does not take the API version of the one before.
+            Err(error) if errors::is_status(&error, 400) => self.exec_transport.version.negotiate().await,
+            answer => answer.map(drop).map_err(errors::runtime_error),
+        }
+    }
+
+    fn storage_dirs(&self) -> &[PathBuf] {
+        &self.storage_dirs
+    }
+
+    fn conditions(&self) -> MachineConditions {
+        self.engine.conditions()
+    }
+
+    async fn bridge_namespace(&self) -> Option<PathBuf> {
+        let ids: Vec<String> = {
+            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+            let bridged = known.values().filter(|known| !known.addresses.is_empty());
+            bridged.take(INSPECTIONS_MAX).map(|known| known.id.clone()).collect()
+        };
+        for id in ids {
+            let inspected = self.exec_transport.version.inspect(&id).await.ok();
+            if let Some(namespace) = inspected.and_then(network::bridge_namespace) {
+                return Some(namespace);
+            }
+        }
+        None
+    }
+
+    async fn list(&self) -> Result<Vec<ObservedTask>, RuntimeError> {
+        let ours = format!("{DATA_DIR_LABEL}={}", self.data_dir_id);
+        let summaries = self.exec_transport.version.list(&ours).await.map_err(errors::runtime_error)?;
+        let tasks: Vec<_> = summaries.into_iter().filter_map(|one| Some((task_of(&one)?, one))).collect();
+        let observed: Vec<Option<ObservedTask>> = stream::iter(tasks)
+            .map(|(task, summary)| self.observed_task(task, summary))
+            .buffer_unordered(INSPECTIONS_MAX)
+            .try_collect()
+            .await?;
+        let mut observed: Vec<ObservedTask> = observed.into_iter().flatten().collect();
+        unseen_exits::mark(&self.api, self.engine, &mut observed).await;
+        self.retain_known(&observed);
+        Ok(observed)
+    }
+
+    /// Pulls the image if it is missing, or if the app requires a pull for each launch. A login for the registry may
+    /// be among the fetched artifacts.
+    async fn fetch(&self, launch: &LaunchSpec, progress: &ProgressFn) -> Result<(), RuntimeError> {
+        let mut silence = container::engine_silence(&self.api, progress.clone());
+        let fetched = container::unless_silent(&mut silence, self.fetch_image(launch, progress)).await;
+        self.with_space(fetched.map_err(|error| task_image::with_pin(error, launch))).await
+    }
+
+    async fn start(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError> {
+        self.with_space(self.launch(launch, progress).await).await
+    }
+
+    async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError> {
+        let version = &self.exec_transport.version;
+        let mut exit = container::wait_for_exit(version, &container_name(task)).await?;
+        exit.engine_stopped &= !self.engine.keeps_containers;
+        if !self.known(task).is_some_and(|known| known.is_killed) {
+            let inspect = || async {
+                match self.inspect(task).await.ok()?.status {
+                    RunStatus::Exited(exit) => Some(exit),
+                    RunStatus::Created | RunStatus::Running => None,
+                }
+            };
+            exit = container::with_late_cause(exit, inspect).await;
+        }
+        let seen = self.memory_kills.lock().unwrap_or_else(PoisonError::into_inner).get(task).copied();
+        Ok(container::without_survived_kills(exit, seen))
+    }
+
+    /// Signals the container. `Term` is the image's stop signal if it has one (nginx uses SIGQUIT), as in
+    /// `docker stop`.
+    async fn signal(&self, task: &TaskId, signal: Signal) -> Result<(), RuntimeError> {
+        let name = match signal {
+            Signal::Kill => {
+                let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Some(known) = known.get_mut(task) {
+                    known.is_killed = true;
+                }
+                "SIGKILL".to_owned()
+            }
+            // The first process of a container ignores what it does not handle.
+            Signal::Notice(signal) => signal.name().to_owned(),
+            Signal::Term => {
+                let inspected = self.inspect(task).await?;
+                if inspected.status != RunStatus::Running {
+                    return Ok(());
+                }
+                inspected.stop_signal.unwrap_or_else(|| "SIGTERM".to_owned())
+            }
+        };
+        let options = KillContainerOptionsBuilder::default().signal(&name).build();
+        match self.api.kill_container(&container_name(task), Some(options)).await {
+            // The container is not running.
+            Err(error) if errors::is_status(&error, 409) => Ok(()),
+            result => result.map_err(errors::container_error),
+        }
+    }
+
+    async fn remove(&self, task: &TaskId) -> Result<(), RuntimeError> {
+        let _blocks_launch = self.locks.hold(task).await;
+        container::remove(&self.api, &container_name(task)).await?;
+        self.memory_kills.lock().unwrap_or_else(PoisonError::into_inner).remove(task);
+        if let Some(known) = self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(task) {
+            self.images.on_used(&known.image);
+        }
+        Ok(())
+    }
+
+    async fn free_disk(&self, headroom: f64) {
+        let Some(dir) = self.storage_dirs.first().cloned() else { return };
+        if let Err(error) = self.images.delete_unused(dir, headroom).await {
+            tracing::debug!(%error, "deleting an unused image failed");
+        }
+    }
+
+    async fn usage(&self, tasks: &[TaskId]) -> Vec<(TaskId, ResourceUsage)> {
+        let mut readings = Vec::with_capacity(tasks.len());
+        for task in tasks {
+            let Some(known) = self.known(task) else {
+                continue;
+            };
+            if let Some(reading) = usage::read(&self.api, &known.id).await {
+                readings.push((task.clone(), reading));
+            }
+        }
+        self.meter.measure(readings)
+    }
+
+    async fn memory_kills(&self, tasks: &[TaskId]) -> Vec<(TaskId, u32)> {
+        let count = |task: &TaskId| self.known(task).map_or(0, |known| usage::memory_kills(&known.id));
+        let counts = tasks.iter().map(|task| (task.clone(), count(task)));
+        let killed: Vec<_> = counts.filter(|(_, count)| *count > 0).collect();
+        let mut seen = self.memory_kills.lock().unwrap_or_else(PoisonError::into_inner);
+        for (task, count) in &killed {
+            if seen.get(task).is_none_or(|before| before.count < *count) {
+                seen.insert(task.clone(), SeenKills { count: *count, at: now() });
+            }
+        }
+        killed
+    }
+
+    async fn image_health(&self, task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
+        self.health_of_task(task).await
+    }
+
+    fn process_count(&self, task: &TaskId) -> u64 {
+        self.known(task).map_or(0, |known| usage::process_count(&known.id))
+    }
+
+    async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {
+        exec::open(&self.api, &self.exec_transport, &container_name(&request.task), request).await
+    }
+
+    async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError> {
+        // The log stream reports a missing container too late, so that is checked first.
+        let container = self.inspect(&request.task).await?;
+        self.logs.read(&self.api, container, request).await
+    }
+}
+
+#[cfg(test)]
+mod tests;

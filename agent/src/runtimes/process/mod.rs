@@ -1,0 +1,327 @@
+//! Runs tasks as processes of this machine, without Docker, as Mesos' own containerizer ran Marathon's `cmd`
+//! apps.
+//!
+//! Each task has a directory `<data dir>/process/<task>/` with its specification, its process and its exit
+//! status. Its parent is a [`shim`](crate::runtimes::shim), which outlives the agent, and a control group enforces its
+//! limits and contains all its processes. All state in the agent's memory can be read again from disk.
+
+mod exec;
+mod exec_program;
+mod exec_session;
+mod launch;
+pub mod proc;
+pub mod task_dir;
+pub(crate) mod terminal;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use async_trait::async_trait;
+use spec::ids::TaskId;
+use spec::job::NoticeSignal;
+use spec::protocol::{OpenExec, OpenLog, ResourceUsage};
+use spec::runtime::RuntimeKind;
+
+use self::exec::KillScope;
+pub(crate) use self::exec::open_mounts;
+pub(crate) use self::launch::PROCESS_NAME;
+use self::task_dir::{SHIM_START_MAX, TaskDir};
+use super::cgroup::{Cgroup, CgroupLimits, UsageReading};
+use super::task_locks::TaskLocks;
+use super::task_meter::TaskMeter;
+use crate::options::ShimCommand;
+use crate::sandbox::log::{self, read_blocking};
+use crate::task::task_key::task_key;
+use crate::task::{
+    ExecSession, Exit, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus, Runtime, RuntimeError,
+    Signal, shell_request,
+};
+
+/// The control group of the shims and of the standby process. It is separate from the agent's service, so
+/// that stopping the service does not end them.
+const SHIMS_CGROUP: &str = "gantry/shims";
+
+/// Moves this process to [`SHIMS_CGROUP`], if it may.
+pub(crate) fn leave_service() {
+    let cgroup = Cgroup::new(SHIMS_CGROUP);
+    if cgroup.exists() || cgroup.create(&CgroupLimits::NONE).is_ok() {
+        for file in cgroup.procs_files() {
+            let _fails_without_permission = std::fs::write(file, "0");
+        }
+    }
+}
+
+/// The name of a task's control group.
+pub fn cgroup_name(task: &TaskId) -> String {
+    format!("gantry/{}", task_key(task))
+}
+
+fn unix_signal(signal: NoticeSignal) -> rustix::process::Signal {
+    use rustix::process::Signal;
+    match signal {
+        NoticeSignal::Sighup => Signal::HUP,
+        NoticeSignal::Sigint => Signal::INT,
+        NoticeSignal::Sigquit => Signal::QUIT,
+        NoticeSignal::Sigusr1 => Signal::USR1,
+        NoticeSignal::Sigusr2 => Signal::USR2,
+        NoticeSignal::Sigterm => Signal::TERM,
+    }
+}
+
+/// The process runtime of one agent.
+#[derive(Debug)]
+pub struct ProcessRuntime {
+    directory: PathBuf,
+    shim: ShimCommand,
+    boot_id: String,
+    /// Whether the agent is able to create control groups.
+    has_cgroups: bool,
+    warned_no_cgroups: AtomicBool,
+    locks: TaskLocks,
+    meter: TaskMeter,
+    /// Locked while processes that were killed for memory are recorded.
+    recording: Arc<Mutex<()>>,
+}
+
+impl ProcessRuntime {
+    /// Opens the runtime of the agent with this data directory.
+    pub fn open(data_dir: &Path, shim: ShimCommand) -> io::Result<Self> {
+        let directory = data_dir.join("process");
+        system::files::make_dir(&directory, system::files::PRIVATE)?;
+        Ok(Self {
+            directory,
+            shim,
+            boot_id: proc::boot_id()?,
+            has_cgroups: can_create_cgroups(),
+            warned_no_cgroups: AtomicBool::new(false),
+            locks: TaskLocks::default(),
+            meter: TaskMeter::default(),
+            recording: Arc::default(),
+        })
+    }
+
+    /// The directory of a task, which may not exist.
+    fn task_dir(&self, task: &TaskId) -> TaskDir {
+        TaskDir::new(self.directory.join(task_key(task)), &self.boot_id)
+    }
+
+    /// Starts a command beside a running task. `scope` is what is killed when the session is dropped before its end.
+    async fn run_command(&self, request: &OpenExec, scope: KillScope) -> Result<ExecSession, RuntimeError> {
+        let (task_dir, request) = (self.task_dir(&request.task), request.clone());
+        blocking(move || match task_dir.running()? {
+            (spec, Some(started)) => exec_session::open(task_dir.path(), &spec, &started, &request, scope),
+            _ => Err(RuntimeError::Failed("the task is not running".to_owned())),
+        })
+        .await
+    }
+
+    /// Warns once that tasks run without limits.
+    fn warn_no_cgroups(&self, progress: &ProgressFn) {
+        if !self.has_cgroups && !self.warned_no_cgroups.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                "control groups cannot be created: tasks run without CPU and memory limits, and can listen on host ports of others"
+            );
+            progress("running without CPU and memory limits: the agent cannot create control groups");
+        }
+    }
+}
+
+/// Reads the state of a task from its directory; `None` if there is no such task.
+fn observe_task(task_dir: &TaskDir) -> Result<Option<ObservedTask>, RuntimeError> {
+    let Some(spec) = task_dir.spec()? else {
+        return Ok(None);
+    };
+    let (started, status) = task_dir.status(&spec)?;
+    let handle = started.as_ref().map(|started| format!("{}@{}", started.process.pid, started.process.start));
+    Ok(Some(ObservedTask {
+        image: None,
+        task: spec.task,
+        status,
+        started_at: started.map(|started| started.at),
+        addresses: Vec::new(),
+        handle: handle.unwrap_or_default(),
+    }))
+}
+
+fn observe_all(directory: &Path, boot_id: &str) -> Result<Vec<ObservedTask>, RuntimeError> {
+    let entries = std::fs::read_dir(directory).map_err(|error| failed("listing tasks failed", &error))?;
+    let (mut observed, deadline) = (Vec::new(), Instant::now() + SHIM_START_MAX);
+    for entry in entries.flatten() {
+        let task_dir = TaskDir::new(entry.path(), boot_id);
+        // If the start goes on for longer, the task is listed as created, so that the agent removes it and launches it again.
+        let _is_settled = task_dir.wait_for_start(deadline);
+        match observe_task(&task_dir) {
+            Ok(task) => observed.extend(task),
+            // One unreadable task must not hide the others.
+            Err(error) => {
+                tracing::warn!(path = %entry.path().display(), %error, "reading a task failed")
+            }
+        }
+    }
+    Ok(observed)
+}
+
+/// Tests whether control groups can be created. That depends on permissions, namespaces and read-only mounts,
+/// so it is tried.
+fn can_create_cgroups() -> bool {
+    let probe = Cgroup::new(format!("gantry/probe-{}", std::process::id()));
+    let result = probe.create(&CgroupLimits::NONE);
+    probe.remove();
+    result.inspect_err(|error| tracing::debug!(%error, "control groups cannot be created")).is_ok()
+}
+
+/// Runs a blocking function (file access, waiting for killed processes) outside of the async threads.
+async fn blocking<T: Send + 'static>(
+    function: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
+) -> Result<T, RuntimeError> {
+    tokio::task::spawn_blocking(function).await.map_err(|error| RuntimeError::Failed(error.to_string()))?
+}
+
+fn failed(what: &str, error: &io::Error) -> RuntimeError {
+    RuntimeError::of_io(error, format!("{what}: {error}"))
+}
+
+#[async_trait]
+impl Runtime for ProcessRuntime {
+    fn kind(&self) -> RuntimeKind {
+        RuntimeKind::Process
+    }
+
+    fn has_limits(&self) -> bool {
+        self.has_cgroups
+    }
+
+    async fn list(&self) -> Result<Vec<ObservedTask>, RuntimeError> {
+        let (directory, boot_id) = (self.directory.clone(), self.boot_id.clone());
+        blocking(move || observe_all(&directory, &boot_id)).await
+    }
+
+    async fn start(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError> {
+        self.warn_no_cgroups(&progress);
+        let task_dir = self.task_dir(&launch.task);
+        let guard = self.locks.hold(&launch.task).await;
+        let plan = launch::plan(launch, self.has_cgroups, task_dir.path())?;
+        let shim = self.shim.clone();
+        // This runs in a task of its own: if the caller drops the future, the launch is completed, and
+        // `remove` waits for it.
+        let step = tokio::spawn(async move {
+            let _held_until_done = guard;
+            launch::execute(task_dir, plan, shim).await
+        });
+        let task_dir = step.await.map_err(|error| RuntimeError::Failed(error.to_string()))??;
+        blocking(move || observe_task(&task_dir)).await?.ok_or(RuntimeError::NotFound)
+    }
+
+    async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError> {
+        let task_dir = self.task_dir(task);
+        loop {
+            let checked = task_dir.clone();
+            let observed =
+                blocking(move || checked.spec()?.map(|spec| checked.status(&spec)).transpose()).await?;
+            match observed.ok_or(RuntimeError::NotFound)? {
+                (_, RunStatus::Exited(exit)) => return Ok(exit),
+                (Some(started), _) => proc::wait_for_exit(started.shim).await,
+                (None, _) => {
+                    let message = "Command was never started".to_owned();
+                    return Ok(Exit { message, ..Exit::default() });
+                }
+            }
+        }
+    }
+
+    /// Signals a task. `Term` goes to its process group, as in Mesos' executor; `Kill` to all its processes; a notice to
+    /// those that handle it.
+    async fn signal(&self, task: &TaskId, signal: Signal) -> Result<(), RuntimeError> {
+        let task_dir = self.task_dir(task);
+        blocking(move || {
+            if let (spec, Some(started)) = task_dir.running()? {
+                match signal {
+                    Signal::Notice(signal) => {
+                        proc::notify_session(started.process.pid, unix_signal(signal));
+                    }
+                    Signal::Term => task_dir::terminate(&started),
+                    Signal::Kill => task_dir::kill(&spec, &started),
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn remove(&self, task: &TaskId) -> Result<(), RuntimeError> {
+        let guard = self.locks.hold(task).await;
+        let task_dir = self.task_dir(task);
+        let task = task.clone();
+        blocking(move || {
+            let _blocks_launch = guard;
+            task_dir.remove(&task)
+        })
+        .await
+    }
+
+    async fn usage(&self, tasks: &[TaskId]) -> Vec<(TaskId, ResourceUsage)> {
+        let all = if self.has_cgroups { None } else { Some(proc::all_processes()) };
+        let reading = |task: &TaskId| -> Option<UsageReading> {
+            match &all {
+                None => Cgroup::new(cgroup_name(task)).reading(),
+                Some(all) => {
+                    let started = self.task_dir(task).started().ok()??;
+                    proc::reading_of_session(all, started.process.pid)
+                }
+            }
+        };
+        let readings = tasks.iter().filter_map(|task| Some((task.clone(), reading(task)?)));
+        self.meter.measure(readings.collect())
+    }
+
+    async fn memory_kills(&self, tasks: &[TaskId]) -> Vec<(TaskId, u32)> {
+        let count = |task: &TaskId| Cgroup::new(cgroup_name(task)).oom_kills();
+        let counts = tasks.iter().filter(|_| self.has_cgroups).map(|task| (task.clone(), count(task)));
+        let killed: Vec<_> = counts.filter(|(_, count)| *count > 0).collect();
+        if killed.is_empty() {
+            return killed;
+        }
+        let records: Vec<_> = killed.iter().map(|(task, count)| (self.task_dir(task), *count)).collect();
+        let recording = self.recording.clone();
+        // If the disk hangs, only one thread waits for it, and the measurement does not.
+        tokio::task::spawn_blocking(move || {
+            let Ok(_one_at_a_time) = recording.try_lock() else { return };
+            for (task_dir, count) in records {
+                if let Err(error) = task_dir.record_memory_kills(count) {
+                    let path = task_dir.path().display();
+                    tracing::debug!(%path, %error, "recording processes that were killed for memory failed");
+                }
+            }
+        });
+        killed
+    }
+
+    fn process_count(&self, task: &TaskId) -> u64 {
+        Cgroup::new(cgroup_name(task)).process_count()
+    }
+
+    /// Many checks may run out of time at once, so only their process groups are killed.
+    async fn start_check(&self, task: &TaskId, command: &str) -> Result<ExecSession, RuntimeError> {
+        self.run_command(&shell_request(task, command), KillScope::ProcessGroup).await
+    }
+
+    async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {
+        self.run_command(request, KillScope::Session).await
+    }
+
+    async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError> {
+        let task_dir = self.task_dir(&request.task);
+        let unreadable = |error: io::Error| failed("opening the log failed", &error);
+        let known = read_blocking(move || task_dir.spec().map(|spec| (spec, task_dir)));
+        let (Some(spec), task_dir) = known.await.map_err(unreadable)?? else {
+            return Err(RuntimeError::NotFound);
+        };
+        let sandbox = spec.sandbox.clone();
+        let has_ended = move || !matches!(task_dir.status(&spec), Ok((_, RunStatus::Running)));
+        let follow = request.follow.then_some(Box::new(has_ended) as log::HasEnded);
+        log::read(&sandbox, request, follow).await.map_err(unreadable)
+    }
+}

@@ -1,0 +1,145 @@
+//! The shim of a container of an attached run. It attaches to the container before that starts, as `docker run` does, and copies
+//! its output to the spool, whatever the log driver is. As a separate process it loses nothing when the agent restarts.
+
+use std::fs;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use spec::protocol::LogFile;
+use spec::run_output::record;
+use system::files;
+
+use super::output::BUFFER_BYTES;
+use super::supervise::{answer, close_output, detach};
+use super::{READY, refusal, refused};
+use crate::options::ShimCommand;
+use crate::runtimes::process::PROCESS_NAME;
+use crate::sandbox::spool::{SpoolEnd, SpoolWriter};
+use crate::task::RuntimeError;
+
+/// What the name of the file with a [`RelaySpec`] ends with.
+pub(super) const EXTENSION: &str = "relay";
+/// Time for the Engine to accept the attachment.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
+const FAILED: &str = "attaching to the container's output failed";
+
+/// What a relay needs to know.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RelaySpec {
+    /// The socket of the Engine.
+    pub(crate) socket: PathBuf,
+    /// The beginning of the paths of its API, such as `/v1.44`.
+    pub(crate) api_prefix: String,
+    /// The full id of the container.
+    pub(crate) container: String,
+    /// With a terminal, the Engine sends plain bytes instead of records.
+    pub(crate) has_terminal: bool,
+    pub(crate) spool: PathBuf,
+}
+
+impl RelaySpec {
+    /// Starts the relay; returns when it is attached.
+    pub(crate) async fn start(self, shim: ShimCommand) -> Result<(), RuntimeError> {
+        let started = tokio::task::spawn_blocking(move || self.spawn(&shim)).await;
+        match started.map_err(io::Error::other).and_then(|answer| answer) {
+            Ok(answer) if answer.trim() == READY => Ok(()),
+            Ok(answer) if answer.is_empty() => Err(RuntimeError::Failed(FAILED.to_owned())),
+            Ok(answer) => Err(refused(answer.trim())),
+            Err(error) => Err(RuntimeError::of_io(&error, format!("{FAILED}: {error}"))),
+        }
+    }
+
+    fn spawn(&self, shim: &ShimCommand) -> io::Result<String> {
+        let file = self.spool.with_file_name(format!("{}.{EXTENSION}", self.container));
+        file.parent().map_or(Ok(()), |directory| files::make_dir(directory, files::PRIVATE))?;
+        let output = fs::write(&file, serde_json::to_vec(self)?).and_then(|()| {
+            let mut command = Command::new(&shim.program);
+            command.arg0(PROCESS_NAME).args(&shim.args).arg("--spec").arg(&file);
+            command.envs(shim.env.iter().cloned()).stdin(Stdio::null()).output()
+        });
+        let _never_written = fs::remove_file(file);
+        Ok(String::from_utf8_lossy(&output?.stdout).into_owned())
+    }
+
+    fn attach(&self) -> io::Result<BufReader<UnixStream>> {
+        let Self { api_prefix, container, .. } = self;
+        let mut engine = UnixStream::connect(&self.socket)?;
+        engine.set_read_timeout(Some(ATTACH_TIMEOUT))?;
+        let request = format!(
+            "POST {api_prefix}/containers/{container}/attach?stream=1&stdout=1&stderr=1 HTTP/1.1\r\n\
+             Host: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 0\r\n\r\n"
+        );
+        engine.write_all(request.as_bytes())?;
+        let mut engine = BufReader::new(engine);
+        let head = engine.by_ref().lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
+        let status = head.collect::<io::Result<Vec<_>>>()?.into_iter().next().unwrap_or_default();
+        if !matches!(status.split(' ').nth(1), Some("101" | "200")) {
+            return Err(io::Error::other(format!("Docker responded with {status:?}")));
+        }
+        engine.get_ref().set_read_timeout(None)?;
+        Ok(engine)
+    }
+}
+
+/// Runs the relay that a file describes, until the container has exited or its output is no longer wanted.
+pub(super) fn run(file: &Path) {
+    detach();
+    let attach = || -> io::Result<_> {
+        let spec: RelaySpec = serde_json::from_slice(&fs::read(file)?)?;
+        Ok((SpoolWriter::create(&spec.spool)?, spec.attach()?, spec))
+    };
+    let (mut spool, mut engine, spec) = match attach() {
+        Ok(attached) => attached,
+        Err(error) => return answer(&refusal(&error, &format!("{FAILED}: {error}"))),
+    };
+    answer(READY);
+    close_output();
+    let (mut container, mut buffer) = (ContainerWatch::new(spec.container), vec![0; BUFFER_BYTES]);
+    while spool.is_open() {
+        // Docker discards the output that it still holds two seconds after a container has exited, so only a running container
+        // may be kept waiting.
+        match engine.read(&mut buffer) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Ok(0) if !container.is_running() => spool.end(SpoolEnd::Complete),
+            Ok(0) | Err(_) => spool.end(SpoolEnd::Interrupted),
+            Ok(count) if spec.has_terminal => {
+                spool.write(&record(LogFile::Stdout, &buffer[..count]), || container.is_running());
+            }
+            Ok(count) => spool.write(&buffer[..count], || container.is_running()),
+        }
+    }
+}
+
+/// Finds out from the control groups of processes whether a started container still runs. The Engine cannot be asked: it holds the
+/// container's lock while it waits for the output to be read. A container that is not visible from here counts as exited.
+struct ContainerWatch {
+    id: String,
+    /// The directory in `/proc` of the last process that was found.
+    process: Option<PathBuf>,
+    has_exited: bool,
+}
+
+impl ContainerWatch {
+    fn new(id: String) -> Self {
+        Self { id, process: None, has_exited: false }
+    }
+
+    fn is_running(&mut self) -> bool {
+        let is_member = |process: &PathBuf| {
+            let groups = fs::read_to_string(process.join("cgroup")).unwrap_or_default();
+            // Podman's monitor has a group that is named after the container, too.
+            groups.lines().any(|group| group.contains(&self.id) && !group.contains("conmon"))
+        };
+        if !self.has_exited && !self.process.as_ref().is_some_and(is_member) {
+            let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+            self.process = all.map(|entry| entry.path()).find(is_member);
+            self.has_exited = self.process.is_none();
+        }
+        !self.has_exited
+    }
+}

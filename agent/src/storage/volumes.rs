@@ -1,0 +1,292 @@
+//! Persistent volumes: directories that outlive the tasks that use them. They are deleted only when the leader says so,
+//! never to make room.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Mutex;
+
+use ring::digest;
+use spec::app::App;
+use spec::hex;
+use spec::runtime::RuntimeKind;
+use spec::volumes::VolumeKey;
+use system::files;
+use tokio_util::sync::CancellationToken;
+
+use crate::host::user::NUMBERS;
+use crate::host::user::UnixUser;
+use crate::runtimes::docker::remove_if_denied;
+use crate::sandbox::ConfinedDir;
+
+/// The directory of all volumes, in the agent's data directory.
+pub(crate) const DIR: &str = "volumes";
+/// Mode of a volume. Containers may run as any user, and only tasks that have the volume get to it.
+const MODE: u32 = 0o777;
+/// Longest part of a directory's name that is there for people. Its end, a hash, is unique.
+const READABLE_CHARS: usize = 80;
+const HASH_BYTES: usize = 16;
+
+/// The persistent volumes of one agent: a directory for each key, with one for each volume in it.
+#[derive(Debug)]
+pub struct Volumes {
+    /// Only the agent's user can enter it.
+    root: PathBuf,
+    /// Locked while volumes are deleted, which can take longer than the leader waits before it asks again.
+    removing: Mutex<()>,
+}
+
+impl Volumes {
+    /// The volumes below a data directory. Nothing is created before there is one.
+    pub fn new(data_dir: &Path) -> Self {
+        Self { root: data_dir.join(DIR), removing: Mutex::default() }
+    }
+
+    /// The directory of all volumes with this key.
+    pub fn path(&self, key: &VolumeKey) -> PathBuf {
+        self.root.join(directory_name(key))
+    }
+
+    /// Creates the missing volumes of an app in `directory`, which [`Self::path`] has returned. Existing ones stay as
+    /// they are. `owner` is the user of new ones, `None` the agent's own.
+    pub fn create(&self, directory: &Path, app: &App, owner: Option<&UnixUser>) -> io::Result<()> {
+        for (path, _) in app.persistent_volumes() {
+            if !matches!(Path::new(path).components().collect::<Vec<_>>()[..], [Component::Normal(_)]) {
+                return Err(io::Error::other(format!("volume `{path}`: its path must be a single name")));
+            }
+            files::make_dir(&self.root, files::PRIVATE)?;
+            files::make_dir(directory, files::PRIVATE)?;
+            let volume = directory.join(path);
+            match fs::create_dir(&volume) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
+                created => created?,
+            }
+            fs::set_permissions(&volume, fs::Permissions::from_mode(MODE))?;
+            owner.map_or(Ok(()), |owner| owner.chown(&volume))?;
+        }
+        Ok(())
+    }
+
+    /// Makes `user` the owner of all files in each volume whose directory has another owner. The user of a command changes with its
+    /// policy or its definition.
+    ///
+    /// `None` stands for root, for which no file is changed: a command that runs as root may have chosen their owner itself. Only a
+    /// directory whose owner is in `NUMBERS` goes to root, so that the next task of that user finds another owner again.
+    ///
+    /// Fails once `cancelled` is. The directory belongs to root until all files are done, so that the next task begins again,
+    /// also one of the earlier user.
+    pub fn hand_over(
+        &self,
+        directory: &Path,
+        app: &App,
+        user: Option<&UnixUser>,
+        cancelled: &CancellationToken,
+    ) -> io::Result<()> {
+        for volume in app.persistent_volumes().map(|(path, _)| directory.join(path)) {
+            let owner = fs::symlink_metadata(&volume)?.uid();
+            match user {
+                Some(user) if user.uid != owner => {
+                    let failed = |error: io::Error| {
+                        io::Error::new(
+                            error.kind(),
+                            format!("giving {} to user {} failed: {error}", volume.display(), user.uid),
+                        )
+                    };
+                    lchown(&volume, Some(0), Some(0)).map_err(failed)?;
+                    ConfinedDir::open(&volume)?.chown_tree(user.uid, user.gid, cancelled).map_err(failed)?;
+                }
+                None if NUMBERS.contains(&owner) => lchown(&volume, Some(0), Some(0))?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Records which runtime uses the existing volumes in `directory`, and returns `None`. If another runtime is recorded and
+    /// `may_change` is false, it changes nothing and returns the name of that runtime.
+    ///
+    /// A task can pass a descriptor of its volume to a process that outlives it. A command and a container could then exchange
+    /// descriptors through a socket in the volume, which gives root's rights on the machine.
+    pub fn record_runtime(
+        &self,
+        directory: &Path,
+        runtime: RuntimeKind,
+        may_change: bool,
+    ) -> io::Result<Option<String>> {
+        let (record, runtime) = (runtime_record(directory), runtime.to_string());
+        match fs::read_link(&record) {
+            Ok(last) if last == Path::new(&runtime) => return Ok(None),
+            Ok(last) if !may_change => return Ok(Some(last.display().to_string())),
+            Ok(_) => fs::remove_file(&record)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        symlink(runtime, record).map(|()| None)
+    }
+
+    /// Deletes volumes with everything in them. Returns those that are gone; none while others are being deleted. The Engine
+    /// at `docker_socket` deletes what the agent may not.
+    pub fn remove(&self, keys: Vec<VolumeKey>, docker_socket: Option<&Path>) -> Vec<VolumeKey> {
+        let Ok(_one_at_a_time) = self.removing.try_lock() else { return Vec::new() };
+        let is_gone = |key: &VolumeKey| match self.remove_one(key, docker_socket) {
+            Ok(()) => true,
+            Err(error) => {
+                tracing::warn!(volumes = %key, %error, "deleting volumes failed; it will be tried again");
+                false
+            }
+        };
+        keys.into_iter().filter(is_gone).collect()
+    }
+
+    fn remove_one(&self, key: &VolumeKey, docker_socket: Option<&Path>) -> io::Result<()> {
+        match ConfinedDir::open(&self.root) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            root => {
+                let (root, name) = (root?, PathBuf::from(directory_name(key)));
+                root.remove_tree(name.as_os_str())
+                    .or_else(|error| remove_if_denied(docker_socket, &self.path(key), error))?;
+                root.remove_tree(runtime_record(&name).as_os_str())
+            }
+        }
+    }
+}
+
+/// Returns the path of the symbolic link whose target is the name of the recorded runtime. It is beside `directory`, because a volume
+/// in there can have any name. Unlike a file, a link is created with its content in one step.
+fn runtime_record(directory: &Path) -> PathBuf {
+    directory.with_added_extension("runtime")
+}
+
+/// Returns a name for the directory of a key: `shop_db_UUID.HASH`.
+fn directory_name(key: &VolumeKey) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-');
+    let text = format!("{}/{}", key.owner.trim_start_matches('/'), key.member);
+    let readable = text.chars().take(READABLE_CHARS);
+    let readable = readable.map(|letter| if is_plain(letter) { letter } else { '_' });
+    let readable: String = readable.collect();
+    let hash = digest::digest(&digest::SHA256, format!("{}\n{}", key.owner, key.member).as_bytes());
+    format!("{readable}.{}", hex::encode(&hash.as_ref()[..HASH_BYTES]))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::launch::environment::tests::app;
+
+    fn key(owner: &str, member: &str) -> VolumeKey {
+        VolumeKey { owner: owner.to_owned(), member: member.to_owned() }
+    }
+
+    fn with_volume(path: &str) -> App {
+        let volume = json!({"containerPath": path, "mode": "RW", "persistent": {"size": 10}});
+        app(json!({"container": {"type": "MESOS", "volumes": [volume]}}))
+    }
+
+    #[test]
+    fn volumes_keep_their_files_until_they_are_removed() {
+        let data = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(data.path());
+        let (one, other) = (key("/shop/db", "1"), key("/shop/db", "2"));
+        assert_eq!(volumes.remove(vec![one.clone()], None), std::slice::from_ref(&one), "there is none");
+        for key in [&one, &other] {
+            volumes.create(&volumes.path(key), &with_volume("data"), None).unwrap();
+        }
+        let file = volumes.path(&one).join("data/file");
+        fs::write(&file, "x").unwrap();
+        volumes.create(&volumes.path(&one), &with_volume("data"), None).unwrap();
+        assert!(file.exists());
+        assert_eq!(volumes.remove(vec![one.clone()], None), std::slice::from_ref(&one));
+        assert!(!volumes.path(&one).exists() && volumes.path(&other).exists());
+    }
+
+    #[test]
+    fn volumes_go_from_a_command_to_a_container_and_back_only_if_allowed() {
+        use RuntimeKind::{Docker, Process};
+        let data = tempfile::tempdir().unwrap();
+        let (volumes, key) = (Volumes::new(data.path()), key("/shop/db", "1"));
+        let directory = volumes.path(&key);
+        volumes.create(&directory, &with_volume("data"), None).unwrap();
+        for (runtime, may_change, last) in [
+            (Process, false, None),
+            (Process, false, None),
+            (Docker, false, Some("process")),
+            (Docker, true, None),
+            (Docker, false, None),
+            (Process, false, Some("docker")),
+        ] {
+            assert_eq!(
+                volumes.record_runtime(&directory, runtime, may_change).unwrap().as_deref(),
+                last,
+                "{runtime}"
+            );
+        }
+        volumes.remove(vec![key], None);
+        assert_eq!(fs::read_dir(data.path().join(DIR)).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn the_files_of_a_volume_go_to_the_next_user_and_those_behind_links_do_not() {
+        let data = tempfile::tempdir().unwrap();
+        let (volumes, app) = (Volumes::new(data.path()), with_volume("data"));
+        let (directory, outside) = (volumes.path(&key("/shop/db", "1")), data.path().join("outside"));
+        volumes.create(&directory, &app, None).unwrap();
+        fs::create_dir_all(outside.join("file")).unwrap();
+        fs::create_dir(directory.join("data/d")).unwrap();
+        symlink(&outside, directory.join("data/d/link")).unwrap();
+        let user = UnixUser { uid: NUMBERS.start, gid: NUMBERS.start, groups: Vec::new() };
+        let owner = |path: PathBuf| fs::symlink_metadata(path).unwrap().uid();
+        for file in ["data/d/first", "data/d/second"] {
+            volumes.hand_over(&directory, &app, None, &CancellationToken::new()).unwrap();
+            fs::write(directory.join(file), "written by root").unwrap();
+            volumes
+                .hand_over(&directory, &app, Some(&user), &CancellationToken::new())
+                .expect("run the tests as root");
+            assert_eq!(["data", "data/d", file].map(|path| owner(directory.join(path))), [user.uid; 3]);
+        }
+        assert_eq!([outside.join("file"), outside].map(owner), [0; 2]);
+    }
+
+    #[test]
+    fn a_change_of_the_owner_ends_with_its_task_and_the_next_task_begins_again() {
+        let data = tempfile::tempdir().unwrap();
+        let (volumes, app) = (Volumes::new(data.path()), with_volume("data"));
+        let directory = volumes.path(&key("/shop/db", "1"));
+        let [earlier, later] =
+            [NUMBERS.start, NUMBERS.start + 1].map(|id| UnixUser { uid: id, gid: id, groups: Vec::new() });
+        volumes.create(&directory, &app, Some(&earlier)).expect("run the tests as root");
+        // The later user has got this file already.
+        let file = directory.join("data/file");
+        fs::write(&file, "").unwrap();
+        later.chown(&file).unwrap();
+        let cancelled = CancellationToken::new();
+        cancelled.cancel();
+        assert!(volumes.hand_over(&directory, &app, Some(&later), &cancelled).is_err());
+
+        volumes.hand_over(&directory, &app, Some(&earlier), &CancellationToken::new()).unwrap();
+        assert_eq!(fs::metadata(file).unwrap().uid(), earlier.uid);
+    }
+
+    #[test]
+    fn a_volume_outside_of_its_directory_is_refused() {
+        let data = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(data.path());
+        for path in ["../x", "/x", "a/b", ".", ""] {
+            let directory = volumes.path(&key("/a", "1"));
+            assert!(volumes.create(&directory, &with_volume(path), None).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn directory_names_are_short_and_unique() {
+        let long = "/a".repeat(200);
+        let names = [key(&long, "1"), key(&long, "2"), key("/a/b", "1"), key("/a", "b/1"), key("/a_b", "1")]
+            .map(|key| directory_name(&key));
+        let distinct: std::collections::BTreeSet<_> = names.iter().collect();
+        assert_eq!(distinct.len(), names.len());
+        assert!(names.iter().all(|name| name.len() < 128 && !name.contains('/')), "{names:?}");
+        assert!(names[2].starts_with("a_b_1."), "{}", names[2]);
+    }
+}

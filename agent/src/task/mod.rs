@@ -1,0 +1,409 @@
+//! How the agent starts and ends a task, whatever runs it: the trait [`Runtime`] and the types of its methods.
+//!
+//! A runtime knows nothing of masters or assignments. It launches, signals and removes tasks when it is
+//! called, and lists the tasks that exist. Tasks outlive the agent: they are found again by files on disk or
+//! by the labels of containers.
+
+pub mod task_key;
+pub mod timed_log;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use spec::app::App;
+use spec::devices::DeviceId;
+use spec::exec::TerminalSize;
+use spec::ids::{AgentId, TaskId};
+use spec::image::{ImageHealth, ImagePin, TaskImage};
+use spec::job::NoticeSignal;
+use spec::protocol::{LogFile, MachineConditions, OpenExec, OpenLog, ResourceUsage};
+use spec::runtime::RuntimeKind;
+use spec::time::Timestamp;
+
+use crate::host::{machine, reserve_files};
+
+/// Everything needed to start one task.
+#[derive(Clone, Debug)]
+pub struct LaunchSpec {
+    /// The task.
+    pub task: TaskId,
+    /// Its definition.
+    pub app: Arc<App>,
+    /// Allocated host ports, in the order of the app's declared ports that get one.
+    pub host_ports: Vec<u16>,
+    /// Ranges of host ports for tasks. A task in the machine's network listens only on those of them that are in
+    /// `host_ports`.
+    pub reserved_ports: Vec<(u16, u16)>,
+    /// The complete environment, computed by `environment`, `MESOS_SANDBOX` included.
+    pub env: BTreeMap<String, String>,
+    /// The id of this agent.
+    pub agent: AgentId,
+    /// Directory for the task's files on the host; it exists and contains the fetched artifacts. Process
+    /// tasks run in it and write `stdout` and `stderr` there; containers see it as `/mnt/mesos/sandbox`.
+    pub sandbox: PathBuf,
+    /// Directory of the task's persistent volumes, each named by its path in the container. Empty if it has none.
+    pub volumes: PathBuf,
+    /// Whether these volumes have been used before, so that they must not be created again.
+    pub has_data: bool,
+    /// The image to run, whatever its tag means now.
+    pub image: Option<Box<ImagePin>>,
+    /// DNS servers for the task.
+    pub resolvers: Resolvers,
+    /// The devices that the task has for itself.
+    pub devices: Vec<DeviceId>,
+    /// Whether a container may open raw sockets ([`Policy::allows_raw_sockets`](spec::policy::Policy::allows_raw_sockets)).
+    pub has_raw_sockets: bool,
+    /// Whether no program gives a command without an image rights that its user lacks, as `sudo` does. The policy forbids root
+    /// then, so commands and containers are also kept apart.
+    pub no_new_privs: bool,
+}
+
+/// Maximum number of DNS servers that a `resolv.conf` can name.
+const NAME_SERVERS_MAX: usize = 3;
+
+/// The DNS servers of tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Resolvers {
+    /// The address of the agent's server for tasks in the host's network. `None`: they use the machine's
+    /// resolv.conf.
+    pub host: Option<IpAddr>,
+    /// The address of the agent's server for containers in Docker's default bridge network.
+    pub bridge: Option<IpAddr>,
+    /// Masters that answer DNS on port 53. Tasks ask them while the agent does not run, for example during an
+    /// upgrade.
+    pub masters: Vec<IpAddr>,
+    /// Domains in which tasks look up short names, before those of the machine.
+    pub search: Vec<String>,
+}
+
+impl Resolvers {
+    /// Returns the servers of a task that reaches the agent's at this address, in the order in which they are
+    /// asked.
+    pub fn name_servers(&self, agent: IpAddr) -> Vec<IpAddr> {
+        std::iter::once(agent).chain(self.masters.iter().copied()).take(NAME_SERVERS_MAX).collect()
+    }
+}
+
+/// A task as its runtime reports it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ObservedTask {
+    /// The task.
+    pub task: TaskId,
+    /// Its current status.
+    pub status: RunStatus,
+    /// Start time; `None` if it was never started.
+    pub started_at: Option<Timestamp>,
+    /// The task's own addresses; if empty, the agent's address is used.
+    pub addresses: Vec<IpAddr>,
+    /// Stable identifier of the container or process: container id, or `pid@starttime`. Empty for simulated tasks.
+    pub handle: String,
+    /// The image of a container that was just started or found.
+    pub image: Option<Box<TaskImage>>,
+}
+
+/// The status of a task's container or process.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RunStatus {
+    /// Created and never started.
+    Created,
+    /// Running.
+    Running,
+    /// Ended.
+    Exited(Exit),
+}
+
+/// How a task ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Exit {
+    /// Exit code, or 128 + n for signal n; `None` if it is unknown.
+    pub code: Option<i32>,
+    /// Killed for using more memory than its limit.
+    pub out_of_memory: bool,
+    /// The Docker Engine was being stopped, which ends its containers, and the exit code is one that they have then.
+    pub engine_stopped: bool,
+    /// What the other fields do not say, for users. Usually empty: `core::task::exit_outcome` describes those.
+    pub message: String,
+    /// The time of the exit, if known.
+    pub at: Option<Timestamp>,
+}
+
+/// A signal that the agent sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    /// Announces the end of the task. Only processes that handle the signal get it.
+    Notice(NoticeSignal),
+    /// Asks the task to end (SIGTERM).
+    Term,
+    /// Ends the task (SIGKILL).
+    Kill,
+}
+
+/// Why a runtime could not carry out a call.
+#[derive(Debug, thiserror::Error)]
+pub enum RuntimeError {
+    /// No agent can ever run this definition: the task ends as `TASK_ERROR`.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The launch failed: the task ends as `TASK_FAILED`, and the leader launches a new one after the launch
+    /// delay.
+    #[error("{0}")]
+    Failed(String),
+    /// The launch failed because a disk has no space left. Never concluded from a text alone, since apps write parts of it.
+    #[error("{reason}")]
+    NoSpace {
+        /// The reason, for users.
+        reason: String,
+        /// The size of the file that does not fit, if it is known.
+        bytes: Option<u64>,
+    },
+    /// The launch failed because the agent's disk is read-only.
+    #[error("{0}")]
+    ReadOnly(String),
+    /// The runtime does not answer, for example because Docker is down, or the machine can start no process now: the agent tries
+    /// again, and then another one.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The runtime was asked to start the task and has not answered, so that the task may have started.
+    #[error("{0}")]
+    Unconfirmed(String),
+    /// The image is not on this machine: [`Runtime::fetch`] pulls it, then the launch is repeated.
+    #[error("its image is not on this machine")]
+    NotFetched,
+    /// The runtime has no such task.
+    #[error("no such task")]
+    NotFound,
+}
+
+impl RuntimeError {
+    /// Returns the failure of a launch or of a command that `error` has caused; `reason` is for users.
+    pub(crate) fn of_io(error: &io::Error, reason: String) -> Self {
+        match error.kind() {
+            _ if reserve_files::is_full(error) => Self::NoSpace { reason, bytes: None },
+            io::ErrorKind::ReadOnlyFilesystem => Self::ReadOnly(reason),
+            _ if machine::is_exhausted(error) => Self::Unavailable(reason),
+            _ => Self::Failed(reason),
+        }
+    }
+
+    /// Whether a launch has failed because of a disk, and not because of its task. Until all is fetched, the task may need too
+    /// much space for what it fetches.
+    pub(crate) fn is_fault_of_disk(&self, is_fetched: bool) -> bool {
+        matches!(self, Self::ReadOnly(_)) || is_fetched && self.is_lack_of_space()
+    }
+
+    /// Whether a launch has failed because a disk is full.
+    pub fn is_lack_of_space(&self) -> bool {
+        matches!(self, Self::NoSpace { .. })
+    }
+}
+
+/// A part of a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogPart {
+    /// Where the log continues after this part ([`OpenLog::after`]).
+    pub position: u64,
+    /// Bytes as the task has written them.
+    pub data: Bytes,
+    /// Whether rotation has dropped output just before this part.
+    pub follows_gap: bool,
+}
+
+/// The parts of a log in order; an error ends it.
+pub type LogStream = Pin<Box<dyn Stream<Item = Result<LogPart, RuntimeError>> + Send>>;
+
+/// Maximum number of bytes that are read at once from the output of a command.
+pub(crate) const EXEC_PART_BYTES: usize = 16 * 1024;
+/// Number of bytes at the end of the output of a health check in which its last line is searched.
+const LAST_LINE_BYTES_MAX: usize = 4 * 1024;
+
+/// A command that runs in a task.
+pub struct ExecSession {
+    /// The output of the command, and its exit code as the last item. When this is dropped before that, the
+    /// command is killed.
+    pub output: Pin<Box<dyn Stream<Item = Result<ExecOutput, RuntimeError>> + Send>>,
+    /// The input of the command.
+    pub input: Box<dyn ExecInput>,
+}
+
+impl ExecSession {
+    /// Waits for the end of the command. Returns its exit code, and the last line that it has written; empty if there is none.
+    pub(crate) async fn last_line(mut self) -> Result<(i32, String), RuntimeError> {
+        let mut end: Vec<u8> = Vec::new();
+        while let Some(output) = self.output.next().await {
+            match output? {
+                ExecOutput::Data(_, data) => {
+                    end.extend_from_slice(&data);
+                    end.drain(..end.len().saturating_sub(LAST_LINE_BYTES_MAX));
+                }
+                ExecOutput::Exited(code) => {
+                    let text = String::from_utf8_lossy(&end);
+                    let last = text.lines().map(str::trim).rfind(|line| !line.is_empty());
+                    return Ok((code, last.unwrap_or_default().to_owned()));
+                }
+            }
+        }
+        Err(RuntimeError::Failed("the exit status of the command is unknown".to_owned()))
+    }
+}
+
+/// Returns the request to run a shell command in a task.
+pub(crate) fn shell_request(task: &TaskId, command: &str) -> OpenExec {
+    let command = ["/bin/sh", "-c", command].map(str::to_owned).to_vec();
+    OpenExec { stream: 0, task: task.clone(), command, terminal: None, has_input: false }
+}
+
+/// What a command writes, and how it ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExecOutput {
+    /// Bytes that the command has written. With a terminal, all of them are standard output.
+    Data(LogFile, Bytes),
+    /// The exit code, or 128 + n for signal n.
+    Exited(i32),
+}
+
+/// The input of a command that runs in a task.
+#[async_trait]
+pub trait ExecInput: Send {
+    /// Writes data, as fast as the command reads it. It is discarded if the command has no input.
+    async fn write(&mut self, data: &[u8]) -> io::Result<()>;
+
+    /// Ends the input. A terminal has no end of its input.
+    async fn close(&mut self);
+
+    /// Sets the size of the terminal, if the command has one.
+    async fn resize(&mut self, size: TerminalSize);
+}
+
+/// Reports the progress of a launch in the task's status message ("pulling image nginx:1.25").
+pub type ProgressFn = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// One way to run tasks. Calls for one task never overlap, except `wait`, `log`, `usage` and those that run
+/// commands.
+#[async_trait]
+pub trait Runtime: Send + Sync + std::fmt::Debug {
+    /// The kind of this runtime; an agent has at most one of each.
+    fn kind(&self) -> RuntimeKind;
+
+    /// Checks whether the runtime answers. The caller limits the time.
+    async fn check(&self) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
+    /// The directories that the runtime fills with images and containers, the one with the images first.
+    fn storage_dirs(&self) -> &[PathBuf] {
+        &[]
+    }
+
+    /// Whether the runtime keeps tasks within the CPU and memory of their apps on this machine.
+    fn has_limits(&self) -> bool {
+        true
+    }
+
+    /// What the tasks of this runtime have to do without on this machine.
+    fn conditions(&self) -> MachineConditions {
+        MachineConditions::default()
+    }
+
+    /// The file of the network namespace of any task that runs behind the default bridge.
+    async fn bridge_namespace(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// Lists every task of this agent that exists, running or ended, and is not removed yet.
+    async fn list(&self) -> Result<Vec<ObservedTask>, RuntimeError>;
+
+    /// Fetches what a launch needs from servers (an image). There is no timeout, because servers may be slow.
+    async fn fetch(&self, _launch: &LaunchSpec, _progress: &ProgressFn) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
+    /// Starts a task and returns when it is running. Never waits for a server, and cleans up if it fails. If
+    /// the future is dropped, `remove` has to be able to clean up everything that is left.
+    async fn start(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError>;
+
+    /// Waits until the task has ended; returns at once if it already has.
+    async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError>;
+
+    /// Reports the exits of all tasks in one place, if the runtime can; then the agent need not wait for each
+    /// task.
+    fn exit_watcher(&self) -> Option<&dyn ExitWatcher> {
+        None
+    }
+
+    /// Signals a task; `Ok` if it has already ended.
+    async fn signal(&self, task: &TaskId, signal: Signal) -> Result<(), RuntimeError>;
+
+    /// Removes everything of a task except its sandbox, and kills it if it is running. `Ok` if nothing
+    /// exists.
+    async fn remove(&self, task: &TaskId) -> Result<(), RuntimeError>;
+
+    /// Deletes something that the runtime has fetched and no task uses, if less than the share `headroom` of
+    /// the disk is free on which the runtime keeps such things.
+    async fn free_disk(&self, _headroom: f64) {}
+
+    /// Measures the usage of those `tasks` that are running.
+    async fn usage(&self, tasks: &[TaskId]) -> Vec<(TaskId, ResourceUsage)>;
+
+    /// Returns those of the running `tasks` of which the kernel has killed processes because the task used up its
+    /// memory, and how many since the task was started.
+    async fn memory_kills(&self, _tasks: &[TaskId]) -> Vec<(TaskId, u32)> {
+        Vec::new()
+    }
+
+    /// Returns the state of the `HEALTHCHECK` of a task's image; `None` if there is no such check.
+    async fn image_health(&self, _task: &TaskId) -> Result<Option<ImageHealth>, RuntimeError> {
+        Ok(None)
+    }
+
+    /// Returns how many processes and threads a running task has; 0 if that is not known.
+    fn process_count(&self, _task: &TaskId) -> u64 {
+        0
+    }
+
+    /// Returns the usage of a simulated task, which stays the same while it runs.
+    fn constant_usage(&self, _task: &TaskId) -> Option<ResourceUsage> {
+        None
+    }
+
+    /// Runs a shell command inside the task's container or environment. Returns its exit code, and the last line that it has
+    /// written; empty if there is none. When the future is dropped, the command is killed.
+    async fn exec(&self, task: &TaskId, command: &str) -> Result<(i32, String), RuntimeError> {
+        self.start_check(task, command).await?.last_line().await
+    }
+
+    /// Starts a shell command as [`Self::exec`] does, for a caller that has to know whether it has started.
+    async fn start_check(&self, task: &TaskId, command: &str) -> Result<ExecSession, RuntimeError> {
+        self.open_exec(&shell_request(task, command)).await
+    }
+
+    /// Starts a command of a client inside the task's container or environment, with the rights of the task.
+    async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError>;
+
+    /// Reads a task's log.
+    async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError>;
+}
+
+/// Reports the exits of all tasks of a runtime in one place. Only one caller at a time may use `next`.
+#[async_trait]
+pub trait ExitWatcher: Send + Sync {
+    /// Adds a task whose exit has to be reported, also if it has already ended.
+    fn watch(&self, task: &TaskId);
+
+    /// Waits for the next exit of a watched task; each is reported once.
+    async fn next(&self) -> (TaskId, Exit);
+}
+
+/// Returns the name of the persistent volume in which a relative `hostPath` begins, and the path below that volume, which may be
+/// empty. `None` if the path begins in no persistent volume of the app.
+pub(crate) fn split_host_path<'a>(app: &'a App, host_path: &'a str) -> Option<(&'a str, &'a Path)> {
+    let path = Path::new(host_path);
+    let path = path.strip_prefix(".").unwrap_or(path);
+    app.persistent_volumes().find_map(|(name, _)| Some((name, path.strip_prefix(name).ok()?)))
+}

@@ -1,0 +1,8 @@
+//! What masters and agents both have to know of a task: its runtime, image, ports and volumes.
+
+pub mod image;
+pub mod image_pull;
+pub mod port_conflict;
+pub mod runtime;
+pub mod task_ports;
+pub mod volumes;

@@ -1,0 +1,94 @@
+//! Persistent local volumes: directories on an agent that outlive the tasks that use them. All volumes of an instance
+//! are together on one agent.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::{App, PersistentVolume, Volume};
+use crate::ids::{InstanceId, JobId, Owner, TaskId};
+use crate::primitives::resources::Resources;
+
+/// Names the volumes that belong together: those of one member of their owner. Both parts are plain text, so that other
+/// things than apps and other members than instances can have volumes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct VolumeKey {
+    /// What the volumes belong to: the id of an app, such as `/shop/db`, or that of a job after `job:`.
+    pub owner: String,
+    /// Distinguishes the members of the owner: the UUID of an instance; see [`Self::of_job`] for those of a job.
+    pub member: String,
+}
+
+impl VolumeKey {
+    /// Returns the key of the volumes of an instance.
+    pub fn of_instance(instance: &InstanceId) -> Self {
+        let owner = match &instance.owner {
+            Owner::App(app) => app.as_str().to_owned(),
+            Owner::Run(run) => format!("run:{run}"),
+        };
+        Self { owner, member: instance.uuid.to_string() }
+    }
+
+    /// Returns the key of new volumes of a job's instance, such as `worker-2`. All runs of the job find them by this name.
+    /// `task` is the first one that has them. It makes the key unique: an agent that still deletes the volumes from before
+    /// a `wipe` leaves the next ones alone.
+    pub fn of_job(job: &JobId, instance: &str, task: &TaskId) -> Self {
+        let member = format!("{instance}.{}.{}", task.instance.uuid, task.incarnation);
+        Self { member, ..Self::first_of_job(job) }
+    }
+
+    /// Returns the key of a task's volumes. `named` is the one that the leader has sent with the task, if it does not follow
+    /// from the instance.
+    pub fn of_task(task: &TaskId, named: Option<&Self>) -> Self {
+        named.cloned().unwrap_or_else(|| Self::of_instance(&task.instance))
+    }
+
+    /// Returns the lowest key of a job.
+    pub fn first_of_job(job: &JobId) -> Self {
+        Self::first_of(&format!("job:{job}"))
+    }
+
+    /// Returns the lowest key of an owner.
+    pub fn first_of(owner: &str) -> Self {
+        Self { owner: owner.to_owned(), member: String::new() }
+    }
+}
+
+impl fmt::Display for VolumeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}#{}", self.owner, self.member)
+    }
+}
+
+impl App {
+    /// Returns the persistent volumes of a task, each with its path in the container.
+    pub fn persistent_volumes(&self) -> impl Iterator<Item = (&str, &PersistentVolume)> {
+        let volumes = self.container.iter().flat_map(|container| &container.volumes);
+        volumes.filter_map(|volume| match volume {
+            Volume::Persistent { container_path, persistent, .. } => {
+                Some((container_path.as_str(), persistent))
+            }
+            _ => None,
+        })
+    }
+
+    /// Whether the tasks of the app have persistent volumes.
+    pub fn has_persistent_volumes(&self) -> bool {
+        self.persistent_volumes().next().is_some()
+    }
+
+    /// Returns the resources of a task and of its persistent volumes.
+    pub fn resources_with_volumes(&self) -> Resources {
+        let volumes = self.container.as_ref().map_or(&[][..], |container| &container.volumes);
+        self.resources().plus(&resources_of_volumes(volumes))
+    }
+}
+
+/// Returns the disk that the persistent ones of these volumes reserve.
+pub fn resources_of_volumes(volumes: &[Volume]) -> Resources {
+    let sizes = volumes.iter().map(|volume| match volume {
+        Volume::Persistent { persistent, .. } => persistent.size,
+        _ => 0,
+    });
+    Resources { disk_mib: sizes.fold(0, u64::saturating_add), ..Resources::default() }
+}

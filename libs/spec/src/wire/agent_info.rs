@@ -1,0 +1,129 @@
+//! What an agent says of itself and of its machine.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::devices::Device;
+use crate::ids::KeyId;
+use crate::limits::{AGENT_ATTRIBUTE_BYTES_MAX, AGENT_ATTRIBUTES_BYTES_MAX, AGENT_ATTRIBUTES_MAX};
+use crate::primitives::resources::Resources;
+use crate::tagged_fields;
+use crate::task::runtime::Runtimes;
+
+/// What an agent has found wrong with its machine: for each part the reason in words, `None` if it is in
+/// order. Kept in the leader's memory only.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineConditions {
+    /// Docker does not answer, or does not start containers.
+    pub docker: Option<String>,
+    /// A disk is nearly full or slow, does not answer or cannot be written.
+    pub disk: Option<String>,
+    /// Memory is nearly exhausted.
+    pub memory: Option<String>,
+    /// Tasks do not resolve names of the cluster. This keeps no new tasks away. Earlier masters ignore it.
+    pub dns: Option<String>,
+    /// Tasks may use more CPU and memory than their apps ask for. This keeps no new tasks away. Earlier masters ignore it.
+    pub limits: Option<String>,
+    /// Whether the disk with the agent's data has not answered for about 15 s, or cannot be written. Until it can, the agent can
+    /// neither start nor end tasks. `disk` says so in words. Earlier agents do not tell this from a slow disk.
+    #[serde(default)]
+    pub is_disk_silent: bool,
+    /// The machine can start no more processes. Earlier masters ignore it.
+    pub processes: Option<String>,
+}
+
+tagged_fields!(MachineConditions {
+    1 docker = None;
+    2 disk = None;
+    3 memory = None;
+    4 dns = None;
+    5 limits = None;
+    6 is_disk_silent = false;
+    7 processes = None;
+});
+
+/// The resources and properties of an agent. It can get new [tagged fields](crate::primitives::tagged), like
+/// [`TaskReport`](super::TaskReport) and [`RunTask`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentInfo {
+    /// Name shown as `host` of its tasks; the value of `--ip` by default.
+    pub hostname: String,
+    /// The address at which its tasks are reached.
+    pub ip: IpAddr,
+    /// The resources that placement may use.
+    pub capacity: Resources,
+    /// Ports that tasks may get: inclusive ranges, sorted, not overlapping.
+    pub ports: Vec<(u16, u16)>,
+    /// Attributes for constraints; values in Mesos' text form.
+    pub attributes: BTreeMap<String, String>,
+    /// The runtimes of the agent.
+    pub runtimes: Runtimes,
+    /// Version of the agent program.
+    pub version: String,
+    /// Further ports that tasks get if their app asks for them by number. Ranges like those of `ports`.
+    #[serde(skip)]
+    pub fixed_ports: Vec<(u16, u16)>,
+    /// The role that its resources are reserved for; empty if they are for all apps. Since version 7.
+    #[serde(skip)]
+    pub role: String,
+    /// The key of the certificate with which the agent has connected. The leader sets it; what an agent sends is
+    /// ignored. Several simulated agents of one process have the same.
+    #[serde(skip)]
+    pub key: Option<KeyId>,
+    /// Its devices: GPUs, which `capacity` counts as well, and others. Earlier versions only count GPUs. Since version 7.
+    #[serde(skip)]
+    pub devices: Vec<Device>,
+}
+
+tagged_fields!(AgentInfo {
+    1 hostname;
+    2 ip;
+    3 capacity;
+    4 ports = Vec::new();
+    5 attributes = Default::default();
+    6 runtimes = Default::default();
+    7 version;
+    8 fixed_ports = Vec::new();
+    9 role = String::new();
+    20 key = None;
+    21 devices = Vec::new();
+});
+
+impl AgentInfo {
+    /// Returns the role as Mesos names it: `*` if the resources are for all apps.
+    pub fn role_name(&self) -> &str {
+        if self.role.is_empty() { "*" } else { &self.role }
+    }
+
+    /// Returns about how many bytes of memory it takes, without what every agent has. All masters must get the same number, so a
+    /// text counts with a fixed size beside its own, on any machine and in any version.
+    pub fn memory_bytes(&self) -> usize {
+        let attributes = self.attributes.iter().flat_map(|(name, value)| [name.as_str(), value]);
+        let devices =
+            self.devices.iter().flat_map(|device| [device.kind.as_str(), &device.id, &device.model]);
+        let reasons = [&self.runtimes.docker, &self.runtimes.process].into_iter().flatten();
+        let texts = attributes.chain(devices).chain(reasons.map(String::as_str));
+        let ranges = self.ports.len() + self.fixed_ports.len();
+        4 * ranges + texts.map(|text| 24 + text.len()).sum::<usize>()
+    }
+}
+
+/// Checks that attributes are within the limits; the error names the limit that they exceed. The agent calls
+/// this when it reads its options, the master when an agent registers.
+pub fn check_attributes(attributes: &BTreeMap<String, String>) -> Result<(), String> {
+    if attributes.len() > AGENT_ATTRIBUTES_MAX {
+        return Err(format!("{} attributes, more than {AGENT_ATTRIBUTES_MAX}", attributes.len()));
+    }
+    let is_long = |text: &String| text.len() > AGENT_ATTRIBUTE_BYTES_MAX;
+    if let Some((name, _)) = attributes.iter().find(|(name, value)| is_long(name) || is_long(value)) {
+        let name: String = name.chars().take(32).collect();
+        return Err(format!("attribute '{name}' is longer than {AGENT_ATTRIBUTE_BYTES_MAX} bytes"));
+    }
+    let bytes: usize = attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if bytes > AGENT_ATTRIBUTES_BYTES_MAX {
+        return Err(format!("its attributes take {bytes} bytes, more than {AGENT_ATTRIBUTES_BYTES_MAX}"));
+    }
+    Ok(())
+}

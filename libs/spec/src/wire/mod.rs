@@ -1,0 +1,305 @@
+//! The protocol between agents and masters: one long-lived TCP stream of length-delimited frames, each with
+//! one message (`encoding`). Enums only grow at the end. Records are tagged fields: a new field needs no new
+//! version, since either side ignores fields that it does not know.
+//!
+//! The agent begins with [`AgentMessage::Hello`]; the leader answers [`MasterMessage::Welcome`] or
+//! [`MasterMessage::Refused`], then sends the complete set of assignments once ([`Assignments::complete`])
+//! and changes to it from then on. Every task report has a sequence number and is repeated after a reconnect
+//! until it is acknowledged, which happens when it is in the replicated state.
+//!
+//! A master that does not lead answers a hello with [`MasterMessage::NotLeader`]. While a leader works on a
+//! hello it sends [`MasterMessage::Heartbeat`], so that the agent can distinguish a busy leader from a dead
+//! one.
+//!
+//! In an established session the agent sends a heartbeat, or its usage in place of it, every
+//! [`AGENT_HEARTBEAT_MILLIS`] (up to version 3 every [`LEADER_HEARTBEAT_MILLIS`]), and the leader answers
+//! each at once. A leader that cannot read, because earlier messages wait for its log, still sends heartbeats
+//! in time.
+//!
+//! Versions: masters accept agents of [`VERSION_MIN`] to [`VERSION`] and send to each only what its version
+//! knows; an agent always speaks its own version. So masters are upgraded first, then agents.
+//! * Version 2 added [`AgentMessage::FindLeader`], [`MasterMessage::Masters`] and
+//!   [`MasterMessage::NotLeader`]; for an agent of version 1 a master that does not lead just closes the
+//!   connection.
+//! * Version 3 added [`AgentMessage::MissingDefinitions`]: the complete set contains no definitions of tasks
+//!   that the agent has listed in its hello.
+//! * Version 4 added [`AgentMessage::UsageChanges`], and agents send half as often.
+//! * Version 5 encodes [`AgentInfo`], [`TaskReport`] and [`RunTask`] as tagged fields.
+//! * Version 6 added [`AgentMessage::Conditions`], [`MasterMessage::OpenExec`], [`MasterMessage::Input`],
+//!   [`AgentMessage::MoreInput`] and [`AgentMessage::StreamFailed`], and encodes [`OpenLog`] as tagged fields.
+//!   Its task reports contain the [`TaskExit`].
+//! * Version 7 added [`MasterMessage::RemoveVolumes`], [`AgentMessage::VolumesRemoved`] and
+//!   [`MasterMessage::OpenUsage`], encodes [`KillTask`] as tagged fields, and added [`KillTask::notice`],
+//!   [`RunTask::identity`], [`RunTask::rights`], [`RunTask::devices`], [`AgentInfo::role`], [`AgentInfo::devices`]
+//!   and [`TaskReport::memory_kills`].
+//! * Version 8 added [`RunTask::volumes`], [`MasterMessage::PrePull`], [`Hello::raft_group`] and [`Welcome::raft_group`].
+//! * Version 9 added [`RunTask::image`] and [`TaskReport::image`].
+//!
+//! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
+//! data from the agent.
+
+mod agent_info;
+mod assignments;
+mod encoding;
+pub mod exec;
+mod fence;
+mod reports;
+mod requests;
+mod rights;
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::app::JsonApp;
+use crate::ids::{AgentId, TaskId};
+use crate::task::volumes::VolumeKey;
+
+pub use crate::limits::{FRAME_BYTES_MAX, MASTERS_MAX};
+pub use agent_info::*;
+pub use assignments::*;
+pub use fence::{Fence, FenceCheck, epoch_first_term, next_epoch_term};
+pub use reports::*;
+pub use requests::*;
+pub use rights::{TaskRights, TaskSecret};
+
+/// Version of this protocol.
+pub const VERSION: u16 = 9;
+/// Oldest version of an agent that masters accept.
+pub const VERSION_MIN: u16 = 1;
+/// First bytes of a connection, so that other protocols are detected before anything is decoded.
+pub const MAGIC: [u8; 4] = *b"GNTY";
+/// Longest time between two messages of a leader that works on an agent's message, and of an agent up to
+/// version 3.
+pub const LEADER_HEARTBEAT_MILLIS: u64 = 1_000;
+/// Longest time between two messages of an agent since version 4.
+pub const AGENT_HEARTBEAT_MILLIS: u64 = 2_000;
+/// Time without a message after which either side closes the connection.
+pub const SESSION_TIMEOUT_MILLIS: u64 = 10_000;
+
+/// A message from an agent to the leader.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum AgentMessage {
+    /// Opens the session.
+    Hello(Box<Hello>),
+    /// Changes of tasks, in order of `seq`.
+    Reports(Vec<TaskReport>),
+    /// Measured usage of the machine and of all tasks, every few seconds; also serves as a heartbeat.
+    Usage(Usage),
+    /// Shows that the agent is alive. Answered at once.
+    Heartbeat,
+    /// Part of what a task stream carries: of a log, of an exec session, or of what tasks have used.
+    StreamData {
+        /// Number of the task stream.
+        stream: u64,
+        /// Bytes as the task wrote them, or an encoded [`ExecMessage`](crate::wire::exec::ExecMessage) or
+        /// [`TaskUsageHistory`](crate::streams::usage_history::TaskUsageHistory).
+        data: Vec<u8>,
+    },
+    /// The end of a task stream.
+    StreamEnd {
+        /// Number of the task stream.
+        stream: u64,
+        /// The reason why a log could not be read. Since version 6 agents send
+        /// [`AgentMessage::StreamFailed`] instead.
+        error: Option<String>,
+    },
+    /// Sent in place of [`AgentMessage::Hello`] to find the leader. Any master answers
+    /// [`MasterMessage::NotLeader`], the leader with its own address, and closes the connection. Since
+    /// version 2.
+    FindLeader,
+    /// Tasks that the agent runs without knowing their definitions, because its checkpoints were lost and the
+    /// complete set did not contain them. Since version 3.
+    MissingDefinitions(Vec<TaskId>),
+    /// Like [`AgentMessage::Usage`], without the tasks whose usage is the same as last sent on this
+    /// connection. Since version 4.
+    UsageChanges(Usage),
+    /// What keeps new tasks away from the agent. Sent after the welcome if there is anything, and when it
+    /// changes. Since version 6.
+    Conditions(MachineConditions),
+    /// Allows the leader to send this many more messages of a client to its exec session, because the agent
+    /// has handled as many. Since version 6.
+    MoreInput {
+        /// Number of the task stream.
+        stream: u64,
+        /// Number of additional messages.
+        parts: u32,
+    },
+    /// The end of a task stream that could not be opened, or is incomplete. Since version 6.
+    StreamFailed {
+        /// Number of the task stream.
+        stream: u64,
+        /// The reason.
+        error: StreamError,
+    },
+    /// These persistent volumes are not on the agent any more. Answers [`MasterMessage::RemoveVolumes`]. Since version
+    /// 7.
+    VolumesRemoved(Vec<VolumeKey>),
+}
+
+/// Why a log or an exec session was not opened, or ended early.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum StreamError {
+    /// The agent does not have it.
+    #[error("{0}")]
+    NotFound(String),
+    /// The same request may succeed later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The task cannot serve the request: a simulated one runs no commands, for example.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The agent is too old to know the request.
+    #[error("{0}")]
+    Outdated(String),
+}
+
+/// The identity of an agent, its capacity and its tasks.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Hello {
+    /// [`VERSION`] of the agent, which the session uses.
+    pub protocol: u16,
+    /// The id from an earlier registration, if any.
+    pub agent_id: Option<AgentId>,
+    /// The cluster that the agent belongs to, if it ever joined one.
+    pub cluster_id: Option<Uuid>,
+    /// The highest fence that the agent has obeyed.
+    pub fence: Fence,
+    /// Capacity and attributes.
+    pub info: AgentInfo,
+    /// Every task that the agent knows: running, or ended and not yet acknowledged.
+    pub tasks: Vec<TaskReport>,
+    /// The group of masters whose leader had `fence`, if it has said so. Since version 8.
+    #[serde(skip)]
+    pub raft_group: Option<Uuid>,
+}
+
+/// A message from the leader to an agent. `D` is the form of definitions: an agent borrows their bytes as
+/// `&[u8]`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum MasterMessage<D = JsonApp> {
+    /// The session is established.
+    Welcome(Welcome),
+    /// The agent is refused until a person does something.
+    Refused {
+        /// What a person has to do.
+        reason: String,
+    },
+    /// The tasks to run and to kill.
+    Assignments(Assignments<D>),
+    /// All reports up to this sequence number are in the replicated state. Assignments that follow with a
+    /// higher fence than before take them into account: they contain no task to run that has ended according
+    /// to these reports.
+    Acknowledged {
+        /// The last acknowledged sequence number.
+        seq: u64,
+    },
+    /// Shows that the leader is alive.
+    Heartbeat,
+    /// Requests a task's log.
+    OpenLog(OpenLog),
+    /// Ends a stream whose client has left: the agent stops to send a log, or kills a command.
+    CloseStream {
+        /// Number of the task stream.
+        stream: u64,
+    },
+    /// Allows the agent to send this many more parts of the stream, because the client has received as many.
+    MoreParts {
+        /// Number of the task stream.
+        stream: u64,
+        /// Number of additional parts.
+        parts: u32,
+    },
+    /// The addresses of all masters: sent after the welcome, and when they change. Since version 2.
+    Masters {
+        /// The addresses for agents. At most [`MASTERS_MAX`], like `dns`.
+        rpc: Vec<SocketAddr>,
+        /// The addresses for DNS.
+        dns: Vec<SocketAddr>,
+    },
+    /// This master does not lead; the last message of the connection. Since version 2.
+    NotLeader {
+        /// The leader's address for agents, if this master knows it.
+        leader: Option<SocketAddr>,
+        /// The term that the answer refers to: answers with a lower term are outdated.
+        term: u64,
+    },
+    /// Starts an exec session. Since version 6.
+    OpenExec(OpenExec),
+    /// A message of the client of an exec session. Since version 6.
+    Input {
+        /// Number of the task stream.
+        stream: u64,
+        /// An encoded [`ExecMessage`](crate::wire::exec::ExecMessage).
+        data: Vec<u8>,
+    },
+    /// Persistent volumes to delete. Repeated until the agent answers. Since version 7.
+    RemoveVolumes(Vec<VolumeKey>),
+    /// Requests what tasks have used within the last hour. The agent sends one
+    /// [part](crate::streams::usage_history::TaskUsageHistory) for each task that it has measured. Since version 7.
+    OpenUsage {
+        /// Number of the task stream.
+        stream: u64,
+        /// The tasks, which may have ended.
+        tasks: Vec<TaskId>,
+    },
+    /// Requests that the agent pulls an image. The end of the stream is the answer. Since version 8.
+    PrePull(PrePull<D>),
+}
+
+impl<D> MasterMessage<D> {
+    /// Converts the definitions of the message to another form; fails if one conversion fails.
+    pub fn try_map_apps<E, X>(self, mut form: impl FnMut(D) -> Result<E, X>) -> Result<MasterMessage<E>, X> {
+        Ok(match self {
+            Self::Assignments(Assignments { fence, complete, apps, to_run, to_kill }) => {
+                let apps = apps.into_iter().map(form).collect::<Result<_, X>>()?;
+                MasterMessage::Assignments(Assignments { fence, complete, apps, to_run, to_kill })
+            }
+            Self::Welcome(welcome) => MasterMessage::Welcome(welcome),
+            Self::Refused { reason } => MasterMessage::Refused { reason },
+            Self::Acknowledged { seq } => MasterMessage::Acknowledged { seq },
+            Self::Heartbeat => MasterMessage::Heartbeat,
+            Self::OpenLog(request) => MasterMessage::OpenLog(request),
+            Self::CloseStream { stream } => MasterMessage::CloseStream { stream },
+            Self::MoreParts { stream, parts } => MasterMessage::MoreParts { stream, parts },
+            Self::Masters { rpc, dns } => MasterMessage::Masters { rpc, dns },
+            Self::NotLeader { leader, term } => MasterMessage::NotLeader { leader, term },
+            Self::OpenExec(request) => MasterMessage::OpenExec(request),
+            Self::Input { stream, data } => MasterMessage::Input { stream, data },
+            Self::RemoveVolumes(volumes) => MasterMessage::RemoveVolumes(volumes),
+            Self::OpenUsage { stream, tasks } => MasterMessage::OpenUsage { stream, tasks },
+            Self::PrePull(PrePull { stream, app, rights }) => {
+                MasterMessage::PrePull(PrePull { stream, app: form(app)?, rights })
+            }
+        })
+    }
+}
+
+/// The leader's answer to a [`Hello`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Welcome {
+    /// The version that the session uses: that of the agent.
+    pub protocol: u16,
+    /// The agent's id, new or old.
+    pub agent_id: AgentId,
+    /// The id of the cluster.
+    pub cluster_id: Uuid,
+    /// The fence of the leader.
+    pub fence: Fence,
+    /// DNS servers of the masters.
+    pub dns: Vec<SocketAddr>,
+    /// The DNS domain of the cluster, `mesos`.
+    pub dns_domain: String,
+    /// The group of masters that the leader belongs to. It tells clusters apart that were restored from one backup, and
+    /// have the same cluster id and epoch. Since version 8.
+    #[serde(skip)]
+    pub raft_group: Option<Uuid>,
+}
+
+/// Parts of one stream that an agent may send before it has to wait for [`MasterMessage::MoreParts`], so that a
+/// slow reader delays only its own stream.
+pub const STREAM_WINDOW: u32 = 32;
+/// Messages of one client that the leader may send to an exec session before it has to wait for
+/// [`AgentMessage::MoreInput`]. Few, because they wait in one queue with all other messages to the agent.
+pub const INPUT_WINDOW: u32 = 4;

@@ -1,0 +1,79 @@
+//! What a task may do on its agent, and the secrets that it gets.
+
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+
+use crate::policy::Policy;
+use crate::primitives::tagged::{self, Error, Record, UnknownFields};
+
+/// The rights of a task that is about to be launched. Agents keep them in memory only.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TaskRights {
+    /// The policy that applies to the task. The agent checks the definition again.
+    pub policy: Policy,
+    /// The secrets that the definition refers to; none if the cluster has none.
+    pub secrets: Vec<TaskSecret>,
+}
+
+/// The policy comes last, since it may get fields that an older agent does not know.
+impl Record for TaskRights {
+    fn put_fields(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+        tagged::put(&self.secrets, out)?;
+        self.policy.put_fields(out)
+    }
+
+    fn take_fields(rest: &mut &[u8]) -> Result<Self, Error> {
+        Ok(Self { secrets: tagged::take(rest)?, policy: Policy::take_fields(rest)? })
+    }
+}
+
+impl Serialize for TaskRights {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = Vec::new();
+        self.put_fields(&mut fields).map_err(ser::Error::custom)?;
+        serializer.serialize_bytes(&fields)
+    }
+}
+
+impl<'de> Deserialize<'de> for TaskRights {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let fields = <&[u8]>::deserialize(deserializer)?;
+        tagged::whole_record(fields, UnknownFields::Ignore).map_err(de::Error::custom)
+    }
+}
+
+/// A secret and its value.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskSecret {
+    /// Its name, which is the `source` in the definition.
+    pub name: String,
+    /// Its value, encrypted until the leader sends it; `None` if the task may not have it, or there is none.
+    pub value: Option<Vec<u8>>,
+}
+
+/// The value is left out.
+impl fmt::Debug for TaskSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TaskSecret({}, {})", self.name, if self.value.is_some() { "known" } else { "unknown" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_agent_reads_rights_with_rules_that_it_does_not_know() {
+        let secret = TaskSecret { name: "db".to_owned(), value: Some(b"hunter2".to_vec()) };
+        assert!(!format!("{secret:?}").contains("104"), "{secret:?}");
+        let rights = TaskRights { policy: Policy::strict(), secrets: vec![secret] };
+        let mut fields = Vec::new();
+        rights.put_fields(&mut fields).unwrap();
+        let written = postcard::to_allocvec(&rights).unwrap();
+        assert_eq!(postcard::from_bytes(&written), Ok(rights.clone()));
+        fields.extend([200, 1]);
+        let newer = postcard::to_allocvec(&fields).unwrap();
+        assert_eq!(postcard::from_bytes(&newer), Ok(rights));
+    }
+}
