@@ -1,7 +1,6 @@
 //! Tests of the whole agent with real processes and containers: a crash of the agent does not affect its
 //! tasks, and the next agent finds them. They need root and a Docker Engine.
 
-mod common;
 #[path = "../src/agent_loop/tests/fake_master.rs"]
 mod fake_master;
 
@@ -12,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptionsBuilder};
-use common::{SHIM, WORKLOAD, eventually, task, this_program};
 use fake_master::{AgentPeer, FakeMaster};
 use futures_util::{FutureExt, TryStreamExt};
 use gantry_agent::agent_loop;
@@ -25,6 +23,8 @@ use spec::ids::TaskId;
 use spec::protocol::{Assignments, Fence, KillTask, LogFile, MasterMessage, OpenLog, RunTask, TaskState};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::common::{self, SHIM, WORKLOAD, eventually, task, this_program};
 
 fn options(master: &FakeMaster, dir: &Path, runtime: RuntimeChoice) -> AgentOptions {
     let shim =

@@ -5,10 +5,11 @@ pub mod in_process;
 pub mod system_resolver;
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use faults::namespace;
 use harness::cargo::run_command;
 use harness::{Daemon, docker, http, programs_dir};
@@ -79,14 +80,17 @@ pub fn containers(socket: &Path, image: &str) -> anyhow::Result<BTreeSet<(String
         .collect())
 }
 
-/// Runs the body of the test `test` in namespaces of its own (see [`namespace`]): the test starts itself once
+/// Runs the body of the current test in namespaces of its own (see [`namespace`]): the test starts itself once
 /// more inside them. The body gets a scratch directory.
-pub fn in_namespace(test: &str, body: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub fn in_namespace(body: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
     if let Some(scratch) = namespace::current_scratch() {
         namespace::initialize()?;
         return body(&scratch);
     }
-    let status = namespace::run_inside(&[test.into(), "--exact".into(), "--nocapture".into()])?;
+    // A name that selects no test would pass.
+    let test = std::thread::current().name().filter(|name| name.contains("::")).map(OsString::from);
+    let test = test.context("only the thread of a test has its name")?;
+    let status = namespace::run_inside(&[test, "--exact".into(), "--nocapture".into()])?;
     ensure!(status.success(), "the test failed inside its namespaces: {status}");
     Ok(())
 }
@@ -101,36 +105,4 @@ pub fn start_engine(scratch: &Path) -> anyhow::Result<Daemon> {
     let mut engine = Daemon::start(&mut command, &scratch.join("engine.log"))?;
     engine.wait_until("the Engine", || docker::ping().map_err(anyhow::Error::msg))?;
     Ok(engine)
-}
-
-#[cfg(test)]
-mod tests {
-    use anyhow::Context;
-    use harness::{DevSetup, RestClient, wait_for};
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn dropping_the_setup_removes_containers_of_a_killed_cluster() -> anyhow::Result<()> {
-        let image = TestImage::new("probe", "left")?;
-        let mut setup = DevSetup::new("docker")?;
-        let cluster = setup.start()?;
-        let docker = json!({"type": "DOCKER", "docker": {"image": image.0}});
-        cluster.create_app(&json!({"id": "/left", "cpus": 0.01, "mem": 16, "instances": 2, "args": ["sleep"], "container": docker}))?;
-        cluster.wait_until_running("/left", 2)?;
-        cluster.kill();
-        // One container is killed and not removed; the other one still runs.
-        let socket = docker::socket();
-        let left = containers(&socket, &image.0)?;
-        let (_, id, _) = left.first().context("no containers")?;
-        docker_request(&socket, "POST", &format!("/containers/{id}/kill"))?;
-        wait_for("the killed container to end", || {
-            let now = containers(&socket, &image.0)?;
-            Ok(now.len() == 2 && now.iter().filter(|(.., state)| state == "running").count() == 1)
-        })?;
-        drop(setup);
-        assert_eq!(containers(&socket, &image.0)?, BTreeSet::new());
-        Ok(())
-    }
 }

@@ -292,7 +292,7 @@ fn remove_when_done(cluster: &ProcessCluster, document: &DocumentCase) -> anyhow
 
 #[test]
 fn apps_of_documents_run_or_say_why_they_do_not() -> anyhow::Result<()> {
-    in_namespace("apps_of_documents_run_or_say_why_they_do_not", |scratch| {
+    in_namespace(|scratch| {
         let folder = std::env::var_os(DOCUMENTS_FOLDER).map_or_else(own_folder, PathBuf::from);
         let _engine = start_engine(scratch)?;
         let (image, dir) = (TestImage::new("actor", "documents")?, scratch.join("files"));

@@ -49,8 +49,7 @@ fn output(image: &TestImage, app: &str) -> anyhow::Result<Vec<String>> {
 
 #[test]
 fn containers_reach_each_other_by_name_also_when_an_agent_has_ended() -> anyhow::Result<()> {
-    let test = "containers_reach_each_other_by_name_also_when_an_agent_has_ended";
-    in_namespace(test, |scratch| {
+    in_namespace(|scratch| {
         let _engine = start_engine(scratch)?;
         let image = TestImage::new("actor", "names")?;
         let cluster = ProcessCluster::new()?;
@@ -90,7 +89,7 @@ fn containers_reach_each_other_by_name_also_when_an_agent_has_ended() -> anyhow:
 
 #[test]
 fn a_firewall_between_containers_and_the_resolver_is_reported() -> anyhow::Result<()> {
-    in_namespace("a_firewall_between_containers_and_the_resolver_is_reported", |scratch| {
+    in_namespace(|scratch| {
         let _engine = start_engine(scratch)?;
         let firewall = |rule: &str| run_command(Command::new("iptables").args(rule.split(' ')));
         firewall("-A INPUT -i lo -j ACCEPT")?;
@@ -117,7 +116,7 @@ fn accepts(ip: Ipv4Addr, port: u16) -> bool {
 
 #[test]
 fn ports_are_published_on_the_agents_address_and_on_the_bridge() -> anyhow::Result<()> {
-    in_namespace("ports_are_published_on_the_agents_address_and_on_the_bridge", |scratch| {
+    in_namespace(|scratch| {
         let _engine = start_engine(scratch)?;
         // Stands for the machine's address in a network.
         let outside = Ipv4Addr::new(198, 51, 100, 7);

@@ -30,7 +30,7 @@ const STEADY_INSTANCES: usize = 6;
 
 #[test]
 fn nothing_acknowledged_is_lost() -> anyhow::Result<()> {
-    in_namespace("nothing_acknowledged_is_lost", |scratch| {
+    in_namespace(|scratch| {
         let faults =
             FaultsArgs { minutes: MINUTES, masters: 3, agents: 3, seed: Some(1), profile: Profile::Dev };
         run_faults(&faults, &programs_dir()?, scratch)
@@ -39,7 +39,7 @@ fn nothing_acknowledged_is_lost() -> anyhow::Result<()> {
 
 #[test]
 fn a_killed_leader_restarts_no_task_and_agents_find_the_next_one() -> anyhow::Result<()> {
-    in_namespace("a_killed_leader_restarts_no_task_and_agents_find_the_next_one", |scratch| {
+    in_namespace(|scratch| {
         let mut cluster = start_cluster(&programs_dir()?, scratch, 3, 3)?;
         let addresses = cluster.http_addresses();
         let (id, before) = start_steady_app(addresses[0])?;
@@ -96,7 +96,7 @@ fn change_an_app(address: SocketAddr) -> anyhow::Result<()> {
 /// The disk hangs for longer than agents may be without a session before their tasks are replaced.
 #[test]
 fn a_leader_whose_disk_hangs_keeps_no_agent_and_no_task_is_replaced() -> anyhow::Result<()> {
-    in_namespace("a_leader_whose_disk_hangs_keeps_no_agent_and_no_task_is_replaced", |scratch| {
+    in_namespace(|scratch| {
         let mut cluster = start_cluster(&programs_dir()?, scratch, 3, 2)?;
         let addresses = cluster.http_addresses();
         let (id, before) = start_steady_app(addresses[0])?;
@@ -158,7 +158,7 @@ fn read_metrics(address: SocketAddr) -> anyhow::Result<String> {
 /// As in an upgrade, but with one program. `cargo xtask upgrade` does it with two.
 #[test]
 fn replacing_each_process_loses_no_write_and_no_task() -> anyhow::Result<()> {
-    in_namespace("replacing_each_process_loses_no_write_and_no_task", |scratch| {
+    in_namespace(|scratch| {
         let program = programs_dir()?.join("clusterctl");
         let options = UpgradeArgs {
             old_program: program.clone(),
@@ -173,12 +173,12 @@ fn replacing_each_process_loses_no_write_and_no_task() -> anyhow::Result<()> {
 
 #[test]
 fn a_full_disk_of_one_master_stops_only_that_one() -> anyhow::Result<()> {
-    in_namespace("a_full_disk_of_one_master_stops_only_that_one", |scratch| fill_disk(scratch, false))
+    in_namespace(|scratch| fill_disk(scratch, false))
 }
 
 #[test]
 fn a_full_disk_of_the_leader_stops_only_the_leader() -> anyhow::Result<()> {
-    in_namespace("a_full_disk_of_the_leader_stops_only_the_leader", |scratch| fill_disk(scratch, true))
+    in_namespace(|scratch| fill_disk(scratch, true))
 }
 
 /// Fills the disk of one of three masters, the leader or another one. The others go on, and the master comes back when its disk

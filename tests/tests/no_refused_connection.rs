@@ -13,7 +13,7 @@ const OPTIONS: LoadArgs =
 
 #[test]
 fn no_request_fails_during_upgrades_drains_and_losses() -> anyhow::Result<()> {
-    in_namespace("no_request_fails_during_upgrades_drains_and_losses", |scratch| {
+    in_namespace(|scratch| {
         let programs = programs_dir()?;
         let server = format!("exec {} serve", programs.join("actor").display());
         for report in run_events(&OPTIONS, &programs, scratch, &server)? {

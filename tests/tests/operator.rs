@@ -82,7 +82,7 @@ fn document(scratch: &Path, name: &str, cmd: &str) -> anyhow::Result<String> {
 
 #[test]
 fn an_operator_manages_three_masters() -> anyhow::Result<()> {
-    in_namespace("an_operator_manages_three_masters", |scratch| {
+    in_namespace(|scratch| {
         let mut cluster = start_cluster(&programs_dir()?, scratch, 3, 2)?;
         let urls: Vec<String> =
             cluster.http_addresses().iter().map(|http| format!("http://{http}")).collect();

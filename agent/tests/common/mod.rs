@@ -4,9 +4,6 @@
 //! carries out the steps in its arguments instead of running tests; with [`SHIM`] set, it is the shim of a
 //! task. This is decided before `main`, when the program has only one thread, like the real shim.
 
-#![allow(dead_code, reason = "each test program uses its part")]
-
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -247,9 +244,4 @@ pub async fn usage_during(runtime: &dyn Runtime, task: &TaskId, interval: Durati
 /// The path of this program.
 pub fn this_program() -> PathBuf {
     std::env::current_exe().expect("the test's own path")
-}
-
-/// Converts arguments of the shim.
-pub fn arguments(words: &[&str]) -> Vec<OsString> {
-    words.iter().map(OsString::from).collect()
 }

@@ -7,7 +7,7 @@ use spec::exec::TerminalSize;
 use spec::protocol::OpenExec;
 
 use crate::common::{command_in, copies_input, eventually, finished, read_until};
-use crate::fixture::{Fixture, api};
+use crate::docker::fixture::{Fixture, api};
 
 #[tokio::test]
 async fn a_command_has_output_input_and_an_exit_code() {

@@ -8,7 +8,7 @@ use gantry_agent::runtime::docker::remove_by_engine;
 use serde_json::json;
 
 use crate::common::{self, silent, task};
-use crate::fixture::{Fixture, Image, container, create_image};
+use crate::docker::fixture::{Fixture, Image, container, create_image};
 
 #[tokio::test]
 async fn a_new_volume_gets_the_files_owner_and_mode_that_the_image_has_there() {

@@ -1,8 +1,6 @@
 //! Tests of the Docker runtime with the Docker Engine of this machine. Without an Engine they fail instead of
 //! being skipped, so that the runtime is never untested unnoticed.
 
-#[path = "../common/mod.rs"]
-mod common;
 mod exec;
 mod files;
 mod fixture;
@@ -12,7 +10,6 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use common::{launch, log_of, silent, task, text};
 use fixture::{Fixture, api, container, create_image};
 use futures_util::{StreamExt, TryStreamExt};
 use gantry_agent::runtime::docker::{DockerRuntime, container_name, create_body};
@@ -23,6 +20,8 @@ use spec::app::TASK_LABEL;
 use spec::ids::TaskId;
 use spec::protocol::{LogFile, OpenLog};
 use spec::time::Timestamp;
+
+use crate::common::{self, launch, log_of, silent, task, text};
 
 #[tokio::test]
 async fn an_exited_task_has_its_status_and_logs() {

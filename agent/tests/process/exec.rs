@@ -6,7 +6,7 @@ use spec::exec::TerminalSize;
 use spec::protocol::OpenExec;
 
 use crate::common::{command_in, copies_input, eventually, finished, read_until, silent};
-use crate::fixture::{Fixture, is_alive, pid_in};
+use crate::process::fixture::{Fixture, is_alive, pid_in};
 
 #[tokio::test]
 async fn a_command_has_the_environment_and_the_rights_of_its_task() {

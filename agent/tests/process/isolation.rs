@@ -16,7 +16,7 @@ use serde_json::json;
 use spec::ids::TaskId;
 
 use crate::common::{command_in, eventually, silent};
-use crate::fixture::{Fixture, is_alive, pid_in};
+use crate::process::fixture::{Fixture, is_alive, pid_in};
 
 const USER: u32 = 54_321;
 

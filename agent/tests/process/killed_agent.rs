@@ -6,7 +6,7 @@ use gantry_agent::runtime::{LaunchSpec, RunStatus, Runtime};
 use serde_json::json;
 
 use crate::common::{eventually, silent};
-use crate::fixture::{Fixture, shim};
+use crate::process::fixture::{Fixture, shim};
 
 /// The threads of one agent. Dropping them affects its launches like SIGKILL.
 fn agent_threads() -> tokio::runtime::Runtime {

@@ -1,8 +1,6 @@
 //! Tests of the process runtime with real processes, control groups and mount namespaces. They need root, and
 //! fail without it.
 
-#[path = "../common/mod.rs"]
-mod common;
 mod exec;
 mod fixture;
 mod isolation;
@@ -16,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::{eventually, log_of, silent, text, usage_during};
 use fixture::{Fixture, PORTS, is_alive, open, pid_in};
 use futures_util::StreamExt;
 use gantry_agent::runtime::cgroup::{Cgroup, CgroupLimits};
@@ -31,6 +28,8 @@ use serde_json::json;
 use spec::job::NoticeSignal;
 use spec::protocol::LogFile;
 use system::open_files;
+
+use crate::common::{self, eventually, log_of, silent, text, usage_during};
 
 #[tokio::test]
 async fn an_exited_task_has_its_status_and_logs() {
@@ -639,7 +638,7 @@ fn tasks_keep_the_limit_of_open_files_that_their_agent_raises_for_itself() {
     let output = std::process::Command::new("/bin/sh")
         .args(["-c", "ulimit -Sn 900 && exec \"$0\" \"$@\""])
         .arg(common::this_program())
-        .args(["tasks_keep_the_limit_of_open_files_that_their_agent_raises_for_itself", "--exact"])
+        .args(["process::tasks_keep_the_limit_of_open_files_that_their_agent_raises_for_itself", "--exact"])
         .env(INNER, "1")
         .output()
         .unwrap();
@@ -660,7 +659,7 @@ fn an_unprivileged_agent_runs_processes() {
     let program = directory.path().join("test");
     std::fs::copy(common::this_program(), &program).unwrap();
     let output = std::process::Command::new(program)
-        .args(["an_unprivileged_agent_runs_processes", "--exact", "--nocapture"])
+        .args(["process::an_unprivileged_agent_runs_processes", "--exact", "--nocapture"])
         .env(INNER, "1")
         .env("TMPDIR", directory.path())
         .current_dir(directory.path())

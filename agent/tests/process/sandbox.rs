@@ -13,7 +13,7 @@ use spec::app::Artifact;
 use spec::protocol::LogFile;
 
 use crate::common::{SHIM, log_of, silent, this_program};
-use crate::fixture::Fixture;
+use crate::process::fixture::Fixture;
 
 const NOBODY: u32 = 65_534;
 

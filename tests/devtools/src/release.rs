@@ -34,9 +34,13 @@ pub struct ReleaseArgs {
 
 /// Builds the program, the package, the list of components and the checksums.
 pub fn run(args: &ReleaseArgs) -> anyhow::Result<ExitCode> {
+    build(&args.out.clone().unwrap_or_else(|| cargo::root().join("target/dist"))).map(|_| ExitCode::SUCCESS)
+}
+
+/// Writes the files of a release to `out`. Returns the path of the package.
+pub(crate) fn build(out: &Path) -> anyhow::Result<PathBuf> {
     packages::ensure_programs(&PROGRAMS)?;
-    let out = args.out.clone().unwrap_or_else(|| cargo::root().join("target/dist"));
-    fs::create_dir_all(&out).with_context(|| format!("cannot create {}", out.display()))?;
+    fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     let program = cargo::build(&[PROGRAM], Profile::Packaging)?.join(PROGRAM);
     let built = fs::read(&program).with_context(|| format!("cannot read {}", program.display()))?;
     ensure!(
@@ -50,15 +54,15 @@ pub fn run(args: &ReleaseArgs) -> anyhow::Result<ExitCode> {
     fs::copy(&program, &standalone).with_context(|| format!("cannot write {}", standalone.display()))?;
     let list = out.join(format!("gantry-{version}.cdx.json"));
     fs::write(&list, serde_json::to_string_pretty(&components(&metadata, &version))?)?;
-    let package = build_package(&program, &out, &version)?;
-    let files = [standalone, list, package];
+    let package = build_package(&program, out, &version)?;
+    let files = [&standalone, &list, &package];
     let names = files.iter().filter_map(|file| file.file_name());
     let sums =
-        Command::new("sha256sum").current_dir(&out).args(names).output().context("cannot run sha256sum")?;
+        Command::new("sha256sum").current_dir(out).args(names).output().context("cannot run sha256sum")?;
     ensure!(sums.status.success(), "sha256sum: {}", String::from_utf8_lossy(&sums.stderr).trim());
     fs::write(out.join("SHA256SUMS"), &sums.stdout)?;
     println!("the release is in {}:\n{}", out.display(), String::from_utf8_lossy(&sums.stdout).trim_end());
-    Ok(ExitCode::SUCCESS)
+    Ok(package)
 }
 
 /// Returns whether a program (64-bit ELF) runs without libraries of its machine: no segment names a dynamic linker.

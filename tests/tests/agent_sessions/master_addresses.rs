@@ -9,7 +9,7 @@ use spec::ids::MasterId;
 use spec::protocol::{AgentMessage, Hello, MasterMessage, VERSION, VERSION_MIN};
 
 use super::*;
-use crate::test_agent::send_first;
+use crate::agent_sessions::test_agent::send_first;
 
 fn at(port: u16) -> SocketAddr {
     ([192, 0, 2, 1], port).into()

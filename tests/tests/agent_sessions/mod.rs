@@ -1,8 +1,6 @@
 //! Tests of agent sessions: a real master, and agents simulated by this test that use the real protocol over
 //! TCP.
 
-#![allow(missing_docs, reason = "tests")]
-
 mod master_addresses;
 mod refused_agents;
 mod task_streams;

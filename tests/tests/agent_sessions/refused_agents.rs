@@ -10,8 +10,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-use crate::NEVER;
-use crate::test_agent::{RESPONSE_TIMEOUT, TestAgent, connect, hello, hello_back, master, receive};
+use crate::agent_sessions::NEVER;
+use crate::agent_sessions::test_agent::{
+    RESPONSE_TIMEOUT, TestAgent, connect, hello, hello_back, master, receive,
+};
 
 #[tokio::test]
 async fn invalid_agents_are_refused_with_a_reason() {

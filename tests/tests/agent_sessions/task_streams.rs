@@ -10,8 +10,8 @@ use spec::protocol::{
 };
 use tokio::sync::mpsc;
 
-use crate::NEVER;
-use crate::test_agent::{RESPONSE_TIMEOUT, TestAgent, deploy, hello, master};
+use crate::agent_sessions::NEVER;
+use crate::agent_sessions::test_agent::{RESPONSE_TIMEOUT, TestAgent, deploy, hello, master};
 
 type Reader = mpsc::Receiver<StreamPart>;
 

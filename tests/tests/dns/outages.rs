@@ -37,7 +37,7 @@ fn address_for_resolver() -> SocketAddr {
 
 #[test]
 fn a_leader_that_is_cut_off_gives_no_old_answers() -> anyhow::Result<()> {
-    in_namespace("outages::a_leader_that_is_cut_off_gives_no_old_answers", |scratch| {
+    in_namespace(|scratch| {
         let cluster = start_cluster(&programs_dir()?, scratch, 3, 1)?;
         let old = rest::leader(&cluster).context("no leader")?;
         let dns = |node: NetworkNode| SocketAddr::new(node.ip(), DNS);

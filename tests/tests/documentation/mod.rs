@@ -5,12 +5,12 @@ mod code_blocks;
 mod script;
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
 use anyhow::{Context, bail, ensure};
-use devtools::suites::DOCUMENTED_PROGRAMS;
+use devtools::suites::{DOCUMENTED_PROGRAMS, INSTALLED_FOLDER};
 use gantry_tests::TestImage;
 use harness::cargo::root;
 use harness::packages::ensure_programs;
@@ -67,11 +67,15 @@ fn the_commands_of_the_documentation_run() -> anyhow::Result<()> {
     let images =
         [("nginx:1.27", TestImage::serving(80, "nginx")?), ("redis:7", TestImage::serving(6379, "redis")?)];
     let images: Vec<(&str, &str)> = images.iter().map(|(name, image)| (*name, image.0.as_str())).collect();
-    let pages: Vec<(String, String)> = documents()?
+    let mut pages: Vec<(String, String)> = documents()?
         .into_iter()
         .filter(|(_, text)| code_blocks(text).iter().any(code_blocks::CodeBlock::is_run))
         .collect();
     ensure!(pages.len() > 5, "only {} pages have commands that are run", pages.len());
+    if let Some(folder) = std::env::var_os(INSTALLED_FOLDER) {
+        pages.retain(|(name, _)| name == "README.md");
+        ensure!(pages.len() == 1 && Path::new(&folder).join("clusterctl").is_file(), "nothing to run");
+    }
     let (queue, faults) = (Mutex::new(pages.iter().zip(0..)), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..PAGES_AT_ONCE {
@@ -123,11 +127,12 @@ fn run_page(name: &str, text: &str, number: u16, images: &[(&str, &str)]) -> any
     fs::write(&file, &script.text)?;
     let output = File::create(&log)?;
     let path = std::env::var("PATH").unwrap_or_default();
+    let binary_dir = std::env::var_os(INSTALLED_FOLDER).map_or(programs, PathBuf::from);
     let status = Command::new("timeout")
         .args(["--kill-after=10", SECONDS_MAX, "bash"])
         .arg(file)
         .current_dir(scratch.path())
-        .env("PATH", format!("{}:{path}", programs.display()))
+        .env("PATH", format!("{}:{path}", binary_dir.display()))
         .env("CLUSTERCTL_MASTER", format!("http://{}", at.http))
         .env("NO_COLOR", "1")
         .stdin(Stdio::null())

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::code_blocks::{CodeBlock, code_blocks};
+use crate::documentation::code_blocks::{CodeBlock, code_blocks};
 
 /// The addresses of a page's cluster, in place of the usual ones.
 pub struct Addresses {

@@ -9,7 +9,7 @@ use gantry_tests::TestImage;
 use harness::{Daemon, ProcessCluster, RestClient, docker, wait_for};
 use serde_json::{Value, json};
 
-use crate::observation::{events, record_events, task_of, unique_seconds};
+use crate::failure_modes::observation::{events, record_events, task_of, unique_seconds};
 
 /// Time from a change to the kill, so that it hits the creation, start, run or end of tasks.
 const DELAYS_MILLIS: [u64; 9] = [0, 4, 8, 15, 30, 60, 100, 160, 250];

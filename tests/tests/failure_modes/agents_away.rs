@@ -12,8 +12,8 @@ use harness::{
 };
 use serde_json::json;
 
-use crate::observation::unique_seconds;
-use crate::ports::agent_without_ports;
+use crate::failure_modes::observation::unique_seconds;
+use crate::failure_modes::ports::agent_without_ports;
 
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;

@@ -13,7 +13,7 @@ use harness::{
 };
 use serde_json::json;
 
-use crate::observation::{events, record_events, unique_seconds};
+use crate::failure_modes::observation::{events, record_events, unique_seconds};
 
 #[test]
 fn an_agent_works_on_and_restarts_on_a_full_disk_but_not_on_a_read_only_one() -> anyhow::Result<()> {
@@ -134,7 +134,7 @@ fn a_crash_loop_that_writes_much_does_not_fill_the_disk() -> anyhow::Result<()> 
 /// A short form of `cargo xtask crash-loops`. Together the tasks write several times what the disk holds.
 #[test]
 fn crash_loops_on_a_small_disk_do_not_disturb_good_apps() -> anyhow::Result<()> {
-    in_namespace("disk::crash_loops_on_a_small_disk_do_not_disturb_good_apps", |scratch| {
+    in_namespace(|scratch| {
         let programs = programs_dir()?;
         let server = format!("exec {} serve", programs.join("actor").display());
         let options = CrashLoopsArgs { minutes: 0.5, apps: 12, disk: 60 };

@@ -10,7 +10,7 @@ use gantry_tests::TestImage;
 use harness::{ProcessCluster, RestClient, find_processes, http, programs_dir, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::observation::unique_seconds;
+use crate::failure_modes::observation::unique_seconds;
 
 fn web(version: &str) -> anyhow::Result<Value> {
     let actor = programs_dir()?.join("actor").display().to_string();

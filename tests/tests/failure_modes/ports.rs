@@ -142,8 +142,7 @@ fn check_ports(cluster: &ProcessCluster, name: &str, registrations: usize, first
 /// The test has a network of its own, since ports belong to one.
 #[test]
 fn agents_without_given_ports_use_separate_ones_and_running_tasks_keep_theirs() -> anyhow::Result<()> {
-    let test = "ports::agents_without_given_ports_use_separate_ones_and_running_tasks_keep_theirs";
-    in_namespace(test, |_| {
+    in_namespace(|_| {
         run_command(Command::new("ip").args(["link", "set", "lo", "up"]))?;
         let cluster = ProcessCluster::new()?;
         let _master = cluster.master()?;

@@ -7,7 +7,7 @@ use gantry_tests::{TestImage, containers};
 use harness::{ProcessCluster, RestClient, docker, programs_dir, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::observation::unique_seconds;
+use crate::failure_modes::observation::unique_seconds;
 
 #[test]
 fn the_usage_of_busy_tasks_is_measured() -> anyhow::Result<()> {

@@ -7,7 +7,7 @@ use gantry_tests::TestImage;
 use harness::{ProcessCluster, RestClient, find_processes, programs_dir, wait_for};
 use serde_json::{Value, json};
 
-use crate::observation::{kill, unique_seconds};
+use crate::failure_modes::observation::{kill, unique_seconds};
 
 fn in_docker(id: &str, image: &TestImage, args: &[&str]) -> Value {
     json!({"id": id, "args": args, "cpus": 0.01, "mem": 32, "taskKillGracePeriodSeconds": 1,

@@ -1,8 +1,6 @@
 //! Tests of several masters in one process, with real sockets and disks: joining, removal, crashes and
 //! restarts.
 
-#![allow(missing_docs, reason = "tests")]
-
 mod closed_port;
 mod old_documents;
 mod refused_masters;

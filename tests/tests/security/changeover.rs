@@ -13,8 +13,8 @@ use gantry_tests::in_namespace;
 use harness::{http, programs_dir, wait_until};
 use serde_json::{Value, json};
 
-use crate::attacked_cluster::app;
-use crate::masters::agent_opening;
+use crate::security::attacked_cluster::app;
+use crate::security::masters::agent_opening;
 
 const MASTERS: u8 = 3;
 const AGENTS: u8 = 2;
@@ -103,7 +103,7 @@ fn create_token(cluster: &NetnsCluster, role: &str) -> anyhow::Result<String> {
 
 #[test]
 fn a_running_cluster_goes_over_to_tls_and_no_task_is_touched() -> anyhow::Result<()> {
-    in_namespace("changeover::a_running_cluster_goes_over_to_tls_and_no_task_is_touched", |scratch| {
+    in_namespace(|scratch| {
         let mut cluster = start_cluster(&programs_dir()?, scratch, MASTERS, AGENTS)?;
         let document = json!({"id": app("steady"), "cmd": "exec sleep 1000000", "cpus": 0.01, "mem": 16,
             "instances": 4});

@@ -17,7 +17,7 @@ use spec::features::Features;
 use spec::ids::AppId;
 use spec::limits::{DEPENDENCIES_FOLLOWED_MAX, DEPENDENCIES_MAX, DEPLOYMENTS_MAX, PORTS_MAX};
 
-use crate::attacked_cluster::{AttackedCluster, app, wait_until_running};
+use crate::security::attacked_cluster::{AttackedCluster, app, wait_until_running};
 
 /// Size of a request body, just below the 1 MiB that masters accept.
 const BODY_BYTES: usize = 1_000_000;
@@ -51,7 +51,7 @@ fn change(master: SocketAddr, method: &str, path: &str, body: &Value) -> anyhow:
 
 #[test]
 fn an_id_of_many_segments_kills_no_master() -> anyhow::Result<()> {
-    in_namespace("documents::an_id_of_many_segments_kills_no_master", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         let deep = |segments: usize| format!("/deep{segments}{}", "/a".repeat(segments - 1));
         target.run_attack(|target| {
@@ -101,7 +101,7 @@ fn fill(held: usize, items: impl Iterator<Item = Value>) -> Vec<Value> {
 
 #[test]
 fn many_apps_and_dependencies_delay_no_other_client() -> anyhow::Result<()> {
-    in_namespace("documents::many_apps_and_dependencies_delay_no_other_client", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         target.run_attack(|target| {
             let follower = target.follower()?;
@@ -139,7 +139,7 @@ fn many_apps_and_dependencies_delay_no_other_client() -> anyhow::Result<()> {
 
 #[test]
 fn dependencies_that_were_added_one_by_one_delay_no_other_client() -> anyhow::Result<()> {
-    in_namespace("documents::dependencies_that_were_added_one_by_one_delay_no_other_client", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         target.run_attack(|target| {
             let master = target.follower()?;
@@ -174,7 +174,7 @@ fn dependencies_that_were_added_one_by_one_delay_no_other_client() -> anyhow::Re
 
 #[test]
 fn many_patterns_delay_no_other_client() -> anyhow::Result<()> {
-    in_namespace("documents::many_patterns_delay_no_other_client", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         target.run_attack(|target| {
             // First the same pattern in all constraints, then a different one in each.
@@ -200,7 +200,7 @@ fn many_patterns_delay_no_other_client() -> anyhow::Result<()> {
 
 #[test]
 fn waiting_apps_with_costly_patterns_delay_no_other_app() -> anyhow::Result<()> {
-    in_namespace("documents::waiting_apps_with_costly_patterns_delay_no_other_app", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 1)?;
         target.run_attack(|target| {
             let master = target.follower()?;
@@ -227,7 +227,7 @@ fn waiting_apps_with_costly_patterns_delay_no_other_app() -> anyhow::Result<()> 
 
 #[test]
 fn apps_that_use_up_the_service_ports_keep_out_no_other_app() -> anyhow::Result<()> {
-    in_namespace("documents::apps_that_use_up_the_service_ports_keep_out_no_other_app", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 1, 1)?;
         target.run_attack(|target| {
             let master = target.leader()?;
@@ -251,7 +251,7 @@ fn apps_that_use_up_the_service_ports_keep_out_no_other_app() -> anyhow::Result<
 
 #[test]
 fn deployments_that_never_end_block_no_other_client() -> anyhow::Result<()> {
-    in_namespace("documents::deployments_that_never_end_block_no_other_client", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         target.run_attack(|target| {
             let master = target.follower()?;
@@ -274,7 +274,7 @@ fn deployments_that_never_end_block_no_other_client() -> anyhow::Result<()> {
 
 #[test]
 fn broken_documents_change_nothing() -> anyhow::Result<()> {
-    in_namespace("documents::broken_documents_change_nothing", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         let valid =
             json!({"id": "/broken", "cmd": "true", "instances": 0, "labels": {"a": "b"}, "env": {"A": "b"}});
@@ -301,7 +301,7 @@ fn broken_documents_change_nothing() -> anyhow::Result<()> {
                 for document in &documents {
                     let head =
                         "POST /v2/apps HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
-                    let (status, answer) = crate::raw::http(master, head, document)?;
+                    let (status, answer) = crate::security::raw::http(master, head, document)?;
                     let shown = &document[..document.len().min(80)];
                     // Closing the connection in the middle of a body counts as a refusal.
                     ensure!(status == 0 || (400..500).contains(&status), "{shown}: {answer:.300}");
@@ -328,7 +328,7 @@ fn write_old_log(dir: &Path, apps: Vec<App>) -> anyhow::Result<()> {
 
 #[test]
 fn an_old_log_with_invalid_apps_is_served_and_can_be_cleaned_up() -> anyhow::Result<()> {
-    in_namespace("documents::an_old_log_with_invalid_apps_is_served_and_can_be_cleaned_up", |scratch| {
+    in_namespace(|scratch| {
         let app = |id: &str| spec::app::create(&small(id), &Features::default());
         let mut apps: Vec<App> = (0..5_000).map(|n| app(&format!("/old/{n:x}"))).collect::<Result<_, _>>()?;
         apps[0].dependencies = (0..50_000).map(|n| format!("/{n:x}")).collect();

@@ -12,7 +12,7 @@ use gantry_tests::in_namespace;
 use harness::{DevCluster, DevSetup, RestClient, programs_dir, wait_until};
 use serde_json::json;
 
-use crate::attacked_cluster::AttackedCluster;
+use crate::security::attacked_cluster::AttackedCluster;
 
 /// User id of the system account `nobody`.
 const OTHER_USER: u32 = 65534;
@@ -30,7 +30,7 @@ fn make_readable(dir: &Path) -> anyhow::Result<()> {
 
 #[test]
 fn other_users_read_nothing_of_a_master() -> anyhow::Result<()> {
-    in_namespace("files::other_users_read_nothing_of_a_master", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 1, 0)?;
         let node = target.cluster.nodes(Role::Master)[0];
         let dir = target.cluster.process(node).dir.clone();

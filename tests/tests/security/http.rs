@@ -10,8 +10,8 @@ use gantry_tests::in_namespace;
 use harness::{DevSetup, RestClient};
 use serde_json::{Value, json};
 
-use crate::attacked_cluster::{AttackedCluster, app};
-use crate::raw;
+use crate::security::attacked_cluster::{AttackedCluster, app};
+use crate::security::raw;
 
 /// Name of an attacker's web site, which resolves to the master's address after DNS rebinding.
 const EVIL: &str = "evil.example";
@@ -142,7 +142,7 @@ const READERS_BYTES_MAX: u64 = 200_000_000;
 
 #[test]
 fn answers_that_are_not_read_cost_little_memory() -> anyhow::Result<()> {
-    in_namespace("http::answers_that_are_not_read_cost_little_memory", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 2, 0)?;
         make_a_long_list(target.leader()?)?;
         let memory = target.memory_of_masters();
@@ -175,7 +175,7 @@ const LARGE_CHANGES_BYTES_MAX: u64 = 400_000_000;
 
 #[test]
 fn large_changes_and_unread_events_cost_little_memory() -> anyhow::Result<()> {
-    in_namespace("http::large_changes_and_unread_events_cost_little_memory", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 2, 0)?;
         let memory = target.memory_of_masters();
         let before = memory()?;
@@ -209,7 +209,7 @@ const COMPRESSING_TIME: Duration = Duration::from_secs(3);
 
 #[test]
 fn compressed_lists_do_not_slow_other_requests() -> anyhow::Result<()> {
-    in_namespace("http::compressed_lists_do_not_slow_other_requests", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 2, 0)?;
         make_a_long_list(target.leader()?)?;
         target.run_attack(|target| {
@@ -246,7 +246,7 @@ fn allow_files() -> anyhow::Result<()> {
 
 #[test]
 fn idle_event_streams_block_no_other_client() -> anyhow::Result<()> {
-    in_namespace("http::idle_event_streams_block_no_other_client", |scratch| {
+    in_namespace(|scratch| {
         allow_files()?;
         let mut target = AttackedCluster::start(scratch, 2, 0)?;
         for leading in [true, false] {
@@ -281,7 +281,7 @@ fn idle_event_streams_block_no_other_client() -> anyhow::Result<()> {
 
 #[test]
 fn odd_requests_do_no_harm() -> anyhow::Result<()> {
-    in_namespace("http::odd_requests_do_no_harm", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 2, 0)?;
         target.run_attack(|target| {
             for master in [target.follower()?, target.leader()?] {

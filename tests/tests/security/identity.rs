@@ -27,7 +27,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;
 
-use crate::masters::{
+use crate::security::masters::{
     PeerHello, PeerIdentity, PeerReply, PeerRequest, agent_info, agent_opening, decode_reply, encode_hello,
     encode_welcome, info,
 };

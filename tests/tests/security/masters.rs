@@ -20,8 +20,8 @@ use spec::protocol::{AgentInfo, AgentMessage, Fence, Hello, Runtimes};
 use spec::resources::Resources;
 use uuid::Uuid;
 
-use crate::attacked_cluster::AttackedCluster;
-use crate::raw;
+use crate::security::attacked_cluster::AttackedCluster;
+use crate::security::raw;
 
 /// The first bytes of a connection from a master, and from an agent.
 const MASTER: &[u8] = b"GNTM";
@@ -211,7 +211,7 @@ fn remove_intruder(target: &AttackedCluster) -> anyhow::Result<()> {
 
 #[test]
 fn no_message_with_a_high_term_ends_elections() -> anyhow::Result<()> {
-    in_namespace("masters::no_message_with_a_high_term_ends_elections", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         let strangers = target.run_attack(|target| {
             let (masters, term) = masters(target)?;
@@ -245,7 +245,7 @@ fn no_message_with_a_high_term_ends_elections() -> anyhow::Result<()> {
 
 #[test]
 fn a_stranger_is_not_heard_as_a_member() -> anyhow::Result<()> {
-    in_namespace("masters::a_stranger_is_not_heard_as_a_member", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         // Nothing listens at the first address, and the second one is that of another machine.
         for rpc in [INTRUDER, "10.99.0.10:5050"] {
@@ -275,7 +275,7 @@ fn a_stranger_is_not_heard_as_a_member() -> anyhow::Result<()> {
 
 #[test]
 fn an_entry_that_no_master_can_read_is_not_taken() -> anyhow::Result<()> {
-    in_namespace("masters::an_entry_that_no_master_can_read_is_not_taken", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         let (_, raft_group) = join(&target, "intruder")?;
         remove_intruder(&target)?;
@@ -303,7 +303,7 @@ fn an_entry_that_no_master_can_read_is_not_taken() -> anyhow::Result<()> {
 
 #[test]
 fn a_hello_removes_no_master_that_runs() -> anyhow::Result<()> {
-    in_namespace("masters::a_hello_removes_no_master_that_runs", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         let (_, raft_group) = join(&target, "intruder")?;
         remove_intruder(&target)?;
@@ -348,7 +348,7 @@ fn send_unfinished(address: SocketAddr, part: &[u8], ended: &AtomicBool) -> anyh
 
 #[test]
 fn unfinished_frames_cost_little_memory() -> anyhow::Result<()> {
-    in_namespace("masters::unfinished_frames_cost_little_memory", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 1, 0)?;
         let memory = target.memory_of_masters();
         let (before, address) = (memory()?, masters(&target)?.0[0].info.rpc);
@@ -380,7 +380,7 @@ fn unfinished_frames_cost_little_memory() -> anyhow::Result<()> {
 
 #[test]
 fn fake_masters_do_not_block_a_real_one() -> anyhow::Result<()> {
-    in_namespace("masters::fake_masters_do_not_block_a_real_one", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 3, 0)?;
         let leader = rest::wait_for_leader(&target.cluster)?;
         let lost =
@@ -427,7 +427,7 @@ const SILENT: usize = 800;
 
 #[test]
 fn silent_connections_delay_no_agent() -> anyhow::Result<()> {
-    in_namespace("masters::silent_connections_delay_no_agent", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 1, 0)?;
         let usual = connect_an_agent(&target, scratch, "before")?;
         let address = masters(&target)?.0[0].info.rpc;
@@ -494,7 +494,7 @@ fn damage(random: &mut fastrand::Rng, bytes: &mut Vec<u8>) {
 
 #[test]
 fn damaged_frames_are_closed_connections() -> anyhow::Result<()> {
-    in_namespace("masters::damaged_frames_are_closed_connections", |scratch| {
+    in_namespace(|scratch| {
         // Damaged frames may replace connections between two masters. The leader keeps a majority through the
         // third.
         let mut target = AttackedCluster::start(scratch, 3, 1)?;

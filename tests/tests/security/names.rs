@@ -15,7 +15,7 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use crate::attacked_cluster::{AttackedCluster, app};
+use crate::security::attacked_cluster::{AttackedCluster, app};
 
 /// Lets the test, which is no machine of the cluster, ask masters for names outside of the cluster.
 const FORWARD: [&str; 2] = ["--dns-forward-for", "10.99.0.1"];
@@ -57,7 +57,7 @@ fn received(cluster: &NetnsCluster) -> anyhow::Result<u64> {
 
 #[test]
 fn masters_that_are_their_own_resolvers_start_no_storm() -> anyhow::Result<()> {
-    in_namespace("names::masters_that_are_their_own_resolvers_start_no_storm", |scratch| {
+    in_namespace(|scratch| {
         // The masters get the first addresses of the network, so their addresses are known before they start.
         let nodes = (0..3).map(|n| SocketAddr::new(faults::network::NetworkNode(n).ip(), DNS));
         resolve_through(scratch, &nodes.collect::<Vec<_>>())?;
@@ -94,7 +94,7 @@ fn relay(socket: &UdpSocket, to: SocketAddr, relayed: &AtomicUsize, ended: &Atom
 
 #[test]
 fn a_resolver_that_asks_the_master_back_starts_no_storm() -> anyhow::Result<()> {
-    in_namespace("names::a_resolver_that_asks_the_master_back_starts_no_storm", |scratch| {
+    in_namespace(|scratch| {
         // The address of the test itself in the network that it creates.
         let own = SocketAddr::from(([10, 99, 0, 1], DNS));
         resolve_through(scratch, &[own])?;
@@ -124,7 +124,7 @@ fn a_resolver_that_asks_the_master_back_starts_no_storm() -> anyhow::Result<()> 
 
 #[test]
 fn a_master_is_no_resolver_for_other_machines() -> anyhow::Result<()> {
-    in_namespace("names::a_master_is_no_resolver_for_other_machines", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 2, 0)?;
         target.run_attack(|target| {
             let servers = servers(&target.cluster);
@@ -167,7 +167,7 @@ fn answer_known_name(socket: &UdpSocket, ended: &AtomicBool) {
 
 #[test]
 fn unanswered_questions_delay_no_other_client() -> anyhow::Result<()> {
-    in_namespace("names::unanswered_questions_delay_no_other_client", |scratch| {
+    in_namespace(|scratch| {
         let own = SocketAddr::from(([10, 99, 0, 1], DNS));
         resolve_through(scratch, &[own])?;
         let mut target = AttackedCluster::start_with(scratch, 2, 0, &FORWARD)?;
@@ -197,7 +197,7 @@ fn unanswered_questions_delay_no_other_client() -> anyhow::Result<()> {
 
 #[test]
 fn damaged_packets_are_survived() -> anyhow::Result<()> {
-    in_namespace("names::damaged_packets_are_survived", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 1, 1)?;
         let server = servers(&target.cluster)[0];
         let name = format!("running-{}.marathon.mesos", faults::namespace::APP_GROUP);

@@ -12,9 +12,9 @@ use gantry_tests::{TestImage, in_namespace};
 use harness::{DevSetup, RestClient, wait_until};
 use serde_json::{Value, json};
 
-use crate::attacked_cluster::{AttackedCluster, app, wait_until_running};
-use crate::raw;
-use crate::tasks::{post, redirect};
+use crate::security::attacked_cluster::{AttackedCluster, app, wait_until_running};
+use crate::security::raw;
+use crate::security::tasks::{post, redirect};
 
 /// What a task writes, and its app is described with.
 const SCRIPT: &str = "<script>alert(1)</script>";
@@ -54,7 +54,7 @@ fn forbidden_parts() -> Vec<Value> {
 
 #[test]
 fn an_app_gets_no_rights_on_its_machine_by_any_field_or_route() -> anyhow::Result<()> {
-    in_namespace("policies::an_app_gets_no_rights_on_its_machine_by_any_field_or_route", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 2, 1)?;
         let (leader, follower) = (target.leader()?, target.follower()?);
         rest::change(leader, "PATCH", "/v1/policies?strict=true", &json!({}))?;
@@ -114,7 +114,7 @@ fn a_link_in_an_allowed_directory_leads_no_container_elsewhere() -> anyhow::Resu
 
 #[test]
 fn a_health_check_is_redirected_to_no_other_machine() -> anyhow::Result<()> {
-    in_namespace("policies::a_health_check_is_redirected_to_no_other_machine", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 1, 1)?;
         let master = target.leader()?;
         let agent = target.cluster.nodes(Role::Agent)[0].ip();
@@ -150,7 +150,7 @@ fn a_health_check_is_redirected_to_no_other_machine() -> anyhow::Result<()> {
 
 #[test]
 fn a_browser_runs_nothing_that_an_app_has_written() -> anyhow::Result<()> {
-    in_namespace("policies::a_browser_runs_nothing_that_an_app_has_written", |scratch| {
+    in_namespace(|scratch| {
         let mut target = AttackedCluster::start(scratch, 1, 1)?;
         let master = target.leader()?;
         let id = app("writes");

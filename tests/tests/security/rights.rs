@@ -17,7 +17,7 @@ use system::clock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::identity::{Target, exchange, https};
+use crate::security::identity::{Target, exchange, https};
 
 /// What a master sends with the request of a process on its machine.
 const FORGED: &str =

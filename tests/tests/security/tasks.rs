@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use spec::limits::{LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 use spec::protocol::LogFile;
 
-use crate::attacked_cluster::{AttackedCluster, app, wait_until_running};
+use crate::security::attacked_cluster::{AttackedCluster, app, wait_until_running};
 
 /// Contents of a file that only root can read.
 const SECRET: &str = "only for root";
@@ -144,7 +144,7 @@ fn a_container_keeps_its_own_labels() -> anyhow::Result<()> {
 
 #[test]
 fn only_regular_files_are_fetched() -> anyhow::Result<()> {
-    in_namespace("tasks::only_regular_files_are_fetched", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         let agent = &target.cluster.processes[usize::from(target.cluster.nodes(Role::Agent)[0].0)];
         let (fifo, link, endless) = (scratch.join("fifo"), scratch.join("link"), scratch.join("endless"));
@@ -182,7 +182,7 @@ fn only_regular_files_are_fetched() -> anyhow::Result<()> {
 
 #[test]
 fn an_app_fetches_only_what_its_user_may_read() -> anyhow::Result<()> {
-    in_namespace("tasks::an_app_fetches_only_what_its_user_may_read", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         let secret = scratch.join("secret");
         std::fs::write(&secret, SECRET)?;
@@ -218,7 +218,7 @@ fn an_app_fetches_only_what_its_user_may_read() -> anyhow::Result<()> {
 /// While a client follows the log of a task, the agent has the task's sandbox open, which only root can enter.
 #[test]
 fn an_app_fetches_nothing_that_the_agent_has_open() -> anyhow::Result<()> {
-    in_namespace("tasks::an_app_fetches_nothing_that_the_agent_has_open", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         let agent = &target.cluster.processes[usize::from(target.cluster.nodes(Role::Agent)[0].0)];
         let open_files = format!("/proc/{}/fd", agent.pid().context("the agent runs")?);
@@ -263,7 +263,7 @@ pub fn redirect(listener: TcpListener, to: &str) -> Arc<AtomicUsize> {
 
 #[test]
 fn texts_with_a_nul_byte_are_refused() -> anyhow::Result<()> {
-    in_namespace("tasks::texts_with_a_nul_byte_are_refused", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         let with = |field: &str, value: Value| {
             let mut app = json!({"cmd": "exec sleep 1000000", "cpus": 0.01,
@@ -316,7 +316,7 @@ fn archive(path: &Path, kind: tar::EntryType, name: &str, link: &str, content: &
 
 #[test]
 fn archives_are_unpacked_nowhere_else() -> anyhow::Result<()> {
-    in_namespace("tasks::archives_are_unpacked_nowhere_else", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         let outside = scratch.join("outside");
         std::fs::create_dir(&outside)?;
@@ -362,7 +362,7 @@ fn archives_are_unpacked_nowhere_else() -> anyhow::Result<()> {
 
 #[test]
 fn logs_are_not_read_through_links() -> anyhow::Result<()> {
-    in_namespace("tasks::logs_are_not_read_through_links", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         let secret = scratch.join("secret");
         std::fs::write(&secret, SECRET)?;
@@ -414,7 +414,7 @@ fn watch_tasks() {
 
 #[test]
 fn endless_instances_fill_no_machine() -> anyhow::Result<()> {
-    in_namespace("tasks::endless_instances_fill_no_machine", |scratch| {
+    in_namespace(|scratch| {
         watch_tasks();
         let (mut target, master) = start(scratch, &["--max-tasks-per-agent", &TASKS_MAX.to_string()])?;
         let endless = |name: &str| json!({"id": app(name), "cmd": "exec sleep 1000000", "cpus": 0, "mem": 0, "disk": 0, "instances": i32::MAX});
@@ -475,7 +475,7 @@ fn dripping() -> anyhow::Result<(String, Arc<AtomicUsize>)> {
 
 #[test]
 fn a_slow_artifact_server_delays_no_other_app() -> anyhow::Result<()> {
-    in_namespace("tasks::a_slow_artifact_server_delays_no_other_app", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         let (uri, requests) = dripping()?;
         target.run_attack(|_| {
@@ -502,7 +502,7 @@ fn a_slow_artifact_server_delays_no_other_app() -> anyhow::Result<()> {
 
 #[test]
 fn a_task_reads_nothing_of_other_users_tasks() -> anyhow::Result<()> {
-    in_namespace("tasks::a_task_reads_nothing_of_other_users_tasks", |scratch| {
+    in_namespace(|scratch| {
         let (_target, master) = start(scratch, &[])?;
         let cmd = format!("echo {SECRET} | tee written; exec sleep 1000000");
         let mut writes = json!({"id": app("open"), "cmd": cmd, "cpus": 0.01, "mem": 16, "user": "nobody"});
@@ -529,7 +529,7 @@ fn a_task_reads_nothing_of_other_users_tasks() -> anyhow::Result<()> {
 
 #[test]
 fn commands_of_other_apps_are_out_of_reach() -> anyhow::Result<()> {
-    in_namespace("tasks::commands_of_other_apps_are_out_of_reach", |scratch| {
+    in_namespace(|scratch| {
         let (_target, master) = start(scratch, &[])?;
         rest::change(master, "PATCH", "/v1/policies?strict=true", &json!({}))?;
         let run = |name: &str| -> anyhow::Result<(PathBuf, u32)> {
@@ -565,7 +565,7 @@ fn commands_of_other_apps_are_out_of_reach() -> anyhow::Result<()> {
 
 #[test]
 fn a_command_does_not_run_as_a_person_of_a_name_service() -> anyhow::Result<()> {
-    in_namespace("tasks::a_command_does_not_run_as_a_person_of_a_name_service", |scratch| {
+    in_namespace(|scratch| {
         // It stands for LDAP. Only the mount namespace of this test has it.
         let getent = scratch.join("getent");
         let script = "#!/bin/sh\ncase \"$*\" in\n'passwd 60001') echo ann:x:60001:60001::/home/ann:/bin/bash;;\n\
@@ -590,7 +590,7 @@ fn a_command_does_not_run_as_a_person_of_a_name_service() -> anyhow::Result<()> 
 
 #[test]
 fn a_command_listens_on_no_port_of_another_app() -> anyhow::Result<()> {
-    in_namespace("tasks::a_command_listens_on_no_port_of_another_app", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         let agent = target.cluster.nodes(Role::Agent)[0].ip();
         let run = |name: &str, cmd: &str| -> anyhow::Result<SocketAddr> {
@@ -629,7 +629,7 @@ const FOLLOWED: usize = 200;
 
 #[test]
 fn followed_logs_do_not_block_other_readers() -> anyhow::Result<()> {
-    in_namespace("tasks::followed_logs_do_not_block_other_readers", |scratch| {
+    in_namespace(|scratch| {
         let (mut target, master) = start(scratch, &[])?;
         post(
             master,

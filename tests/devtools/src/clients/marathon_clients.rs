@@ -47,11 +47,8 @@ const PYTHON_CLIENTS: [PythonClient; 3] = [
 const FIRST_PORT: u16 = 30_000;
 const PORTS_PER_CLUSTER: u16 = 100;
 
-/// Runs all clients side by side, each against a cluster of its own.
+/// Runs all clients side by side, each against a cluster of its own. [`install`] has run.
 pub fn run(programs: &Path) -> anyhow::Result<()> {
-    side_by_side::run([&MARATHON, &DCOS].map(|environment| {
-        Box::new(move || python::interpreter_of(environment).map(drop)) as ParallelPart<'_>
-    }))?;
     let scripts = (1..).zip(&PYTHON_CLIENTS).map(|(number, client)| {
         let run = move || run_script(programs, client, number);
         Box::new(move || run().with_context(|| format!("tests/clients/{}", client.script)))
@@ -59,6 +56,13 @@ pub fn run(programs: &Path) -> anyhow::Result<()> {
     });
     let discovery = || prometheus_discovery(programs).context("Prometheus' discovery");
     side_by_side::run(scripts.chain([Box::new(discovery) as ParallelPart<'_>]))
+}
+
+/// Installs the clients.
+pub fn install() -> anyhow::Result<()> {
+    side_by_side::run([&MARATHON, &DCOS].map(|environment| {
+        Box::new(move || python::interpreter_of(environment).map(drop)) as ParallelPart<'_>
+    }))
 }
 
 /// Starts the cluster with this number and further arguments. Its tasks run as processes.

@@ -128,18 +128,24 @@ pub fn run(options: &ExamplesArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the short form of all examples, which needs no further image. [`install_all`] has run, the programs are built, and a
+/// Runs the short form of the examples of a tier, which needs no further image. They are installed, the programs are built, and a
 /// Docker Engine answers.
-pub fn check() -> anyhow::Result<()> {
-    run_everywhere(&ExamplesArgs::default(), true)
+pub fn check(is_full: bool) -> anyhow::Result<()> {
+    let options = ExamplesArgs { names: of_tier(is_full), faults: false };
+    side_by_side::run([
+        Box::new(|| run_everywhere(&options, true)) as ParallelPart<'_>,
+        Box::new(run_search_engine),
+    ])
 }
 
-/// Installs what all examples need.
-pub fn install_all() -> anyhow::Result<()> {
-    install(ExampleName::value_variants())
+/// Returns the examples of the full or the default tier. MXNet and Dask take minutes to install and to start.
+pub fn of_tier(is_full: bool) -> Vec<ExampleName> {
+    let all = ExampleName::value_variants().iter().copied();
+    all.filter(|name| is_full || !matches!(name, ExampleName::PsLite | ExampleName::Dask)).collect()
 }
 
-fn install(names: &[ExampleName]) -> anyhow::Result<()> {
+/// Installs what these examples need.
+pub fn install(names: &[ExampleName]) -> anyhow::Result<()> {
     side_by_side::run(names.iter().map(|name| {
         let name = *name;
         Box::new(move || name.install().with_context(|| name.name())) as ParallelPart<'_>

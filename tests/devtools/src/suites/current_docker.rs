@@ -28,10 +28,9 @@ pub struct CurrentDockerArgs {
     rest: Vec<String>,
 }
 
-/// The test programs that start containers.
-const CONTAINER_TESTS: [&str; 5] =
-    ["docker", "agent_loop", "docker_bridge", "failure_modes", "app_documents"];
-const WORKSPACE: [&str; 3] = ["--workspace", "--exclude", "simulation"];
+/// The tests that start containers.
+const CONTAINER_TESTS: &str = "binary(runtimes) and test(/^(docker|agent_loop)::/) \
+    or binary(clusters) and test(/^(docker_bridge|failure_modes|app_documents)::/)";
 
 /// Takes the place of `dockerd`, also in tests that start a daemon of their own. Only the daemon sees sid's `/usr`. All other
 /// paths stay those of the machine, because tests mount their directories into containers. `/run` is shared, because the
@@ -51,7 +50,7 @@ pub fn run(options: &CurrentDockerArgs) -> anyhow::Result<ExitCode> {
         download(&root, options.mirror.as_deref())?;
     }
     // There is no network in the namespaces.
-    run_command(cargo().arg("build").args(WORKSPACE).arg("--bins"))?;
+    run_command(cargo().args(["build-for-tests", "--bins"]))?;
     run_command(tests().arg("--no-run"))?;
     let wrapper = root.canonicalize()?.join("wrapper");
     fs::create_dir_all(&wrapper)?;
@@ -68,8 +67,8 @@ pub fn run(options: &CurrentDockerArgs) -> anyhow::Result<ExitCode> {
 
 fn tests() -> Command {
     let mut command = cargo();
-    command.args(["nextest", "run"]).args(WORKSPACE);
-    command.args(CONTAINER_TESTS.into_iter().flat_map(|name| ["--test", name]));
+    command.args(["nextest", "run"]).args(super::PACKAGES);
+    command.args(["--test", "runtimes", "--test", "clusters", "--filterset", CONTAINER_TESTS]);
     command
 }
 

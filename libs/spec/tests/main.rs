@@ -1,0 +1,11 @@
+//! Tests of documents and of the agent protocol, through the public interface.
+
+mod agent_protocol;
+mod app_documentation;
+mod app_properties;
+mod app_rules;
+mod app_update;
+mod conformance;
+mod groups;
+mod jobs;
+mod roles;
