@@ -18,7 +18,6 @@
 
 pub mod forward;
 mod metrics;
-pub mod names;
 mod net;
 pub mod resolver;
 pub mod server;
@@ -35,6 +34,7 @@ pub use metrics::DnsMetrics;
 pub use net::shared_port;
 pub use resolver::last_answers::LastAnswers;
 pub use server::shared_zone::SharedZone;
+pub use spec::dns::names;
 pub use wire::{answer, packet};
 pub use zone::{
     EndpointReadiness, ListedService, SrvProtocol, TTL_SECONDS, Zone, ZonePort, ZoneSettings, ZoneTask,

@@ -3,10 +3,9 @@
 //! numbers, with a digest in place of the app id.
 
 use imbl::{OrdMap, OrdSet};
+use spec::dns::names::TaskHash;
 use spec::ids::{AppId, InstanceId, TaskId};
 use uuid::Uuid;
-
-use crate::names::TaskHash;
 
 /// The tasks of a zone, by the hash in their canonical name.
 #[derive(Clone, Debug, Default, PartialEq)]

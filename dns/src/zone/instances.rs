@@ -5,9 +5,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use spec::dns::names;
 use spec::ids::TaskId;
-
-use crate::names;
 
 /// The task of an instance, which may not run yet, and its addresses.
 type InstanceTask = (TaskId, Arc<[IpAddr]>);

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use spec::dns::names::{self, MARATHON, MASTER_NAMES, METRONOME};
+
 use super::name_parser::{self, APP, INSTANCE};
 use super::{EndpointReadiness, NameScope, SrvProtocol, TaskEntry, TaskKey, Zone, canonical_names, fqdn};
-use crate::names::{self, MARATHON, MASTER_NAMES, METRONOME};
 use crate::wire::answer::{NameRecords, Selection};
 
 /// Number of apps or tasks whose names are listed at once, since each lookup searches from the root of a map.

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RecordType};
 use imbl::{OrdMap, OrdSet};
+use spec::dns::names::{self, MARATHON};
 use spec::ids::{AppId, JobId, TaskId};
 use uuid::Uuid;
 
-use crate::names::{self, MARATHON};
 use crate::wire::answer::{self, NameRecords, Selection, SrvHost, SrvTarget, ZoneAnswer};
 
 mod address_index;
@@ -40,7 +40,8 @@ use instances::InstanceNames;
 pub use listing::{ListedService, list_names};
 use name_parser::{NameScope, ParsedName};
 use runs::RunAddresses;
-pub use task::{EndpointReadiness, SrvProtocol, TTL_SECONDS, ZonePort, ZoneSettings, ZoneTask};
+pub use spec::dns::{SrvProtocol, TTL_SECONDS, ZonePort, ZoneSettings};
+pub use task::{EndpointReadiness, ZoneTask};
 use task::{ScopedPort, TaskEntry};
 use task_key::TaskKey;
 pub(crate) use task_reader::TaskReader;

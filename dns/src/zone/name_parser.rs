@@ -1,9 +1,9 @@
 //! Parses names by the grammar of Mesos-DNS (mesos-dns.md section 2). It does not know which names exist.
 
 use hickory_proto::rr::Name;
+use spec::dns::names::{MARATHON, METRONOME};
 
 use super::SrvProtocol;
-use crate::names::{MARATHON, METRONOME};
 
 /// The label that the unique names of apps are below. Mesos-DNS has no such names.
 pub(super) const APP: &str = "app";
@@ -17,7 +17,7 @@ pub(super) enum NameScope {
     Task,
     /// `<framework>.slave.<domain>`, whose records have the addresses of agents.
     Agent,
-    /// `app.<domain>`, where each name belongs to one app, also if two share a name elsewhere ([`crate::names::unique_name`]).
+    /// `app.<domain>`, where each name belongs to one app, also if two share a name elsewhere ([`spec::dns::names::unique_name`]).
     App,
 }
 

@@ -8,12 +8,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use spec::dns::names;
 use spec::ids::{InstanceId, JobId, RunId, TaskId};
 use uuid::Uuid;
 
 use super::instances::InstanceNames;
 use super::{EndpointReadiness, ZoneTask};
-use crate::names;
 
 /// The readiness and the addresses of a task.
 type RunEndpoint = (EndpointReadiness, Arc<[IpAddr]>);

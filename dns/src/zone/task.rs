@@ -1,48 +1,14 @@
-//! The input of a zone: its settings, and each running task with its ports and addresses. Also the form in
+//! The input of a zone: each running task with its ports and addresses. Also the form in
 //! which the zone keeps a task: there are very many, so nothing is stored twice. This module decides which of
 //! a task's addresses its names have.
 
 use std::net::IpAddr;
 
+use spec::dns::names::{self, TaskHash};
+use spec::dns::{SrvProtocol, ZonePort};
 use spec::ids::{AgentId, AppId, TaskId};
 
 use super::name_parser::NameScope;
-use crate::names::{self, TaskHash};
-
-/// Default of [`ZoneSettings::ttl`].
-pub const TTL_SECONDS: u32 = 5;
-
-/// The domain of a zone, and how long its answers may be cached.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ZoneSettings {
-    /// The domain, `mesos`: lower case, no dot at either end.
-    pub domain: String,
-    /// Seconds that an answer may be cached. The default of Mesos-DNS is 60; here a name must stop resolving
-    /// when its task stops, and clients should lose at most five seconds on a task that is gone. Some stub
-    /// resolvers do not handle zero.
-    pub ttl: u32,
-    /// Seconds that the absence of a name may be cached: short, since clients often ask for a name just
-    /// before it exists.
-    pub negative_ttl: u32,
-    /// Whether the names that tasks share also have running tasks that are unhealthy or not ready, as with
-    /// Mesos-DNS.
-    pub publish_not_ready: bool,
-}
-
-impl Default for ZoneSettings {
-    fn default() -> Self {
-        Self { domain: "mesos".to_owned(), ttl: TTL_SECONDS, negative_ttl: 1, publish_not_ready: false }
-    }
-}
-
-/// The protocol label of an SRV record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum SrvProtocol {
-    /// `_tcp`.
-    Tcp,
-    /// `_udp`.
-    Udp,
-}
 
 /// Whether the names that the tasks of an app share contain a task. Its own name always has it (Kubernetes:
 /// the conditions of an endpoint).
@@ -62,17 +28,6 @@ pub enum EndpointReadiness {
 impl EndpointReadiness {
     /// All values, in order.
     pub(super) const ALL: [Self; 4] = [Self::Ready, Self::NotReady, Self::Unreachable, Self::Terminating];
-}
-
-/// A port that a task publishes (Marathon's discovery port).
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ZonePort {
-    /// The host port if there is one, else the container port.
-    pub number: u16,
-    /// The protocol; `tcp,udp` in an app definition gives two ports here.
-    pub protocol: SrvProtocol,
-    /// The name from the port definition or mapping.
-    pub name: Option<String>,
 }
 
 /// A task that runs, or may run on a lost agent.

@@ -408,10 +408,10 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::authority::{CertificateAuthority, NodeName};
-    use crate::cluster_key::ClusterKey;
-    use crate::node_key::NodeKey;
     use crate::tls::{Credentials, TrustedMasters};
+    use keys::authority::{CertificateAuthority, NodeName};
+    use keys::cluster_key::ClusterKey;
+    use keys::node_key::NodeKey;
 
     /// Returns the credentials of a master, and the settings of an agent that trusts it.
     fn configs() -> (Arc<ServerConfig>, Arc<ClientConfig>) {

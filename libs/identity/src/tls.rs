@@ -12,6 +12,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keys::authority::{EARLIER_MAX, IssuedCertificate, NodeName};
+use keys::node_key::{NodeKey, key_id};
 use spec::ids::KeyId;
 use spec::time::Timestamp;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -30,8 +32,6 @@ use tokio_rustls::rustls::{
 };
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert, spki_for_anchor};
 
-use crate::authority::{EARLIER_MAX, IssuedCertificate, NodeName};
-use crate::node_key::{NodeKey, key_id};
 use crate::{IdentityError, NodeRole};
 
 /// The cryptography of all connections. `ring` builds without cmake; what it lacks is a key exchange that quantum computers
@@ -293,8 +293,8 @@ impl ClientCertVerifier for AnyProvenKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authority::{CERTIFICATE_SECONDS, CertificateAuthority};
-    use crate::cluster_key::ClusterKey;
+    use keys::authority::{CERTIFICATE_SECONDS, CertificateAuthority};
+    use keys::cluster_key::ClusterKey;
 
     const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 

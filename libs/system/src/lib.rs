@@ -3,7 +3,8 @@
 
 pub mod clock;
 pub mod connection_limits;
-pub mod disk_space;
 pub mod files;
 pub mod memory;
 pub mod open_files;
+
+pub use disk_space;

@@ -230,3 +230,19 @@ fn each_rule_of_the_reference_holds() {
         assert_eq!(ask(&zone, name, SRV).code, ResponseCode::NXDomain, "{name}");
     }
 }
+
+#[test]
+fn labels_are_those_of_mesos_dns() {
+    let cases = cases("labels");
+    assert!(cases.len() > 20);
+    for case in cases {
+        assert_eq!(names::label(text(&case[0])), text(&case[1]), "{case}");
+    }
+}
+
+#[test]
+fn hashes_are_those_of_mesos_dns() {
+    for case in cases("hashes") {
+        assert_eq!(names::hash_text(&names::hash_of::<5>(text(&case[0]))), text(&case[1]), "{case}");
+    }
+}

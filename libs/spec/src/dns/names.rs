@@ -10,7 +10,8 @@
 use std::fmt::{self, Display, Write as _};
 
 use sha1_smol::Sha1;
-use spec::ids::{AgentId, AppId, TaskId};
+
+use crate::ids::{AgentId, AppId, TaskId};
 
 /// The framework of apps, which the names of their tasks are below.
 pub const MARATHON: &str = "marathon";
@@ -153,7 +154,7 @@ impl fmt::Write for TextHasher {
 }
 
 /// Returns the first characters, up to 25, of the z-base-32 form of a text's SHA-1.
-fn hash_of<const LENGTH: usize>(text: impl Display) -> [u8; LENGTH] {
+pub fn hash_of<const LENGTH: usize>(text: impl Display) -> [u8; LENGTH] {
     const Z_BASE_32: &[u8; 32] = b"ybndrfg8ejkmcpqxot1uwisza345h769";
     let mut hasher = TextHasher(Sha1::new());
     write!(hasher, "{text}").expect("a hasher takes any text");
@@ -188,30 +189,6 @@ mod tests {
 
     fn host(app: &str) -> Vec<String> {
         host_names(&AppId::parse(app).unwrap()).collect()
-    }
-
-    /// Returns pairs of an input and what Mesos-DNS makes of it.
-    fn cases(key: &str) -> Vec<[String; 2]> {
-        let file: serde_json::Value =
-            serde_json::from_str(include_str!("../tests/data/mesos-dns.json")).unwrap();
-        let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
-        file[key].as_array().unwrap().iter().map(|case| [text(&case[0]), text(&case[1])]).collect()
-    }
-
-    #[test]
-    fn labels_are_those_of_mesos_dns() {
-        let cases = cases("labels");
-        assert!(cases.len() > 20);
-        for [name, expected] in cases {
-            assert_eq!(label(&name), expected, "{name}");
-        }
-    }
-
-    #[test]
-    fn hashes_are_those_of_mesos_dns() {
-        for [id, hash] in cases("hashes") {
-            assert_eq!(hash_text(&hash_of::<5>(&id)), hash, "{id}");
-        }
     }
 
     #[test]

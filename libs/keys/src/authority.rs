@@ -24,7 +24,7 @@ pub const CERTIFICATE_SECONDS: u64 = 90 * 24 * 3600;
 /// also accept a master that has started with its clock ahead by a time zone, as soon as the clock is corrected.
 const BACKDATE_SECONDS: u64 = 24 * 3600;
 /// Number of earlier CAs whose nodes still accept the masters. Nodes that were away for longer join again.
-pub(crate) const EARLIER_MAX: usize = 4;
+pub const EARLIER_MAX: usize = 4;
 /// The name under which the cluster key encrypts the key of the CA.
 const SEALED_KEY: &str = "ca-key";
 
@@ -81,7 +81,7 @@ impl NodeName {
     }
 
     /// Reads a URI.
-    pub(crate) fn from_uri(uri: &str) -> Option<Self> {
+    pub fn from_uri(uri: &str) -> Option<Self> {
         match uri.strip_prefix("gantry://")? {
             "agent" => Some(Self::Agent),
             rest => rest.strip_prefix("master/")?.parse().ok().map(Self::Master),
@@ -231,7 +231,7 @@ fn der(certificate: &Certificate) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use tokio_rustls::rustls::pki_types::CertificateDer;
+    use rustls_pki_types::CertificateDer;
     use webpki::EndEntityCert;
 
     use super::*;

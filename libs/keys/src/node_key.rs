@@ -4,8 +4,8 @@ use std::fmt;
 
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
 use ring::digest::{SHA256, digest};
+use rustls_pki_types::CertificateDer;
 use spec::ids::KeyId;
-use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::IdentityError;
 
