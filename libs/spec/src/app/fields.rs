@@ -3,28 +3,84 @@
 
 use serde_json::{Value, json};
 
+use super::table::PLAIN_FIELDS;
 use crate::validation::features::Features;
 use crate::validation::field::FieldKind::{AnyOf, Choice, Flag, Integer, Number, Object, Text, Time};
-use crate::validation::field::{self, Field};
+use crate::validation::field::{self, Field, FieldKind};
 
 const HTTP_SCHEMES: &[&str] = &["HTTP", "HTTPS"];
 const PORT_PROTOCOLS: &[&str] = &["tcp", "udp", "udp,tcp"];
 
+/// What a field of the table holds.
+#[derive(Clone, Copy)]
+pub(super) enum FieldShape {
+    One(FieldKind),
+    List(FieldKind),
+    /// An object with any keys, and the meaning of its values.
+    Map(FieldKind, &'static str),
+}
+
+/// The description of a row of the table.
+pub(super) struct PlainField {
+    /// The paths of the field, of the elements of a list, and of the values of a map.
+    pub(super) paths: [&'static str; 3],
+    pub(super) meaning: &'static str,
+    /// Its shape and the path of the description before it; `None` if it is among [`OTHER_FIELDS`].
+    pub(super) place: Option<(FieldShape, &'static str)>,
+}
+
 /// All fields of an app.
-pub const FIELDS: &[Field] = &[
+pub const FIELDS: &[Field] = &{
+    let (mut all, mut count, mut n) = ([OTHER_FIELDS[0]; COUNT], 0, 0);
+    while n < OTHER_FIELDS.len() {
+        count = append(&mut all, count, OTHER_FIELDS[n]);
+        n += 1;
+    }
+    assert!(count == COUNT, "a row of the table is shown after a path that does not exist");
+    all
+};
+
+const COUNT: usize = {
+    let (mut count, mut n) = (OTHER_FIELDS.len(), 0);
+    while n < PLAIN_FIELDS.len() {
+        count += match PLAIN_FIELDS[n].place {
+            None => 0,
+            Some((FieldShape::Map(..), _)) => 2,
+            Some(_) => 1,
+        };
+        n += 1;
+    }
+    count
+};
+
+/// Writes a field at the position `count`, and then the fields of the table that follow it. Returns the next position.
+const fn append(all: &mut [Field], count: usize, field: Field) -> usize {
+    all[count] = field;
+    let (mut count, mut n) = (count + 1, 0);
+    while n < PLAIN_FIELDS.len() {
+        let PlainField { paths: [path, elements, values], meaning, place } = PLAIN_FIELDS[n];
+        if let Some((shape, after)) = place
+            && after.eq_ignore_ascii_case(field.0)
+        {
+            let meaning = meaning.trim_ascii();
+            count = match shape {
+                FieldShape::One(kind) => append(all, count, Field(path, kind, meaning)),
+                FieldShape::List(kind) => append(all, count, Field(elements, kind, meaning)),
+                FieldShape::Map(kind, value) => {
+                    all[count] = Field(path, Object, meaning);
+                    append(all, count + 1, Field(values, kind, value))
+                }
+            };
+        }
+        n += 1;
+    }
+    count
+}
+
+/// The fields that the table does not describe: objects with their own fields, and what only documents have.
+const OTHER_FIELDS: &[Field] = &[
     // What runs.
     Field("id", Text, "Required. The name, a path such as `/shop/web`; apps below `/shop` form a group."),
-    Field("cmd", Text, "A command for the shell."),
-    Field(
-        "args[]",
-        Text,
-        "The program's arguments, in place of `cmd`; for a container those of its image's own program.",
-    ),
-    Field(
-        "user",
-        Text,
-        "The user as whom the command runs. A `DOCKER` container has that of its image, or the parameter `user`.",
-    ),
     Field("env", Object, "Environment variables."),
     Field("env.*", AnyOf(&["string", "object"]), "The value, or the name of an entry of `secrets`."),
     Field("env.*.secret", Text, "The name of an entry of `secrets`."),
@@ -45,29 +101,11 @@ pub const FIELDS: &[Field] = &[
         Text,
         "The checksum that the file must have, or the task does not start. Marathon does not have this field.",
     ),
-    Field("executor", Text, "Empty, or `//cmd`. Apps with another executor are not started."),
     Field("executorResources", Object, "Resources of a custom executor. Stored, without an effect."),
     Field("executorResources.cpus", Number, "Cores."),
     Field("executorResources.mem", Number, "Memory in MiB."),
     Field("executorResources.disk", Number, "Disk in MiB."),
-    Field("tty", Flag, "Gives the task a terminal."),
     // How much, and where.
-    Field("instances", Integer, "Number of tasks; 0 suspends the app."),
-    Field("cpus", Number, "Cores that are reserved for each task."),
-    Field("mem", Number, "Memory that is reserved for each task, in MiB. A task that uses more is killed."),
-    Field("disk", Number, "Space for the files of each task, in MiB; 0 is no limit."),
-    Field("gpus", Integer, "GPUs of each task."),
-    Field(
-        "devices",
-        Object,
-        "Other devices of each task, by the names that the agents give them. Marathon does not have this field.",
-    ),
-    Field("devices.*", Integer, "Their number."),
-    Field(
-        "indexed",
-        Flag,
-        "Numbers the instances from 0, and no two tasks have the same number. Marathon does not have this field.",
-    ),
     Field("resourceLimits", Object, "Lets a task use more than is reserved for it."),
     Field("resourceLimits.cpus", AnyOf(&["number", "string"]), "Cores, or `unlimited`."),
     Field("resourceLimits.mem", AnyOf(&["number", "string"]), "Memory in MiB, or `unlimited`."),
@@ -76,11 +114,6 @@ pub const FIELDS: &[Field] = &[
         Text,
         "Which agents take the tasks: lists of an attribute, an operator (`UNIQUE`, `CLUSTER`, `GROUP_BY`, `LIKE`, `UNLIKE`, `MAX_PER`, `IS`) and its value.",
     ),
-    Field("acceptedResourceRoles[]", Text, "Roles of agents that take the tasks."),
-    Field("role", Text, "The role of the tasks: that of the masters, or the name of the top-level group."),
-    Field("dependencies[]", Text, "Apps and groups that have to run first when they are deployed together."),
-    Field("labels", Object, "Texts of your own, by which `clusterctl` and REST select apps."),
-    Field("labels.*", Text, ""),
     // Containers.
     Field("container", Object, "The container in which the tasks run."),
     Field("container.type", Choice(&["DOCKER", "MESOS"]), "`DOCKER` runs an image with the Docker Engine."),
@@ -173,11 +206,6 @@ pub const FIELDS: &[Field] = &[
     Field("portDefinitions[].protocol", Choice(PORT_PROTOCOLS), "The protocol."),
     Field("portDefinitions[].name", Text, "The name of the port, also in DNS."),
     Field("portDefinitions[].labels.*", Text, "Texts of your own."),
-    Field(
-        "requirePorts",
-        Flag,
-        "With the network of the machine: tasks need exactly the ports of `portDefinitions`.",
-    ),
     // Checks.
     Field("healthChecks[]", Object, "Checks that say whether a task works. One that fails them is replaced."),
     Field(
@@ -294,20 +322,6 @@ pub const FIELDS: &[Field] = &[
         "upgradeStrategy.imageHealthCheck",
         Flag,
         "Without `healthChecks`, new tasks have to pass their image's `HEALTHCHECK` if the old ones did; `false` turns that off. Marathon does not have this field.",
-    ),
-    Field("backoffSeconds", Integer, "Pause before a task that has failed is started again."),
-    Field("backoffFactor", Number, "The pause grows by this factor with each failure."),
-    Field("maxLaunchDelaySeconds", Integer, "Longest such pause."),
-    Field("taskKillGracePeriodSeconds", Integer, "Time from SIGTERM to SIGKILL; 3 without it."),
-    Field(
-        "taskKillDelaySeconds",
-        Integer,
-        "Time from leaving DNS to SIGTERM; a second more than names may be cached without it. Marathon does not have this field.",
-    ),
-    Field(
-        "killSelection",
-        Choice(&["YOUNGEST_FIRST", "OLDEST_FIRST"]),
-        "Which tasks end first when the app is scaled down.",
     ),
     Field(
         "unreachableStrategy",
@@ -429,7 +443,7 @@ mod tests {
                 Object => vec![json!({})],
                 Choice(texts) => texts.iter().map(|text| json!(text)).collect(),
                 AnyOf(_) => vec![json!("unlimited"), json!({})],
-                field::FieldKind::Schema(name) => panic!("{path} refers to {name}"),
+                FieldKind::Schema(name) => panic!("{path} refers to {name}"),
             };
             for value in &values {
                 assert!(unknown_fields(&document_with(path, value)).is_empty(), "{path}");

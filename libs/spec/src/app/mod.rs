@@ -1,6 +1,6 @@
 //! The app definition: its canonical form, how it is made from a document, and how it is written back.
 //!
-//! [`model`] is the form that everything else works with; `read` parses JSON and collects every field of the
+//! `table` declares the fields. [`model`] is the form that everything else works with; `read` parses JSON and collects every field of the
 //! wrong shape ("Invalid JSON"); `normalize` translates deprecated fields and fills in defaults; `validate`
 //! checks the rules ("Object is not valid"); `update` merges a partial update; `stored` is the form inside
 //! log entries and snapshots; `hidden_values` hides the secrets in addresses. [`group`] reads documents that define
@@ -18,6 +18,7 @@ pub mod pattern;
 mod raw;
 mod read;
 mod stored;
+mod table;
 mod unsupported;
 mod update;
 mod validate;
@@ -27,6 +28,7 @@ pub use context::DocumentContext;
 pub use hidden_values::{HIDDEN_VALUE, message_without_values, uri_without_values};
 pub use model::*;
 pub use stored::{PackedApp, StoredApp};
+pub(crate) use table::USUAL;
 pub(crate) use unsupported::unsupported_fields;
 pub(crate) use validate::persistent_volume_violations;
 

@@ -4,59 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::app::model::*;
-use crate::primitives::time::Timestamp;
-
-/// The fields of a document. `None` means that the document does not contain the field.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct RawApp {
-    pub(super) id: Option<String>,
-    pub(super) accepted_resource_roles: Option<Vec<String>>,
-    pub(super) args: Option<Vec<String>>,
-    pub(super) backoff_factor: Option<f64>,
-    pub(super) backoff_seconds: Option<u32>,
-    pub(super) check: Option<Check>,
-    pub(super) cmd: Option<String>,
-    pub(super) constraints: Option<Vec<Vec<String>>>,
-    pub(super) container: Option<RawContainer>,
-    pub(super) cpus: Option<f64>,
-    pub(super) dependencies: Option<Vec<String>>,
-    pub(super) devices: Option<BTreeMap<String, u32>>,
-    pub(super) disk: Option<f64>,
-    pub(super) env: Option<BTreeMap<String, EnvValue>>,
-    pub(super) executor: Option<String>,
-    pub(super) executor_resources: Option<ExecutorResources>,
-    pub(super) fetch: Option<Vec<Artifact>>,
-    pub(super) gpus: Option<u32>,
-    pub(super) health_checks: Option<Vec<HealthCheck>>,
-    pub(super) indexed: Option<bool>,
-    pub(super) instances: Option<u32>,
-    pub(super) ip_address: Option<RawIpAddress>,
-    pub(super) kill_selection: Option<KillSelection>,
-    pub(super) labels: Option<BTreeMap<String, String>>,
-    pub(super) max_launch_delay_seconds: Option<u32>,
-    pub(super) mem: Option<f64>,
-    pub(super) networks: Option<Vec<Network>>,
-    pub(super) port_definitions: Option<Vec<PortDefinition>>,
-    pub(super) ports: Option<Vec<u16>>,
-    pub(super) readiness_checks: Option<Vec<ReadinessCheck>>,
-    /// Our fields of `upgradeStrategy`, which is `None` if it contains only these.
-    pub(super) release: ReleaseOptions,
-    pub(super) require_ports: Option<bool>,
-    pub(super) residency: Option<Residency>,
-    pub(super) resource_limits: Option<RawLimits>,
-    pub(super) role: Option<String>,
-    pub(super) secrets: Option<BTreeMap<String, Secret>>,
-    /// Our field of `unreachableStrategy`, which is `None` if it contains only this. 0 is the same as none.
-    pub(super) stop_after_seconds: Option<u32>,
-    pub(super) task_kill_delay_seconds: Option<u32>,
-    pub(super) task_kill_grace_period_seconds: Option<u32>,
-    pub(super) tty: Option<bool>,
-    pub(super) unreachable_strategy: Option<UnreachableStrategy>,
-    pub(super) upgrade_strategy: Option<UpgradeStrategy>,
-    pub(super) uris: Option<Vec<String>>,
-    pub(super) user: Option<String>,
-    pub(super) version: Option<Timestamp>,
-}
+pub(super) use crate::app::table::RawApp;
 
 /// A container with its deprecated fields.
 #[derive(Clone, Debug, PartialEq)]

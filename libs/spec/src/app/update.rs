@@ -11,71 +11,20 @@ use super::raw::{RawApp, RawContainer, RawDocker, RawLimit, RawLimits};
 
 /// Returns `current` with the fields of `update`, ready to be completed and validated. Null means absent, so
 /// no field can be cleared.
-pub(super) fn merge(current: &App, update: RawApp) -> RawApp {
-    let fetch = update.fetch.map(|artifacts| with_known_checksums(artifacts, &current.fetch));
+pub(super) fn merge(current: &App, mut update: RawApp) -> RawApp {
+    update.fetch = update.fetch.map(|artifacts| with_known_checksums(artifacts, &current.fetch));
     // A strategy that becomes disabled has no time to keep.
     let is_disabled = update.unreachable_strategy == Some(UnreachableStrategy::Disabled);
     let stop_after_seconds = current.unreachable_strategy.stop_after_seconds().filter(|_| !is_disabled);
     let needs_default =
         has_default_strategy(current) && (update.indexed.is_some() || update.stop_after_seconds.is_some());
     let unreachable_strategy = Some(current.unreachable_strategy).filter(|_| !needs_default);
-    let constraints = || current.constraints.iter().cloned().map(constraint_parts).collect();
     RawApp {
-        id: Some(current.id.as_str().to_owned()),
-        accepted_resource_roles: update
-            .accepted_resource_roles
-            .or_else(|| current.accepted_resource_roles.clone()),
-        args: or_current(update.args, &current.args),
-        backoff_factor: update.backoff_factor.or(Some(current.backoff_factor)),
-        backoff_seconds: update.backoff_seconds.or(Some(current.backoff_seconds)),
-        check: update.check.or_else(|| current.check.clone()),
-        cmd: update.cmd.or_else(|| current.cmd.clone()),
-        constraints: update.constraints.or_else(|| Some(constraints())),
-        container: update.container.or_else(|| current.container.clone().map(container)),
-        cpus: update.cpus.or(Some(current.cpus)),
-        dependencies: or_current(update.dependencies, &current.dependencies),
-        devices: or_current(update.devices, &current.devices),
-        disk: update.disk.or(Some(current.disk)),
-        env: or_current(update.env, &current.env),
-        executor: or_current(update.executor, &current.executor),
-        executor_resources: update.executor_resources.or(current.executor_resources),
-        fetch: or_current(fetch, &current.fetch),
-        gpus: update.gpus.or(Some(current.gpus)),
-        health_checks: or_current(update.health_checks, &current.health_checks),
-        indexed: update.indexed.or(Some(current.indexed)),
-        instances: update.instances.or(Some(current.instances)),
-        ip_address: None,
-        kill_selection: update.kill_selection.or(Some(current.kill_selection)),
-        labels: or_current(update.labels, &current.labels),
-        max_launch_delay_seconds: update.max_launch_delay_seconds.or(Some(current.max_launch_delay_seconds)),
-        mem: update.mem.or(Some(current.mem)),
-        networks: or_current(update.networks, &current.networks),
-        port_definitions: update.port_definitions.or_else(|| current.port_definitions.clone()),
-        ports: None,
-        readiness_checks: or_current(update.readiness_checks, &current.readiness_checks),
         release: update.release.or(current.upgrade_strategy.release),
-        require_ports: update.require_ports.or(Some(current.require_ports)),
-        residency: update.residency.or(current.residency),
-        resource_limits: update.resource_limits.or_else(|| current.resource_limits.clone().map(limits)),
-        role: or_current(update.role, &current.role),
-        secrets: or_current(update.secrets, &current.secrets),
         stop_after_seconds: update.stop_after_seconds.or(stop_after_seconds),
-        task_kill_delay_seconds: update.task_kill_delay_seconds.or(current.task_kill_delay_seconds),
-        task_kill_grace_period_seconds: update
-            .task_kill_grace_period_seconds
-            .or(current.task_kill_grace_period_seconds),
-        tty: update.tty.or(current.tty),
         unreachable_strategy: update.unreachable_strategy.or(unreachable_strategy),
-        upgrade_strategy: update.upgrade_strategy.or(Some(current.upgrade_strategy)),
-        uris: None,
-        user: update.user.or_else(|| current.user.clone()),
-        version: None,
+        ..update.or_current(current)
     }
-}
-
-/// Returns the value of the update, or else a copy of the current one.
-fn or_current<T: Clone>(updated: Option<T>, current: &T) -> Option<T> {
-    updated.or_else(|| Some(current.clone()))
 }
 
 /// Whether Marathon's part of `unreachableStrategy` is the default. An update may change fields on which that depends.
@@ -104,7 +53,11 @@ pub(super) fn constraint_parts(constraint: Constraint) -> Vec<String> {
     head.into_iter().chain(constraint.value).collect()
 }
 
-fn container(container: Container) -> RawContainer {
+pub(super) fn constraints(constraints: Vec<Constraint>) -> Vec<Vec<String>> {
+    constraints.into_iter().map(constraint_parts).collect()
+}
+
+pub(super) fn container(container: Container) -> RawContainer {
     let docker = |image| RawDocker { image, network: None, port_mappings: None, credential: false };
     RawContainer {
         kind: container.kind,
@@ -115,7 +68,7 @@ fn container(container: Container) -> RawContainer {
     }
 }
 
-fn limits(limits: ResourceLimits) -> RawLimits {
+pub(super) fn limits(limits: ResourceLimits) -> RawLimits {
     let limit = |limit| match limit {
         Limit::Amount(amount) => RawLimit::Amount(amount),
         Limit::Unlimited => RawLimit::Text("unlimited".to_owned()),

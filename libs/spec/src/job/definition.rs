@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use super::model::{Job, JobArtifact, JobConstraint, JobOperator, RestartPolicy, RunSpec};
 use super::roles::RolePort;
 use crate::app::{
-    App, Artifact, Constraint, Container, ContainerType, DockerImage, KillSelection, Network, NetworkMode,
-    Operator, PortDefinition, PortMapping, ReleaseOptions, UnreachableStrategy, UpgradeStrategy, Volume,
+    App, Artifact, Constraint, Container, ContainerType, DockerImage, Network, NetworkMode, Operator,
+    PortDefinition, PortMapping, USUAL, UnreachableStrategy, Volume,
 };
 use crate::ids::{AppId, RunId};
-use crate::primitives::time::Timestamp;
 
 /// Seconds for which a task on an unreachable agent may come back, if the job does not restart its tasks.
 const UNREACHABLE_SECONDS: u64 = 300;
@@ -43,56 +42,35 @@ impl Job {
         let id = format!("/{}/{}", run.job.as_str().replace('.', "/"), run.name());
         App {
             id: AppId::parse(&id).expect("the names of a job are segments of a path"),
-            accepted_resource_roles: None,
             // A command hides the arguments.
             args: if spec.cmd.is_none() { spec.args.clone() } else { Vec::new() },
             // Runs have delays of their own.
             backoff_factor: 1.0,
-            backoff_seconds: 1,
-            check: None,
             cmd: spec.cmd.clone(),
             constraints: spec.placement.constraints.iter().filter_map(constraint).collect(),
             container: container(spec, &networks, ports),
             cpus: spec.cpus,
-            dependencies: Vec::new(),
             devices: spec.devices.clone(),
             disk: spec.disk,
             env: spec.env.clone(),
-            executor: String::new(),
-            executor_resources: None,
             fetch: spec.artifacts.iter().map(|artifact| artifact.clone().into()).collect(),
             gpus: spec.gpus,
-            health_checks: Vec::new(),
-            indexed: false,
-            instances: 1,
-            kill_selection: KillSelection::YoungestFirst,
             labels: self.labels.clone(),
             max_launch_delay_seconds: spec.max_launch_delay,
             mem: spec.mem,
             port_definitions: is_host_mode.then(|| ports.iter().map(port_definition).collect()),
             networks,
-            readiness_checks: Vec::new(),
             require_ports: !ports.is_empty(),
-            residency: None,
-            resource_limits: None,
-            role: "*".to_owned(),
             secrets: spec.secrets.clone(),
             task_kill_delay_seconds: Some(0),
             task_kill_grace_period_seconds: spec.task_kill_grace_period_seconds,
-            tty: None,
             unreachable_strategy: UnreachableStrategy::Enabled {
                 inactive_after_seconds: expunge_after_seconds,
                 expunge_after_seconds,
                 stop_after_seconds,
             },
-            upgrade_strategy: UpgradeStrategy {
-                maximum_over_capacity: 1.0,
-                minimum_health_capacity: 1.0,
-                release: ReleaseOptions::default(),
-            },
             user: spec.user.clone(),
-            version: Timestamp::default(),
-            version_info: None,
+            ..USUAL.clone()
         }
     }
 }

@@ -9,54 +9,54 @@
 use std::borrow::Cow;
 
 use super::{App, is_default};
+use crate::app::table::USUAL;
 
-/// Lists the fields. Each has a type whose default value means that a document does not contain the field.
-macro_rules! extensions {
-    ($($($field:ident).+;)*) => {
-        impl App {
-            /// Whether any of these fields is set.
-            pub fn has_extensions(&self) -> bool {
-                self.has_run_extensions() || $(!is_default(&self.$($field).+))||*
-            }
-
-            /// Whether these fields are the same in `other`.
-            pub fn has_extensions_of(&self, other: &Self) -> bool {
-                $(self.$($field).+ == other.$($field).+)&&*
-            }
-
-            /// Sets these fields to those of `other`.
-            pub fn copy_extensions(&mut self, other: &Self) {
-                $(self.$($field).+ = other.$($field).+.clone();)*
-            }
-
-            /// Returns the definition as Marathon's clients know it, without these fields.
-            pub fn without_extensions(&self) -> Cow<'_, Self> {
-                if !self.has_extensions() {
-                    return Cow::Borrowed(self);
-                }
-                let mut app = self.clone();
-                $(app.$($field).+ = Default::default();)*
-                app.fetch.iter_mut().for_each(|artifact| artifact.sha256 = None);
-                app.devices.clear();
-                app.indexed = false;
-                app.unreachable_strategy = app.unreachable_strategy.with_stop_after(None);
-                Cow::Owned(app)
-            }
-        }
-    };
-}
-
-extensions! {
-    task_kill_delay_seconds;
-    upgrade_strategy.release;
+/// What the change of an extension does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::app) enum ExtensionKind {
+    /// The field says how tasks are replaced and ended. A change replaces no task.
+    Rollout,
+    /// The field says what the tasks run, or with what. A change replaces them.
+    Run,
 }
 
 impl App {
-    /// Whether one of the exceptions is set: `devices`, `indexed`, `stopAfterSeconds`, or the checksum of an artifact
-    /// (`fetch[].sha256`).
+    /// Whether any of these fields is set.
+    pub fn has_extensions(&self) -> bool {
+        self.has_run_extensions()
+            || self.has_any(ExtensionKind::Rollout)
+            || !is_default(&self.upgrade_strategy.release)
+    }
+
+    /// Whether one of the exceptions is set.
     pub fn has_run_extensions(&self) -> bool {
         let has_checksum = || self.fetch.iter().any(|artifact| artifact.sha256.is_some());
         let is_stopped = self.unreachable_strategy.stop_after_seconds().is_some();
-        !self.devices.is_empty() || self.indexed || is_stopped || has_checksum()
+        self.has_any(ExtensionKind::Run) || is_stopped || has_checksum()
+    }
+
+    /// Whether the fields that replace no task are the same in `other`.
+    pub fn has_extensions_of(&self, other: &Self) -> bool {
+        self.has_same(ExtensionKind::Rollout, other)
+            && self.upgrade_strategy.release == other.upgrade_strategy.release
+    }
+
+    /// Sets the fields that replace no task to those of `other`.
+    pub fn copy_extensions(&mut self, other: &Self) {
+        self.copy_all(ExtensionKind::Rollout, other);
+        self.upgrade_strategy.release = other.upgrade_strategy.release;
+    }
+
+    /// Returns the definition as Marathon's clients know it, without these fields.
+    pub fn without_extensions(&self) -> Cow<'_, Self> {
+        if !self.has_extensions() {
+            return Cow::Borrowed(self);
+        }
+        let mut app = self.clone();
+        app.copy_extensions(&USUAL);
+        app.copy_all(ExtensionKind::Run, &USUAL);
+        app.fetch.iter_mut().for_each(|artifact| artifact.sha256 = None);
+        app.unreachable_strategy = app.unreachable_strategy.with_stop_after(None);
+        Cow::Owned(app)
     }
 }

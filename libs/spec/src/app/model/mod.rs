@@ -15,17 +15,18 @@ mod network;
 mod strategies;
 mod written;
 
+pub use super::table::App;
 pub use checks::*;
 pub use container::*;
+pub(super) use extensions::ExtensionKind;
 pub use network::*;
 pub use strategies::*;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::ids::AppId;
+use super::stored::LAST_TAG_OF_0_3;
 use crate::primitives::resources::Resources;
 use crate::primitives::time::Timestamp;
 
@@ -42,93 +43,13 @@ pub fn whole_as_integer<S: Serializer>(value: &f64, serializer: S) -> Result<S::
 /// some seconds after a day, and a leader that loses its majority answers its agents for some more.
 const STOP_MARGIN_MILLIS: u64 = 30_000;
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
 /// Returns the size of a field as JSON, and 0 if it is not set.
 fn json_bytes<T: Default + PartialEq + Serialize>(value: &T) -> usize {
     if is_default(value) { 0 } else { serde_json::to_vec(value).map_or(0, |json| json.len()) }
-}
-
-/// An app as it is stored, deployed and shown.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct App {
-    pub id: AppId,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub accepted_resource_roles: Option<Vec<String>>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub args: Vec<String>,
-    #[serde(serialize_with = "whole_as_integer")]
-    pub backoff_factor: f64,
-    pub backoff_seconds: u32,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub check: Option<Check>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub cmd: Option<String>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub constraints: Vec<Constraint>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub container: Option<Container>,
-    #[serde(serialize_with = "whole_as_integer")]
-    pub cpus: f64,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub dependencies: Vec<String>,
-    /// Number of devices of each kind that a task needs, GPUs aside. An extension.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub devices: BTreeMap<String, u32>,
-    #[serde(serialize_with = "whole_as_integer")]
-    pub disk: f64,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub env: BTreeMap<String, EnvValue>,
-    pub executor: String,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub executor_resources: Option<ExecutorResources>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub fetch: Vec<Artifact>,
-    pub gpus: u32,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub health_checks: Vec<HealthCheck>,
-    /// Whether the instances have numbers from 0, of which no two tasks have the same at the same time. An extension.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub indexed: bool,
-    pub instances: u32,
-    pub kill_selection: KillSelection,
-    pub labels: BTreeMap<String, String>,
-    pub max_launch_delay_seconds: u32,
-    #[serde(serialize_with = "whole_as_integer")]
-    pub mem: f64,
-    pub networks: Vec<Network>,
-    /// Present (possibly empty) in host mode, absent otherwise.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub port_definitions: Option<Vec<PortDefinition>>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub readiness_checks: Vec<ReadinessCheck>,
-    pub require_ports: bool,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub residency: Option<Residency>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub resource_limits: Option<ResourceLimits>,
-    pub role: String,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub secrets: BTreeMap<String, Secret>,
-    /// Seconds between the removal of a ready task from DNS and SIGTERM. Absent: one DNS TTL, and a second. An
-    /// extension.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub task_kill_delay_seconds: Option<u32>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub task_kill_grace_period_seconds: Option<u32>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub tty: Option<bool>,
-    pub unreachable_strategy: UnreachableStrategy,
-    pub upgrade_strategy: UpgradeStrategy,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub user: Option<String>,
-    pub version: Timestamp,
-    /// Absent until the app is stored.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub version_info: Option<VersionInfo>,
 }
 
 // No number of a definition is NaN, so each is equal to itself. `Arc` therefore compares the addresses first.
@@ -291,7 +212,10 @@ impl App {
         });
         let texts = self.args.iter().chain(&self.dependencies).chain(&self.user);
         let texts = texts.chain([&self.executor, &self.role]).map(text);
-        self.id.as_str().len() + nested + texts.chain(env).chain(labelled).sum::<usize>()
+        self.id.as_str().len()
+            + nested
+            + self.stored_bytes_after(LAST_TAG_OF_0_3)
+            + texts.chain(env).chain(labelled).sum::<usize>()
     }
 
     /// Returns the time of the last change that makes running tasks outdated; `version` until the app is

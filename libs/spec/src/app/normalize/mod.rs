@@ -5,7 +5,7 @@
 
 mod defaults;
 mod deprecated;
-mod finish;
+pub(super) mod finish;
 
 pub(super) use defaults::{complete, unreachable_strategy};
 pub(super) use deprecated::translate;

@@ -16,7 +16,7 @@ const PROTOCOLS: &[(&str, HealthProtocol)] = &[
 const IP_PROTOCOLS: &[(&str, IpProtocol)] = &[("IPv4", IpProtocol::V4), ("IPv6", IpProtocol::V6)];
 const SCHEMES: &[(&str, HttpScheme)] = &[("HTTP", HttpScheme::Http), ("HTTPS", HttpScheme::Https)];
 
-pub(super) fn health_check(node: JsonNode<'_>) -> Option<HealthCheck> {
+pub(in crate::app) fn health_check(node: JsonNode<'_>) -> Option<HealthCheck> {
     let check = node.object()?;
     let seconds = |name, default| check.optional(name, count).unwrap_or(default);
     let protocol = check.optional("protocol", |node| node.choice(PROTOCOLS));
@@ -41,7 +41,7 @@ fn command(node: JsonNode<'_>) -> Option<CheckCommand> {
     Some(CheckCommand { value: node.object()?.required("value", JsonNode::text)? })
 }
 
-pub(super) fn check(node: JsonNode<'_>) -> Option<Check> {
+pub(in crate::app) fn check(node: JsonNode<'_>) -> Option<Check> {
     let check = node.object()?;
     let seconds = |name, default| check.optional(name, count).unwrap_or(default);
     Some(Check {
@@ -85,7 +85,7 @@ fn exec_command(node: JsonNode<'_>) -> Option<ExecCommand> {
     command.required("argv", texts).map(|argv| ExecCommand::Argv { argv })
 }
 
-pub(super) fn readiness_check(node: JsonNode<'_>) -> Option<ReadinessCheck> {
+pub(in crate::app) fn readiness_check(node: JsonNode<'_>) -> Option<ReadinessCheck> {
     let check = node.object()?;
     let text = |name: &'static str, default: &str, read: fn(JsonNode<'_>) -> Option<String>| {
         check.optional(name, read).unwrap_or_else(|| default.to_owned())

@@ -19,7 +19,7 @@ const IPC_MODES: &[(&str, IpcMode)] =
     &[("PRIVATE", IpcMode::Private), ("SHARE_PARENT", IpcMode::ShareParent)];
 
 /// Parses a container. The type is DOCKER when absent (marathon.md section 2.5).
-pub(super) fn container(node: JsonNode<'_>) -> Option<RawContainer> {
+pub(in crate::app) fn container(node: JsonNode<'_>) -> Option<RawContainer> {
     let container = node.object()?;
     let kind = container.optional("type", |node| node.choice(ENGINES));
     Some(RawContainer {

@@ -33,17 +33,17 @@ const NON_EMPTY: TextRule = TextRule { min: 1, max: usize::MAX, pattern: None };
 const SHORT: TextRule = TextRule { min: 1, max: 1024, pattern: None };
 
 /// Parses a text of at least one character.
-pub(super) fn non_empty(node: JsonNode<'_>) -> Option<String> {
+pub(crate) fn non_empty(node: JsonNode<'_>) -> Option<String> {
     node.text_like(&NON_EMPTY)
 }
 
 /// Parses a URI or path: 1 to 1024 characters.
-pub(super) fn short_text(node: JsonNode<'_>) -> Option<String> {
+pub(crate) fn short_text(node: JsonNode<'_>) -> Option<String> {
     node.text_like(&SHORT)
 }
 
 /// Parses an app, pod or group id, absolute or relative.
-pub(super) fn path_id(node: JsonNode<'_>) -> Option<String> {
+pub(crate) fn path_id(node: JsonNode<'_>) -> Option<String> {
     if node.value().as_str().is_some_and(|id| id.len() > ID_TEXT_BYTES_MAX) {
         let message = format!("must have at most {ID_BYTES_MAX} characters and {ID_SEGMENTS_MAX} segments");
         return node.error(&message);
@@ -66,7 +66,7 @@ pub(super) fn path_id(node: JsonNode<'_>) -> Option<String> {
 }
 
 /// Parses a command or a path to a custom executor.
-pub(super) fn executor(node: JsonNode<'_>) -> Option<String> {
+pub(crate) fn executor(node: JsonNode<'_>) -> Option<String> {
     node.text_like(&TextRule { min: 0, max: usize::MAX, pattern: Some(&EXECUTOR) })
 }
 
@@ -87,17 +87,17 @@ pub(super) fn ready_port_name(node: JsonNode<'_>) -> Option<String> {
 }
 
 /// Parses a port number, 0 included.
-pub(super) fn port(node: JsonNode<'_>) -> Option<u16> {
+pub(crate) fn port(node: JsonNode<'_>) -> Option<u16> {
     node.int(0, 65_535).and_then(|port| u16::try_from(port).ok())
 }
 
 /// Parses a count or a number of seconds.
-pub(super) fn count(node: JsonNode<'_>) -> Option<u32> {
+pub(crate) fn count(node: JsonNode<'_>) -> Option<u32> {
     node.int(0, u32::MAX)
 }
 
 /// Parses an amount of a resource.
-pub(super) fn amount(node: JsonNode<'_>) -> Option<f64> {
+pub(crate) fn amount(node: JsonNode<'_>) -> Option<f64> {
     node.number(0.0, f64::MAX)
 }
 
@@ -107,11 +107,11 @@ pub(super) fn fraction(node: JsonNode<'_>) -> Option<f64> {
 }
 
 /// Parses labels: an object with text values.
-pub(super) fn labels(node: JsonNode<'_>) -> Option<BTreeMap<String, String>> {
+pub(crate) fn labels(node: JsonNode<'_>) -> Option<BTreeMap<String, String>> {
     node.map(JsonNode::text)
 }
 
 /// Parses a list of texts.
-pub(super) fn texts(node: JsonNode<'_>) -> Option<Vec<String>> {
+pub(crate) fn texts(node: JsonNode<'_>) -> Option<Vec<String>> {
     node.list(JsonNode::text)
 }

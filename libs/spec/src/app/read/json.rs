@@ -90,7 +90,7 @@ impl JsonErrors {
 /// One value of the document and its place. Its path is only written when it is needed, since a document may have 80,000
 /// values.
 #[derive(Clone)]
-pub(super) struct JsonNode<'a> {
+pub(crate) struct JsonNode<'a> {
     /// Path of the object or list that contains the value.
     parent_path: Rc<str>,
     step: PathStep<'a>,
@@ -110,7 +110,7 @@ enum PathStep<'a> {
 }
 
 /// A JSON object of the document. When it is dropped, it records the fields that were not asked for.
-pub(super) struct JsonObject<'a> {
+pub(crate) struct JsonObject<'a> {
     node: JsonNode<'a>,
     /// Path of the object.
     path: Rc<str>,
@@ -205,7 +205,7 @@ impl<'a> JsonNode<'a> {
     }
 
     /// Parses a list; elements with errors are left out.
-    pub(super) fn list<T>(self, read: impl Fn(JsonNode<'a>) -> Option<T>) -> Option<Vec<T>> {
+    pub(crate) fn list<T>(self, read: impl Fn(JsonNode<'a>) -> Option<T>) -> Option<Vec<T>> {
         let Value::Array(items) = self.value else {
             return self.error("error.expected.jsarray");
         };
@@ -215,13 +215,13 @@ impl<'a> JsonNode<'a> {
     }
 
     /// Parses a list that represents a set: of equal elements the first is kept.
-    pub(super) fn set<T: Ord>(self, read: impl Fn(JsonNode<'a>) -> Option<T>) -> Option<Vec<T>> {
+    pub(crate) fn set<T: Ord>(self, read: impl Fn(JsonNode<'a>) -> Option<T>) -> Option<Vec<T>> {
         self.list(read).map(distinct)
     }
 
     /// Parses an object with any keys. Each entry has to have a value: null is no way to remove one, since an update replaces
     /// the whole object (marathon.md section 0).
-    pub(super) fn map<T>(self, read: impl Fn(JsonNode<'a>) -> Option<T>) -> Option<BTreeMap<String, T>> {
+    pub(crate) fn map<T>(self, read: impl Fn(JsonNode<'a>) -> Option<T>) -> Option<BTreeMap<String, T>> {
         let Value::Object(fields) = self.value else {
             return self.error("error.expected.jsobject");
         };
@@ -235,7 +235,7 @@ impl<'a> JsonNode<'a> {
     }
 
     /// Parses any text without NUL.
-    pub(super) fn text(self) -> Option<String> {
+    pub(crate) fn text(self) -> Option<String> {
         match self.value {
             Value::String(text) if has_nul(text) => self.error(NUL_MESSAGE),
             Value::String(text) => Some(text.clone()),
@@ -263,7 +263,7 @@ impl<'a> JsonNode<'a> {
     }
 
     /// Parses `true` or `false`.
-    pub(super) fn flag(self) -> Option<bool> {
+    pub(crate) fn flag(self) -> Option<bool> {
         match self.value {
             Value::Bool(flag) => Some(*flag),
             _ => self.error("error.expected.jsboolean"),
@@ -271,7 +271,7 @@ impl<'a> JsonNode<'a> {
     }
 
     /// Parses a decimal number between the bounds.
-    pub(super) fn number(self, min: f64, max: f64) -> Option<f64> {
+    pub(crate) fn number(self, min: f64, max: f64) -> Option<f64> {
         match self.value.as_f64().filter(|_| self.value.is_number()) {
             None => self.error("error.expected.jsnumber"),
             Some(number) if number < min => self.error("error.min"),
@@ -282,7 +282,7 @@ impl<'a> JsonNode<'a> {
 
     /// Parses a whole number of 32 bits between the bounds. `3.000000` is accepted, because Python clients
     /// send it.
-    pub(super) fn int(self, min: u32, max: u32) -> Option<u32> {
+    pub(crate) fn int(self, min: u32, max: u32) -> Option<u32> {
         let number = self.whole(i64::from(i32::MIN), i64::from(i32::MAX), "error.expected.int")?;
         match number {
             _ if number < i64::from(min) => self.error("error.min"),
@@ -292,7 +292,7 @@ impl<'a> JsonNode<'a> {
     }
 
     /// Parses a whole number of 64 bits that is not negative.
-    pub(super) fn long(self) -> Option<u64> {
+    pub(crate) fn long(self) -> Option<u64> {
         let number = self.whole(i64::MIN, i64::MAX, "error.expected.long")?;
         u64::try_from(number).ok().or_else(|| self.error("error.min"))
     }
@@ -307,7 +307,7 @@ impl<'a> JsonNode<'a> {
     }
 
     /// Parses one of a list of names, in any case (marathon.md section 0).
-    pub(super) fn choice<T: Copy>(self, names: &[(&str, T)]) -> Option<T> {
+    pub(crate) fn choice<T: Copy>(self, names: &[(&str, T)]) -> Option<T> {
         let text = self.value.as_str();
         let found = text.and_then(|text| names.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)));
         found.map(|(_, value)| *value).or_else(|| self.error("error.unknown.enum.literal"))
@@ -335,7 +335,7 @@ impl<'a> JsonObject<'a> {
     }
 
     /// Parses the field if it exists.
-    pub(super) fn optional<T>(
+    pub(crate) fn optional<T>(
         &self,
         name: &'static str,
         read: impl FnOnce(JsonNode<'a>) -> Option<T>,

@@ -2,12 +2,12 @@
 //! ("Invalid JSON", marathon.md sections 2.1 and 3). Unknown fields are ignored, except by [`unknown_fields`];
 //! a field that is null is absent.
 
-mod checks;
-mod container;
+pub(super) mod checks;
+pub(super) mod container;
 pub(super) mod grammar;
 pub(super) mod group;
 pub(super) mod json;
-mod network;
+pub(super) mod network;
 mod volume;
 
 use std::collections::HashSet;
@@ -112,63 +112,17 @@ const RESPONSE_FIELDS: &[&str] = &[
 
 fn fields(app: &JsonObject<'_>) -> RawApp {
     app.ignore(RESPONSE_FIELDS);
-    RawApp {
-        id: None,
-        accepted_resource_roles: app.optional("acceptedResourceRoles", |node| node.set(JsonNode::text)),
-        args: app.optional("args", texts),
-        backoff_factor: app.optional("backoffFactor", |node| node.number(1.0, f64::MAX)),
-        backoff_seconds: app.optional("backoffSeconds", count),
-        check: app.optional("check", checks::check),
-        cmd: app.optional("cmd", non_empty),
-        constraints: app.optional("constraints", |node| node.set(texts)),
-        container: app.optional("container", container::container),
-        cpus: app.optional("cpus", amount),
-        dependencies: app.optional("dependencies", |node| node.set(path_id)),
-        devices: app.optional("devices", |node| node.map(|count| count.int(1, u32::MAX))),
-        disk: app.optional("disk", amount),
-        env: app.optional("env", |node| node.map(env_value)),
-        executor: app.optional("executor", executor),
-        executor_resources: app.optional("executorResources", executor_resources),
-        fetch: app.optional("fetch", |node| node.list(artifact)),
-        gpus: app.optional("gpus", count),
-        health_checks: app.optional("healthChecks", |node| node.set(checks::health_check)),
-        indexed: app.optional("indexed", JsonNode::flag),
-        instances: app.optional("instances", count),
-        ip_address: app.optional("ipAddress", network::ip_address),
-        kill_selection: app.optional("killSelection", |node| node.choice(KILL_SELECTIONS)),
-        labels: app.optional("labels", labels),
-        max_launch_delay_seconds: app.optional("maxLaunchDelaySeconds", count),
-        mem: app.optional("mem", amount),
-        networks: app.optional("networks", |node| node.list(network::network)),
-        port_definitions: app.optional("portDefinitions", |node| node.list(network::port_definition)),
-        ports: app.optional("ports", |node| node.list(port)),
-        readiness_checks: app.optional("readinessChecks", |node| node.list(checks::readiness_check)),
-        release: release(app),
-        require_ports: app.optional("requirePorts", JsonNode::flag),
-        residency: app.optional("residency", residency),
-        resource_limits: app.optional("resourceLimits", limits),
-        role: app.optional("role", non_empty),
-        secrets: app.optional("secrets", |node| node.map(secret)),
-        stop_after_seconds: stop_after(app),
-        task_kill_delay_seconds: app.optional("taskKillDelaySeconds", count),
-        task_kill_grace_period_seconds: app.optional("taskKillGracePeriodSeconds", count),
-        tty: app.optional("tty", JsonNode::flag),
-        unreachable_strategy: app.optional("unreachableStrategy", unreachable),
-        upgrade_strategy: app.optional("upgradeStrategy", upgrade),
-        uris: app.optional("uris", |node| node.list(short_text)),
-        user: app.optional("user", JsonNode::text),
-        version: app.optional("version", timestamp),
-    }
+    RawApp::read(app)
 }
 
-const KILL_SELECTIONS: &[(&str, KillSelection)] =
+pub(super) const KILL_SELECTIONS: &[(&str, KillSelection)] =
     &[("YOUNGEST_FIRST", KillSelection::YoungestFirst), ("OLDEST_FIRST", KillSelection::OldestFirst)];
 const LOST_BEHAVIORS: &[(&str, TaskLostBehavior)] = &[
     ("WAIT_FOREVER", TaskLostBehavior::WaitForever),
     ("RELAUNCH_AFTER_TIMEOUT", TaskLostBehavior::RelaunchAfterTimeout),
 ];
 
-fn env_value(node: JsonNode<'_>) -> Option<EnvValue> {
+pub(super) fn env_value(node: JsonNode<'_>) -> Option<EnvValue> {
     if node.value().is_string() {
         return node.text().map(EnvValue::Plain);
     }
@@ -176,11 +130,11 @@ fn env_value(node: JsonNode<'_>) -> Option<EnvValue> {
     Some(EnvValue::Secret { secret })
 }
 
-fn secret(node: JsonNode<'_>) -> Option<Secret> {
+pub(super) fn secret(node: JsonNode<'_>) -> Option<Secret> {
     Some(Secret { source: node.object()?.required("source", non_empty)? })
 }
 
-fn executor_resources(node: JsonNode<'_>) -> Option<ExecutorResources> {
+pub(super) fn executor_resources(node: JsonNode<'_>) -> Option<ExecutorResources> {
     let object = node.object()?;
     Some(ExecutorResources {
         cpus: object.optional("cpus", amount).unwrap_or(0.1),
@@ -189,7 +143,7 @@ fn executor_resources(node: JsonNode<'_>) -> Option<ExecutorResources> {
     })
 }
 
-fn limits(node: JsonNode<'_>) -> Option<RawLimits> {
+pub(super) fn limits(node: JsonNode<'_>) -> Option<RawLimits> {
     let object = node.object()?;
     Some(RawLimits { cpus: object.optional("cpus", limit), mem: object.optional("mem", limit) })
 }
@@ -201,7 +155,7 @@ fn limit(node: JsonNode<'_>) -> Option<RawLimit> {
     }
 }
 
-fn artifact(node: JsonNode<'_>) -> Option<Artifact> {
+pub(super) fn artifact(node: JsonNode<'_>) -> Option<Artifact> {
     let object = node.object()?;
     let uri = object.required("uri", short_text);
     let extract = object.optional("extract", JsonNode::flag).unwrap_or(true);
@@ -212,7 +166,7 @@ fn artifact(node: JsonNode<'_>) -> Option<Artifact> {
     Some(Artifact { uri: uri?, extract, executable, cache, dest_path, sha256 })
 }
 
-fn residency(node: JsonNode<'_>) -> Option<Residency> {
+pub(super) fn residency(node: JsonNode<'_>) -> Option<Residency> {
     let object = node.object()?;
     let timeout = object.optional("relaunchEscalationTimeoutSeconds", JsonNode::long);
     let lost = object.optional("taskLostBehavior", |node| node.choice(LOST_BEHAVIORS));
@@ -224,7 +178,7 @@ fn residency(node: JsonNode<'_>) -> Option<Residency> {
 
 /// Parses Marathon's part of the strategy; `None` if it contains only the field that [`stop_after`] parses. Any text means
 /// disabled (marathon.md section 2.1).
-fn unreachable(node: JsonNode<'_>) -> Option<UnreachableStrategy> {
+pub(super) fn unreachable(node: JsonNode<'_>) -> Option<UnreachableStrategy> {
     if node.value().is_string() {
         return Some(UnreachableStrategy::Disabled);
     }
@@ -242,7 +196,7 @@ fn unreachable(node: JsonNode<'_>) -> Option<UnreachableStrategy> {
 const STOP_AFTER: &str = "stopAfterSeconds";
 
 /// Parses our part of `unreachableStrategy`. [`unreachable`] reports it if that has the wrong type.
-fn stop_after(app: &JsonObject<'_>) -> Option<u32> {
+pub(super) fn stop_after(app: &JsonObject<'_>) -> Option<u32> {
     let strategy = app.get("unreachableStrategy").filter(|node| node.value().is_object())?.object()?;
     // [`unreachable`] finds the unknown fields.
     strategy.ignore_others();
@@ -254,7 +208,7 @@ const HEALTH_CAPACITY: &str = "minimumHealthCapacity";
 
 /// Parses Marathon's part of the strategy. Both numbers are required if the object exists (marathon.md section
 /// 2.1), unless it contains only fields that [`release`] parses.
-fn upgrade(node: JsonNode<'_>) -> Option<UpgradeStrategy> {
+pub(super) fn upgrade(node: JsonNode<'_>) -> Option<UpgradeStrategy> {
     let object = node.object()?;
     object.ignore(&RELEASE_FIELDS);
     let has = |names: &[&'static str]| names.iter().any(|&name| object.get(name).is_some());
@@ -275,7 +229,7 @@ const RELEASE_FIELDS: [&str; 5] =
     ["autoRevert", "canary", "canarySeconds", "imageHealthCheck", "minHealthySeconds"];
 
 /// Parses our part of `upgradeStrategy`. [`upgrade`] reports it if that is no object.
-fn release(app: &JsonObject<'_>) -> ReleaseOptions {
+pub(super) fn release(app: &JsonObject<'_>) -> ReleaseOptions {
     let strategy = app.get("upgradeStrategy").filter(|node| node.value().is_object());
     let Some(strategy) = strategy.and_then(JsonNode::object) else {
         return ReleaseOptions::default();
@@ -292,7 +246,7 @@ fn release(app: &JsonObject<'_>) -> ReleaseOptions {
     }
 }
 
-fn timestamp(node: JsonNode<'_>) -> Option<Timestamp> {
+pub(super) fn timestamp(node: JsonNode<'_>) -> Option<Timestamp> {
     let time = node.value().as_str().and_then(|text| text.parse().ok());
     time.or_else(|| node.error("error.expected.date.isoformat"))
 }

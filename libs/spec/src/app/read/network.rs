@@ -14,7 +14,7 @@ const MODES: &[(&str, NetworkMode)] = &[
 const PROTOCOLS: &[(&str, Protocol)] =
     &[("tcp", Protocol::Tcp), ("udp", Protocol::Udp), ("udp,tcp", Protocol::UdpTcp)];
 
-pub(super) fn network(node: JsonNode<'_>) -> Option<Network> {
+pub(in crate::app) fn network(node: JsonNode<'_>) -> Option<Network> {
     let network = node.object()?;
     Some(Network {
         mode: network.optional("mode", |node| node.choice(MODES)).unwrap_or(NetworkMode::Container),
@@ -27,7 +27,7 @@ fn protocol(node: JsonNode<'_>) -> Option<Protocol> {
     node.choice(PROTOCOLS)
 }
 
-pub(super) fn port_definition(node: JsonNode<'_>) -> Option<PortDefinition> {
+pub(in crate::app) fn port_definition(node: JsonNode<'_>) -> Option<PortDefinition> {
     let definition = node.object()?;
     Some(PortDefinition {
         labels: definition.optional("labels", labels).unwrap_or_default(),
@@ -52,7 +52,7 @@ pub(super) fn port_mapping(node: JsonNode<'_>) -> Option<PortMapping> {
 }
 
 /// Parses the deprecated `ipAddress`. Its `groups` never had an effect and are ignored.
-pub(super) fn ip_address(node: JsonNode<'_>) -> Option<RawIpAddress> {
+pub(in crate::app) fn ip_address(node: JsonNode<'_>) -> Option<RawIpAddress> {
     let address = node.object()?;
     address.ignore(&["groups"]);
     Some(RawIpAddress {

@@ -5,23 +5,21 @@
 //! Old data must stay readable: a tag keeps its meaning, [`USUAL`] its values and the enums of the model
 //! their order forever. A new field gets a new tag, and has its default where it is absent; rare or deeply
 //! nested values are JSON within their field, and can get new fields there. A new tag also needs a higher
-//! feature level of the masters, because an older master would lose the field.
+//! feature level of the masters, because an older master would lose the field: see [`App::has_fields_after_0_3`].
 
-mod values;
+pub(super) mod values;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use postcard::Error;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use self::values::{env, json, networks, plain, ports, unreachable, upgrade};
+use self::values::{json, plain};
 use super::model::*;
-use crate::ids::AppId;
-use crate::primitives::time::Timestamp;
+use super::table::USUAL;
 
 /// First byte of this format. Older data is JSON, which begins with a brace and is still read.
 const FORMAT: u8 = 1;
@@ -114,128 +112,45 @@ impl Serialize for PackedApp {
     }
 }
 
-/// The values that are not written, because nearly every app has them. Part of the format.
-static USUAL: LazyLock<App> = LazyLock::new(|| App {
-    id: AppId::parse("/app").expect("a constant"),
-    accepted_resource_roles: None,
-    args: Vec::new(),
-    backoff_factor: 1.15,
-    backoff_seconds: 1,
-    check: None,
-    cmd: None,
-    constraints: Vec::new(),
-    container: None,
-    cpus: 1.0,
-    dependencies: Vec::new(),
-    devices: BTreeMap::new(),
-    disk: 0.0,
-    env: BTreeMap::new(),
-    executor: String::new(),
-    executor_resources: None,
-    fetch: Vec::new(),
-    gpus: 0,
-    health_checks: Vec::new(),
-    indexed: false,
-    instances: 1,
-    kill_selection: KillSelection::YoungestFirst,
-    labels: BTreeMap::new(),
-    max_launch_delay_seconds: 300,
-    mem: 128.0,
-    networks: vec![Network { mode: NetworkMode::Host, name: None, labels: BTreeMap::new() }],
-    port_definitions: None,
-    readiness_checks: Vec::new(),
-    require_ports: false,
-    residency: None,
-    resource_limits: None,
-    role: "*".to_owned(),
-    secrets: BTreeMap::new(),
-    task_kill_delay_seconds: None,
-    task_kill_grace_period_seconds: None,
-    tty: None,
-    unreachable_strategy: UnreachableStrategy::Enabled {
-        inactive_after_seconds: 0,
-        expunge_after_seconds: 0,
-        stop_after_seconds: None,
-    },
-    upgrade_strategy: UpgradeStrategy::new(1.0, 1.0),
-    user: None,
-    version: Timestamp::from_millis(0),
-    version_info: None,
-});
+/// The tags of the fields that have no row in the table.
+const ID: u8 = 1;
+const VERSION: u8 = 28;
+const VERSION_INFO: u8 = 29;
+/// Parts that a field has got later follow with tags from 128 on.
+const RELEASE: u8 = 128;
+/// The highest tag of a field that 0.3.0 knows.
+pub(super) const LAST_TAG_OF_0_3: u8 = 41;
 
-/// The table of fields: tag, name, and the encoding of the value. A field of [`App`] that is missing here
-/// causes a compile error. Parts that a field has got later follow with tags from 128 on.
-macro_rules! fields {
-    ($($tag:literal $field:ident $form:ident;)* parts: $($part_tag:literal $whole:ident.$part:ident $part_form:ident;)*) => {
-        fn write(app: &App, out: &mut Vec<u8>) -> Result<(), Error> {
-            let App { $($field),* } = app;
-            let usual = &*USUAL;
-            $(if *$field != usual.$field {
-                out.push($tag);
-                $form::put($field, out)?;
-            })*
-            $(if $whole.$part != usual.$whole.$part {
-                out.push($part_tag);
-                $part_form::put(&$whole.$part, out)?;
-            })*
-            Ok(())
+/// Writes the fields that differ from their defaults, in the order of their tags.
+fn write(app: &App, out: &mut Vec<u8>) -> Result<(), Error> {
+    let usual = &*USUAL;
+    for tag in 1..=App::LAST_TAG {
+        match tag {
+            ID if app.id != usual.id => plain::put(&(tag, &app.id), out)?,
+            VERSION if app.version != usual.version => plain::put(&(tag, app.version), out)?,
+            VERSION_INFO if app.version_info.is_some() => plain::put(&(tag, app.version_info), out)?,
+            _ => app.put_field(tag, usual, out)?,
         }
-
-        fn read_field(tag: u8, app: &mut App, rest: &mut &[u8]) -> Result<(), Error> {
-            match tag {
-                $($tag => app.$field = $form::take(rest)?,)*
-                $($part_tag => app.$whole.$part = $part_form::take(rest)?,)*
-                _ => return Err(Error::DeserializeBadEncoding),
-            }
-            Ok(())
-        }
-    };
+    }
+    if app.upgrade_strategy.release != usual.upgrade_strategy.release {
+        out.push(RELEASE);
+        json::put(&app.upgrade_strategy.release, out)?;
+    }
+    Ok(())
 }
 
-fields! {
-    1 id plain;
-    2 cmd plain;
-    3 args plain;
-    4 instances plain;
-    5 cpus plain;
-    6 mem plain;
-    7 disk plain;
-    8 gpus plain;
-    9 env env;
-    10 labels plain;
-    11 port_definitions ports;
-    12 networks networks;
-    13 container json;
-    14 health_checks json;
-    15 constraints json;
-    16 fetch json;
-    17 dependencies plain;
-    18 upgrade_strategy upgrade;
-    19 unreachable_strategy unreachable;
-    20 backoff_factor plain;
-    21 backoff_seconds plain;
-    22 max_launch_delay_seconds plain;
-    23 task_kill_grace_period_seconds plain;
-    24 kill_selection plain;
-    25 require_ports plain;
-    26 role plain;
-    27 user plain;
-    28 version plain;
-    29 version_info plain;
-    30 accepted_resource_roles plain;
-    31 executor plain;
-    32 executor_resources json;
-    33 readiness_checks json;
-    34 check json;
-    35 residency json;
-    36 resource_limits json;
-    37 secrets json;
-    38 tty plain;
-    39 task_kill_delay_seconds plain;
-    40 devices plain;
-    41 indexed plain;
-    parts:
-    128 upgrade_strategy.release json;
+impl App {
+    /// Whether a field is set that masters of 0.3.0 cannot store.
+    pub fn has_fields_after_0_3(&self) -> bool {
+        self.stored_bytes_after(LAST_TAG_OF_0_3) > 0
+    }
+
+    /// Returns the size of the fields with higher tags than `last` in the binary form.
+    pub(super) fn stored_bytes_after(&self, last: u8) -> usize {
+        let mut bytes = Vec::new();
+        let written = (last + 1..=Self::LAST_TAG).try_for_each(|tag| self.put_field(tag, &USUAL, &mut bytes));
+        written.map_or(0, |()| bytes.len())
+    }
 }
 
 /// Reads the fields, which must be in the order of their tags, so that a definition has only one encoding. They are read to
@@ -249,7 +164,13 @@ fn read(mut fields: &[u8]) -> Result<Arc<App>, Error> {
             return Err(Error::DeserializeBadEncoding);
         }
         (before, fields) = (tag, rest);
-        read_field(tag, app, &mut fields)?;
+        match tag {
+            ID => app.id = plain::take(&mut fields)?,
+            VERSION => app.version = plain::take(&mut fields)?,
+            VERSION_INFO => app.version_info = plain::take(&mut fields)?,
+            RELEASE => app.upgrade_strategy.release = json::take(&mut fields)?,
+            _ => app.take_field(tag, &mut fields)?,
+        }
     }
     Ok(shared)
 }
@@ -275,6 +196,7 @@ mod tests {
         let app = App { cmd: Some("x".to_owned()), instances: 300, tty: Some(true), ..USUAL.clone() };
         let bytes = stored(app.clone());
         assert_eq!(bytes, [FORMAT, 2, 1, 1, b'x', 4, 0xac, 2, 38, 1, 1]);
+        assert_eq!([2, 37, 38].map(|last| app.stored_bytes_after(last)), [6, 3, 0]);
         assert_eq!(back(&bytes), Ok(app));
     }
 

@@ -9,31 +9,28 @@ use serde::Serialize;
 use crate::app::model::*;
 
 /// As `postcard` writes it: for types without serde attributes that skip or guess.
-pub(super) mod plain {
-    pub(in crate::app::stored) use crate::primitives::tagged::{put, take};
+pub(crate) mod plain {
+    pub(crate) use crate::primitives::tagged::{put, take};
 }
 
 /// As JSON, as in documents.
-pub(super) mod json {
+pub(crate) mod json {
     use super::*;
 
-    pub(in crate::app::stored) fn put(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), Error> {
+    pub(crate) fn put(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), Error> {
         plain::put(&*serde_json::to_vec(value).map_err(|_| Error::SerdeSerCustom)?, out)
     }
 
-    pub(in crate::app::stored) fn take<T: serde::de::DeserializeOwned>(rest: &mut &[u8]) -> Result<T, Error> {
+    pub(crate) fn take<T: serde::de::DeserializeOwned>(rest: &mut &[u8]) -> Result<T, Error> {
         serde_json::from_slice(plain::take(rest)?).map_err(|_| Error::SerdeDeCustom)
     }
 }
 
 /// Environment variables: each name with its value and whether that names a secret.
-pub(super) mod env {
+pub(crate) mod env {
     use super::*;
 
-    pub(in crate::app::stored) fn put(
-        env: &BTreeMap<String, EnvValue>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Error> {
+    pub(crate) fn put(env: &BTreeMap<String, EnvValue>, out: &mut Vec<u8>) -> Result<(), Error> {
         let env = env.iter().map(|(name, given)| match given {
             EnvValue::Plain(text) => (name, (text, false)),
             EnvValue::Secret { secret } => (name, (secret, true)),
@@ -41,7 +38,7 @@ pub(super) mod env {
         plain::put(&env.collect::<Vec<_>>(), out)
     }
 
-    pub(in crate::app::stored) fn take(rest: &mut &[u8]) -> Result<BTreeMap<String, EnvValue>, Error> {
+    pub(crate) fn take(rest: &mut &[u8]) -> Result<BTreeMap<String, EnvValue>, Error> {
         let env: Vec<(String, (String, bool))> = plain::take(rest)?;
         let value =
             |(text, secret)| if secret { EnvValue::Secret { secret: text } } else { EnvValue::Plain(text) };
@@ -50,15 +47,12 @@ pub(super) mod env {
 }
 
 /// Port definitions: labels, name, number, protocol.
-pub(super) mod ports {
+pub(crate) mod ports {
     use super::*;
 
     type Parts = (BTreeMap<String, String>, Option<String>, u16, Protocol);
 
-    pub(in crate::app::stored) fn put(
-        ports: &Option<Vec<PortDefinition>>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Error> {
+    pub(crate) fn put(ports: &Option<Vec<PortDefinition>>, out: &mut Vec<u8>) -> Result<(), Error> {
         // A list is its length, and then each item.
         plain::put(&ports.as_ref().map(Vec::len), out)?;
         let mut parts =
@@ -66,7 +60,7 @@ pub(super) mod ports {
         parts.try_for_each(|parts| plain::put(&parts, out))
     }
 
-    pub(in crate::app::stored) fn take(rest: &mut &[u8]) -> Result<Option<Vec<PortDefinition>>, Error> {
+    pub(crate) fn take(rest: &mut &[u8]) -> Result<Option<Vec<PortDefinition>>, Error> {
         let ports: Option<Vec<Parts>> = plain::take(rest)?;
         let port = |(labels, name, port, protocol)| PortDefinition { labels, name, port, protocol };
         Ok(ports.map(|ports| ports.into_iter().map(port).collect()))
@@ -74,38 +68,38 @@ pub(super) mod ports {
 }
 
 /// Networks: mode, name, labels.
-pub(super) mod networks {
+pub(crate) mod networks {
     use super::*;
 
     type Parts = (NetworkMode, Option<String>, BTreeMap<String, String>);
 
-    pub(in crate::app::stored) fn put(networks: &[Network], out: &mut Vec<u8>) -> Result<(), Error> {
+    pub(crate) fn put(networks: &[Network], out: &mut Vec<u8>) -> Result<(), Error> {
         let parts = networks.iter().map(|network| (network.mode, &network.name, &network.labels));
         plain::put(&parts.collect::<Vec<_>>(), out)
     }
 
-    pub(in crate::app::stored) fn take(rest: &mut &[u8]) -> Result<Vec<Network>, Error> {
+    pub(crate) fn take(rest: &mut &[u8]) -> Result<Vec<Network>, Error> {
         let networks: Vec<Parts> = plain::take(rest)?;
         Ok(networks.into_iter().map(|(mode, name, labels)| Network { mode, name, labels }).collect())
     }
 }
 
 /// Marathon's part of the upgrade strategy: `maximumOverCapacity`, then `minimumHealthCapacity`.
-pub(super) mod upgrade {
+pub(crate) mod upgrade {
     use super::*;
 
-    pub(in crate::app::stored) fn put(upgrade: &UpgradeStrategy, out: &mut Vec<u8>) -> Result<(), Error> {
+    pub(crate) fn put(upgrade: &UpgradeStrategy, out: &mut Vec<u8>) -> Result<(), Error> {
         plain::put(&(upgrade.maximum_over_capacity, upgrade.minimum_health_capacity), out)
     }
 
-    pub(in crate::app::stored) fn take(rest: &mut &[u8]) -> Result<UpgradeStrategy, Error> {
+    pub(crate) fn take(rest: &mut &[u8]) -> Result<UpgradeStrategy, Error> {
         let (maximum_over_capacity, minimum_health_capacity) = plain::take(rest)?;
         Ok(UpgradeStrategy::new(maximum_over_capacity, minimum_health_capacity))
     }
 }
 
 /// The unreachable strategy: the time until inactive, then until expunged, then `stopAfterSeconds` if there is one.
-pub(super) mod unreachable {
+pub(crate) mod unreachable {
     use serde::Deserialize;
 
     use super::*;
@@ -118,10 +112,7 @@ pub(super) mod unreachable {
         Stopped(u64, u64, u32),
     }
 
-    pub(in crate::app::stored) fn put(
-        strategy: &UnreachableStrategy,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Error> {
+    pub(crate) fn put(strategy: &UnreachableStrategy, out: &mut Vec<u8>) -> Result<(), Error> {
         let stored = match *strategy {
             UnreachableStrategy::Disabled => StoredUnreachable::Disabled,
             UnreachableStrategy::Enabled {
@@ -136,7 +127,7 @@ pub(super) mod unreachable {
         plain::put(&stored, out)
     }
 
-    pub(in crate::app::stored) fn take(rest: &mut &[u8]) -> Result<UnreachableStrategy, Error> {
+    pub(crate) fn take(rest: &mut &[u8]) -> Result<UnreachableStrategy, Error> {
         let stored: StoredUnreachable = plain::take(rest)?;
         let (inactive_after_seconds, expunge_after_seconds, stop_after_seconds) = match stored {
             StoredUnreachable::Disabled => return Ok(UnreachableStrategy::Disabled),

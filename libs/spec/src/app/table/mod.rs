@@ -1,0 +1,147 @@
+//! Declares each field of an app once. [`App`], its JSON and its binary form, the parser, defaults, partial updates and the
+//! field's description follow from its row. Rows are in the order of the JSON keys, and consist of:
+//!
+//! - The tag in the binary form (`stored`), the name in Rust, and the name in JSON. A new tag is one above the highest.
+//! - The type: `optional T` is an `Option<T>`; `omitted T` is left out of the JSON while it has `T::default()`; `always T = D`
+//!   is always shown, with the default `D`. Defaults are not stored, so they can never change.
+//! - `read`: the parser of the value, with its bounds. Rules that involve other fields are in `validate`.
+//! - `stored`: the encoding of the value (`stored::values`).
+//! - `from R: to_model, to_raw`, if the value is parsed as an `R` and converted after validation.
+//! - `shown SHAPE, after "PATH"` makes the doc comment its description, after that of another field. Objects with fields of
+//!   their own are described in `fields`.
+//! - `extension KIND`, if Marathon does not have the field. It must then be `optional` or `omitted`.
+//!
+//! `also` declares what only documents have: it is parsed at this point, and `normalize` moves it into other fields.
+
+// The fields have Marathon's names; marathon.md section 2 describes each.
+#![allow(missing_docs)]
+
+mod expand;
+
+use std::collections::BTreeMap;
+use std::convert::identity;
+use std::sync::LazyLock;
+
+use serde::{Deserialize, Serialize};
+
+use self::expand::{app_fields, first};
+use super::fields::FieldShape::{List, Map, One};
+use super::fields::PlainField;
+use super::model::*;
+use super::normalize::finish;
+use super::raw::{RawContainer, RawIpAddress, RawLimits};
+use super::read::grammar::*;
+use super::read::json::{JsonNode, JsonObject};
+use super::read::*;
+use super::stored::values;
+use super::update;
+use crate::ids::AppId;
+use crate::primitives::time::Timestamp;
+use crate::validation::field::FieldKind::{Choice, Flag, Integer, Number, Text};
+use crate::validation::violation::Violation;
+
+app_fields! {
+    /// Roles of agents that take the tasks.
+    30 accepted_resource_roles "acceptedResourceRoles": optional Vec<String>,
+        read |node| node.set(JsonNode::text), stored plain, shown List(Text), after "constraints[][]";
+    /// The program's arguments, in place of `cmd`; for a container those of its image's own program.
+    3 args "args": omitted Vec<String>, read texts, stored plain, shown List(Text), after "cmd";
+    /// The pause grows by this factor with each failure.
+    #[serde(serialize_with = "whole_as_integer")]
+    20 backoff_factor "backoffFactor": always f64 = 1.15, read |node| node.number(1.0, f64::MAX),
+        stored plain, shown One(Number), after "backoffSeconds";
+    /// Pause before a task that has failed is started again.
+    21 backoff_seconds "backoffSeconds": always u32 = 1, read count, stored plain,
+        shown One(Integer), after "upgradeStrategy.imageHealthCheck";
+    34 check "check": optional Check, read checks::check, stored json;
+    /// A command for the shell.
+    2 cmd "cmd": optional String, read non_empty, stored plain, shown One(Text), after "id";
+    15 constraints "constraints": omitted Vec<Constraint>, read |node| node.set(texts), stored json,
+        from Vec<Vec<String>>: finish::constraints, update::constraints;
+    13 container "container": optional Container, read container::container, stored json,
+        from RawContainer: finish::container, update::container;
+    /// Cores that are reserved for each task.
+    #[serde(serialize_with = "whole_as_integer")]
+    5 cpus "cpus": always f64 = App::CPUS_DEFAULT, read amount, stored plain,
+        shown One(Number), after "instances";
+    /// Apps and groups that have to run first when they are deployed together.
+    17 dependencies "dependencies": omitted Vec<String>, read |node| node.set(path_id), stored plain,
+        shown List(Text), after "role";
+    /// Other devices of each task, by the names that the agents give them.
+    40 devices "devices": omitted BTreeMap<String, u32>, read |node| node.map(|count| count.int(1, u32::MAX)),
+        stored plain, shown Map(Integer, "Their number."), after "gpus", extension Run;
+    /// Space for the files of each task, in MiB; 0 is no limit.
+    #[serde(serialize_with = "whole_as_integer")]
+    7 disk "disk": always f64 = 0.0, read amount, stored plain, shown One(Number), after "mem";
+    9 env "env": omitted BTreeMap<String, EnvValue>, read |node| node.map(env_value), stored env;
+    /// Empty, or `//cmd`. Apps with another executor are not started.
+    31 executor "executor": always String = String::new(), read executor, stored plain,
+        shown One(Text), after "fetch[].sha256";
+    32 executor_resources "executorResources": optional ExecutorResources, read executor_resources,
+        stored json;
+    16 fetch "fetch": omitted Vec<Artifact>, read |node| node.list(artifact), stored json;
+    /// GPUs of each task.
+    8 gpus "gpus": always u32 = 0, read count, stored plain, shown One(Integer), after "disk";
+    14 health_checks "healthChecks": omitted Vec<HealthCheck>, read |node| node.set(checks::health_check),
+        stored json;
+    /// Numbers the instances from 0, and no two tasks have the same number.
+    41 indexed "indexed": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "devices.*",
+        extension Run;
+    /// Number of tasks; 0 suspends the app.
+    4 instances "instances": always u32 = 1, read count, stored plain, shown One(Integer), after "tty";
+    also ip_address: Option<RawIpAddress> = |app| app.optional("ipAddress", network::ip_address);
+    /// Which tasks end first when the app is scaled down.
+    24 kill_selection "killSelection": always KillSelection = KillSelection::YoungestFirst,
+        read |node| node.choice(KILL_SELECTIONS), stored plain,
+        shown One(Choice(&["YOUNGEST_FIRST", "OLDEST_FIRST"])), after "taskKillDelaySeconds";
+    /// Texts of your own, by which `clusterctl` and REST select apps.
+    10 labels "labels": always BTreeMap<String, String> = BTreeMap::new(), read labels, stored plain,
+        shown Map(Text, ""), after "dependencies[]";
+    /// Longest such pause.
+    22 max_launch_delay_seconds "maxLaunchDelaySeconds": always u32 = 300, read count, stored plain,
+        shown One(Integer), after "backoffFactor";
+    /// Memory that is reserved for each task, in MiB. A task that uses more is killed.
+    #[serde(serialize_with = "whole_as_integer")]
+    6 mem "mem": always f64 = 128.0, read amount, stored plain, shown One(Number), after "cpus";
+    12 networks "networks": always Vec<Network>
+        = vec![Network { mode: NetworkMode::Host, name: None, labels: BTreeMap::new() }],
+        read |node| node.list(network::network), stored networks;
+    /// Present (possibly empty) in host mode, absent otherwise.
+    11 port_definitions "portDefinitions": optional Vec<PortDefinition>,
+        read |node| node.list(network::port_definition), stored ports;
+    also ports: Option<Vec<u16>> = |app| app.optional("ports", |node| node.list(port));
+    33 readiness_checks "readinessChecks": omitted Vec<ReadinessCheck>,
+        read |node| node.list(checks::readiness_check), stored json;
+    // Our fields of `upgradeStrategy`, which is `None` if it contains only these.
+    also release: ReleaseOptions = release;
+    /// With the network of the machine: tasks need exactly the ports of `portDefinitions`.
+    25 require_ports "requirePorts": always bool = false, read JsonNode::flag, stored plain,
+        shown One(Flag), after "portDefinitions[].labels.*";
+    35 residency "residency": optional Residency, read residency, stored json;
+    36 resource_limits "resourceLimits": optional ResourceLimits, read limits, stored json,
+        from RawLimits: finish::limits, update::limits;
+    /// The role of the tasks: that of the masters, or the name of the top-level group.
+    26 role "role": always String = "*".to_owned(), read non_empty, stored plain,
+        shown One(Text), after "acceptedResourceRoles[]";
+    37 secrets "secrets": omitted BTreeMap<String, Secret>, read |node| node.map(secret), stored json;
+    // Our field of `unreachableStrategy`, which is `None` if it contains only this. 0 is the same as none.
+    also stop_after_seconds: Option<u32> = stop_after;
+    /// Time from leaving DNS to SIGTERM; a second more than names may be cached without it.
+    39 task_kill_delay_seconds "taskKillDelaySeconds": optional u32, read count, stored plain,
+        shown One(Integer), after "taskKillGracePeriodSeconds", extension Rollout;
+    /// Time from SIGTERM to SIGKILL; 3 without it.
+    23 task_kill_grace_period_seconds "taskKillGracePeriodSeconds": optional u32, read count, stored plain,
+        shown One(Integer), after "maxLaunchDelaySeconds";
+    /// Gives the task a terminal.
+    38 tty "tty": optional bool, read JsonNode::flag, stored plain,
+        shown One(Flag), after "executorResources.disk";
+    19 unreachable_strategy "unreachableStrategy": always UnreachableStrategy = UnreachableStrategy::Enabled {
+        inactive_after_seconds: 0, expunge_after_seconds: 0, stop_after_seconds: None,
+    }, read unreachable, stored unreachable;
+    18 upgrade_strategy "upgradeStrategy": always UpgradeStrategy = UpgradeStrategy::new(1.0, 1.0),
+        read upgrade, stored upgrade;
+    also uris: Option<Vec<String>> = |app| app.optional("uris", |node| node.list(short_text));
+    /// The user as whom the command runs. A `DOCKER` container has that of its image, or the parameter
+    /// `user`.
+    27 user "user": optional String, read JsonNode::text, stored plain, shown One(Text), after "args[]";
+}
