@@ -1,34 +1,27 @@
 //! `clusterctl`: one binary with a subcommand ("verb") for every part of Gantry.
 //!
-//! [`args`] defines the command line, and `settings` reads options from a file. `install` makes services of
-//! masters and agents. `hidden_tokens` hides join tokens from other users of the machine. `foreign_verbs` helps those
-//! who type a verb of another program, and `completion` completes words in shells. `daemon` runs masters and agents and works
-//! on their data directories, and `client` sends requests to a master. This file prints errors and returns the exit
-//! code: 0 the request succeeded, 1 it failed, 2 the command line was wrong. After Ctrl-C the process ends by that signal
-//! (`ended_by_signal`).
+//! [`args`] defines the command line, and `command_line` helps to write it. `daemon` runs and installs masters and agents, and
+//! `verbs` has everything that talks to a master. This file prints errors and returns the exit code: 0 the request succeeded, 1 it
+//! failed, 2 the command line was wrong. After Ctrl-C the process ends by that signal (`host::ended_by_signal`).
 
-mod allocator;
 mod args;
-mod client;
-mod completion;
+mod command_line;
+mod connection;
 mod daemon;
-mod ended_by_signal;
-mod foreign_verbs;
-mod hidden_tokens;
-mod install;
-mod name_lookup;
-mod reference;
-mod settings;
-mod shell;
-mod terminal;
-mod text_file;
+mod host;
+mod output;
+mod verbs;
 
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use args::{CaVerb, Cli, Verb};
-use ended_by_signal::EndedBySignal;
+use command_line::{completion, foreign_verbs, reference, settings};
+use daemon::install;
+use host::ended_by_signal::EndedBySignal;
+use host::{allocator, hidden_tokens, name_lookup};
+use output::terminal;
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
@@ -43,7 +36,7 @@ fn main() -> ExitCode {
         return ended.end_process();
     }
     let (red, reset) = (args::RED.render(), args::RED.render_reset());
-    let lines = client::error_lines(&error, error_chain(&error));
+    let lines = connection::http::error_lines(&error, error_chain(&error));
     terminal::print_error(&format!("{red}error:{reset} {}", lines[0]));
     lines[1..].iter().for_each(|line| terminal::print_error(line));
     ExitCode::FAILURE
@@ -109,7 +102,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             daemon::tls::export_keys(&file, &data_dir).map(|()| ExitCode::SUCCESS)
         }
         Verb::Install { service } => install::run(service, matches),
-        verb => client::run(cli.client, verb),
+        verb => verbs::run(cli.client, verb),
     }
 }
 

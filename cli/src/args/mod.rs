@@ -28,6 +28,9 @@ pub use names::{ForwardArgs, MesosDnsArgs, ZoneArgs};
 pub use spec::protocol::LogFile;
 pub use tls::{CaVerb, InstallArgs, InstallVerb};
 
+/// The socket of an installed master, which the other verbs use by default.
+pub const INSTALLED_SOCKET: &str = "/run/gantry/rest.sock";
+
 /// Style of errors and failures.
 pub const RED: Style = AnsiColor::Red.on_default().bold();
 /// Style of healthy or successful states.

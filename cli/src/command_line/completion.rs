@@ -7,8 +7,9 @@ use std::process::ExitCode;
 use clap::{Arg, Command, CommandFactory, Parser};
 use clap_complete::Shell;
 
+use super::known_names::known_names;
 use crate::args::Cli;
-use crate::{client, terminal};
+use crate::output::terminal;
 
 /// Things of the cluster that have names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,7 +148,7 @@ pub fn complete(words: Vec<String>) -> ExitCode {
     // Other options do not matter, and may be incomplete.
     let line = iter::once("clusterctl").chain(global).chain(["apps"]);
     if let (Ok(cli), Some(beginning)) = (Cli::try_parse_from(line), words.last()) {
-        let names = client::known_names(&cli.client, things, before, beginning);
+        let names = known_names(&cli.client, things, before, beginning);
         names.iter().for_each(|name| terminal::print(name));
     }
     ExitCode::SUCCESS

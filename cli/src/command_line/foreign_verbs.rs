@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use crate::settings::verb_place;
+use super::settings::verb_place;
 
 /// Verbs of other programs, with what takes their place.
 const FOREIGN_VERBS: &[(&[&str], &str)] = &[

@@ -7,11 +7,11 @@ use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use super::http::{MasterClient, app_path};
-use super::ids::{short_deployment, short_task, url_segment};
+use super::completion::NamedThing;
 use crate::args::ClientArgs;
-use crate::completion::NamedThing;
-use crate::shell::quote;
+use crate::connection::http::{MasterClient, app_path};
+use crate::output::shell::quote;
+use crate::verbs::ids::{short_deployment, short_task, url_segment};
 
 /// Maximum time for the answers of the masters. With the start of this program, a completion takes less than a second.
 const ANSWERS_MAX: Duration = Duration::from_millis(800);

@@ -20,7 +20,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use spec::reader::parse_flag;
 
-use crate::{terminal, text_file};
+use crate::host::text_file;
+use crate::output::terminal;
 
 const DATA_DIR: &str = "data-dir";
 

@@ -13,10 +13,9 @@ use spec::ids::KeyId;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::login;
-use crate::args::{ClientArgs, DEFAULT_MASTER};
-use crate::install::INSTALLED_SOCKET;
-use crate::terminal;
+use crate::args::{ClientArgs, DEFAULT_MASTER, INSTALLED_SOCKET};
+use crate::output::terminal;
+use crate::verbs::access::login;
 
 /// The files with the certificate of the CA: for all users of a machine, and for one user.
 const SYSTEM_CA: &str = "/etc/gantry/ca.pem";
@@ -173,7 +172,7 @@ fn trusted_masters(given: Option<&Path>) -> anyhow::Result<TrustedMasters> {
         .flatten()
         .find(|file| file.exists());
     let Some(file) = given.map(Path::to_owned).or(known) else { return Ok(TrustedMasters::default()) };
-    let text = crate::text_file::read(&file)?;
+    let text = crate::host::text_file::read(&file)?;
     // While the CA is replaced, `clusterctl ca show` prints two.
     let parts = text.split_inclusive("-----END CERTIFICATE-----");
     let roots: Vec<Vec<u8>> = parts.filter_map(|part| key_file::from_pem(CERTIFICATE, part)).collect();

@@ -88,7 +88,7 @@ mod tests {
 
     use super::*;
     use crate::args::Cli;
-    use crate::client::address::MasterAddress;
+    use crate::connection::address::MasterAddress;
 
     #[tokio::test]
     async fn a_failed_connection_has_its_cause() {

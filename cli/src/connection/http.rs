@@ -25,9 +25,9 @@ use super::address::MasterAddress;
 use super::connection_problem::ConnectionProblem;
 use super::failover_error::{FailoverErrors, outcome_unknown};
 use super::retry::{self, FailedAttempt, RequestFailure, RetryDecision};
-use super::table::{paint, text};
 use crate::args::{ClientArgs, YELLOW};
-use crate::terminal::{self, INDENT};
+use crate::output::table::{paint, text};
+use crate::output::terminal::{self, INDENT};
 
 /// Maximum time for a response that is not a stream.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);

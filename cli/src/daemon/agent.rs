@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::master::forward_settings;
 use crate::args::{AgentArgs, RuntimeArg};
-use crate::ended_by_signal::StopSignals;
+use crate::host::ended_by_signal::StopSignals;
 
 /// Maximum number of open files besides the sessions.
 const OTHER_FILES_MAX: u64 = 64;

@@ -8,8 +8,8 @@ use std::path::Path;
 use spec::protocol::Runtimes;
 
 use super::data_dir::DevDataDir;
-use crate::shell::quote;
-use crate::terminal;
+use crate::output::shell::quote;
+use crate::output::terminal;
 
 /// The address that the other verbs use by default.
 const DEFAULT_HTTP: &str = "127.0.0.1:8080";

@@ -26,9 +26,10 @@ use super::data_dir::{self, DevDataDir};
 use super::master::{features, forward_settings, mesos_dns_options, zone_settings};
 use super::{banner, check_exposure, docs_file, start_error, tls};
 use crate::args::DevArgs;
-use crate::ended_by_signal::StopSignals;
-use crate::shell::quote;
-use crate::{allocator, terminal};
+use crate::host::allocator;
+use crate::host::ended_by_signal::StopSignals;
+use crate::output::shell::quote;
+use crate::output::terminal;
 
 /// Time after which an agent is declared lost. Agents in the same process reconnect at once or never.
 const AGENT_TIMEOUT_MILLIS: u64 = 15_000;

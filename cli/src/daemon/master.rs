@@ -17,9 +17,9 @@ use spec::features::{FEATURE_NAMES, Features};
 use system::{files, open_files};
 
 use super::{check_exposure, docs_file, start_error, tls};
-use crate::allocator;
 use crate::args::{DocumentArgs, ForwardArgs, MasterArgs, MesosDnsArgs, ZoneArgs};
-use crate::ended_by_signal::StopSignals;
+use crate::host::allocator;
+use crate::host::ended_by_signal::StopSignals;
 
 /// Runs a master until a stop signal arrives or the master fails.
 pub async fn run(args: MasterArgs) -> anyhow::Result<ExitCode> {

@@ -7,6 +7,7 @@ pub mod agent;
 mod banner;
 mod data_dir;
 pub mod dev;
+pub mod install;
 pub mod master;
 mod next_steps;
 pub mod recover;
@@ -27,8 +28,8 @@ use scheduler::master_options::DocsFile;
 use system::files;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
-use crate::allocator;
-use crate::terminal::LogOutput;
+use crate::host::allocator;
+use crate::output::terminal::LogOutput;
 
 /// Log filter that applies unless `GANTRY_LOG` is set.
 pub const DEFAULT_LOG_FILTER: &str = "info";

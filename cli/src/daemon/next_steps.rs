@@ -9,8 +9,9 @@ use identity::TlsMode;
 use scheduler::certificates;
 use scheduler::state::MasterInfo;
 
-use crate::shell::quote;
-use crate::{install, terminal};
+use super::install;
+use crate::output::shell::quote;
+use crate::output::terminal;
 
 /// Ports of a master by default: REST, agents and masters, DNS.
 const DEFAULT_PORTS: [u16; 3] = [8080, 5050, 8053];

@@ -10,8 +10,8 @@ use system::clock;
 
 use super::next_steps::NextSteps;
 use crate::args::{Output, RED, RecoverArgs, YELLOW};
-use crate::shell::quote;
-use crate::terminal;
+use crate::output::shell::quote;
+use crate::output::terminal;
 
 /// Recovers the master if `--yes` is given, and prints the next steps. Otherwise prints what would be lost.
 pub fn run(output: Output, args: RecoverArgs) -> anyhow::Result<ExitCode> {

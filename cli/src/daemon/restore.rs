@@ -13,7 +13,7 @@ use system::clock;
 
 use super::next_steps::NextSteps;
 use crate::args::{Output, RestoreArgs, YELLOW};
-use crate::terminal;
+use crate::output::terminal;
 
 /// Creates the data directory and prints the next steps.
 pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {

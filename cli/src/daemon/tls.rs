@@ -10,10 +10,9 @@ use scheduler::certificates::{self, CreateError};
 use scheduler::master_context::{CommandError, MasterContext};
 use scheduler::state::{RefusalReason, TrustRefusal};
 
-use crate::args::MasterArgs;
-use crate::install::INSTALLED_SOCKET;
-use crate::shell::quote;
-use crate::terminal;
+use crate::args::{INSTALLED_SOCKET, MasterArgs};
+use crate::output::shell::quote;
+use crate::output::terminal;
 
 /// Pause before a token is asked for again, while the cluster has no CA yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -6,8 +6,8 @@ use anstyle::Style;
 use serde_json::Value;
 use spec::time::Timestamp;
 
+use super::terminal::{self, INDENT, visible_width};
 use crate::args::Output;
-use crate::terminal::{self, INDENT, visible_width};
 
 /// Number of spaces between columns.
 const GAP: usize = 2;

@@ -6,8 +6,8 @@ use serde_json::Value;
 use spec::ids::{JobId, TaskId};
 use uuid::Uuid;
 
-use super::http::{ErrorResponse, MasterClient, app_path};
 use super::jobs::{last_run, run_named};
+use crate::connection::http::{ErrorResponse, MasterClient, app_path};
 
 /// Number of characters of a UUID that are printed.
 const SHORT_CHARS: usize = 8;

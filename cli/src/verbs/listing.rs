@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use serde_json::Value;
 
-use super::failover_error::NoLeader;
-use super::http::MasterClient;
-use super::table::{paint, print_json};
 use crate::args::{Output, RED};
-use crate::terminal;
+use crate::connection::failover_error::NoLeader;
+use crate::connection::http::MasterClient;
+use crate::output::table::{paint, print_json};
+use crate::output::terminal;
 
 /// Interval at which a watched listing is drawn anew.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

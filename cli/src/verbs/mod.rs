@@ -1,73 +1,45 @@
 //! The verbs that talk to a master, one file for each verb or family of verbs.
 //!
-//! `address` connects to a master, `connection_problem` says why it cannot, `http` sends requests and tries other masters,
-//! `retry` decides what follows a failed request, `table` formats tables, `listing` shows them once or again and again,
-//! `ids` finds what short ids stand for, `known_names` lists names for completions, `misspelt` refuses documents with misspelt
-//! fields, `plan` shows what a change would do, and `wait` follows the deployment that a verb has started.
+//! `listing` shows a result once or again and again, `ids` finds what short ids stand for, and `wait` follows the deployment that
+//! a verb has started.
 
-// Output goes through `crate::terminal`, which escapes control characters in texts of the cluster.
+// Output goes through `crate::output::terminal`, which escapes control characters in texts of the cluster.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod access;
-mod address;
-mod agents;
-mod apply;
+pub mod access;
 mod apps;
-mod backup;
-mod ca;
-mod connection_problem;
-mod definition;
-mod deploy;
-mod deployments;
-mod events;
-mod exec;
-mod failover_error;
-mod failures_by_app;
-mod folder;
-mod http;
-mod ids;
+mod changes;
+mod cluster;
+pub mod ids;
 mod jobs;
-mod known_names;
-mod line_order;
 mod listing;
-mod locks;
-mod log_lines;
-mod log_tasks;
-mod login;
 mod logs;
-mod masters;
-mod misspelt;
-mod plan;
-mod progress;
-mod retry;
-mod run_output;
-mod status;
-mod table;
 mod tasks;
-mod tokens;
-mod top;
 mod wait;
-mod wait_reasons;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
+use self::access::{login, tokens};
+use self::apps::{deployments, status};
+use self::changes::{apply, deploy};
+use self::cluster::{agents, backup, ca, events, masters};
+use self::listing::{read_known, show};
+use self::tasks::{exec, top};
 use crate::args::{
     AgentsVerb, CaVerb, ClientArgs, DeploymentsArgs, JobsArgs, MastersVerb, Output, PolicyVerb, QueueArgs,
     TokenVerb, Verb,
 };
-use crate::ended_by_signal::StopSignals;
-use crate::terminal;
-use http::MasterClient;
-pub use http::error_lines;
-pub use known_names::known_names;
-use listing::{read_known, show};
+use crate::connection::address;
+use crate::connection::http::MasterClient;
+use crate::host::ended_by_signal::StopSignals;
+use crate::output::terminal;
 
 /// Maximum time to wait for threads when a verb has ended: the search for the address of a name can take much longer.
 const THREADS_END_MAX: Duration = Duration::from_secs(2);
 
 /// Runs one verb and returns its exit code. Ctrl-C, SIGTERM and the end of the terminal end the verb with
-/// [`EndedBySignal`](crate::ended_by_signal::EndedBySignal), and changes that a master has accepted continue. `run` stops its
+/// [`EndedBySignal`](crate::host::ended_by_signal::EndedBySignal), and changes that a master has accepted continue. `run` stops its
 /// run then.
 pub fn run(args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

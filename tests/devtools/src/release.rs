@@ -190,7 +190,7 @@ fn build_package(program: &Path, out: &Path, version: &str) -> anyhow::Result<Pa
 /// Returns the name and the text of each service, which runs this program.
 fn services(program: &str) -> anyhow::Result<Vec<(&'static str, String)>> {
     let read = |name: &'static str| {
-        let unit = fs::read_to_string(cargo::root().join("cli/src/install").join(name));
+        let unit = fs::read_to_string(cargo::root().join("cli/src/daemon/install").join(name));
         let unit = unit.with_context(|| format!("cannot read {name}"))?;
         anyhow::Ok((name, unit.replace("@PROGRAM@", program)))
     };

@@ -17,8 +17,10 @@ use clap::{ArgMatches, CommandFactory};
 use rustix::process::geteuid;
 use system::files;
 
-use crate::args::{Cli, InstallArgs, InstallVerb, MasterArgs};
-use crate::{daemon, settings, terminal};
+use crate::args::{Cli, INSTALLED_SOCKET, InstallArgs, InstallVerb, MasterArgs};
+use crate::command_line::settings;
+use crate::daemon;
+use crate::output::terminal;
 
 /// A service of systemd.
 struct Service {
@@ -40,8 +42,6 @@ const AGENT: Service = Service {
     defaults: &[("--data-dir", "/var/lib/gantry-agent")],
 };
 
-/// The socket of an installed master, which the other verbs use by default.
-pub const INSTALLED_SOCKET: &str = "/run/gantry/rest.sock";
 /// The only directory to which the service of a master can write.
 const MASTER_DATA: &str = "/var/lib/gantry";
 /// Longest time to wait until an installed master knows a leader, and the time between two questions.
@@ -120,7 +120,7 @@ fn check_master(options: &MasterArgs) -> anyhow::Result<()> {
 
 /// Returns the command that starts the master which is installed below `root`, if `dir` is its data directory.
 pub fn start_command(root: &Path, dir: &Path) -> Option<String> {
-    let text = crate::text_file::read(root.join(SETTINGS).join("master.conf")).ok()?;
+    let text = crate::host::text_file::read(root.join(SETTINGS).join("master.conf")).ok()?;
     let is_own = Path::new(&settings::data_dir_in(&text)?) == dir;
     // It may be disabled, so that no old master starts.
     is_own.then(|| "systemctl enable --now gantry-master".to_owned())

@@ -7,11 +7,11 @@ use anyhow::{Context, bail};
 use identity::AccessToken;
 use system::files::write_atomic;
 
-use super::address::{TOKEN_VARIABLE, settings_file};
-use super::http::MasterClient;
-use super::table::text;
 use crate::args::LoginArgs;
-use crate::terminal;
+use crate::connection::address::{TOKEN_VARIABLE, settings_file};
+use crate::connection::http::MasterClient;
+use crate::output::table::text;
+use crate::output::terminal;
 
 /// File with the tokens. Only the user can read it.
 const TOKENS: &str = "tokens.json";

@@ -1,16 +1,19 @@
 //! `clusterctl policy`, `secret` and `audit`: what apps and jobs may use, what they get, and who has changed what.
 
+pub mod login;
+pub mod tokens;
+
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use reqwest::Method;
 use serde_json::{Map, Value, json};
 
-use super::http::MasterClient;
 use super::ids::url_segment;
-use super::table::{age, paint, print_done, print_json, table, text};
 use crate::args::{AuditArgs, Output, PolicyArgs, PolicyVerb, RED, SecretVerb, YELLOW};
-use crate::terminal;
+use crate::connection::http::MasterClient;
+use crate::output::table::{age, paint, print_done, print_json, table, text};
+use crate::output::terminal;
 
 /// The fields of a policy and the options that set them.
 const SETTINGS: [(&str, &str); 13] = [

@@ -7,11 +7,11 @@ use identity::{AccessToken, JoinToken};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json as value};
 
-use super::http::{ErrorResponse, MasterClient};
-use super::ids::url_segment;
-use super::table::{print_done, print_json, table, text};
 use crate::args::{CreateTokenArgs, Output, TokenRole, TokenVerb};
-use crate::terminal;
+use crate::connection::http::{ErrorResponse, MasterClient};
+use crate::output::table::{print_done, print_json, table, text};
+use crate::output::terminal;
+use crate::verbs::ids::url_segment;
 
 /// Time for which a token of machines is valid by default.
 const JOIN_TOKEN_TIME: Duration = Duration::from_secs(24 * 3600);

@@ -4,13 +4,13 @@ use reqwest::Method;
 use serde_json::Value;
 use spec::time::Timestamp;
 
-use super::http::{MasterClient, app_path};
-use super::ids::{find_deployment, short_deployment};
-use super::jobs;
-use super::listing::{Listing, show, take_field};
-use super::table::{age, number, paint, print_json, table, text, time_until};
 use crate::args::{DeploymentsArgs, Output, QueueArgs, YELLOW};
-use crate::terminal;
+use crate::connection::http::{MasterClient, app_path};
+use crate::output::table::{age, number, paint, print_json, table, text, time_until};
+use crate::output::terminal;
+use crate::verbs::ids::{find_deployment, short_deployment};
+use crate::verbs::jobs;
+use crate::verbs::listing::{Listing, show, take_field};
 
 /// Number of apps that are named of a deployment.
 const APPS_NAMED_MAX: usize = 3;

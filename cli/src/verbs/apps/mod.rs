@@ -1,6 +1,9 @@
 //! `clusterctl apps`, `show`, `scale`, `restart`, `rollback` and `remove`. A verb that changes an app sends one request and then
 //! follows the deployment that it started.
 
+pub mod deployments;
+pub mod status;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
@@ -12,16 +15,16 @@ use spec::field_change::{rollback_changes, summary};
 use spec::time::Timestamp;
 use spec::violation::similar_path;
 
-use super::deployments::{queue_items, stopping_failure};
-use super::http::{ErrorResponse, MasterClient, app_path};
+use self::deployments::{queue_items, stopping_failure};
+use self::status::app_status;
 use super::ids::{is_short, url_segment};
 use super::listing::{Listing, take_field};
-use super::progress::{all_waits, has_health_checks, healthy_tasks};
-use super::status::app_status;
-use super::table::{age, number, paint, print_json, table, text};
+use super::wait::progress::{all_waits, has_health_checks, healthy_tasks};
 use super::wait::{AcceptedChange, wait_for_all, wait_for_deployment};
 use crate::args::{GREEN, Output, WaitArgs, YELLOW};
-use crate::terminal;
+use crate::connection::http::{ErrorResponse, MasterClient, app_path};
+use crate::output::table::{age, number, paint, print_json, table, text};
+use crate::output::terminal;
 
 /// Time for which the list of apps shows a failure if the app is not well.
 const FAILURE_SHOWN_MILLIS: u64 = 24 * 60 * 60 * 1000;

@@ -9,17 +9,17 @@ use spec::ids::TaskId;
 use spec::limits::FAILURES_MAX;
 use spec::time::Timestamp;
 
-use super::agents::mebibytes;
-use super::apps::{IsGroup, get_of_app, is_missing, list_group, one_line};
 use super::deployments::wait_line;
-use super::http::MasterClient;
-use super::ids::{find_app_or_task, short_deployment, short_task};
-use super::listing::{Listing, take_field};
-use super::log_tasks::{LogTask, split_task_id};
-use super::logs;
-use super::table::{age, number, paint, table, text};
-use super::tasks::{ports, state};
+use super::{IsGroup, get_of_app, is_missing, list_group, one_line};
 use crate::args::{GREEN, Output, RED, YELLOW};
+use crate::connection::http::MasterClient;
+use crate::output::table::{age, number, paint, table, text};
+use crate::verbs::cluster::agents::mebibytes;
+use crate::verbs::ids::{find_app_or_task, short_deployment, short_task};
+use crate::verbs::listing::{Listing, take_field};
+use crate::verbs::logs;
+use crate::verbs::logs::log_tasks::{LogTask, split_task_id};
+use crate::verbs::tasks::{ports, state};
 
 /// Number of log lines that are shown of the last task that has failed.
 const LOG_LINES: u32 = 5;

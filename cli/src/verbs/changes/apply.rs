@@ -16,15 +16,15 @@ use spec::job::TEMPORARY_LABEL;
 
 use super::definition::SourcedDefinition;
 use super::folder::{FolderContent, mentions};
-use super::http::{ErrorResponse, MasterClient};
-use super::jobs;
-use super::listing::Listing;
 use super::plan::{self, PlannedChange};
-use super::table::{paint, text};
-use super::wait::{AcceptedChange, wait_for_deployment};
 use crate::args::{ApplyArgs, ChangeArgs, Output, RED};
-use crate::shell::quote;
-use crate::terminal;
+use crate::connection::http::{ErrorResponse, MasterClient};
+use crate::output::shell::quote;
+use crate::output::table::{paint, text};
+use crate::output::terminal;
+use crate::verbs::jobs;
+use crate::verbs::listing::Listing;
+use crate::verbs::wait::{AcceptedChange, wait_for_deployment};
 
 /// Number of apps and groups, or of jobs, without a file that are named.
 const LEFT_NAMED_MAX: usize = 10;

@@ -7,12 +7,13 @@ use reqwest::StatusCode;
 use serde_json::Value;
 use spec::reader::{self, SourceNode};
 
-use super::http::ErrorResponse;
 use super::misspelt;
-use super::table::paint;
 use crate::args::YELLOW;
-use crate::shell::quote;
-use crate::{terminal, text_file};
+use crate::connection::http::ErrorResponse;
+use crate::host::text_file;
+use crate::output::shell::quote;
+use crate::output::table::paint;
+use crate::output::terminal;
 
 /// An app, a group, a job, or a list of them.
 #[derive(Debug)]
@@ -74,7 +75,7 @@ impl SourcedDefinition {
         let quoted = error.strip_prefix('"').and_then(|rest| rest.split_once('"'));
         let path = quoted.or_else(|| error.split_once(": ").filter(|_| error.starts_with('/')));
         let line = path.and_then(|(path, _)| self.source.line_of(path));
-        match self.json["id"].as_str().filter(|_| super::jobs::is_job(&self.json)) {
+        match self.json["id"].as_str().filter(|_| crate::verbs::jobs::is_job(&self.json)) {
             Some(id) => format!("{}: the job {id}: {error}", self.at(line)),
             None => format!("{}: {error}", self.at(line)),
         }

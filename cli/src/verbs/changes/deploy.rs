@@ -8,14 +8,14 @@ use serde_json::Value;
 use spec::app::group;
 
 use super::definition::SourcedDefinition;
-use super::http::{MasterClient, app_path};
-use super::jobs;
 use super::plan::{self, PlannedChange};
-use super::wait::{AcceptedChange, wait_for_deployment};
 use crate::args::{ChangeArgs, DeployArgs, Output};
-use crate::shell::quote;
-use crate::terminal;
-use crate::text_file::shown_name;
+use crate::connection::http::{MasterClient, app_path};
+use crate::host::text_file::shown_name;
+use crate::output::shell::quote;
+use crate::output::terminal;
+use crate::verbs::jobs;
+use crate::verbs::wait::{AcceptedChange, wait_for_deployment};
 
 /// Where people find how to write what they have for Docker Compose.
 const FROM_COMPOSE: &str =

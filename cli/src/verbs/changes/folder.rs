@@ -11,9 +11,11 @@ use anyhow::{Context, anyhow, bail};
 use spec::reader::{self, SourceNode};
 
 use super::definition::SourcedDefinition;
-use super::table::text;
-use super::{deploy, jobs};
-use crate::{terminal, text_file};
+use super::deploy;
+use crate::host::text_file;
+use crate::output::table::text;
+use crate::output::terminal;
+use crate::verbs::jobs;
 
 /// Top-level keys of Compose and Kubernetes.
 const FOREIGN_KEYS: [&str; 2] = ["services", "apiVersion"];

@@ -5,11 +5,11 @@
 use reqwest::Method;
 use serde_json::Value;
 
-use super::deployments::{created_apps, stopping_failure};
-use super::http::{ErrorResponse, LockingDeployment, MasterClient, deployment_ids};
-use super::status::status_path;
-use super::table::text;
-use crate::terminal;
+use crate::connection::http::{ErrorResponse, LockingDeployment, MasterClient, deployment_ids};
+use crate::output::table::text;
+use crate::output::terminal;
+use crate::verbs::apps::deployments::{created_apps, stopping_failure};
+use crate::verbs::apps::status::status_path;
 
 /// Number of apps of a deployment that are named.
 const APPS_NAMED_MAX: usize = 5;

@@ -3,11 +3,11 @@
 
 use anyhow::ensure;
 use serde_json::Value;
-use spec::app::group;
+use spec::app::{self, group};
+use spec::job;
 use spec::violation::Violation;
-use spec::{app, job};
 
-use super::jobs;
+use crate::verbs::jobs;
 
 /// Number of fields that the error names.
 const NAMED_MAX: usize = 5;

@@ -6,13 +6,13 @@ use std::process::ExitCode;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use super::apps::require_wipe;
-use super::http::{ErrorResponse, MasterClient};
-use super::ids::short_task;
-use super::listing::Listing;
-use super::table::{paint, text};
 use crate::args::{GREEN, Output, RED};
-use crate::terminal;
+use crate::connection::http::{ErrorResponse, MasterClient};
+use crate::output::table::{paint, text};
+use crate::output::terminal;
+use crate::verbs::apps::require_wipe;
+use crate::verbs::ids::short_task;
+use crate::verbs::listing::Listing;
 
 /// A PUT request that changes any number of apps, and the answer to its dry run.
 pub struct PlannedChange<'a> {

@@ -8,12 +8,12 @@ use reqwest::Method;
 use serde_json::Value;
 
 use super::ca::certificate;
-use super::http::MasterClient;
-use super::ids::short_agent;
-use super::listing::{Listing, show, take_field};
-use super::table::{number, paint, print_done, print_json, table, text};
 use crate::args::{AgentsVerb, GREEN, Output, RED, YELLOW};
-use crate::terminal;
+use crate::connection::http::MasterClient;
+use crate::output::table::{number, paint, print_done, print_json, table, text};
+use crate::output::terminal;
+use crate::verbs::ids::short_agent;
+use crate::verbs::listing::{Listing, show, take_field};
 
 /// Time between two looks at an agent that is drained.
 const DRAIN_POLL: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ pub fn mebibytes(bytes: &Value) -> String {
 }
 
 /// Returns `connected`, `silent 12s` or `lost`. An agent that is silent is declared lost later.
-pub(super) fn connection(agent: &Value) -> String {
+pub fn connection(agent: &Value) -> String {
     let presence = text(&agent["presence"]);
     match agent["silentSeconds"].as_u64() {
         Some(seconds) if presence == "connected" => format!("silent {seconds}s"),

@@ -15,11 +15,11 @@ use serde_json::json as value;
 use system::files::AtomicFile;
 use tokio::sync::mpsc;
 
-use super::http::MasterClient;
-use super::table::print_json;
 use crate::args::{BackupArgs, Output};
-use crate::shell::quote;
-use crate::terminal;
+use crate::connection::http::MasterClient;
+use crate::output::shell::quote;
+use crate::output::table::print_json;
+use crate::output::terminal;
 
 /// Maximum number of response chunks that wait to be written.
 const BUFFERED_PARTS_MAX: usize = 4;

@@ -8,10 +8,10 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::agents::connection;
-use super::http::MasterClient;
-use super::table::{print_json, text};
 use crate::args::{CaVerb, Output};
-use crate::terminal;
+use crate::connection::http::MasterClient;
+use crate::output::table::{print_json, text};
+use crate::output::terminal;
 
 /// Time for which `ca rotate` waits until all masters have the new CA. Each master looks for one once a second.
 const ROTATION_WAIT: Duration = Duration::from_secs(10);

@@ -10,10 +10,10 @@ use futures_util::StreamExt;
 use reqwest::Response;
 use serde_json::Value;
 
-use super::http::MasterClient;
-use super::table::paint;
 use crate::args::{GREEN, Output, YELLOW};
-use crate::terminal;
+use crate::connection::http::MasterClient;
+use crate::output::table::paint;
+use crate::output::terminal;
 
 /// Maximum length of a line; the masters send no longer ones.
 const LINE_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -6,11 +6,11 @@ use reqwest::Method;
 use serde_json::{Value, json as value};
 
 use super::ca::certificate;
-use super::http::MasterClient;
-use super::listing::{Listing, show};
-use super::table::{number, paint, print_json, table, text};
 use crate::args::{GREEN, MastersVerb, Output, RED, YELLOW};
-use crate::terminal;
+use crate::connection::http::MasterClient;
+use crate::output::table::{number, paint, print_json, table, text};
+use crate::output::terminal;
+use crate::verbs::listing::{Listing, show};
 
 /// Runs a verb below `masters`.
 pub async fn run(master: &MasterClient, output: Output, verb: MastersVerb) -> anyhow::Result<()> {

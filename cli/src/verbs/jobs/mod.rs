@@ -1,5 +1,7 @@
 //! `clusterctl run`, `jobs`, `runs` and `stop`.
 
+pub mod run_output;
+
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitCode;
@@ -18,19 +20,19 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
+use self::run_output::FollowedRun;
 use super::apps::{has_persistent, require_wipe};
-use super::definition::SourcedDefinition;
-use super::http::{ErrorResponse, MasterClient};
+use super::changes::definition::SourcedDefinition;
 use super::ids::{find_app_or_task, is_short, short_task};
 use super::listing::{Listing, show};
-use super::log_lines::Unwritable;
-use super::log_tasks::has_started;
-use super::run_output::{self, FollowedRun};
-use super::table::{age, number, paint, print_json, table, text, time_until};
+use super::logs::log_lines::Unwritable;
+use super::logs::log_tasks::has_started;
 use crate::args::{GREEN, JobsArgs, Output, RED, RunArgs, YELLOW};
-use crate::ended_by_signal::{EndedBySignal, StopSignals};
-use crate::shell::quote;
-use crate::terminal;
+use crate::connection::http::{ErrorResponse, MasterClient};
+use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
+use crate::output::shell::quote;
+use crate::output::table::{age, number, paint, print_json, table, text, time_until};
+use crate::output::terminal;
 
 /// Pause between two looks at a run that has no task yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -212,7 +214,7 @@ pub fn is_job(document: &Value) -> bool {
 /// as an app.
 pub fn complete_job(mut job: Value, file: &str) -> anyhow::Result<Value> {
     let run = job.get_mut("run").and_then(Value::as_object_mut).with_context(|| {
-        let (name, file) = (crate::text_file::shown_name(file), quote(file));
+        let (name, file) = (crate::host::text_file::shown_name(file), quote(file));
         format!("{name} is not a job, which has an object `run`. For an app: clusterctl deploy {file}")
     })?;
     let defaults =

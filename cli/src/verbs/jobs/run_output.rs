@@ -18,16 +18,16 @@ use spec::run_output::{OutputDecoder, RELEASED};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
-use super::apps::is_missing;
-use super::http::{ErrorResponse, MasterClient};
-use super::jobs::run_path;
-use super::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all};
-use super::log_tasks::{
+use super::run_path;
+use crate::args::{LogFile, Output};
+use crate::connection::http::{ErrorResponse, MasterClient};
+use crate::output::table::text;
+use crate::verbs::apps::is_missing;
+use crate::verbs::logs::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all};
+use crate::verbs::logs::log_tasks::{
     LogQueue, LogTask, TASKS_MAX, log_path, split_task_id, tasks_of_run, unended_tasks, unseen_tasks,
 };
-use super::logs::{self, PrintedAmount, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
-use super::table::text;
-use crate::args::{LogFile, Output};
+use crate::verbs::logs::{self, PrintedAmount, RESUME_MAX, RESUME_PAUSE, is_agent_lost};
 
 /// Interval at which a small run is checked for new tasks and for its end. It grows with the run, up to five times.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

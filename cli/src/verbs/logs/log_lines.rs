@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 
 use super::log_tasks::LogTask;
 use crate::args::{LogFile, Output};
-use crate::terminal;
+use crate::output::terminal;
 
 /// Number of bytes of a line that are kept until it is complete. A longer line is printed in parts.
 const LINE_BYTES_MAX: usize = 1 << 20;

@@ -6,21 +6,20 @@ use std::iter;
 use std::pin::pin;
 
 use anyhow::bail;
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use serde_json::Value;
 use spec::ids::TaskId;
 use spec::limits::GANG_ATTEMPTS_KEPT_MAX;
 use spec::time::Timestamp;
 
-use super::apps::is_missing;
-use super::http::{MasterClient, app_path};
-use super::ids::short_task;
-use super::jobs::run_path;
-use super::status::status_path;
-use super::table::{age, text};
 use crate::args::LogFile;
-use crate::terminal;
+use crate::connection::http::{MasterClient, app_path};
+use crate::output::table::{age, text};
+use crate::output::terminal;
+use crate::verbs::apps::is_missing;
+use crate::verbs::apps::status::status_path;
+use crate::verbs::ids::short_task;
+use crate::verbs::jobs::run_path;
 
 /// Number of tasks whose logs are printed at once. Each takes two connections, and a process may have about 1,000 files.
 pub const TASKS_MAX: usize = 200;

@@ -1,6 +1,10 @@
 //! `clusterctl logs`: prints the output of a task or of the tasks of an app, a group or a run. A log that breaks off
 //! continues at the same position through another master, and with `--follow` new tasks are printed as well.
 
+pub mod line_order;
+pub mod log_lines;
+pub mod log_tasks;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -19,21 +23,21 @@ use spec::log_time::parse_line_time;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 
-use super::apps::{IsGroup, below, get_of_app, is_missing};
-use super::http::{ErrorResponse, MasterClient, app_path};
-use super::ids::{find_logged, is_short};
-use super::jobs::{run_id, run_path};
-use super::line_order::LineOrder;
-use super::listing::take_field;
-use super::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all, write_out};
-use super::log_tasks::{
+use self::line_order::LineOrder;
+use self::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all, write_out};
+use self::log_tasks::{
     LogQueue, LogTask, app_tasks_before, cut_tasks, failed_tasks_after, last_ended_task, last_failed_task,
     locate, log_path, print_unseen_tasks, split_task_id, started_tasks, task_before, tasks_before,
     tasks_of_run, unended_tasks, unstarted_text,
 };
-use super::status::status_path;
+use super::apps::status::status_path;
+use super::apps::{IsGroup, below, get_of_app, is_missing};
+use super::ids::{find_logged, is_short};
+use super::jobs::{run_id, run_path};
+use super::listing::take_field;
 use crate::args::{LogFile, LogsArgs, Output};
-use crate::terminal;
+use crate::connection::http::{ErrorResponse, MasterClient, app_path};
+use crate::output::terminal;
 
 /// Pause before a broken log stream is opened again.
 pub const RESUME_PAUSE: Duration = Duration::from_millis(500);

@@ -22,12 +22,12 @@ use tokio::time::{interval, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::apps::get_of_app;
-use super::http::{MasterClient, app_path};
-use super::ids::find_logged;
-use super::jobs::{run_id, run_path};
 use crate::args::ExecArgs;
-use crate::terminal;
+use crate::connection::http::{MasterClient, app_path};
+use crate::output::terminal;
+use crate::verbs::apps::get_of_app;
+use crate::verbs::ids::find_logged;
+use crate::verbs::jobs::{run_id, run_path};
 
 /// The WebSocket of a command in a task.
 type ExecSocket = WebSocketStream<Upgraded>;

@@ -1,5 +1,8 @@
 //! `clusterctl tasks` and `clusterctl kill`.
 
+pub mod exec;
+pub mod top;
+
 use std::collections::BTreeSet;
 
 use anyhow::bail;
@@ -8,14 +11,14 @@ use serde_json::{Value, json as value};
 use spec::ids::TaskId;
 use spec::time::Timestamp;
 
+use super::apps::deployments::queue_items;
 use super::apps::{IsGroup, below, get_of_app};
-use super::deployments::queue_items;
-use super::http::{MasterClient, app_path};
 use super::ids::{find_task, short_task};
 use super::listing::{Listing, take_field};
-use super::table::{age, paint, print_json, table, text};
 use crate::args::{GREEN, Output, RED, YELLOW};
-use crate::terminal;
+use crate::connection::http::{MasterClient, app_path};
+use crate::output::table::{age, paint, print_json, table, text};
+use crate::output::terminal;
 
 /// Number of ports of a task that tables name.
 const PORTS_NAMED_MAX: usize = 3;

@@ -5,12 +5,12 @@ use std::io::{self, IsTerminal};
 
 use serde_json::Value;
 
-use super::agents::mebibytes;
-use super::http::MasterClient;
-use super::ids::short_task;
-use super::listing::{Listing, show, take_field};
-use super::table::{number, table, text};
 use crate::args::Output;
+use crate::connection::http::MasterClient;
+use crate::output::table::{number, table, text};
+use crate::verbs::cluster::agents::mebibytes;
+use crate::verbs::ids::short_task;
+use crate::verbs::listing::{Listing, show, take_field};
 
 /// Number of agents that are shown.
 const AGENTS_SHOWN: usize = 8;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::wait::{AcceptedChange, DeploymentStatus, app_version};
+use super::{AcceptedChange, DeploymentStatus, app_version};
 
 /// Counts the failures of each app's current version since the wait began, also of commands that end with status 0.
 /// Failures are distinguished by their timestamps.

@@ -6,6 +6,10 @@
 //! each app on a terminal, and lines elsewhere. The result is one line for people or a JSON object for programs, and the
 //! exit code. A failure comes with its reason and the last log lines of the failed task.
 
+pub mod failures_by_app;
+pub mod progress;
+pub mod wait_reasons;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -13,18 +17,18 @@ use std::time::{Duration, Instant};
 use reqwest::Method;
 use serde_json::{Value, json as value};
 
-use super::deployments::{advice, created_apps, removed_by_cancel, stopping_failure};
-use super::events;
-use super::failures_by_app::FailuresByApp;
-use super::http::{MasterClient, app_path};
+use self::failures_by_app::FailuresByApp;
+use self::progress::{ProgressBars, has_healthy_tasks};
+use self::wait_reasons::{print_reasons, print_task_warnings};
+use super::apps::deployments::{advice, created_apps, removed_by_cancel, stopping_failure};
+use super::apps::status::status_path;
+use super::cluster::events;
 use super::listing::take_field;
-use super::progress::{ProgressBars, has_healthy_tasks};
-use super::status::status_path;
-use super::table::{paint, print_json, text};
-use super::wait_reasons::{print_reasons, print_task_warnings};
 use crate::args::{GREEN, Output, RED, WaitArgs};
-use crate::ended_by_signal::StopSignals;
-use crate::terminal;
+use crate::connection::http::{MasterClient, app_path};
+use crate::host::ended_by_signal::StopSignals;
+use crate::output::table::{paint, print_json, text};
+use crate::output::terminal;
 
 /// Shortest pause between two polls. Each poll is a few cheap requests, and a shorter pause would not be noticed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -837,5 +841,4 @@ impl DeploymentReport {
 }
 
 #[cfg(test)]
-#[path = "wait_tests.rs"]
 mod tests;

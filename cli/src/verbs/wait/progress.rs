@@ -9,10 +9,10 @@ use spec::app::ReleaseOptions;
 use spec::image_pull::without_counts;
 use spec::time::Timestamp;
 
-use super::http::MasterClient;
-use super::table::{age, in_one_unit, text};
-use super::wait::{DeploymentStatus, runs_all_tasks};
-use crate::terminal;
+use super::{DeploymentStatus, runs_all_tasks};
+use crate::connection::http::MasterClient;
+use crate::output::table::{age, in_one_unit, text};
+use crate::output::terminal;
 
 /// Width of a bar.
 const BAR_WIDTH: usize = 24;

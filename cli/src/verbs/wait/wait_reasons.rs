@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json as value};
 
-use super::http::MasterClient;
-use super::log_tasks::LogTask;
-use super::logs;
 use super::progress::print_removal_waits;
-use super::status::status_path;
-use super::table::{paint, text};
-use super::wait::reason_and_advice;
+use super::reason_and_advice;
 use crate::args::YELLOW;
-use crate::terminal;
+use crate::connection::http::MasterClient;
+use crate::output::table::{paint, text};
+use crate::output::terminal;
+use crate::verbs::apps::status::status_path;
+use crate::verbs::logs;
+use crate::verbs::logs::log_tasks::LogTask;
 
 /// Number of log lines that are shown of a failed task.
 const LOG_LINES: u32 = 15;
