@@ -18,6 +18,7 @@ pub mod limits;
 pub mod policy;
 pub mod primitives;
 pub mod reader;
+mod schemas;
 pub mod streams;
 pub mod task;
 pub mod validation;

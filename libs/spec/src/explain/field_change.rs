@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Number of fields that a summary names.
@@ -15,7 +16,7 @@ const VALUE_CHARS_MAX: usize = 80;
 const NAME_BYTES_MAX: usize = 200;
 
 /// One field in which two documents differ. A value is absent if its document does not have the field.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct FieldChange {
     /// The path of the field: `container.docker.image`, `healthChecks[0].path`.
     pub field: String,

@@ -1,0 +1,83 @@
+//! Deployments, and what they wait for (marathon.md section 1.6).
+
+use spec::Timestamp;
+
+use crate::{Keyword, ReadinessResult};
+
+described_objects! {
+    /// A change that was accepted.
+    pub struct DeploymentResult {
+        /// The new version of the apps.
+        pub version: Timestamp,
+        /// The deployment that carries out the change.
+        pub deployment_id: String,
+    }
+
+    /// A running deployment.
+    #[schemars(rename = "Deployment")]
+    pub struct DeploymentInfo {
+        pub id: String,
+        /// When it began.
+        pub version: Timestamp,
+        /// The apps that it changes.
+        pub affected_apps: Vec<String>,
+        /// Always empty.
+        pub affected_pods: [(); 0],
+        pub steps: Vec<StepInfo>,
+        pub current_actions: Vec<StepAction>,
+        /// The step in progress, from 1; 0 if none has begun.
+        pub current_step: usize,
+        /// Extension: the deployments that have to end before this one goes on.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub after: Vec<String>,
+        /// Extension: the deployment that this one takes back.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reverts: Option<String>,
+        pub total_steps: usize,
+        /// Extension: what it waits for, the most important first.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub waits: Option<Vec<WaitInfo>>,
+    }
+
+    /// A step of a deployment.
+    #[schemars(rename = "Step")]
+    pub struct StepInfo {
+        pub actions: Vec<StepAction>,
+    }
+
+    /// What a step does to one app.
+    pub struct StepAction {
+        /// Such as `RestartApplication`.
+        pub action: Keyword,
+        pub app: String,
+        /// Only in `currentActions`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub readiness_check_results: Option<Vec<ReadinessResult>>,
+    }
+
+    /// One cause for which a deployment waits, or for which an app is not as it should be.
+    #[schemars(rename = "Wait")]
+    pub struct WaitInfo {
+        /// What a person has to do, if the wait does not end by itself.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub advice: Option<String>,
+        pub app: String,
+        /// The kind of wait, such as `placement`.
+        pub cause: Keyword,
+        /// Tasks that are missing or not as they must be.
+        pub count: usize,
+        /// Whether the wait ends only if a person does something.
+        pub needs_person: bool,
+        /// What an agent says about the launch of the first task, such as the progress of an image.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub progress: Option<String>,
+        /// The reason in words.
+        pub reason: String,
+        pub since: Timestamp,
+        /// Some of the tasks.
+        pub tasks: Vec<String>,
+        /// When it ends by itself, if that is known.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub until: Option<Timestamp>,
+    }
+}

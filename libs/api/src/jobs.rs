@@ -1,0 +1,208 @@
+//! Jobs and their runs (metronome.md sections 3 to 5).
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::{Map, Value};
+use spec::Timestamp;
+use spec::field::reference;
+
+use crate::Keyword;
+
+/// A time, written as Metronome does: `2016-07-15T13:02:59.735+0000`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, JsonSchema)]
+#[schemars(with = "String")]
+pub struct JobTime(pub Timestamp);
+
+impl fmt::Display for JobTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}+0000", self.0.to_string().trim_end_matches('Z'))
+    }
+}
+
+impl Serialize for JobTime {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+described_objects! {
+    /// A job with the parts that `embed` asks for.
+    #[schemars(extend("allOf" = [reference("Job")]))]
+    pub struct JobInfo {
+        #[schemars(skip)]
+        pub id: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schemars(skip)]
+        pub description: Option<String>,
+        #[schemars(skip)]
+        pub labels: BTreeMap<String, String>,
+        #[schemars(skip)]
+        pub dependencies: Vec<Value>,
+        /// When the job runs by itself.
+        pub schedules: Vec<ScheduleInfo>,
+        /// The rest of the definition: `run` and `roles`.
+        #[serde(flatten)]
+        #[schemars(skip)]
+        pub definition: Value,
+        /// Runs in progress.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub active_runs: Option<Vec<RunDetails>>,
+        /// Runs that have ended.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub history: Option<JobHistory>,
+        /// Their numbers.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub history_summary: Option<JobHistory>,
+    }
+
+    /// A schedule with the time of its next run.
+    #[schemars(extend("allOf" = [reference("Schedule")]))]
+    pub struct ScheduleInfo {
+        #[serde(flatten)]
+        #[schemars(skip)]
+        pub schedule: Value,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub next_run_at: Option<JobTime>,
+    }
+
+    /// The runs of a job that have ended.
+    pub struct JobHistory {
+        pub success_count: u64,
+        pub failure_count: u64,
+        pub last_success_at: Option<JobTime>,
+        pub last_failure_at: Option<JobTime>,
+        /// Extension: scheduled starts that did not happen.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub skipped_count: Option<u64>,
+        /// Extension: planned time of the last one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub last_skipped_at: Option<JobTime>,
+        /// Extension: why the latest ones were skipped.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub skip_reason: Option<String>,
+        /// The latest ones.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub successful_finished_runs: Option<Vec<FinishedRun>>,
+        /// The latest ones.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub failed_finished_runs: Option<Vec<FinishedRun>>,
+    }
+
+    /// A run in the history of a job.
+    #[schemars(rename = "EndedRun")]
+    pub struct FinishedRun {
+        pub id: String,
+        pub created_at: JobTime,
+        pub finished_at: JobTime,
+        /// The ids of its tasks.
+        pub tasks: Vec<String>,
+        /// Extension: `SUCCESS`, `FAILED` or `STOPPED`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub status: Option<Keyword>,
+        /// Extension: why the run has failed.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reason: Option<String>,
+    }
+
+    /// A run of a job.
+    #[schemars(rename = "Run")]
+    pub struct RunDetails {
+        pub id: String,
+        pub job_id: String,
+        /// `INITIAL`, `STARTING`, `ACTIVE`, `SUCCESS`, `FAILED` or, as an extension, `STOPPED`.
+        pub status: Keyword,
+        pub created_at: JobTime,
+        pub completed_at: Option<JobTime>,
+        pub tasks: Vec<RunTaskInfo>,
+        /// Extension: how often its tasks were started.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub attempts: Option<u32>,
+        /// Extension: the time of the schedule.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("nullable" = true))]
+        pub planned_for: Option<Option<JobTime>>,
+        /// Extension: the exit code of the task with which the run has ended.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("nullable" = true))]
+        pub exit_code: Option<Option<i32>>,
+        /// Extension: why the run has failed.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reason: Option<String>,
+        /// Extension: scheduled starts that were skipped because this run is active.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub skipped_starts: Option<u64>,
+        /// Extension: the instances of all roles, if the job has any.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub instances: Option<RunInstances>,
+    }
+
+    /// A task of a run.
+    #[schemars(rename = "RunTask")]
+    pub struct RunTaskInfo {
+        pub id: String,
+        pub started_at: JobTime,
+        /// Its state, such as `TASK_RUNNING`, or `TASK_UNREACHABLE` while its agent is lost.
+        pub status: Keyword,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub completed_at: Option<JobTime>,
+        /// Extension: its exit code.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schemars(extend("nullable" = true))]
+        pub exit_code: Option<Option<i32>>,
+        /// Extension: how the task has ended, or how far its start has come.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub message: Option<String>,
+        /// Extension: the host name of the agent.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub host: Option<String>,
+        /// Extension: the id of the agent.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub agent_id: Option<String>,
+        /// Extension: the path of its output.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub log: Option<String>,
+        /// Where masters write the `message` of a task that has not ended. Clients find it in `message`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(rename = "message", skip_deserializing)]
+        #[schemars(skip)]
+        pub progress: Option<String>,
+        /// Extension: the name of the instance, if the job has roles.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub instance: Option<String>,
+    }
+
+    /// Numbers of the instances of a run.
+    #[schemars(inline)]
+    pub struct RunInstances {
+        pub total: u32,
+        pub running: usize,
+        /// Those that have ended with 0.
+        pub succeeded: u32,
+    }
+
+    /// The runs of a job that wait for an agent.
+    #[schemars(rename = "WaitingRuns")]
+    pub struct JobQueue {
+        pub job_id: String,
+        pub runs: Vec<QueuedRun>,
+    }
+
+    /// A run that waits for an agent.
+    #[schemars(inline)]
+    pub struct QueuedRun {
+        pub run_id: String,
+        /// Extension: why the run waits.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reason: Option<String>,
+    }
+
+    /// A master, as Metronome describes itself.
+    pub struct JobsInfo {
+        pub version: String,
+        pub lib_version: String,
+        pub config: Map<String, Value>,
+    }
+}

@@ -1,0 +1,60 @@
+//! The requests and answers of the REST API. Masters write these types, clients read them, and the schemas of the OpenAPI
+//! document are derived from them, with the doc comments as descriptions.
+//!
+//! Keys are written in the order of the fields. Marathon's clients fail on keys that they do not know, so on Marathon's and
+//! Metronome's routes an *extension* is only there with `?extensions=true`.
+//!
+//! A client may be older or newer than its master. So a missing key reads as its default, an unknown one is ignored, and ids
+//! and keywords are not checked. For the same reason the definition of an app is a type parameter: masters pass a reference to
+//! theirs, and clients take plain JSON, or a struct with the fields that they need.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+#![allow(missing_docs, reason = "a field such as `id` needs no description")]
+
+/// Declares structs that are written as JSON objects and read leniently.
+macro_rules! objects {
+    ($($object:item)*) => {$(
+        #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+        #[serde(default, rename_all = "camelCase")]
+        $object
+    )*};
+}
+
+/// Declares `objects!` that the OpenAPI document describes.
+macro_rules! described_objects {
+    ($($object:item)*) => {objects! {$(
+        #[derive(schemars::JsonSchema)]
+        // The defaults stand in for keys that other releases lack; they say nothing about this one.
+        #[schemars(!default)]
+        $object
+    )*}};
+}
+
+mod access;
+mod agents;
+mod apps;
+mod deployments;
+mod errors;
+mod events;
+mod jobs;
+mod masters;
+mod plans;
+mod queue;
+mod status;
+mod tasks;
+
+pub use access::*;
+pub use agents::*;
+pub use apps::*;
+pub use deployments::*;
+pub use errors::*;
+pub use events::*;
+pub use jobs::*;
+pub use masters::*;
+pub use plans::*;
+pub use queue::*;
+pub use status::*;
+pub use tasks::*;
+
+/// One of a few fixed words, such as `TASK_RUNNING`. Later releases may add others.
+pub type Keyword = std::borrow::Cow<'static, str>;

@@ -1,0 +1,234 @@
+//! How the cluster or an app is doing, and why.
+
+use spec::Timestamp;
+
+use crate::{Keyword, UsageInfo, WaitInfo};
+
+described_objects! {
+    /// The size of the cluster, and what is not well in it.
+    pub struct ClusterStatus {
+        /// Masters that can be reached; absent while they cannot be asked.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub masters: Option<Share>,
+        /// Agents that are connected and answer.
+        pub agents: Share,
+        /// Wanted tasks that run on such agents.
+        pub tasks: Share,
+        /// Tasks that ran on agents which do not answer now, if there are any.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub tasks_silent: Option<usize>,
+        /// Number of apps.
+        pub apps: usize,
+        /// Number of running deployments, stopped ones included.
+        pub deployments: usize,
+        pub cpus: Reserved<f64>,
+        /// In MiB.
+        pub mem: Reserved<u64>,
+        /// Absent if no agent has GPUs.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub gpus: Option<Reserved<u64>>,
+        /// What is not well, worst first.
+        pub problems: Vec<ProblemInfo>,
+        /// Number of further problems.
+        pub problems_left_out: usize,
+    }
+
+    /// How many of all work.
+    #[derive(Copy, PartialEq, Eq)]
+    #[schemars(inline)]
+    pub struct Share {
+        pub up: usize,
+        pub total: usize,
+    }
+
+    /// What tasks have reserved of the capacity of the agents that are not lost.
+    #[derive(Copy)]
+    #[schemars(inline)]
+    pub struct Reserved<T> {
+        pub reserved: T,
+        pub capacity: T,
+    }
+
+    /// Something that is not well.
+    #[schemars(rename = "Problem")]
+    pub struct ProblemInfo {
+        #[schemars(extend("enum" = ["critical", "warning", "notice"]))]
+        pub severity: Keyword,
+        /// Whether the app may serve all the same: hardly any agent answers, and those with its tasks do not.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub unknown: bool,
+        /// What it is about.
+        #[schemars(extend("enum" = ["master", "agent", "deployment", "app", "job", "access"]))]
+        pub kind: Keyword,
+        /// The name of the master or the host, or the id of the app or the job.
+        pub name: String,
+        /// The reason in words.
+        pub reason: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub since: Option<Timestamp>,
+        /// The command that says more.
+        pub command: String,
+    }
+
+    /// How an app is doing.
+    pub struct AppStatus {
+        pub app: String,
+        pub version: Timestamp,
+        /// Tasks that are wanted.
+        pub instances: u32,
+        pub tasks_running: usize,
+        /// Tasks that ran on agents which do not answer now, if there are any.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub tasks_silent: Option<usize>,
+        /// Absent without health checks.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub tasks_healthy: Option<usize>,
+        /// Since when it serves nothing because its tasks fail, also while some run for a moment.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub down_since: Option<Timestamp>,
+        /// How other tasks reach it, in one or two sentences. Parts between backticks are code or pages of the documentation.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub address_notes: Vec<String>,
+        /// Where other tasks reach it: its name, or the one below `app.mesos` while another app has the same, and the port if
+        /// all its tasks have the same. Absent if its document mentions no port.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub address: Option<String>,
+        /// Where its program has to listen for that, such as `$PORT0` or `port 8080`. Absent if a health check has shown that
+        /// it does.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub assumed_port: Option<String>,
+        /// The DNS name that has the ports of its tasks, if new ones get others.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub srv_record: Option<String>,
+        /// Parts of its definition that probably do not do what they seem to, with what to write instead, and other apps with
+        /// the same DNS name.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub warnings: Vec<String>,
+        /// What a rollback has not brought back, a missing secret, and the image's failing `HEALTHCHECK` or anonymous `VOLUME`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub task_warnings: Vec<String>,
+        /// What keeps the app from running as it is defined, the most important cause first.
+        pub waits: Vec<WaitInfo>,
+        /// Its tasks, those that are not well first.
+        pub tasks: Vec<TaskStatus>,
+        /// Number of further tasks.
+        pub tasks_left_out: usize,
+        /// Where the data of each instance is, if the app has persistent volumes.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub volumes: Vec<VolumesStatus>,
+        /// The latest failures, the newest first.
+        pub failures: Vec<FailureInfo>,
+        /// The latest tasks that have run and have ended, also without a failure, the newest first.
+        pub ended: Vec<FailureInfo>,
+        /// Processes that were killed because their task had used up its memory, since the configuration last changed.
+        pub memory_kills: u32,
+        /// How often tasks were started again after failures, since the configuration last changed.
+        pub restarts: u32,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub deployment: Option<RunningDeployment>,
+        /// The versions that are kept, the newest first.
+        pub versions: Vec<VersionStatus>,
+        /// The version that a rollback goes back to.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub rollback: Option<Timestamp>,
+    }
+
+    /// How a task is doing.
+    pub struct TaskStatus {
+        pub id: String,
+        pub state: Keyword,
+        pub since: Timestamp,
+        pub version: Timestamp,
+        /// Whether the app has changed since it was started.
+        pub outdated: bool,
+        pub host: String,
+        /// Its ports on the machine.
+        pub ports: Vec<u16>,
+        pub agent_id: String,
+        /// Time since the last message of its agent, if that is silent.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub agent_silent_seconds: Option<u64>,
+        /// The combined result of the health checks; absent without one, and while the agent does not answer.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub healthy: Option<bool>,
+        /// How often its instance was started again, also by earlier versions of the app.
+        pub restarts: u32,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub used: Option<UsageInfo>,
+        /// The ids of the devices that it has for itself.
+        pub devices: Vec<String>,
+        /// Why the task does not run as wanted, or was started again lately.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reason: Option<String>,
+    }
+
+    /// The persistent volumes of one instance.
+    pub struct VolumesStatus {
+        /// The latest task that has used them.
+        pub task_id: String,
+        /// The host name of the agent that has them.
+        pub host: String,
+        pub agent_id: String,
+        pub container_paths: Vec<String>,
+        /// The size of all of them, in MiB.
+        pub size: u64,
+        /// `idle` ones have no task; `released` ones are deleted with the end of the task.
+        #[schemars(extend("enum" = ["used", "idle", "released"]))]
+        pub state: Keyword,
+        /// When they were last used.
+        pub since: Timestamp,
+    }
+
+    /// A failure or another end of a task.
+    #[schemars(rename = "Failure")]
+    pub struct FailureInfo {
+        pub task_id: String,
+        /// The host name of the agent.
+        pub host: String,
+        pub agent_id: String,
+        pub state: Keyword,
+        /// The kind of failure.
+        #[schemars(extend("enum" = ["ended", "memory", "unhealthy", "overdue"]))]
+        pub cause: Keyword,
+        /// The exit code, if the task had one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub exit_code: Option<i32>,
+        /// The reason in words.
+        pub reason: String,
+        pub timestamp: Timestamp,
+        /// The version of the app that the task ran.
+        pub version: Timestamp,
+    }
+
+    /// The deployment that changes the app.
+    #[schemars(inline)]
+    pub struct RunningDeployment {
+        pub id: String,
+        pub since: Timestamp,
+        pub current_step: usize,
+        pub total_steps: usize,
+        /// Whether a failure has stopped it.
+        pub stopped: bool,
+    }
+
+    /// A version of an app.
+    pub struct VersionStatus {
+        pub version: Timestamp,
+        pub current: bool,
+        /// Whether it was fully deployed, and has worked.
+        pub stable: bool,
+        /// Whether a failure has stopped its release, or its tasks failed again and again. A rollback passes over it.
+        pub failed: bool,
+        /// Number of tasks that it asks for.
+        pub instances: u32,
+        /// Tasks that run it.
+        pub tasks: usize,
+        /// Its image, or else its command.
+        pub runs: String,
+        /// The digest or the id of the image that its tasks run.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub image_digest: Option<String>,
+        /// Fields that differ from the version before.
+        pub changes: Vec<String>,
+    }
+}
