@@ -5,17 +5,16 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use consensus::store::wal::frame;
+use diagnosis::measured::usage::UsageUpdate;
+use master::agent_sessions::wire::AgentFrame;
+use master::context::options::MasterOptions;
+use master::quorum::peers::wire::{self, PeerHello, PeerIdentity, PeerRefusal, PeerReply, PeerRequest};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
+use rest::LabelSelector;
+use state::{SnapshotError, State, chunks_to_records, records_to_chunks};
 use uuid::Uuid;
-
-use crate::agent_sessions::wire::AgentFrame;
-use crate::api::LabelSelector;
-use crate::consensus::store::wal::frame;
-use crate::master_options::MasterOptions;
-use crate::peers::wire::{self, PeerHello, PeerIdentity, PeerRefusal, PeerReply, PeerRequest};
-use crate::state::{SnapshotError, State, chunks_to_records, records_to_chunks};
-use crate::usage::UsageUpdate;
 
 /// Parses a label selector and matches it against some labels.
 pub fn label_selector(text: &str) {

@@ -8,8 +8,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use consensus::RaftHandle;
 use dns::server::{MasterNames, ZoneFreshness};
 use dns::{SharedZone, Zone, shared_port};
+use master::agent_sessions::AgentServer;
+use master::context::keys::KeysError;
+use master::context::options::MasterOptions;
+use master::context::{CommandError, MasterContext};
+use master::dns_zone::{self, ZoneOutputs};
+use master::leader::{control_driver, problem_reporter};
+use master::quorum::membership::{self, Membership};
+use master::quorum::peers::{self, JoinError, PeerTransport, Peers, ReportForwarder};
+use master::quorum::{disk_reports, leader_probe};
+use master::replication::proposer;
+use master::replication::state_machine::StateMachine;
+use master::{certificates, rpc};
+use state::{Command, MasterInfo};
 use system::files;
 use tokio::net::{TcpListener, UdpSocket, UnixListener};
 use tokio::sync::watch;
@@ -17,18 +31,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 use uuid::Uuid;
-
-use crate::agent_sessions::AgentServer;
-use crate::certificates::{self, KeysError};
-use crate::consensus::{self, RaftHandle};
-use crate::dns_zone::ZoneOutputs;
-use crate::master_context::{CommandError, MasterContext};
-use crate::master_options::MasterOptions;
-use crate::membership::{self, Membership};
-use crate::peers::{self, JoinError, PeerTransport, Peers, ReportForwarder};
-use crate::state::{Command, MasterInfo};
-use crate::state_machine::StateMachine;
-use crate::{api, control_driver, disk_guard, dns_zone, leader_probe, problem_reporter, proposer, rpc};
 
 /// Pause before the cluster id is proposed again.
 const CLUSTER_ID_PAUSE: Duration = Duration::from_millis(200);
@@ -171,7 +173,7 @@ impl Master {
         tasks.spawn(problem_reporter::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(leader_probe::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(membership::watch_disk(membership.clone(), data_dir.clone(), shutdown.clone()));
-        tasks.spawn(disk_guard::run(cluster.clone(), peers.clone(), data_dir, shutdown.clone()));
+        tasks.spawn(disk_reports::run(cluster.clone(), peers.clone(), data_dir, shutdown.clone()));
         let server = agent_server.clone();
         tasks.spawn(async move { server.run(receivers.streams).await });
         tasks.spawn(rpc::serve(sockets.rpc, cluster.clone(), agent_server, peers.clone(), shutdown.clone()));
@@ -269,7 +271,7 @@ fn serve_rest(
 ) {
     let (cluster, stop) = (cluster.clone(), shutdown.clone());
     tasks.spawn(async move {
-        if let Err(error) = api::serve(listener, local, cluster, stop).await {
+        if let Err(error) = rest::serve(listener, local, cluster, stop).await {
             warn!(%error, "REST server stopped");
         }
     });
@@ -287,7 +289,7 @@ fn serve_dns(
     let (freshness, observed) = watch::channel(starting);
     let all = cluster.clone();
     let servers = move || dns::ClusterServers {
-        own: dns_zone::master_dns_addresses(&all.state(), all.options.dns),
+        own: dns_zone::records::master_dns_addresses(&all.state(), all.options.dns),
         masters: Vec::new(),
     };
     let upstream = dns::Upstream::new(&cluster.options.forwarding, servers);
@@ -300,7 +302,7 @@ fn serve_dns(
         let (names, versions) = (names.clone(), versions.subscribe());
         let (cluster, stop) = (cluster.clone(), shutdown.clone());
         tasks.spawn(async move {
-            let served = api::serve_mesos_dns(listener, options, cluster, names, versions, stop).await;
+            let served = rest::serve_mesos_dns(listener, options, cluster, names, versions, stop).await;
             if let Err(error) = served {
                 warn!(%error, "HTTP API of Mesos-DNS stopped");
             }

@@ -114,7 +114,7 @@ fn an_invalid_backup_is_refused() {
         let args = ["restore", file.to_str().unwrap(), "--name", "m1", "--data-dir", data.to_str().unwrap()];
         CommandResult::without_cluster(&args)
     };
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/tests/fixtures");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures");
     let good = std::fs::read(fixtures.join("backup-v1.gantry")).unwrap();
     let mut damaged = good.clone();
     damaged[good.len() / 2] ^= 1;

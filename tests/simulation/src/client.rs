@@ -4,12 +4,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use scheduler::state::SchedulingChange;
 use serde_json::{Value, json};
 use spec::app::App;
 use spec::features::Features;
 use spec::ids::{AppId, GroupId, JobId};
 use spec::job::Job;
+use state::SchedulingChange;
 
 use crate::event_bus::{EventBus, SimEvent};
 use crate::network::Endpoint;

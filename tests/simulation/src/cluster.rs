@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent::leader::discovery::ConnectAttempt;
+use consensus::DeliveryReport;
 use raft::eraftpb::{Message, MessageType};
-use scheduler::consensus::DeliveryReport;
 use spec::ids::{AgentId, AppId};
 use spec::protocol::AgentMessage;
 

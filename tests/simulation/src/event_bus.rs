@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use agent::leader::discovery::ConnectAttempt;
 use raft::eraftpb::{Message, MessageType};
-use scheduler::state::MasterInfo;
 use spec::ids::{AgentId, AppId, TaskId};
 use spec::protocol::{AgentMessage, MasterMessage};
 use spec::time::Timestamp;
+use state::MasterInfo;
 
 use crate::agent::{AgentProcessEvent, ContainerEvent};
 use crate::checks::Checks;

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use scheduler::consensus::RaftMembers;
-use scheduler::consensus::store::MemoryDisk;
-use scheduler::membership::was_removed;
+use consensus::RaftMembers;
+use consensus::store::MemoryDisk;
+use master::quorum::membership::was_removed;
 
 use crate::cluster::SimCluster;
 use crate::event_bus::{SimEvent, StartNumber};

@@ -2,7 +2,7 @@
 //! seeds.
 
 use agent::mutants::Mutant as AgentMutant;
-use scheduler::mutants::Mutant as MasterMutant;
+use mutants::Mutant as MasterMutant;
 
 use crate::{RunReport, run_with};
 
@@ -89,7 +89,7 @@ impl EnabledMutant {
             Some(SimMutant::Agent(mutant)) => (None, Some(mutant)),
             Some(SimMutant::LyingDisks) | None => (None, None),
         };
-        scheduler::mutants::set(master);
+        mutants::set(master);
         agent::mutants::set(agent);
         Self(())
     }
@@ -97,7 +97,7 @@ impl EnabledMutant {
 
 impl Drop for EnabledMutant {
     fn drop(&mut self) {
-        scheduler::mutants::set(None);
+        mutants::set(None);
         agent::mutants::set(None);
     }
 }

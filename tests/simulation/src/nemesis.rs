@@ -1,10 +1,10 @@
 //! Fault injection. Faults are drawn one after another, and each ends by itself. At the end of the phase with
 //! faults, all of them are ended.
 
-use scheduler::consensus::store::DiskFault;
-use scheduler::state::MasterInfo;
+use consensus::store::DiskFault;
 use spec::ids::AgentId;
 use spec::protocol::MachineConditions;
+use state::MasterInfo;
 
 use crate::agent::ContainerFaults;
 use crate::cluster::SimCluster;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use scheduler::state::{Presence, State};
 use serde_json::{Value, json};
 use simulation::agent::{ContainerState, ENDLESS, SimContainer};
 use simulation::client::{ClientAction, SimRequest};
@@ -12,6 +11,7 @@ use simulation::event_bus::SimEvent;
 use simulation::network::Endpoint;
 use simulation::queue::Millis;
 use spec::ids::{InstanceId, JobId};
+use state::{Presence, State};
 
 /// When the runs start. All masters have the newest version then, and all agents are connected.
 const START: Millis = 30_000;

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use scheduler::waits::has_port_by_number;
+use diagnosis::waits::has_port_by_number;
 use simulation::client::{ClientAction, GroupAction, SimReply};
 use simulation::cluster::SimCluster;
 use simulation::event_bus::SimEvent;

@@ -39,8 +39,7 @@ async fn a_joining_master_answers_that_there_is_no_leader() {
 #[tokio::test]
 async fn a_master_starts_with_the_disk_of_a_release_for_a_single_master() {
     let dir = tempfile::tempdir().unwrap();
-    let fixture =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/tests/fixtures/master-v1/raft.redb");
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures/master-v1/raft.redb");
     std::fs::copy(fixture, dir.path().join("raft.redb")).unwrap();
     let mut masters = TestMasters::of(3);
     masters.start(0, dir, MasterStart::Existing).await;
@@ -76,7 +75,7 @@ async fn a_master_starts_with_the_disk_of_a_release_for_a_single_master() {
 #[tokio::test]
 async fn a_master_starts_with_the_disk_of_version_0_2() {
     let dir = tempfile::tempdir().unwrap();
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/tests/fixtures/master-0.2.0");
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures/master-0.2.0");
     for file in std::fs::read_dir(fixture).unwrap() {
         let file = file.unwrap();
         std::fs::copy(file.path(), dir.path().join(file.file_name())).unwrap();

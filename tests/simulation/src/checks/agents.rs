@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use scheduler::state::{Condition, Task};
 use spec::app::Operator;
 use spec::ids::{AgentId, TaskId};
 use spec::protocol::Fence;
 use spec::resources::Resources;
+use state::{Condition, Task};
 
 use super::Checks;
 use crate::agent::{ContainerState, SimContainer};

@@ -4,15 +4,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use scheduler::state::{Agent, Condition, Deployment, Goal, Presence, Scheduling, State, Task, max_capacity};
-use scheduler::waits::{Wait, deployment_waits};
+use diagnosis::waits::{Wait, deployment_waits};
 use spec::ids::TaskId;
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
+use state::{Agent, Condition, Deployment, Goal, Presence, Scheduling, State, Task, max_capacity};
 
 use super::dns_zone::zone_matches;
-use crate::agent::AgentMachine;
-use crate::agent::ContainerState as Container;
+use crate::agent::{AgentMachine, ContainerState as Container};
 use crate::cluster::SimCluster;
 
 /// Returns the first condition that the cluster does not meet yet, or `None` if it has converged.

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use scheduler::agent_sessions::failure_detector::SILENT_AFTER;
-use scheduler::state::{Command, Condition, Goal, JobCommand, KillReason, State, Task};
+use master::agent_sessions::failure_detector::SILENT_AFTER;
 use spec::ids::{AgentId, AppId, TaskId};
 use spec::protocol::MachineConditions;
 use spec::runtime::RuntimeKind;
+use state::{Command, Condition, Goal, JobCommand, KillReason, State, Task};
 
 use super::Checks;
 use crate::master::AGENT_TIMEOUT;

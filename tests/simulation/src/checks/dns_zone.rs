@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use dns::{Zone, names};
 use hickory_proto::rr::{Name, RData, RecordType};
-use scheduler::dns_zone;
-use scheduler::state::{AppEntry, Condition, State, Task};
+use master::dns_zone;
+use state::{AppEntry, Condition, State, Task};
 
 use super::Checks;
 use crate::queue::Millis;
@@ -92,7 +92,7 @@ fn ready_targets(state: &State, entry: &AppEntry) -> BTreeSet<String> {
 /// Returns whether the zone equals one that is built anew from the state.
 pub(super) fn zone_matches(zone: &Zone, state: &State) -> bool {
     let (mut zone, mut rebuilt) =
-        (zone.clone(), dns_zone::build_zone(&Zone::new(dns::ZoneSettings::default()), state));
+        (zone.clone(), dns_zone::records::build_zone(&Zone::new(dns::ZoneSettings::default()), state));
     zone.set_serial(0);
     rebuilt.set_serial(0);
     zone == rebuilt

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeSet;
 
-use scheduler::state::{
-    ClientCommand, Command, Condition, Event, Goal, GroupCommand, KillReason, Outcome, State, Task,
-    broken_invariants_after, broken_invariants_since,
-};
 use spec::app::{HostPort, Operator};
 use spec::devices::DeviceId;
 use spec::ids::{AgentId, TaskId};
 use spec::time::Timestamp;
+use state::{
+    ClientCommand, Command, Condition, Event, Goal, GroupCommand, KillReason, Outcome, State, Task,
+    broken_invariants_after, broken_invariants_since,
+};
 
 use super::Checks;
 use crate::master::ObservedEntry;

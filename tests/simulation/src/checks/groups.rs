@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use scheduler::state::{GroupDeploy, GroupRequest};
 use spec::ids::{AppId, GroupId};
 use spec::limits::GROUP_VERSIONS_MAX;
 use spec::time::Timestamp;
+use state::{GroupDeploy, GroupRequest};
 
 use super::Checks;
 

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scheduler::state::{Event, Run, State, StopReason, Task};
 use spec::ids::{JobId, RunId};
 use spec::job::ConcurrencyPolicy;
 use spec::time::Timestamp;
+use state::{Event, Run, State, StopReason, Task};
 
 use super::Checks;
 use crate::master::ObservedEntry;

@@ -1,8 +1,8 @@
 //! I1: what was acknowledged is never lost or reverted. I2: one leader per term, one log, equal states.
 
-use scheduler::state::{Event, State};
 use spec::ids::DeploymentId;
 use spec::time::Timestamp;
+use state::{Event, State};
 
 use super::{Checks, ReferenceEntry};
 use crate::master::ObservedEntry;

@@ -20,10 +20,10 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dns::Zone;
-use scheduler::state::{AppliedEntry, Outcome, State};
 use spec::ids::{AppId, DeploymentId, TaskId};
 use spec::protocol::Fence;
 use spec::time::Timestamp;
+use state::{AppliedEntry, Outcome, State};
 
 use crate::event_bus::StartNumber;
 use crate::queue::Millis;

@@ -1,9 +1,9 @@
 //! I21: the data of an instance is there when its next task starts, and is deleted only on request. `agents` checks that
 //! one task at a time has it.
 
-use scheduler::state::{Command, JobCommand, State};
 use spec::ids::TaskId;
 use spec::volumes::VolumeKey;
+use state::{Command, JobCommand, State};
 
 use super::Checks;
 use crate::master::ObservedEntry;

@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use scheduler::agent_sessions::session::{AgentSession, MasterView, SessionEnd, SessionRequest};
-use scheduler::consensus::RaftLeadership;
-use scheduler::master_context::{CommandError, Leadership};
-use scheduler::state::{MasterInfo, Outcome, State};
+use consensus::RaftLeadership;
+use master::agent_sessions::session::{AgentSession, MasterView, SessionEnd, SessionRequest};
+use master::context::{CommandError, Leadership};
 use spec::ids::MasterId;
 use spec::protocol::AgentMessage;
+use state::{MasterInfo, Outcome, State};
 
 use super::{CommandSource, MasterEvent, MasterProcess};
 use crate::event_bus::EventBus;

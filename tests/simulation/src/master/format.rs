@@ -1,6 +1,6 @@
 //! Short texts of commands for the trace.
 
-use scheduler::state::{Command, GroupCommand};
+use state::{Command, GroupCommand};
 
 /// Formats commands as a short text.
 pub struct CommandsText<'a>(pub &'a [Command]);

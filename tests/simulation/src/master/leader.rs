@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use scheduler::agent_sessions::failure_detector::{FailureDetector, ObservedSessions};
-use scheduler::agent_sessions::session::SessionEnd;
-use scheduler::agent_sessions::{assignments, master_addresses};
-use scheduler::consensus::RaftLeadership;
-use scheduler::control::{ControlLoop, ControlSettings, NextAction, PrePullRequest};
-use scheduler::state::{
-    Agent, Command, Event as News, Goal, JobCommand, KillReason, Presence, Scheduling, SchedulingChange,
-};
+use consensus::RaftLeadership;
+use master::agent_sessions::failure_detector::{FailureDetector, ObservedSessions};
+use master::agent_sessions::session::SessionEnd;
+use master::agent_sessions::{assignments, master_addresses};
+use planner::control::{ControlLoop, ControlSettings, NextAction, PrePullRequest};
 use spec::ids::{AgentId, AppId, TaskId};
 use spec::job::Schedule;
 use spec::protocol::StreamError;
+use state::{
+    Agent, Command, Event as News, Goal, JobCommand, KillReason, Presence, Scheduling, SchedulingChange,
+};
 use system::clock::JumpDetector;
 
 use super::membership::MembershipWork;

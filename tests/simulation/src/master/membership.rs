@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use scheduler::membership::disk_health::SlowDiskTransfer;
-use scheduler::membership::plan::{self, MembershipAction};
-use scheduler::membership::steps::{self, JoinStep};
-use scheduler::membership::{MembershipView, rules};
-use scheduler::state::MasterInfo;
+use master::quorum::membership::disk_health::SlowDiskTransfer;
+use master::quorum::membership::plan::{self, MembershipAction};
+use master::quorum::membership::steps::{self, JoinStep};
+use master::quorum::membership::{MembershipView, rules};
 use spec::ids::MasterId;
+use state::MasterInfo;
 use uuid::Uuid;
 
 use super::{CommandSource, MasterEvent, MasterProcess};

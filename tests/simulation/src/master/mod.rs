@@ -14,19 +14,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dns::Zone;
-use scheduler::agent_sessions::session::SessionRequest;
-use scheduler::consensus::store::{DiskFault, InitialSnapshot, MemoryDisk, MemoryStore};
-use scheduler::consensus::{
+use consensus::store::{DiskFault, InitialSnapshot, MemoryDisk, MemoryStore};
+use consensus::{
     CommitLatency, DeliveryReport, RaftLeadership, RaftNode, RaftNodeConfig, RaftNodeError, SnapshotJob,
     SnapshotPolicy, WrittenSnapshot, initial_snapshot,
 };
-use scheduler::control::PrePullRequest;
-use scheduler::master_context::CommandError;
-use scheduler::membership::plan::MembershipTracker;
-use scheduler::state::{Command, MasterEntry, MasterInfo, Outcome, State};
+use dns::Zone;
+use master::agent_sessions::session::SessionRequest;
+use master::context::CommandError;
+use master::quorum::membership::plan::MembershipTracker;
+use planner::control::PrePullRequest;
 use spec::ids::MasterId;
 use spec::protocol::StreamError;
+use state::{Command, MasterEntry, MasterInfo, Outcome, State};
 use system::clock::Clock;
 use uuid::Uuid;
 

@@ -3,13 +3,13 @@
 
 use std::sync::atomic::AtomicBool;
 
-use scheduler::batching::{self, COMMIT_TIMEOUT, IN_FLIGHT_MAX};
-use scheduler::consensus::store::{LogStore, MemoryStore};
-use scheduler::consensus::{Proposal, RaftAnswer, RaftLeadership, RaftMembers, RaftNode, RaftNodeError};
-use scheduler::dns_zone;
-use scheduler::master_context::CommandError;
-use scheduler::state::{Command, Outcome, State};
+use consensus::store::{LogStore, MemoryStore};
+use consensus::{Proposal, RaftAnswer, RaftLeadership, RaftMembers, RaftNode, RaftNodeError};
+use master::context::CommandError;
+use master::dns_zone;
+use master::replication::batching::{self, COMMIT_TIMEOUT, IN_FLIGHT_MAX};
 use spec::time::Timestamp;
+use state::{Command, Outcome, State};
 
 use super::format::CommandsText;
 use super::{
@@ -275,7 +275,7 @@ impl MasterProcess {
         };
         if restored {
             let state = self.state();
-            self.zone = dns_zone::build_zone(&self.empty_zone, &state);
+            self.zone = dns_zone::records::build_zone(&self.empty_zone, &state);
             if entries.is_empty() {
                 bus.checks.restored(bus.now, self.id, &state, &mut bus.stats);
             }
@@ -283,7 +283,7 @@ impl MasterProcess {
         let fresh = entries.len();
         for entry in entries {
             if !restored {
-                dns_zone::update_zone(&mut self.zone, &entry.after, &entry.applied);
+                dns_zone::records::update_zone(&mut self.zone, &entry.after, &entry.applied);
                 bus.checks.check_zone(bus.now, self.id, &self.zone, &entry.after);
             }
             // The text of a command can be long, and is the same on all masters.

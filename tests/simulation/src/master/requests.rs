@@ -4,17 +4,17 @@
 use std::sync::Arc;
 
 use identity::{AuthorityRecord, NodeRole, TokenHash};
-use scheduler::master_context::CommandError;
-use scheduler::state::{
-    AccessCommand, AccessRole, AccessTokenRecord, CHANGE_ATTEMPTS_MAX, ClientCommand, Command, Deploy,
-    GroupCommand, GroupDeploy, GroupPolicy, GroupRequest, JobCommand, KillReason, Outcome, PutApp, Requester,
-    SecretRecord, State, StopReason, TokenRecord, TrustCommand,
-};
+use master::context::CommandError;
 use spec::app::App;
 use spec::app::group::GroupDefinition;
 use spec::ids::{DeploymentId, GroupId, KeyId};
 use spec::policy::{GroupLimits, Policy};
 use spec::time::Timestamp;
+use state::{
+    AccessCommand, AccessRole, AccessTokenRecord, CHANGE_ATTEMPTS_MAX, ClientCommand, Command, Deploy,
+    GroupCommand, GroupDeploy, GroupPolicy, GroupRequest, JobCommand, KillReason, Outcome, PutApp, Requester,
+    SecretRecord, State, StopReason, TokenRecord, TrustCommand,
+};
 
 use super::{CommandSource, MasterProcess};
 use crate::client::{ClientAction, GroupAction, SimReply, SimRequest};

@@ -3,11 +3,9 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use consensus::{ChunkReader, RaftLeadership, RaftStateMachine, SnapshotChunks, SnapshotSource, Transport};
 use raft::eraftpb::Message;
-use scheduler::consensus::{
-    ChunkReader, RaftLeadership, RaftStateMachine, SnapshotChunks, SnapshotSource, Transport,
-};
-use scheduler::state::{AppliedEntry, CommandEntry, DecodedEntries, FeatureLevel, Outcome, State};
+use state::{AppliedEntry, CommandEntry, DecodedEntries, FeatureLevel, Outcome, State};
 
 use crate::event_bus::Envelope;
 

@@ -1,0 +1,47 @@
+//! The name of a cluster on each page, in a colour, so that no person takes the production cluster for another one.
+
+use std::str::FromStr;
+
+/// Colours that a label can have. The style sheet has a class for each.
+const COLOURS: [&str; 6] = ["grey", "red", "orange", "green", "blue", "purple"];
+/// Maximum number of characters.
+const CHARS_MAX: usize = 40;
+
+/// A name in a colour: `production:red`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterLabel {
+    /// The name.
+    pub text: String,
+    /// One of the colours that the style sheet has.
+    pub colour: &'static str,
+}
+
+impl FromStr for ClusterLabel {
+    type Err = String;
+
+    /// Parses `TEXT` or `TEXT:COLOUR`.
+    fn from_str(value: &str) -> Result<Self, String> {
+        let (text, colour) = value.rsplit_once(':').unwrap_or((value, COLOURS[0]));
+        let known = COLOURS.into_iter().find(|known| *known == colour);
+        let colour = known.ok_or_else(|| format!("the colour is one of {}", COLOURS.join(", ")))?;
+        if text.trim().is_empty() || text.chars().count() > CHARS_MAX {
+            return Err(format!("write a name of up to {CHARS_MAX} characters, such as production:red"));
+        }
+        Ok(Self { text: text.trim().to_owned(), colour })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_has_a_text_and_a_known_colour() {
+        let parsed = |text: &str| text.parse::<ClusterLabel>().map(|label| (label.text, label.colour));
+        assert_eq!(parsed("test"), Ok(("test".to_owned(), "grey")));
+        assert_eq!(parsed("EU: production:red"), Ok(("EU: production".to_owned(), "red")));
+        for wrong in ["", ":red", "test:pink", &"x".repeat(41)] {
+            assert!(parsed(wrong).is_err(), "{wrong}");
+        }
+    }
+}

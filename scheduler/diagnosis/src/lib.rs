@@ -1,0 +1,10 @@
+//! Explains the cluster to people: why work waits, which problems there are, and what a change would collide with. It
+//! proposes no commands. Pure.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+pub mod app_address;
+pub mod changes;
+pub mod measured;
+pub mod problems;
+pub mod waits;

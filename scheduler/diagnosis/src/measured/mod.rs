@@ -1,0 +1,4 @@
+//! What masters measure and do not replicate.
+
+pub mod master_status;
+pub mod usage;

@@ -1,0 +1,134 @@
+//! Explains why runs of jobs do not go on: they wait for an agent with room, for one that is lost or does not answer, or for
+//! their next attempt. Derived from the state whenever it is asked for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use spec::app::UnreachableStrategy;
+use spec::ids::RunId;
+use spec::job::Job;
+use state::agent_condition::ObservedConditions;
+use state::feasibility::CapacityShortfall;
+use state::{Agent, Goal, Presence, Run, State, Task, definitions_of};
+
+/// Why runs wait, at one moment.
+#[derive(Clone, Debug)]
+pub struct RunWaits<'s> {
+    state: &'s State,
+    /// Why runs wait for an agent with room.
+    waiting_runs: &'s OrdMap<RunId, Arc<str>>,
+    agents: &'s ObservedConditions,
+    /// For each run with tasks on agents that are lost or do not answer: one of these agents.
+    away: BTreeMap<&'s RunId, &'s Agent>,
+    /// The host names of several agents ([`Agent::name_in_commands`]).
+    shared_hosts: BTreeSet<&'s str>,
+}
+
+/// Returns why a run of a job would not fit into the idle cluster. Lost agents count, since they may come back.
+pub fn job_shortfall(state: &State, job: &Job) -> Option<CapacityShortfall> {
+    let definitions = definitions_of(job);
+    CapacityShortfall::of(
+        &definitions.iter().collect::<Vec<_>>(),
+        state.agents.values().map(|agent| &*agent.info),
+    )
+}
+
+impl<'s> RunWaits<'s> {
+    /// Finds the runs that have tasks on such agents. The cost grows with the number of tasks there.
+    pub fn of(
+        state: &'s State,
+        waiting_runs: &'s OrdMap<RunId, Arc<str>>,
+        agents: &'s ObservedConditions,
+    ) -> Self {
+        let mut away: BTreeMap<&RunId, &Agent> = BTreeMap::new();
+        for agent in state.agents.values() {
+            if agent.presence == Presence::Lost || agents.silent_seconds(&agent.id).is_some() {
+                away.extend(agent.tasks.iter().filter_map(move |task| Some((task.run()?, &**agent))));
+            }
+        }
+        let shared_hosts = Agent::shared_hosts(state.agents.values());
+        Self { state, waiting_runs, agents, away, shared_hosts }
+    }
+
+    /// Returns why a run waits. `None` if it goes on, or is about to be placed.
+    pub fn reason(&self, run: &Run) -> Option<String> {
+        let next_attempt = || {
+            // The time stays set while that attempt is in progress.
+            let (at, last) = (run.retry_at.filter(|_| !self.has_started(run))?, run.info.last_failure()?);
+            Some(format!("the next attempt begins at {at}, after a failure: {}", last.message))
+        };
+        self.room_reason(run).or_else(|| self.away_reason(run)).or_else(next_attempt)
+    }
+
+    /// Returns why a run has no agent yet: none has room, or a limit of its group leaves none.
+    pub fn room_reason(&self, run: &Run) -> Option<String> {
+        let no_room = self.waiting_runs.get(&run.info.id);
+        let no_room = no_room.map(|reason| match self.shortfall(run) {
+            Some(shortfall @ CapacityShortfall::Task { .. }) => format!("{reason}; it {shortfall}"),
+            // The last attempt stopped where the instances before had used everything up, which says nothing.
+            Some(shortfall) => format!("it {shortfall}. Ask for less, or add agents"),
+            None => format!("{reason}{}", self.lost_data(run).unwrap_or_default()),
+        });
+        let over_limit = || {
+            let group = run.info.over_limit.as_ref()?;
+            Some(format!(
+                "the limits of the group {group} leave no room for another run. An administrator raises them with \
+                 `clusterctl policy set {group}`"
+            ))
+        };
+        no_room.or_else(over_limit).filter(|_| !run.is_ending())
+    }
+
+    /// Returns why a run that waits for agents would not fit into an idle cluster either.
+    pub fn shortfall(&self, run: &Run) -> Option<CapacityShortfall> {
+        let is_first_start = run.info.attempts_count == 0 && self.waiting_runs.contains_key(&run.info.id);
+        is_first_start.then(|| job_shortfall(self.state, &run.job)).flatten()
+    }
+
+    /// Names a lost agent with data of the job, without which the run cannot start, and says what to do.
+    fn lost_data(&self, run: &Run) -> Option<String> {
+        let agents = self.state.job_claims(&run.info.id.job).filter(|claim| claim.has_data);
+        let mut agents = agents.filter_map(|claim| self.state.agents.get(&claim.agent));
+        let agent = agents.find(|agent| agent.presence == Presence::Lost)?;
+        let (host, name) = (&agent.info.hostname, agent.name_in_commands(&self.shared_hosts));
+        Some(format!(
+            "; agent {host} is lost, with data of the job: start it again. If it never comes back, \
+             `clusterctl agents remove {name} --wipe` forgets it and the data"
+        ))
+    }
+
+    /// Whether a run has tasks that do not only hold their places.
+    pub fn has_started(&self, run: &Run) -> bool {
+        self.state.tasks_of_run(&run.info.id).any(|task| !task.waits_to_start)
+    }
+
+    /// Returns which agent a run waits for that is lost or does not answer, and until when.
+    pub fn away_reason(&self, run: &Run) -> Option<String> {
+        let (id, agent) = (&run.info.id, *self.away.get(&run.info.id)?);
+        let tasks: Vec<&Arc<Task>> =
+            self.state.tasks_of_run(id).filter(|task| task.agent == agent.id).collect();
+        let (first, host) = (tasks.first()?, &agent.info.hostname);
+        let count = if tasks.len() == 1 { "a task".to_owned() } else { format!("{} tasks", tasks.len()) };
+        if agent.presence != Presence::Lost {
+            let seconds = self.agents.silent_seconds(&agent.id)?;
+            return Some(format!("agent {host} has not answered for {seconds} s, with {count} of the run"));
+        }
+        let next_step = if run.is_ending() { "the next run of the job can begin" } else { "the run goes on" };
+        let next = match first.app.unreachable_strategy {
+            strategy if strategy.stop_after_seconds().is_some() => format!(
+                "; {next_step} when the agent has surely ended what ran there (`stopAfterSeconds`), or at once after \
+                 `clusterctl agents off {}`, if that machine is off",
+                agent.name_in_commands(&self.shared_hosts)
+            ),
+            UnreachableStrategy::Enabled { expunge_after_seconds, .. } if first.goal == Goal::Running => {
+                let at = first.condition_since.plus_seconds(expunge_after_seconds);
+                format!(
+                    "; the run fails if the agent is not back by {at}, and `clusterctl stop {id}` ends it now"
+                )
+            }
+            _ => String::new(),
+        };
+        Some(format!("agent {host} is lost, with {count} of the run{next}"))
+    }
+}

@@ -1,0 +1,74 @@
+//! Words for what tasks take from outside their definitions: the `HEALTHCHECK` and `VOLUME` of an image, secrets, and what a
+//! rollback leaves as it is.
+
+use state::{AppEntry, ImageCheck, State, Task, Unrestored};
+
+/// Says why a release waits for a task, if it waits for the check of its image.
+pub(super) fn image_check_reason(task: &Task) -> Option<String> {
+    let last = task.image_check_failure().map_or_else(String::new, |failure| format!(": {failure}"));
+    (task.image_check != ImageCheck::NotAwaited)
+        .then(|| format!("the task has not passed the HEALTHCHECK of its image yet{last}"))
+}
+
+/// Returns warnings about an app that may run differently than it seems to.
+pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
+    let unrestored = state.unrestored(entry).into_iter().map(|input| match input {
+        Unrestored::Secret(name, at) => {
+            format!("not restored: the secret {name} was changed at {at}, and new tasks get its current value")
+        }
+        // The address may contain a password.
+        Unrestored::Artifact(at) => format!(
+            "not restored: new tasks download fetch[{at}] again, and it may have changed. Give each release its own \
+             URL and a `sha256`"
+        ),
+    });
+    let has_checks = entry.app.image().is_some() && entry.app.heeds_image_check();
+    let tasks = has_checks.then(|| state.tasks_of(&entry.app.id)).into_iter().flatten();
+    let failure = tasks.filter(|task| task.is_serving()).find_map(|task| task.image_check_failure());
+    let failing = failure.map(|failure| {
+        format!(
+            "the HEALTHCHECK of its image fails ({failure}). Tasks are not replaced for that: add `healthChecks`, or set \
+             `upgradeStrategy.imageHealthCheck` to false to ignore it"
+        )
+    });
+    let inputs = entry.inputs_of(entry.app.config_version());
+    let anonymous = inputs.and_then(|inputs| inputs.anonymous_volume.as_ref()).map(|path| {
+        format!(
+            "its image declares the VOLUME {path}, whose data is deleted with each task. To keep it, mount a persistent \
+             volume there"
+        )
+    });
+    unrestored.chain(failing).chain(anonymous).chain(missing_secret(state, entry)).collect()
+}
+
+/// Names a secret of an app that does not exist. Tasks that run have its value, so only the next one fails.
+pub fn missing_secret(state: &State, entry: &AppEntry) -> Option<String> {
+    let mut names = entry.app.secrets.values().map(|secret| &secret.source);
+    let name = names.find(|name| state.secret_for(entry.app.id.as_str(), name).is_none())?;
+    Some(format!(
+        "its secret {name} does not exist, so no new task can start; to do: `clusterctl secret put {name}`"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+    use state::SecretRecord;
+    use state::testing::fixture::{add_app, app, app_id};
+
+    use super::*;
+
+    #[test]
+    fn a_secret_is_named_once_it_is_removed() {
+        let mut state = State::default();
+        add_app(&mut state, app("/web", json!({"secrets": {"a": {"source": "old"}}})));
+        let secret = SecretRecord { sealed: vec![1], changed_at: state.now };
+        state.access.secrets.insert("old".into(), Arc::new(secret));
+        let warning = |state: &State| missing_secret(state, &state.apps[&app_id("/web")]);
+        assert_eq!(warning(&state), None);
+        state.access.secrets.remove("old");
+        assert!(warning(&state).is_some_and(|text| text.contains("secret put old")));
+    }
+}

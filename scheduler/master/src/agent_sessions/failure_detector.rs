@@ -1,0 +1,880 @@
+//! Finds agents that are silent or have had no session for too long, and limits how many are declared lost at
+//! once. `FailureDetector` is pure: it gets the sessions, the state and the time, and returns a verdict.
+//! `run` proposes the losses and publishes what keeps new tasks away from agents: their silence, and what they
+//! report about their machines.
+//!
+//! If very many agents disappear together, the cause is usually a switch or this master's own network.
+//! Declaring all of them lost would start their tasks elsewhere, all at once. So at most 3 agents with tasks
+//! are declared lost within a minute, or a tenth of those that are not lost if that is more: of 3 agents all,
+//! of 100 agents 10 in the first minute and 9 in the next, of 5,000 agents 500. Those disconnected for longest come first; the
+//! others are held back and count as present as soon as they return.
+//!
+//! Agents without tasks are declared lost after the timeout, however many they are, because no tasks have to
+//! be replaced. They do not count towards the limit, so agents that registered and never returned do not
+//! delay the loss of others.
+//!
+//! While no agent answers, or fewer than a tenth of them, this master assumes that it is cut off
+//! ([`is_leader_cut_off`]): no agent is declared lost, and all names stay. When agents answer again, the silent ones get as much
+//! time as after an election.
+//!
+//! Long before an agent is lost, its tasks leave the DNS names that they share with others: after `NAMES_TIMEOUT`, or later while
+//! a new leader still waits for its agents. Within a minute that happens to as many agents as may be declared lost. The tasks are
+//! back in these names as soon as the agent is heard again.
+//!
+//! From then on tasks that the agent has not confirmed start on other agents: they were placed just before the silence of this
+//! agent was noticed. Its session has ended by then, so when the agent returns, it learns that these tasks are not its own any
+//! more.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use mutants::Mutant;
+use spec::ids::AgentId;
+use spec::protocol::{AGENT_HEARTBEAT_MILLIS, MachineConditions, SESSION_TIMEOUT_MILLIS};
+use spec::time::Timestamp;
+use state::agent_condition::{AgentCondition, AgentConditions, is_leader_cut_off};
+use state::{Agent, Command, Presence, State};
+use tokio::time::sleep_until;
+use tracing::{info, warn};
+
+use super::AgentServer;
+use super::session::{AgentSession, SessionEnd};
+use crate::context::MasterContext;
+
+/// An agent that was silent for this long has missed two heartbeats, and gets no new tasks. An agent without a session gets no
+/// new tasks from the first moment on. It counts as silent at once if it had a session with this leader, and otherwise after this
+/// time.
+pub const SILENT_AFTER: Duration = Duration::from_millis(2 * AGENT_HEARTBEAT_MILLIS + 500);
+/// Silence after which the tasks of an agent leave the names that they share with others.
+const NAMES_TIMEOUT: Duration = Duration::from_millis(SESSION_TIMEOUT_MILLIS);
+/// Takes the place of [`NAMES_TIMEOUT`] for agents that have had no session with this leader, or none since it was cut off.
+/// They look for the leader for up to ten seconds before they leave the old one, and thousands may come at once.
+const TIMEOUT_AFTER_ELECTION: Duration = Duration::from_secs(30);
+/// Number of agents with tasks that may always be declared lost within [`LOSS_WINDOW`].
+const LOSSES_MIN: usize = 3;
+/// One of this many agents with tasks may be declared lost within [`LOSS_WINDOW`].
+const AGENTS_PER_LOSS: usize = 10;
+/// Time for which a loss counts towards the limit.
+const LOSS_WINDOW: Duration = Duration::from_secs(60);
+
+/// Records since when agents have had no session, and which were declared lost recently. It starts empty in
+/// each term, so a new leader gives every agent the full time to reconnect. Times are measured by a monotonic
+/// clock from any fixed moment.
+#[derive(Debug, Default)]
+pub struct FailureDetector {
+    disconnected_since: BTreeMap<AgentId, Duration>,
+    /// The agents that had a session at the last check.
+    connected: Arc<BTreeSet<AgentId>>,
+    /// Silent agents, each with the time since which nothing was received from it.
+    silent_since: BTreeMap<AgentId, Duration>,
+    /// What agents have last found wrong with their machines, also those that have no session any more.
+    reported: BTreeMap<AgentId, Arc<MachineConditions>>,
+    /// Time of the first check, or of the first one after the leader was cut off.
+    began: Option<Duration>,
+    /// Time since which the leader assumes that it is cut off, if it does.
+    cut_off_since: Option<Duration>,
+    /// Agents with tasks that were declared lost.
+    declared_lost: RecentAgents,
+    /// Agents whose tasks have left the names that they share.
+    withdrawn: RecentAgents,
+}
+
+/// Agents that something was done to within the last [`LOSS_WINDOW`], with the time. The limit on losses bounds
+/// its size.
+#[derive(Debug, Default)]
+struct RecentAgents(BTreeMap<AgentId, Duration>);
+
+impl RecentAgents {
+    fn expire(&mut self, now: Duration) {
+        self.0.retain(|_, at| now.saturating_sub(*at) < LOSS_WINDOW);
+    }
+
+    /// Adds the agent unless there are `limit` others already. Returns whether it is one of these agents now.
+    fn admit(&mut self, agent: &AgentId, now: Duration, limit: usize) -> bool {
+        let is_admitted = self.0.contains_key(agent) || self.0.len() < limit;
+        if is_admitted {
+            self.0.entry(agent.clone()).or_insert(now);
+        }
+        is_admitted
+    }
+}
+
+/// What has to be done about disconnected and silent agents.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct LivenessVerdict {
+    /// Agents to declare lost, because they were disconnected for too long. They are repeated until the state has marked them
+    /// as lost.
+    pub lost: Vec<AgentId>,
+    /// Number of further agents that were disconnected for too long: those that the limit on losses holds back, or all while
+    /// the leader assumes that it is cut off.
+    pub held_back: usize,
+    /// Agents with a session that the state has marked as lost or forgotten, because they reconnected at that
+    /// moment. Their reports would be rejected and they would get no tasks, so they have to register again.
+    pub must_reregister: Vec<AgentId>,
+    /// What keeps new tasks away from agents, whether or not they are declared lost later.
+    pub conditions: AgentConditions,
+    /// Agents whose tasks leave the names that they share. Repeated until the state says so.
+    pub withdraw_names: Vec<AgentId>,
+    /// Agents that were heard again, so that their tasks are back in these names.
+    pub restore_names: Vec<AgentId>,
+}
+
+impl LivenessVerdict {
+    /// Returns the commands that change the names of tasks.
+    pub fn name_commands(&self) -> Vec<Command> {
+        let commands = [(&self.withdraw_names, true), (&self.restore_names, false)].into_iter();
+        let commands = commands.filter(|(agents, _)| !agents.is_empty());
+        commands
+            .map(|(agents, withdrawn)| Command::WithdrawNames { agents: agents.clone(), withdrawn })
+            .collect()
+    }
+}
+
+/// What the leader knows of its sessions.
+#[derive(Clone, Debug, Default)]
+pub struct ObservedSessions {
+    /// All agents with a session.
+    pub connected: Arc<BTreeSet<AgentId>>,
+    /// Those that were silent for at least [`SILENT_AFTER`], and for how long.
+    pub silent: BTreeMap<AgentId, Duration>,
+    /// What agents have found wrong with their machines.
+    pub machines: BTreeMap<AgentId, Arc<MachineConditions>>,
+    /// Why this leader has refused agents that have no session. They may be declared lost already.
+    pub refusals: BTreeMap<AgentId, String>,
+}
+
+impl ObservedSessions {
+    /// Adds what one session knows of its agent, which must be in `connected`.
+    pub fn add(&mut self, agent: &AgentId, session: &AgentSession, now: Instant) {
+        if let Some(silence) = session.silence(now) {
+            self.silent.insert(agent.clone(), silence);
+        }
+        if let Some(conditions) = session.conditions() {
+            self.machines.insert(agent.clone(), conditions.clone());
+        }
+    }
+}
+
+fn is_not_lost(agent: &Agent) -> bool {
+    agent.presence == Presence::NotLost
+}
+
+/// Returns for how long an agent has been silent by what an earlier leader has recorded, if it has.
+fn silence_before(state: &State, agent: &AgentId) -> Option<Duration> {
+    let agent = state.agents.get(agent).filter(|agent| agent.names_withdrawn)?;
+    let at = Some(agent.names_withdrawn_at).filter(|at| *at != Timestamp::default())?;
+    Some(NAMES_TIMEOUT + Duration::from_millis(state.now.millis_since(at)))
+}
+
+impl FailureDetector {
+    /// Returns the verdict at the time `now`. `sessions` must be read before `state`; `timeout` is the time without a session
+    /// after which an agent is lost.
+    pub fn check(
+        &mut self,
+        state: &State,
+        sessions: &ObservedSessions,
+        now: Duration,
+        timeout: Duration,
+    ) -> LivenessVerdict {
+        let connected = &sessions.connected;
+        let is_present = |agent: &AgentId| state.agents.get(agent).is_some_and(|agent| is_not_lost(agent));
+        self.disconnected_since.retain(|agent, _| is_present(agent) && !connected.contains(agent));
+        let (mut with_tasks, mut must_reregister) = (0, Vec::new());
+        // Both are ordered by id, so they are compared in one pass: this runs twice a second over thousands
+        // of agents.
+        let mut connected = connected.iter().peekable();
+        for agent in state.agents.values() {
+            while let Some(unknown) = connected.next_if(|session| **session < agent.id) {
+                must_reregister.push(unknown.clone());
+            }
+            let session = connected.next_if(|session| **session == agent.id);
+            with_tasks += usize::from(is_not_lost(agent) && !agent.tasks.is_empty());
+            match (is_not_lost(agent), session) {
+                (true, Some(_)) => {}
+                (true, None) => drop(self.disconnected_since.entry(agent.id.clone()).or_insert(now)),
+                (false, Some(session)) => must_reregister.push(session.clone()),
+                (false, None) => {}
+            }
+        }
+        must_reregister.extend(connected.cloned());
+        self.note_silent(state, sessions, now);
+        self.note_reports(state, sessions);
+        let is_cut_off = is_leader_cut_off(state, |agent| self.silent_since.contains_key(agent));
+        self.note_cut_off(is_cut_off, now);
+        self.declared_lost.expire(now);
+        // Agents that were declared lost recently still count for the limit.
+        let recently_lost = self.declared_lost.0.keys().filter(|agent| !is_present(agent)).count();
+        let allowance = LOSSES_MIN.max((with_tasks + recently_lost) / AGENTS_PER_LOSS);
+        let is_idle = |agent: &AgentId| state.agents.get(agent).is_none_or(|agent| agent.tasks.is_empty());
+        let (lost, held_back) = self.choose_lost(is_idle, now, timeout, allowance);
+        self.began.get_or_insert(now);
+        let (withdraw_names, restore_names) = self.choose_names(state, now, allowance);
+        let conditions = self.conditions(sessions, now);
+        LivenessVerdict { lost, held_back, must_reregister, conditions, withdraw_names, restore_names }
+    }
+
+    /// Updates the silent agents. An agent stays silent after the end of its session, until it sends
+    /// something in the next one. For an agent that an earlier leader has found silent, the time goes on.
+    fn note_silent(&mut self, state: &State, sessions: &ObservedSessions, now: Duration) {
+        let ObservedSessions { connected, silent, .. } = sessions;
+        let is_present = |agent: &AgentId| state.agents.get(agent).is_some_and(|agent| is_not_lost(agent));
+        let is_heard = |agent: &AgentId| connected.contains(agent) && !silent.contains_key(agent);
+        self.silent_since.retain(|agent, _| is_present(agent) && !is_heard(agent));
+        let had_session = std::mem::replace(&mut self.connected, connected.clone());
+        let silent_since = |agent: &AgentId, since: &Duration| {
+            if had_session.contains(agent) {
+                return Some(*since);
+            }
+            let before = silence_before(state, agent).map(|silence| now.saturating_sub(silence));
+            before.or_else(|| (now.saturating_sub(*since) >= SILENT_AFTER).then_some(*since))
+        };
+        let disconnected = self.disconnected_since.iter();
+        let disconnected =
+            disconnected.filter_map(|(agent, since)| Some((agent, silent_since(agent, since)?)));
+        let silent = silent.iter().filter(|(agent, _)| is_present(agent));
+        let silent = silent.map(|(agent, silence)| (agent, now.saturating_sub(*silence)));
+        for (agent, since) in disconnected.chain(silent) {
+            self.silent_since.entry(agent.clone()).or_insert(since);
+        }
+    }
+
+    /// Updates what agents have reported about their machines. An agent that has a session and reports nothing is well.
+    fn note_reports(&mut self, state: &State, sessions: &ObservedSessions) {
+        let ObservedSessions { connected, machines, .. } = sessions;
+        self.reported.retain(|agent, _| state.agents.contains_key(agent) && !connected.contains(agent));
+        self.reported.extend(machines.iter().map(|(agent, machine)| (agent.clone(), machine.clone())));
+    }
+
+    /// Records whether the leader assumes that it is cut off. When agents answer again, they come back one after the other, so
+    /// times without a session count from then, as after an election. After an interruption as short as the restart of an agent
+    /// these times go on: otherwise the last agent could keep the others from being declared lost again and again.
+    fn note_cut_off(&mut self, is_cut_off: bool, now: Duration) {
+        if is_cut_off {
+            self.cut_off_since.get_or_insert(now);
+        } else if self.cut_off_since.take().is_some_and(|since| now.saturating_sub(since) >= SILENT_AFTER) {
+            self.disconnected_since.values_mut().for_each(|since| *since = now);
+            self.began = Some(now);
+        }
+    }
+
+    /// Whether the agent has been silent for so long that its tasks leave the names that they share. The last message of
+    /// an agent may be older than the first check, so only its disconnection since then shows that it has had no session.
+    fn is_past_names_timeout(&self, agent: &AgentId, now: Duration) -> bool {
+        if self.cut_off_since.is_some() {
+            return false;
+        }
+        let is_unheard = self.disconnected_since.get(agent).is_some_and(|since| Some(*since) == self.began);
+        if is_unheard {
+            return self.began.is_some_and(|began| now.saturating_sub(began) >= TIMEOUT_AFTER_ELECTION);
+        }
+        self.silent_since.get(agent).is_some_and(|since| now.saturating_sub(*since) >= NAMES_TIMEOUT)
+    }
+
+    /// Returns the conditions of all agents that have any.
+    fn conditions(&self, sessions: &ObservedSessions, now: Duration) -> AgentConditions {
+        let is_disconnected = |agent: &AgentId| {
+            self.disconnected_since.contains_key(agent) && !mutants::is_enabled(Mutant::PlaceUnheard)
+        };
+        let disconnected = self.disconnected_since.keys().filter(|agent| is_disconnected(agent));
+        let others = self.silent_since.keys().chain(self.reported.keys()).chain(sessions.refusals.keys());
+        let agents: BTreeSet<&AgentId> = disconnected.chain(others).collect();
+        let condition = |agent: &AgentId| AgentCondition {
+            silent_since: self.silent_since.get(agent).copied(),
+            is_disconnected: is_disconnected(agent),
+            is_unresponsive: self.disconnected_since.contains_key(agent)
+                && self.is_past_names_timeout(agent, now),
+            machine: sessions.machines.get(agent).map(|machine| (**machine).clone()).unwrap_or_default(),
+            last_machine: self.reported.get(agent).filter(|_| !sessions.connected.contains(agent)).cloned(),
+            refusal: sessions.refusals.get(agent).cloned(),
+            kept_for: None,
+        };
+        agents.into_iter().map(|agent| (agent.clone(), Arc::new(condition(agent)))).collect()
+    }
+
+    /// Returns the agents whose tasks have to leave the names that they share, and those whose tasks are back.
+    fn choose_names(
+        &mut self,
+        state: &State,
+        now: Duration,
+        allowance: usize,
+    ) -> (Vec<AgentId>, Vec<AgentId>) {
+        if !state.feature_level().withdraws_names() {
+            return (Vec::new(), Vec::new());
+        }
+        self.withdrawn.expire(now);
+        let has_names = |agent: &AgentId| {
+            state.agents.get(agent).is_some_and(|agent| !agent.names_withdrawn && !agent.tasks.is_empty())
+        };
+        let timed_out = self
+            .silent_since
+            .keys()
+            .filter(|agent| self.is_past_names_timeout(agent, now) && has_names(agent));
+        let mut withdraw: Vec<AgentId> = timed_out.cloned().collect();
+        withdraw.retain(|agent| self.withdrawn.admit(agent, now, allowance));
+        let is_back = |agent: &&Arc<Agent>| {
+            agent.names_withdrawn
+                && !self.silent_since.contains_key(&agent.id)
+                && self.connected.contains(&agent.id)
+        };
+        let restore = state.agents.values().filter(is_back).map(|agent| agent.id.clone()).collect();
+        (withdraw, restore)
+    }
+
+    /// Returns the agents to declare lost now, and the number of agents that are held back. Agents with tasks
+    /// come first, and among them those disconnected for longest. None is lost while the leader assumes that it is cut off.
+    fn choose_lost(
+        &mut self,
+        is_idle: impl Fn(&AgentId) -> bool,
+        now: Duration,
+        timeout: Duration,
+        allowance: usize,
+    ) -> (Vec<AgentId>, usize) {
+        let mut overdue: Vec<(bool, Duration, &AgentId)> = self
+            .disconnected_since
+            .iter()
+            .filter(|(_, since)| now.saturating_sub(**since) >= timeout)
+            .map(|(agent, since)| (is_idle(agent), *since, agent))
+            .collect();
+        overdue.sort_unstable();
+        let (mut lost, is_cut_off) = (Vec::new(), self.cut_off_since.is_some());
+        for (is_idle, _, agent) in &overdue {
+            if !is_cut_off && (*is_idle || self.declared_lost.admit(agent, now, allowance)) {
+                lost.push((*agent).clone());
+            }
+        }
+        let held_back = overdue.len() - lost.len();
+        (lost, held_back)
+    }
+}
+
+/// Longest time between two checks, and the shortest one after a session has changed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_PAUSE: Duration = Duration::from_millis(50);
+
+/// Runs until the server's shutdown.
+pub(super) async fn run(server: &AgentServer) {
+    let AgentServer { cluster, registry, shutdown, .. } = server;
+    let timeout = Duration::from_millis(cluster.options.control.agent_timeout_millis);
+    let (mut detector, mut term) = (FailureDetector::default(), 0);
+    let mut leadership = cluster.watch_leadership();
+    // The only master of a cluster may lead already.
+    leadership.mark_changed();
+    let mut checked_at = tokio::time::Instant::now();
+    loop {
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = sleep_until(checked_at + CHECK_INTERVAL) => {}
+            () = registry.changed.notified() => sleep_until(checked_at + CHECK_PAUSE).await,
+            // The control loop of a new leader waits for the first check.
+            Ok(()) = leadership.changed() => {}
+        }
+        checked_at = tokio::time::Instant::now();
+        let now = cluster.current_leadership();
+        if !now.leading || now.term != term {
+            (detector, term) = (FailureDetector::default(), now.term);
+            cluster.agents_held_back.store(0, Relaxed);
+        }
+        if !now.leading {
+            cluster.set_agent_conditions(AgentConditions::new());
+            // A master whose disk has hung may lead again in the same term.
+            cluster.set_conditions_term(0);
+            continue;
+        }
+        // The sessions are read first: an agent that has a session now is registered in a later state.
+        let sessions = registry.observe(Instant::now(), term);
+        let mut verdict = detector.check(&cluster.state(), &sessions, cluster.elapsed(), timeout);
+        cluster.set_agent_conditions(std::mem::take(&mut verdict.conditions));
+        cluster.set_conditions_term(term);
+        let mut leads = cluster.watch_leadership();
+        tokio::select! {
+            () = carry_out(server, verdict) => {}
+            // While the disk of this master hangs, no command ends.
+            _ = leads.wait_for(|now| !now.leading) => {}
+        }
+    }
+}
+
+/// Does what a verdict asks for, and waits until the state has changed.
+async fn carry_out(server: &AgentServer, verdict: LivenessVerdict) {
+    let AgentServer { cluster, registry, .. } = server;
+    let names = verdict.name_commands();
+    join_all(names.into_iter().map(|command| propose_names(cluster, command))).await;
+    for agent in verdict.must_reregister {
+        info!(%agent, "agent reconnected while it was declared lost; it has to register again");
+        registry.with_session(&agent, |session| session.update(|session| session.end(SessionEnd::AgentLost)));
+    }
+    log_held_back(cluster.agents_held_back.swap(verdict.held_back, Relaxed), verdict.held_back);
+    let lost = verdict.lost.iter().filter(|agent| !registry.is_connected(agent));
+    join_all(lost.map(|agent| propose_lost(cluster, agent))).await;
+}
+
+fn log_held_back(before: usize, now: usize) {
+    match (before, now) {
+        (0, 1..) => warn!(
+            agents = now,
+            "many agents have no session; at most 3 with tasks, or a tenth of them, are declared lost within a \
+             minute, and none while fewer than a tenth answer; check the network of this master"
+        ),
+        (1.., 0) => info!("no agents held back any more"),
+        _ => {}
+    }
+}
+
+async fn propose_names(cluster: &MasterContext, command: Command) {
+    let Command::WithdrawNames { agents, withdrawn } = &command else { return };
+    info!(agents = agents.len(), withdrawn, "names of unresponsive agents change in DNS");
+    if let Err(error) = cluster.propose(command).await {
+        warn!(%error, "names of unresponsive agents could not be changed; trying again");
+    }
+}
+
+async fn propose_lost(cluster: &MasterContext, agent: &AgentId) {
+    match cluster.propose(Command::MarkAgentLost { id: agent.clone() }).await {
+        Ok(_) => info!(%agent, "agent declared lost: no session for too long"),
+        Err(error) => warn!(%agent, %error, "agent could not be declared lost; trying again"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use state::agent_condition::ObservedConditions;
+    use state::testing::fixture;
+
+    use super::*;
+
+    fn ids(names: &[&str]) -> Vec<AgentId> {
+        names.iter().map(|name| AgentId::new(*name)).collect()
+    }
+
+    /// Checks with sessions none of which is silent.
+    fn judge(
+        detector: &mut FailureDetector,
+        state: &State,
+        connected: &BTreeSet<AgentId>,
+        second: u64,
+        timeout: u64,
+    ) -> LivenessVerdict {
+        let sessions =
+            ObservedSessions { connected: Arc::new(connected.clone()), ..ObservedSessions::default() };
+        detector.check(state, &sessions, Duration::from_secs(second), Duration::from_secs(timeout))
+    }
+
+    /// Adds a task to every agent.
+    fn run_everywhere(state: &mut State) {
+        let app = fixture::add_app(state, fixture::app("/x", serde_json::json!({})));
+        let agents: Vec<AgentId> = state.agents.keys().cloned().collect();
+        agents.iter().for_each(|agent| drop(fixture::add_task(state, &app, agent, &[])));
+    }
+
+    fn set_presence(state: &mut State, agent: &AgentId, presence: Presence) {
+        Arc::make_mut(state.agents.get_mut(agent).unwrap()).presence = presence;
+    }
+
+    #[test]
+    fn an_absence_is_counted_from_the_first_check_without_a_session() {
+        let state = fixture::cluster(&[("a", ""), ("b", "")]);
+        let mut detector = FailureDetector::default();
+        // Seconds, agents with a session, agents declared lost.
+        let table: [(u64, &[&str], &[&str]); 8] = [
+            (100, &["a"], &[]),
+            (109, &["a"], &[]),
+            (110, &["a"], &["b"]),
+            // Repeated until the state has marked it as lost.
+            (111, &["a"], &["b"]),
+            // Reconnected in time: its time without a session is counted from the beginning.
+            (112, &["a", "b"], &[]),
+            (113, &["a"], &[]),
+            (122, &[], &[]),
+            (123, &[], &["b"]),
+        ];
+        for (second, connected, lost) in table {
+            let connected = ids(connected).into_iter().collect();
+            let verdict = judge(&mut detector, &state, &connected, second, 10);
+            assert_eq!((verdict.lost, verdict.held_back), (ids(lost), 0), "at {second} s");
+        }
+    }
+
+    #[test]
+    fn an_agent_declared_lost_while_it_reconnects_must_register_again() {
+        let mut state = fixture::cluster(&[("a", ""), ("b", "")]);
+        set_presence(&mut state, &AgentId::new("b"), Presence::Lost);
+        let connected = ids(&["a", "b", "forgotten"]).into_iter().collect();
+        let verdict = judge(&mut FailureDetector::default(), &state, &connected, 100, 0);
+        assert_eq!(
+            verdict,
+            LivenessVerdict { must_reregister: ids(&["b", "forgotten"]), ..LivenessVerdict::default() }
+        );
+        let verdict = judge(&mut FailureDetector::default(), &state, &BTreeSet::new(), 100, 0);
+        let disconnected = AgentCondition { is_disconnected: true, ..AgentCondition::default() };
+        let conditions = AgentConditions::from([(AgentId::new("a"), Arc::new(disconnected))]);
+        assert_eq!(verdict, LivenessVerdict { lost: ids(&["a"]), conditions, ..LivenessVerdict::default() });
+    }
+
+    #[test]
+    fn many_disconnected_agents_are_declared_lost_a_few_at_a_time() {
+        // Number of agents, number of disconnected agents, and how many are declared lost at 10, 11, 69, 70, 130 and 190 s.
+        let table: [(usize, usize, [usize; 6]); 6] = [
+            (2, 1, [1, 0, 0, 0, 0, 0]),
+            (4, 3, [3, 0, 0, 0, 0, 0]),
+            (10, 9, [3, 0, 0, 3, 3, 0]),
+            (40, 6, [4, 0, 0, 2, 0, 0]),
+            (100, 90, [10, 0, 0, 9, 8, 7]),
+            (100, 5, [5, 0, 0, 0, 0, 0]),
+        ];
+        for (all, away_at_once, expected) in table {
+            let names: Vec<String> = (0..all).map(|n| format!("a{n:03}")).collect();
+            let agents: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
+            let mut state = fixture::cluster(&agents);
+            run_everywhere(&mut state);
+            let connected: BTreeSet<AgentId> =
+                names[away_at_once..].iter().map(|name| AgentId::new(name.as_str())).collect();
+            let (mut detector, mut left) = (FailureDetector::default(), away_at_once);
+            judge(&mut detector, &state, &connected, 0, 10);
+            for (second, lost) in [10, 11, 69, 70, 130, 190].into_iter().zip(expected) {
+                let verdict = judge(&mut detector, &state, &connected, second, 10);
+                left -= lost;
+                assert_eq!((verdict.lost.len(), verdict.held_back), (lost, left), "{all} at {second} s");
+                verdict.lost.iter().for_each(|agent| set_presence(&mut state, agent, Presence::Lost));
+            }
+        }
+    }
+
+    #[test]
+    fn held_back_agents_are_declared_lost_longest_absence_first_unless_they_return() {
+        // The last one always answers.
+        let names = ["a", "b", "c", "d", "e", "f"];
+        let mut state = fixture::cluster(&names.map(|name| (name, "")));
+        run_everywhere(&mut state);
+        let mut detector = FailureDetector::default();
+        let mut judge = |second, connected: &[&str]| {
+            let connected = ids(connected).into_iter().chain([AgentId::new("f")]).collect();
+            judge(&mut detector, &state, &connected, second, 10)
+        };
+        judge(0, &["a", "b"]);
+        judge(1, &["b"]);
+        judge(2, &[]);
+        let first = judge(20, &[]);
+        assert_eq!((first.lost, first.held_back), (ids(&["c", "d", "e"]), 2));
+        let proposed_again = judge(21, &[]);
+        assert_eq!((proposed_again.lost, proposed_again.held_back), (ids(&["c", "d", "e"]), 2));
+        assert_eq!(judge(22, &["a"]).held_back, 1);
+        assert_eq!(judge(82, &["a", "c", "d", "e"]).lost, ids(&["b"]));
+    }
+
+    /// Some may have died. But no agent could take their tasks, and the tasks may serve.
+    #[test]
+    fn no_agent_is_lost_while_fewer_than_a_tenth_answer() {
+        // Number of agents, number of those that answer, and how many are declared lost at once.
+        for (all, answering, lost) in [
+            (1, 0, 0),
+            (2, 0, 0),
+            (2, 1, 1),
+            (3, 0, 0),
+            (3, 1, 2),
+            (1_000, 0, 0),
+            (1_000, 99, 0),
+            (1_000, 100, 100),
+        ] {
+            let names: Vec<String> = (0..all).map(|n| format!("a{n:03}")).collect();
+            let mut state =
+                fixture::cluster(&names.iter().map(|name| (name.as_str(), "")).collect::<Vec<_>>());
+            run_everywhere(&mut state);
+            let connected = names[..answering].iter().map(|name| AgentId::new(name.as_str())).collect();
+            let mut detector = FailureDetector::default();
+            judge(&mut detector, &state, &connected, 0, 75);
+            let verdict = judge(&mut detector, &state, &connected, 75, 75);
+            let expected = (lost, all - answering - lost);
+            assert_eq!((verdict.lost.len(), verdict.held_back), expected, "{answering} of {all} answer");
+            assert_eq!(verdict.withdraw_names.len(), lost, "names stay as well");
+        }
+    }
+
+    #[test]
+    fn agents_get_the_whole_time_again_when_the_first_is_back() {
+        let mut state = fixture::cluster(&[("a", ""), ("b", ""), ("c", "")]);
+        run_everywhere(&mut state);
+        let mut detector = FailureDetector::default();
+        // Seconds, agents with a session, agents whose names leave DNS, agents declared lost, number of those held back.
+        type Row = (u64, &'static [&'static str], &'static [&'static str], &'static [&'static str], usize);
+        let table: [Row; 8] = [
+            (0, &["a", "b", "c"], &[], &[], 0),
+            (1, &[], &[], &[], 0),
+            (100, &[], &[], &[], 3),
+            (101, &["a"], &[], &[], 0),
+            (130, &["a"], &[], &[], 0),
+            (131, &["a"], &["b", "c"], &[], 0),
+            (175, &["a"], &["b", "c"], &[], 0),
+            (176, &["a"], &["b", "c"], &["b", "c"], 0),
+        ];
+        for (second, connected, withdrawn, lost, held_back) in table {
+            let connected = ids(connected).into_iter().collect();
+            let verdict = judge(&mut detector, &state, &connected, second, 75);
+            let found = (verdict.withdraw_names, verdict.lost, verdict.held_back);
+            assert_eq!(found, (ids(withdrawn), ids(lost), held_back), "at {second} s");
+        }
+    }
+
+    #[test]
+    fn a_restart_of_the_last_agent_does_not_delay_the_loss_of_another() {
+        let mut state = fixture::cluster(&[("a", ""), ("b", "")]);
+        run_everywhere(&mut state);
+        let mut detector = FailureDetector::default();
+        let table: [(u64, &[&str], &[&str]); 5] =
+            [(0, &["a"], &[]), (60, &[], &[]), (64, &["a"], &[]), (74, &["a"], &[]), (75, &["a"], &["b"])];
+        for (second, connected, lost) in table {
+            let connected = ids(connected).into_iter().collect();
+            assert_eq!(judge(&mut detector, &state, &connected, second, 75).lost, ids(lost), "at {second} s");
+        }
+    }
+
+    #[test]
+    fn agents_without_tasks_do_not_delay_the_loss_of_others() {
+        let names: Vec<String> = (0..300).map(|n| format!("a{n:03}")).collect();
+        let mut state = fixture::cluster(&names.iter().map(|name| (name.as_str(), "")).collect::<Vec<_>>());
+        // All but one of these agents have been disconnected for longer than all that have tasks.
+        let (mut detector, connected) = (FailureDetector::default(), BTreeSet::from([AgentId::new("a000")]));
+        judge(&mut detector, &state, &connected, 0, 10);
+        let busy = ["w0", "w1", "w2", "w3"];
+        let app = fixture::add_app(&mut state, fixture::app("/x", serde_json::json!({})));
+        for name in busy {
+            let agent = fixture::add_agent(&mut state, fixture::info(name, ""));
+            fixture::add_task(&mut state, &app, &agent, &[]);
+        }
+        judge(&mut detector, &state, &connected, 1, 10);
+        let verdict = judge(&mut detector, &state, &connected, 11, 10);
+        assert_eq!(
+            (verdict.lost.len(), verdict.held_back),
+            (302, 1),
+            "3 of 4 agents with tasks, and all others"
+        );
+        assert_eq!(verdict.lost[..3], ids(&busy[..3]));
+    }
+
+    #[test]
+    fn a_silent_agent_stays_silent_until_its_next_message() {
+        let mut state = fixture::cluster(&[("a", ""), ("b", "")]);
+        let mut detector = FailureDetector::default();
+        // Seconds, agents with a session, those of them that were silent for five seconds, and all silent agents
+        // with the time since which they are.
+        type Row = (u64, &'static [&'static str], &'static [&'static str], &'static [(&'static str, u64)]);
+        let table: [Row; 8] = [
+            // This leader has never heard from `b`, which gets the time to come back.
+            (1, &["a"], &[], &[]),
+            (5, &["a"], &[], &[]),
+            (6, &["a"], &["a"], &[("a", 1), ("b", 1)]),
+            // Its session has ended, and it is still silent.
+            (7, &["b"], &[], &[("a", 1)]),
+            (8, &["a", "b"], &[], &[]),
+            // Its session has ended.
+            (9, &["b"], &[], &[("a", 9)]),
+            (14, &["b"], &[], &[("a", 9)]),
+            (15, &["a", "b"], &[], &[]),
+        ];
+        let mut check = |state: &State, second, connected: &[&str], silent: &[&str]| {
+            let sessions = ObservedSessions {
+                connected: Arc::new(ids(connected).into_iter().collect()),
+                silent: ids(silent).into_iter().map(|agent| (agent, Duration::from_secs(5))).collect(),
+                ..ObservedSessions::default()
+            };
+            let verdict =
+                detector.check(state, &sessions, Duration::from_secs(second), Duration::from_secs(100));
+            let seconds = |condition: &AgentCondition| condition.silent_since.map(|since| since.as_secs());
+            let silent = verdict.conditions.iter();
+            silent.filter_map(|(agent, it)| Some((agent.to_string(), seconds(it)?))).collect::<Vec<_>>()
+        };
+        for (second, connected, silent, expected) in table {
+            let expected: Vec<_> =
+                expected.iter().map(|(name, since)| ((*name).to_owned(), *since)).collect();
+            assert_eq!(check(&state, second, connected, silent), expected, "at {second} s");
+        }
+        // An agent that was declared lost gets no tasks anyway, by the state.
+        set_presence(&mut state, &AgentId::new("a"), Presence::Lost);
+        assert_eq!(check(&state, 16, &["b"], &[]), []);
+    }
+
+    #[test]
+    fn the_silence_of_an_agent_goes_on_under_the_next_leader() {
+        let mut state = fixture::cluster(&[("a", ""), ("b", "")]);
+        state.now = Timestamp::from_millis(100_000);
+        let agent = Arc::make_mut(state.agents.get_mut(&AgentId::new("a")).unwrap());
+        (agent.names_withdrawn, agent.names_withdrawn_at) = (true, Timestamp::from_millis(70_000));
+        let mut detector = FailureDetector::default();
+        let mut check = |connected: &[&str], second| {
+            let connected = ids(connected).into_iter().collect();
+            let conditions = judge(&mut detector, &state, &connected, second, 1_000).conditions;
+            let condition = conditions.get(&AgentId::new("a"));
+            condition.map(|condition| {
+                (condition.silent_since.map(|since| since.as_secs()), condition.is_unresponsive)
+            })
+        };
+        // 30 s since its names have left, and the 10 s before.
+        assert_eq!(check(&["b"], 500), Some((Some(460), false)));
+        assert_eq!(check(&["b"], 529), Some((Some(460), false)), "it may still find this leader");
+        assert_eq!(check(&["b"], 530), Some((Some(460), true)));
+        assert_eq!(check(&["a", "b"], 531), None);
+    }
+
+    #[test]
+    fn an_agent_without_a_session_with_this_leader_gets_no_tasks() {
+        let state = fixture::cluster(&[("a", ""), ("b", "")]);
+        let mut detector = FailureDetector::default();
+        let mut closed = |connected: &[&str], second| {
+            let connected = ids(connected).into_iter().collect();
+            let conditions = judge(&mut detector, &state, &connected, second, 100).conditions;
+            let closed = conditions.iter().filter(|(_, condition)| condition.is_closed());
+            closed
+                .map(|(agent, condition)| (agent.clone(), condition.silent_since.is_some()))
+                .collect::<Vec<_>>()
+        };
+        let [a, b] = ["a", "b"].map(AgentId::new);
+        assert_eq!(closed(&[], 0), [(a, false), (b.clone(), false)], "right after the election");
+        assert_eq!(closed(&["a"], 1), [(b.clone(), false)]);
+        assert_eq!(closed(&["a"], 5), [(b, true)]);
+        assert_eq!(closed(&["a", "b"], 6), []);
+    }
+
+    #[test]
+    fn an_agent_is_unresponsive_after_10_s_and_later_after_an_election() {
+        let state = fixture::cluster(&[("a", ""), ("b", "")]);
+        let mut detector = FailureDetector::default();
+        // Seconds, agents with a session, unresponsive agents. This leader never hears from `b`.
+        let table: [(u64, &[&str], &[&str]); 8] = [
+            (0, &["a"], &[]),
+            (1, &["a"], &[]),
+            (2, &[], &[]),
+            (11, &[], &[]),
+            (12, &[], &["a"]),
+            (29, &[], &["a"]),
+            (30, &[], &["a", "b"]),
+            (31, &["a"], &["b"]),
+        ];
+        for (second, connected, expected) in table {
+            let connected = ids(connected).into_iter().collect();
+            let conditions = judge(&mut detector, &state, &connected, second, 1_000).conditions;
+            let unresponsive = conditions.into_iter().filter(|(_, condition)| condition.is_unresponsive);
+            let unresponsive: Vec<AgentId> = unresponsive.map(|(agent, _)| agent).collect();
+            assert_eq!(unresponsive, ids(expected), "at {second} s");
+        }
+    }
+
+    /// An agent may register and stop in the half second before the first check.
+    #[test]
+    fn an_agent_that_was_last_heard_before_the_first_check_is_unresponsive_after_10_s() {
+        let state = fixture::cluster(&[("a", "")]);
+        let agent = AgentId::new("a");
+        let mut detector = FailureDetector::default();
+        // Its last message came after 700 ms.
+        for (millis, is_connected, expected) in [
+            (1_000, true, false),
+            (5_500, true, false),
+            (10_500, true, false),
+            (10_600, false, false),
+            (10_700, false, true),
+        ] {
+            let silence = Duration::from_millis(millis - 700);
+            let is_silent = is_connected && silence >= SILENT_AFTER;
+            let sessions = ObservedSessions {
+                connected: Arc::new(is_connected.then(|| agent.clone()).into_iter().collect()),
+                silent: is_silent.then(|| (agent.clone(), silence)).into_iter().collect(),
+                ..ObservedSessions::default()
+            };
+            let (now, timeout) = (Duration::from_millis(millis), Duration::from_secs(100));
+            let conditions = detector.check(&state, &sessions, now, timeout).conditions;
+            let is_unresponsive = conditions.get(&agent).is_some_and(|condition| condition.is_unresponsive);
+            assert_eq!(is_unresponsive, expected, "after {millis} ms");
+        }
+    }
+
+    #[test]
+    fn names_of_silent_agents_leave_dns_three_a_minute_and_return_at_once() {
+        // The last one always answers.
+        let names = ["a", "b", "c", "d", "e", "f"];
+        let mut state = fixture::cluster(&names.map(|name| (name, "")));
+        run_everywhere(&mut state);
+        let mut detector = FailureDetector::default();
+        // Seconds, agents with a session, agents whose names leave DNS, and those whose names are back.
+        type Row = (u64, &'static [&'static str], &'static [&'static str], &'static [&'static str]);
+        let table: [Row; 9] = [
+            // This leader has not heard from `e` yet.
+            (1, &["a", "b", "c", "d"], &[], &[]),
+            (2, &[], &[], &[]),
+            (11, &[], &[], &[]),
+            (12, &[], &["a", "b", "c"], &[]),
+            // The limit holds for a minute; an agent that is back does not make room for another one.
+            (31, &["b"], &[], &["b"]),
+            (71, &["b"], &[], &[]),
+            (72, &["b"], &["d", "e"], &[]),
+            (73, &["b", "e"], &[], &["e"]),
+            (74, &["a", "b", "c", "d", "e"], &[], &["a", "c", "d"]),
+        ];
+        for (second, connected, withdraw, restore) in table {
+            let connected = ids(connected).into_iter().chain([AgentId::new("f")]).collect();
+            let verdict = judge(&mut detector, &state, &connected, second, 1_000);
+            let found = (&verdict.withdraw_names, &verdict.restore_names);
+            assert_eq!(found, (&ids(withdraw), &ids(restore)), "at {second} s");
+            let commands = verdict.name_commands();
+            state.apply(second, state::CommandEntry { at: state.now, seed: 0, commands });
+        }
+        assert!(state.agents.values().all(|agent| !agent.names_withdrawn));
+    }
+
+    #[test]
+    fn the_reason_against_an_agent_is_published_also_when_the_agent_is_lost() {
+        let mut state = fixture::cluster(&[("a", "")]);
+        let agent = AgentId::new("a");
+        let refusals = [(agent.clone(), "wrong cluster".to_owned())].into();
+        let sessions = ObservedSessions { refusals, ..ObservedSessions::default() };
+        let mut detector = FailureDetector::default();
+        for presence in [Presence::NotLost, Presence::Lost] {
+            set_presence(&mut state, &agent, presence);
+            let verdict = detector.check(&state, &sessions, Duration::ZERO, Duration::from_secs(100));
+            assert_eq!(verdict.conditions[&agent].refusal.as_deref(), Some("wrong cluster"), "{presence:?}");
+        }
+    }
+
+    #[test]
+    fn conditions_of_machines_are_published_while_their_agents_are_connected() {
+        let state = fixture::cluster(&[("a", ""), ("b", "")]);
+        let machine = MachineConditions { disk: Some("full".to_owned()), ..MachineConditions::default() };
+        let mut sessions = ObservedSessions {
+            connected: Arc::new(ids(&["a", "b"]).into_iter().collect()),
+            machines: [(AgentId::new("b"), Arc::new(machine.clone()))].into(),
+            ..ObservedSessions::default()
+        };
+        let mut detector = FailureDetector::default();
+        let mut check = |sessions: &ObservedSessions, second| {
+            detector.check(&state, sessions, Duration::from_secs(second), Duration::from_secs(100)).conditions
+        };
+        let condition = AgentCondition { machine, ..AgentCondition::default() };
+        assert_eq!(check(&sessions, 1), [(AgentId::new("b"), Arc::new(condition))].into());
+        sessions.machines.clear();
+        assert_eq!(check(&sessions, 2), AgentConditions::new());
+    }
+
+    #[test]
+    fn the_last_report_of_an_agent_stays_known_until_it_is_back() {
+        let (mut state, agent) = (fixture::cluster(&[("a", "")]), AgentId::new("a"));
+        let machine = MachineConditions { memory: Some("exhausted".to_owned()), ..Default::default() };
+        let connected = ObservedSessions {
+            connected: Arc::new(ids(&["a"]).into_iter().collect()),
+            ..ObservedSessions::default()
+        };
+        let dying =
+            ObservedSessions { machines: [(agent.clone(), Arc::new(machine))].into(), ..connected.clone() };
+        let mut detector = FailureDetector::default();
+        let mut last_shortage = |state: &State, sessions: &ObservedSessions, second| {
+            let (now, timeout) = (Duration::from_secs(second), Duration::from_secs(100));
+            let conditions = detector.check(state, sessions, now, timeout).conditions;
+            ObservedConditions::new(Arc::new(conditions), now).last_shortage(&agent)
+        };
+        let (away, expected) = (ObservedSessions::default(), Some("exhausted".to_owned()));
+        assert_eq!(last_shortage(&state, &dying, 1), expected);
+        assert_eq!(last_shortage(&state, &away, 2), expected);
+        set_presence(&mut state, &AgentId::new("a"), Presence::Lost);
+        assert_eq!(last_shortage(&state, &away, 200), expected);
+        assert_eq!(last_shortage(&state, &connected, 300), None);
+    }
+}

@@ -1,0 +1,116 @@
+//! Adds to assignments what the tasks may do and the secrets that they get.
+
+use spec::ids::AppId;
+use spec::limits::TASK_SECRETS_MAX;
+use spec::protocol::{Assignments, MasterMessage, TaskRights, TaskSecret};
+use state::{State, Task, secret_purpose};
+
+use crate::context::MasterContext;
+
+/// Bytes of secrets in one message, unless a single task has more. A thousand tasks could have gigabytes.
+const BYTES_MAX: usize = 1 << 20;
+
+/// Adds the rights of all tasks that are about to be launched. Secrets stay encrypted. Returns false, and leaves the
+/// rest out, if the secrets of several tasks take too much room for one message.
+pub fn add(state: &State, assignments: &mut Assignments) -> bool {
+    if state.access.policies.is_empty() && state.access.secrets.is_empty() {
+        return true;
+    }
+    let (is_single, mut bytes) = (assignments.to_run.len() == 1, 0);
+    for assignment in &mut assignments.to_run {
+        let task = state.tasks.get(&assignment.task).filter(|task| task.started_at.is_none());
+        assignment.rights = task
+            .map(|task| rights(state, task))
+            .filter(|rights| *rights != TaskRights::default())
+            .map(Box::new);
+        let secrets = assignment.rights.iter().flat_map(|rights| &rights.secrets);
+        bytes += secrets.filter_map(|secret| secret.value.as_ref()).map(Vec::len).sum::<usize>();
+        if bytes > BYTES_MAX && !is_single {
+            return false;
+        }
+    }
+    true
+}
+
+/// Returns what tasks of an app may do by its policy, if anything is forbidden; no secrets.
+pub fn policy_rights(state: &State, app: &AppId) -> Option<Box<TaskRights>> {
+    let rights = TaskRights { policy: state.policy_of(app), secrets: Vec::new() };
+    (rights != TaskRights::default()).then(|| Box::new(rights))
+}
+
+fn rights(state: &State, task: &Task) -> TaskRights {
+    let policy = state.policy_of(&task.app.id);
+    let path = task.id.instance.owner.path();
+    let names = task.app.secrets.values().map(|secret| &secret.source);
+    // A definition from before the first secret may name more.
+    let names = names.take(if state.access.secrets.is_empty() { 0 } else { TASK_SECRETS_MAX });
+    let secrets = names.map(|name| {
+        let value = state.secret_for(&path, name).map(|secret| secret.sealed.clone());
+        TaskSecret { name: name.clone(), value }
+    });
+    TaskRights { policy, secrets: secrets.collect() }
+}
+
+/// Decrypts the secrets in a message that is about to be sent. A secret that cannot be decrypted is left out, for example after
+/// the cluster was restored with a new key.
+pub(super) fn open_secrets(cluster: &MasterContext, message: &mut MasterMessage) {
+    let MasterMessage::Assignments(assignments) = message else { return };
+    let rights = assignments.to_run.iter_mut().filter_map(|assignment| assignment.rights.as_mut());
+    let mut secrets = rights.flat_map(|rights| &mut rights.secrets).peekable();
+    let key = secrets.peek().and_then(|_| cluster.tls.cluster_key());
+    for TaskSecret { name, value } in secrets {
+        let purpose = secret_purpose(name.trim_start_matches('/'));
+        *value = value.take().and_then(|sealed| key.as_ref()?.open(&purpose, &sealed));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    use serde_json::json;
+    use spec::ids::{AgentId, GroupId};
+    use spec::policy::{GroupLimits, Policy};
+    use spec::time::Timestamp;
+    use state::testing::fixture;
+    use state::{GroupPolicy, SecretRecord};
+
+    use super::*;
+    use crate::agent_sessions::assignments::complete_set;
+
+    #[test]
+    fn only_tasks_that_are_launched_get_secrets_and_only_their_own() {
+        let mut state = fixture::cluster(&[("a", "")]);
+        let document = json!({"secrets": {"s": {"source": "shop/key"}}});
+        for path in ["/shop/web", "/shop/running", "/db"] {
+            let app = fixture::add_app(&mut state, fixture::app(path, document.clone()));
+            let port = 31_000 + state.tasks.len() as u16;
+            let task = fixture::add_task(&mut state, &app, &AgentId::new("a"), &[port]);
+            let started_at = (path == "/shop/running").then(Timestamp::default);
+            fixture::update_task(&mut state, &task, |task| task.started_at = started_at);
+        }
+        let rights = |state: &State| {
+            let mut assignments = complete_set(state, &AgentId::new("a"), 1, &BTreeSet::new());
+            assert!(add(state, &mut assignments));
+            let rights = assignments
+                .to_run
+                .into_iter()
+                .map(|assignment| (assignment.task.instance.owner.path(), assignment.rights));
+            rights.filter_map(|(path, rights)| Some((path, rights?))).collect::<Vec<_>>()
+        };
+        assert!(rights(&state).is_empty(), "nothing is forbidden or secret");
+        let sealed = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+        state.access.secrets.insert("shop/key".into(), Arc::new(sealed));
+        let policy = GroupPolicy { policy: Policy::strict(), limits: GroupLimits::default() };
+        state.access.policies.insert(GroupId::parse("/shop").unwrap(), Arc::new(policy));
+        let found = rights(&state);
+        let summary: Vec<_> = found
+            .iter()
+            .map(|(path, rights)| {
+                (path.as_str(), rights.secrets[0].value.as_deref(), rights.policy.allow_root)
+            })
+            .collect();
+        assert_eq!(summary, [("/db", None, None), ("/shop/web", Some(&[7][..]), Some(false))]);
+    }
+}

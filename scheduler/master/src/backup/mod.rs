@@ -1,0 +1,148 @@
+//! A backup: the whole replicated state in one file, which can be checked without a cluster. Pure: it yields
+//! bytes and reads from [`std::io::Read`]. Storage, transfer and recovery are elsewhere.
+//!
+//! ```text
+//! "GANTRYBK"  format (u16)  record...
+//! record:     kind (1 byte)  length (u32)  contents  checksum (u32)
+//! kinds:      H header (once, first)   P chunk of the state   E end: number of chunks (u64)
+//! ```
+//!
+//! Numbers are little endian. A checksum is the CRC32 of everything before it in the file except the other
+//! checksums, so a missing, repeated or foreign record is detected like a changed bit. (If it included the
+//! other checksums, the CRC would have the same value after every record, and would detect none of that.)
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+mod initial_state;
+mod reader;
+pub mod recovery;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+use spec::time::Timestamp;
+use state::{CHUNK_BYTES_MAX, SnapshotError, State};
+use uuid::Uuid;
+
+pub use initial_state::{recovered_state, restored_state, without_keys};
+pub use reader::BackupReader;
+
+const MAGIC: [u8; 8] = *b"GANTRYBK";
+/// The format that this version writes, and the highest that it reads.
+const FORMAT: u16 = 1;
+const HEAD: u8 = b'H';
+const CHUNK: u8 = b'P';
+const END: u8 = b'E';
+/// Longest record that is read: four times the longest that is written today.
+const RECORD_BYTES_MAX: usize = 4 * CHUNK_BYTES_MAX;
+
+/// The header of a backup: whose state it holds, and from when.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupHeader {
+    /// The id of the cluster.
+    pub cluster_id: Uuid,
+    /// Term of the leader that wrote the backup; its high half is the epoch.
+    pub term: u64,
+    /// Log index of the state.
+    pub index: u64,
+    /// Time of the backup.
+    pub at: Timestamp,
+    /// Version of the program that wrote the backup.
+    pub version: String,
+}
+
+impl BackupHeader {
+    /// Returns the header of a backup of `state`, made by the leader of `term`.
+    pub fn of(state: &State, term: u64, at: Timestamp) -> Self {
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        Self { cluster_id: state.cluster_id, term, index: state.index, at, version }
+    }
+}
+
+/// Why a file is not a usable backup.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The file has another format altogether.
+    #[error("this is no backup of Gantry")]
+    NotABackup,
+    /// A later version wrote the backup.
+    #[error(
+        "the backup has format {found}, this version reads up to {FORMAT}: use the clusterctl that wrote it"
+    )]
+    Format {
+        /// The format of the file.
+        found: u16,
+    },
+    /// The file has no end record.
+    #[error("the backup is cut short after {chunk_count} chunks: copy it again, or use another one")]
+    Truncated {
+        /// Number of complete chunks.
+        chunk_count: u64,
+    },
+    /// A checksum is wrong.
+    #[error("the backup is damaged after {chunk_count} good chunks: copy it again, or use another one")]
+    Damaged {
+        /// Number of chunks before the damage.
+        chunk_count: u64,
+    },
+    /// Bytes follow the end record.
+    #[error("the backup is followed by bytes that are not part of it")]
+    Trailing,
+    /// The file is complete, but its contents are not a valid state.
+    #[error(transparent)]
+    State(#[from] SnapshotError),
+    /// The header does not match the state.
+    #[error("the header of the backup does not match its state: use another one")]
+    HeaderMismatch,
+    /// Reading the disk or the connection failed.
+    #[error("the backup cannot be read: {0}")]
+    Io(#[from] std::io::Error),
+}
+
+/// Returns the bytes of a backup in order, in parts of about the size of a chunk. `chunks` are those of
+/// [`State::snapshot`], which are only made when they are needed.
+pub fn write<C: Iterator<Item = Vec<u8>>>(
+    head: &BackupHeader,
+    chunks: C,
+) -> impl Iterator<Item = Vec<u8>> + use<C> {
+    let mut start = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
+    let mut sum = crc32fast::Hasher::new();
+    sum.update(&start);
+    // Encoding into memory cannot fail.
+    start.extend(encode_record(&mut sum, HEAD, &postcard::to_stdvec(head).unwrap_or_default()));
+    let mut parts = BackupParts { sum, chunks, chunk_count: 0, ended: false };
+    std::iter::once(start).chain(std::iter::from_fn(move || parts.next()))
+}
+
+/// The records after the header.
+struct BackupParts<C> {
+    sum: crc32fast::Hasher,
+    chunks: C,
+    chunk_count: u64,
+    ended: bool,
+}
+
+impl<C: Iterator<Item = Vec<u8>>> BackupParts<C> {
+    fn next(&mut self) -> Option<Vec<u8>> {
+        if self.ended {
+            return None;
+        }
+        if let Some(chunk) = self.chunks.next() {
+            self.chunk_count += 1;
+            return Some(encode_record(&mut self.sum, CHUNK, &chunk));
+        }
+        self.ended = true;
+        Some(encode_record(&mut self.sum, END, &self.chunk_count.to_le_bytes()))
+    }
+}
+
+fn encode_record(sum: &mut crc32fast::Hasher, kind: u8, contents: &[u8]) -> Vec<u8> {
+    let length = contents.len() as u32; // at most RECORD_BYTES_MAX
+    let mut record = Vec::with_capacity(contents.len() + 9);
+    record.push(kind);
+    record.extend(length.to_le_bytes());
+    record.extend(contents);
+    sum.update(&record);
+    record.extend(sum.clone().finalize().to_le_bytes());
+    record
+}

@@ -1,0 +1,4 @@
+//! The loops that do their work while this master leads.
+
+pub mod control_driver;
+pub mod problem_reporter;

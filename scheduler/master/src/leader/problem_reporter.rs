@@ -1,0 +1,122 @@
+//! Logs when a problem begins and ends, each on a line of its own with the host or the app ([`ProblemLog`]). The leader
+//! reports the problems of the cluster, and each master that it knows no leader.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use diagnosis::problems::{
+    ClusterView, Problem, ProblemChange, ProblemKind, ProblemLog, no_leader, problems,
+};
+use system::clock::now;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::context::{Leadership, MasterContext};
+
+/// Shortest pause between two checks.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// In a large cluster a check takes longer. The pause is this many times as long, so that checks cost little.
+const PAUSE_FACTOR: u32 = 20;
+
+/// Runs until `shutdown`.
+pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
+    let (mut own, mut led) = (ProblemLog::default(), ProblemLog::default());
+    let mut leaderships = cluster.watch_leadership();
+    let mut pause = PAUSE_MIN;
+    loop {
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(pause) => {}
+        }
+        let begin = Instant::now();
+        let leadership = current_leadership(&mut leaderships, &mut led);
+        let is_missing = !leadership.leading && leadership.leader_http.is_none();
+        // If the reason is the disk of this master, the log says so already.
+        let is_explained = cluster.disks.hung_for().is_some();
+        let missing = (is_missing && !is_explained).then(|| no_leader(&cluster.options.name));
+        write(own.update(missing.into_iter().collect(), cluster.elapsed()));
+        if leadership.leading {
+            let found = cluster_problems(&cluster).await;
+            let times = cluster.problem_times.load().updated(&found, now());
+            cluster.problem_times.store(times.into());
+            write(led.update(found, cluster.elapsed()));
+        } else {
+            cluster.problem_times.store(Arc::default());
+        }
+        pause = PAUSE_MIN.max(begin.elapsed() * PAUSE_FACTOR);
+    }
+}
+
+/// Returns the current leadership. If it has changed, the log begins anew, also if this master led before: a new leader has not
+/// judged the agents yet, and would log the end of problems that go on.
+fn current_leadership(leaderships: &mut watch::Receiver<Leadership>, led: &mut ProblemLog) -> Leadership {
+    let current = leaderships.borrow_and_update();
+    if current.has_changed() {
+        *led = ProblemLog::default();
+    }
+    current.clone()
+}
+
+/// Returns what is not well in the cluster that this master leads.
+async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
+    let masters = cluster.masters().await.unwrap_or_default();
+    let cluster = cluster.clone();
+    let finding = tokio::task::spawn_blocking(move || {
+        problems(ClusterView {
+            state: &cluster.state(),
+            reports: &cluster.queue_reports.load(),
+            waiting_runs: &cluster.waiting_runs.load(),
+            agents: &cluster.observed_conditions(),
+            masters: &masters,
+            is_public: cluster.options.is_public(),
+            requires_tokens: cluster.requires_tokens(),
+            requires_tls: cluster.options.requires_tls(),
+            now: now(),
+        })
+    });
+    match finding.await {
+        Ok(problems) => problems,
+        Err(error) => match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down.
+            Err(_) => Vec::new(),
+        },
+    }
+}
+
+fn write(changes: Vec<ProblemChange>) {
+    for change in changes {
+        let (ProblemChange::Begins(problem) | ProblemChange::Ends(problem)) = &change;
+        let named = |kind| (problem.kind == kind).then_some(problem.name.as_str());
+        let (host, app) = (problem.host.as_deref(), problem.app());
+        let (job, master) = (named(ProblemKind::Job), named(ProblemKind::Master));
+        let (text, reason) = (problem.cause.text(), problem.reason.as_str());
+        match change {
+            ProblemChange::Begins(_) => warn!(host, app, job, master, reason, "{text}"),
+            ProblemChange::Ends(_) => info!(host, app, job, master, "no longer: {text}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_master_that_leads_again_logs_no_end_of_what_it_saw_before() {
+        let (sender, mut leaderships) = watch::channel(Leadership { leading: true, ..Leadership::default() });
+        for (is_interrupted, ends) in [(false, 1), (true, 0)] {
+            let mut led = ProblemLog::default();
+            for second in [0, 10] {
+                led.update(vec![no_leader("m1")], Duration::from_secs(second));
+            }
+            if is_interrupted {
+                sender.send_modify(|leadership| leadership.leading = false);
+                sender.send_modify(|leadership| leadership.leading = true);
+            }
+            assert!(current_leadership(&mut leaderships, &mut led).leading);
+            assert_eq!(led.update(Vec::new(), Duration::from_secs(100)).len(), ends);
+        }
+    }
+}

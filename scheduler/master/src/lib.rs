@@ -1,0 +1,17 @@
+//! The running parts of a master: the sockets, timers and tasks around the pure crates.
+//!
+//! [`context`] is what all parts share. [`replication`] turns commands into log entries and applies the committed ones,
+//! [`leader`] runs the control loop, [`agent_sessions`] sends tasks to agents and proposes what they report, and [`dns_zone`]
+//! follows the state with the DNS names. [`quorum`] connects, adds and removes masters, and [`rpc`] accepts the connections of
+//! agents and masters.
+
+pub mod agent_sessions;
+pub mod backup;
+pub mod certificates;
+pub mod context;
+pub mod dns_zone;
+pub mod leader;
+pub mod quorum;
+pub mod replication;
+pub mod rpc;
+pub mod transport;

@@ -1,0 +1,209 @@
+//! One app as one pass of the control loop sees it: its definition, its tasks, and whether the loop or a
+//! deployment decides about them. Settled tasks are only counted, so that the cost grows with the unsettled
+//! ones; they are read only to choose among all tasks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use spec::app::App;
+use spec::ids::{AgentId, AppId};
+use spec::time::Timestamp;
+use state::agent_condition::{AgentConditions, NO_CONDITIONS};
+use state::feasibility::exceeds_agents;
+use state::{ActionKind, AppEntry, AppPhase, Deployment, LaunchDelay, State, Task};
+
+use super::ControlSettings;
+use super::place_tasks::ReturnedAgents;
+use super::successors::AppSuccessors;
+
+/// One app, as one pass of the control loop sees it.
+pub struct AppView<'a> {
+    pub state: &'a State,
+    pub id: &'a AppId,
+    pub entry: Option<&'a Arc<AppEntry>>,
+    /// Tasks that have to be examined one by one, in order of their ids.
+    pub unsettled: Vec<&'a Arc<Task>>,
+    /// The number of all other tasks.
+    pub settled: SettledCounts,
+    /// The definition of the app; `None` if the app is removed, so that all its tasks are ended.
+    pub app: Option<&'a Arc<App>>,
+    pub phase: AppPhase<'a>,
+    /// The deployment that holds the app's lock, if its running step has an action for the app.
+    pub deployment: Option<&'a Arc<Deployment>>,
+    pub now: Timestamp,
+    pub clock_jumps: ClockJumps,
+    /// When this leader began.
+    pub term_began: Timestamp,
+    /// What the leader knows of agents that do not answer, or that take no new tasks.
+    pub conditions: &'a AgentConditions,
+    /// The agents that are back while others still look for the leader.
+    pub returned: Option<&'a ReturnedAgents<'a>>,
+    /// The successors that old tasks of the app wait for, or have waited for.
+    pub successors: Option<&'a AppSuccessors>,
+    /// Whether new tasks of the app found no agent with enough free resources, and no resources were freed since. False while
+    /// agents are away, because these may have free resources.
+    pub found_no_resources: bool,
+    /// The agents on which surplus tasks of the app have to free resources for a deployment that the app waits for.
+    pub resources_wanted_on: Option<&'a BTreeSet<AgentId>>,
+    pub settings: &'a ControlSettings,
+}
+
+/// A jump of the leader's clock, forward to `to`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockJump {
+    pub to: Timestamp,
+    pub millis: u64,
+}
+
+/// Number of jumps that the leader remembers. A wait during which its clock jumps more often ends too early.
+const CLOCK_JUMPS_KEPT: usize = 8;
+
+/// The last jumps of the leader's clock, in their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockJumps([ClockJump; CLOCK_JUMPS_KEPT]);
+
+impl ClockJumps {
+    /// Adds a jump, and forgets the oldest one.
+    pub fn add(&mut self, jump: ClockJump) {
+        self.0[0] = jump;
+        self.0.rotate_left(1);
+    }
+
+    /// Returns a time of the state as the current clock would have shown it. Waits are measured from there, so
+    /// that none ends because the clock was set forward.
+    pub(super) fn on_current_clock(self, at: Timestamp) -> Timestamp {
+        self.0.into_iter().fold(at, |at, jump| {
+            // The leader notices a jump up to some seconds later. What has happened meanwhile has a time of the clock after the
+            // jump.
+            let is_before_jump = at.millis() <= jump.to.millis().saturating_sub(jump.millis);
+            if is_before_jump { at.plus_millis(jump.millis) } else { at }
+        })
+    }
+}
+
+/// Counts of the settled tasks ([`Task::is_settled`]): they run as wanted, and nothing is awaited of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SettledCounts {
+    /// Number of settled tasks.
+    pub count: usize,
+    /// Number of settled tasks that are outdated.
+    pub outdated: usize,
+}
+
+impl<'a> AppView<'a> {
+    pub fn of(state: &'a State, id: &'a AppId, now: Timestamp, settings: &'a ControlSettings) -> Self {
+        let (entry, phase) = (state.apps.get(id), state.phase(id));
+        let app = entry.filter(|entry| !entry.is_removed).map(|entry| &entry.app);
+        let deployment = match phase {
+            AppPhase::Changing(_, deployment) => Some(deployment),
+            _ => None,
+        };
+        let settled = entry.map_or_else(SettledCounts::default, |entry| SettledCounts {
+            count: entry.task_summary.settled as usize,
+            outdated: entry.task_summary.settled_outdated as usize,
+        });
+        let unsettled = state.unsettled_tasks(id);
+        Self {
+            state,
+            id,
+            entry,
+            unsettled,
+            settled,
+            app,
+            phase,
+            deployment,
+            now,
+            clock_jumps: ClockJumps::default(),
+            term_began: Timestamp::default(),
+            conditions: &NO_CONDITIONS,
+            returned: None,
+            successors: None,
+            found_no_resources: false,
+            resources_wanted_on: None,
+            settings,
+        }
+    }
+
+    /// Returns a view of these tasks of a run, as if they were tasks of an app. `id` is the one in their definition.
+    pub(super) fn of_run(
+        state: &'a State,
+        id: &'a AppId,
+        tasks: Vec<&'a Arc<Task>>,
+        now: Timestamp,
+        settings: &'a ControlSettings,
+    ) -> Self {
+        Self {
+            state,
+            id,
+            entry: None,
+            unsettled: tasks,
+            settled: SettledCounts::default(),
+            app: None,
+            phase: AppPhase::Maintained,
+            deployment: None,
+            now,
+            clock_jumps: ClockJumps::default(),
+            term_began: Timestamp::default(),
+            conditions: &NO_CONDITIONS,
+            returned: None,
+            successors: None,
+            found_no_resources: false,
+            resources_wanted_on: None,
+            settings,
+        }
+    }
+
+    /// Whether all tasks of the app have to end.
+    pub(super) fn is_ending(&self) -> bool {
+        self.app.is_none() || matches!(self.phase, AppPhase::Changing(ActionKind::StopApplication, _))
+    }
+
+    /// Whether the agent of a task does not answer. What it has last reported says nothing of now: the task may have ended with
+    /// its machine.
+    pub(super) fn is_silent(&self, task: &Task) -> bool {
+        self.conditions.get(&task.agent).is_some_and(|condition| condition.is_silent_or_disconnected())
+    }
+
+    /// Whether the agent of a task answers and can end the task now. Otherwise a kill would only take the task out of DNS.
+    pub(super) fn can_end(&self, task: &Task) -> bool {
+        let condition = self.conditions.get(&task.agent);
+        condition.is_none_or(|it| !it.is_silent_or_disconnected() && !it.cannot_end(task))
+    }
+
+    /// Returns a time of the state as the current clock would have shown it.
+    pub(super) fn on_current_clock(&self, at: Timestamp) -> Timestamp {
+        self.clock_jumps.on_current_clock(at)
+    }
+
+    /// Returns [`Task::watched_until`] as the current clock would show it.
+    pub(super) fn watched_until(&self, task: &Task) -> Option<Timestamp> {
+        let (since, until) = (task.watched_since?, task.watched_until()?);
+        Some(self.on_current_clock(since).plus_millis(until.millis_since(since)))
+    }
+
+    /// Returns [`LaunchDelay::until`] as the current clock would show it.
+    pub(super) fn delayed_until(&self, delay: LaunchDelay) -> Timestamp {
+        self.on_current_clock(delay.since).plus_millis(delay.millis)
+    }
+
+    /// Whether new tasks of the app may find free resources only when old ones have ended.
+    pub(super) fn lacks_resources(&self, app: &App) -> bool {
+        let agents = self.state.agents.values().map(|agent| &*agent.info);
+        self.found_no_resources && !exceeds_agents(app, agents)
+    }
+
+    /// Returns the number of tasks that `apply` would accept now.
+    pub(super) fn max_placements(&self) -> u32 {
+        self.entry.map_or(0, |entry| self.state.allowed_placements(entry).count)
+    }
+
+    /// Returns the number of settled tasks that are up to date.
+    pub(super) fn settled_current(&self) -> usize {
+        self.settled.count - self.settled.outdated
+    }
+
+    /// Returns all tasks in order of their ids. This reads the settled ones too.
+    pub(super) fn all_tasks(&self) -> Vec<&'a Arc<Task>> {
+        if self.settled.count == 0 { self.unsettled.clone() } else { self.state.tasks_of(self.id).collect() }
+    }
+}

@@ -1,0 +1,77 @@
+//! Delays the end of ready tasks that an upgrade, a scale-down or a drain ends (`taskKillDelaySeconds`): first
+//! they leave the DNS names that they share with others, and their agents are told when the answers that
+//! clients have cached are too old to be used.
+//!
+//! A task ends at once if it is not ready, if a user has named it, or if its app is removed. If no ready task would be left,
+//! all end at once: with the delay, clients would find none for longer.
+
+use std::collections::HashSet;
+
+use spec::app::App;
+use spec::ids::TaskId;
+use state::KillReason;
+
+use super::actions::AppActions;
+use super::app_view::AppView;
+use super::{ControlSettings, migrate};
+
+/// Returns the delay for the tasks of an app. By default it is one TTL, and a second for masters whose DNS is
+/// a little behind and for requests that have just begun.
+fn delay_millis(app: &App, settings: &ControlSettings) -> u64 {
+    let seconds = app.task_kill_delay_seconds.unwrap_or(settings.dns_ttl_seconds.saturating_add(1));
+    u64::from(seconds) * 1000
+}
+
+/// Ends the tasks whose delay is over, and delays the end of others.
+pub(super) fn delay_kills(view: &AppView<'_>, actions: &mut AppActions) {
+    end_due(view, actions);
+    let Some(entry) = view.entry.filter(|_| view.state.feature_level().delays_kills()) else {
+        return;
+    };
+    let is_serving = |id: &TaskId| view.state.tasks.get(id).is_some_and(|task| task.is_serving());
+    let serving = view.settled.count + view.unsettled.iter().filter(|task| task.is_serving()).count();
+    let ending = actions.decommission.iter().chain(&actions.restart).filter(|(id, _)| is_serving(id)).count();
+    if ending == 0 || delay_millis(&entry.app, view.settings) == 0 || serving <= ending {
+        return;
+    }
+    // A request may name thousands.
+    let named: HashSet<&TaskId> = view.deployment.iter().flat_map(|deployment| &*deployment.kill).collect();
+    let is_delayed = |ending: &mut (TaskId, KillReason)| {
+        let (id, reason) = &*ending;
+        let is_replaced = matches!(reason, KillReason::Surplus | KillReason::Outdated | KillReason::Drained);
+        is_replaced && is_serving(id) && !named.contains(id)
+    };
+    actions.delay_kill.extend(actions.decommission.extract_if(.., is_delayed).map(|(id, _)| id));
+}
+
+/// Ends the tasks whose delay is over, and sets the time at which the next one is. A drained agent has to be empty at
+/// its deadline, whatever the delay.
+fn end_due(view: &AppView<'_>, actions: &mut AppActions) {
+    let delay =
+        view.entry.filter(|_| !view.is_ending()).map_or(0, |entry| delay_millis(&entry.app, view.settings));
+    for task in view.unsettled.iter().filter(|task| task.kill_delayed) {
+        let due = view.on_current_clock(task.condition_since).plus_millis(delay);
+        let due = migrate::deadline(view, task).map_or(due, |deadline| due.min(deadline));
+        if due > view.now {
+            actions.set_due(due);
+        } else {
+            let reason = view.state.ending_cause(task).unwrap_or(KillReason::Surplus);
+            actions.decommission.push((task.id.clone(), reason));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use state::testing::fixture;
+
+    use super::*;
+
+    #[test]
+    fn tasks_end_when_answers_of_dns_have_expired() {
+        let settings = ControlSettings { dns_ttl_seconds: 60, ..ControlSettings::default() };
+        let delay = |changes| delay_millis(&fixture::app("/web", changes), &settings);
+        assert_eq!((delay(json!({})), delay(json!({"taskKillDelaySeconds": 7}))), (61_000, 7_000));
+    }
+}

@@ -1,0 +1,173 @@
+//! What the leader remembers from pass to pass of the control loop. The replicated state does not have it, so a new leader starts
+//! without it.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use spec::ids::{AgentId, AppId};
+use spec::time::Timestamp;
+use state::agent_condition::AgentConditions;
+use state::{AppliedEntry, Presence, State};
+
+use super::app_view::ClockJumps;
+use super::failed_agents::FailedAgents;
+use super::lost_places::LostPlaces;
+use super::runs::RunQueue;
+use super::successors::Successors;
+use super::work_queue::WorkQueue;
+use crate::placement::{AgentIndex, FailedAgent, KeptResources, PlacementFailure, QueueReport, TaskDemand};
+
+/// What the leader remembers, and the apps, jobs and runs that it has to examine.
+#[derive(Clone, Debug, Default)]
+pub struct LeaderMemory {
+    /// The apps to examine.
+    pub(super) queue: WorkQueue,
+    /// The jobs and runs to examine, and the run that agents are kept for.
+    pub runs: RunQueue,
+    /// The reasons why tasks wait, by app.
+    queue_reports: OrdMap<AppId, Arc<QueueReport>>,
+    /// The last jumps of the leader's clock.
+    pub clock_jumps: ClockJumps,
+    /// When the first pass of the leadership term began.
+    term_began: Option<Timestamp>,
+    /// When an agent first answered after a time in which none did; `None` while none does.
+    answered_since: Option<Timestamp>,
+    /// What keeps new tasks away from agents.
+    pub(super) conditions: Arc<AgentConditions>,
+    /// The agents on which tasks have failed recently.
+    failed_agents: FailedAgents,
+    /// The ports by number and the resources that apps have lost for the moment.
+    pub(super) lost_places: LostPlaces,
+    /// The successors that old tasks wait for.
+    pub successors: Successors,
+    /// The agents as placement reads them, kept from plan to plan.
+    pub(super) index: AgentIndex,
+}
+
+impl LeaderMemory {
+    /// Returns the queue reports: the reasons why tasks wait, by app. Old tasks may wait too, for their successors.
+    pub fn queue_reports(&self) -> OrdMap<AppId, Arc<QueueReport>> {
+        let mut reports = self.queue_reports.clone();
+        for (app, pre_pull) in self.successors.waits() {
+            let report = reports.get(app).map(|report| QueueReport::clone(report));
+            let report = report.unwrap_or_else(|| QueueReport::new(pre_pull.since));
+            reports.insert(app.clone(), Arc::new(QueueReport { pre_pull: Some(pre_pull), ..report }));
+        }
+        reports
+    }
+
+    /// Marks the apps, jobs and runs that an applied entry has changed as dirty, and remembers where tasks have ended.
+    pub fn on_applied(&mut self, applied: &AppliedEntry) {
+        for event in &applied.events {
+            self.queue.on_event(event);
+            self.runs.on_event(event);
+            self.failed_agents.on_event(event, applied.at);
+            self.lost_places.on_event(event, applied.at);
+        }
+    }
+
+    /// Marks every app, job and run dirty, after an election or when an applied entry was missed.
+    pub fn mark_all_dirty(&mut self, state: &State) {
+        self.queue = WorkQueue::all(state);
+        // Includes apps that no longer exist: their successors are then forgotten.
+        self.successors.by_app().keys().for_each(|app| self.queue.mark_dirty(app));
+        self.runs.mark_all_dirty(state);
+        self.lost_places.add_known(state);
+        let reports = std::mem::take(&mut self.queue_reports);
+        self.queue_reports = reports.into_iter().filter(|(app, _)| state.apps.contains_key(app)).collect();
+    }
+
+    /// Replaces what keeps new tasks away from agents. Returns whether it has changed.
+    pub fn set_conditions(&mut self, conditions: &Arc<AgentConditions>) -> bool {
+        let has_changed = *self.conditions != **conditions;
+        if has_changed {
+            self.queue.on_conditions(&self.conditions, conditions);
+            self.conditions = conditions.clone();
+        }
+        has_changed
+    }
+
+    /// Returns when the leadership term began, which is `now` at its first pass.
+    pub(super) fn term_began(&mut self, now: Timestamp) -> Timestamp {
+        *self.term_began.get_or_insert(now)
+    }
+
+    /// Returns since when there has always been an agent that answers. After an election, and after the leader was cut off,
+    /// the agents come back one after the other from then on.
+    pub(super) fn answered_since(&mut self, state: &State, now: Timestamp) -> Timestamp {
+        let answers = |agent: &AgentId| {
+            self.conditions.get(agent).is_none_or(|condition| !condition.is_silent_or_disconnected())
+        };
+        let mut agents = state.agents.values().filter(|agent| agent.presence == Presence::NotLost);
+        if agents.any(|agent| answers(&agent.id)) {
+            return *self.answered_since.get_or_insert(now);
+        }
+        self.answered_since = None;
+        now
+    }
+
+    /// Marks apps to be examined whose timers have expired, and all apps and runs that wait for an agent if one may take their
+    /// tasks now.
+    pub(super) fn mark_due(&mut self, now: Timestamp) {
+        if self.queue.mark_due(now) {
+            self.queue.retry(self.successors.unblock());
+            self.runs.retry(now);
+        }
+    }
+
+    /// Returns the time of the next pass if nothing is applied before.
+    pub(super) fn next_due(&self, now: Timestamp) -> Option<Timestamp> {
+        let are_others_blocked = self.runs.has_waiting() || self.successors.has_blocked();
+        self.queue.next_due(now, are_others_blocked).into_iter().chain(self.runs.next_due()).min()
+    }
+
+    /// Whether the pass has as many apps for which others free resources, or agents are chosen in advance, as one call of
+    /// placement may have.
+    pub(super) fn is_full(&self) -> bool {
+        self.successors.is_full() || self.queue.is_full()
+    }
+
+    /// Returns the resources that are kept for the next tasks of certain apps: of apps that are restarted, and of apps whose
+    /// tasks leave drained agents.
+    pub(super) fn kept_resources(&mut self, state: &State, now: Timestamp) -> Vec<KeptResources> {
+        let mut kept = self.lost_places.kept_resources(state, now);
+        kept.append(&mut self.successors.kept_resources(state, now));
+        kept
+    }
+
+    /// Returns the agents on which tasks of the demanded apps have failed recently, by app.
+    pub fn failed_agents(
+        &self,
+        state: &State,
+        demands: &[TaskDemand],
+        now: Timestamp,
+    ) -> Vec<(AppId, Vec<FailedAgent>)> {
+        let failed = |demand: &TaskDemand| {
+            let agents = self.failed_agents.of(state, state.app(&demand.app.id)?, now);
+            (!agents.is_empty()).then(|| (demand.app.id.clone(), agents))
+        };
+        demands.iter().filter_map(failed).collect()
+    }
+
+    /// Begins the queue report of an app whose tasks wait. `since` returns the time since which they wait.
+    pub(super) fn begin_wait(&mut self, app: &AppId, now: Timestamp, since: impl FnOnce() -> Timestamp) {
+        if !self.queue_reports.contains_key(app) {
+            let report = QueueReport { since: since(), ..QueueReport::new(now) };
+            self.queue_reports.insert(app.clone(), Arc::new(report));
+        }
+    }
+
+    /// Ends the queue report of an app of which no task waits, and unblocks the app.
+    pub(super) fn end_wait(&mut self, app: &AppId) {
+        self.queue_reports.remove(app);
+        self.queue.unblock(app);
+    }
+
+    /// Adds a placement failure to the queue report of the app.
+    pub(super) fn add_failure(&mut self, app: &AppId, failure: &PlacementFailure) {
+        let mut report =
+            self.queue_reports.get(app).map_or_else(|| QueueReport::new(failure.at), |it| (**it).clone());
+        report.add_failure(failure);
+        self.queue_reports.insert(app.clone(), Arc::new(report));
+    }
+}

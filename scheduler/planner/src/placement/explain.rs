@@ -1,0 +1,501 @@
+//! Reports why tasks wait: counts for `/v2/queue` (marathon.md section 1.7), and a sample of agents with every
+//! reason in words.
+
+use std::fmt::{self, Display};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use spec::app::App;
+use spec::ids::{AgentId, GroupId, RunId, TaskId};
+use spec::resources::Resources;
+use spec::time::Timestamp;
+use state::State;
+use state::agent_condition::{OWNER_FOLLOWS, REPORT_FOLLOWS};
+use state::feasibility::{AgentView, Allocated, Reason, Requirements};
+
+use super::agent_index::{AgentBlock, AgentIndex, BLOCK_AGENTS};
+use super::eligible_agents::{EligibleAgents, set_bits};
+use super::plan_counts::PlanCounts;
+use super::{devices, ports};
+
+/// Why tasks of an app could not be placed: the reasons against each agent.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PlacementFailure {
+    /// Time of the plan.
+    pub at: Timestamp,
+    /// Number of tasks of the app that the same plan has placed.
+    pub placed: u32,
+    /// Number of agents for each first reason against them.
+    pub rejects: RejectCounts,
+    /// Number of agents declined for [`Reason::UnfulfilledConstraint`] that only lack the runtime, such as Docker.
+    pub without_runtime: u64,
+    /// Some of these agents, with every reason. Apps with equivalent requirements share them.
+    pub sample: Arc<Vec<UnfitAgent>>,
+    /// Whether an agent that is not lost has the required properties. If none has, freed resources do not help.
+    pub has_eligible_agent: bool,
+    /// Whether a task would fit on an agent whose resources are kept for an app that is restarted.
+    pub leaves_resources: bool,
+}
+
+impl QueueReport {
+    /// Creates a report for an app whose tasks wait since `now`.
+    pub fn new(now: Timestamp) -> Self {
+        Self { since: now, known_since: now, ..Self::default() }
+    }
+
+    /// Returns since when this leader looks for agents. After an election most have not found it yet, which says nothing of
+    /// their free resources.
+    pub fn tried_since(&self) -> Timestamp {
+        self.since.max(self.known_since)
+    }
+
+    /// Adds the result of one more plan.
+    pub fn add_failure(&mut self, failure: &PlacementFailure) {
+        let declined: u64 = failure.rejects.declined.iter().sum();
+        self.processed += failure.rejects.processed + u64::from(failure.placed);
+        self.unused += declined;
+        if declined > 0 {
+            self.last_unused_at = Some(failure.at);
+        }
+        if failure.placed > 0 {
+            self.last_used_at = Some(failure.at);
+        }
+        self.launch_attempt.processed += failure.rejects.processed;
+        let sums = self.launch_attempt.declined.iter_mut().zip(failure.rejects.declined);
+        sums.for_each(|(sum, count)| *sum += count);
+        (self.last_agents, self.without_runtime) = (failure.rejects, failure.without_runtime);
+        self.sample.clone_from(&failure.sample);
+    }
+
+    /// Returns the report for a client that sees one group ([`visible_reason`]).
+    pub fn visible_in(&self, group: &GroupId) -> Self {
+        let mut report = self.clone();
+        let obstacle = report.pre_pull.as_mut().and_then(|wait| wait.obstacle.as_mut());
+        for reason in report.sample.iter_mut().map(|unfit| &mut unfit.detail).chain(obstacle) {
+            *reason = visible_reason(reason, group);
+        }
+        report
+    }
+}
+
+/// Returns what the agents lacked for a task that a plan could not place.
+pub fn placement_failure_reason(state: &State, failure: &PlacementFailure) -> String {
+    let mut report = QueueReport::new(failure.at);
+    report.add_failure(failure);
+    placement_reason(state, &report).unwrap_or_else(|| "no agent is connected".to_owned())
+}
+
+/// Returns what the agents lacked in the last placement attempt: `not enough cpus on 2 of 3 agents (n2: needs 4.0
+/// cpus, 1.5 free)`. `None` if no agent was considered yet.
+pub fn placement_reason(state: &State, report: &QueueReport) -> Option<String> {
+    let all = report.last_agents.processed;
+    // To Marathon's clients a missing runtime is a constraint. Here it is a reason of its own.
+    let declined = Reason::ALL.into_iter().zip(report.last_agents.declined).flat_map(|(reason, count)| {
+        let is_constraint = reason == Reason::UnfulfilledConstraint;
+        let without_runtime = if is_constraint { report.without_runtime.min(count) } else { 0 };
+        [(reason, true, without_runtime), (reason, false, count - without_runtime)]
+    });
+    let describe = |(reason, lacks_runtime, count): (Reason, bool, u64)| {
+        let agents = if all == 1 { "the only agent".to_owned() } else { format!("{count} of {all} agents") };
+        let text = if lacks_runtime { "runtime missing" } else { reason_text(reason) };
+        format!("{text} on {agents}{}", example_agent(state, report, reason, lacks_runtime))
+    };
+    let reasons: Vec<String> = declined.filter(|(.., count)| *count > 0).map(describe).collect();
+    (!reasons.is_empty()).then(|| reasons.join(", "))
+}
+
+/// Returns one agent that was declined for this reason, with what it lacked.
+fn example_agent(state: &State, report: &QueueReport, reason: Reason, lacks_runtime: bool) -> String {
+    let mut sample = report.sample.iter().filter(|unfit| unfit.lacks_runtime == lacks_runtime);
+    let found = sample.find(|unfit| unfit.reasons.first() == Some(&reason) && !unfit.detail.is_empty());
+    found.map_or_else(String::new, |unfit| {
+        let agent = state.agents.get(&unfit.agent);
+        let host = agent.map_or(unfit.agent.as_str(), |agent| agent.info.hostname.as_str());
+        format!(" ({host}: {})", unfit.detail)
+    })
+}
+
+fn reason_text(reason: Reason) -> &'static str {
+    match reason {
+        Reason::UnfulfilledRole => "role not accepted",
+        Reason::UnfulfilledConstraint => "constraint not met",
+        Reason::NoCorrespondingReservationFound => "volumes are on another agent",
+        Reason::AgentMaintenance => "no new tasks",
+        Reason::InsufficientCpus => "not enough cpus",
+        Reason::InsufficientMemory => "not enough memory",
+        Reason::InsufficientDisk => "not enough disk",
+        Reason::InsufficientGpus => "not enough gpus or other devices",
+        Reason::InsufficientPorts => "ports not available",
+        Reason::DeclinedScarceResources => "scarce resources reserved for other apps",
+    }
+}
+
+/// Returns a reason for a client that sees one group: apps and runs outside of it are not named, and what agents report of their
+/// machines is left out, since it may name anything.
+pub fn visible_reason(reason: &str, group: &GroupId) -> String {
+    if group.is_root() {
+        return reason.to_owned();
+    }
+    let reason = without_reports(reason);
+    let mut parts = reason.split(OWNER_FOLLOWS);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |visible, part| {
+        // No id has these characters.
+        let (owner, rest) = part.split_at(part.find([',', ';', ')']).unwrap_or(part.len()));
+        let path = match owner.strip_prefix("run ") {
+            Some(run) => run.parse::<RunId>().map(|run| run.job.path()).unwrap_or_default(),
+            None => owner.to_owned(),
+        };
+        let shown = if group.contains(&path) { owner } else { "another group" };
+        format!("{visible}{OWNER_FOLLOWS}{shown}{rest}")
+    })
+}
+
+fn without_reports(reason: &str) -> String {
+    let mut parts = reason.split(REPORT_FOLLOWS);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |visible, part| {
+        // The end of a long reason is cut off.
+        let rest = part.split_once('"').map_or("", |(_, rest)| rest);
+        format!("{visible}it reports a problem of its machine{rest}")
+    })
+}
+
+/// Finds the reasons against every agent after the placements of the running plan. Lost agents offer nothing
+/// and are not counted.
+pub(super) fn explain_failure(
+    eligible: &EligibleAgents<'_>,
+    index: &AgentIndex,
+    counts: &PlanCounts,
+    at: Timestamp,
+) -> PlacementFailure {
+    let sample = Arc::new(Vec::with_capacity(SAMPLE_MAX));
+    let mut failure = PlacementFailure { at, sample, ..PlacementFailure::default() };
+    // Counts of whole blocks may name another of the reasons against an agent if these depend on tasks or kept resources. People
+    // would notice that in a small cluster.
+    let needs_exact_counts = eligible.counting_requirements().next().is_some()
+        || index.positions_with_kept_resources().next().is_some();
+    for number in 0..index.blocks_count() {
+        let mut not_lost = index.block(number).not_lost;
+        failure.has_eligible_agent |= eligible.eligible_in_block(index, number) != 0;
+        failure.rejects.processed += u64::from(not_lost.count_ones());
+        let positions = |agents| set_bits(agents).map(|bit| number * BLOCK_AGENTS + bit);
+        let describes_all = needs_exact_counts && failure.sample.len() < SAMPLE_MAX;
+        while (describes_all || failure.sample.len() < SAMPLE_MAX)
+            && let Some(position) = positions(not_lost).next()
+        {
+            failure.describe(eligible, index, counts, position);
+            not_lost &= not_lost - 1;
+        }
+        // The other agents are only counted, many at once.
+        let (before, reasons_before) = ((failure.rejects, failure.without_runtime), failure.reasons_seen());
+        let (mut remaining, mut without_runtime) = (not_lost, not_lost);
+        for (requirement, met) in eligible.matching_in_block(number) {
+            failure.decline(requirement.reason(), remaining & !met);
+            remaining &= met;
+            without_runtime &= if requirement.is_runtime() { !met } else { met };
+        }
+        failure.without_runtime += u64::from(without_runtime.count_ones());
+        let closed = index.block(number).closed_to(eligible.requirements.runtime);
+        failure.decline(Reason::AgentMaintenance, remaining & closed);
+        remaining &= !closed;
+        match common_reason(eligible, index.block(number)) {
+            Some(reason) => failure.decline(reason, remaining),
+            None => positions(remaining).for_each(|position| {
+                let first = eligible.reasons(index, counts, position).next();
+                first.into_iter().for_each(|reason| failure.decline(reason, 1));
+            }),
+        }
+        if failure.reasons_seen() != reasons_before {
+            // One of these agents is the example for a reason that no agent before has.
+            (failure.rejects, failure.without_runtime) = before;
+            positions(not_lost).for_each(|position| failure.describe(eligible, index, counts, position));
+        }
+    }
+    // The first agent with a reason is the example that people read. They can do most where only the task of another app is in
+    // the way.
+    Arc::make_mut(&mut failure.sample).sort_by_cached_key(|unfit| !unfit.detail.contains(OWNER_FOLLOWS));
+    let mut kept = index.positions_with_kept_resources();
+    failure.leaves_resources = kept.any(|position| leaves_resources(eligible, index, counts, position));
+    failure
+}
+
+/// Whether one more task would fit on an agent if none of its resources were kept for others.
+fn leaves_resources(
+    eligible: &EligibleAgents<'_>,
+    index: &AgentIndex,
+    counts: &PlanCounts,
+    position: usize,
+) -> bool {
+    // Most of these agents are full, and thousands of tasks may wait.
+    if !index.has_resources(eligible.requirements, position) {
+        return false;
+    }
+    let agent = AgentView { available: index.load(position).available, ..index.view(position) };
+    let unmet = eligible.unmet(counts, position);
+    eligible.requirements.reasons(agent, unmet, Allocated::Any).next().is_none()
+}
+
+/// Returns the first reason against each agent of a block, if it is the same for all that meet the
+/// requirements on agent properties; `None` if the agents have to be checked one by one.
+fn common_reason(eligible: &EligibleAgents<'_>, block: &AgentBlock) -> Option<Reason> {
+    let first = |available| eligible.requirements.amounts.lacking(available).next();
+    first(&block.max_available).filter(|most| {
+        first(&block.min_available) == Some(*most) && eligible.counting_requirements().next().is_none()
+    })
+}
+
+impl PlacementFailure {
+    /// Counts the given agents of a block as declined for `reason`.
+    fn decline(&mut self, reason: Reason, agents: u64) {
+        self.rejects.declined[reason as usize] += u64::from(agents.count_ones());
+    }
+
+    /// Returns which reasons there are so far. As in [`placement_reason`], a missing runtime is one of its own.
+    fn reasons_seen(&self) -> ([bool; Reason::ALL.len()], bool) {
+        let mut declined = self.rejects.declined;
+        let constraints = &mut declined[Reason::UnfulfilledConstraint as usize];
+        *constraints = constraints.saturating_sub(self.without_runtime);
+        (declined.map(|count| count > 0), self.without_runtime > 0)
+    }
+
+    /// Counts one agent. The sample gets it with every reason against it if it is one of the first agents, or the first one with
+    /// its reason.
+    fn describe(
+        &mut self,
+        eligible: &EligibleAgents<'_>,
+        index: &AgentIndex,
+        counts: &PlanCounts,
+        position: usize,
+    ) {
+        let mut reasons = Vec::new();
+        for reason in eligible.reasons(index, counts, position) {
+            if !reasons.contains(&reason) {
+                reasons.push(reason);
+            }
+        }
+        let Some(first) = reasons.first() else {
+            return;
+        };
+        let reasons_before = self.reasons_seen();
+        self.decline(*first, 1);
+        let mut properties =
+            eligible.unmet(counts, position).filter(|requirement| requirement.counted().is_none());
+        let lacks_runtime = properties.next().is_some_and(|requirement| requirement.is_runtime())
+            && properties.next().is_none();
+        self.without_runtime += u64::from(lacks_runtime);
+        if self.sample.len() < SAMPLE_MAX || self.reasons_seen() != reasons_before {
+            let agent = index.view(position);
+            let unmet =
+                eligible.unmet(counts, position).map(|requirement| requirement.unmet_text(agent.info));
+            let lacking = reasons
+                .iter()
+                .filter_map(|reason| lacking_text(*reason, eligible.requirements, &agent, index));
+            let kept_for = index.resources_kept_for(position);
+            let kept_for = kept_for.filter(|_| leaves_resources(eligible, index, counts, position));
+            let kept = kept_for
+                .map(|app| format!("its room is kept for {OWNER_FOLLOWS}{app}, which is being restarted"));
+            let detail =
+                unmet.chain(lacking).chain(kept).reduce(|all, next| all + "; " + &next).unwrap_or_default();
+            let agent = index.agent(position).id.clone();
+            Arc::make_mut(&mut self.sample).push(UnfitAgent { agent, reasons, lacks_runtime, detail });
+        }
+    }
+}
+
+/// Describes what the agent has too little of, if that is the reason.
+fn lacking_text(
+    reason: Reason,
+    requirements: &Requirements,
+    agent: &AgentView<'_>,
+    index: &AgentIndex,
+) -> Option<String> {
+    let needed = &requirements.amounts.resources;
+    let (free, capacity) = (&agent.available.resources, &agent.info.capacity);
+    let too_little = |unit: &str, amount: fn(&Resources) -> u64, number: fn(u64) -> ShownAmount| {
+        shortage_text(unit, amount(needed), amount(free), amount(capacity), number)
+    };
+    Some(match reason {
+        Reason::AgentMaintenance => {
+            let full = || {
+                format!("the agent has its maximum of {} tasks (--max-tasks-per-agent)", index.tasks_max)
+                    .into()
+            };
+            agent.reason_against(requirements.runtime).unwrap_or_else(full).into_owned()
+        }
+        Reason::InsufficientCpus if needed.cpus_milli == CPUS_MILLI_DEFAULT && !requirements.is_for_run() => {
+            let found =
+                found_text(needed.cpus_milli, free.cpus_milli, capacity.cpus_milli, ShownAmount::Cores);
+            format!("asks for 1 CPU (the default of `cpus`), {found}")
+        }
+        Reason::InsufficientCpus => too_little("cpus", |resources| resources.cpus_milli, ShownAmount::Cores),
+        Reason::InsufficientMemory => {
+            too_little("MiB memory", |resources| resources.mem_mib, ShownAmount::Whole)
+        }
+        Reason::InsufficientDisk => {
+            too_little("MiB disk", |resources| resources.disk_mib, ShownAmount::Whole)
+        }
+        Reason::InsufficientGpus => devices::missing_text(&requirements.devices, agent),
+        Reason::InsufficientPorts => ports::missing_text(&requirements.ports, agent),
+        // Described by the requirements themselves, or not used yet.
+        _ => return None,
+    })
+}
+
+/// Says how much an agent has free of what a task needs, or how much it has at all if that is too little.
+pub(super) fn shortage_text(
+    unit: &str,
+    needed: u64,
+    free: u64,
+    capacity: u64,
+    number: fn(u64) -> ShownAmount,
+) -> String {
+    format!("needs {} {unit}, {}", number(needed), found_text(needed, free, capacity, number))
+}
+
+fn found_text(needed: u64, free: u64, capacity: u64, number: fn(u64) -> ShownAmount) -> impl Display {
+    fmt::from_fn(move |f| match needed > capacity {
+        true => write!(f, "the agent has {}", number(capacity)),
+        false => write!(f, "{} free", number(free)),
+    })
+}
+
+/// What an app gets whose document does not name `cpus`; users may not expect it to be a whole core. The state does not
+/// know whether the document named it. Jobs always name it.
+const CPUS_MILLI_DEFAULT: u64 = (App::CPUS_DEFAULT * 1000.0) as u64;
+
+/// An amount as reasons show it.
+pub(super) enum ShownAmount {
+    Whole(u64),
+    /// Thousandths of a core, shown as `2.0`, `0.5` or `0.125`.
+    Cores(u64),
+}
+
+impl Display for ShownAmount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Whole(number) => number.fmt(f),
+            Self::Cores(milli) if milli % 100 == 0 => write!(f, "{}.{}", milli / 1000, milli % 1000 / 100),
+            Self::Cores(milli) if milli % 10 == 0 => write!(f, "{}.{:02}", milli / 1000, milli % 1000 / 10),
+            Self::Cores(milli) => write!(f, "{}.{:03}", milli / 1000, milli % 1000),
+        }
+    }
+}
+
+/// The number of agents for each first reason, by position in [`Reason::ALL`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectCounts {
+    /// Number of agents checked.
+    pub processed: u64,
+    /// Number of agents declined for each reason.
+    pub declined: [u64; 10],
+}
+
+/// What the leader knows about an app whose tasks wait. Kept in memory only, and computed anew after a
+/// failover; `since` then comes from the state, as far as that has it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct QueueReport {
+    /// Time since which tasks of the app have been waiting without a break.
+    pub since: Timestamp,
+    /// Time at which this leader has found that they wait.
+    #[serde(default)]
+    pub known_since: Timestamp,
+    /// Number of agents checked since then.
+    pub processed: u64,
+    /// Number of agents declined since then.
+    pub unused: u64,
+    /// Time at which an agent was last declined.
+    pub last_unused_at: Option<Timestamp>,
+    /// Time at which a task was last placed.
+    pub last_used_at: Option<Timestamp>,
+    /// Result of the last plan.
+    pub last_agents: RejectCounts,
+    /// How many of these agents only lack the runtime.
+    #[serde(default)]
+    pub without_runtime: u64,
+    /// Sum over all plans since tasks began to wait.
+    pub launch_attempt: RejectCounts,
+    /// Some of the agents that the last plan declined: at most [`SAMPLE_MAX`], and one for each reason that these do not have.
+    pub sample: Vec<UnfitAgent>,
+    /// What old tasks of the app wait for, if they stay until agents have the image of new ones.
+    #[serde(default)]
+    pub pre_pull: Option<PrePullWait>,
+}
+
+/// Old tasks that stay until agents have the image of the new ones, which start in their place.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PrePullWait {
+    /// Time since which they stay.
+    pub since: Timestamp,
+    /// Their number.
+    pub count: usize,
+    /// Some of them.
+    pub tasks: Vec<TaskId>,
+    /// The image.
+    pub image: String,
+    /// The agents that do not have it yet.
+    pub agents: Vec<AgentId>,
+    /// Why new tasks cannot start now, if that is so.
+    pub obstacle: Option<String>,
+}
+
+/// Maximum number of agents in [`QueueReport::sample`], besides the examples for further reasons.
+pub const SAMPLE_MAX: usize = 20;
+
+/// An agent that could not take the task, and why.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UnfitAgent {
+    /// Id of the agent.
+    pub agent: AgentId,
+    /// Every reason against the agent, in order.
+    pub reasons: Vec<Reason>,
+    /// Whether the agent has all required properties but the runtime.
+    #[serde(default)]
+    pub lacks_runtime: bool,
+    /// The reasons in words, with names and numbers: "needs 2.0 cpus, 0.5 free", or "needs 8.0 cpus, the agent has 2.0".
+    pub detail: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cores_are_shown_with_one_to_three_decimals() {
+        let shown =
+            [0, 2_000, 500, 50, 1_250, 125, 10_001].map(|milli| ShownAmount::Cores(milli).to_string());
+        assert_eq!(shown, ["0.0", "2.0", "0.5", "0.05", "1.25", "0.125", "10.001"]);
+    }
+
+    #[test]
+    fn a_reason_names_only_the_apps_and_runs_that_its_reader_sees() {
+        let group = GroupId::parse("/shop").unwrap();
+        for (named, shown) in [
+            ("/shop/web", "/shop/web"),
+            ("run shop.report/1a", "run shop.report/1a"),
+            ("/shopping", "another group"),
+            ("run other.report/1a", "another group"),
+            // The end of a long reason is cut off.
+            ("run shop", "another group"),
+        ] {
+            for (start, end) in [("", ""), ("port 1 is free; a (", "), b"), ("", ", which waits")] {
+                let reason = |owner| format!("{start}taken by a task of {owner}{end}");
+                assert_eq!(visible_reason(&reason(named), &group), reason(shown));
+                assert_eq!(visible_reason(&reason(named), &GroupId::root()), reason(named));
+            }
+        }
+        let two = "port 1 is taken by a task of /db, port 2 is taken by a task of /shop/web";
+        assert_eq!(visible_reason(two, &group), two.replace("/db", "another group"));
+    }
+
+    #[test]
+    fn a_reason_leaves_out_what_agents_report_to_a_reader_of_one_group() {
+        let group = GroupId::parse("/shop").unwrap();
+        let report =
+            r#"no new tasks on 1 of 2 agents (n1: it reports "no room (/db), b"), c (n2: it reports "cut"#;
+        let shown = "no new tasks on 1 of 2 agents (n1: it reports a problem of its machine), c (n2: it reports a problem \
+                     of its machine";
+        assert_eq!(visible_reason(report, &group), shown);
+        assert_eq!(visible_reason(report, &GroupId::root()), report);
+    }
+}

@@ -1,0 +1,34 @@
+//! Chooses agents for tasks. Pure: a function of the state, the demand, the time and a seed.
+//!
+//! [`place`] places a batch of tasks: earlier placements of the batch count for later ones, and the cost of a
+//! task does not grow with the number of tasks placed already. Whether a task fits on an agent is decided by
+//! `feasibility` alone; this module narrows the search and ranks agents.
+//!
+//! `agent_index` keeps all agents in arrays, `eligible_agents` finds those that meet the constraints of an
+//! app, `plan_counts` counts its tasks, `candidates` keeps agents ranked by their `score`, `coarse_spread`
+//! lets large plans use fewer agents, `ports` chooses host ports and `devices` devices, `plan` places the tasks,
+//! and `explain` reports why tasks wait.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+mod agent_index;
+mod candidates;
+mod coarse_spread;
+mod devices;
+mod eligible_agents;
+mod explain;
+mod plan;
+mod plan_counts;
+mod ports;
+mod score;
+#[cfg(test)]
+mod tests;
+
+pub use agent_index::AgentIndex;
+pub use explain::PlacementFailure;
+pub use explain::*;
+pub use plan::{
+    Demands, FailedAgent, GangDemand, KeptAgents, KeptPorts, KeptResources, PlacementPlan, PlanOptions,
+    Plans, TaskDemand, place, place_all,
+};
+pub use score::PlacementPolicy;

@@ -1,0 +1,399 @@
+//! Converts the events of applied entries to Marathon's events (marathon.md section 1.9).
+//!
+//! Entries only yield event types that Marathon has, because its Python client fails on others (clients.md
+//! rule 19). Events without a counterpart (agents that register, launch delays, expunged tasks, all of jobs) are
+//! left out.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+use spec::app::App;
+use spec::ids::{AgentId, TaskId};
+use spec::protocol::{HealthReport, TaskState};
+use spec::time::Timestamp;
+use state::{Agent, Condition, Deployment, Event, KillReason, State, Task};
+use views::lookup::agent_hostname;
+
+use super::deployment::{plan_apps, plan_json, step_json};
+use super::task::{condition_name, ip_addresses, mesos_state, state_names};
+use crate::query::FieldSet;
+
+/// The types of all events but `gantry_events_missed`, which only clients get that resume.
+pub const EVENT_TYPES: [&str; 19] = [
+    "add_health_check_event",
+    "api_post_event",
+    "app_terminated_event",
+    "deployment_failed",
+    "deployment_info",
+    "deployment_step_failure",
+    "deployment_step_success",
+    "deployment_success",
+    "event_stream_attached",
+    "event_stream_detached",
+    "failed_health_check_event",
+    "group_change_success",
+    "health_status_changed_event",
+    "instance_changed_event",
+    "instance_health_changed_event",
+    "remove_health_check_event",
+    "status_update_event",
+    "unhealthy_instance_kill_event",
+    "unknown_instance_terminated_event",
+];
+
+/// Start of each list of apps in a deployment plan. No string in JSON contains it, because quotation marks are escaped there.
+const APP_LIST: &str = "\"apps\":[";
+
+/// One serialized event. Cloning is cheap, because streams share its text.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SseEvent {
+    /// `eventType`.
+    pub event_type: &'static str,
+    frame: Bytes,
+    rest: Arc<[EventPiece]>,
+}
+
+/// A piece of the frame of an event. Definitions can be much longer than all other text, and an event can have thousands. So
+/// their JSON is made when a stream sends it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum EventPiece {
+    Text(Bytes),
+    Definition(Arc<App>),
+}
+
+impl SseEvent {
+    fn new(event_type: &'static str, at: Timestamp, fields: Value) -> Self {
+        Self { event_type, frame: frame_text(event_type, at, fields).into(), rest: Arc::default() }
+    }
+
+    /// Creates an event whose lists of apps are empty in `fields`. `lists` has the definitions of each of them, in order.
+    fn with_apps(event_type: &'static str, at: Timestamp, fields: Value, lists: Vec<Vec<Arc<App>>>) -> Self {
+        let text = frame_text(event_type, at, fields);
+        let mut texts = text.split_inclusive(APP_LIST).map(|text| Bytes::from(text.to_owned()));
+        let (frame, mut rest) = (texts.next().unwrap_or_default(), Vec::new());
+        for (apps, text) in lists.into_iter().zip(texts) {
+            for (number, app) in apps.into_iter().enumerate() {
+                if number > 0 {
+                    rest.push(EventPiece::Text(Bytes::from_static(b",")));
+                }
+                rest.push(EventPiece::Definition(app));
+            }
+            rest.push(EventPiece::Text(text));
+        }
+        Self { event_type, frame, rest: rest.into() }
+    }
+
+    /// Returns the frame for an event stream, up to the first definition of an app. It has no id; a line before it may set
+    /// one.
+    pub fn frame(&self) -> &Bytes {
+        &self.frame
+    }
+
+    /// Returns what comes after [`Self::frame`]: nothing, unless the event has definitions.
+    pub fn rest(&self) -> &[EventPiece] {
+        &self.rest
+    }
+
+    /// Returns about the memory that the event takes, without the definitions, which it shares with the state.
+    pub fn memory_bytes(&self) -> usize {
+        let pieces = self.rest.iter().map(|piece| match piece {
+            EventPiece::Text(text) => size_of::<EventPiece>() + text.len(),
+            EventPiece::Definition(_) => size_of::<EventPiece>(),
+        });
+        size_of::<Self>() + self.frame.len() + pieces.sum::<usize>()
+    }
+
+    /// A client has changed a single app.
+    pub fn api_post(client_ip: &str, uri: &str, app: Arc<App>, at: Timestamp) -> Self {
+        let (event_type, client_ip, uri) = ("api_post_event", json!(client_ip), json!(uri));
+        let start = format!("{{\"clientIp\":{client_ip},\"uri\":{uri},\"appDefinition\":");
+        let end = format!(",\"eventType\":\"{event_type}\",\"timestamp\":\"{at}\"}}\r\n\r\n");
+        let rest = [EventPiece::Definition(app), EventPiece::Text(end.into())];
+        Self { event_type, frame: format!("event: {event_type}\r\ndata: {start}").into(), rest: rest.into() }
+    }
+
+    /// An event stream has begun or ended.
+    pub fn stream(attached: bool, remote_address: &str, at: Timestamp) -> Self {
+        let kind = if attached { "event_stream_attached" } else { "event_stream_detached" };
+        Self::new(kind, at, json!({"remoteAddress": remote_address}))
+    }
+
+    /// Gantry's own event for clients that resume by `Last-Event-ID`: entries after `after`, up to `up_to`,
+    /// are no longer in the buffer or were never in this log.
+    pub fn missed(after: u64, up_to: u64, at: Timestamp) -> Self {
+        Self::new("gantry_events_missed", at, json!({"after": after, "upTo": up_to}))
+    }
+}
+
+/// Returns the frame of an event with these fields.
+fn frame_text(event_type: &str, at: Timestamp, mut fields: Value) -> String {
+    debug_assert!(event_type.starts_with("gantry_") || EVENT_TYPES.contains(&event_type), "{event_type}");
+    fields["eventType"] = event_type.into();
+    fields["timestamp"] = at.to_string().into();
+    format!("event: {event_type}\r\ndata: {fields}\r\n\r\n")
+}
+
+/// What the events of a stream contain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct EventFormat {
+    /// Leave the affected apps out of deployment plans (`plan-format=light`).
+    pub light: bool,
+    /// The fields that are shown.
+    pub fields: FieldSet,
+}
+
+impl EventFormat {
+    /// Returns a number that two formats have in common if only definitions differ between them.
+    pub fn index(self) -> usize {
+        usize::from(self.fields.is_extended()) * 2 + usize::from(self.light)
+    }
+}
+
+/// Converts an event of an entry that was applied at `at`. `state` is the state after that entry or a later one.
+pub(crate) fn sse_events(event: &Event, at: Timestamp, state: &State, format: EventFormat) -> Vec<SseEvent> {
+    if is_of_run(event) { Vec::new() } else { EventBuilder { at, state, format }.build(event) }
+}
+
+/// Whether the event is about the task of a run, which Marathon does not know.
+fn is_of_run(event: &Event) -> bool {
+    let task = match event {
+        Event::TaskPlaced { task }
+        | Event::TaskStartable { task }
+        | Event::TaskKill { task, .. }
+        | Event::TaskChanged { task, .. }
+        | Event::TaskHealth { task, .. }
+        | Event::TaskEnded { task, .. } => &task.id,
+        Event::TaskUnknownEnded { id: task, .. } => task,
+        _ => return false,
+    };
+    task.run().is_some()
+}
+
+struct EventBuilder<'a> {
+    at: Timestamp,
+    state: &'a State,
+    format: EventFormat,
+}
+
+impl EventBuilder<'_> {
+    fn build(&self, event: &Event) -> Vec<SseEvent> {
+        match event {
+            Event::AppPut { definition, .. } => self.health_checks_added(definition.app()),
+            Event::AppRemoved { app } => self.health_checks_removed(app),
+            Event::AppGone { id } => vec![self.event("app_terminated_event", json!({"appId": id}))],
+            Event::GroupChanged { id: group, version } => {
+                vec![self.event("group_change_success", json!({"groupId": group, "version": version}))]
+            }
+            Event::TaskPlaced { task } => {
+                vec![self.instance_changed(task, condition_name(task.condition))]
+            }
+            Event::TaskKill { task, reason: KillReason::Unhealthy } => vec![self.unhealthy_kill(task)],
+            Event::TaskChanged { task, message } => self.task_changed(task, message),
+            Event::TaskHealth { task, before } => self.health_changed(task, before),
+            Event::TaskEnded { task, state, message, .. } => self.task_ended(task, *state, message),
+            Event::StepStarted { deployment } => {
+                let step = step_json(deployment.current_actions());
+                let fields = json!({"plan": self.plan(deployment), "currentStep": step});
+                vec![self.deployment_event("deployment_info", deployment, fields)]
+            }
+            Event::StepDone { deployment } => {
+                let step = step_json(deployment.current_actions());
+                let fields = json!({"plan": self.plan(deployment), "currentStep": step});
+                vec![self.deployment_event("deployment_step_success", deployment, fields)]
+            }
+            Event::DeploymentStopped { deployment } => vec![self.deployment_stopped(deployment)],
+            Event::DeploymentDone { deployment } => {
+                let fields = json!({"id": deployment.id.to_string(), "plan": self.plan(deployment)});
+                vec![self.deployment_event("deployment_success", deployment, fields)]
+            }
+            Event::DeploymentCancelled { deployment, .. } => {
+                vec![self.deployment_failed(deployment)]
+            }
+            Event::TaskUnknownEnded { id: task, state } => vec![self.unknown_task_ended(task, *state)],
+            Event::DelayChanged { .. }
+            | Event::TaskStartable { .. }
+            | Event::TaskKill { .. }
+            | Event::TaskExpunged { .. }
+            | Event::PlacementDropped { .. }
+            | Event::TaskUnknown { .. }
+            | Event::AgentJoined { .. }
+            | Event::AgentLost { .. }
+            | Event::AgentForgotten { .. }
+            | Event::NamesChanged { .. }
+            | Event::SchedulingChanged { .. }
+            | Event::MastersChanged
+            | Event::DeploymentStarted { .. }
+            | Event::JobChanged { .. }
+            | Event::RunChanged { .. }
+            | Event::RunEnded { .. } => Vec::new(),
+        }
+    }
+
+    fn event(&self, kind: &'static str, fields: Value) -> SseEvent {
+        SseEvent::new(kind, self.at, fields)
+    }
+
+    /// Creates an event whose fields contain the plan of a deployment.
+    fn deployment_event(&self, kind: &'static str, deployment: &Deployment, fields: Value) -> SseEvent {
+        SseEvent::with_apps(kind, self.at, fields, plan_apps(self.state, deployment, self.format))
+    }
+
+    fn plan(&self, deployment: &Deployment) -> Value {
+        plan_json(deployment, self.format)
+    }
+
+    /// Only a new configuration adds the health checks again; scaling does not.
+    fn health_checks_added(&self, app: &App) -> Vec<SseEvent> {
+        if app.config_version() != app.version {
+            return Vec::new();
+        }
+        let added = |check| {
+            let fields = json!({"appId": app.id, "version": app.version, "healthCheck": check});
+            self.event("add_health_check_event", fields)
+        };
+        app.health_checks.iter().map(added).collect()
+    }
+
+    /// Returns one event for each check, as Marathon does when it stops an app. The event only contains the
+    /// app id.
+    fn health_checks_removed(&self, app: &App) -> Vec<SseEvent> {
+        let removed = |_| self.event("remove_health_check_event", json!({"appId": app.id}));
+        app.health_checks.iter().map(removed).collect()
+    }
+
+    fn instance_changed(&self, task: &Task, condition: &str) -> SseEvent {
+        let fields = json!({
+            "instanceId": task.id.instance,
+            "condition": condition,
+            "runSpecId": task.id.app(),
+            "agentId": task.agent,
+            "host": self.host(&task.agent),
+            "runSpecVersion": task.app.version,
+        });
+        self.event("instance_changed_event", fields)
+    }
+
+    fn status_update(&self, task: &Task, status: &str, message: &str) -> SseEvent {
+        let fields = json!({
+            "slaveId": task.agent,
+            "taskId": task.id,
+            "taskStatus": status,
+            "message": message,
+            "appId": task.id.app(),
+            "host": self.host(&task.agent),
+            "ipAddresses": ip_addresses(task, self.agent(&task.agent)),
+            "ports": task.host_ports,
+            "version": task.app.version,
+        });
+        self.event("status_update_event", fields)
+    }
+
+    /// Mesos sends no status update for a task that no agent has confirmed, nor for one that becomes inactive
+    /// while it is unreachable, and `TASK_KILLING` only where that is enabled. Here load balancers get
+    /// `TASK_KILLING` when the end of a task is delayed, so that they stop using the task in time.
+    fn task_changed(&self, task: &Task, message: &str) -> Vec<SseEvent> {
+        let changed = self.instance_changed(task, condition_name(task.condition));
+        let has_no_update = match task.condition {
+            Condition::Killing => !task.kill_delayed,
+            condition => matches!(condition, Condition::Provisioned | Condition::UnreachableInactive),
+        };
+        if has_no_update {
+            return vec![changed];
+        }
+        vec![self.status_update(task, mesos_state(task.condition), message), changed]
+    }
+
+    fn task_ended(&self, task: &Task, ended: TaskState, message: &str) -> Vec<SseEvent> {
+        let (status, condition) = state_names(ended);
+        vec![self.status_update(task, status, message), self.instance_changed(task, condition)]
+    }
+
+    fn unknown_task_ended(&self, task: &TaskId, ended: TaskState) -> SseEvent {
+        let fields = json!({
+            "instanceId": task.instance, "runSpecId": task.app(), "condition": state_names(ended).1,
+        });
+        self.event("unknown_instance_terminated_event", fields)
+    }
+
+    /// Returns an event for each new failure of a check, and up to two more if the health of the task has
+    /// changed. Marathon treats a task without results as not alive, so its first failure is not a change of
+    /// `alive`.
+    fn health_changed(&self, task: &Task, before: &Task) -> Vec<SseEvent> {
+        let is_new = |result: &&HealthReport| !before.health.contains(result);
+        let mut events: Vec<SseEvent> = task
+            .health
+            .iter()
+            .filter(|result| !result.alive && result.consecutive_failures > 0)
+            .filter(is_new)
+            .filter_map(|result| task.app.health_checks.get(result.check as usize))
+            .map(|check| self.health_check_failed(task, check))
+            .collect();
+        let (verdict, verdict_before) = (task.health_verdict(), before.health_verdict());
+        if verdict == verdict_before {
+            return events;
+        }
+        if let Some(alive) = verdict.filter(|alive| *alive != verdict_before.unwrap_or(false)) {
+            let fields = json!({
+                "appId": task.id.app(), "instanceId": task.id.instance,
+                "version": task.app.version, "alive": alive,
+            });
+            events.push(self.event("health_status_changed_event", fields));
+        }
+        let fields = json!({
+            "instanceId": task.id.instance, "runSpecId": task.id.app(),
+            "healthy": verdict, "runSpecVersion": task.app.version,
+        });
+        events.push(self.event("instance_health_changed_event", fields));
+        events
+    }
+
+    /// `taskId` contains an instance id, as in Marathon.
+    fn health_check_failed(&self, task: &Task, check: &spec::app::HealthCheck) -> SseEvent {
+        let fields = json!({"appId": task.id.app(), "taskId": task.id.instance, "healthCheck": check});
+        self.event("failed_health_check_event", fields)
+    }
+
+    fn unhealthy_kill(&self, task: &Task) -> SseEvent {
+        let cause = task.health.iter().find(|result| !result.alive);
+        let cause = cause.and_then(|result| result.last_failure_cause.as_deref()).unwrap_or("unknown");
+        let fields = json!({
+            "appId": task.id.app(),
+            "taskId": task.id,
+            "instanceId": task.id.instance,
+            "version": task.app.version,
+            "reason": cause,
+            "host": self.host(&task.agent),
+            "slaveId": task.agent,
+        });
+        self.event("unhealthy_instance_kill_event", fields)
+    }
+
+    fn deployment_stopped(&self, deployment: &Deployment) -> SseEvent {
+        let step = step_json(deployment.current_actions());
+        let mut fields = json!({"plan": self.plan(deployment), "currentStep": step});
+        if let Some(failure) = deployment.failure.as_ref().filter(|_| self.format.fields.is_extended()) {
+            fields["reason"] = failure.message.as_str().into();
+            fields["taskId"] = json!(failure.task);
+            fields["host"] = failure.host.as_str().into();
+        }
+        self.deployment_event("deployment_step_failure", deployment, fields)
+    }
+
+    fn deployment_failed(&self, deployment: &Deployment) -> SseEvent {
+        let fields = json!({
+            "id": deployment.id.to_string(),
+            "plan": self.plan(deployment),
+            "reason": "The upgrade has been cancelled",
+        });
+        self.deployment_event("deployment_failed", deployment, fields)
+    }
+
+    fn agent(&self, id: &AgentId) -> Option<&Agent> {
+        self.state.agents.get(id).map(AsRef::as_ref)
+    }
+
+    fn host(&self, id: &AgentId) -> String {
+        agent_hostname(self.agent(id), id).to_owned()
+    }
+}

@@ -1,0 +1,85 @@
+//! Marathon's `GroupInfo` (marathon.md section 1.4).
+
+use std::sync::Arc;
+
+use diagnosis::problems::SilentTasks;
+use spec::ids::GroupId;
+use spec::limits::ID_SEGMENTS_MAX;
+use spec::time::Timestamp;
+use state::{AppEntry, State};
+
+use super::app::AppInfo;
+use crate::json_stream::{self, JsonParts};
+use crate::query::GroupEmbed;
+
+/// Serializes a group with its apps and groups. Both arrays are always present, and empty if they are not asked for.
+///
+/// Groups are nested as deep as ids may be today. An app from an earlier program with a longer id is listed in
+/// the deepest of these groups, so that stored data cannot exhaust the stack of this process or of a client's
+/// JSON parser.
+pub(crate) fn group_json(
+    state: &Arc<State>,
+    id: GroupId,
+    parts: GroupEmbed,
+    silent: SilentTasks,
+    now: Timestamp,
+) -> JsonParts {
+    GroupBuilder { state: state.clone(), parts, silent: Arc::new(silent), now }.group(id)
+}
+
+/// Data that all groups of one response share.
+#[derive(Clone)]
+struct GroupBuilder {
+    state: Arc<State>,
+    parts: GroupEmbed,
+    silent: Arc<SilentTasks>,
+    now: Timestamp,
+}
+
+impl GroupBuilder {
+    /// Serializes a group. The groups in it are built when the iterator reaches them.
+    fn group(self, id: GroupId) -> JsonParts {
+        let Self { state, parts, silent, now } = self.clone();
+        let is_deepest = !id.is_root() && id.as_str().matches('/').count() >= ID_SEGMENTS_MAX;
+        let apps: Vec<Arc<AppEntry>> = if !parts.apps {
+            Vec::new()
+        } else if is_deepest {
+            state.apps_below(id.as_str()).cloned().collect()
+        } else {
+            state.apps_in(id.as_str()).cloned().collect()
+        };
+        let groups: Vec<GroupId> = if parts.groups && !is_deepest {
+            state.groups_in(id.as_str()).map(|group| group.id.clone()).collect()
+        } else {
+            Vec::new()
+        };
+        let group = state.groups.get(&id);
+        let dependencies = group.map_or(&[][..], |group| &group.dependencies[..]);
+        // Marathon's Python client fails on this field, so it is left out while it has its default.
+        let enforce_role = match group.is_some_and(|group| group.enforce_role) {
+            true => ",\"enforceRole\":true}",
+            false if parts.app_embed.fields.is_extended() && id.is_top_level() => ",\"enforceRole\":false}",
+            false => "}",
+        };
+        let (id, dependencies) = (json_stream::value(&id), json_stream::value(&dependencies));
+        let version = json_stream::value(&state.root_version);
+        let apps = apps.into_iter().map(move |entry| {
+            AppInfo::json(&state, &entry, parts.app_embed, &silent.of_app(&entry.app.id), now)
+        });
+        let groups = groups.into_iter().map(move |id| self.clone().group(id));
+        let fields = [
+            json_stream::raw("{\"id\":"),
+            id,
+            json_stream::raw(",\"apps\":"),
+            json_stream::array(apps),
+            json_stream::raw(",\"pods\":[],\"groups\":"),
+            json_stream::array(groups),
+            json_stream::raw(",\"dependencies\":"),
+            dependencies,
+            json_stream::raw(",\"version\":"),
+            version,
+            json_stream::raw(enforce_role),
+        ];
+        Box::new(fields.into_iter().flatten())
+    }
+}

@@ -1,0 +1,149 @@
+//! The JSON of the policy of a group. A field that is absent leaves its decision to the group around it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use spec::limits::POLICY_BYTES_MAX;
+use spec::policy::{ALL, GroupLimits, Policy};
+use state::GroupPolicy;
+
+use crate::error::{ApiError, ApiResult};
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct PolicyJson {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allow_root: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allow_privileged: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allow_host_namespaces: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host_paths: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    docker_parameters: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    images: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fetch: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    networks: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_tasks: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_cpus: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_mem: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_disk: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_gpus: Option<u32>,
+}
+
+/// Returns the JSON of a policy.
+pub(crate) fn to_json(policy: &Policy, limits: &GroupLimits) -> Value {
+    let Policy { allow_root, allow_privileged, allow_host_namespaces, .. } = *policy;
+    let Policy { host_paths, docker_parameters, images, fetch, networks, .. } = policy.clone();
+    let GroupLimits { tasks, cpus, mem, disk, gpus } = *limits;
+    json!(PolicyJson {
+        allow_root,
+        allow_privileged,
+        allow_host_namespaces,
+        host_paths,
+        docker_parameters,
+        images,
+        fetch,
+        networks,
+        max_tasks: tasks,
+        max_cpus: cpus,
+        max_mem: mem,
+        max_disk: disk,
+        max_gpus: gpus,
+    })
+}
+
+/// Returns the policy `before` with the fields of a document, of which `null` removes one. `{"add": [...]}` in place of a list
+/// adds to the list that applies in the group, which `effective` has.
+pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) -> ApiResult<GroupPolicy> {
+    let before = to_json(&before.policy, &before.limits);
+    let effective = to_json(effective, &GroupLimits::default());
+    let mut fields: Map<String, Value> = before.as_object().cloned().unwrap_or_default();
+    let change = change.as_object().ok_or_else(|| ApiError::malformed("/", "error.expected.jsobject"))?;
+    fields.extend(change.iter().map(|(field, value)| {
+        let added = value.get("add").and_then(Value::as_array);
+        (field.clone(), added.map_or_else(|| value.clone(), |more| with_added(&effective[field], more)))
+    }));
+    fields.retain(|_, value| !value.is_null());
+    let size = json!(fields).to_string().len();
+    if size > POLICY_BYTES_MAX {
+        return Err(ApiError::unprocessable(format!(
+            "A policy has up to {POLICY_BYTES_MAX} bytes, and this one {size}"
+        )));
+    }
+    let policy: PolicyJson = serde_json::from_value(Value::Object(fields))
+        .map_err(|error| ApiError::unprocessable(format!("The policy is not valid: {error}")))?;
+    let is_directory =
+        |path: &String| path == ALL || path.starts_with('/') && !path.split('/').any(|part| part == "..");
+    if let Some(path) = policy.host_paths.iter().flatten().find(|path| !is_directory(path)) {
+        return Err(ApiError::unprocessable(format!(
+            "hostPaths: '{path}' is neither an absolute path nor {ALL}"
+        )));
+    }
+    Ok(GroupPolicy {
+        policy: Policy {
+            allow_root: policy.allow_root,
+            allow_privileged: policy.allow_privileged,
+            allow_host_namespaces: policy.allow_host_namespaces,
+            host_paths: policy.host_paths,
+            docker_parameters: policy.docker_parameters,
+            images: policy.images,
+            fetch: policy.fetch,
+            networks: policy.networks,
+        },
+        limits: GroupLimits {
+            tasks: policy.max_tasks,
+            cpus: policy.max_cpus,
+            mem: policy.max_mem,
+            disk: policy.max_disk,
+            gpus: policy.max_gpus,
+        },
+    })
+}
+
+/// Returns a list with further entries, each once.
+fn with_added(list: &Value, more: &[Value]) -> Value {
+    let (all, mut seen) = (list.as_array().into_iter().flatten().chain(more), BTreeSet::new());
+    all.filter(|entry| seen.insert(entry.to_string())).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_a_policy_keeps_the_other_fields() {
+        let outer = Policy { fetch: Some(vec!["b".to_owned()]), ..Policy::default() };
+        let changed = |before: &GroupPolicy, change: &Value| changed(before, &outer, change);
+        let first =
+            changed(&GroupPolicy::default(), &json!({"allowRoot": true, "maxCpus": 2.5, "images": ["a"]}))
+                .unwrap();
+        let second = json!({"allowRoot": null, "hostPaths": ["/srv"], "fetch": {"add": ["b", "c", "c"]}});
+        let second = changed(&first, &second).unwrap();
+        let shown = to_json(&second.policy, &second.limits);
+        let expected = json!({"hostPaths": ["/srv"], "images": ["a"], "fetch": ["b", "c"], "maxCpus": 2.5});
+        assert_eq!(shown, expected);
+        for wrong in [
+            json!([]),
+            json!({"allowRoot": {"add": []}}),
+            json!({"images": {"remove": ["a"]}}),
+            json!({"root": true}),
+            json!({"hostPaths": ["srv"]}),
+            json!({"hostPaths": ["/a/../b"]}),
+        ] {
+            assert!(changed(&GroupPolicy::default(), &wrong).is_err(), "{wrong}");
+        }
+        let long = json!({"images": ["x".repeat(POLICY_BYTES_MAX)]});
+        assert!(changed(&GroupPolicy::default(), &long).is_err());
+    }
+}

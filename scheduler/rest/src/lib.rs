@@ -1,0 +1,98 @@
+//! The REST API: Marathon's JSON and status codes (marathon.md sections 0, 1 and 3), Metronome's for jobs, and
+//! Gantry's own routes, such as `/v2/agents`, `/v1/logs` and `/v1/status`. It reads the published state and turns
+//! requests into commands; it makes no decisions about the cluster.
+//!
+//! `server` accepts connections, `browser_security` refuses cross-site writes and unknown host names, and `routes`
+//! parses the path. `access` finds out who the client is and what it may do. `leader_routing` decides which master
+//! answers and sends the request through `leader_proxy` if that is the leader. `routes::dispatch` calls the handler,
+//! which responds with a type from `json` or with an `ApiError`. Changes of apps go through `changes::deploy`. Handlers
+//! that take long wait for a free slot (`fair_queue`).
+//!
+//! A response has `Retry-After` exactly when nothing was changed and the same request may be sent again.
+//!
+//! Not supported: pods and plugins. What exists in Marathon only is answered with 404, which its clients read as
+//! "not supported"; a 500 would tell them that the master is dead.
+
+mod access;
+mod access_routes;
+mod agents;
+mod apply_set;
+mod apps;
+mod browser_security;
+mod changes;
+mod client_limits;
+mod compression;
+mod context;
+mod deployments;
+mod docs;
+mod error;
+mod etag;
+mod event_buffer;
+mod events;
+mod exec;
+mod fair_queue;
+mod groups;
+mod jobs;
+pub(crate) mod json;
+mod json_stream;
+mod leader_proxy;
+mod leader_routing;
+mod logs;
+mod masters;
+mod mesos_dns;
+mod metrics;
+mod name_answers;
+mod name_lists;
+mod openapi;
+mod pages;
+mod paging;
+mod query;
+mod queue;
+mod rejections;
+mod request;
+mod request_handler;
+mod response;
+mod routes;
+mod server;
+mod status;
+mod tasks;
+#[cfg(test)]
+mod tests;
+mod trust;
+
+use std::sync::Arc;
+
+use master::context::MasterContext;
+use tokio::net::{TcpListener, UnixListener};
+use tokio_util::sync::CancellationToken;
+
+pub use access::refusal;
+pub use json::event::EVENT_TYPES;
+pub use mesos_dns::serve as serve_mesos_dns;
+pub use query::LabelSelector;
+pub use request_handler::RequestHandler;
+
+/// Returns the routes without a server, for tests and for embedding. Event streams end when their connection
+/// does.
+pub fn router(cluster: Arc<MasterContext>) -> RequestHandler {
+    routes::router(context::ApiContext::new(cluster, CancellationToken::new()))
+}
+
+/// Serves the API on `listener`, and on `socket` for this machine, until `shutdown`. Then open streams end at
+/// once, and requests in progress get a few seconds.
+pub async fn serve(
+    listener: TcpListener,
+    socket: Option<UnixListener>,
+    cluster: Arc<MasterContext>,
+    shutdown: CancellationToken,
+) -> std::io::Result<()> {
+    let routes = routes::router(context::ApiContext::new(cluster.clone(), shutdown.clone()));
+    let local = async {
+        if let Some(socket) = socket {
+            server::serve_local(socket, routes.clone(), shutdown.clone()).await;
+        }
+    };
+    let serving =
+        server::serve(listener, routes.clone(), cluster, server::CONNECTION_LIMITS, shutdown.clone());
+    tokio::join!(serving, local).0
+}

@@ -1,0 +1,181 @@
+//! Serves the web UI. The pages themselves are pure functions in [`ui`]; this module reads the state and the
+//! measurements for them.
+//!
+//! Each master makes the pages that it is asked for, from its own copy of the state, and says how old that is. Only the
+//! leader knows why tasks wait and what they use, so other masters ask it for that (`leader_data`). Logs and charts come
+//! through the leader, which has the sessions of the agents.
+
+mod changes;
+mod definition;
+mod leader_data;
+mod log_stream;
+mod usage;
+
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use bytes::Bytes;
+use diagnosis::problems::SilentTasks;
+use system::clock::now;
+use ui::{PageContext, PageRoute, ShownOptions, StateFreshness, UiRoute};
+
+use crate::context::ApiContext;
+use crate::error::{ApiError, ApiResult};
+use crate::request::ApiRequest;
+use crate::response;
+use crate::routes::Route;
+use leader_data::LeaderData;
+
+/// Number of log entries that the pages of events and tasks look through.
+const ENTRIES_READ: usize = 1_000;
+
+/// Calls the handler of a route below `/ui`.
+pub(super) async fn dispatch(
+    api: &Arc<ApiContext>,
+    method: &str,
+    request: &ApiRequest,
+    route: &UiRoute,
+    body: &Bytes,
+) -> ApiResult {
+    if method != if *route == UiRoute::Definition { "POST" } else { "GET" } {
+        return Err(ApiError::method_not_allowed(request.route.methods()));
+    }
+    match route {
+        UiRoute::Page(route) => Ok(page(api, request, route).await),
+        UiRoute::Measured(route) => Ok(leader_data::send(api, request, route).await),
+        UiRoute::Usage => usage::charts(api, request).await,
+        UiRoute::Changes => Ok(changes::stream(api, request)),
+        UiRoute::LogStream => log_stream::stream(api, request).await,
+        UiRoute::Definition => definition::read(request, body),
+        UiRoute::Asset(name) => asset(name),
+    }
+}
+
+/// `GET /`: leads to the first page, as in Marathon.
+pub(super) fn redirect() -> Response {
+    response::with_header(response::plain(StatusCode::FOUND, ""), header::LOCATION, "/ui/")
+}
+
+/// Returns the page that a request asks for, if it asks for one. A master that does not know the cluster yet shows what it has
+/// while there is no leader.
+pub(super) fn asked_page(request: &ApiRequest) -> Option<&PageRoute> {
+    match &request.route {
+        Route::Ui(UiRoute::Page(route)) if request.is_read() => Some(route),
+        _ => None,
+    }
+}
+
+/// Makes a page from this master's copy of the state, or returns that of a leader whose release sends only whole pages.
+pub(super) async fn page(api: &ApiContext, request: &ApiRequest, route: &PageRoute) -> Response {
+    let principal = match &request.principal {
+        Ok(principal) => principal,
+        Err(error) => return ApiError::unauthenticated(error.to_string()).into_response(),
+    };
+    let (leader_data, freshness) = LeaderData::fetch(api, request, route).await;
+    if freshness == StateFreshness::OlderLeader
+        && let Some(page) = leader_data::page_of_older_leader(api, request).await
+    {
+        return page;
+    }
+    let latest = match route {
+        PageRoute::Events | PageRoute::Task(_) => api.events.latest(ENTRIES_READ),
+        // These name tasks that have ended. To reduce all other entries to a group would take long.
+        PageRoute::Apps | PageRoute::App(_) | PageRoute::Logs(_) => {
+            let mut latest = api.events.latest(usize::MAX);
+            latest.retain(|entry| entry.events.iter().any(|event| event.ended_task().is_some()));
+            latest
+        }
+        _ => Vec::new(),
+    };
+    let group = api.cluster.token_group();
+    let latest: Vec<_> = match group.is_root() {
+        true => latest,
+        false => latest.iter().map(|entry| Arc::new(entry.visible_in(&group).into_owned())).collect(),
+    };
+    let (state, whole) = (api.cluster.state(), api.cluster.unrestricted().state());
+    let options = api.cluster.options();
+    let context = PageContext {
+        state: &state,
+        whole: &whole,
+        measured: &leader_data.measured,
+        silent: &SilentTasks::of(&state, &leader_data.measured.conditions),
+        masters: leader_data.masters.as_deref(),
+        latest: &latest,
+        options: ShownOptions {
+            name: &options.name,
+            label: options.label.as_ref(),
+            zone: &options.zone,
+            control: &options.control,
+            exposure: api.exposure(&state),
+        },
+        features: api.state_context(&state).features,
+        freshness,
+        principal: ui::Viewer { principal, refusal: crate::access::refusal },
+        query: &request.query,
+        now: now(),
+    };
+    let (html, is_found) = ui::render(&context, route);
+    let status = if is_found { StatusCode::OK } else { StatusCode::NOT_FOUND };
+    html_response(status, html)
+}
+
+fn html_response(status: StatusCode, html: String) -> Response {
+    response::with_header(response::plain(status, html), header::CONTENT_TYPE, "text/html; charset=utf-8")
+}
+
+fn asset(name: &str) -> ApiResult {
+    let (kind, text) =
+        ui::asset(name).ok_or_else(|| ApiError::not_found(format!("There is no file {name}")))?;
+    Ok(response::with_header(response::plain(StatusCode::OK, text), header::CONTENT_TYPE, kind))
+}
+
+/// Adds the headers that keep a page from loading or sending anything elsewhere. The master that the browser asked sets
+/// them, because the policy names its address.
+pub(super) fn add_page_headers(request: &ApiRequest, response: &mut Response) {
+    let Route::Ui(route) = &request.route else { return };
+    let is_found = response.status() == StatusCode::OK;
+    let headers = response.headers_mut();
+    if let Ok(policy) = HeaderValue::from_str(&content_policy(request.host().unwrap_or_default())) {
+        headers.insert(header::CONTENT_SECURITY_POLICY, policy);
+    }
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+    // The address of a file changes with its content. During an upgrade, another master may have other files.
+    if matches!(route, UiRoute::Asset(name) if is_found && request.path == ui::asset_url(name)) {
+        keep_forever(headers);
+    }
+}
+
+fn keep_forever(headers: &mut HeaderMap) {
+    let forever = HeaderValue::from_static("public, max-age=31536000, immutable");
+    headers.insert(header::CACHE_CONTROL, forever);
+    for name in [header::PRAGMA, header::EXPIRES] {
+        headers.remove(name);
+    }
+}
+
+/// Returns the content security policy of a page at `host`. Not every browser takes a WebSocket to the page's own address
+/// for a part of `'self'`.
+fn content_policy(host: &str) -> String {
+    let is_plain = host.chars().all(|c| c.is_ascii_alphanumeric() || ".:-_[]".contains(c));
+    let sockets =
+        if is_plain && !host.is_empty() { format!(" ws://{host} wss://{host}") } else { String::new() };
+    format!(
+        "default-src 'none'; script-src 'self'; worker-src 'self'; style-src 'self'; img-src 'self'; \
+         connect-src 'self'{sockets}; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_policy_names_the_own_address_and_no_other() {
+        let policy = content_policy("10.0.0.1:8080");
+        assert!(policy.contains("connect-src 'self' ws://10.0.0.1:8080 wss://10.0.0.1:8080;"), "{policy}");
+        assert!(content_policy("x; script-src *").contains("connect-src 'self';"));
+        assert!(!policy.contains("unsafe") && policy.starts_with("default-src 'none'"));
+    }
+}

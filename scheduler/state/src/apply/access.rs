@@ -1,0 +1,96 @@
+//! Changes access tokens, policies and secrets.
+
+use std::sync::Arc;
+
+use spec::ids::GroupId;
+use spec::limits::{ACCESS_TOKENS_MAX, GROUP_POLICIES_MAX, ID_BYTES_MAX, SECRETS_MAX};
+
+use super::ApplyContext;
+use crate::model::{
+    AccessCommand, AccessRefusal, AccessRole, AccessTokenRecord, AuditEntry, GroupPolicy, Outcome,
+    RefusalReason, SecretRecord, SharedLimit, secret_group,
+};
+
+impl ApplyContext<'_> {
+    pub(super) fn apply_access_command(&mut self, command: AccessCommand) -> Result<Outcome, RefusalReason> {
+        let (now, level) = (self.state.now, self.state.feature_level());
+        let access = &mut self.state.access;
+        match command {
+            AccessCommand::AddToken { name, token } => self.add_token(name, token)?,
+            AccessCommand::RemoveToken { name } => {
+                access.tokens.remove(&name).ok_or(AccessRefusal::NoToken(name))?;
+            }
+            AccessCommand::RequireTokens { required } => {
+                if required && access.administrators(now).next().is_none() {
+                    return Err(AccessRefusal::NoAdministrator.into());
+                }
+                access.requires_tokens = required;
+            }
+            AccessCommand::SetPolicy { group, policy } => self.set_policy(group, policy)?,
+            AccessCommand::PutSecret { name, secret } => self.put_secret(name, secret)?,
+            AccessCommand::RemoveSecret { name } => {
+                access.secrets.remove(&name).ok_or(AccessRefusal::NoSecret(name))?;
+            }
+            AccessCommand::Record { changes, refusals } => {
+                let audit = &mut access.audit;
+                for entry in changes {
+                    audit.push_change(AuditEntry { at: now, ..entry }, level);
+                }
+                for entry in refusals {
+                    audit.push_refusal(AuditEntry { at: now, ..entry }, level);
+                }
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn add_token(&mut self, name: Arc<str>, token: AccessTokenRecord) -> Result<(), AccessRefusal> {
+        let now = self.state.now;
+        let tokens = &mut self.state.access.tokens;
+        if tokens.get(&name).is_some_and(|known| known.is_valid(now)) {
+            return Err(AccessRefusal::TokenExists(name));
+        }
+        if token.role >= AccessRole::Operate && !token.group.is_root() {
+            return Err(AccessRefusal::OnlyForRoot(token.role.name()));
+        }
+        if tokens.len() >= ACCESS_TOKENS_MAX {
+            let valid = tokens.iter().filter(|(_, known)| known.is_valid(now));
+            *tokens = valid.map(|(name, known)| (name.clone(), known.clone())).collect();
+        }
+        if tokens.len() >= ACCESS_TOKENS_MAX {
+            return Err(AccessRefusal::TooManyTokens(ACCESS_TOKENS_MAX));
+        }
+        tokens.insert(name, Arc::new(AccessTokenRecord { created_at: now, ..token }));
+        Ok(())
+    }
+
+    fn set_policy(&mut self, group: GroupId, policy: Option<GroupPolicy>) -> Result<(), AccessRefusal> {
+        let policies = &mut self.state.access.policies;
+        let Some(policy) = policy else {
+            return policies.remove(&group).map(drop).ok_or(AccessRefusal::NoPolicy(group));
+        };
+        if !policies.contains_key(&group) && policies.len() >= GROUP_POLICIES_MAX {
+            return Err(AccessRefusal::TooManyPolicies(GROUP_POLICIES_MAX));
+        }
+        policies.insert(group, Arc::new(policy));
+        Ok(())
+    }
+
+    fn put_secret(&mut self, name: Arc<str>, secret: SecretRecord) -> Result<(), RefusalReason> {
+        let (changed_at, sharing_group) = (self.state.now, self.sharing_group());
+        let secrets = &mut self.state.access.secrets;
+        if name.len() > ID_BYTES_MAX || secret_group(&name).is_none() {
+            return Err(AccessRefusal::InvalidSecret(name).into());
+        }
+        let is_new = !secrets.contains_key(&name);
+        if let Some(group) = sharing_group.filter(|_| is_new) {
+            let groups = secrets.keys().filter_map(|name| secret_group(name));
+            let own = groups.filter(|of| group.contains(of.as_str())).count();
+            SharedLimit::Secrets.check_share(&group, own, secrets.len())?;
+        } else if is_new && secrets.len() >= SECRETS_MAX {
+            return Err(AccessRefusal::TooManySecrets(SECRETS_MAX).into());
+        }
+        secrets.insert(name, Arc::new(SecretRecord { changed_at, ..secret }));
+        Ok(())
+    }
+}

@@ -1,0 +1,367 @@
+//! The life of runs: they are created, have attempts, are stopped and end. The end of a run may start the jobs that
+//! depend on its job.
+
+use std::sync::Arc;
+
+use imbl::Vector;
+use spec::app::App;
+use spec::ids::{AgentId, GroupId, JobId, RunId, TaskId};
+use spec::job::ConcurrencyPolicy;
+use spec::limits::JOB_RUNS_MAX;
+use spec::protocol::{InstanceIdentity, TaskState};
+use spec::random::splitmix64;
+use spec::time::Timestamp;
+use uuid::Uuid;
+
+use super::ApplyContext;
+use super::task_endings::Ending;
+use crate::feasibility::{Allocated, AppTaskCounts, Reason};
+use crate::model::{
+    Attempt, EndedRun, Event, Gang, Goal, JobRefusal, KillReason, MissedStarts, Outcome, Run, RunInfo,
+    RunOutcome, RunPlacement, StopReason, Task,
+};
+
+/// Longer messages of attempts are truncated, since they are kept with the run.
+const MESSAGE_BYTES_MAX: usize = 512;
+/// The characters at the end of a run's name, and their number.
+const NAME_CHARACTERS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
+const NAME_CHARACTERS_COUNT: u32 = 5;
+
+impl ApplyContext<'_> {
+    /// Starts a run on request. Its name ends with `suffix`.
+    pub(super) fn start_run(&mut self, job: &JobId, suffix: &str) -> Result<RunId, JobRefusal> {
+        if self.state.runs_of(job).count() >= JOB_RUNS_MAX {
+            return Err(JobRefusal::TooManyRuns(JOB_RUNS_MAX));
+        }
+        if let Some((_, limit)) = self.limit_against(job) {
+            return Err(JobRefusal::OverLimit(limit));
+        }
+        self.create_named_run(job, None, suffix).ok_or_else(|| JobRefusal::NoJob(job.clone()))
+    }
+
+    /// Returns the group whose limit another run of a job would exceed, with the limit in words.
+    fn limit_against(&self, job: &JobId) -> Option<(GroupId, String)> {
+        self.state.exceeded_by_run(&self.state.job(job)?.job)
+    }
+
+    /// Starts the run that the schedule has planned, unless the policy or the number of runs forbids it.
+    pub(super) fn start_planned_run(&mut self, id: &JobId, planned_for: Timestamp) -> Outcome {
+        let now = self.state.now;
+        let Some(entry) = self.state.jobs.get_mut(id).map(Arc::make_mut) else { return Outcome::Done };
+        let policy = entry.job.active_schedule().map(|schedule| schedule.concurrency_policy);
+        let Some(policy) = policy.filter(|_| entry.planned_until < planned_for && planned_for <= now) else {
+            return Outcome::Done;
+        };
+        entry.planned_until = planned_for;
+        self.emit(Event::JobChanged { id: id.clone() });
+        // Runs of a removed job with the same id may still end.
+        let counts_all = !self.state.feature_level().separates_removed_jobs();
+        let is_own = |run: &Arc<Run>| counts_all || run.stop != Some(StopReason::JobRemoved);
+        let is_forbidden = policy == ConcurrencyPolicy::Forbid && self.state.runs_of(id).any(is_own);
+        if !is_forbidden
+            && self.state.runs_of(id).count() < JOB_RUNS_MAX
+            && let Some(id) = self.create_run(id, Some(planned_for))
+        {
+            return Outcome::RunStarted { id };
+        }
+        let oldest = self.state.runs_of(id).min_by_key(|run| (!is_own(run), run.info.created_at));
+        self.skip_starts(id, MissedStarts::at(planned_for), oldest.map(|run| run.info.id.clone()));
+        Outcome::Done
+    }
+
+    /// Records starts whose deadline has passed, unless the schedule was followed or changed since the leader counted them.
+    pub(super) fn miss_starts(&mut self, id: &JobId, starts: MissedStarts) {
+        let entry = self.state.jobs.get_mut(id).filter(|entry| entry.planned_until < starts.first);
+        let Some(entry) = entry else { return };
+        Arc::make_mut(entry).planned_until = starts.last;
+        self.skip_starts(id, starts, None);
+        self.emit(Event::JobChanged { id: id.clone() });
+    }
+
+    fn skip_starts(&mut self, id: &JobId, starts: MissedStarts, blocked_by: Option<RunId>) {
+        if self.state.feature_level().counts_skipped_starts()
+            && let Some(entry) = self.state.jobs.get_mut(id)
+        {
+            Arc::make_mut(entry).skip(starts, blocked_by);
+        }
+    }
+
+    /// Creates a run. If a limit of its group leaves no room for it, it waits for that as others wait for an agent.
+    fn create_run(&mut self, job: &JobId, planned_for: Option<Timestamp>) -> Option<RunId> {
+        self.create_named_run(job, planned_for, "")
+    }
+
+    fn create_named_run(
+        &mut self,
+        job: &JobId,
+        planned_for: Option<Timestamp>,
+        suffix: &str,
+    ) -> Option<RunId> {
+        let over_limit = self.limit_against(job).map(|(group, _)| group);
+        let (now, instance) = (self.state.now, self.ids.generate());
+        let id = self.new_run_id(job, instance, suffix);
+        let entry = self.state.jobs.get_mut(job).map(Arc::make_mut)?;
+        self.ids.skip(entry.job.instances().saturating_sub(1));
+        entry.last_start = now;
+        if let Some(progress) = self.state.dependency_progress.get_mut(job) {
+            progress.succeeded = 0;
+        }
+        let info = RunInfo {
+            id: id.clone(),
+            created_at: now,
+            planned_for,
+            instance,
+            attempts_count: 0,
+            attempts: Vector::new(),
+            started_at: None,
+            failure: None,
+            dropped: 0,
+            waited_for: None,
+            over_limit,
+        };
+        let gang = Gang::of(&entry.job);
+        let run = Arc::new(Run {
+            info,
+            job: entry.job.clone(),
+            retry_at: None,
+            stop: None,
+            gang,
+            images: Default::default(),
+        });
+        self.state.runs.insert(id.clone(), run.clone());
+        self.state.index_job_use(job);
+        self.emit(Event::RunChanged { run });
+        Some(id)
+    }
+
+    /// Returns a new id: the time to the second, and characters that follow from the id of the instance.
+    fn new_run_id(&self, job: &JobId, instance: Uuid, suffix: &str) -> RunId {
+        let time = self.state.now.to_string();
+        let time: String = time.chars().filter(char::is_ascii_digit).take(14).collect();
+        let (high, low) = instance.as_u64_pair();
+        let name = |salt| {
+            let number = splitmix64(high ^ low, salt);
+            let character = |place| NAME_CHARACTERS[(number / 36_u64.pow(place) % 36) as usize] as char;
+            time.chars().chain((0..NAME_CHARACTERS_COUNT).map(character)).collect::<String>() + suffix
+        };
+        let mut salt = 0;
+        loop {
+            let id = RunId::new(job.clone(), &name(salt)).expect("it consists of digits and letters");
+            if self.state.run_info(&id).is_none() {
+                return id;
+            }
+            salt += 1;
+        }
+    }
+
+    /// Begins attempts of runs.
+    pub(super) fn place_runs(&mut self, placements: &[RunPlacement]) {
+        for placement in placements {
+            let RunPlacement { run, host_ports, devices, .. } = placement;
+            let (definition, agent) = match self.check_run_placement(placement) {
+                Ok(checked) => checked,
+                Err(reason) => {
+                    self.emit(Event::PlacementDropped { owner: run.clone().into(), reason });
+                    continue;
+                }
+            };
+            let run = self.change_run(run, |run| {
+                run.info.attempts_count += 1;
+                run.info.over_limit = None;
+            });
+            let Some(run) = run else { continue };
+            let devices = self.device_ids(&agent, devices);
+            let task = Task::new(run.task_id(0), definition, agent, host_ports, self.state.now);
+            let task = Arc::new(Task { devices, ..task });
+            self.state.insert_task(task.clone());
+            self.emit(Event::TaskPlaced { task });
+        }
+    }
+
+    /// Returns what the task is started from, and the agent's id, or why the placement is dropped: the task does
+    /// not fit, or (`None`) the run does not wait for an attempt.
+    fn check_run_placement(&self, placement: &RunPlacement) -> Result<(Arc<App>, AgentId), Option<Reason>> {
+        let RunPlacement { run, agent, host_ports, devices } = placement;
+        let is_waiting = |run: &&Arc<Run>| {
+            run.stop.is_none()
+                && run.gang.is_none()
+                && !self.state.tasks.contains_key(&run.task_id(0))
+                && self.state.group_without_room(run).is_none()
+        };
+        let Some(run) = self.state.runs.get(run).filter(is_waiting) else { return Err(None) };
+        let agent = self.state.agents.get(agent).ok_or(Some(Reason::AgentMaintenance))?;
+        let definition = run.job.definition(&run.info.id);
+        let requirements = self.state.checked_requirements_of(&definition).for_run();
+        let allocated = Allocated::Given { ports: host_ports, devices };
+        requirements.check(agent.view(), &AppTaskCounts::default(), allocated).map_err(Some)?;
+        Ok((Arc::new(definition), agent.id.clone()))
+    }
+
+    /// Changes a run, and returns it.
+    pub(super) fn change_run(&mut self, id: &RunId, change: impl FnOnce(&mut Run)) -> Option<Arc<Run>> {
+        let run = self.state.runs.get_mut(id)?;
+        let was_limited = run.is_limited();
+        change(Arc::make_mut(run));
+        let run = run.clone();
+        if run.is_limited() != was_limited {
+            self.state.index_job_use(&id.job);
+        }
+        Some(run)
+    }
+
+    /// Records that the task of a run was reported running. With roles, the next one may start.
+    pub(super) fn record_run_start(&mut self, task: &Task) {
+        let run = task.id.run().and_then(|id| self.state.runs.get(id)).cloned();
+        let Some(run) = run else { return };
+        if run.info.started_at.is_none() {
+            let run = self.change_run(&run.info.id, |run| run.info.started_at = task.started_at);
+            // The control loop does not look at instances that begin to run, and `maxRunSeconds` counts from now.
+            if let Some(run) = run.filter(|run| run.gang.is_some()) {
+                self.emit(Event::RunChanged { run });
+            }
+        }
+        self.start_roles(&run.info.id);
+    }
+
+    /// Stops a run: its tasks are ended, or it ends at once if it has none.
+    pub(super) fn stop_run(&mut self, id: &RunId, reason: StopReason) -> Result<(), JobRefusal> {
+        let is_late = reason == StopReason::NotStarted && self.state.feature_level().explains_missed_starts();
+        let run = self.state.runs.get(id).filter(|_| is_late);
+        let waited_for = run.and_then(|run| self.state.run_before(run)).map(|before| before.info.id.clone());
+        let over_limit = run.and_then(|run| self.state.group_without_room(run));
+        let run = self.change_run(id, |run| {
+            if run.stop.is_none() || reason == StopReason::JobRemoved {
+                run.stop = Some(reason);
+                run.info.waited_for = waited_for;
+                run.info.over_limit = over_limit;
+            }
+        });
+        let run = run.ok_or_else(|| JobRefusal::NoRun(id.clone()))?;
+        let tasks: Vec<TaskId> = self.state.tasks_of_run(id).map(|task| task.id.clone()).collect();
+        if tasks.is_empty() {
+            self.end_run(&run);
+            return Ok(());
+        }
+        self.emit(Event::RunChanged { run });
+        tasks.iter().for_each(|task| self.set_goal(task, Goal::Decommissioned, KillReason::Requested));
+        Ok(())
+    }
+
+    /// Whether a task was never started, through no fault of its own.
+    pub(super) fn is_dropped(&self, ending: &Ending) -> bool {
+        ending.state == TaskState::Dropped && self.state.feature_level().restarts_dropped_tasks()
+    }
+
+    /// Returns the agent's message, after the reason of the masters if they have ended the task to start it again: they do
+    /// so if it does not start, or when its agent is drained.
+    fn ending_message(&self, task: &Task, ending: &Ending) -> String {
+        let is_killed = matches!(ending.state, TaskState::Killed | TaskState::Dropped);
+        let is_replaced = task.goal == Goal::Restarting && is_killed;
+        let reason = match task.started_at {
+            _ if !is_replaced || !self.state.feature_level().explains_restarts() => None,
+            _ if task.is_migrating => Some("Its agent was drained"),
+            None => Some("It did not start in time"),
+            Some(_) => None,
+        };
+        let mut message = match reason {
+            Some(reason) => format!("{reason}: {}", ending.message),
+            None => ending.message.clone(),
+        };
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        message
+    }
+
+    /// Describes the end of a run's task.
+    pub(super) fn attempt_of(&self, task: &Task, ending: &Ending) -> Arc<Attempt> {
+        let host = self.state.agents.get(&task.agent).map(|agent| agent.info.hostname.clone());
+        let identity = task.identity.as_deref();
+        Arc::new(Attempt {
+            number: task.id.incarnation,
+            agent: task.agent.clone(),
+            host: host.unwrap_or_default(),
+            staged_at: task.staged_at,
+            started_at: task.started_at,
+            ended_at: ending.at,
+            state: ending.state,
+            exit_code: ending.exit.and_then(|exit| exit.code),
+            message: self.ending_message(task, ending),
+            rank: identity.map_or(0, |identity| identity.rank),
+            instance: identity.map(InstanceIdentity::name).unwrap_or_default(),
+        })
+    }
+
+    /// Records the end of a run's task, which was removed from the state. The run ends, or waits for its next
+    /// attempt.
+    pub(super) fn end_attempt(&mut self, task: &Task, ending: &Ending) {
+        let Some(id) = task.id.run() else { return };
+        if let Some(identity) = &task.identity {
+            return self.end_instance(id, identity, task, ending);
+        }
+        let is_ended_by_agent = self.state.feature_level().repeats_attempts_ended_by_agents()
+            && self.state.runs.get(id).is_some_and(|run| self.is_ended_by_agent(run, task, ending));
+        let is_no_failure = is_ended_by_agent || self.is_dropped(ending);
+        let (now, attempt) = (self.state.now, self.attempt_of(task, ending));
+        let run = self.change_run(id, |run| {
+            run.info.add_attempt(attempt);
+            if is_no_failure {
+                run.record_drop();
+            }
+            let failures = run.info.attempts_count.saturating_sub(run.info.dropped);
+            let is_over = run.stop.is_some() || ending.state == TaskState::Finished;
+            run.retry_at = if is_over { None } else { run.restart_at(failures, failures.max(1), now) };
+        });
+        match run {
+            Some(run) if run.retry_at.is_some() => self.emit(Event::RunChanged { run }),
+            Some(run) => self.end_run(&run),
+            None => {}
+        }
+    }
+
+    /// Ends a run that has no task.
+    pub(super) fn end_run(&mut self, run: &Run) {
+        self.state.runs.remove(&run.info.id);
+        self.state.index_job_use(&run.info.id.job);
+        let outcome = run.outcome(self.state.feature_level());
+        let ended = Arc::new(EndedRun { info: run.info.clone(), ended_at: self.state.now, outcome });
+        self.emit(Event::RunEnded { run: ended.clone() });
+        let job = &run.info.id.job;
+        if run.stop == Some(StopReason::JobRemoved) {
+            // A new job with the same id may have waited for this end.
+            if self.state.feature_level().separates_removed_jobs() {
+                self.start_dependents(job);
+            }
+            return;
+        }
+        if let (Some(planned_for), Some(earlier)) = (run.info.planned_for, &run.info.waited_for) {
+            self.skip_starts(job, MissedStarts::at(planned_for), Some(earlier.clone()));
+        }
+        let last_success = self.state.last_success(job);
+        if let Some(entry) = self.state.jobs.get_mut(job).map(Arc::make_mut) {
+            let runs = match outcome {
+                RunOutcome::Succeeded => &mut entry.successes,
+                RunOutcome::Failed | RunOutcome::Stopped(_) => &mut entry.failures,
+            };
+            runs.add(ended);
+        }
+        self.state.update_dependents(job, last_success);
+        self.start_dependents(job);
+    }
+
+    /// Starts the jobs that have waited for the end of a run of `job`: those that depend on it, and itself.
+    fn start_dependents(&mut self, job: &JobId) {
+        let dependents = self.state.dependents.get(job).cloned().unwrap_or_default();
+        for job in dependents.iter().chain([job]) {
+            if self.may_follow(job) {
+                self.create_run(job, None);
+            }
+        }
+    }
+
+    /// Whether all jobs that this one depends on, if there are any, have succeeded since it was last started. A job
+    /// has only one run at a time through its dependencies.
+    fn may_follow(&self, job: &JobId) -> bool {
+        let progress = self.state.dependency_progress.get(job);
+        progress.is_some_and(|progress| progress.succeeded == progress.total)
+            && self.state.runs_of(job).next().is_none()
+    }
+}

@@ -1,0 +1,173 @@
+//! Claims the persistent volumes of tasks, and releases them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use mutants::Mutant;
+use spec::app::App;
+use spec::ids::{AgentId, AppId, JobId};
+use spec::volumes::VolumeKey;
+
+use super::ApplyContext;
+use crate::model::{AppEntry, Outcome, State, Task, VolumeClaim};
+
+/// The volumes with which the placements of one command can still start tasks of an app. Finding them reads all claims of
+/// the app.
+pub(super) struct FreeClaims {
+    /// The claims whose instances have no task, by agent, in the order in which they are used.
+    idle: BTreeMap<AgentId, VecDeque<Arc<VolumeClaim>>>,
+    /// Number of claims in `idle`.
+    idle_count: u32,
+    /// Number of further instances that may get volumes.
+    pub(super) new_max: u32,
+}
+
+impl FreeClaims {
+    pub(super) fn of(state: &State, entry: &AppEntry) -> Self {
+        let new_max = state.new_claims_max(entry);
+        let mut claims = Self { idle: BTreeMap::new(), idle_count: 0, new_max };
+        for claim in state.idle_claims(&entry.app.id) {
+            claims.idle.entry(claim.agent.clone()).or_default().push_back(claim.clone());
+            claims.idle_count += 1;
+        }
+        claims
+    }
+
+    /// Returns the number of tasks that can start.
+    pub(super) fn count(&self) -> u32 {
+        self.new_max.saturating_add(self.idle_count)
+    }
+
+    /// Returns the claim with which the next task would start on this agent.
+    pub(super) fn idle_on(&self, agent: &AgentId) -> Option<&Arc<VolumeClaim>> {
+        self.idle.get(agent)?.front()
+    }
+
+    /// Takes the claim with which a task starts on this agent; `None` if the task gets new volumes.
+    pub(super) fn take(&mut self, agent: &AgentId) -> Option<Arc<VolumeClaim>> {
+        let claim = self.idle.get_mut(agent).and_then(VecDeque::pop_front);
+        match claim {
+            Some(_) => self.idle_count -= 1,
+            None => self.new_max = self.new_max.saturating_sub(1),
+        }
+        claim
+    }
+}
+
+impl ApplyContext<'_> {
+    /// Claims the volumes of a task that is about to be added.
+    pub(super) fn claim_volumes(&mut self, task: &Task) {
+        if !self.state.claims_volumes(&task.app) {
+            return;
+        }
+        let (key, now) = (VolumeKey::of_task(&task.id, task.volumes.as_deref()), self.state.now);
+        let all = task.app.resources_with_volumes();
+        let known = self.state.remove_claim(&key).map(Arc::unwrap_or_clone);
+        let mut claim = known.unwrap_or_else(|| VolumeClaim {
+            task: task.id.clone(),
+            agent: task.agent.clone(),
+            reserved: all,
+            has_data: false,
+            used_at: now,
+            is_released: false,
+            index: task.identity.as_ref().map_or(0, |identity| identity.index),
+            job_key: task.volumes.clone(),
+        });
+        (claim.task, claim.used_at) = (task.id.clone(), now);
+        if claim.job_key.is_some() {
+            // The task reserves the rest itself. A job may change the sizes from run to run.
+            claim.reserved = all.minus(&task.app.resources());
+        } else if self.state.feature_level().resizes_resident_apps() {
+            claim.reserved = claim.reserved.zip(&all, u64::max);
+        } else if self.state.feature_level().lets_resident_apps_change_disk() {
+            claim.reserved.disk_mib = all.disk_mib;
+        }
+        self.state.insert_claim(claim);
+    }
+
+    /// Reserves the new resources of an app wherever it has volumes, so that no other app takes them while its tasks are
+    /// replaced. What a task has beyond them stays reserved until it ends.
+    pub(super) fn resize_claims(&mut self, app: &App) {
+        let claims = self.state.volume_claims(&app.id).filter(|claim| !claim.is_released);
+        for claim in claims.cloned().collect::<Vec<_>>() {
+            let task = self.state.tasks.get(&claim.task);
+            let in_use = task.map(|task| task.app.resources_with_volumes()).unwrap_or_default();
+            let reserved = app.resources_with_volumes().zip(&in_use, u64::max);
+            self.state.remove_claim(&claim.key());
+            self.state.insert_claim(VolumeClaim { reserved, ..VolumeClaim::clone(&claim) });
+        }
+    }
+
+    /// Takes back [`Self::claim_volumes`] for a task that does not start after all. `before` are the claims from before.
+    pub(super) fn restore_claim(&mut self, task: &Task, before: &OrdMap<VolumeKey, Arc<VolumeClaim>>) {
+        let Some(key) = self.state.claim_of(task).map(|claim| claim.key()) else { return };
+        self.state.remove_claim(&key);
+        if let Some(claim) = before.get(&key) {
+            self.state.insert_claim(VolumeClaim::clone(claim));
+        }
+    }
+
+    /// Keeps the volumes of a task that was removed for the next one. If none has ever run, there is no data, and
+    /// another agent may do better. `has_exited` says that its agent has reported an exit: a short task may end before it is
+    /// reported running.
+    pub(super) fn leave_volumes(&mut self, task: &Task, has_exited: bool) {
+        let Some(claim) = self.state.claim_of(task).filter(|claim| claim.task == task.id) else { return };
+        let (key, now) = (claim.key(), self.state.now);
+        let has_exited = has_exited && self.state.feature_level().keeps_data_of_short_tasks();
+        let has_data = claim.has_data || task.started_at.is_some() || has_exited;
+        if claim.is_released || !has_data || mutants::is_enabled(Mutant::ForgetVolumes) {
+            return self.release_volumes(&key);
+        }
+        let entry =
+            self.state.app_of(&task.id).filter(|_| self.state.feature_level().resizes_resident_apps());
+        let wanted = entry.map_or(claim.reserved, |entry| entry.app.resources_with_volumes());
+        let reserved = claim.reserved.zip(&wanted, u64::min);
+        let left = VolumeClaim { has_data: true, used_at: now, reserved, ..VolumeClaim::clone(claim) };
+        self.state.remove_claim(&key);
+        self.state.insert_claim(left);
+    }
+
+    /// Releases the volumes of an instance: their agent deletes them. While a task uses them, they are only marked.
+    pub(super) fn release_volumes(&mut self, key: &VolumeKey) {
+        let Some(claim) = self.state.volumes.get(key) else { return };
+        if self.state.tasks.contains_key(&claim.task) {
+            if let Some(claim) = self.state.volumes.get_mut(key).map(Arc::make_mut) {
+                claim.is_released = true;
+            }
+        } else if let Some(claim) = self.state.remove_claim(key) {
+            self.state.released_volumes.entry(claim.agent.clone()).or_default().insert(key.clone());
+        }
+    }
+
+    /// Releases all volumes of an app.
+    pub(super) fn release_volumes_of(&mut self, app: &AppId) {
+        let keys: Vec<VolumeKey> = self.state.volume_claims(app).map(|claim| claim.key()).collect();
+        keys.iter().for_each(|key| self.release_volumes(key));
+    }
+
+    /// Releases all volumes of a job.
+    pub(super) fn release_volumes_of_job(&mut self, job: &JobId) {
+        let keys: Vec<VolumeKey> = self.state.job_claims(job).map(|claim| claim.key()).collect();
+        keys.iter().for_each(|key| self.release_volumes(key));
+    }
+
+    /// Forgets all volumes of an agent that is forgotten itself.
+    pub(super) fn forget_volumes_of(&mut self, agent: &AgentId) {
+        let of_agent = self.state.volumes.iter().filter(|(_, claim)| claim.agent == *agent);
+        let keys: Vec<VolumeKey> = of_agent.map(|(key, _)| key.clone()).collect();
+        keys.iter().for_each(|key| drop(self.state.volumes.remove(key)));
+        self.state.released_volumes.remove(agent);
+    }
+
+    /// Forgets volumes that an agent has deleted.
+    pub(super) fn forget_volumes(&mut self, agent: &AgentId, volumes: &[VolumeKey]) -> Outcome {
+        if let Some(released) = self.state.released_volumes.get_mut(agent) {
+            volumes.iter().for_each(|key| drop(released.remove(key)));
+            if released.is_empty() {
+                self.state.released_volumes.remove(agent);
+            }
+        }
+        Outcome::Done
+    }
+}

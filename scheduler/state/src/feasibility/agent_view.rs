@@ -1,0 +1,54 @@
+//! The view of an agent that feasibility checks use.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use imbl::OrdMap;
+use spec::devices::DeviceId;
+use spec::ids::{AgentId, TaskId};
+use spec::protocol::AgentInfo;
+use spec::runtime::RuntimeKind;
+
+use super::Amounts;
+use crate::agent_condition::AgentCondition;
+
+/// An agent as it is in the state or, during planning, with the tasks that the plan has placed on it.
+#[derive(Clone, Copy, Debug)]
+pub struct AgentView<'a> {
+    /// Id of the agent.
+    pub id: &'a AgentId,
+    /// What the agent reported about itself.
+    pub info: &'a AgentInfo,
+    /// Whether the agent has been declared lost.
+    pub is_lost: bool,
+    /// Whether the agent is cordoned or drained.
+    pub is_cordoned: bool,
+    /// What the leader has observed of the agent; `None` when a placement is applied, since the other masters
+    /// do not know it.
+    pub condition: Option<&'a AgentCondition>,
+    /// What is free for more tasks.
+    pub available: Amounts,
+    /// Host ports of its tasks.
+    pub ports: &'a OrdMap<u16, TaskId>,
+    /// Host ports that the plan has given to tasks.
+    pub planned_ports: Option<&'a BTreeSet<u16>>,
+    /// Devices of its tasks.
+    pub devices: &'a OrdMap<DeviceId, TaskId>,
+    /// Devices that the plan has given to tasks, by their positions among those of the agent.
+    pub planned_devices: Option<&'a BTreeSet<u16>>,
+}
+
+impl AgentView<'_> {
+    /// Returns the reason why the agent takes no new tasks that need this runtime, whatever is free.
+    pub fn reason_against(&self, runtime: RuntimeKind) -> Option<Cow<'_, str>> {
+        if self.is_lost {
+            return Some(Cow::Borrowed("the agent is lost"));
+        }
+        if self.is_cordoned {
+            return Some(Cow::Borrowed(
+                "the agent is cordoned or drained (`clusterctl agents resume AGENT`)",
+            ));
+        }
+        self.condition.and_then(|condition| condition.reason_against(runtime))
+    }
+}

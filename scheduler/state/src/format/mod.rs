@@ -1,0 +1,4 @@
+//! How log entries and snapshots are written and read.
+
+pub(crate) mod encoding;
+pub(crate) mod snapshot;

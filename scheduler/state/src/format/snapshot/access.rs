@@ -1,0 +1,56 @@
+//! The records of access tokens, policies, secrets and the audit log: a header, and one record for each of them.
+
+use std::iter;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use spec::ids::GroupId;
+
+use crate::model::{Access, AccessTokenRecord, AuditEntry, FeatureLevel, GroupPolicy, SecretRecord};
+
+/// One record. The header comes first; none is written if there is nothing.
+#[derive(Serialize, Deserialize)]
+pub(super) enum AccessRecord {
+    Header { requires_tokens: bool, records: u64 },
+    Token(Arc<str>, Arc<AccessTokenRecord>),
+    Policy(GroupId, Arc<GroupPolicy>),
+    Secret(Arc<str>, Arc<SecretRecord>),
+    Change(AuditEntry),
+    Refusal(AuditEntry),
+}
+
+/// Returns all records, created on demand.
+pub(super) fn access_records(access: Access) -> impl Iterator<Item = AccessRecord> + Send + use<> {
+    let (requires_tokens, records) = (access.requires_tokens, count(&access));
+    let header = (access != Access::default()).then_some(AccessRecord::Header { requires_tokens, records });
+    let Access { requires_tokens: _, tokens, policies, secrets, audit } = access;
+    let tokens = tokens.into_iter().map(|(name, token)| AccessRecord::Token(name, token));
+    let policies = policies.into_iter().map(|(group, policy)| AccessRecord::Policy(group, policy));
+    let secrets = secrets.into_iter().map(|(name, secret)| AccessRecord::Secret(name, secret));
+    let changes = iter::once_with(move || audit.changes.after(0)).flatten().map(AccessRecord::Change);
+    let refusals = iter::once_with(move || audit.refusals.after(0)).flatten().map(AccessRecord::Refusal);
+    header.into_iter().chain(tokens).chain(policies).chain(secrets).chain(changes).chain(refusals)
+}
+
+/// Returns the number of records besides the header.
+pub(super) fn count(access: &Access) -> u64 {
+    let Access { requires_tokens: _, tokens, policies, secrets, audit } = access;
+    let audited = audit.changes.len() + audit.refusals.len();
+    (tokens.len() + policies.len() + secrets.len() + audited) as u64
+}
+
+/// Adds what a record contains. A header returns the number of records that follow it.
+pub(super) fn restore(access: &mut Access, record: AccessRecord) -> Option<u64> {
+    match record {
+        AccessRecord::Header { requires_tokens, records } => {
+            access.requires_tokens = requires_tokens;
+            return Some(records);
+        }
+        AccessRecord::Token(name, token) => drop(access.tokens.insert(name, token)),
+        AccessRecord::Policy(group, policy) => drop(access.policies.insert(group, policy)),
+        AccessRecord::Secret(name, secret) => drop(access.secrets.insert(name, secret)),
+        AccessRecord::Change(entry) => access.audit.changes.push(&entry, usize::MAX, FeatureLevel::NEWEST),
+        AccessRecord::Refusal(entry) => access.audit.refusals.push(&entry, usize::MAX, FeatureLevel::NEWEST),
+    }
+    None
+}

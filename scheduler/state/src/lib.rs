@@ -1,0 +1,26 @@
+//! The replicated state, and the only code that changes it. Pure.
+//!
+//! `model` has the entities, the commands and the queries, `apply` turns a log entry into a new state, `format` writes and
+//! reads entries and snapshots, and `invariants` says what holds after each entry. [`feasibility`] decides whether a task fits
+//! on an agent, for `apply` and the planner alike.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+pub mod agent_condition;
+mod apply;
+pub mod feasibility;
+mod format;
+mod invariants;
+mod model;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+pub use format::encoding::{
+    CommandEntryError, DecodedEntries, ENTRY_OVERHEAD_BYTES, EncodedCommands, Savepoint,
+};
+pub use format::snapshot::{CHUNK_BYTES_MAX, ChunkEncoder, SnapshotError};
+pub use format::snapshot::{chunks_to_records, records_to_chunks};
+pub use invariants::{broken_invariants, broken_invariants_after, broken_invariants_since};
+pub use model::*;

@@ -1,0 +1,431 @@
+//! Jobs and their runs in the replicated state. An attempt of a run is a task, which the run owns; a run that fails
+//! may have several, one after the other.
+//!
+//! These types are written into snapshots as tagged fields ([`spec::tagged`]): a new field gets the next tag.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::Vector;
+use mutants::Mutant;
+use serde::{Deserialize, Serialize};
+use spec::app::App;
+use spec::ids::{AgentId, GroupId, InstanceId, RunId, TaskId};
+use spec::image::ImagePin;
+use spec::job::Job;
+use spec::limits::{ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
+use spec::protocol::TaskState;
+use spec::time::Timestamp;
+use uuid::Uuid;
+
+use super::instance_ids::nth_instance;
+use super::{FeatureLevel, Gang, MissedStarts};
+
+/// Maximum number of tasks that may be dropped before they are started, for each instance of a run. Agents try for some time
+/// before they drop a task, and the next task starts on another agent if it can.
+const DROPPED_MAX: u32 = 10;
+
+/// A job, and what is kept of its ended runs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct JobEntry {
+    /// The current definition. A run keeps the one that it began with.
+    pub job: Arc<Job>,
+    /// The schedule has been followed up to this time.
+    pub planned_until: Timestamp,
+    /// Time at which the latest run began, or at which the job was created. Successes of the jobs that this one
+    /// depends on count if they are later.
+    pub last_start: Timestamp,
+    /// The runs that have succeeded.
+    pub successes: EndedRuns,
+    /// The runs that have failed or were stopped.
+    pub failures: EndedRuns,
+    /// The scheduled starts that did not happen.
+    pub skipped: SkippedStarts,
+}
+
+spec::tagged_fields!(JobEntry {
+    1 job;
+    2 planned_until;
+    3 last_start;
+    4 successes = EndedRuns::default();
+    5 failures = EndedRuns::default();
+    6 skipped = SkippedStarts::default();
+});
+
+/// The scheduled starts of a job that did not happen. Empty at feature levels that do not have them (`counts_skipped_starts`).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SkippedStarts {
+    /// Their number since the job was created.
+    pub count: u64,
+    /// The number of the latest ones that have the same cause.
+    pub in_a_row: u64,
+    /// Planned time of the first one with that cause.
+    pub since: Timestamp,
+    /// Planned time of the last one.
+    pub last: Timestamp,
+    /// The run that was in the way; `None` if no leader started them within `startingDeadlineSeconds`.
+    pub blocked_by: Option<RunId>,
+}
+
+spec::tagged_fields!(SkippedStarts {
+    1 count;
+    2 in_a_row;
+    3 since;
+    4 last;
+    5 blocked_by = None;
+});
+
+/// Returns the definitions of the tasks of a run, one for each role, with its number of instances.
+pub fn definitions_of(job: &Job) -> Vec<App> {
+    let run = RunId::lowest(job.id.clone());
+    if job.roles.is_empty() {
+        return vec![job.definition(&run)];
+    }
+    let roles = job.roles.iter().enumerate();
+    roles.map(|(n, role)| App { instances: role.instances, ..job.role_definition(&run, n) }).collect()
+}
+
+/// How many jobs a job depends on, and how many of them have succeeded since it was last started. It is counted as
+/// they succeed, because thousands of jobs may depend on the same thousand.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DependencyProgress {
+    /// Number of jobs that the job depends on.
+    pub total: usize,
+    /// Number of those that have succeeded.
+    pub succeeded: usize,
+}
+
+/// The ended runs of a job, either the successful ones or the others.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct EndedRuns {
+    /// Number of such runs since the job was created.
+    pub count: u64,
+    /// The latest of them, the newest first: at most [`RUNS_KEPT_MAX`].
+    pub latest: Vector<Arc<EndedRun>>,
+}
+
+spec::tagged_fields!(EndedRuns {
+    1 count;
+    2 latest = Vector::new();
+});
+
+/// What is known of a run, also after its end.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RunInfo {
+    /// Id of the run.
+    pub id: RunId,
+    /// Time at which the run was created.
+    pub created_at: Timestamp,
+    /// The planned time, if the schedule has started the run.
+    pub planned_for: Option<Timestamp>,
+    /// The instance that all tasks of the run belong to. With roles it is the first one, and the ids of the others
+    /// follow it.
+    pub instance: Uuid,
+    /// Number of attempts that have begun. With roles these are the starts of all instances together.
+    pub attempts_count: u32,
+    /// The attempts that have ended, the oldest first: at most [`ATTEMPTS_KEPT_MAX`]. With roles each instance has its
+    /// own, there are at most [`GANG_ATTEMPTS_KEPT_MAX`], and those are left out that were only ended to be repeated.
+    pub attempts: Vector<Arc<Attempt>>,
+    /// Time at which the first task was reported running.
+    pub started_at: Option<Timestamp>,
+    /// The latest failure of an instance of a run with roles.
+    pub failure: Option<Arc<Attempt>>,
+    /// Number of attempts that were dropped before they were started. They are no failures, and are repeated whatever the
+    /// policy says, unless there are too many of them. In a run without roles, attempts that an agent without a leader has
+    /// ended count as well.
+    pub dropped: u32,
+    /// The earlier run of the job for which this one has waited in vain until `startingDeadlineSeconds` were over.
+    pub waited_for: Option<RunId>,
+    /// The group whose limit has left no room for the run when it was created. It waits until it fits.
+    pub over_limit: Option<GroupId>,
+}
+
+spec::tagged_fields!(RunInfo {
+    1 id;
+    2 created_at;
+    3 planned_for = None;
+    4 instance;
+    5 attempts_count = 0;
+    6 attempts = Vector::new();
+    7 started_at = None;
+    8 failure = None;
+    9 dropped = 0;
+    10 waited_for = None;
+    11 over_limit = None;
+});
+
+/// A run that has not ended yet.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Run {
+    /// What is kept after its end.
+    pub info: RunInfo,
+    /// The definition of the job when the run began.
+    pub job: Arc<Job>,
+    /// After a failure: the time at which the next attempt may begin.
+    pub retry_at: Option<Timestamp>,
+    /// Why the run is being stopped.
+    pub stop: Option<StopReason>,
+    /// The instances, if the job has roles.
+    pub gang: Option<Gang>,
+    /// The images that its first tasks ran, by name. Later attempts and instances get the same ones.
+    pub images: BTreeMap<String, ImagePin>,
+}
+
+spec::tagged_fields!(Run {
+    1 info;
+    2 job;
+    3 retry_at = None;
+    4 stop = None;
+    5 gang = None;
+    6 images = BTreeMap::new();
+});
+
+/// A run that has ended.
+#[derive(Clone, Debug, PartialEq)]
+pub struct EndedRun {
+    /// The run.
+    pub info: RunInfo,
+    /// Time at which the end was applied.
+    pub ended_at: Timestamp,
+    /// How it ended.
+    pub outcome: RunOutcome,
+}
+
+spec::tagged_fields!(EndedRun {
+    1 info;
+    2 ended_at;
+    3 outcome = RunOutcome::Succeeded;
+});
+
+impl EndedRun {
+    /// Returns the attempt that has decided how the run ended; of a stopped run the last one.
+    pub fn decisive_attempt(&self) -> Option<&Arc<Attempt>> {
+        match self.outcome {
+            // With roles, instances that complete nothing are ended after it.
+            RunOutcome::Succeeded => {
+                self.info.attempts.iter().rev().find(|attempt| attempt.state == TaskState::Finished)
+            }
+            RunOutcome::Failed => self.info.last_failure(),
+            RunOutcome::Stopped(_) => self.info.attempts.last(),
+        }
+    }
+
+    /// Says in words why the run has ended.
+    pub fn reason(&self) -> Cow<'_, str> {
+        match self.outcome {
+            RunOutcome::Stopped(StopReason::Requested | StopReason::JobRemoved) => {
+                return "Stopped on request".into();
+            }
+            RunOutcome::Stopped(StopReason::TooLong) => return "It took longer than maxRunSeconds".into(),
+            RunOutcome::Stopped(StopReason::NotStarted) if self.info.attempts_count > 0 => {
+                return "Some instances found no agent, and an earlier run needed those of the others".into();
+            }
+            RunOutcome::Stopped(StopReason::NotStarted) => {
+                return match (&self.info.waited_for, &self.info.over_limit) {
+                    (Some(run), _) => {
+                        format!("Run {run} had not ended within startingDeadlineSeconds").into()
+                    }
+                    (None, Some(group)) => format!(
+                        "The limits of the group {group} left no room for it within startingDeadlineSeconds"
+                    )
+                    .into(),
+                    (None, None) => "No agent could take it within startingDeadlineSeconds".into(),
+                };
+            }
+            RunOutcome::Succeeded | RunOutcome::Failed => {}
+        }
+        match self.decisive_attempt() {
+            Some(last) if !last.instance.is_empty() => format!("{}: {}", last.instance, last.message).into(),
+            last => last.map_or("", |attempt| attempt.message.as_str()).into(),
+        }
+    }
+}
+
+/// How a run has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunOutcome {
+    /// A task has finished with exit code 0.
+    Succeeded,
+    /// The last attempt has failed.
+    Failed,
+    /// It was stopped before it had succeeded.
+    Stopped(StopReason),
+}
+
+/// Why a run is stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StopReason {
+    /// A user requested it.
+    Requested,
+    /// The job was removed with its runs. Nothing is kept of them.
+    JobRemoved,
+    /// The run took longer than `maxRunSeconds`.
+    TooLong,
+    /// The scheduled run could not begin within `startingDeadlineSeconds`: no agent could take it, a limit of its group left no
+    /// room, or an earlier run went on. Or some instances of a run with roles have started, others found no agent, and an earlier
+    /// run needed the places of those that had started.
+    NotStarted,
+}
+
+/// An attempt that has ended.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Attempt {
+    /// Its number within the instance, from 1: the incarnation of its task.
+    pub number: u32,
+    /// The agent of the task.
+    pub agent: AgentId,
+    /// Host name of the agent.
+    pub host: String,
+    /// Time at which the task was placed.
+    pub staged_at: Timestamp,
+    /// Time at which the task was first reported running.
+    pub started_at: Option<Timestamp>,
+    /// Time at which the task ended.
+    pub ended_at: Timestamp,
+    /// The state in which the task ended.
+    pub state: TaskState,
+    /// The exit code, if the agent knows it.
+    pub exit_code: Option<i32>,
+    /// The agent's message.
+    pub message: String,
+    /// The rank of the instance; 0 without roles.
+    pub rank: u32,
+    /// The name of the instance, such as `worker-2`; empty without roles.
+    pub instance: String,
+}
+
+spec::tagged_fields!(Attempt {
+    1 number;
+    2 agent;
+    3 host = String::new();
+    4 staged_at;
+    5 started_at = None;
+    6 ended_at;
+    7 state;
+    8 exit_code = None;
+    9 message = String::new();
+    10 rank = 0;
+    11 instance = String::new();
+});
+
+spec::serde_as_tagged_fields!(JobEntry, SkippedStarts, EndedRuns, RunInfo, Run, EndedRun, Attempt);
+
+impl EndedRuns {
+    /// Adds a run.
+    pub fn add(&mut self, run: Arc<EndedRun>) {
+        self.count += 1;
+        self.latest.push_front(run);
+        self.latest.truncate(RUNS_KEPT_MAX);
+    }
+}
+
+impl JobEntry {
+    /// Adds starts that did not happen. They continue the row of those before if they have the same cause.
+    pub(crate) fn skip(&mut self, starts: MissedStarts, blocked_by: Option<RunId>) {
+        let before = &self.skipped;
+        let is_same_cause = before.count > 0
+            && before.blocked_by == blocked_by
+            && (blocked_by.is_some() || self.last_start < before.last);
+        let (earlier, since) =
+            if is_same_cause { (before.in_a_row, before.since) } else { (0, starts.first) };
+        let added = u64::from(starts.count);
+        let (count, in_a_row) = (before.count + added, earlier + added);
+        self.skipped = SkippedStarts { count, in_a_row, since, last: starts.last, blocked_by };
+    }
+
+    /// Returns the ended runs that are kept, the newest first.
+    pub fn ended_runs(&self) -> Vec<&Arc<EndedRun>> {
+        let mut runs: Vec<_> = self.successes.latest.iter().chain(&self.failures.latest).collect();
+        runs.sort_by_key(|run| std::cmp::Reverse(run.ended_at));
+        runs
+    }
+
+    /// Returns an ended run, if it is kept.
+    pub fn ended_run(&self, id: &RunId) -> Option<&Arc<EndedRun>> {
+        self.successes.latest.iter().chain(&self.failures.latest).find(|run| run.info.id == *id)
+    }
+
+    /// Returns the time of the latest end, if that run has succeeded.
+    pub(crate) fn last_success(&self) -> Option<Timestamp> {
+        let last = |runs: &EndedRuns| runs.latest.front().map(|run| run.ended_at);
+        last(&self.successes).filter(|success| last(&self.failures).is_none_or(|failure| failure <= *success))
+    }
+}
+
+impl RunInfo {
+    /// Returns the id of the task of an attempt of the instance with this rank.
+    pub fn task_id(&self, rank: u32, attempt: u32) -> TaskId {
+        let instance = InstanceId { owner: self.id.clone().into(), uuid: nth_instance(self.instance, rank) };
+        TaskId { instance, incarnation: attempt }
+    }
+
+    /// Returns the id of the task of an attempt that has ended.
+    pub fn task_of(&self, attempt: &Attempt) -> TaskId {
+        self.task_id(attempt.rank, attempt.number)
+    }
+
+    /// Returns the failure that says why the run has failed or starts again: with roles other ends may follow it.
+    pub fn last_failure(&self) -> Option<&Arc<Attempt>> {
+        self.failure.as_ref().or_else(|| self.attempts.last())
+    }
+
+    /// Adds an attempt that has ended.
+    pub(crate) fn add_attempt(&mut self, attempt: Arc<Attempt>) {
+        let kept_max = if attempt.instance.is_empty() { ATTEMPTS_KEPT_MAX } else { GANG_ATTEMPTS_KEPT_MAX };
+        if self.attempts.len() >= kept_max {
+            self.attempts.pop_front();
+        }
+        self.attempts.push_back(attempt);
+    }
+}
+
+impl Run {
+    /// Whether the limits of its group count the run: it does not wait for one of them, and its job was not removed.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.info.over_limit.is_none() && self.stop != Some(StopReason::JobRemoved)
+    }
+
+    /// Returns the id of the latest task of the instance with this rank. The task may have ended. Without roles there is
+    /// only the rank 0.
+    pub fn task_id(&self, rank: u32) -> TaskId {
+        let attempt = self.gang.as_ref().map(|gang| gang.instance(rank).tasks);
+        self.info.task_id(rank, attempt.unwrap_or(self.info.attempts_count))
+    }
+
+    /// Records an attempt that counts as [`RunInfo::dropped`]. Returns false if there were too many, so that it is a failure.
+    pub(crate) fn record_drop(&mut self) -> bool {
+        let is_repeated = self.info.dropped < DROPPED_MAX.saturating_mul(self.job.instances().max(1));
+        self.info.dropped += u32::from(is_repeated);
+        is_repeated
+    }
+
+    /// Returns how the run has ended, once nothing is left to decide.
+    pub(crate) fn outcome(&self, level: FeatureLevel) -> RunOutcome {
+        let has_finished = || self.info.attempts.last().is_some_and(|last| last.state == TaskState::Finished);
+        // The run may have been stopped when it had ended by itself, or when its end was decided and only some instances were
+        // left.
+        let is_decided = self.stop.is_none() || level.keeps_decided_ends();
+        match &self.gang {
+            Some(gang) if gang.is_complete(&self.job) => RunOutcome::Succeeded,
+            Some(gang) if gang.has_failed && is_decided => RunOutcome::Failed,
+            None if is_decided && has_finished() => RunOutcome::Succeeded,
+            _ => self.stop.map_or(RunOutcome::Failed, RunOutcome::Stopped),
+        }
+    }
+
+    /// Returns the time at which the next attempt begins after so many failures; `None` if there is none any more. The
+    /// delay is doubled with each failure in a row, up to `maxLaunchDelay`.
+    pub(crate) fn restart_at(&self, failures: u32, in_a_row: u32, now: Timestamp) -> Option<Timestamp> {
+        let spec = &self.job.run;
+        let delay =
+            in_a_row.checked_sub(1).map_or(0, |doubled| 1_u32.checked_shl(doubled).unwrap_or(u32::MAX));
+        let at = now.plus_seconds(delay.min(spec.max_launch_delay).into());
+        let deadline = spec.restart.active_deadline_seconds;
+        let deadline = deadline.map(|seconds| self.info.created_at.plus_seconds(seconds.into()));
+        let restarts_max =
+            if mutants::is_enabled(Mutant::EndlessRestarts) { u32::MAX } else { spec.restart.restarts_max() };
+        let may_restart = failures <= restarts_max && deadline.is_none_or(|last| at <= last);
+        may_restart.then_some(at)
+    }
+}

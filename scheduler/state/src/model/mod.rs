@@ -1,0 +1,149 @@
+//! The replicated state: everything that the masters agree on, equal on every master at the same log index.
+//!
+//! [`State`] is a value: cloning it is O(1) (persistent maps), so readers, snapshots, placement and the
+//! simulator work on a clone and never block `apply`. It changes only through `apply` (see `apply/mod.rs`),
+//! which is total and deterministic: time and seeds come with the command. Indexes beside the primary tables
+//! are derived and rebuilt on load.
+
+pub(crate) mod access;
+pub(crate) mod access_command;
+pub(crate) mod agent;
+pub(crate) mod app;
+pub(crate) mod app_indexes;
+pub(crate) mod audit_log;
+pub(crate) mod command;
+pub(crate) mod counters;
+pub(crate) mod definition_changes;
+pub(crate) mod deployment;
+pub(crate) mod event;
+pub(crate) mod failure;
+pub(crate) mod feature_level;
+pub(crate) mod gang;
+pub(crate) mod group;
+pub(crate) mod group_command;
+pub(crate) mod group_use;
+pub(crate) mod instance_ids;
+pub(crate) mod job;
+pub(crate) mod job_command;
+pub(crate) mod master;
+pub(crate) mod mostly_empty;
+pub(crate) mod queries;
+pub(crate) mod release;
+pub(crate) mod share;
+pub(crate) mod task;
+pub(crate) mod task_inputs;
+pub(crate) mod trust;
+pub(crate) mod versions;
+pub(crate) mod visible;
+pub(crate) mod volumes;
+pub(crate) mod working_versions;
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet, Vector};
+use spec::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, RunId, TaskId};
+use spec::time::Timestamp;
+use spec::volumes::VolumeKey;
+use uuid::Uuid;
+
+pub use access::*;
+pub use access_command::*;
+pub use agent::*;
+pub use app::*;
+pub use app_indexes::AppsByName;
+pub use audit_log::*;
+pub use command::*;
+pub use counters::ConditionCounts;
+pub use counters::UnsettledTasks;
+pub use deployment::*;
+pub use event::*;
+pub use failure::*;
+pub use feature_level::FeatureLevel;
+pub use gang::*;
+pub use group::*;
+pub use group_command::*;
+pub use group_use::GroupUse;
+pub use job::*;
+pub use job_command::*;
+pub use master::*;
+pub use mostly_empty::MostlyEmpty;
+pub use queries::{TaskSummary, healthy_tasks_left_by_strategy, healthy_tasks_min, max_capacity};
+pub use queries::{resources_by_agent, task_id_range};
+pub use release::*;
+pub use share::*;
+pub use task::*;
+pub use task_inputs::{TaskInputs, Unrestored};
+pub use trust::*;
+pub use versions::{KeptVersion, Versions};
+pub use volumes::VolumeClaim;
+pub use working_versions::VersionVerdict;
+
+/// Everything the masters agree on.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct State {
+    /// Index of the last log entry applied.
+    pub index: u64,
+    /// The latest time that a log entry has carried; it never goes back.
+    pub now: Timestamp,
+    /// Id of this cluster; nil until the first command.
+    pub cluster_id: Uuid,
+    /// Version of the last accepted change of any app (Marathon's root group version).
+    pub root_version: Timestamp,
+    /// Number of the next agent to register.
+    pub next_agent: u64,
+    /// Highest number that a master was given; numbers are never reused.
+    pub last_master: u64,
+    /// Every master that was added and not removed.
+    pub masters: MasterTable,
+    /// The CA, the join tokens, and the keys of masters.
+    pub trust: Arc<TrustStore>,
+    /// What people and programs may do.
+    pub access: Access,
+    /// Every app with a definition or with tasks still ending.
+    pub apps: OrdMap<AppId, Arc<AppEntry>>,
+    /// Every group. The root is only here if it has properties.
+    pub groups: OrdMap<GroupId, Arc<Group>>,
+    /// What the latest changes have replaced, the oldest first: the versions of the groups.
+    pub root_changes: Vector<Arc<RootChange>>,
+    /// Derived: the size of all definitions that `root_changes` keep, in bytes.
+    pub root_changes_bytes: u64,
+    /// The apps and groups that `clusterctl apply` has made, each with the name of its apply set.
+    pub apply_sets: OrdMap<Arc<str>, Arc<str>>,
+    /// Every task that may exist on an agent. A task is removed by the log entry that reports its end.
+    pub tasks: OrdMap<TaskId, Arc<Task>>,
+    /// Every agent that has registered and was not forgotten.
+    pub agents: OrdMap<AgentId, Arc<Agent>>,
+    /// Every job.
+    pub jobs: OrdMap<JobId, Arc<JobEntry>>,
+    /// The runs that have not ended, also those of removed jobs.
+    pub runs: OrdMap<RunId, Arc<Run>>,
+    /// The claims of persistent volumes.
+    pub volumes: OrdMap<VolumeKey, Arc<VolumeClaim>>,
+    /// The volumes that each agent has to delete.
+    pub released_volumes: OrdMap<AgentId, OrdSet<VolumeKey>>,
+    /// Running deployments.
+    pub deployments: OrdMap<DeploymentId, Arc<Deployment>>,
+    /// Derived: the locks that running deployments hold, by app.
+    pub locks: OrdMap<AppId, Lock>,
+    /// Derived: pairs of a deployment and another one that waits for its end. Empty in the part that a client sees.
+    pub awaited_deployments: OrdSet<(DeploymentId, DeploymentId)>,
+    /// Derived: service ports of the apps that exist, and how many apps have each.
+    pub service_ports: OrdMap<u16, u32>,
+    /// Derived: the apps that exist, by the DNS name that their tasks share. Empty in the part that a client sees.
+    pub apps_by_dns_name: AppsByName,
+    /// Derived: the apps that exist, by the external volumes that no other app may use.
+    pub apps_by_volume: AppsByName,
+    /// Derived: what the apps and jobs in each group use together, at any depth. Groups that use nothing are left out. Empty in
+    /// the part that a client sees.
+    pub group_use: OrdMap<Arc<str>, GroupUse>,
+    /// Derived: what each job uses. Empty in the part that a client sees.
+    pub job_use: OrdMap<JobId, GroupUse>,
+    /// Derived: the jobs that depend on each job.
+    pub dependents: OrdMap<JobId, OrdSet<JobId>>,
+    /// Derived: for each job that depends on others, how many of them have succeeded since it was last started.
+    pub dependency_progress: OrdMap<JobId, DependencyProgress>,
+    /// Derived: how many tasks there are of each run with roles.
+    pub gang_counts: OrdMap<RunId, Arc<GangCounts>>,
+    /// Derived: how many tasks there are in each condition.
+    pub condition_counts: ConditionCounts,
+}

@@ -1,0 +1,118 @@
+//! What the tasks of a configuration take from outside its definition: the image that a tag means, secrets, and artifacts.
+//!
+//! The first task that runs pins the image, and later tasks of that configuration get the same one, also after a rollback. A
+//! restart or a change makes a new configuration, which resolves the tag again. Secrets and artifacts are read at each start, so a
+//! rollback can only name them.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use spec::app::App;
+use spec::image::{ImageHashes, ImagePin};
+use spec::time::Timestamp;
+
+use super::{AppEntry, State, Task};
+
+/// The inputs of one configuration of an app.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskInputs {
+    /// The version of the configuration ([`App::config_version`]).
+    pub config: Timestamp,
+    /// When they were first taken.
+    pub since: Timestamp,
+    /// The image; `None` while it is not pinned.
+    pub image: Option<ImageHashes>,
+    /// Whether the last result of the image's `HEALTHCHECK` in a wanted task was a pass.
+    pub passes_image_check: bool,
+    /// See [`TaskImage::anonymous_volume`](spec::image::TaskImage::anonymous_volume).
+    pub anonymous_volume: Option<String>,
+    /// Whether a rollback has brought the configuration back.
+    pub is_restored: bool,
+}
+
+impl TaskInputs {
+    pub(crate) fn new(config: Timestamp, since: Timestamp) -> Self {
+        Self {
+            config,
+            since,
+            image: None,
+            passes_image_check: false,
+            anonymous_volume: None,
+            is_restored: false,
+        }
+    }
+}
+
+/// An input that a rollback has not brought back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unrestored<'s> {
+    /// The secret with this name got another value at this time.
+    Secret(&'s str, Timestamp),
+    /// The artifact at this position of `fetch` has no checksum, so its content may be another one.
+    Artifact(usize),
+}
+
+impl AppEntry {
+    /// Returns the inputs of the configuration with this version.
+    pub fn inputs_of(&self, config: Timestamp) -> Option<&TaskInputs> {
+        self.inputs.iter().rfind(|inputs| inputs.config == config)
+    }
+
+    /// Returns the image that the tasks of the configuration with this version run.
+    pub fn image_of(&self, config: Timestamp) -> Option<&ImageHashes> {
+        self.inputs_of(config)?.image.as_ref()
+    }
+
+    /// Whether tasks of the configuration `other` run the image that `config` has pinned, if it has pinned one.
+    pub fn keeps_image(&self, config: Timestamp, other: Timestamp) -> bool {
+        self.image_of(config).is_none_or(|image| self.image_of(other).is_some_and(|it| it.is_same(image)))
+    }
+
+    /// Replaces the inputs of a configuration.
+    pub(crate) fn put_inputs(&mut self, inputs: TaskInputs) {
+        self.inputs.retain(|other| other.config != inputs.config);
+        self.inputs.push(inputs);
+        // Earlier definitions take time to read.
+        if self.inputs.len() > self.versions.len() {
+            let kept: BTreeSet<Timestamp> = self.versions.iter().map(|app| app.config_version()).collect();
+            self.inputs.retain(|inputs| kept.contains(&inputs.config));
+        }
+    }
+
+    /// Gives the current configuration the inputs of the earlier one that it restores, which may be the same one.
+    pub(crate) fn restore_inputs(&mut self, earlier: Timestamp) {
+        let inputs = self.inputs_of(earlier).cloned().unwrap_or_else(|| TaskInputs::new(earlier, earlier));
+        self.put_inputs(TaskInputs { config: self.app.config_version(), is_restored: true, ..inputs });
+    }
+}
+
+impl State {
+    /// Returns the image that tasks of a definition of an app have to run.
+    pub fn pinned_image_of(&self, app: &App) -> Option<ImagePin> {
+        let inputs = self.app(&app.id)?.inputs_of(app.config_version())?;
+        Some(ImagePin { hashes: inputs.image.clone()?, resolved_at: inputs.since })
+    }
+
+    /// Returns the image that a task has to run.
+    pub fn pinned_image(&self, task: &Task) -> Option<ImagePin> {
+        let name = task.app.image()?;
+        match task.id.run() {
+            Some(run) => self.runs.get(run)?.images.get(name).cloned(),
+            None => self.pinned_image_of(&task.app),
+        }
+    }
+
+    /// Returns what the tasks of an app may get differently than before, if a rollback has brought its configuration back.
+    pub fn unrestored<'s>(&self, entry: &'s AppEntry) -> Vec<Unrestored<'s>> {
+        let app = &entry.app;
+        let Some(inputs) = entry.inputs_of(app.config_version()).filter(|inputs| inputs.is_restored) else {
+            return Vec::new();
+        };
+        let secrets = app.secrets.values().filter_map(|secret| {
+            let changed_at = self.secret_for(app.id.as_str(), &secret.source)?.changed_at;
+            (changed_at > inputs.since).then_some(Unrestored::Secret(&secret.source, changed_at))
+        });
+        let unchecked = app.fetch.iter().enumerate().filter(|(_, artifact)| artifact.sha256.is_none());
+        secrets.chain(unchecked.map(|(at, _)| Unrestored::Artifact(at))).collect()
+    }
+}

@@ -1,0 +1,207 @@
+//! Tests of the failures that the state keeps of each app.
+
+use spec::limits::FAILURES_MAX;
+use spec::protocol::TaskExit;
+
+use super::*;
+
+/// Places the only task of /web, and lets it end so.
+fn end(test: &mut TestState, state: TaskState, exit: Option<TaskExit>) -> TaskId {
+    let task = test.place("/web", 0, &[31_000]).remove(0);
+    test.advance(1000);
+    test.report(TaskReport { exit, ..test.task_report(&task, 1, state) });
+    task
+}
+
+fn with_web() -> TestState {
+    let mut test = TestState::new(1);
+    test.settle(vec![app("/web", json!({"instances": 1}))]);
+    test
+}
+
+fn memory() -> Option<TaskExit> {
+    Some(TaskExit { code: Some(137), out_of_memory: true })
+}
+
+#[test]
+fn the_newest_failures_are_kept_with_their_cause() {
+    let mut test = with_web();
+    let first = end(&mut test, TaskState::Failed, Some(TaskExit { code: Some(3), out_of_memory: false }));
+    let failure = test.entry("/web").failures[0].clone();
+    assert_eq!((&failure.task, failure.exit_code, failure.cause), (&first, Some(3), FailureCause::Ended));
+    assert_eq!((failure.at.millis(), &*failure.host), (test.at, "10.0.0.1"));
+    for _ in 0..FAILURES_MAX + 3 {
+        end(&mut test, TaskState::Finished, Some(TaskExit { code: Some(0), out_of_memory: false }));
+    }
+    let entry = test.entry("/web");
+    assert_eq!(entry.failures.len(), FAILURES_MAX);
+    assert_eq!(entry.last_failure().map(|failure| &failure.task), Some(&first), "Marathon still shows it");
+    let last = end(&mut test, TaskState::Failed, None);
+    let tasks: Vec<_> = test.entry("/web").failures.iter().map(|failure| failure.task.clone()).collect();
+    assert_eq!((tasks.len(), tasks.last()), (FAILURES_MAX, Some(&last)));
+    assert!(!tasks.contains(&first));
+    assert_eq!(broken_invariants(&test.state), [""; 0]);
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()), Ok(test.state));
+}
+
+/// Otherwise new failures seem old where the clock of the agent is behind, and repeated ones are not noticed.
+#[test]
+fn a_task_has_not_failed_before_it_was_placed_or_started() {
+    // Masters of level 11 take the time of the report, and all must agree.
+    for (master, expected) in [(None, [1_000_000, 1_002_000]), (Some("0.3.0+level.11"), [3, 3])] {
+        let mut test = with_web();
+        test.add_master(master);
+        for is_started in [false, true] {
+            let task = test.place("/web", 0, &[31_000]).remove(0);
+            test.advance(1_000);
+            if is_started {
+                test.report_state(&task, TaskState::Running);
+            }
+            let failed = test.task_report(&task, 2, TaskState::Failed);
+            test.report(TaskReport { at: Timestamp::from_millis(3), ..failed });
+        }
+        let times: Vec<_> = test.entry("/web").failures.iter().map(|failure| failure.at.millis()).collect();
+        assert_eq!(times, expected, "{master:?}");
+    }
+}
+
+#[test]
+fn an_outage_begins_after_a_task_has_served() {
+    // Masters of level 11 do not keep until when, and all must agree.
+    for (master, expected) in [(None, 1_012_000), (Some("0.3.0+level.11"), 1_006_000)] {
+        let mut test = with_web();
+        test.add_master(master);
+        for _ in 0..2 {
+            let task = test.place("/web", 0, &[31_000]).remove(0);
+            test.report_state(&task, TaskState::Running);
+            test.advance(6_000);
+            test.report_state(&task, TaskState::Failed);
+        }
+        let down_since = test.state.down_since(test.entry("/web"), Timestamp::from_millis(test.at));
+        assert_eq!(down_since.map(Timestamp::millis), Some(expected), "{master:?}");
+        assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()), Ok(test.state));
+    }
+}
+
+#[test]
+fn tasks_that_were_killed_for_memory_are_counted_until_the_configuration_changes() {
+    let mut test = with_web();
+    end(&mut test, TaskState::Failed, memory());
+    end(&mut test, TaskState::Failed, memory());
+    end(&mut test, TaskState::Failed, None);
+    assert_eq!(test.entry("/web").memory_kills, 2);
+    let causes: Vec<_> = test.entry("/web").failures.iter().map(|failure| failure.cause).collect();
+    assert_eq!(causes, [FailureCause::Memory, FailureCause::Memory, FailureCause::Ended]);
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
+    test.settle(vec![app("/web", json!({"instances": 2}))]);
+    assert_eq!(test.entry("/web").memory_kills, 2, "scaling changes nothing");
+    test.settle(vec![app("/web", json!({"instances": 2, "mem": 64}))]);
+    assert_eq!((test.entry("/web").memory_kills, test.entry("/web").failures.len()), (0, 3));
+}
+
+#[test]
+fn failures_and_restarts_are_counted_by_kind_until_the_configuration_changes() {
+    let mut test = with_web();
+    end(&mut test, TaskState::Failed, Some(TaskExit { code: Some(3), out_of_memory: false }));
+    end(&mut test, TaskState::Failed, None);
+    end(&mut test, TaskState::Finished, Some(TaskExit { code: Some(0), out_of_memory: false }));
+    end(&mut test, TaskState::Gone, None);
+    end(&mut test, TaskState::Failed, memory());
+    let entry = test.entry("/web");
+    let counts = FailureKind::ALL.map(|kind| entry.failure_counts.count(kind));
+    assert_eq!((counts, entry.restarts), ([1, 1, 1, 1, 1, 0, 0], 4));
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
+    test.settle(vec![app("/web", json!({"instances": 1, "mem": 64}))]);
+    assert_eq!((test.entry("/web").failure_counts.total(), test.entry("/web").restarts), (0, 0));
+}
+
+#[test]
+fn processes_that_are_killed_for_memory_are_counted_while_the_task_runs_on() {
+    let mut test = with_web();
+    let task = test.place("/web", 0, &[31_000]).remove(0);
+    let running = |test: &TestState, seq, memory_kills| TaskReport {
+        memory_kills,
+        ..test.task_report(&task, seq, TaskState::Running)
+    };
+    for (seq, kills, expected) in [(1, 0, 0), (2, 2, 2), (3, 2, 2), (4, 3, 3)] {
+        test.report(running(&test, seq, kills));
+        assert_eq!(test.entry("/web").memory_kills, expected, "report {seq}");
+    }
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
+    // The last one of them ends the task.
+    let ended = test.task_report(&task, 5, TaskState::Failed);
+    test.report(TaskReport { memory_kills: 3, exit: memory(), ..ended });
+    assert_eq!((test.entry("/web").memory_kills, test.entry("/web").failures.len()), (3, 1));
+}
+
+#[test]
+fn masters_of_earlier_levels_get_no_counts_of_memory_kills() {
+    let test = with_web();
+    let task = "web.instance-11111111-2222-3333-4444-555555555550._app.1".parse().unwrap();
+    let report = TaskReport { memory_kills: 2, ..test.task_report(&task, 1, TaskState::Running) };
+    let command =
+        |report| Command::Report { agent: AgentId::new("a"), complete: false, reports: vec![report] };
+    let entry = |report| CommandEntry { at: test.state.now, seed: 0, commands: vec![command(report)] };
+    let read = |level| CommandEntry::decode(&entry(report.clone()).encode(level)).unwrap();
+    assert_eq!(read(FeatureLevel::GROUPS), entry(report.clone()));
+    let without = TaskReport { memory_kills: 0, ..report.clone() };
+    assert_eq!(read(FeatureLevel::RELEASES), entry(without));
+}
+
+#[test]
+fn a_task_that_did_not_start_in_time_leaves_its_progress() {
+    let mut test = with_web();
+    let task = test.place("/web", 0, &[31_000]).remove(0);
+    let staging = test.task_report(&task, 1, TaskState::Staging);
+    test.report(TaskReport { message: "Pulling web:1, 40 %".to_owned(), ..staging });
+    assert_eq!(&*test.task(&task).progress, "Pulling web:1, 40 %");
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
+    let kill = Command::KillTasks { tasks: vec![task.clone()], wipe: false, reason: KillReason::Overdue };
+    test.run(kill);
+    let failure = test.entry("/web").failures[0].clone();
+    assert_eq!(failure.cause, FailureCause::Overdue);
+    assert_eq!(failure.message, "Task was killed since it did not start in time: Pulling web:1, 40 %");
+    assert_eq!(test.entry("/web").last_failure(), None, "Marathon shows none");
+}
+
+#[test]
+fn a_running_task_has_no_progress() {
+    let mut test = with_web();
+    let task = test.place("/web", 0, &[31_000]).remove(0);
+    test.report_state(&task, TaskState::Staging);
+    test.report_state(&task, TaskState::Running);
+    assert_eq!(&*test.task(&task).progress, "");
+}
+
+#[test]
+fn older_masters_keep_the_failure_that_marathon_shows() {
+    let mut test = TestState::new(1);
+    let mut master = crate::testing::master_fixture::entry(1, "m");
+    master.info.version = "0.3.0+level.4".to_owned();
+    test.state.masters.insert(master.id, master.into());
+    test.settle(vec![app("/web", json!({"instances": 1}))]);
+    end(&mut test, TaskState::Failed, None);
+    let last = end(&mut test, TaskState::Failed, None);
+    end(&mut test, TaskState::Finished, None);
+    let tasks: Vec<_> = test.entry("/web").failures.iter().map(|failure| failure.task.clone()).collect();
+    assert_eq!(tasks, [last]);
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
+}
+
+#[test]
+fn how_a_task_exited_is_written_for_masters_that_read_it() {
+    let mut test = with_web();
+    let task = test.place("/web", 0, &[31_000]).remove(0);
+    let report = |exit| TaskReport { exit, ..test.task_report(&task, 1, TaskState::Failed) };
+    let batch = |exit| {
+        let reports = vec![report(None), report(exit)];
+        let command = Command::Report { agent: test.agent(0), complete: false, reports };
+        CommandEntry { at: Timestamp::from_millis(test.at), seed: 1, commands: vec![command] }
+    };
+    let (with, without) = (batch(memory()), batch(None));
+    let levels = [FeatureLevel::STORED_APPS, FeatureLevel::TAGGED_RECORDS, FeatureLevel::RELEASES];
+    assert_eq!(levels.map(|level| with.encode(level)[0]), [1, 4, 5]);
+    assert_eq!(levels.map(|level| without.encode(level)[0]), [1, 4, 5]);
+    let read = levels.map(|level| CommandEntry::decode(&with.encode(level)));
+    assert_eq!(read, [Ok(without.clone()), Ok(without), Ok(with)]);
+}

@@ -1,0 +1,199 @@
+//! Fixtures of each feature level from 7 on: the log of a small cluster whose masters read that level, and a snapshot of the
+//! state that the log leads to. The test fails if `apply` treats an old entry in another way, if a field changes its meaning, or
+//! if a level has no fixtures: `WRITE_FIXTURES=1` writes them.
+
+use spec::ids::GroupId;
+use spec::image::ImageHealth;
+use spec::policy::{GroupLimits, Policy};
+
+use super::formats::fixture;
+use super::releases::{run_and_fail, web};
+use super::task_inputs::{report_image, shop};
+use super::*;
+use crate::testing::fixture::job;
+use crate::testing::histories::{check, health};
+
+/// Returns a cluster with a history that is the same at all levels. What a later level adds to the state comes at the end, if
+/// masters of `level` know it, and in [`check_added_fields`]. Otherwise the existing fixtures would not fit any more.
+fn history(level: FeatureLevel) -> TestState {
+    let mut test = TestState::new(0);
+    test.add_master(Some(&format!("0.3.0+level.{level}")));
+    for _ in 0..2 {
+        test.run(Command::RegisterAgent { id: None, info: info_with_disk() });
+    }
+    change_apps(&mut test);
+    run_jobs(&mut test);
+    if level >= FeatureLevel::LEVEL_13 {
+        let policy = Policy { networks: Some(vec!["backend".to_owned()]), ..Policy::default() };
+        let policy = Some(GroupPolicy { policy, ..GroupPolicy::default() });
+        let group = GroupId::parse("/backend").unwrap();
+        test.run(Command::Access(AccessCommand::SetPolicy { group, policy }));
+    }
+    if level >= FeatureLevel::LEVEL_16 {
+        use_release_0_4(&mut test);
+    }
+    test
+}
+
+/// Pins the images of an app and of an attached run, lets a release wait for the check of an image, and misses a scheduled start.
+fn use_release_0_4(test: &mut TestState) {
+    let strategy = json!({"maximumOverCapacity": 1, "minimumHealthCapacity": 1, "imageHealthCheck": true});
+    for (mem, port, health) in [(32, 31_010, ImageHealth::Healthy), (64, 31_011, ImageHealth::Starting(None))]
+    {
+        let change = test
+            .change(vec![App { id: id("/image"), ..shop(json!({"mem": mem, "upgradeStrategy": strategy})) }]);
+        test.run(Command::Deploy(Deploy { force: true, ..change }));
+        let tasks = test.place("/image", 0, &[port]);
+        let new = tasks.into_iter().find(|task| test.task(task).is_unconfirmed()).expect("a new task");
+        report_image(test, &new, "sha256:1", Some(health));
+        test.advance(5_000);
+    }
+    let schedule = json!({"schedules": [{"id": "s", "cron": "* * * * *"}]});
+    let export = job("export", schedule, json!({"docker": {"image": "export"}}));
+    test.run_job(JobCommand::Create { job: export.clone() });
+    test.advance(60_000);
+    let starts = MissedStarts::at(Timestamp::from_millis(test.at));
+    test.run_job(JobCommand::Miss { job: export.id.clone(), starts });
+    let started = test.run_job(JobCommand::StartAttached { job: export.id.clone() });
+    let Outcome::RunStarted { id: run } = started else { panic!("{started:?}") };
+    let task = test.place_run(&run);
+    report_image(test, &task, "sha256:2", None);
+}
+
+fn change_apps(test: &mut TestState) {
+    // The second version fails again and again, and has recovered when the third one replaces it.
+    ["first", "second"].into_iter().for_each(|command| test.settle(vec![web(command)]));
+    (0..3).for_each(|_| run_and_fail(test, 31_000, 5_000));
+    let tasks = test.place("/web", 0, &[31_000]);
+    test.report_state(&tasks[0], TaskState::Running);
+    test.advance(5_000);
+    test.settle(vec![web("third")]);
+    test.run(Command::Decommission { tasks: tasks.clone(), reason: KillReason::Outdated });
+    test.report_state(&tasks[0], TaskState::Killed);
+    run_and_fail(test, 31_000, 5_000);
+
+    // Two apps are changed together. Then another change of the first one cancels that, and cannot start.
+    let strategy = json!({"inactiveAfterSeconds": 0, "expungeAfterSeconds": 0, "stopAfterSeconds": 60});
+    let checked = |path: &str, command: &str| {
+        let checks = json!([check()]);
+        let fields = json!({"cmd": command, "healthChecks": checks, "unreachableStrategy": strategy});
+        App { instances: 1, ..app(path, fields) }
+    };
+    test.settle(vec![checked("/a", "good"), checked("/b", "good")]);
+    for (path, port) in [("/a", 31_001), ("/b", 31_002)] {
+        let task = test.place(path, 0, &[port]).remove(0);
+        let running = test.task_report(&task, 1, TaskState::Running);
+        test.report(TaskReport { health: vec![health(0, 0)], ..running });
+    }
+    test.deploy(vec![checked("/a", "new"), checked("/b", "new")]);
+    // The same change replaces the first deployment of a third app, which has only one of its two tasks.
+    let part = |command: &str| app("/part", json!({"instances": 2, "cmd": command}));
+    test.deploy(vec![part("first")]);
+    let tasks = test.place("/part", 0, &[31_003, 31_004]);
+    test.report_state(&tasks[0], TaskState::Running);
+    let unconfirmed = tasks[1..].to_vec();
+    test.run(Command::KillTasks { tasks: unconfirmed, wipe: false, reason: KillReason::Unconfirmed });
+    test.advance(5_000);
+    let change = test.change(vec![checked("/a", "correction"), part("second")]);
+    test.run(Command::Deploy(Deploy { force: true, ..change }));
+    let (version, agent) = (test.entry("/a").app.version, test.agent(0));
+    let message = "no such image".to_owned();
+    test.run(Command::FailRelease { app: id("/a"), version, agent, message });
+    test.run(Command::WithdrawNames { agents: vec![test.agent(1)], withdrawn: true });
+}
+
+fn run_jobs(test: &mut TestState) {
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
+    let run = json!({"volumes": [volume], "restart": {"policy": "ON_FAILURE", "scope": "INSTANCE"}});
+    let train = job("train", json!({"roles": [{"name": "worker"}]}), run);
+    test.run_job(JobCommand::Create { job: train });
+    let run = test.start("train");
+    let place = InstancePlace { rank: 0, agent: test.agent(0), host_ports: vec![], devices: vec![] };
+    test.run_job(JobCommand::PlaceGang(GangPlacement { run, places: vec![place] }));
+    let waiting = test.start("train");
+    test.run_job(JobCommand::Stop { run: waiting, reason: StopReason::NotStarted });
+
+    let schedule = json!({"schedules": [{"id": "s", "cron": "* * * * *", "concurrencyPolicy": "ALLOW"}]});
+    let restart = json!({"restart": {"policy": "ON_FAILURE", "stopAfterSeconds": 60}});
+    let planned = job("shop.report", schedule, restart);
+    test.run_job(JobCommand::Create { job: planned.clone() });
+    let limits = GroupLimits { tasks: Some(1), ..GroupLimits::default() };
+    let policy = Some(GroupPolicy { limits, ..GroupPolicy::default() });
+    let group = GroupId::parse("/shop").unwrap();
+    test.run(Command::Access(AccessCommand::SetPolicy { group, policy }));
+    let runs = [(); 2].map(|()| {
+        test.advance(60_000);
+        let planned_for = Some(Timestamp::from_millis(test.at));
+        test.run_job(JobCommand::Start { job: planned.id.clone(), planned_for })
+    });
+    let [Outcome::RunStarted { id: first }, Outcome::RunStarted { .. }] = &runs else { panic!("{runs:?}") };
+    let task = test.place_run(first);
+    test.report_state(&task, TaskState::Dropped);
+    let change = JobCommand::RemoveSchedule { job: planned.id.clone(), schedule: "s".to_owned() };
+    assert_eq!(test.run(Command::ChangeJob { expected: planned, change }), Outcome::Done);
+    test.requested("/", Command::ResetDelay { app: id("/none") });
+}
+
+/// Checks that the state has a value in each field that masters keep at this level and not at level 6. A snapshot leaves out
+/// fields that have their default.
+fn check_added_fields(state: &State, level: FeatureLevel) {
+    let (web, part) = (&state.apps[&id("/web")], &state.apps[&id("/part")]);
+    let is_set = |time: Timestamp| time != Timestamp::default();
+    let runs = || state.runs.values().map(|run| &run.info);
+    let mut ended_runs = state.jobs.values().flat_map(|entry| entry.ended_runs());
+    let has_waiting = state.deployments.values().any(|deployment| deployment.awaited().is_some());
+    let mut policies = state.access.policies.values();
+    for (field, is_filled, is_known) in [
+        ("earlier_stable", !web.earlier_stable.is_empty(), true),
+        ("delay_grown_at", web.delay.is_some_and(|delay| is_set(delay.grown_at)), true),
+        ("delay_begun_at", web.delay.is_some_and(|delay| is_set(delay.begun_at)), true),
+        ("checks_passed_at", state.tasks.values().any(|task| task.checks_passed_at.is_some()), true),
+        ("names_withdrawn_at", state.agents.values().any(|agent| is_set(agent.names_withdrawn_at)), true),
+        ("job_key", state.volumes.values().any(|claim| claim.job_key.is_some()), true),
+        ("dropped", runs().any(|run| run.dropped > 0), true),
+        ("waited_for", ended_runs.any(|run| run.info.waited_for.is_some()), true),
+        ("over_limit", runs().any(|run| run.over_limit.is_some()), true),
+        ("recovered", !web.recovered.is_empty(), level.keeps_recovered_versions()),
+        ("after", has_waiting, level.continues_cancelled_deployments()),
+        ("partial", part.partial.is_some(), level.keeps_partial_versions()),
+        ("served_until", is_set(web.served_until), level.separates_outages()),
+        ("a refused change among refusals", state.access.audit.refusals.len() == 1, level.shares_audit_log()),
+        ("networks", policies.any(|one| one.policy.networks.is_some()), level >= FeatureLevel::LEVEL_13),
+        ("inputs", state.apps.values().any(|entry| !entry.inputs.is_empty()), level.pins_images()),
+        (
+            "image_check",
+            state.tasks.values().any(|task| task.image_check == ImageCheck::Awaited),
+            level.pins_images(),
+        ),
+        ("images", state.runs.values().any(|run| !run.images.is_empty()), level.pins_images()),
+        ("skipped", state.jobs.values().any(|entry| entry.skipped.count > 0), level.counts_skipped_starts()),
+    ] {
+        assert_eq!(is_filled, is_known, "{field} at level {level}");
+    }
+}
+
+#[test]
+fn the_log_and_the_snapshot_of_each_level_since_7_lead_to_the_same_state() {
+    for number in FeatureLevel::LEVEL_7.number()..=FeatureLevel::NEWEST.number() {
+        let level = FeatureLevel::from_number(number.into()).expect("this version reads it");
+        let TestState { state, log, .. } = history(level);
+        check_added_fields(&state, level);
+        let entries: Vec<Vec<u8>> = log.iter().map(|entry| entry.encode(level)).collect();
+        assert!(entries.iter().all(|entry| entry[0] == number), "masters of level {level} read all");
+        let list = || postcard::to_stdvec(&entries).expect("a list of bytes can be written");
+        let stored = fixture(&format!("entries-v{number}.bin"), list);
+        let stored: Vec<Vec<u8>> = postcard::from_bytes(&stored).expect("it is a list of log entries");
+        let mut replica = State::default();
+        for entry in &stored {
+            replica.apply(replica.index + 1, CommandEntry::decode(entry).expect("it can be read"));
+        }
+        let snapshot = || state.snapshot().next().expect("it is not empty");
+        let chunk = fixture(&format!("state-v{number}.snapshot"), snapshot);
+        assert_eq!(State::restore([&chunk]).as_ref(), Ok(&replica), "level {level}");
+        assert_eq!(replica, state, "level {level}: the values of the fields stay what they are");
+        assert!(
+            stored == entries && snapshot() == chunk,
+            "level {level}: tags and defaults stay what they are"
+        );
+    }
+}

@@ -1,0 +1,43 @@
+//! Tests of the state, one file for each topic.
+
+mod access;
+mod agents;
+mod app_indexes;
+mod dependencies;
+mod deploy;
+mod deployments;
+mod devices;
+mod external_volumes;
+mod failures;
+mod formats;
+mod gangs;
+mod groups;
+mod histories;
+mod jobs;
+mod kills;
+mod levels;
+mod placements;
+mod queries;
+mod releases;
+mod reports;
+pub mod resident;
+mod reverts;
+mod snapshots;
+mod task_inputs;
+mod trust;
+mod volumes;
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use spec::app::{App, StoredApp};
+use spec::ids::{AgentId, AppId, DeploymentId, MasterId, TaskId};
+use spec::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
+use spec::protocol::{AgentInfo, TaskReport, TaskState};
+use spec::resources::Resources;
+use spec::time::Timestamp;
+use uuid::Uuid;
+
+use super::*;
+use crate::testing::cluster::*;
+use crate::testing::runs::*;

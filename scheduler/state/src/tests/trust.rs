@@ -1,0 +1,313 @@
+//! Tests of the CA, the join tokens and the keys of masters and agents.
+
+use identity::{AuthorityRecord, JoinToken, NodeRole};
+use spec::ids::{KeyId, MasterId};
+
+use super::formats::fixture;
+use super::*;
+
+const CA: KeyId = KeyId([0xca; 16]);
+
+fn key(n: u8) -> KeyId {
+    KeyId([n; 16])
+}
+
+fn authority(key: KeyId) -> AuthorityRecord {
+    AuthorityRecord { certificate: vec![1, 2], key, sealed_key: vec![3], links: vec![vec![4]] }
+}
+
+fn set_authority(new: KeyId, replaces: Option<KeyId>) -> Command {
+    Command::Trust(TrustCommand::SetAuthority { authority: authority(new), replaces })
+}
+
+fn refused(refusal: TrustRefusal) -> Outcome {
+    Outcome::Refused(RefusalReason::Trust(refusal))
+}
+
+fn keyed(n: u8) -> AgentInfo {
+    AgentInfo { key: Some(key(n)), ..info(10_000) }
+}
+
+impl TestState {
+    /// Adds a token that ends after 10 seconds.
+    fn add_token(&mut self, role: NodeRole, is_single_use: bool) -> JoinToken {
+        let token = JoinToken::generate(role, CA);
+        let expires_at = Timestamp::from_millis(self.at + 10_000);
+        let record = TokenRecord { role, hash: token.hash(), expires_at, is_single_use, used_by: None };
+        let command = TrustCommand::AddToken { id: token.id.clone(), token: record };
+        assert_eq!(self.run(Command::Trust(command)), Outcome::Done);
+        token
+    }
+
+    fn check_token(&self, token: &JoinToken, role: NodeRole, n: u8) -> Result<(), TrustRefusal> {
+        self.state.trust.check_token(token, role, key(n), Timestamp::from_millis(self.at))
+    }
+}
+
+#[test]
+fn a_ca_is_replaced_only_by_name() {
+    let mut test = TestState::new(0);
+    for (command, outcome) in [
+        (set_authority(key(1), None), Outcome::Done),
+        (set_authority(key(1), None), Outcome::Done),
+        (set_authority(key(2), None), refused(TrustRefusal::AuthorityExists)),
+        (set_authority(key(2), Some(key(9))), refused(TrustRefusal::AuthorityExists)),
+        (set_authority(key(2), Some(key(1))), Outcome::Done),
+        (set_authority(key(2), Some(key(1))), Outcome::Done),
+    ] {
+        assert_eq!(test.run(command.clone()), outcome, "{command:?}");
+    }
+    assert_eq!(test.state.trust.authority, Some(authority(key(2))));
+}
+
+#[test]
+fn tokens_end_with_their_ca() {
+    // Masters of level 14 keep them, and all must agree.
+    for (master, is_kept) in [(None, false), (Some("0.3.0+level.14"), true)] {
+        let mut test = TestState::new(0);
+        test.add_master(master);
+        test.run(set_authority(CA, None));
+        let [used, unused] = [0, 1].map(|_| test.add_token(NodeRole::Master, true));
+        test.run(Command::Trust(TrustCommand::UseToken { id: used.id.clone(), key: key(1) }));
+        assert_eq!(test.check_token(&used, NodeRole::Master, 1), Ok(()), "the answer may have been lost");
+        test.run(set_authority(key(9), Some(CA)));
+        assert_eq!(test.check_token(&used, NodeRole::Master, 1).is_ok(), is_kept, "{master:?}");
+        assert_eq!(test.check_token(&unused, NodeRole::Master, 2).is_ok(), is_kept, "{master:?}");
+    }
+}
+
+#[test]
+fn a_token_is_for_one_role_and_a_time_and_can_be_revoked() {
+    let mut test = TestState::new(0);
+    let token = test.add_token(NodeRole::Agent, false);
+    assert_eq!(test.check_token(&token, NodeRole::Agent, 1), Ok(()));
+    assert_eq!(test.check_token(&token, NodeRole::Agent, 2), Ok(()), "it is for any number of agents");
+    let wrong_role = TrustRefusal::WrongRole { id: token.id.clone(), role: NodeRole::Agent };
+    assert_eq!(test.check_token(&token, NodeRole::Master, 1), Err(wrong_role));
+    let mut forged = JoinToken::generate(NodeRole::Agent, CA);
+    forged.id.clone_from(&token.id);
+    let no_token = TrustRefusal::NoToken(token.id.clone());
+    assert_eq!(test.check_token(&forged, NodeRole::Agent, 1), Err(no_token.clone()));
+
+    let remove = Command::Trust(TrustCommand::RemoveToken { id: token.id.clone() });
+    assert_eq!(test.run(remove.clone()), Outcome::Done);
+    assert_eq!(test.check_token(&token, NodeRole::Agent, 1), Err(no_token.clone()));
+    assert_eq!(test.run(remove), refused(no_token));
+
+    let token = test.add_token(NodeRole::Agent, false);
+    test.advance(10_000);
+    let expired = TrustRefusal::TokenExpired(token.id.clone());
+    assert_eq!(test.check_token(&token, NodeRole::Agent, 1), Err(expired));
+    test.add_token(NodeRole::Agent, false);
+    assert_eq!(test.state.trust.tokens.len(), 1, "expired tokens are removed");
+}
+
+#[test]
+fn a_token_for_one_node_is_used_by_one_key() {
+    let mut test = TestState::new(0);
+    let token = test.add_token(NodeRole::Master, true);
+    let by = |n| Command::Trust(TrustCommand::UseToken { id: token.id.clone(), key: key(n) });
+    assert_eq!(test.run(by(1)), Outcome::Done);
+    assert_eq!(test.run(by(1)), Outcome::Done, "the node asks again if it got no answer");
+    let used = TrustRefusal::TokenUsed(token.id.clone());
+    assert_eq!(test.run(by(2)), refused(used.clone()));
+    assert_eq!(test.check_token(&token, NodeRole::Master, 2), Err(used));
+}
+
+#[test]
+fn the_number_of_tokens_is_limited() {
+    let mut test = TestState::new(0);
+    for _ in 0..spec::limits::JOIN_TOKENS_MAX {
+        test.add_token(NodeRole::Agent, false);
+    }
+    let token = test.state.trust.tokens.values().next().unwrap().clone();
+    let add = Command::Trust(TrustCommand::AddToken { id: "one-more".to_owned(), token });
+    assert_eq!(test.run(add.clone()), refused(TrustRefusal::TooManyTokens(spec::limits::JOIN_TOKENS_MAX)));
+    test.advance(10_000);
+    assert_eq!(test.run(add), Outcome::Done);
+}
+
+#[test]
+fn a_master_keeps_its_key_until_it_is_removed() {
+    let mut test = TestState::new(0);
+    let set =
+        |master, n| Command::Trust(TrustCommand::SetMasterKey { master: MasterId(master), key: key(n) });
+    assert_eq!(test.run(set(1, 1)), Outcome::Refused(RefusalReason::NoMaster(MasterId(1))));
+    let info =
+        MasterInfo { version: MasterInfo::own_version(), ..crate::testing::master_fixture::info("m1") };
+    test.run(Command::AddMaster { info, ticket: Uuid::from_u128(1) });
+    let master = *test.state.masters.keys().next().unwrap();
+    test.run(set(master.0, 1));
+    test.run(set(master.0, 2));
+    assert_eq!(test.state.trust.master_with(key(1)), Some(master));
+    assert_eq!(test.state.trust.master_with(key(2)), None, "no later key takes its place");
+    test.run(Command::RemoveMaster { id: master });
+    assert_eq!(test.state.trust.master_with(key(1)), None);
+}
+
+#[test]
+fn an_old_program_of_a_master_does_not_remove_the_ca() {
+    let mut test = TestState::new(0);
+    let of_level = |level: &str| MasterInfo {
+        version: format!("0.3.0+level.{level}"),
+        ..crate::testing::master_fixture::info("m1")
+    };
+    test.run(Command::SetMaster { id: MasterId(1), info: of_level("6") });
+    test.run(set_authority(CA, None));
+    let before = test.state.trust.clone();
+    test.run(Command::SetMaster { id: MasterId(1), info: of_level("5") });
+    assert_eq!((&test.state.trust, test.state.feature_level()), (&before, FeatureLevel::GROUPS));
+}
+
+/// The first master may announce itself after the CA was created.
+#[test]
+fn masters_of_an_earlier_release_have_no_ca_and_no_policies() {
+    let mut test = TestState::new(0);
+    test.run(set_authority(CA, None));
+    test.state.access = Access::strict();
+    let version = "0.3.0+level.5".to_owned();
+    let info = MasterInfo { version, ..crate::testing::master_fixture::info("m1") };
+    test.run(Command::SetMaster { id: MasterId(1), info });
+    assert_eq!((&test.state.trust, &test.state.access), (&Arc::default(), &Access::default()));
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
+}
+
+#[test]
+fn a_revoked_agent_cannot_register_again() {
+    let mut test = TestState::new(1);
+    let unkeyed = test.agent(0);
+    let revoke = |agent: &AgentId| Command::Trust(TrustCommand::RevokeAgent { agent: agent.clone() });
+    assert_eq!(test.run(revoke(&unkeyed)), refused(TrustRefusal::NoKey(unkeyed)));
+
+    test.run(Command::RegisterAgent { id: None, info: keyed(1) });
+    test.run(Command::RegisterAgent { id: None, info: keyed(2) });
+    let (agent, other) = (test.agent(1), test.agent(2));
+    assert!(test.state.has_agent_with_key(key(1)));
+    assert_eq!(test.run(revoke(&agent)), Outcome::Done);
+    assert!(!test.state.agents.contains_key(&agent), "it has no tasks");
+    assert_eq!(test.state.agents[&other].presence, Presence::NotLost);
+    assert!(!test.state.has_agent_with_key(key(1)));
+    for id in [Some(agent.clone()), None] {
+        let again = Command::RegisterAgent { id, info: keyed(1) };
+        assert_eq!(test.run(again), refused(TrustRefusal::Revoked));
+    }
+    assert_eq!(broken_invariants(&test.state), [""; 0]);
+}
+
+#[test]
+fn a_revoked_agent_is_lost_while_it_has_tasks_and_then_forgotten() {
+    // Masters of level 11 keep all of them, and all must agree.
+    for (master, expected) in [(None, [1, 0]), (Some("0.3.0+level.11"), [3, 3])] {
+        let mut test = TestState::new(0);
+        test.add_master(master);
+        for _ in 0..3 {
+            test.run(Command::RegisterAgent { id: None, info: keyed(1) });
+        }
+        let (tasks, agent) = (test.run_app(app("/web", json!({}))), test.agent(0));
+        let revoke = Command::Trust(TrustCommand::RevokeAgent { agent: agent.clone() });
+        test.run(revoke.clone());
+        assert_eq!(test.state.agents[&agent].presence, Presence::Lost);
+        let lost = test.state.agents.len();
+        test.run(Command::Expunge { tasks });
+        test.run(revoke);
+        assert_eq!([lost, test.state.agents.len()], expected);
+        assert_eq!(broken_invariants(&test.state), [""; 0]);
+    }
+}
+
+#[test]
+fn agents_with_one_key_register_a_limited_number_of_bytes() {
+    // Masters of level 11 accept all of them, and all must agree. Each has a little more than 1 MiB.
+    for (master, expected) in [(None, 15), (Some("0.3.0+level.11"), 20)] {
+        let mut test = TestState::new(0);
+        test.add_master(master);
+        let register = |id: Option<AgentId>, key: u8, attributes: usize| {
+            let attributes = (0..attributes).map(|n| (n.to_string(), "x".repeat(1 << 16))).collect();
+            Command::RegisterAgent { id, info: AgentInfo { attributes, ..keyed(key) } }
+        };
+        let mut is_registered = |command| matches!(test.run(command), Outcome::Registered { .. });
+        assert_eq!((0..20).filter(|_| is_registered(register(None, 1, 16))).count(), expected);
+        assert!(is_registered(register(None, 2, 16)), "it has another key");
+        let known = Some(test.agent(0));
+        let outcomes = [16, 64].map(|attributes| test.run(register(known.clone(), 1, attributes)));
+        let is_refused = outcomes.map(|outcome| matches!(outcome, Outcome::Refused(_)));
+        assert_eq!(is_refused, [false, master.is_none()], "a known agent may not grow");
+    }
+}
+
+/// A key is refused for as long as one of its certificates may be valid.
+#[test]
+fn a_revoked_key_is_forgotten_with_its_certificates() {
+    let mut test = TestState::new(0);
+    // Since level 12 agents without tasks are forgotten at once.
+    test.add_master(Some("0.3.0+level.11"));
+    for n in [1, 2, 3] {
+        test.run(Command::RegisterAgent { id: None, info: keyed(n) });
+    }
+    let agents = [0, 1, 2].map(|n| test.agent(n));
+    let revoke = |agent: &AgentId| Command::Trust(TrustCommand::RevokeAgent { agent: agent.clone() });
+    test.run(revoke(&agents[0]));
+    test.run(revoke(&agents[1]));
+    test.run(Command::ForgetAgent { id: agents[0].clone() });
+    test.advance(1000 * identity::authority::CERTIFICATE_SECONDS - 1);
+    test.run(revoke(&agents[2]));
+    assert!(test.state.trust.revoked_keys.contains_key(&key(1)));
+    test.advance(1);
+    test.run(revoke(&agents[2]));
+    let revoked: Vec<KeyId> = test.state.trust.revoked_keys.keys().copied().collect();
+    assert_eq!(revoked, [key(2), key(3)], "agent 2 is still known");
+}
+
+/// Returns every command about keys, and the state that they lead to.
+fn every_trust_command() -> (Vec<Command>, State) {
+    let token = |role, is_single_use| TokenRecord {
+        role,
+        hash: [5; 32],
+        expires_at: Timestamp::from_millis(2_000_000),
+        is_single_use,
+        used_by: None,
+    };
+    let add = |id: &str, token| TrustCommand::AddToken { id: id.to_owned(), token };
+    let commands = vec![
+        Command::RegisterAgent { id: None, info: keyed(4) },
+        set_authority(CA, None),
+        Command::Trust(TrustCommand::SetMasterKey { master: MasterId(1), key: key(1) }),
+        Command::Trust(add("a", token(NodeRole::Agent, false))),
+        Command::Trust(add("m", token(NodeRole::Master, true))),
+        Command::Trust(add("x", token(NodeRole::Master, true))),
+        Command::Trust(TrustCommand::UseToken { id: "m".to_owned(), key: key(2) }),
+        Command::Trust(TrustCommand::RemoveToken { id: "x".to_owned() }),
+        Command::Trust(TrustCommand::RevokeAgent {
+            agent: AgentId::new(format!("{}-S0", Uuid::from_u128(7))),
+        }),
+    ];
+    let mut test = TestState::new(0);
+    let master = MasterEntry {
+        id: MasterId(1),
+        ticket: Uuid::from_u128(1),
+        info: MasterInfo {
+            version: "0.5.0+level.6".to_owned(),
+            ..crate::testing::master_fixture::info("m1")
+        },
+    };
+    test.state.last_master = 1;
+    test.state.masters.insert(master.id, Arc::new(master));
+    for command in &commands {
+        let outcome = test.run(command.clone());
+        assert!(!matches!(outcome, Outcome::Refused(_)), "{command:?}: {outcome:?}");
+    }
+    (commands, test.state)
+}
+
+#[test]
+fn keys_are_of_format_6() {
+    let (commands, state) = every_trust_command();
+    let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands };
+    let bytes = fixture("batch-v6-trust.bin", || batch.encode(FeatureLevel::GROUPS));
+    assert_eq!(bytes[0], 6);
+    assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
+    assert_eq!(batch.encode(FeatureLevel::GROUPS), bytes, "tags and defaults stay what they are");
+    let chunk = fixture("state-v6-trust.snapshot", || state.snapshot().next().expect("it is not empty"));
+    assert_eq!(State::restore([&chunk]).as_ref(), Ok(&state));
+    assert_eq!(state.snapshot().next().unwrap(), chunk);
+}

@@ -1,0 +1,689 @@
+//! The page of an app: how it is doing and why, its deployment, tasks, failures and versions, and what can be done.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use diagnosis::app_address::{address_notes, address_of, assumed_port, shared_names};
+use diagnosis::problems::repeated_failure;
+use diagnosis::waits::{
+    Wait, WaitCause, app_waits, deployment_waits, failing_wait, present_cause_first, stays_because,
+    task_reason,
+};
+use maud::{Markup, html};
+use serde_json::{Value, json};
+use spec::app::App;
+use spec::field_change::{FieldChange, document_changes, rollback_changes, summary};
+use spec::ids::{AgentId, AppId, TaskId};
+use state::{
+    AppEntry, Condition, Deployment, State, Task, TaskFailure, VersionVerdict,
+    healthy_tasks_left_by_strategy, short_task,
+};
+use views::documents::definitions::{definition_by_rollback, runs};
+use views::json::measured_agents::UsageJson;
+use views::lookup::{StateContext, agent_hostname, missing_dependencies};
+use views::request::query_params::QueryParams;
+
+use crate::action::{Action, FieldTarget, actions};
+use crate::agents::sentence_with_agents;
+use crate::apps::AppSummary;
+use crate::elements::TableColumn::{Number, Text};
+use crate::elements::{
+    TableColumn, TableRow, age, badge, cores, count, list_page, memory_of_bytes, sentence, table, until,
+};
+use crate::log_view::{last_ended, last_lines};
+use crate::overview::progress;
+use crate::queue::retry;
+use crate::route::{agent_url, app_url, edit_url, group_url, logs_url, task_url};
+use crate::task::port_links;
+use crate::{Page, PageContext};
+
+/// The columns of the list of tasks.
+const TASK_COLUMNS: [TableColumn; 8] = [
+    Text("Task"),
+    Text("State"),
+    Text("Host"),
+    Text("Ports"),
+    Text("Version"),
+    Number("CPUs used"),
+    Number("Memory used"),
+    Text("Since"),
+];
+/// Number of versions that are shown.
+const VERSIONS_SHOWN: usize = 10;
+/// Number of changed fields that are shown of a version.
+const CHANGES_SHOWN: usize = 20;
+/// Number of characters of a value that are shown.
+const VALUE_CHARS_MAX: usize = 200;
+/// Number of missing dependencies that are named.
+const DEPENDENCIES_SHOWN: usize = 5;
+/// Number of apps with the same DNS name that are named.
+const SHARED_NAMES_SHOWN: usize = 5;
+/// Number of agents with persistent volumes of an app that are named.
+const DATA_AGENTS_SHOWN: usize = 10;
+/// Number of apps of which a deployment says how they go back.
+const APPS_COMPARED_MAX: usize = 5;
+
+/// Returns the page.
+pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
+    let id = AppId::parse(path).ok();
+    let Some(entry) = id.as_ref().and_then(|id| context.state.app(id)) else {
+        return Page::missing(&format!("The app {path}"));
+    };
+    let (id, offered) = (&entry.app.id, app_actions(context, entry));
+    let content = html! {
+        (title(context, entry))
+        (actions(context.principal, &offered))
+        (waits(context, entry, offered))
+        @let has_present_failure = present_failure(entry).is_some();
+        @if has_present_failure { (failures(context, entry)) }
+        (deployment(context, id))
+        (tasks(context, entry))
+        @if !has_present_failure { (failures(context, entry)) }
+        section data-key="usage" aria-labelledby="usage" {
+            h2 #usage { "CPU and memory" }
+            div data-own data-load={ "/ui/usage?app=" (id) } { p.quiet { "The agents are asked." } }
+        }
+        (versions(context, entry))
+        section data-key="definition" {
+            details {
+                summary { "Definition" }
+                pre tabindex="0" { code { (pretty(&context.principal.visible_fields(&entry.app))) } }
+            }
+        }
+    };
+    Page::new(id.as_str(), format!("app:{id}"), content)
+}
+
+fn title(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
+    let (id, summary) = (&entry.app.id, AppSummary::of(context, entry));
+    let group = id.groups().last().unwrap_or("/");
+    let other = context.state.other_serving_definition(entry);
+    let (zone, token_group) = (context.options.zone, &context.principal.token_group);
+    let shared = shared_names(context.whole, std::slice::from_ref(id), token_group, &zone.domain);
+    html! {
+        header data-key="title" {
+            p.quiet { a href=(group_url(group)) { "Apps in " (group) } }
+            h1 { (id) }
+            p {
+                (summary.health.badge()) " " (summary.bar()) " "
+                code { (shortened(&runs(other.unwrap_or(&entry.app)))) }
+                @if other.is_some() { " " (badge("grey", "old")) }
+            }
+            @if let Some((address, record)) = address_of(context.whole, &entry.app, zone) {
+                @let port = assumed_port(context.state, &entry.app);
+                p.quiet { (sentence(&address_notes(&address, record.as_deref(), port.as_deref()).join(" "))) }
+            }
+            @for warning in shared.iter().take(SHARED_NAMES_SHOWN) { p { (warning) "." } }
+            @for warning in diagnosis::waits::input_warnings(context.state, entry) { p { (sentence(&warning)) } }
+            @let missing = missing_dependencies(context.state, &entry.app, token_group);
+            @for path in missing.take(DEPENDENCIES_SHOWN) {
+                p { "It depends on " code { (path) } ", which does not exist, and starts without it." }
+            }
+            p {
+                a.button href=(logs_url(id)) { "Logs" } " "
+                a.button href=(edit_url(id)) { "Edit" }
+            }
+        }
+    }
+}
+
+/// Returns what can be done with an app.
+fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> Vec<Action> {
+    let (id, instances) = (&entry.app.id, entry.app.instances);
+    let url = format!("/v2/apps{id}");
+    // While a release is stopped, people scale what serves.
+    let scaled = format!("{url}?stable=true");
+    let goes_back = match context.state.definition_to_scale(entry).version == entry.app.version {
+        true => "",
+        false => {
+            " The app also goes back to the definition before, since the release of its current one is stopped."
+        }
+    };
+    let scale = |label, effect: String, to: u32| {
+        let (effect, command) = (format!("{effect}{goes_back}"), format!("clusterctl scale {id} {to}"));
+        let action = Action::new(label, effect, "PATCH", scaled.clone(), command);
+        replacing_stopped(context.state, id, action).with_body(json!({"instances": to}))
+    };
+    let scaling = Action::new(
+        "Scale",
+        format!("Starts or ends tasks until there are as many as this.{goes_back}"),
+        "PATCH",
+        scaled.clone(),
+        format!("clusterctl scale {id} {{instances}}"),
+    );
+    let scaling = replacing_stopped(context.state, id, scaling);
+    let mut offered = vec![scaling.with_field(FieldTarget::Body, "instances", "Instances", instances)];
+    if instances > 0 {
+        let gap = gap_text(&entry.app);
+        let effect = format!("Replaces every task, within the bounds of its upgrade strategy.{gap}");
+        let command = format!("clusterctl restart {id}");
+        offered.push(Action::new("Restart", effect, "POST", format!("{url}/restart"), command));
+        let kept = if has_data(context.state, &entry.app) { "and the data are" } else { "is" };
+        let effect = format!("Ends its {}. The definition {kept} kept.", count(instances as usize, "task"));
+        offered.push(scale("Suspend", effect, 0));
+    } else {
+        let before = entry.versions.iter().rev().map(|app| app.instances).find(|instances| *instances > 0);
+        let (instances, as_before) = before.map_or((1, ""), |before| (before, ", as many as it had"));
+        let effect = format!("Starts {}{as_before}.", count(instances as usize, "task"));
+        offered.push(scale("Resume", effect, instances));
+    }
+    let dependents = dependents(context.state, id.as_str());
+    offered.push(Action::removal(
+        "Remove",
+        &format!("Ends all tasks and deletes the app with its versions.{dependents}"),
+        format!("{url}?force=false"),
+        "clusterctl remove",
+        id.as_str(),
+        has_data(context.state, &entry.app),
+    ));
+    // The next ones come and go, and those before them must not move under the mouse.
+    if context.state.deployment_of(id).is_some_and(|deployment| deployment.has_canaries(id)) {
+        let effect = "Lets the new tasks replace the old ones.";
+        let command = format!("clusterctl promote {id}");
+        offered.push(Action::new("Promote", effect, "POST", format!("{url}/promote"), command));
+    }
+    if let Some(earlier) =
+        context.state.rollback_target(entry, context.now).and_then(|version| entry.definition_at(version))
+    {
+        let (version, changes) = (earlier.version, changes_by_rollback(context, entry, earlier));
+        let effect =
+            format!("Changes {changes} The version {version} is the last one that worked and differs.");
+        offered.push(rollback(context.state, id, "Go back", effect, &version.to_string()));
+    }
+    offered.extend(retry(context, entry));
+    offered
+}
+
+/// Returns a sentence that names the other apps that depend on an app or on something in a group; nothing if there are none.
+pub(super) fn dependents(state: &State, removed: &str) -> String {
+    let inner = format!("{removed}/");
+    let is_removed = |path: &str| path == removed || path.starts_with(&inner);
+    let others = state.apps.values().filter(|entry| !entry.is_removed && !is_removed(entry.app.id.as_str()));
+    let depends = |entry: &&Arc<AppEntry>| entry.app.dependencies.iter().any(|path| is_removed(path));
+    match listed(others.filter(depends).map(|entry| &entry.app.id)).as_str() {
+        "" => String::new(),
+        names => format!(" These apps depend on it: {names}."),
+    }
+}
+
+/// Whether the app has persistent volumes, or one of its tasks had some.
+pub(super) fn has_data(state: &State, app: &App) -> bool {
+    app.has_persistent_volumes() || state.volume_claims(&app.id).next().is_some()
+}
+
+/// Says that the replacement of all tasks of a definition may leave none for a while; nothing if some stay.
+fn gap_text(app: &App) -> &'static str {
+    match app.instances > 0 && healthy_tasks_left_by_strategy(app) == 0 {
+        true => " For a while there may be no task that serves.",
+        false => "",
+    }
+}
+
+/// Says what changes in an app that goes back to an earlier definition, and what becomes of its strategy and of the number of its
+/// tasks.
+fn changes_by_rollback(context: &PageContext<'_>, entry: &AppEntry, earlier: &Arc<App>) -> String {
+    let rules = StateContext { state: context.state, features: context.features, keeps_instances: false };
+    let restored = definition_by_rollback(entry, earlier.clone(), rules);
+    let number = match (entry.app.instances, restored.instances) {
+        (before, after) if before == after => format!("stays {after}"),
+        (before, after) => format!("changes from {before} to {after}"),
+    };
+    let strategy = match restored.upgrade_strategy == earlier.upgrade_strategy {
+        true => "",
+        false => " The upgradeStrategy gets the smaller capacities of both versions.",
+    };
+    let gap = gap_text(&restored);
+    let [current, restored] = [&entry.app, &restored].map(|app| context.principal.visible_fields(app));
+    let changes = summary(&rollback_changes(&current, &restored));
+    format!("{changes}. The number of tasks {number}.{strategy}{gap}")
+}
+
+fn rollback(state: &State, id: &AppId, label: &'static str, effect: String, version: &str) -> Action {
+    let (url, command) =
+        (format!("/v2/apps{id}?keepInstances=true"), format!("clusterctl rollback {id} {version}"));
+    let action = Action::new(label, effect, "PUT", url, command);
+    replacing_stopped(state, id, action).with_body(json!({"version": version}))
+}
+
+/// Has an action on an app, whose address has a query, take the place of a stopped deployment. That holds the app until a person
+/// decides, which is done here. If it changes other apps, the script asks what is to become of them.
+fn replacing_stopped(state: &State, id: &AppId, action: Action) -> Action {
+    let is_held = state.deployment_of(id).is_some_and(|deployment| {
+        deployment.is_stopped() && deployment.actions().all(|action| action.app == *id)
+    });
+    if !is_held {
+        return action;
+    }
+    Action {
+        effect: format!("{} This cancels the stopped deployment.", action.effect),
+        url: format!("{}&force=true", action.url),
+        command: format!("{} --force", action.command),
+        ..action
+    }
+}
+
+/// Returns why an app is not as its users want it. A task that crashes again and again runs most of the time, so its failure is
+/// named then, too.
+pub(super) fn present_waits(context: &PageContext<'_>, entry: &AppEntry) -> Vec<Wait> {
+    let (state, reports, now) = (context.state, &context.measured.queue_reports, context.now);
+    let waits = app_waits(state, entry, reports, now);
+    let names_failure = |wait: &Wait| wait.cause <= WaitCause::LaunchDelay || wait.advice.is_some();
+    let down = entry.failures.last().map(AsRef::as_ref).filter(|_| state.down_since(entry, now).is_some());
+    let last = down.or_else(|| repeated_failure(entry, now));
+    let waits = match last.filter(|_| !waits.iter().any(names_failure)) {
+        Some(last) => failing_wait(state, entry, last, reports, now).into_iter().chain(waits).collect(),
+        None => waits,
+    };
+    present_cause_first(state, entry, &context.measured.conditions, waits, now)
+}
+
+/// Says why the app is not as it is defined, with what each agent lacks for tasks that wait. `offered` is what can be done with
+/// the app.
+fn waits(context: &PageContext<'_>, entry: &AppEntry, mut offered: Vec<Action>) -> Markup {
+    let waits = present_waits(context, entry);
+    let report = context.measured.queue_reports.get(&entry.app.id).filter(|_| !waits.is_empty());
+    let unfit = report.map_or(&[][..], |report| report.sample.as_slice());
+    let deployment = context.state.deployment_of(&entry.app.id).into_iter();
+    offered.extend(deployment.flat_map(|one| deployment_actions(context, one)));
+    html! {
+        @if !waits.is_empty() {
+            section.attention data-key="waits" aria-labelledby="waits" {
+                h2 #waits { "What it waits for" }
+                (wait_list(context, &entry.app.id, &waits, &offered))
+                @if !unfit.is_empty() {
+                    details {
+                        summary { "What agents lack" }
+                        ul {
+                            @for unfit in unfit {
+                                @let agent = context.state.agents.get(&unfit.agent).map(AsRef::as_ref);
+                                li {
+                                    a href=(agent_url(&unfit.agent)) { (agent_hostname(agent, &unfit.agent)) }
+                                    ": " (sentence(&unfit.detail))
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Lists waits on the page of `app`. Those of other apps in its deployment name their app. Where the page offers a
+/// command of the advice as an action, the advice names its button.
+fn wait_list(context: &PageContext<'_>, app: &AppId, waits: &[Wait], offered: &[Action]) -> Markup {
+    let with_buttons = |advice: &String| {
+        offered.iter().fold(advice.clone(), |advice, action| {
+            advice.replace(&format!("`{}`", action.command), &format!("\"{}\"", action.label))
+        })
+    };
+    html! {
+        ul {
+            @for wait in waits {
+                li {
+                    @if wait.app != *app { a href=(app_url(&wait.app)) { (wait.app) } ": " }
+                    (sentence_with_agents(context.state, &wait.reason)) " "
+                    span.quiet {
+                        "(" (count(wait.count, "task")) ", since " (age(wait.since, context.now))
+                        @if let Some(end) = wait.until.filter(|end| *end > context.now) {
+                            ", ends " (until(end, context.now))
+                        }
+                        ")"
+                    }
+                    @if let Some(advice) = &wait.advice {
+                        p { strong { "What to do: " } (sentence_with_agents(context.state, &with_buttons(advice))) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn deployment(context: &PageContext<'_>, app: &AppId) -> Markup {
+    let Some(deployment) = context.state.deployment_of(app) else { return html! {} };
+    let mut waits = deployment_waits(context.state, deployment, &context.measured.queue_reports, context.now);
+    // Those of this app are above.
+    waits.retain(|wait| wait.app != *app);
+    let offered = deployment_actions(context, deployment);
+    html! {
+        section data-key="deployment" aria-labelledby="deployment" {
+            h2 #deployment { "Deployment" }
+            p { (progress(deployment, context.now)) }
+            @if !waits.is_empty() { p { "It waits for:" } (wait_list(context, app, &waits, &offered)) }
+            (actions(context.principal, &offered))
+        }
+    }
+}
+
+/// Returns what can be done with a deployment.
+fn deployment_actions(context: &PageContext<'_>, deployment: &Deployment) -> Vec<Action> {
+    if deployment.reverts.is_some() && !deployment.is_stopped() {
+        // It goes back already.
+        return Vec::new();
+    }
+    let id = deployment.id;
+    let (url, command) = (format!("/v2/deployments/{id}"), format!("clusterctl deployments --cancel {id}"));
+    let created = listed(deployment.created_apps());
+    let cancel = if created.is_empty() {
+        let effect = format!("Brings back earlier definitions: {}.", changes_back(context, deployment));
+        Action::new("Cancel and go back", effect, "DELETE", url, command)
+    } else {
+        let effect = format!(
+            "Ends the deployment. Its apps stay as they are defined now, since going back would delete those that are \
+             new: {created}."
+        );
+        let (url, command) = (format!("{url}?force=true"), format!("{command} --force"));
+        Action::new("Cancel and keep the apps", effect, "DELETE", url, command)
+    };
+    let retry = Action::new(
+        "Try again",
+        "Continues the deployment that a failure has stopped.",
+        "POST",
+        format!("/v2/deployments/{id}/retry"),
+        format!("clusterctl deployments --retry {id}"),
+    );
+    [cancel].into_iter().chain(deployment.is_stopped().then_some(retry)).collect()
+}
+
+/// Says what changes in the apps of a deployment when it is cancelled.
+fn changes_back(context: &PageContext<'_>, deployment: &Deployment) -> String {
+    let apps = context.state.definitions_before(deployment).take(APPS_COMPARED_MAX);
+    let mut changes: Vec<String> = apps
+        .map(|(id, before)| match (context.state.app(id), before) {
+            (Some(now), Some(before)) => {
+                let [now, before] = [&now.app, before].map(|app| context.principal.visible_fields(app));
+                format!("{id} changes {}", summary(&document_changes(&now, &before)))
+            }
+            (None, Some(_)) => format!("{id} is created again"),
+            (_, None) => format!("{id} is removed"),
+        })
+        .collect();
+    let others = deployment.originals.len() - changes.len();
+    if others > 0 {
+        changes.push(format!("and {}", count(others, "other app")));
+    }
+    changes.join("; ")
+}
+
+/// Names a few apps, and says how many others there are.
+fn listed<'a>(apps: impl Iterator<Item = &'a AppId>) -> String {
+    let mut apps: Vec<&str> = apps.map(AppId::as_str).collect();
+    apps.sort_unstable();
+    apps.dedup();
+    match apps.len() {
+        0..=5 => apps.join(", "),
+        more => format!("{} and {} other apps", apps[..4].join(", "), more - 4),
+    }
+}
+
+/// Returns the last failure, unless the task had an older definition than the app has now.
+pub(super) fn present_failure(entry: &AppEntry) -> Option<&TaskFailure> {
+    entry.failures_of_tasks().next().map(AsRef::as_ref).filter(|failure| entry.is_of_current_config(failure))
+}
+
+fn failures(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
+    let failures: Vec<&Arc<TaskFailure>> = entry.failures_of_tasks().collect();
+    // Reasons may name the port of the task, which each has for itself.
+    let words = |failure: &TaskFailure| failure.reason().replace(|c: char| c.is_ascii_digit(), "");
+    let is_same = |one: &&Arc<TaskFailure>, other: &&Arc<TaskFailure>| {
+        (one.exit_code, one.version) == (other.exit_code, other.version) && words(one) == words(other)
+    };
+    html! {
+        @if !entry.failures.is_empty() {
+            section data-key="failures" aria-labelledby="failures" {
+                h2 #failures { "Last failures" }
+                @if entry.memory_kills > 0 {
+                    p {
+                        (count(entry.memory_kills as usize, "time"))
+                        " a process was killed because its task had used up its memory (" code { "mem" } ")."
+                    }
+                }
+                ul.failures {
+                    @for (number, same) in failures.chunk_by(is_same).enumerate() {
+                        li data-key=(same[0].task) {
+                            (failure_item(context, entry, same[0], number == 0))
+                            @if same.len() > 1 {
+                                details {
+                                    summary { (same.len() - 1) " more like this" }
+                                    ul {
+                                        @for failure in &same[1..] {
+                                            li data-key=(failure.task) {
+                                                (failure_item(context, entry, failure, false))
+                                            }
+                                        }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns a failure with the last lines of the task, which are hidden at first unless `is_open`.
+pub(super) fn failure_item(
+    context: &PageContext<'_>,
+    entry: &AppEntry,
+    failure: &TaskFailure,
+    is_open: bool,
+) -> Markup {
+    html! {
+        (badge("red", "failed")) " "
+        @if !entry.is_of_current_config(failure) { (badge("grey", "old version")) " " }
+        (age(failure.at, context.now)) " ago on "
+        a href=(agent_url(&failure.agent)) { (failure.host) } ", "
+        a href=(task_url(&failure.task, Some(&failure.agent))) { "task " (short_task(&failure.task)) }
+        (start_number(&failure.task))
+        @if let Some(code) = failure.exit_code { ", exit code " (code) }
+        ": " (sentence(failure.reason()))
+        (last_lines(&failure.task, &failure.agent, is_open))
+    }
+}
+
+/// Returns which start of its instance a task is, after the first: these tasks have the same short id.
+pub(super) fn start_number(id: &TaskId) -> Markup {
+    html! { @if id.incarnation > 1 { ", start " (id.incarnation) } }
+}
+
+/// Returns the tasks of an app, those first that are not as they should be.
+fn ordered_tasks<'s>(state: &'s State, app: &App) -> Vec<&'s Arc<Task>> {
+    let mut tasks: Vec<&Arc<Task>> = state.tasks_of(&app.id).collect();
+    tasks.sort_by_key(|task| task.is_settled() && !task.is_outdated(app));
+    tasks
+}
+
+/// Returns the agents of the tasks that the page of an app shows.
+pub(super) fn agents_of_shown_tasks(state: &State, path: &str, query: &QueryParams) -> BTreeSet<AgentId> {
+    let entry = AppId::parse(path).ok().and_then(|id| state.app(&id));
+    let tasks = entry.map_or_else(Vec::new, |entry| ordered_tasks(state, &entry.app));
+    list_page(&tasks, "", query).items.iter().map(|task| task.agent.clone()).collect()
+}
+
+fn tasks(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
+    let app = &entry.app;
+    let (tasks, path) = (ordered_tasks(context.state, app), app_url(&app.id));
+    let shown = list_page(&tasks, &path, context.query);
+    let mut usage: BTreeMap<&AgentId, BTreeMap<TaskId, UsageJson>> = BTreeMap::new();
+    for task in shown.items {
+        usage.entry(&task.agent).or_insert_with(|| context.measured.task_usage(&task.agent));
+    }
+    let used = |task: &Task| usage.get(&task.agent).and_then(|tasks| tasks.get(&task.id)).copied();
+    html! {
+        section data-key="tasks" aria-labelledby="tasks" {
+            h2 #tasks { "Tasks" }
+            @let restarts = entry.restarts_after_failures();
+            @if restarts > 0 {
+                p {
+                    "Tasks were started again " (count(restarts as usize, "time"))
+                    " since the configuration last changed, after failures."
+                }
+            }
+            @if tasks.is_empty() { p { "It has no tasks." } } @else {
+                (table(&TASK_COLUMNS, shown.items.iter().map(|task| task_row(context, entry, task, used(task)))))
+            }
+            @if shown.items.iter().any(|task| task.id.incarnation > 1) {
+                p.quiet { "A task has the short id of the one whose place it takes: \"start 2\" is the second one there." }
+            }
+            (shown.links)
+            (last_ended(context, entry))
+            (volumes(context.state, app))
+        }
+    }
+}
+
+/// Says which persistent volumes an app has, and on which machines; nothing if it has none.
+fn volumes(state: &State, app: &App) -> Markup {
+    let sizes = app.persistent_volumes().map(|(path, volume)| format!("{path} ({} MiB)", volume.size));
+    let sizes: Vec<String> = sizes.collect();
+    let agents: BTreeSet<&AgentId> = state.volume_claims(&app.id).map(|claim| &claim.agent).collect();
+    html! {
+        @if !sizes.is_empty() {
+            p data-key="volumes" {
+                "Each task has data that stays on its machine, also while the app is suspended: " (sizes.join(", ")) "."
+                @for (number, id) in agents.iter().take(DATA_AGENTS_SHOWN).enumerate() {
+                    (if number == 0 { " It is on " } else { ", " })
+                    a href=(agent_url(id)) { (agent_hostname(state.agents.get(*id).map(AsRef::as_ref), id)) }
+                }
+                @if agents.len() > DATA_AGENTS_SHOWN { " and others" }
+                @if !agents.is_empty() { "." }
+                " Such an app keeps the CPUs, memory and disk that it was created with."
+            }
+        }
+    }
+}
+
+fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Option<UsageJson>) -> TableRow {
+    let agent = context.state.agents.get(&task.agent).map(AsRef::as_ref);
+    let (reports, conditions) = (&context.measured.queue_reports, &context.measured.conditions);
+    let state = html! {
+        (task_badge(task)) (silence(context, task))
+        @if let Some(reason) = task_reason(context.state, task) { p { (sentence(&reason)) } }
+        @if let Some(reason) = stays_because(context.state, task, reports, conditions, context.now) {
+            p { "It has not moved: " (sentence(&reason)) }
+        }
+    };
+    let version = html! {
+        (age(task.app.version, context.now)) " ago"
+        @if task.is_outdated(&entry.app) { " " (badge("grey", "old")) }
+    };
+    let cells = vec![
+        html! { a href=(task_url(&task.id, None)) { (short_task(&task.id)) } (start_number(&task.id)) },
+        state,
+        html! { a href=(agent_url(&task.agent)) { (agent_hostname(agent, &task.agent)) } },
+        port_links(task, agent),
+        version,
+        html! { @if let Some(used) = used { (cores(used.cpus)) } },
+        html! { @if let Some(used) = used { (memory_of_bytes(used.mem_bytes)) } },
+        age(task.condition_since, context.now),
+    ];
+    TableRow { key: task.id.to_string(), cells }
+}
+
+/// Returns what a task is doing, in a word.
+pub(super) fn task_badge(task: &Task) -> Markup {
+    let (colour, text) = match task.condition {
+        _ if task.waits_to_start => ("grey", "waiting"),
+        Condition::Provisioned | Condition::Staging | Condition::Starting => ("blue", "starting"),
+        Condition::Running if task.is_unhealthy() => ("red", "unhealthy"),
+        Condition::Running if !task.is_serving() => ("blue", "not ready"),
+        Condition::Running => ("green", "running"),
+        Condition::Killing => ("grey", "ending"),
+        Condition::Unreachable | Condition::UnreachableInactive => ("orange", "unreachable"),
+    };
+    badge(colour, text)
+}
+
+/// Says for how long the agent of a task has not answered, if it does not: what is shown of the task is from before.
+pub(super) fn silence(context: &PageContext<'_>, task: &Task) -> Markup {
+    let seconds = context.measured.conditions.silent_seconds(&task.agent);
+    html! { @if let Some(seconds) = seconds { " " (badge("red", "silent")) " its agent, for " (seconds) " s" } }
+}
+
+fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
+    let newest: Vec<&Arc<App>> = entry.versions.iter().rev().take(VERSIONS_SHOWN + 1).collect();
+    let documents: Vec<Value> = newest.iter().map(|app| context.principal.visible_fields(app)).collect();
+    let changes =
+        |number: usize| documents.get(number + 1).map(|before| document_changes(before, &documents[number]));
+    let id = &entry.app.id;
+    let runs_it = |task: &Arc<Task>| task.is_serving() && !task.is_outdated(&entry.app);
+    let current = match entry.app.instances == 0 || context.state.tasks_of(id).any(runs_it) {
+        true => badge("green", "current"),
+        false => badge("grey", "current, no task serves with it"),
+    };
+    let verdicts = context.state.version_verdicts(entry, context.now);
+    html! {
+        section data-key="versions" aria-labelledby="versions" {
+            h2 #versions { "Versions" }
+            ul.versions {
+                @for (number, app) in newest.iter().enumerate().take(VERSIONS_SHOWN) {
+                    @let version = app.version.to_string();
+                    @let verdict = verdicts.get(&app.version);
+                    @let has_failed = verdict == Some(&VersionVerdict::Failed);
+                    li data-key=(version) {
+                        (age(app.version, context.now)) " ago " span.quiet { (version) } " "
+                        code title=[entry.image_of(app.config_version()).map(|image| image.shown())] {
+                            (shortened(&runs(app)))
+                        } " "
+                        @if app.version == entry.app.version { (current) " " }
+                        @if has_failed { (badge("red", "failed")) " " }
+                        @else if verdict == Some(&VersionVerdict::Working) { (badge("blue", "stable")) " " }
+                        @if let Some(changes) = changes(number) { (change_list(&changes)) }
+                        @if app.version != entry.app.version {
+                            @let warning = if has_failed { "Its tasks have failed. " } else { "" };
+                            @let changed = changes_by_rollback(context, entry, app);
+                            @let effect = format!("{warning}Deploys the definition of {version} again, which changes \
+                                {changed}");
+                            (rollback(context.state, id, "Go back to this", effect, &version).render(context.principal))
+                            a href={ (edit_url(id)) "?version=" (version) } { "Edit from this" }
+                        }
+                    }
+                }
+            }
+            @if entry.versions.len() > VERSIONS_SHOWN {
+                p { code { "clusterctl versions " (id) } " lists all " (entry.versions.len()) "." }
+            }
+        }
+    }
+}
+
+/// Lists changed fields with their values before and after. Several are hidden at first.
+fn change_list(changes: &[FieldChange]) -> Markup {
+    let value = |value: &Option<Value>| {
+        value.as_ref().map_or("nothing".to_owned(), |value| shortened(&value.to_string()))
+    };
+    let shown = |change: &FieldChange| {
+        html! {
+            code { (shortened(&change.field)) } ": " del { (value(&change.before)) } " " ins { (value(&change.after)) }
+        }
+    };
+    match changes {
+        [] => return html! { p { "No field has changed, as after a restart." } },
+        [change] => return html! { p { (shown(change)) } },
+        _ => {}
+    }
+    html! {
+        details {
+            summary { (count(changes.len(), "changed field")) }
+            ul {
+                @for change in changes.iter().take(CHANGES_SHOWN) { li { (shown(change)) } }
+                @if changes.len() > CHANGES_SHOWN { li { "and " (changes.len() - CHANGES_SHOWN) " more" } }
+            }
+        }
+    }
+}
+
+/// Cuts a text to a length that fits a line or two.
+fn shortened(text: &str) -> String {
+    let mut short: String = text.chars().take(VALUE_CHARS_MAX).collect();
+    if short.len() < text.len() {
+        short.push_str("...");
+    }
+    short
+}
+
+/// Formats a document for people.
+pub(super) fn pretty(document: &Value) -> String {
+    serde_json::to_string_pretty(document).unwrap_or_default()
+}

@@ -1,0 +1,264 @@
+//! The list of jobs, and the page of a job with its schedules and runs.
+
+use std::sync::Arc;
+
+use diagnosis::problems::skip_reason;
+use diagnosis::waits::RunWaits;
+use maud::{Markup, html};
+use spec::ids::JobId;
+use spec::job::Job;
+use spec::protocol::TaskState;
+use spec::time::Timestamp;
+use state::{Attempt, Condition, EndedRun, JobEntry, Run, RunInfo, RunOutcome, State, Task, short_task};
+
+use crate::action::{Action, actions};
+use crate::app::{pretty, task_badge};
+use crate::elements::TableColumn::{Number, Text};
+use crate::elements::{
+    TableColumn, TableRow, age, badge, count, list_page, list_status, sentence, table, until,
+};
+use crate::log_view::last_lines;
+use crate::route::{job_url, segment, task_url};
+use crate::{Page, PageContext};
+
+/// The columns of the list.
+const COLUMNS: [TableColumn; 4] = [Text("Job"), Text("Last run"), Number("Active runs"), Text("Next run")];
+/// Number of attempts that are shown of a run.
+const ATTEMPTS_SHOWN: usize = 5;
+/// Number of tasks that are shown of an active run.
+const TASKS_SHOWN: usize = 50;
+
+/// Returns the page with all jobs that match the filter. The one with this id comes first, then those whose last run has failed.
+pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
+    let text = context.query.get("q").unwrap_or_default().trim().to_lowercase();
+    let jobs =
+        context.state.jobs.values().filter(|entry| entry.job.id.as_str().to_lowercase().contains(&text));
+    let mut jobs: Vec<&Arc<JobEntry>> = jobs.collect();
+    jobs.sort_by_key(|entry| (entry.job.id.as_str() != text, !has_failed(entry)));
+    let shown = list_page(&jobs, "/ui/jobs", context.query);
+    let content = html! {
+        h1 data-key="title" { "Jobs" }
+        form.filter data-key="filter" action="/ui/jobs" data-live {
+            label { "Filter " input type="search" name="q" value=(text); }
+            button type="submit" { "Show" }
+        }
+        section data-key="jobs" {
+            (list_status(jobs.len(), "job", !text.is_empty()))
+            @if !jobs.is_empty() { (table(&COLUMNS, shown.items.iter().map(|entry| job_row(context, entry)))) }
+        }
+        (shown.links)
+        p data-key="new" { a.button href="/ui/new-job" { "New job" } }
+    };
+    Page::new("Jobs", "job:", content)
+}
+
+fn has_failed(entry: &JobEntry) -> bool {
+    entry.ended_runs().first().is_some_and(|run| run.outcome == RunOutcome::Failed)
+}
+
+fn job_row(context: &PageContext<'_>, entry: &JobEntry) -> TableRow {
+    let id = &entry.job.id;
+    let last_run = html! {
+        @if let Some(run) = entry.ended_runs().first() {
+            (outcome(run)) " " (age(run.ended_at, context.now)) " ago"
+        } @else { "none yet" }
+    };
+    let cells = vec![
+        html! { a href=(job_url(id)) { (id) } },
+        last_run,
+        html! { (context.state.runs_of(id).count()) },
+        next_run(&entry.job, context.now),
+    ];
+    TableRow { key: id.to_string(), cells }
+}
+
+fn next_run(job: &Job, now: Timestamp) -> Markup {
+    let enabled = job.schedules.iter().filter(|schedule| schedule.enabled);
+    let next = enabled.filter_map(|schedule| schedule.next_run(now)).min();
+    html! {
+        @match next {
+            Some(at) => { (until(at, now)) }
+            None => { "not planned" }
+        }
+    }
+}
+
+fn outcome(run: &EndedRun) -> Markup {
+    match run.outcome {
+        RunOutcome::Succeeded => badge("green", "succeeded"),
+        RunOutcome::Failed => badge("red", "failed"),
+        RunOutcome::Stopped(_) => badge("grey", "stopped"),
+    }
+}
+
+/// Returns the page of a job.
+pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
+    let id = JobId::parse(id).ok();
+    let Some(entry) = id.as_ref().and_then(|id| context.state.job(id)) else {
+        return Page::missing("This job");
+    };
+    let id = &entry.job.id;
+    let waits = RunWaits::of(context.state, &context.measured.waiting_runs, &context.measured.conditions);
+    let active: Vec<&Arc<Run>> = context.state.runs_of(id).collect();
+    let shown = list_page(&active, &job_url(id), context.query);
+    let content = html! {
+        header data-key="title" {
+            p.quiet { a href="/ui/jobs" { "Jobs" } }
+            h1 { (id) }
+            @if let Some(text) = &entry.job.description { p { (text) } }
+            p { a.button href={ "/ui/edit-job/" (segment(id)) } { "Edit" } }
+        }
+        (actions(context.principal, &job_actions(context.state, &entry.job)))
+        section data-key="schedules" aria-labelledby="schedules" {
+            h2 #schedules { "Schedules" }
+            @if entry.job.schedules.is_empty() { p { "It runs only on request." } }
+            @if let Some(reason) = skip_reason(context.state, entry) {
+                p data-key="skipped" { (badge("grey", &format!("{} skipped", entry.skipped.count))) " " (sentence(&reason)) }
+            }
+            ul {
+                @for schedule in &entry.job.schedules {
+                    li data-key=(schedule.id) {
+                        code { (schedule.cron) } " " (schedule.timezone)
+                        @if !schedule.enabled { " " (badge("grey", "off")) }
+                        @if let Some(next) = schedule.next_run(context.now).filter(|_| schedule.enabled) {
+                            ", next " (schedule.local_time(next)) ", " (until(next, context.now))
+                        }
+                    }
+                }
+            }
+        }
+        section data-key="active" aria-labelledby="active" {
+            h2 #active { "Active runs" }
+            @if active.is_empty() { p { "No run is active." } }
+            ul {
+                @for (number, run) in shown.items.iter().enumerate() {
+                    li data-key=(run.info.id) { (active_run(context, &waits, run, number == 0)) }
+                }
+            }
+            (shown.links)
+        }
+        section data-key="ended" aria-labelledby="ended" {
+            h2 #ended { "Ended runs" }
+            @if entry.ended_runs().is_empty() { p { "No run has ended yet." } }
+            ul {
+                @for (number, run) in entry.ended_runs().into_iter().enumerate() {
+                    li data-key=(run.info.id) {
+                        (outcome(run)) " " (age(run.ended_at, context.now)) " ago, run " (run.info.id.name())
+                        @if !is_explained_by_attempt(run) && !run.reason().is_empty() {
+                            ": " (sentence(&run.reason()))
+                        }
+                        (attempts(context, &run.info, number == 0 && run.outcome == RunOutcome::Failed))
+                    }
+                }
+            }
+        }
+        section data-key="definition" {
+            details {
+                summary { "Definition" }
+                pre tabindex="0" { code { (pretty(&context.principal.visible_job(&entry.job))) } }
+            }
+        }
+    };
+    Page::new(id.as_str(), format!("job:{id}"), content)
+}
+
+fn job_actions(state: &State, job: &Job) -> Vec<Action> {
+    let id = &job.id;
+    let url = format!("/v1/jobs/{}", segment(id));
+    let start = Action::new(
+        "Run now",
+        "Starts a run, whatever the schedule says.",
+        "POST",
+        format!("{url}/runs"),
+        format!("clusterctl jobs --start {id}"),
+    );
+    let removal = Action::removal(
+        "Remove",
+        "Stops its runs and deletes the job with their results.",
+        format!("{url}?stopCurrentJobRuns=true"),
+        "clusterctl jobs --remove",
+        id.as_str(),
+        job.has_persistent_volumes() || state.job_claims(id).next().is_some(),
+    );
+    vec![start, removal]
+}
+
+/// Returns an active run. The last lines of its last failure are hidden at first unless `is_open`.
+fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_open: bool) -> Markup {
+    let id = &run.info.id;
+    let mut tasks: Vec<&Arc<Task>> = context.state.tasks_of_run(id).collect();
+    let running = tasks.iter().filter(|task| task.condition == Condition::Running).count();
+    let rank = |task: &Task| task.identity.as_ref().map(|identity| identity.rank);
+    tasks.sort_by_key(|task| (task.condition == Condition::Running, rank(task)));
+    let stop = Action::new(
+        "Stop",
+        "Ends its tasks. The run is not tried again.",
+        "POST",
+        format!("/v1/jobs/{}/runs/{}/actions/stop", segment(&id.job), id.name()),
+        format!("clusterctl stop {id}"),
+    );
+    html! {
+        "Run " (id.name()) ", since " (age(run.info.created_at, context.now)) " "
+        @if let Some(result) = context.state.result_of(run) {
+            (outcome(&result)) " "
+        } @else if tasks.is_empty() {
+            (badge("orange", "waiting"))
+        }
+        @if run.gang.is_none() {
+            @for task in &tasks { (task_item(task)) }
+        } @else if !tasks.is_empty() {
+            (running) " of " (count(run.job.instances() as usize, "instance")) " run"
+            ul { @for task in tasks.iter().take(TASKS_SHOWN) { li data-key=(task.id) { (task_item(task)) } } }
+            @if tasks.len() > TASKS_SHOWN { p { code { "clusterctl runs " (id) } " lists all tasks." } }
+        }
+        @if let Some(reason) = waits.reason(run) { p { "It waits: " (sentence(&reason)) } }
+        (attempts(context, &run.info, is_open))
+        (stop.render(context.principal))
+    }
+}
+
+/// Returns the state of a task with a link to its page. Instances of jobs with roles have names.
+fn task_item(task: &Task) -> Markup {
+    html! {
+        (task_badge(task)) " "
+        a href=(task_url(&task.id, None)) {
+            @match &task.identity {
+                Some(identity) => { (identity.name()) }
+                None => { "Task " (short_task(&task.id)) }
+            }
+        }
+    }
+}
+
+/// Whether an attempt, which is listed below the run, says why the run has ended.
+fn is_explained_by_attempt(run: &EndedRun) -> bool {
+    match run.outcome {
+        RunOutcome::Succeeded => true,
+        RunOutcome::Failed => run.info.last_failure().is_some_and(|last| run.info.attempts.contains(last)),
+        RunOutcome::Stopped(_) => false,
+    }
+}
+
+/// Lists the latest tasks of a run that have ended, each with its log. The last failure comes first, with its last lines, which are
+/// hidden at first unless `is_open`.
+fn attempts(context: &PageContext<'_>, info: &RunInfo, is_open: bool) -> Markup {
+    let failure = info.last_failure().filter(|last| last.state != TaskState::Finished);
+    let mut listed: Vec<&Arc<Attempt>> = info.attempts.iter().rev().collect();
+    listed.sort_by_key(|attempt| Some(*attempt) != failure);
+    let attempt_item = |attempt: &Arc<Attempt>| {
+        let task = info.task_of(attempt);
+        html! {
+            li {
+                a href=(task_url(&task, Some(&attempt.agent))) {
+                    "Output of " @if !attempt.instance.is_empty() { (attempt.instance) ", " }
+                    "attempt " (attempt.number)
+                }
+                " on " (attempt.host) ", ended " (age(attempt.ended_at, context.now)) " ago"
+                @if let Some(code) = attempt.exit_code { ", exit code " (code) }
+                @if !attempt.message.is_empty() { ": " (sentence(&attempt.message)) }
+                @if Some(attempt) == failure { (last_lines(&task, &attempt.agent, is_open)) }
+            }
+        }
+    };
+    html! { ul { @for attempt in listed.into_iter().take(ATTEMPTS_SHOWN) { (attempt_item(attempt)) } } }
+}

@@ -1,0 +1,136 @@
+//! Logs in pages: all tasks of an app in one list that follows, and the last lines of one that has failed. The script
+//! reads them as streams, and shows control characters as text.
+
+use maud::{Markup, html};
+use spec::ids::{AgentId, AppId, TaskId};
+use spec::protocol::LogFile;
+use state::{AppEntry, short_task};
+use views::request::query_params::QueryParams;
+
+use crate::agents::sentence_with_agents;
+use crate::app::{failure_item, present_failure, present_waits, start_number};
+use crate::elements::{age, count, select};
+use crate::route::{app_url, segment, task_url};
+use crate::{Page, PageContext};
+
+/// Number of tasks whose logs are on one page.
+pub const LOG_TASKS_MAX: usize = 50;
+/// Number of ended tasks that are named.
+const ENDED_SHOWN: usize = 5;
+/// Number of lines that are shown of a task that has failed.
+const LAST_LINES: u32 = 20;
+
+/// Returns the page with the logs of an app.
+pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
+    let id = AppId::parse(path).ok();
+    let Some(entry) = id.as_ref().and_then(|id| context.state.app(id)) else {
+        return Page::missing(&format!("The app {path}"));
+    };
+    let (id, tasks) = (&entry.app.id, entry.task_summary.total as usize);
+    // An empty log does not say why.
+    let has_started = context.state.tasks_of(id).any(|task| task.started_at.is_some());
+    let waits = if has_started { Vec::new() } else { present_waits(context, entry) };
+    let ended = last_ended(context, entry);
+    let content = html! {
+        header data-key="title" {
+            p.quiet { a href=(app_url(id)) { (id) } }
+            h1 { "Logs of " (id) }
+            p.quiet {
+                (count(tasks, "task")) ". "
+                @if tasks > LOG_TASKS_MAX {
+                    "The logs of " (LOG_TASKS_MAX) " are here. The others are on the pages of their tasks."
+                } @else {
+                    @if tasks == 0 {
+                        @if ended.0.is_empty() { "None is known that has ended. " }
+                        @else { "The lines are those of the last ones, which have ended. " }
+                    }
+                    "New ones are added."
+                }
+            }
+            (ended)
+        }
+        @if let Some(wait) = waits.first() {
+            p data-key="wait" { "No task runs: " (sentence_with_agents(context.state, &wait.reason)) }
+        }
+        @if let Some(failure) = present_failure(entry) {
+            // While old tasks go on, the log has nothing of the new ones that have failed.
+            @let is_stopped = context.state.deployment_of(id).is_some_and(|deployment| deployment.is_stopped());
+            section data-key="failure" { (failure_item(context, entry, failure, is_stopped)) }
+        }
+        (log_view(context.query, &format!("app={id}"), &format!("clusterctl logs --follow {id}")))
+    };
+    // The log follows by itself; only the number of tasks and the last failure can change.
+    Page::new(format!("Logs of {id}"), format!("app:{id}"), content)
+}
+
+/// Names the tasks of an app that have ended last, with links to their logs.
+pub(super) fn last_ended(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
+    let ended = context.state.ended_tasks(entry, context.latest);
+    html! {
+        @if !ended.is_empty() {
+            p.quiet data-key="last-ended" {
+                "Tasks that have ended last, with their logs:"
+                @for end in ended.iter().take(ENDED_SHOWN) {
+                    " " a href=(task_url(end.id, Some(end.agent))) { (short_task(end.id)) } (start_number(end.id))
+                    " (" (age(end.at, context.now)) " ago)"
+                }
+            }
+        }
+    }
+}
+
+/// Returns a log that follows. `source` is the part of the query that names the tasks.
+pub(super) fn log_view(query: &QueryParams, source: &str, command: &str) -> Markup {
+    let outputs = [("", "both")].into_iter().chain(LogFile::ALL.map(|file| (file.name(), file.name())));
+    let since = [("", "last lines"), ("600", "10 minutes"), ("3600", "1 hour"), ("86400", "1 day")];
+    html! {
+        section.log data-key="log" aria-label="Log" data-own data-log={ "/ui/log-stream?" (source) } {
+            form.filter {
+                label { "Find " input type="search" name="find" value=(query.get("find").unwrap_or_default()); }
+                (select(query, "file", "Output", &outputs.collect::<Vec<_>>()))
+                (select(query, "since", "From", &since))
+                label { input type="checkbox" name="times" checked[query.get("times").is_some()]; " Times" }
+                button type="button" name="save" { "Save these lines" }
+            }
+            p.cut hidden {}
+            pre role="log" aria-live="off" tabindex="0" aria-label="Lines of the log"
+                data-empty="Logs need JavaScript." {}
+            p.log-state role="status" {}
+            button.newer type="button" hidden { "New lines below" }
+            p.command { code { (command) } }
+        }
+    }
+}
+
+/// Returns the last lines of a task that has ended, each output by itself. They are hidden at first unless `is_open`.
+pub(super) fn last_lines(task: &TaskId, agent: &AgentId, is_open: bool) -> Markup {
+    let outputs = html! {
+        @for file in LogFile::ALL {
+            // The script keeps what it has put there, so the next task that fails needs a place of its own.
+            pre.last-lines data-key={ (task) " " (file.name()) } role="region" tabindex="0"
+                aria-label={ "Last lines of " (file.name()) }
+                data-own data-text={ (output_url(task, agent, file)) "&tail=" (LAST_LINES) } hidden {}
+        }
+    };
+    html! { @if is_open { (outputs) } @else { details { summary { "Last lines" } (outputs) } } }
+}
+
+/// Returns links that save whole outputs of a task. The list of lines has only the latest.
+pub(super) fn output_files(task: &TaskId, agent: &AgentId) -> Markup {
+    html! {
+        p data-key="files" {
+            "Save all of "
+            @for file in LogFile::ALL {
+                a href=(output_url(task, agent, file)) download={ (short_task(task)) "-" (file.name()) ".txt" } {
+                    (file.name())
+                }
+                " "
+            }
+        }
+    }
+}
+
+/// Returns the address of an output of a task in the REST API.
+fn output_url(task: &TaskId, agent: &AgentId, file: LogFile) -> String {
+    format!("/v1/logs/{}?file={}&agent={}", segment(task), file.name(), segment(agent))
+}

@@ -1,0 +1,97 @@
+//! The page of the masters: who leads, who votes, and how far each is.
+
+use diagnosis::measured::master_status::{self, MasterStatus, role_name};
+use maud::html;
+
+use crate::action::Action;
+use crate::elements::TableColumn::Text;
+use crate::elements::{TableColumn, TableRow, badge, memory_of_bytes, table};
+use crate::route::segment;
+use crate::{Page, PageContext};
+
+/// The columns of the list.
+const COLUMNS: [TableColumn; 9] = [
+    Text("Name"),
+    Text("Role"),
+    Text("State"),
+    Text("Disk"),
+    Text("REST"),
+    Text("Agents and masters"),
+    Text("DNS"),
+    Text("Version"),
+    Text("Change"),
+];
+
+/// Returns the page.
+pub(super) fn page(context: &PageContext<'_>) -> Page {
+    let mut masters: Vec<&MasterStatus> = context.masters.unwrap_or_default().iter().collect();
+    masters.sort_by_key(|master| master.name());
+    let content = html! {
+        h1 data-key="title" { "Masters" }
+        section data-key="masters" {
+            @if context.masters.is_some() {
+                (table(&COLUMNS, masters.into_iter().map(|master| row(context, master))))
+            } @else {
+                p { "This master does not know the others yet. Try again in a moment." }
+            }
+        }
+        p.command data-key="backup" { "A backup of the state: " code { "clusterctl backup cluster.gantry" } }
+    };
+    Page::new("Masters", "master:", content)
+}
+
+fn row(context: &PageContext<'_>, master: &MasterStatus) -> TableRow {
+    let info = master.info.as_ref();
+    let name = master.name();
+    let transfer = Action::new(
+        "Let it lead",
+        "Transfers leadership to this master. Clients notice a short pause.",
+        "DELETE",
+        format!("/v2/leader?to={}", segment(&master.id)),
+        format!("clusterctl masters transfer {name}"),
+    );
+    let removal = Action::new(
+        "Remove",
+        "Takes it out of the cluster for good. A majority of the others has to be up.",
+        "DELETE",
+        format!("/v2/masters/{}", segment(&master.id)),
+        format!("clusterctl masters remove {name}"),
+    );
+    let role = html! {
+        (role_name(master.role))
+        @if master.leader { " " (badge("blue", "leader")) }
+    };
+    let state = html! {
+        @match master.reachable {
+            Some(true) => { (badge("green", "reachable")) }
+            Some(false) => { (badge("red", "unreachable")) }
+            None => { "not known" }
+        }
+        @if let Some(behind) = master.behind.filter(|behind| *behind > 0) {
+            " " (behind) @if behind == 1 { " log entry behind" } @else { " log entries behind" }
+        }
+    };
+    let disk = html! {
+        @if let Some(disk) = &master.disk {
+            (memory_of_bytes(disk.free_bytes)) " free"
+            @if master_status::shortage(disk).is_some() { " " (badge("orange", "nearly full")) }
+        }
+        @if master.commit_time.is_some_and(master_status::is_slow) { " " (badge("orange", "slow")) }
+    };
+    let change = html! {
+        @if !master.leader { (transfer.render(context.principal)) }
+        (removal.confirmed_by(&name).render(context.principal))
+    };
+    let cells = vec![
+        html! { (name) },
+        role,
+        state,
+        disk,
+        html! { @if let Some(info) = info { (info.http) } },
+        html! { @if let Some(info) = info { (info.rpc) } },
+        html! { @if let Some(info) = info { (info.dns) } },
+        html! { @if let Some(info) = info { (info.version) } },
+        change,
+    ];
+    TableRow { key: master.id.to_string(), cells }
+}

@@ -1,0 +1,101 @@
+//! The page of the launch queue: apps and runs whose tasks wait for an agent, and why.
+
+use std::sync::Arc;
+
+use diagnosis::waits::{RunWaits, queue_reason};
+use maud::html;
+use state::{AppEntry, Run};
+
+use crate::action::Action;
+use crate::agents::sentence_with_agents;
+use crate::elements::TableColumn::{Number, Text};
+use crate::elements::{TableColumn, TableRow, age, list_page, sentence, table};
+use crate::route::{app_url, job_url};
+use crate::{Page, PageContext};
+
+/// The columns of the list.
+const COLUMNS: [TableColumn; 5] =
+    [Text("App or job"), Number("Tasks"), Text("Reason"), Text("Since"), Text("Change")];
+
+/// An app or a run that waits.
+enum QueueEntry<'s> {
+    App(&'s Arc<AppEntry>, usize),
+    Run(&'s Arc<Run>),
+}
+
+/// Returns the page.
+pub(super) fn page(context: &PageContext<'_>) -> Page {
+    let state = context.state;
+    let apps = state.apps.values().filter(|entry| !entry.is_removed);
+    let apps = apps.map(|entry| {
+        let unreachable = context.silent.unreachable_count(state, entry);
+        QueueEntry::App(entry, state.queue_count(&entry.app.id) + unreachable)
+    });
+    let apps = apps.filter(|entry| matches!(entry, QueueEntry::App(_, count) if *count > 0));
+    let waits = RunWaits::of(state, &context.measured.waiting_runs, &context.measured.conditions);
+    let runs = state.runs.values().filter(|run| !waits.has_started(run) || waits.reason(run).is_some());
+    let waiting: Vec<_> = apps.chain(runs.map(QueueEntry::Run)).collect();
+    let shown = list_page(&waiting, "/ui/queue", context.query);
+    let content = html! {
+        h1 data-key="title" { "Queue" }
+        section data-key="queue" {
+            @if waiting.is_empty() { p { "No task waits for an agent." } } @else {
+                (table(&COLUMNS, shown.items.iter().map(|entry| row(context, &waits, entry))))
+            }
+        }
+        (shown.links)
+    };
+    Page::new("Queue", "app: job: agent:", content)
+}
+
+fn row(context: &PageContext<'_>, waits: &RunWaits<'_>, entry: &QueueEntry<'_>) -> TableRow {
+    match entry {
+        QueueEntry::App(entry, count) => app_row(context, entry, *count),
+        QueueEntry::Run(run) => run_row(context, waits, run),
+    }
+}
+
+fn app_row(context: &PageContext<'_>, entry: &AppEntry, waiting: usize) -> TableRow {
+    let (id, reports) = (&entry.app.id, &context.measured.queue_reports);
+    let (reason, since) =
+        queue_reason(context.state, entry, reports, &context.measured.conditions, context.now);
+    let cells = vec![
+        html! { a href=(app_url(id)) { (id) } },
+        html! { (waiting) },
+        sentence_with_agents(context.state, &reason),
+        age(since, context.now),
+        html! { @if let Some(retry) = retry(context, entry) { (retry.render(context.principal)) } },
+    ];
+    TableRow { key: id.to_string(), cells }
+}
+
+/// Returns what ends the launch delay of an app, if its tasks wait for that.
+pub(super) fn retry(context: &PageContext<'_>, entry: &AppEntry) -> Option<Action> {
+    let id = &entry.app.id;
+    let is_delayed = entry.delay.is_some_and(|delay| delay.until() > context.now);
+    (is_delayed && context.state.queue_count(id) > 0).then(|| {
+        Action::new(
+            "Try now",
+            "Ends the launch delay that follows failures.",
+            "DELETE",
+            format!("/v2/queue{id}/delay"),
+            format!("clusterctl queue --retry {id}"),
+        )
+    })
+}
+
+fn run_row(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run) -> TableRow {
+    let id = &run.info.id;
+    let reason = waits.reason(run);
+    let waiting = match context.state.missing_instances(run) {
+        0 => run.job.instances().max(1),
+        missing => missing,
+    };
+    let cells = vec![
+        html! { a href=(job_url(&id.job)) { "Job " (id.job) } },
+        html! { (waiting) },
+        sentence(reason.as_deref().unwrap_or("the run is about to be placed")),
+        age(run.info.created_at, context.now),
+    ];
+    TableRow { key: id.to_string(), cells }
+}

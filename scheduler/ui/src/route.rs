@@ -1,0 +1,176 @@
+//! The addresses of the web UI, and functions that build them. An app id is the rest of its path, so that it may contain
+//! any name.
+
+use std::fmt::Display;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use spec::ids::{AgentId, AppId, JobId, TaskId};
+
+/// Characters of a path segment that are encoded.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// What a path below `/ui` names. Ids are not validated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum UiRoute {
+    /// A page for people.
+    Page(PageRoute),
+    /// What only the leader knows of a page, for the master that makes it.
+    Measured(PageRoute),
+    /// The charts of an app or a task, a part of its page.
+    Usage,
+    /// What has changed in the cluster, as server-sent events.
+    Changes,
+    /// The logs of all tasks of an app, or of one task, in one response.
+    LogStream,
+    /// The strict JSON of what was typed into an editor.
+    Definition,
+    /// The style sheet, a script or the icon.
+    Asset(String),
+}
+
+/// A page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum PageRoute {
+    Overview,
+    Apps,
+    App(String),
+    /// The logs of all tasks of an app.
+    Logs(String),
+    Task(String),
+    /// The editor: of an app, or of a new one.
+    EditApp(Option<String>),
+    Jobs,
+    Job(String),
+    EditJob(Option<String>),
+    Queue,
+    Agents,
+    Agent(String),
+    Map,
+    Masters,
+    Events,
+    Unknown,
+}
+
+impl UiRoute {
+    /// Parses the segments after `/ui`, already decoded.
+    pub fn parse(segments: &[&str]) -> Self {
+        match *segments {
+            ["measured", ref page @ ..] => Self::Measured(PageRoute::parse(page)),
+            ["usage"] => Self::Usage,
+            ["changes"] => Self::Changes,
+            ["log-stream"] => Self::LogStream,
+            ["definition"] => Self::Definition,
+            ["assets", _, name] => Self::Asset(name.to_owned()),
+            _ => Self::Page(PageRoute::parse(segments)),
+        }
+    }
+}
+
+impl PageRoute {
+    fn parse(segments: &[&str]) -> Self {
+        let text = |segment: &str| segment.to_owned();
+        let app = |segments: &[&str]| format!("/{}", segments.join("/"));
+        match *segments {
+            [] => Self::Overview,
+            ["apps"] => Self::Apps,
+            ["app", ref id @ ..] if !id.is_empty() => Self::App(app(id)),
+            ["logs", ref id @ ..] if !id.is_empty() => Self::Logs(app(id)),
+            ["task", id] => Self::Task(text(id)),
+            ["new-app"] => Self::EditApp(None),
+            ["edit-app", ref id @ ..] if !id.is_empty() => Self::EditApp(Some(app(id))),
+            ["jobs"] => Self::Jobs,
+            ["job", id] => Self::Job(text(id)),
+            ["new-job"] => Self::EditJob(None),
+            ["edit-job", id] => Self::EditJob(Some(text(id))),
+            ["queue"] => Self::Queue,
+            ["agents"] => Self::Agents,
+            ["agent", id] => Self::Agent(text(id)),
+            ["map"] => Self::Map,
+            ["masters"] => Self::Masters,
+            ["events"] => Self::Events,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// Encodes an id as one segment of a path.
+pub(super) fn segment(id: &impl Display) -> String {
+    utf8_percent_encode(&id.to_string(), ENCODED).to_string()
+}
+
+/// Returns the page of an app.
+pub(super) fn app_url(id: &AppId) -> String {
+    format!("/ui/app{id}")
+}
+
+/// Returns the page with the logs of an app.
+pub(super) fn logs_url(id: &AppId) -> String {
+    format!("/ui/logs{id}")
+}
+
+/// Returns the editor of an app.
+pub(super) fn edit_url(id: &AppId) -> String {
+    format!("/ui/edit-app{id}")
+}
+
+/// Returns the list of apps below a group (canonical, `/` for the root).
+pub(super) fn group_url(path: &str) -> String {
+    if path == "/" { "/ui/apps".to_owned() } else { format!("/ui/apps?group={path}") }
+}
+
+/// Returns the page of a task. `agent` is needed for one that the state does not know any more.
+pub(super) fn task_url(id: &TaskId, agent: Option<&AgentId>) -> String {
+    let agent = agent.map(|agent| format!("?agent={}", segment(agent)));
+    format!("/ui/task/{}{}", segment(id), agent.unwrap_or_default())
+}
+
+/// Returns the page of a job.
+pub(super) fn job_url(id: &JobId) -> String {
+    format!("/ui/job/{}", segment(id))
+}
+
+/// Returns the page of an agent.
+pub(super) fn agent_url(id: &AgentId) -> String {
+    format!("/ui/agent/{}", segment(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the route of an address as the API parses it.
+    fn parse(url: &str) -> UiRoute {
+        let path = url.split('?').next().unwrap();
+        let path = percent_encoding::percent_decode_str(path).decode_utf8().unwrap().into_owned();
+        let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+        UiRoute::parse(&segments[1..])
+    }
+
+    #[test]
+    fn each_address_leads_to_its_page() {
+        let app: AppId = "/shop/new-app/task".parse().unwrap();
+        let task = "web.instance-67e55044-10b1-11ea-9a9f-362b9e155667._app.1";
+        let job = JobId::parse("prod.report").unwrap();
+        for (url, page) in [
+            ("/ui".to_owned(), PageRoute::Overview),
+            ("/ui/".to_owned(), PageRoute::Overview),
+            (group_url("/"), PageRoute::Apps),
+            (group_url("/shop"), PageRoute::Apps),
+            (app_url(&app), PageRoute::App(app.to_string())),
+            (logs_url(&app), PageRoute::Logs(app.to_string())),
+            (edit_url(&app), PageRoute::EditApp(Some(app.to_string()))),
+            (task_url(&task.parse().unwrap(), Some(&AgentId::new("a b"))), PageRoute::Task(task.to_owned())),
+            (job_url(&job), PageRoute::Job(job.to_string())),
+            (agent_url(&AgentId::new("c/S 1?")), PageRoute::Unknown),
+            (agent_url(&AgentId::new("c-S1?")), PageRoute::Agent("c-S1?".to_owned())),
+            ("/ui/app".to_owned(), PageRoute::Unknown),
+        ] {
+            assert_eq!(parse(&url), UiRoute::Page(page), "{url}");
+        }
+        assert_eq!(parse("/ui/assets/1/ui.css"), UiRoute::Asset("ui.css".to_owned()));
+        assert_eq!(parse("/ui/measured/app/a/b"), UiRoute::Measured(PageRoute::App("/a/b".to_owned())));
+        assert_eq!(parse("/ui/measured"), UiRoute::Measured(PageRoute::Overview));
+    }
+}

@@ -1,0 +1,108 @@
+//! Tests of what pages have in common.
+
+use spec::ids::GroupId;
+use state::AccessRole;
+
+use super::*;
+
+#[test]
+fn pages_with_what_tasks_write_load_the_script_that_shows_it() {
+    let (state, task) = hostile_state();
+    let task = format!("/ui/task/{task}");
+    let mut count = 0;
+    for address in ["/ui", "/ui/apps", "/ui/app/shop/web", "/ui/logs/shop/web", &task, "/ui/events"] {
+        let html = page(&state, address);
+        let has_output = ["data-text=", "data-log=", "data-exec="].iter().any(|part| html.contains(part));
+        assert_eq!(html.contains("/output.js\""), has_output, "{address}: {html}");
+        count += usize::from(has_output);
+    }
+    assert_eq!(count, 3, "the pages of the app, its log and its task");
+}
+
+/// Those of one task would stay beside the failure of the next one.
+#[test]
+fn the_last_lines_of_a_task_are_known_by_its_id() {
+    let (state, task) = hostile_state();
+    let html = page(&state, "/ui/app/shop/web");
+    assert!(html.contains(&format!("data-key=\"{task} stderr\"")), "{html}");
+}
+
+/// Screen readers read these lines aloud. Their users do not see that a list changes while they type.
+#[test]
+fn lists_say_how_many_items_a_filter_has_found() {
+    let mut state = cluster(&[("a", ""), ("b", "")]);
+    for address in ["/ui/apps", "/ui/jobs"] {
+        assert!(page(&state, address).contains("role=\"status\">There are no "), "{address}");
+    }
+    add_app(&mut state, app("/web", json!({})));
+    let report = job("report", json!({}), json!({}));
+    state.jobs.insert(report.id.clone(), Arc::new(job_entry(&report)));
+    for (address, noun, text) in [
+        ("/ui/apps", "app", "web"),
+        ("/ui/jobs", "job", "report"),
+        ("/ui/agents", "agent", "a"),
+        ("/ui/events", "event", "masters"),
+    ] {
+        let status = |query: &str| {
+            let html = page(&state, &format!("{address}{query}"));
+            let (_, rest) = html.split_once("data-key=\"status\" role=\"status\">").unwrap();
+            rest.split("</p>").next().unwrap().to_owned()
+        };
+        assert_eq!(status(""), "");
+        assert_eq!(status(&format!("?q={text}")), format!("1 {noun} found."));
+        assert_eq!(status("?q=none"), format!("No {noun} matches."));
+    }
+}
+
+#[test]
+fn events_are_found_by_what_people_see() {
+    let state = cluster(&[("a&b", "")]);
+    for (text, is_found) in [("agent+a%26b+has", true), ("ui", false), ("amp", false)] {
+        let joined = Event::AgentJoined { agent: state.agents[&AgentId::new("a&b")].clone() };
+        let html = page_after(&state, vec![joined], &format!("/ui/events?q={text}"));
+        assert_eq!(html.contains("1 event found."), is_found, "{text}: {html}");
+    }
+}
+
+/// People search in the header for what a log line or an alert names.
+#[test]
+fn the_search_finds_tasks_by_their_short_ids_and_leads_to_agents() {
+    let mut state = cluster(&[("node-1", "")]);
+    let web = add_app(&mut state, app("/shop/web", json!({})));
+    let task = add_task(&mut state, &web, &AgentId::new("node-1"), &[]);
+    let link = format!("<a href=\"/ui/task/{task}\">Task 00000000</a> of <a href=\"/ui/app/shop/web\">");
+    for text in ["00000000", &task.to_string()] {
+        let html = page(&state, &format!("/ui/apps?q={text}"));
+        assert!(html.contains(&link) && !html.contains("Look for it"), "{html}");
+    }
+    let (task, message) = (state.remove_task(&task).unwrap(), String::new());
+    let ended = Event::TaskEnded { task, state: TaskState::Killed, message, at: Timestamp::default() };
+    let html = page_after(&state, vec![ended], "/ui/apps?q=00000000");
+    assert!(html.contains(&link), "it has ended: {html}");
+    assert!(page(&state, "/ui/apps?q=127.0.0.1").contains("href=\"/ui/agents?q=127.0.0.1\""));
+    assert!(page(&state, "/ui/agents?q=127.0.0.1").contains("/ui/agent/node-1"));
+}
+
+/// They would learn it from an error. The script would ask for a plan, which the masters refuse and record.
+#[test]
+fn editors_tell_clients_who_may_only_look_that_they_cannot_deploy() {
+    let viewer = Principal { role: AccessRole::View, ..Principal::local() };
+    for address in ["/ui/new-app", "/ui/new-job"] {
+        let reason =
+            "nor deploy documents: your access token has the role view, and this needs the role deploy";
+        let html = page_for(&viewer, &State::default(), Vec::new(), address);
+        assert!(html.contains(reason) && !html.contains("data-editor"), "{address}: {html}");
+        let html = page(&State::default(), address);
+        assert!(!html.contains("nor deploy documents") && html.contains("data-editor"), "{address}: {html}");
+    }
+}
+
+/// Their access token is refused everywhere else.
+#[test]
+fn new_apps_and_jobs_begin_in_the_group_that_the_client_may_change() {
+    let client = Principal { token_group: GroupId::parse("/shop/eu").unwrap(), ..Principal::local() };
+    for (address, id) in [("/ui/new-app", "/shop/eu/hello"), ("/ui/new-job", "shop.eu.report")] {
+        let html = page_for(&client, &State::default(), Vec::new(), address);
+        assert!(html.contains(&format!("&quot;id&quot;: &quot;{id}&quot;")), "{address}: {html}");
+    }
+}

@@ -1,0 +1,48 @@
+//! Hides the values of variables from clients that may not see them.
+
+use serde_json::Value;
+use spec::app::{App, EnvValue, HIDDEN_VALUE, uri_without_values};
+
+/// Hides the values of variables, those that are Docker parameters included, and the secrets in addresses of `fetch`.
+pub fn without_values(mut app: App) -> App {
+    for value in app.env.values_mut() {
+        if let EnvValue::Plain(text) = value {
+            *text = HIDDEN_VALUE.to_owned();
+        }
+    }
+    for artifact in &mut app.fetch {
+        artifact.uri = uri_without_values(&artifact.uri);
+    }
+    let docker = app.container.as_mut().and_then(|container| container.docker.as_mut());
+    for parameter in docker.into_iter().flat_map(|docker| &mut docker.parameters) {
+        if parameter.key == "env" {
+            let name = parameter.value.split('=').next().unwrap_or_default();
+            parameter.value = format!("{name}={HIDDEN_VALUE}");
+        }
+    }
+    app
+}
+
+/// Hides the values of variables in the definition of a job, and the secrets in addresses of `artifacts`.
+pub fn hide_values(job: &mut Value) {
+    hide_values_of_run(&mut job["run"]);
+    let roles = job.get_mut("roles").and_then(Value::as_array_mut);
+    roles.into_iter().flatten().for_each(hide_values_of_run);
+}
+
+fn hide_values_of_run(run: &mut Value) {
+    let env = run.get_mut("env").and_then(Value::as_object_mut);
+    for value in env.into_iter().flat_map(|env| env.values_mut()).filter(|value| value.is_string()) {
+        *value = HIDDEN_VALUE.into();
+    }
+    let artifacts = run.get_mut("artifacts").and_then(Value::as_array_mut);
+    for artifact in artifacts.into_iter().flatten() {
+        artifact["uri"] = artifact["uri"].as_str().map(uri_without_values).into();
+    }
+    let parameters = run.pointer_mut("/docker/parameters").and_then(Value::as_array_mut);
+    for parameter in parameters.into_iter().flatten() {
+        if parameter["key"] == "env" {
+            parameter["value"] = HIDDEN_VALUE.into();
+        }
+    }
+}

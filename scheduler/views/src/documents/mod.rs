@@ -1,0 +1,5 @@
+//! Definitions of apps and jobs as clients see them.
+
+pub mod definitions;
+pub mod field_change;
+pub mod hidden_values;

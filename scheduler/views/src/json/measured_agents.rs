@@ -1,0 +1,123 @@
+//! What the leader has measured of agents, and whether they take tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use diagnosis::measured::usage::UsageReport;
+use diagnosis::problems::ProblemTimes;
+use diagnosis::waits::QueueReports;
+use imbl::OrdMap;
+use planner::placement::QueueReport;
+use serde::{Deserialize, Serialize};
+use spec::ids::{AgentId, KeyId, RunId, TaskId};
+use spec::protocol::{ResourceUsage, Usage};
+use spec::time::Timestamp;
+use state::agent_condition::ObservedConditions;
+use state::{Agent, Scheduling, State};
+
+/// What the leader has measured of agents and keeps in memory only. It sends this to other masters for their pages, so the
+/// names and types of the fields are a part of that format (`api::ui::leader_data`).
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MeasuredAgents {
+    /// The last report of each agent.
+    pub usage: BTreeMap<AgentId, Arc<UsageReport>>,
+    /// Why tasks wait for an agent, by app.
+    #[serde(rename = "waiting")]
+    pub queue_reports: Arc<QueueReports>,
+    /// Why runs of jobs wait for an agent.
+    pub waiting_runs: Arc<OrdMap<RunId, Arc<str>>>,
+    /// What keeps new tasks away from agents.
+    #[serde(rename = "silent")]
+    pub conditions: ObservedConditions,
+    /// Since when masters, agents and apps have problems.
+    #[serde(default)]
+    pub problem_times: Arc<ProblemTimes>,
+    /// Days left of certificates, by key. Pages do not show them.
+    #[serde(skip)]
+    pub certificates: BTreeMap<KeyId, u64>,
+}
+
+impl MeasuredAgents {
+    /// Returns what another master needs for a page: the use of all machines, and of the tasks in `state` on `agents`; for
+    /// the apps and runs in `state` why their tasks wait. The report of `app` lists all agents without room, every other
+    /// report one.
+    pub fn reduced_to(&self, state: &State, agents: &BTreeSet<AgentId>, app: Option<&str>) -> Self {
+        let usage = self.usage.iter().map(|(agent, report)| {
+            let mut tasks = if agents.contains(agent) { report.tasks() } else { BTreeMap::new() };
+            tasks.retain(|task, _| state.tasks.contains_key(task));
+            let tasks = tasks.into_iter().collect();
+            let reduced = UsageReport::from(&Usage { at: report.at, machine: report.machine, tasks });
+            (agent.clone(), Arc::new(reduced))
+        });
+        let reports = self.queue_reports.iter().filter(|(id, _)| state.apps.contains_key(*id));
+        let reports: QueueReports = reports
+            .map(|(id, report)| {
+                let mut report = QueueReport::clone(report);
+                if app != Some(id.as_str()) {
+                    report.sample.truncate(1);
+                }
+                (id.clone(), Arc::new(report))
+            })
+            .collect();
+        let waiting_runs = self.waiting_runs.iter().filter(|(run, _)| state.runs.contains_key(*run));
+        Self {
+            usage: usage.collect(),
+            queue_reports: Arc::new(reports),
+            waiting_runs: Arc::new(waiting_runs.map(|(run, reason)| (run.clone(), reason.clone())).collect()),
+            conditions: self.conditions.clone(),
+            problem_times: Arc::new(self.problem_times.without_apps()),
+            certificates: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the measured use of the machine of an agent.
+    pub fn machine_usage(&self, agent: &AgentId) -> Option<UsageJson> {
+        self.usage.get(agent).map(|usage| used(usage.machine, usage.at))
+    }
+
+    /// Returns the measured use of each task on an agent.
+    pub fn task_usage(&self, agent: &AgentId) -> BTreeMap<TaskId, UsageJson> {
+        let Some(usage) = self.usage.get(agent) else { return BTreeMap::new() };
+        usage.tasks().into_iter().map(|(id, measured)| (id, used(measured, usage.at))).collect()
+    }
+}
+
+/// Measured use of a machine or a task.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[allow(missing_docs)]
+pub struct UsageJson {
+    pub cpus: f64,
+    pub mem_bytes: u64,
+    pub at: Timestamp,
+}
+
+/// Whether the agent gets new tasks and keeps those that it has.
+#[derive(Debug, Serialize)]
+#[allow(missing_docs)]
+pub struct SchedulingJson {
+    /// `eligible`, `cordoned`, `draining`, or `drained` when no task is left.
+    pub state: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Timestamp>,
+}
+
+/// Returns whether an agent gets new tasks and keeps those that it has.
+pub fn scheduling(agent: &Agent) -> SchedulingJson {
+    let (state, deadline) = match agent.scheduling {
+        Scheduling::Eligible => ("eligible", None),
+        Scheduling::Cordoned => ("cordoned", None),
+        Scheduling::Draining { deadline } if agent.tasks.is_empty() => ("drained", deadline),
+        Scheduling::Draining { deadline } => ("draining", deadline),
+    };
+    let since = (agent.scheduling != Scheduling::Eligible).then_some(agent.scheduling_since);
+    SchedulingJson { state, since, deadline }
+}
+
+/// Returns a measurement in the units of the API.
+pub fn used(measured: ResourceUsage, at: Timestamp) -> UsageJson {
+    UsageJson { cpus: measured.cpus_milli as f64 / 1000.0, mem_bytes: measured.mem_bytes, at }
+}
