@@ -14,51 +14,20 @@
 //! "not supported"; a 500 would tell them that the master is dead.
 
 mod access;
-mod access_routes;
-mod agents;
-mod apply_set;
-mod apps;
-mod browser_security;
-mod changes;
-mod client_limits;
-mod compression;
+mod admission;
 mod context;
-mod deployments;
-mod docs;
-mod error;
-mod etag;
-mod event_buffer;
-mod events;
-mod exec;
-mod fair_queue;
-mod groups;
-mod jobs;
+mod handlers;
 pub(crate) mod json;
-mod json_stream;
-mod leader_proxy;
-mod leader_routing;
-mod logs;
-mod masters;
+mod leader;
 mod mesos_dns;
-mod metrics;
-mod name_answers;
-mod name_lists;
 mod openapi;
 mod pages;
-mod paging;
-mod query;
-mod queue;
-mod rejections;
-mod request;
-mod request_handler;
-mod response;
+mod requests;
+mod responses;
 mod routes;
-mod server;
-mod status;
-mod tasks;
 #[cfg(test)]
 mod tests;
-mod trust;
+mod transport;
 
 use std::sync::Arc;
 
@@ -66,11 +35,13 @@ use master::context::MasterContext;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 
+use crate::transport::server;
+
 pub use access::refusal;
 pub use json::event::EVENT_TYPES;
 pub use mesos_dns::serve as serve_mesos_dns;
-pub use query::LabelSelector;
-pub use request_handler::RequestHandler;
+pub use responses::query::LabelSelector;
+pub use transport::request_handler::RequestHandler;
 
 /// Returns the routes without a server, for tests and for embedding. Event streams end when their connection
 /// does.

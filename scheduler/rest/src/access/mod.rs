@@ -4,6 +4,7 @@
 //! The master that answers a request checks the rights of its client. A master that proxies a request to the leader passes on
 //! the client's token, and says whether the client is a process on its own machine, which needs no token.
 
+pub(crate) mod browser_security;
 mod refusals;
 mod restricted_cluster;
 mod rules;
@@ -24,8 +25,8 @@ use spec::time::Timestamp;
 use state::{AccessTokenRecord, State};
 use views::request::principal::{Principal, WITHOUT_TOKEN};
 
-use crate::leader_routing::MARATHON_VIA;
-use crate::request::ApiRequest;
+use crate::leader::leader_routing::MARATHON_VIA;
+use crate::requests::request::ApiRequest;
 
 /// Header with which a master says that the client of a proxied request is a process of its machine. It only counts if the
 /// sender has proved that it is a master.
@@ -160,7 +161,7 @@ mod tests {
     use state::testing::master_fixture;
 
     use super::*;
-    use crate::server::ClientConnection;
+    use crate::transport::server::ClientConnection;
 
     const NOW: Timestamp = Timestamp::from_millis(1_000);
     const KEY: CertifiedKey = CertifiedKey { key: KeyId([1; 16]), authority: KeyId([2; 16]) };

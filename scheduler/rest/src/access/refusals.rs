@@ -8,7 +8,7 @@ use master::context::MasterContext;
 use state::{AccessCommand, AuditEntry, Command};
 
 use super::restricted_cluster::requester;
-use crate::request::ApiRequest;
+use crate::requests::request::ApiRequest;
 
 /// Time between two commands that record refusals.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -27,11 +27,11 @@ use views::json::measured_agents::MeasuredAgents;
 use views::request::principal::Principal;
 
 use super::visible_states::VisibleStates;
-use crate::client_limits::client_address;
-use crate::fair_queue::{FairQueue, FairQueueLimits, QueueClient, WorkKind};
+use crate::admission::client_limits::client_address;
+use crate::admission::fair_queue::{FairQueue, FairQueueLimits, QueueClient, WorkKind};
 use crate::json::agent::measured_agents;
-use crate::query::FieldSet;
-use crate::request::{ApiRequest, SMALL_BYTES_MAX};
+use crate::requests::request::{ApiRequest, SMALL_BYTES_MAX};
+use crate::responses::query::FieldSet;
 
 /// Longest method and path that the audit log keeps, in characters.
 const REQUEST_CHARS_MAX: usize = 300;

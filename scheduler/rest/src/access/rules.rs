@@ -10,11 +10,11 @@ use state::AccessRole::{Admin, Deploy, Operate, View};
 use views::request::principal::Principal;
 
 use super::AuthenticationError;
-use crate::access_routes::AccessRoute;
-use crate::error::{ApiError, ApiResult};
-use crate::jobs::JobRoute;
+use crate::handlers::access_routes::AccessRoute;
+use crate::handlers::jobs::JobRoute;
+use crate::handlers::trust::TrustRoute;
+use crate::responses::error::{ApiError, ApiResult};
 use crate::routes::Route;
-use crate::trust::TrustRoute;
 
 /// What a request is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -333,10 +333,10 @@ mod tests {
     fn the_table_above_has_every_route() {
         let mut missing: BTreeSet<(&str, String)> = BTreeSet::new();
         for (outer, name, source) in [
-            ("", "Route", include_str!("../routes.rs")),
-            ("Jobs(", "JobRoute", include_str!("../jobs.rs")),
-            ("Trust(", "TrustRoute", include_str!("../trust.rs")),
-            ("Access(", "AccessRoute", include_str!("../access_routes.rs")),
+            ("", "Route", include_str!("../routes/mod.rs")),
+            ("Jobs(", "JobRoute", include_str!("../handlers/jobs.rs")),
+            ("Trust(", "TrustRoute", include_str!("../handlers/trust.rs")),
+            ("Access(", "AccessRoute", include_str!("../handlers/access_routes.rs")),
         ] {
             missing.extend(variants(source, name).into_iter().map(|variant| (outer, variant)));
         }

@@ -13,7 +13,7 @@ use state::State;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use crate::fair_queue::run_blocking;
+use crate::admission::fair_queue::run_blocking;
 
 /// Number of groups for which a state is kept. For others it is computed each time.
 const GROUPS_MAX: usize = 256;

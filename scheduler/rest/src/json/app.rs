@@ -15,8 +15,8 @@ use views::documents::definitions::runs;
 
 use super::app_status::FailureJson;
 use super::task::{TaskJson, state_names};
-use crate::json_stream::{self, JsonParts};
-use crate::query::{AppEmbed, FieldSet};
+use crate::responses::json_stream::{self, JsonParts};
+use crate::responses::query::{AppEmbed, FieldSet};
 
 /// An app definition and the parts that `embed` asks for.
 #[derive(Debug, Serialize)]

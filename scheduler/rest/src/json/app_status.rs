@@ -24,7 +24,7 @@ use views::lookup::agent_hostname;
 use super::deployment::WaitJson;
 use super::task::{mesos_state, state_names};
 use crate::access::RestrictedCluster;
-use crate::response::{WARNINGS_MAX, warning_text};
+use crate::responses::response::{WARNINGS_MAX, warning_text};
 
 /// Number of tasks that are listed, those that are not well first.
 const TASKS_SHOWN_MAX: usize = 100;

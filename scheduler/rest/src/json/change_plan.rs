@@ -18,9 +18,9 @@ use state::{Command, CommandEntry, Deployment, Event, Goal, Group, Outcome, Stat
 use views::documents::field_change::field_changes;
 
 use super::deployment::step_json;
-use crate::error::{ApiError, ApiResult};
-use crate::query::FieldSet;
-use crate::response::RemovedByChange;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::query::FieldSet;
+use crate::responses::response::RemovedByChange;
 
 /// Number of replaced tasks that are named of an app.
 const TASKS_NAMED_MAX: usize = 10;

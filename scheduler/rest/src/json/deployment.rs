@@ -14,7 +14,7 @@ use state::{ActionKind, Deployment, DeploymentAction, DeploymentStep, State};
 
 use super::app::{ReadinessResult, readiness_of};
 use super::event::EventFormat;
-use crate::query::FieldSet;
+use crate::responses::query::FieldSet;
 
 /// One running deployment. Fields that Marathon does not have are `None` unless they are asked for.
 #[derive(Debug, Serialize)]

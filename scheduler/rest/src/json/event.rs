@@ -17,7 +17,7 @@ use views::lookup::agent_hostname;
 
 use super::deployment::{plan_apps, plan_json, step_json};
 use super::task::{condition_name, ip_addresses, mesos_state, state_names};
-use crate::query::FieldSet;
+use crate::responses::query::FieldSet;
 
 /// The types of all events but `gantry_events_missed`, which only clients get that resume.
 pub const EVENT_TYPES: [&str; 19] = [

@@ -9,8 +9,8 @@ use spec::time::Timestamp;
 use state::{AppEntry, State};
 
 use super::app::AppInfo;
-use crate::json_stream::{self, JsonParts};
-use crate::query::GroupEmbed;
+use crate::responses::json_stream::{self, JsonParts};
+use crate::responses::query::GroupEmbed;
 
 /// Serializes a group with its apps and groups. Both arrays are always present, and empty if they are not asked for.
 ///

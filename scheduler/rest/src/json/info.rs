@@ -8,7 +8,7 @@ use spec::ids::framework_id;
 use state::SERVICE_PORTS;
 use uuid::Uuid;
 
-use crate::leader_proxy::{CONNECT_TIMEOUT, READ_TIMEOUT};
+use crate::leader::leader_proxy::{CONNECT_TIMEOUT, READ_TIMEOUT};
 
 /// The release of Marathon that this API is compatible with. Clients choose their behaviour by it.
 pub(crate) const MARATHON_VERSION: &str = "1.11.0";

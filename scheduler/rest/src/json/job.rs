@@ -10,7 +10,7 @@ use spec::time::Timestamp;
 use state::{Condition, EndedRun, EndedRuns, JobEntry, Run, RunInfo, RunOutcome, State, Task};
 use views::documents::hidden_values::hide_values;
 
-use crate::query::{FieldSet, JobEmbed};
+use crate::responses::query::{FieldSet, JobEmbed};
 
 /// Formats a time as Metronome does: `2016-07-15T13:02:59.735+0000`.
 fn time(at: Timestamp) -> String {

@@ -8,7 +8,7 @@ use spec::limits::POLICY_BYTES_MAX;
 use spec::policy::{ALL, GroupLimits, Policy};
 use state::GroupPolicy;
 
-use crate::error::{ApiError, ApiResult};
+use crate::responses::error::{ApiError, ApiResult};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

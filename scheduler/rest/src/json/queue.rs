@@ -10,7 +10,7 @@ use spec::time::Timestamp;
 use state::feasibility::Reason;
 use state::{Agent, AppEntry, State};
 
-use crate::query::FieldSet;
+use crate::responses::query::FieldSet;
 
 /// One app with instances that wait for an agent.
 #[derive(Debug, Serialize)]

@@ -14,8 +14,8 @@ use state::{Agent, Condition, State, Task};
 use uuid::Uuid;
 use views::lookup::{self, agent_hostname};
 
-use crate::json_stream::{self, JsonParts};
-use crate::query::FieldSet;
+use crate::responses::json_stream::{self, JsonParts};
+use crate::responses::query::FieldSet;
 
 /// One task. When it is inactive, `startedAt`, `stagedAt` and `version` are left out and the ports are empty.
 /// Fields that Marathon does not have are `None` unless they are asked for.

@@ -12,7 +12,7 @@ use axum::response::Response;
 use serde_json::{Map, Value, json};
 use spec::field::{self, Field};
 
-use crate::response;
+use crate::responses::response;
 
 /// One method of a route.
 #[derive(Clone, Copy, Debug)]

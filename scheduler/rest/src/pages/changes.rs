@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use ui::Topics;
 
 use crate::context::ApiContext;
-use crate::request::ApiRequest;
-use crate::response;
+use crate::requests::request::ApiRequest;
+use crate::responses::response;
 
 /// Time for which changes are collected before they are sent.
 const COLLECT_TIME: Duration = Duration::from_millis(500);

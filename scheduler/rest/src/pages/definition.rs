@@ -5,9 +5,9 @@ use bytes::Bytes;
 use serde_json::json;
 use spec::reader::{self, SourceError};
 
-use crate::error::{ApiError, ApiResult};
-use crate::request::{self, ApiRequest};
-use crate::response;
+use crate::requests::request::{self, ApiRequest};
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
 
 /// `POST /ui/definition` with `{"text": ...}`: responds with the strict JSON of the text, or with 422 and the line of its error.
 pub(super) fn read(request: &ApiRequest, body: &Bytes) -> ApiResult {

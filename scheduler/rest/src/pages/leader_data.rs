@@ -17,9 +17,10 @@ use ui::{PageRoute, StateFreshness};
 use views::json::measured_agents::MeasuredAgents;
 
 use crate::context::ApiContext;
-use crate::leader_proxy::KnownLeader;
-use crate::request::ApiRequest;
-use crate::{masters, response};
+use crate::handlers::masters;
+use crate::leader::leader_proxy::KnownLeader;
+use crate::requests::request::ApiRequest;
+use crate::responses::response;
 
 /// Time for the leader to answer. After that the page is made without its answer.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -36,12 +36,13 @@ use ui::LOG_TASKS_MAX;
 use views::lookup::agent_hostname;
 use views::request::query_params::QueryParams;
 
-use crate::apps::app_or_404;
-use crate::client_limits::LogCounter;
+use crate::admission::client_limits::LogCounter;
 use crate::context::ApiContext;
-use crate::error::{ApiError, ApiResult};
-use crate::request::ApiRequest;
-use crate::{logs, response};
+use crate::handlers::apps::app_or_404;
+use crate::handlers::logs;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
 
 /// Lines of each log that are sent first, unless the request names a time.
 const TAIL_LINES: u32 = 200;

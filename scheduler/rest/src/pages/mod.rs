@@ -21,9 +21,9 @@ use system::clock::now;
 use ui::{PageContext, PageRoute, ShownOptions, StateFreshness, UiRoute};
 
 use crate::context::ApiContext;
-use crate::error::{ApiError, ApiResult};
-use crate::request::ApiRequest;
-use crate::response;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
 use crate::routes::Route;
 use leader_data::LeaderData;
 

@@ -14,11 +14,11 @@ use system::clock::now;
 use ui::{TaskLimits, usage_charts};
 
 use super::html_response;
-use crate::apps::app_or_404;
 use crate::context::ApiContext;
-use crate::error::ApiResult;
-use crate::logs;
-use crate::request::ApiRequest;
+use crate::handlers::apps::app_or_404;
+use crate::handlers::logs;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::ApiResult;
 
 /// Number of tasks that are drawn of an app. More lines could not be told apart.
 const TASKS_DRAWN: usize = 20;

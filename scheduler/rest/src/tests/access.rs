@@ -25,8 +25,8 @@ use super::events::Events;
 use super::memory::freed_with;
 use super::{TestMaster, TestResponse, follows, leads, others_wait, soon};
 use crate::access::ClientProof;
-use crate::logs;
-use crate::server::ClientConnection;
+use crate::handlers::logs;
+use crate::transport::server::ClientConnection;
 
 /// A value that no client may see.
 const CANARY: &str = "canary-5e1f";

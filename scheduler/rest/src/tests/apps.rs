@@ -7,7 +7,7 @@ use spec::protocol::TaskState;
 
 use super::TestMaster;
 use crate::access::ClientProof;
-use crate::server::ClientConnection;
+use crate::transport::server::ClientConnection;
 
 fn ids(list: &Value) -> Vec<&str> {
     list["apps"].as_array().unwrap().iter().map(|app| app["id"].as_str().unwrap()).collect()

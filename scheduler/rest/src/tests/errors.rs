@@ -12,7 +12,7 @@ use serde_json::json;
 use state::Command;
 
 use super::{TestMaster, keys, options};
-use crate::request_handler::RequestHandler;
+use crate::transport::request_handler::RequestHandler;
 
 #[tokio::test]
 async fn a_broken_rule_is_422_with_details() {

@@ -13,10 +13,10 @@ use spec::protocol::TaskState;
 use tower::ServiceExt;
 
 use super::{TestMaster, follows, others_wait, soon};
-use crate::event_buffer::Item;
-use crate::events::PART_BYTES_MAX;
+use crate::context::event_buffer::Item;
+use crate::handlers::events::PART_BYTES_MAX;
 use crate::json::event::EventFormat;
-use crate::query::FieldSet;
+use crate::responses::query::FieldSet;
 
 pub(super) async fn open(master: &TestMaster, path: &str, accept: &str) -> Response<Body> {
     let request = Request::builder().uri(path).header("accept", accept).body(Body::empty()).unwrap();
@@ -360,7 +360,7 @@ async fn ids_are_log_indexes_and_only_sent_when_asked_for() {
 #[tokio::test]
 async fn a_client_that_is_too_far_behind_is_cut_off() {
     let master = TestMaster::new(0).await;
-    let peer = crate::server::ClientConnection::local();
+    let peer = crate::transport::server::ClientConnection::local();
     let request = Request::builder().uri("/v2/events").header("accept", "text/event-stream");
     let request = request.extension(peer.clone()).body(Body::empty()).unwrap();
     let response = master.routes.clone().oneshot(request).await.unwrap();

@@ -12,7 +12,7 @@ use state::{Command, GangPlacement, InstancePlace, JobCommand, Outcome, RunPlace
 
 use super::apps::contains;
 use super::{TestMaster, TestResponse, info, others_wait, soon};
-use crate::request::SMALL_BYTES_MAX;
+use crate::requests::request::SMALL_BYTES_MAX;
 
 const CASES: &str = include_str!("../../../../tests/conformance/metronome-cases.json");
 

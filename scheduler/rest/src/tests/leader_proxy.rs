@@ -23,7 +23,7 @@ use tower::ServiceExt;
 
 use super::{TestMaster, follows, leads, others_wait, soon};
 use crate::access::ClientProof;
-use crate::server::ClientConnection;
+use crate::transport::server::ClientConnection;
 
 /// Starts a leader and a follower that reaches it. Only the leader has an app `/there`.
 pub(super) async fn pair() -> (TestMaster, TestMaster) {

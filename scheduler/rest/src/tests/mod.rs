@@ -57,8 +57,8 @@ use views::request::principal::Principal;
 
 use self::fake_membership::FakeMembership;
 use crate::context::ApiContext;
-use crate::request::ApiRequest;
-use crate::request_handler::RequestHandler;
+use crate::requests::request::ApiRequest;
+use crate::transport::request_handler::RequestHandler;
 
 /// 2020-01-01. Each command is applied one second after the previous one.
 const EPOCH: u64 = 1_577_836_800_000;

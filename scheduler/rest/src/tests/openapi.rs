@@ -24,7 +24,8 @@ const NOT_DESCRIBED: [(&str, &str); 2] = [
 /// `("GET", Route::Apps) =>`.
 fn handlers() -> BTreeSet<(String, String)> {
     let mut found = BTreeSet::new();
-    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap() {
+    let files = |folder| fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
+    for entry in files("src/routes").chain(files("src/handlers")) {
         let path = entry.unwrap().path();
         let source = if path.is_file() { fs::read_to_string(path).unwrap() } else { String::new() };
         for line in source.lines() {

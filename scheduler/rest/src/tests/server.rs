@@ -21,11 +21,11 @@ use tower::ServiceExt;
 
 use super::events::{open, stream};
 use super::{TestMaster, others_wait, soon, stopped_clock};
+use crate::admission::fair_queue::{QueueClient, WorkKind};
 use crate::context::{ApiContext, request_queue_limits};
-use crate::fair_queue::{QueueClient, WorkKind};
-use crate::request::SMALL_BYTES_MAX;
+use crate::requests::request::SMALL_BYTES_MAX;
 use crate::routes;
-use crate::server::{self, ClientConnection};
+use crate::transport::server::{self, ClientConnection};
 
 async fn serve(master: &TestMaster) -> (SocketAddr, CancellationToken, JoinHandle<std::io::Result<()>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -15,8 +15,8 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use super::{TestMaster, soon};
+use crate::handlers::trust::dispatch;
 use crate::routes::Route;
-use crate::trust::dispatch;
 
 #[tokio::test]
 async fn a_ca_and_its_tokens_are_created_listed_and_removed() {

@@ -1,0 +1,4 @@
+//! Limits what clients hold open, and lets work that takes long wait for its turn.
+
+pub(crate) mod client_limits;
+pub(crate) mod fair_queue;

@@ -1,0 +1,262 @@
+//! Handlers of Gantry's own routes about what people and programs may do: access tokens, policies, secrets, and the audit
+//! log.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use bytes::Bytes;
+use diagnosis::changes::removal_warnings;
+use identity::AccessToken;
+use serde_json::{Value, json};
+use spec::hex;
+use spec::ids::GroupId;
+use spec::limits::SECRET_BYTES_MAX;
+use spec::policy::{GroupLimits, Policy};
+use spec::time::Timestamp;
+use state::{
+    AccessCommand, AccessRole, AccessTokenRecord, AuditEntry, Command, SecretRecord, secret_purpose,
+};
+use system::clock::now;
+
+use crate::context::ApiContext;
+use crate::handlers::changes;
+use crate::json::policy;
+use crate::requests::request::{self, ApiRequest};
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+
+/// Longest name of an access token, in bytes.
+const NAME_BYTES_MAX: usize = 64;
+/// Entries of the audit log that are shown unless the request says how many.
+const AUDIT_TAIL: u64 = 100;
+
+/// A resource of this file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AccessRoute {
+    /// `/v1/tokens`.
+    Tokens,
+    /// `/v1/tokens/{name}`.
+    Token(String),
+    /// `/v1/tokens-required`.
+    TokensRequired,
+    /// `/v1/policies/{group}`.
+    Policy(String),
+    /// `/v1/secrets`.
+    Secrets,
+    /// `/v1/secrets/{name}`.
+    Secret(String),
+    /// `/v1/audit`.
+    Audit,
+    /// `/v1/whoami`.
+    Principal,
+}
+
+impl AccessRoute {
+    /// Parses the segments after `/v1`.
+    pub fn parse(segments: &[&str]) -> Option<Self> {
+        Some(match segments {
+            ["tokens"] => Self::Tokens,
+            ["tokens", name] => Self::Token((*name).to_owned()),
+            ["tokens-required"] => Self::TokensRequired,
+            ["policies", group @ ..] => Self::Policy(format!("/{}", group.join("/"))),
+            ["secrets"] => Self::Secrets,
+            ["secrets", name @ ..] => Self::Secret(name.join("/")),
+            ["audit"] => Self::Audit,
+            ["whoami"] => Self::Principal,
+            _ => return None,
+        })
+    }
+
+    /// Returns the methods that the resource has, for the header `Allow`.
+    pub fn methods(&self) -> &'static str {
+        match self {
+            Self::Tokens => "GET, HEAD, POST",
+            Self::Token(_) => "DELETE",
+            Self::TokensRequired | Self::Secret(_) => "PUT, DELETE",
+            Self::Policy(_) => "GET, HEAD, PATCH, DELETE",
+            Self::Secrets | Self::Audit | Self::Principal => "GET, HEAD",
+        }
+    }
+}
+
+/// Calls the handler of a request.
+pub(crate) async fn dispatch(
+    api: &ApiContext,
+    method: &str,
+    request: &ApiRequest,
+    body: &Bytes,
+    route: &AccessRoute,
+) -> ApiResult {
+    // A changed policy follows from the one that is there. Only the leader changes policies, one after the other, so no change
+    // is lost.
+    let _changing = match route {
+        AccessRoute::Policy(_) if method != "GET" => Some(api.access_changes.lock().await),
+        _ => None,
+    };
+    let command = match (method, route) {
+        ("GET", AccessRoute::Tokens) => return Ok(tokens(api)),
+        ("POST", AccessRoute::Tokens) => return create_token(api, request).await,
+        ("DELETE", AccessRoute::Token(name)) => AccessCommand::RemoveToken { name: name.as_str().into() },
+        ("PUT", AccessRoute::TokensRequired) => AccessCommand::RequireTokens { required: true },
+        ("DELETE", AccessRoute::TokensRequired) => AccessCommand::RequireTokens { required: false },
+        ("GET", AccessRoute::Policy(group)) => return policies(api, &group_id(group)?),
+        ("PATCH", AccessRoute::Policy(group)) => {
+            let (group, change) = (group_id(group)?, request::parse_json(&request.headers, body)?);
+            let state = api.cluster.state();
+            let before = state.access.policies.get(&group).cloned();
+            let mut before = before.as_deref().cloned().unwrap_or_default();
+            if request.query.flag("strict", false) {
+                before.policy = Policy::strict().within(&before.policy);
+            }
+            let policy = Some(policy::changed(&before, &state.access.policy_in(&group), &change)?);
+            AccessCommand::SetPolicy { group, policy }
+        }
+        ("DELETE", AccessRoute::Policy(group)) => {
+            AccessCommand::SetPolicy { group: group_id(group)?, policy: None }
+        }
+        ("GET", AccessRoute::Secrets) => return Ok(secrets(api)),
+        ("PUT", AccessRoute::Secret(name)) => put_secret(api, name, body)?,
+        ("DELETE", AccessRoute::Secret(name)) => AccessCommand::RemoveSecret { name: name.as_str().into() },
+        ("GET", AccessRoute::Audit) => return audit(api, request),
+        ("GET", AccessRoute::Principal) => return Ok(principal(request)),
+        _ => return Err(ApiError::method_not_allowed(route.methods())),
+    };
+    let before = api.cluster.unrestricted().state();
+    changes::execute(api, Command::Access(command.clone())).await?;
+    let warnings = match &command {
+        AccessCommand::RemoveSecret { name } => Vec::from_iter(removal_warnings::of_secret(&before, name)),
+        AccessCommand::SetPolicy { group, .. } => {
+            removal_warnings::of_policy(&before, &api.cluster.unrestricted().state(), group)
+        }
+        _ => Vec::new(),
+    };
+    Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), &warnings))
+}
+
+/// Leaves out the fields of an object that have no value.
+fn without_nulls(mut object: Value) -> Value {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+fn group_id(path: &str) -> ApiResult<GroupId> {
+    GroupId::parse(path).map_err(|error| ApiError::unprocessable(error.to_string()))
+}
+
+/// Returns all access tokens without their secrets, and whether clients need one.
+fn tokens(api: &ApiContext) -> Response {
+    let state = api.cluster.state();
+    let tokens = state.access.tokens.iter().map(|(name, token)| {
+        without_nulls(json!({
+            "name": name, "role": token.role.name(), "group": token.group, "createdAt": token.created_at,
+            "expiresAt": token.expires_at,
+        }))
+    });
+    let is_required = api.cluster.options().requires_tokens(&state);
+    response::ok(&json!({"required": is_required, "tokens": tokens.collect::<Vec<Value>>()}))
+}
+
+/// Creates an access token. `role` is one of [`AccessRole`], `group` the group that it is for, and `name` what others know it
+/// by. It is valid for `seconds`, or until it is revoked.
+async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let role = request.query.get("role").unwrap_or_default();
+    let role: AccessRole = role.parse().map_err(ApiError::unprocessable)?;
+    let group = group_id(request.query.get("group").unwrap_or("/"))?;
+    let seconds = request.query.get("seconds").map(|text| {
+        let seconds = text.parse::<u64>().ok().filter(|seconds| (1..=u64::from(u32::MAX)).contains(seconds));
+        seconds
+            .ok_or_else(|| ApiError::unprocessable(format!("seconds={text}: give the time until it expires")))
+    });
+    let token = AccessToken::generate();
+    let default_name = || format!("{}-{}", role.name(), hex::encode(&token.hash().0[..3]));
+    let name = request.query.get("name").map_or_else(default_name, str::to_owned);
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_valid) {
+        return Err(ApiError::unprocessable("name: give up to 64 letters, digits and the characters -_.@"));
+    }
+    let now = now();
+    let expires_at = seconds.transpose()?.map(|seconds| now.plus_seconds(seconds));
+    let record =
+        AccessTokenRecord { hash: token.hash(), role, group: group.clone(), created_at: now, expires_at };
+    let command = AccessCommand::AddToken { name: name.as_str().into(), token: record };
+    changes::execute(api, Command::Access(command)).await?;
+    let body = json!({
+        "name": name, "role": role.name(), "group": group, "expiresAt": expires_at, "token": token.to_string(),
+    });
+    Ok(response::json(StatusCode::CREATED, &without_nulls(body)))
+}
+
+/// Returns what applies in a group, and the policies of all groups around it and in it.
+fn policies(api: &ApiContext, group: &GroupId) -> ApiResult {
+    let state = api.cluster.state();
+    let concerns = |other: &GroupId| other.contains(group.as_str()) || group.contains(other.as_str());
+    let policies = state.access.policies.iter().filter(|(other, _)| concerns(other));
+    let policies: BTreeMap<&str, Value> =
+        policies.map(|(group, own)| (group.as_str(), policy::to_json(&own.policy, &own.limits))).collect();
+    let effective = policy::to_json(&state.access.policy_in(group), &GroupLimits::default());
+    Ok(response::ok(&json!({"group": group, "effective": effective, "policies": policies})))
+}
+
+fn secrets(api: &ApiContext) -> Response {
+    let state = api.cluster.state();
+    let secrets = state.access.secrets.iter();
+    let secrets = secrets.map(|(name, secret)| json!({"name": name, "changedAt": secret.changed_at}));
+    response::ok(&json!({"secrets": secrets.collect::<Vec<Value>>()}))
+}
+
+/// Encrypts the value of a secret, which is the body of the request as it is.
+fn put_secret(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult<AccessCommand> {
+    if value.is_empty() || value.len() > SECRET_BYTES_MAX {
+        let message = format!(
+            "The value of a secret has 1 to {SECRET_BYTES_MAX} bytes, and this one has {}",
+            value.len()
+        );
+        return Err(ApiError::unprocessable(message));
+    }
+    let Some(key) = api.cluster.unrestricted().tls.cluster_key() else {
+        let way_out = match api.cluster.state().trust.authority {
+            None => "`clusterctl ca init` creates one for a cluster without it",
+            Some(_) => {
+                "`clusterctl masters transfer` lets one lead that has it, and `clusterctl status` says more"
+            }
+        };
+        return Err(ApiError::conflict(format!(
+            "Secrets are encrypted with the key of the cluster, which this master does not have: {way_out}"
+        )));
+    };
+    let sealed = key.seal(&secret_purpose(name), value);
+    let secret = SecretRecord { sealed, changed_at: Timestamp::default() };
+    Ok(AccessCommand::PutSecret { name: name.into(), secret })
+}
+
+fn principal(request: &ApiRequest) -> Response {
+    let shown = request
+        .principal
+        .as_ref()
+        .map(|client| json!({"name": client.name, "role": client.role.name(), "group": client.token_group}));
+    response::ok(&shown.unwrap_or_default())
+}
+
+/// Returns entries of the audit log: those after the number `after`, or the last `tail`.
+fn audit(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let number = |key: &str| {
+        let number = request.query.get(key).map(|text| text.parse::<u64>());
+        number.transpose().map_err(|_| ApiError::unprocessable(format!("{key} must be a number")))
+    };
+    let (after, tail) = (number("after")?, number("tail")?.unwrap_or(AUDIT_TAIL));
+    let state = api.cluster.state();
+    let log = &state.access.audit;
+    let entries = log.after(after.unwrap_or_else(|| log.last_number().saturating_sub(tail)));
+    let entries = entries.iter().map(|entry| {
+        let AuditEntry { number, at, by, subjects, refusal, left_out } = entry;
+        without_nulls(json!({
+            "number": number, "at": at, "by": by.name, "address": by.address, "request": by.request,
+            "subjects": subjects, "refusal": refusal, "leftOut": left_out,
+        }))
+    });
+    let entries = entries.collect::<Vec<Value>>();
+    Ok(response::ok(&json!({"entries": entries, "lastNumber": log.last_number()})))
+}

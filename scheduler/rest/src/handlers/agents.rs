@@ -1,0 +1,138 @@
+//! Handlers of Gantry's own `/v2/agents`: list agents with their resources, cordon, drain and resume them, give
+//! up the tasks of one whose machine is off, and forget one that does not come back.
+
+use axum::http::StatusCode;
+use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
+use spec::ids::{AgentId, TaskId};
+use state::{Command, Presence, RefusalReason, SchedulingChange, Task};
+
+use crate::context::ApiContext;
+use crate::handlers::changes;
+use crate::json::agent::AgentJson;
+use crate::requests::paging::{self, RequestedPage};
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::{json_stream, response};
+use crate::routes::SchedulingVerb;
+
+/// `GET /v2/agents`. `embed=tasks` adds the tasks of each agent with their measured resource use.
+pub(crate) fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let (state, measured) = (api.cluster.state(), api.cluster.measured());
+    let with_tasks = embeds_tasks(request);
+    let page = RequestedPage::of(request, |text| Some(AgentId::new(text)))?;
+    let (agents, last) = page.select(state.agents.values().cloned(), |agent| agent.id.clone());
+    let agents = agents
+        .into_iter()
+        .map(move |agent| json_stream::value(&AgentJson::of(&state, &agent, &measured, with_tasks)));
+    let response = json_stream::respond(json_stream::object("agents", json_stream::array(agents)));
+    Ok(paging::with_next_page(response, request, last))
+}
+
+/// `GET /v2/agents/{id}`.
+pub(crate) fn get(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let (state, measured) = (api.cluster.state(), api.cluster.measured());
+    let id = AgentId::new(id);
+    let agent = state.agents.get(&id);
+    let agent = agent.ok_or_else(|| ApiError::not_found(format!("Agent '{id}' does not exist")))?;
+    let agent = json_stream::value(&AgentJson::of(&state, agent, &measured, embeds_tasks(request)));
+    Ok(json_stream::respond(json_stream::object("agent", agent)))
+}
+
+/// `POST /v2/agents/{id}/cordon`, `/drain` and `/resume`. With `deadline`, in seconds, tasks that a drained
+/// agent still has after that time are ended.
+pub(crate) async fn schedule(
+    api: &ApiContext,
+    request: &ApiRequest,
+    id: &str,
+    verb: SchedulingVerb,
+) -> ApiResult {
+    let change = match verb {
+        SchedulingVerb::Cordon => SchedulingChange::Cordon,
+        SchedulingVerb::Resume => SchedulingChange::Resume,
+        SchedulingVerb::Drain => SchedulingChange::Drain { timeout_millis: drain_timeout(request)? },
+    };
+    let (agent, before) = (AgentId::new(id), api.cluster.state());
+    let warnings = match verb {
+        SchedulingVerb::Cordon => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Cordon),
+        SchedulingVerb::Drain => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Stop),
+        SchedulingVerb::Resume => Vec::new(),
+    };
+    changes::execute(api, Command::SetScheduling { agent, change }).await?;
+    Ok(response::with_warnings(get(api, request, id)?, &warnings))
+}
+
+fn drain_timeout(request: &ApiRequest) -> ApiResult<Option<u64>> {
+    let Some(text) = request.query.get("deadline") else { return Ok(None) };
+    let seconds = text.parse::<u32>();
+    let seconds = seconds.map_err(|_| {
+        ApiError::bad_request(format!("deadline={text}: give a number of seconds, such as 600"))
+    })?;
+    Ok(Some(u64::from(seconds) * 1000))
+}
+
+/// `DELETE /v2/agents/{id}`: 409 while the agent has a session and answers. A silent agent is forgotten at once, and not only
+/// when it is declared lost. Its tasks, which nothing else ends, go with it and are replaced. 409 also if apps or jobs have data
+/// there, unless `wipe` is set: they begin again with empty volumes.
+pub(crate) async fn forget(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let id = AgentId::new(id);
+    if !is_silent_or_lost(api, &id)? {
+        return Err(RefusalReason::AgentBusy(id).into());
+    }
+    let owners = api.cluster.state().owners_of_data_on(&id);
+    if let Some(owners) = removal_warnings::listed(&owners).filter(|_| !request.query.flag("wipe", false)) {
+        return Err(ApiError::conflict(data_refusal(&id, &owners)));
+    }
+    let warnings = removal_warnings::of_agent(&api.cluster.state(), &id, AgentWithdrawal::Removal);
+    expunge_tasks(api, &id, |_| true).await?;
+    changes::execute(api, Command::ForgetAgent { id }).await?;
+    Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), &warnings))
+}
+
+/// `POST /v2/agents/{id}/off`: a person says that the machine of the agent is off, so nothing runs there any more. Tasks are
+/// replaced at once, also those that their agent may not have ended yet if it was only cut off. The agent keeps its id and
+/// its volumes, and apps with persistent volumes wait for it. 409 while the agent answers.
+pub(crate) async fn give_up_tasks(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let agent = AgentId::new(id);
+    if !is_silent_or_lost(api, &agent)? {
+        return Err(ApiError::conflict(format!(
+            "Agent '{agent}' answers, so its machine is not off. If it was switched off just now, try again as soon as \
+             `clusterctl agents` shows it as silent, within 5 s"
+        )));
+    }
+    let warnings = removal_warnings::of_agent(&api.cluster.state(), &agent, AgentWithdrawal::Stop);
+    expunge_tasks(api, &agent, Task::can_move).await?;
+    Ok(response::with_warnings(get(api, request, id)?, &warnings))
+}
+
+/// Whether an agent is silent, or was declared lost.
+fn is_silent_or_lost(api: &ApiContext, id: &AgentId) -> ApiResult<bool> {
+    let state = api.cluster.state();
+    let agent = state.agents.get(id).ok_or_else(|| RefusalReason::NoAgent(id.clone()))?;
+    let is_silent = api.cluster.observed_conditions().silent_seconds(id).is_some();
+    Ok(is_silent || agent.presence == Presence::Lost)
+}
+
+/// Declares an agent lost, and removes these of its tasks.
+async fn expunge_tasks(api: &ApiContext, id: &AgentId, is_removed: impl Fn(&Task) -> bool) -> ApiResult<()> {
+    changes::execute(api, Command::MarkAgentLost { id: id.clone() }).await?;
+    let state = api.cluster.state();
+    let removed = state.tasks_on(id).filter(|task| is_removed(task));
+    let tasks: Vec<TaskId> = removed.map(|task| task.id.clone()).collect();
+    if !tasks.is_empty() {
+        changes::execute(api, Command::Expunge { tasks }).await?;
+    }
+    Ok(())
+}
+
+/// Returns why an agent is not forgotten on which these apps and jobs have data, and what to do.
+fn data_refusal(id: &AgentId, owners: &str) -> String {
+    format!(
+        "Agent '{id}' has persistent volumes of {owners}, which would begin again with empty ones, so nothing is changed. \
+         If its machine is only off: `clusterctl agents off {id}` starts other tasks elsewhere and keeps the data. To give \
+         the data up: `clusterctl agents remove {id} --wipe`"
+    )
+}
+
+fn embeds_tasks(request: &ApiRequest) -> bool {
+    request.query.get_all("embed").any(|value| matches!(value, "tasks" | "agent.tasks" | "agents.tasks"))
+}

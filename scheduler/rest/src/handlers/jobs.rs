@@ -1,0 +1,506 @@
+//! Handlers of Metronome's API (metronome.md section 1): `/v1/jobs`, `/v0/scheduled-jobs` and `/v1/queue`, also below
+//! `/service/metronome`, where DC/OS has them.
+//!
+//! Unlike Metronome's, runs are found after their end. With `extensions=true` jobs and runs have fields of ours.
+
+use axum::http::{StatusCode, header};
+use axum::response::Response;
+use bytes::Bytes;
+use diagnosis::waits::{RunWaits, job_shortfall};
+use serde_json::{Value, json};
+use spec::field_change::document_changes;
+use spec::ids::{JobId, RunId};
+use spec::job::{self, Job, JobDependency, Schedule};
+use spec::limits::JOB_DEPENDENTS_MAX;
+use spec::repeated_fields::repeated_fields;
+use spec::{Violation, Violations};
+use state::feasibility::exceeds_agents;
+use state::{
+    Command, EndedRuns, JobCommand, JobEntry, JobRefusal, Outcome, SkippedStarts, State, StopReason,
+};
+use system::clock::now;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, timeout_at};
+use views::lookup::agent_hostname;
+
+use crate::context::ApiContext;
+use crate::handlers::changes::{self, PROPOSE_TIMEOUT};
+use crate::handlers::{masters, rejections};
+use crate::json::job::{
+    active_run_json, ended_run_json, job_json, new_run_json, schedule_json, schedules_json,
+};
+use crate::requests::etag;
+use crate::requests::paging::{self, RequestedPage};
+use crate::requests::request::{self, ApiRequest};
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::query::{FieldSet, JobEmbed};
+use crate::responses::{json_stream, response};
+
+/// What a path of Metronome's API names; `Plan` is ours. Ids are not validated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum JobRoute {
+    Jobs,
+    Job(String),
+    Schedules(String),
+    Schedule { job: String, schedule: String },
+    Runs(String),
+    Run { job: String, run: String },
+    StopRun { job: String, run: String },
+    ScheduledJobs,
+    ScheduledJob(String),
+    Queue,
+    Info,
+    Leader,
+    Plan,
+    Unknown,
+}
+
+impl JobRoute {
+    /// Parses the segments of a path, without those of DC/OS.
+    pub fn parse(segments: &[&str]) -> Self {
+        let text = |segment: &str| segment.to_owned();
+        match *segments {
+            ["v1", "jobs"] => Self::Jobs,
+            ["v1", "jobs", job] => Self::Job(text(job)),
+            ["v1", "jobs", job, "schedules"] => Self::Schedules(text(job)),
+            ["v1", "jobs", job, "schedules", schedule] => {
+                Self::Schedule { job: text(job), schedule: text(schedule) }
+            }
+            ["v1", "jobs", job, "runs"] => Self::Runs(text(job)),
+            ["v1", "jobs", job, "runs", run] => Self::Run { job: text(job), run: text(run) },
+            ["v1", "jobs", job, "runs", run, "actions", "stop"] => {
+                Self::StopRun { job: text(job), run: text(run) }
+            }
+            ["v0", "scheduled-jobs"] => Self::ScheduledJobs,
+            ["v0", "scheduled-jobs", job] => Self::ScheduledJob(text(job)),
+            ["v1", "queue"] => Self::Queue,
+            ["info"] => Self::Info,
+            ["leader"] => Self::Leader,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// Calls the handler of a request. As in Metronome, a route that does not have the method is unknown.
+pub(crate) async fn dispatch(
+    api: &ApiContext,
+    method: &str,
+    request: &ApiRequest,
+    route: &JobRoute,
+    body: &Bytes,
+) -> ApiResult {
+    match (method, route) {
+        ("GET", JobRoute::Jobs) => list(api, request),
+        ("POST", JobRoute::Jobs) => create(api, request, body, job::create).await,
+        ("POST", JobRoute::ScheduledJobs) => create(api, request, body, job::create_v0).await,
+        ("GET", JobRoute::Job(id)) => get(api, request, id),
+        ("PUT", JobRoute::Job(id)) => {
+            let id = job_id(id)?;
+            let (job, unknown) = read_update(api, request, body, &id, job::create)?;
+            let job = Job { id, ..job };
+            // A parameter of ours: in Metronome, schedules are changed by requests of their own.
+            let updated = update(api, request, job, !request.query.flag("replaceSchedules", false)).await?;
+            Ok(response::with_warned_fields(updated, &unknown))
+        }
+        ("PUT", JobRoute::ScheduledJob(id)) => {
+            let id = job_id(id)?;
+            let (job, unknown) = read_update(api, request, body, &id, job::create_v0)?;
+            let updated = update(api, request, Job { id, ..job }, false).await?;
+            Ok(response::with_warned_fields(updated, &unknown))
+        }
+        ("DELETE", JobRoute::Job(id)) => remove(api, request, id).await,
+        ("GET", JobRoute::Schedules(id)) => {
+            Ok(response::ok(&schedules_json(&find(&api.cluster.state(), &job_id(id)?)?.job, now())))
+        }
+        ("POST", JobRoute::Schedules(id)) => {
+            let (job, schedule) = (job_id(id)?, read(request, body, job::create_schedule)?);
+            let response = response::json(StatusCode::CREATED, &schedule_json(&schedule, now()));
+            change(api, request, JobCommand::AddSchedule { job: job.clone(), schedule }, &job)
+                .await
+                .map(|()| response)
+        }
+        ("GET", JobRoute::Schedule { job, schedule }) => get_schedule(api, job, schedule),
+        ("PUT", JobRoute::Schedule { job, schedule }) => {
+            let document = read(request, body, job::create_schedule)?;
+            let (job, schedule) = (job_id(job)?, Schedule { id: schedule.clone(), ..document });
+            let response = response::ok(&schedule_json(&schedule, now()));
+            change(api, request, JobCommand::SetSchedule { job: job.clone(), schedule }, &job)
+                .await
+                .map(|()| response)
+        }
+        ("DELETE", JobRoute::Schedule { job, schedule }) => {
+            let job = job_id(job)?;
+            let command = JobCommand::RemoveSchedule { job: job.clone(), schedule: schedule.clone() };
+            change(api, request, command, &job).await?;
+            Ok(response::plain(StatusCode::OK, ""))
+        }
+        ("GET", JobRoute::Runs(id)) => list_runs(api, request, id),
+        ("POST", JobRoute::Runs(id)) => start(api, request, id).await,
+        ("GET", JobRoute::Run { job, run }) => {
+            let id = run_id(&job_id(job)?, run)?;
+            Ok(response::ok(&run_json(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
+        }
+        ("POST", JobRoute::StopRun { job, run }) => stop(api, request, run_id(&job_id(job)?, run)?).await,
+        ("GET", JobRoute::Queue) => Ok(queue(api, request)),
+        ("GET", JobRoute::Info) => Ok(response::ok(&info())),
+        ("GET", JobRoute::Leader) => masters::leader(api),
+        ("POST", JobRoute::Plan) => plan(api, request, body),
+        _ => Err(ApiError::unknown_job_route(&request.path)),
+    }
+}
+
+fn job_id(text: &str) -> ApiResult<JobId> {
+    JobId::parse(text).map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+fn find<'s>(state: &'s State, id: &JobId) -> ApiResult<&'s JobEntry> {
+    let entry = state.job(id).map(AsRef::as_ref);
+    entry.ok_or_else(|| JobRefusal::NoJob(id.clone()).into())
+}
+
+fn parse_json(request: &ApiRequest, body: &Bytes) -> ApiResult<Value> {
+    request::parse_json(&request.headers, body).map_err(|error| error.with_text_of_metronome(&request.path))
+}
+
+/// Reads and validates the document in a body.
+fn read<T>(request: &ApiRequest, body: &Bytes, parse: fn(&Value) -> Result<T, Violations>) -> ApiResult<T> {
+    Ok(parse(&parse_json(request, body)?)?)
+}
+
+/// Reads a job, and its fields that have no effect or mislead. With `strict=true` unknown fields are refused.
+fn read_job(
+    api: &ApiContext,
+    request: &ApiRequest,
+    body: &Bytes,
+    parse: fn(&Value) -> Result<Job, Violations>,
+) -> ApiResult<(Job, Vec<Violation>)> {
+    parse_job(api, request, &parse_json(request, body)?, parse)
+}
+
+/// Reads the new definition of a job like [`read_job`]. Without `extensions=true` the client was not shown the fields of ours, so
+/// the job keeps those that the document does not name.
+fn read_update(
+    api: &ApiContext,
+    request: &ApiRequest,
+    body: &Bytes,
+    id: &JobId,
+    parse: fn(&Value) -> Result<Job, Violations>,
+) -> Result<(Job, Vec<Violation>), ApiError> {
+    let mut document = parse_json(request, body)?;
+    if !FieldSet::of(&request.query).is_extended()
+        && let Some(entry) = api.cluster.state().job(id)
+    {
+        entry.job.add_extensions(&mut document);
+    }
+    parse_job(api, request, &document, parse)
+}
+
+fn parse_job(
+    api: &ApiContext,
+    request: &ApiRequest,
+    document: &Value,
+    parse: fn(&Value) -> Result<Job, Violations>,
+) -> ApiResult<(Job, Vec<Violation>)> {
+    let (job, unknown) = (parse(document)?, job::unknown_fields(document));
+    if request.query.flag("strict", false) {
+        Violations::check(unknown.clone())?;
+    }
+    let state = api.cluster.unrestricted().state();
+    let mut warned = [unknown, job::misleading_fields(&job)].concat();
+    // Whoever starts a run by hand reads why it waits.
+    if job.active_schedule().is_some() || !job.dependencies.is_empty() {
+        warned.extend(
+            job_shortfall(&state, &job).map(|shortfall| Violation::new("/run", shortfall.to_string())),
+        );
+    }
+    Ok((state.with_job_defaults(job), warned))
+}
+
+async fn execute(api: &ApiContext, command: JobCommand) -> ApiResult<()> {
+    changes::execute(api, Command::Job(command)).await
+}
+
+/// Limits how many jobs depend on one, since all of them may start when a run of it ends. Those that depend on it already may
+/// be changed.
+pub(crate) fn check_dependents(api: &ApiContext, job: &Job) -> ApiResult<()> {
+    let state = api.cluster.unrestricted().state();
+    let has_room = |on: &JobDependency| {
+        let dependents = state.dependents.get(&on.id);
+        dependents.is_none_or(|jobs| jobs.len() < JOB_DEPENDENTS_MAX || jobs.contains(&job.id))
+    };
+    match job.dependencies.iter().find(|on| !has_room(on)) {
+        Some(on) => {
+            let message = format!("at most {JOB_DEPENDENTS_MAX} jobs can depend on {}", on.id);
+            Err(ApiError::unprocessable(message))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Changes a job, which must still have the tag in `If-Match`.
+async fn change(api: &ApiContext, request: &ApiRequest, change: JobCommand, job: &JobId) -> ApiResult<()> {
+    if request.headers.contains_key(header::IF_MATCH) {
+        // A refusal does not pass through the log, so this master must first confirm that it still leads.
+        api.read_barrier().await?;
+    }
+    let command = match etag::expected_job(request, &api.cluster.state(), job)? {
+        Some(expected) => Command::ChangeJob { expected, change },
+        None => Command::Job(change),
+    };
+    changes::execute(api, command).await
+}
+
+fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let (state, now, embed) = (api.cluster.state(), now(), JobEmbed::of(&request.query, false)?);
+    let page = RequestedPage::of(request, |text| JobId::parse(text).ok())?;
+    let (jobs, last) = page.select(state.jobs.values().cloned(), |entry| entry.job.id.clone());
+    let jobs = jobs.into_iter().map(move |entry| json_stream::value(&job_json(&state, &entry, embed, now)));
+    Ok(paging::with_next_page(json_stream::respond(json_stream::array(jobs)), request, last))
+}
+
+fn get(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let (state, embed) = (api.cluster.state(), JobEmbed::of(&request.query, true)?);
+    let entry = find(&state, &job_id(id)?)?;
+    Ok(etag::with_job_etag(response::ok(&job_json(&state, entry, embed, now())), &entry.job))
+}
+
+/// Responds with a job as it is now.
+fn respond(api: &ApiContext, request: &ApiRequest, status: StatusCode, id: &JobId) -> ApiResult {
+    let (state, embed) = (api.cluster.state(), JobEmbed::none(FieldSet::of(&request.query)));
+    let entry = find(&state, id)?;
+    Ok(etag::with_job_etag(response::json(status, &job_json(&state, entry, embed, now())), &entry.job))
+}
+
+async fn create(
+    api: &ApiContext,
+    request: &ApiRequest,
+    body: &Bytes,
+    parse: fn(&Value) -> Result<Job, Violations>,
+) -> ApiResult {
+    let (job, unknown) = read_job(api, request, body, parse)?;
+    let id = job.id.clone();
+    check_dependents(api, &job)?;
+    execute(api, JobCommand::Create { job: job.into() }).await?;
+    Ok(response::with_warned_fields(respond(api, request, StatusCode::CREATED, &id)?, &unknown))
+}
+
+async fn update(api: &ApiContext, request: &ApiRequest, job: Job, keeps_schedules: bool) -> ApiResult {
+    let id = job.id.clone();
+    check_dependents(api, &job)?;
+    change(api, request, JobCommand::Update { job: job.into(), keeps_schedules }, &id).await?;
+    let state = api.cluster.state();
+    let unused = unused_volumes(&state, &find(&state, &id)?.job);
+    Ok(response::with_warned_fields(respond(api, request, StatusCode::OK, &id)?, &unused))
+}
+
+/// Maximum number of instances that a response names because of their volumes.
+const UNUSED_NAMED_MAX: usize = 10;
+
+/// Names the instances whose persistent volumes a job no longer uses, because it has fewer instances or another name for their
+/// role. The volumes stay reserved until a person deletes them: the instances may come back.
+fn unused_volumes(state: &State, job: &Job) -> Vec<Violation> {
+    let has_volumes = job.has_persistent_volumes();
+    let idle = state.job_claims(&job.id).filter(|claim| !state.tasks.contains_key(&claim.task));
+    let unused = idle.filter_map(|claim| {
+        let instance = claim.job_key.as_ref()?.member.split('.').next()?;
+        let host = agent_hostname(state.agents.get(&claim.agent).map(AsRef::as_ref), &claim.agent);
+        let message = format!(
+            "no longer use the persistent volumes of {instance}, which stay reserved on {host}: `clusterctl kill --wipe {}` \
+             deletes them",
+            claim.task
+        );
+        (!has_volumes || !job.has_instance(instance)).then(|| Violation::new("/roles", message))
+    });
+    unused.take(UNUSED_NAMED_MAX).collect()
+}
+
+/// Gantry's own `POST /v1/plan/job`: checks a job, and says what creating it, or changing the job with this id, would
+/// change.
+fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
+    let document = parse_json(request, body)?;
+    let read = parse_job(api, request, &document, job::create);
+    let (job, mut warned) = read.map_err(|error| error.with_hints(&document))?;
+    rejections::check_job_alone(api, &job)?;
+    warned.extend(repeated_fields(body));
+    let state = api.cluster.state();
+    if exceeds_all_agents(&state, &job) {
+        warned.push(Violation::new("/run", "asks for more than any agent has, so its runs would wait"));
+    }
+    let before = state.job(&job.id);
+    let changes = before.map(|entry| document_changes(&json!(&*entry.job), &json!(&job)));
+    let changes = changes.unwrap_or_default();
+    let plan = response::ok(&json!({"job": job.id, "created": before.is_none(), "changes": changes}));
+    Ok(response::with_warned_fields(plan, &warned))
+}
+
+/// Whether a task of the job needs more than any agent has in all.
+fn exceeds_all_agents(state: &State, job: &Job) -> bool {
+    let run = RunId::lowest(job.id.clone());
+    let agents = || state.agents.values().map(|agent| &*agent.info);
+    match job.roles.len() {
+        0 => exceeds_agents(&job.definition(&run), agents()),
+        roles => (0..roles).any(|role| exceeds_agents(&job.role_definition(&run, role), agents())),
+    }
+}
+
+async fn remove(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let (id, stops_runs) = (job_id(id)?, request.query.flag("stopCurrentJobRuns", false));
+    if let Some(removed) = removed_job(api, request, &id).filter(|_| stops_runs) {
+        return Ok(removed);
+    }
+    let removed = respond(api, request, StatusCode::OK, &id)?;
+    change(api, request, JobCommand::Remove { job: id.clone(), stops_runs }, &id).await?;
+    Ok(removed)
+}
+
+/// Responds with a job that was removed and of which a run has not ended yet. Clients may repeat the request that has
+/// removed it, because its answer was lost.
+fn removed_job(api: &ApiContext, request: &ApiRequest, id: &JobId) -> Option<Response> {
+    let state = api.cluster.state();
+    let run = state.runs_of(id).next().filter(|_| state.job(id).is_none())?;
+    let removed = JobEntry {
+        job: run.job.clone(),
+        planned_until: state.now,
+        last_start: run.info.created_at,
+        successes: EndedRuns::default(),
+        failures: EndedRuns::default(),
+        skipped: SkippedStarts::default(),
+    };
+    let embed = JobEmbed::none(FieldSet::of(&request.query));
+    Some(response::ok(&job_json(&state, &removed, embed, now())))
+}
+
+fn get_schedule(api: &ApiContext, job: &str, schedule: &str) -> ApiResult {
+    let state = api.cluster.state();
+    let found = find(&state, &job_id(job)?)?.job.schedules.iter().find(|other| other.id == schedule);
+    let found = found.ok_or_else(|| JobRefusal::NoSchedule(schedule.to_owned()))?;
+    Ok(response::ok(&schedule_json(found, now())))
+}
+
+fn list_runs(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let (state, id, fields) = (api.cluster.state(), job_id(id)?, FieldSet::of(&request.query));
+    find(&state, &id)?;
+    let runs = state.runs_of(&id).map(|run| active_run_json(&state, run, fields));
+    Ok(response::ok(&runs.collect::<Vec<_>>()))
+}
+
+async fn start(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let (job, level) = (job_id(id)?, api.cluster.unrestricted().state().feature_level());
+    let command = Command::Job(match request.query.flag("attach", false) && level.has_attached_runs() {
+        true => JobCommand::StartAttached { job },
+        false => JobCommand::Start { job, planned_for: None },
+    });
+    let run = match changes::propose(api, command).await? {
+        Outcome::RunStarted { id } => id,
+        Outcome::Refused(refusal) => return Err(refusal.into()),
+        _ => return Err(ApiError::internal()),
+    };
+    let state = api.cluster.state();
+    let info = state.run_info(&run).ok_or_else(ApiError::internal)?;
+    Ok(response::json(StatusCode::CREATED, &new_run_json(info, FieldSet::of(&request.query))))
+}
+
+fn run_id(job: &JobId, name: &str) -> ApiResult<RunId> {
+    RunId::new(job.clone(), name).map_err(|_| ApiError::no_run(job, name))
+}
+
+/// Returns a run, active or ended. The job of an active run may have been removed.
+fn run_json(state: &State, id: &RunId, fields: FieldSet) -> ApiResult<Value> {
+    if let Some(run) = state.runs.get(id) {
+        return Ok(active_run_json(state, run, fields));
+    }
+    match find(state, &id.job)?.ended_run(id) {
+        Some(run) => Ok(ended_run_json(run, fields)),
+        None => Err(ApiError::no_run(&id.job, id.name())),
+    }
+}
+
+/// Stops a run, and responds when it has ended. A run that takes longer is shown as it is.
+async fn stop(api: &ApiContext, request: &ApiRequest, id: RunId) -> ApiResult {
+    let deadline = Instant::now() + PROPOSE_TIMEOUT;
+    let mut applied = api.cluster.unrestricted().subscribe();
+    execute(api, JobCommand::Stop { run: id.clone(), reason: StopReason::Requested }).await?;
+    // Not the state as the client sees it, which would be computed after each entry.
+    let is_active = || api.cluster.unrestricted().state().runs.contains_key(&id);
+    while is_active() {
+        match timeout_at(deadline, applied.recv()).await {
+            Ok(Ok(_) | Err(RecvError::Lagged(_))) => {}
+            Ok(Err(RecvError::Closed)) | Err(_) => break,
+        }
+    }
+    Ok(response::ok(&run_json(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
+}
+
+/// Returns the runs that wait for an agent, by job. With our own fields these are also runs that have started and wait for
+/// one that is lost or does not answer.
+fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
+    let (state, waiting_runs) = (api.cluster.state(), api.cluster.waiting_runs());
+    let (agents, fields) = (api.cluster.observed_conditions(), FieldSet::of(&request.query));
+    let waits = RunWaits::of(&state, &waiting_runs, &agents);
+    let mut jobs: Vec<(&JobId, Vec<Value>)> = Vec::new();
+    for (id, run) in &state.runs {
+        let reason = fields.extension(|| waits.reason(run)).flatten();
+        if reason.is_none() && waits.has_started(run) {
+            continue;
+        }
+        let mut shown = json!({"runId": id.name()});
+        if let Some(reason) = reason {
+            shown["reason"] = reason.into();
+        }
+        match jobs.last_mut().filter(|(job, _)| **job == id.job) {
+            Some((_, runs)) => runs.push(shown),
+            None => jobs.push((&id.job, vec![shown])),
+        }
+    }
+    let jobs = jobs.into_iter().map(|(job, runs)| json!({"jobId": job, "runs": runs}));
+    response::ok(&jobs.collect::<Vec<_>>())
+}
+
+/// The release of Metronome that this API is compatible with.
+const METRONOME_VERSION: &str = "0.6.61";
+
+fn info() -> Value {
+    json!({"version": METRONOME_VERSION, "libVersion": crate::json::info::MARATHON_VERSION, "config": {}})
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use spec::Resources;
+    use spec::ids::{AgentId, TaskId};
+    use spec::time::Timestamp;
+    use spec::volumes::VolumeKey;
+    use state::VolumeClaim;
+
+    use super::*;
+
+    #[test]
+    fn volumes_of_instances_that_a_job_has_lost_are_named_with_the_command_that_deletes_them() {
+        let train = |role: &str, instances: u32| {
+            let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
+            let role = json!({"name": role, "instances": instances, "volumes": [volume]});
+            let run = json!({"cpus": 1, "mem": 32, "disk": 0, "cmd": "true"});
+            job::create(&json!({"id": "train", "run": run, "roles": [role]})).unwrap()
+        };
+        let task: TaskId = "a.instance-67e55044-10b1-11ea-9a9f-362b9e155667._app.1".parse().unwrap();
+        let mut state = State::default();
+        let claim = VolumeClaim {
+            agent: AgentId::new("a"),
+            reserved: Resources::default(),
+            has_data: true,
+            used_at: Timestamp::default(),
+            is_released: false,
+            index: 0,
+            job_key: Some(Arc::new(VolumeKey::of_job(&train("worker", 2).id, "worker-1", &task))),
+            task: task.clone(),
+        };
+        state.volumes.insert(claim.key(), Arc::new(claim));
+        assert!(unused_volumes(&state, &train("worker", 2)).is_empty());
+        for changed in [train("worker", 1), train("server", 2)] {
+            let unused = unused_volumes(&state, &changed);
+            let (first, command) = (&unused[0].message, format!("`clusterctl kill --wipe {task}`"));
+            assert!(first.contains(" of worker-1, ") && first.contains(&command), "{first}");
+        }
+    }
+}

@@ -1,0 +1,487 @@
+//! `GET /metrics`: Marathon's metrics under their names, and Gantry's own under `gantry_`. The format is
+//! Prometheus text, or Marathon's JSON if `Accept` is `application/json` (its Python client, the Datadog
+//! check).
+//!
+//! `MetricCounters` counts requests and applied events since this master started. `StateCounts` counts apps,
+//! groups, queued instances and failing jobs when they are requested; it reads the apps but not their tasks, which the
+//! state counts itself. The other values are read from the state.
+//!
+//! Only the leader shows metrics of single apps (`apps`) and agents (`agents`): the other masters would repeat them, and
+//! they do not know what agents measure. What a metric means is in `json/metric_help.rs`.
+
+mod agents;
+mod apps;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::http::{Method, StatusCode, header};
+use axum::response::Response;
+use diagnosis::measured::master_status::{self, MasterRole, MasterStatus, role_name};
+use diagnosis::problems::{job_failure, unresolved_skips};
+use master::context::MasterContext;
+use master::context::keys::MasterTls;
+use spec::limits::METRICS_APPS_MAX;
+use spec::protocol::ResourceUsage;
+use spec::resources::Resources;
+use state::feasibility::Reason;
+use state::{AppliedEntry, Condition, ConditionCounts, Event, Presence, State};
+use system::clock::now;
+use views::lookup;
+
+use self::agents::AgentMetrics;
+use self::apps::AppMetrics;
+use crate::context::ApiContext;
+use crate::handlers::masters;
+use crate::json::metrics::Samples;
+use crate::json::queue::reason_name;
+use crate::json::task::{condition_name, mesos_state, state_names};
+use crate::requests::request::ApiRequest;
+use crate::responses::response;
+
+/// `GET /metrics`, `/metrics/prometheus`, and `/v1/metrics` of Metronome, which has only JSON. Only clients that see the whole
+/// cluster get them.
+pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
+    // If the masters are not known in time, their metrics are left out.
+    let masters = masters::statuses(api).await.unwrap_or_default();
+    // Counting reads all apps and agents, which takes too long for a runtime thread if there are very many.
+    let (state, master) = (api.cluster.state(), api.cluster.unrestricted());
+    let (usage, conditions) = (master.usage(), master.agent_conditions().borrow().clone());
+    let observed = master.observed_conditions();
+    let is_leading = api.leader_watch.current_leadership().leading;
+    let counting = tokio::task::spawn_blocking(move || {
+        let details = is_leading.then(|| {
+            let apps = AppMetrics::of(&state, &usage, &observed, now());
+            (apps, AgentMetrics::of(&state, &usage, &conditions))
+        });
+        (StateCounts::of(&state), state, details)
+    });
+    let Ok((counts, state, details)) = counting.await else {
+        return response::plain(StatusCode::SERVICE_UNAVAILABLE, "this master is shutting down");
+    };
+    let mut samples = collect(api, &state, &counts, &masters);
+    if let Some((apps, agents)) = details {
+        apps.add_to(&mut samples);
+        agents.add_to(&mut samples);
+        for (kind, count) in [("app", apps.left_out()), ("agent", agents.left_out())] {
+            samples.gauge_with("gantry_metrics_left_out", &[("kind", kind)], count as f64);
+        }
+    }
+    let accepts_json = request.headers.get(header::ACCEPT).is_some_and(|kind| kind == "application/json");
+    let is_metronome = request.path.contains("/v1/metrics");
+    if is_metronome || accepts_json && !request.path.contains("prometheus") {
+        return response::ok(&samples.json());
+    }
+    let dns = master.dns_metrics.get().map(|dns| dns.prometheus()).unwrap_or_default();
+    let response = response::plain(StatusCode::OK, samples.prometheus() + &dns);
+    response::with_header(response, header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")
+}
+
+fn collect(api: &ApiContext, state: &State, counts: &StateCounts, masters: &[MasterStatus]) -> Samples {
+    let mut samples = Samples::default();
+    let (master, leadership) = (api.cluster.unrestricted(), api.leader_watch.current_leadership());
+    samples.gauge("marathon.uptime.gauge.seconds", api.started.elapsed().as_secs_f64());
+    let seconds_leading = api.counters.time_leading(Instant::now()).as_secs_f64();
+    samples.gauge("marathon.leadership.duration.gauge.seconds", seconds_leading);
+    samples.gauge("marathon.instances.launch-overdue.gauge", overdue_instances(api, state) as f64);
+    samples.gauge("gantry_leading", f64::from(u8::from(leadership.leading)));
+    samples.gauge("gantry_raft_term", leadership.term as f64);
+    samples.gauge("gantry_raft_applied_index", state.index as f64);
+    add_masters(&mut samples, masters);
+    add_apps(&mut samples, state, counts);
+    add_tasks(&mut samples, &state.condition_counts);
+    let measured =
+        master.usage().values().map(|usage| usage.machine).fold(ResourceUsage::default(), sum_measured);
+    add_agents(&mut samples, state, measured);
+    samples.gauge("gantry_agent_sessions", master.agent_sessions.load(Relaxed) as f64);
+    samples.gauge("gantry_agents_held_back", master.agents_held_back.load(Relaxed) as f64);
+    let is_cut_off = master.observed_conditions().is_leader_cut_off(state);
+    samples.gauge("gantry_leader_cut_off", f64::from(u8::from(is_cut_off)));
+    add_certificates(&mut samples, state, &master.tls, leadership.leading);
+    add_log_counters(&mut samples, &api.counters);
+    add_requests(&mut samples, &api.counters);
+    samples
+}
+
+/// Adds the masters. Only the leader knows whether the others are reachable and how far behind they are, and
+/// it omits those that it has not heard from.
+fn add_masters(samples: &mut Samples, masters: &[MasterStatus]) {
+    for role in [MasterRole::Voter, MasterRole::Learner, MasterRole::Outside] {
+        let count = masters.iter().filter(|master| master.role == role).count();
+        samples.gauge_with("gantry_masters", &[("role", role_name(role))], count as f64);
+    }
+    // One that is being removed, or has not joined yet, is no reason to call a person.
+    for master in masters.iter().filter(|master| master.role != MasterRole::Outside) {
+        if let Some(reachable) = master.reachable {
+            add_of_master(samples, "gantry_master_reachable", master, f64::from(u8::from(reachable)));
+        }
+    }
+    for master in masters.iter().filter(|master| master.reachable.is_some()) {
+        add_of_master(
+            samples,
+            "gantry_master_cannot_proxy",
+            master,
+            f64::from(u8::from(master.cannot_proxy)),
+        );
+    }
+    let disks = || masters.iter().filter_map(|master| Some((master, master.disk?)));
+    for (master, disk) in disks() {
+        add_of_master(samples, "gantry_master_disk_free_bytes", master, disk.free_bytes as f64);
+    }
+    for (master, disk) in disks() {
+        let is_short = master_status::shortage(&disk).is_some();
+        add_of_master(samples, "gantry_master_disk_nearly_full", master, f64::from(u8::from(is_short)));
+    }
+    for master in masters {
+        let is_slow = master.commit_time.is_some_and(master_status::is_slow);
+        add_of_master(samples, "gantry_master_disk_slow", master, f64::from(u8::from(is_slow)));
+    }
+    for master in masters {
+        if let Some(behind) = master.behind {
+            add_of_master(samples, "gantry_raft_entries_behind", master, behind as f64);
+        }
+    }
+    // Seconds divided by commits is the latency of this master's disk; every change waits for that of the
+    // leader.
+    if let Some(log) = masters.iter().find_map(|master| master.log_stats) {
+        samples.counter("gantry_log_commits_total", log.commits);
+        samples.seconds("gantry_log_commit_seconds_total", log.commit_time);
+        samples.counter("gantry_snapshots_total", log.snapshots);
+        samples.gauge("gantry_snapshot_hold_seconds_max", log.longest_snapshot_step.as_secs_f64());
+        for (snapshot, longest) in [("none", log.longest), ("writing", log.longest_during_snapshot)] {
+            let name = "gantry_log_turn_seconds_max";
+            samples.gauge_with(name, &[("snapshot", snapshot)], longest.as_secs_f64());
+        }
+    }
+}
+
+/// Adds a gauge of one master. Its name says which machine it is; the id tells a master from the one that it replaces.
+fn add_of_master(samples: &mut Samples, metric: &str, master: &MasterStatus, value: f64) {
+    let (id, name) = (master.id.to_string(), master.name());
+    samples.gauge_with(metric, &[("master", &*id), ("name", &*name)], value);
+}
+
+fn add_apps(samples: &mut Samples, state: &State, counts: &StateCounts) {
+    samples.gauge("marathon.apps.active.gauge", f64::from(counts.apps));
+    samples.gauge("marathon.pods.active.gauge", 0.0);
+    samples.gauge("marathon.groups.active.gauge", counts.groups as f64);
+    samples.gauge("marathon.deployments.active.gauge", state.deployments.len() as f64);
+    samples.gauge("gantry_queue_apps", f64::from(counts.queued_apps));
+    samples.gauge("gantry_queue_instances", counts.queued as f64);
+    samples.gauge("gantry_scheduled_jobs_failing", counts.failing_jobs as f64);
+    let skipping = state.jobs.iter().filter_map(|(id, entry)| Some((id, unresolved_skips(state, entry)?)));
+    for (id, skipped) in skipping.take(METRICS_APPS_MAX) {
+        // Prometheus uses the label `job` itself.
+        let run = skipped.blocked_by.as_ref().map(ToString::to_string).unwrap_or_default();
+        let labels = [("job_id", id.as_str()), ("run", &*run)];
+        samples.gauge_with("gantry_job_skipped_starts", &labels, skipped.in_a_row as f64);
+    }
+}
+
+fn add_tasks(samples: &mut Samples, conditions: &ConditionCounts) {
+    let tasks = |condition| conditions.count(condition) as f64;
+    let staged = tasks(Condition::Provisioned) + tasks(Condition::Staging);
+    samples.gauge("marathon.instances.running.gauge", tasks(Condition::Running));
+    samples.gauge("marathon.instances.staged.gauge", staged);
+    samples.gauge("marathon.instances.inflight-kills.gauge", tasks(Condition::Killing));
+    for condition in Condition::ALL {
+        let label = ("condition", condition_name(condition));
+        samples.gauge_with("gantry_tasks", &[label], tasks(condition));
+    }
+}
+
+fn add_agents(samples: &mut Samples, state: &State, measured: ResourceUsage) {
+    let (mut not_lost, mut capacity, mut reserved) = (0_u32, Resources::default(), Resources::default());
+    for agent in state.agents.values() {
+        reserved = reserved.plus(&agent.reserved);
+        if agent.presence == Presence::NotLost {
+            not_lost += 1;
+            capacity = capacity.plus(&agent.info.capacity);
+        }
+    }
+    let lost = state.agents.len() as f64 - f64::from(not_lost);
+    samples.gauge_with("gantry_agents", &[("presence", "connected")], f64::from(not_lost));
+    samples.gauge_with("gantry_agents", &[("presence", "lost")], lost);
+    let cores = |milli: u64| milli as f64 / 1000.0;
+    samples.gauge_with("gantry_cpus", &[("kind", "capacity")], cores(capacity.cpus_milli));
+    samples.gauge_with("gantry_cpus", &[("kind", "reserved")], cores(reserved.cpus_milli));
+    samples.gauge_with("gantry_cpus", &[("kind", "used")], cores(measured.cpus_milli));
+    let bytes = |mib: u64| mib as f64 * 1024.0 * 1024.0;
+    samples.gauge_with("gantry_memory_bytes", &[("kind", "capacity")], bytes(capacity.mem_mib));
+    samples.gauge_with("gantry_memory_bytes", &[("kind", "reserved")], bytes(reserved.mem_mib));
+    samples.gauge_with("gantry_memory_bytes", &[("kind", "used")], measured.mem_bytes as f64);
+}
+
+/// Adds for how many days the certificate of this master is still valid, and the smallest number of days for the agents. Agents
+/// renew their certificates with the leader, so other masters may know only older ones. A lost agent cannot renew its
+/// certificate, so it does not count.
+fn add_certificates(samples: &mut Samples, state: &State, tls: &MasterTls, is_leading: bool) {
+    let now = now();
+    let not_lost = state.agents.values().filter(|agent| is_leading && agent.presence == Presence::NotLost);
+    let days_left = tls.days_left(now);
+    let agents = not_lost.filter_map(|agent| days_left.get(&agent.info.key?).copied()).min();
+    for (role, days) in [("master", tls.own_days_left(now)), ("agent", agents)] {
+        if let Some(days) = days {
+            samples.gauge_with("gantry_certificate_days_left", &[("role", role)], days as f64);
+        }
+    }
+}
+
+fn add_log_counters(samples: &mut Samples, counters: &MetricCounters) {
+    let read = |counter: &AtomicU64| counter.load(Relaxed);
+    samples.counter("marathon.deployments.counter", read(&counters.deployments));
+    samples.counter("marathon.deployments.dismissed.counter", read(&counters.deployments_dismissed));
+    samples.counter("marathon.tasks.launched.counter", read(&counters.tasks_launched));
+    let reasons = Reason::ALL.into_iter().map(reason_name).chain(["Unwanted"]);
+    for (reason, counter) in reasons.zip(&counters.placements_dropped) {
+        let name = "gantry_placements_dropped_total";
+        samples.counter_with(name, &[("reason", reason)], read(counter) as f64);
+    }
+    for (state, counter) in MESOS_STATES.iter().zip(&counters.task_updates) {
+        let name = state.to_ascii_lowercase().replace('_', "-");
+        samples.counter(&format!("marathon.mesos.task-updates.{name}.counter"), read(counter));
+    }
+}
+
+fn add_requests(samples: &mut Samples, counters: &MetricCounters) {
+    let read = |counter: &AtomicU64| counter.load(Relaxed) as f64;
+    // The request for the metrics is one of them.
+    samples.gauge("marathon.http.requests.active.gauge", read(&counters.requests_active));
+    for (method, counter) in HTTP_METHODS.into_iter().zip(&counters.requests) {
+        samples.counter_with("gantry_http_requests_total", &[("method", method)], read(counter));
+    }
+    for (method, millis) in HTTP_METHODS.into_iter().zip(&counters.request_millis) {
+        let name = "gantry_http_request_seconds_total";
+        samples.counter_with(name, &[("method", method)], read(millis) / 1000.0);
+    }
+    for (class, counter) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(&counters.responses) {
+        samples.counter_with("gantry_http_responses_total", &[("status", class)], read(counter));
+    }
+}
+
+/// Returns the instances of apps that have waited for longer than a launch may take.
+fn overdue_instances(api: &ApiContext, state: &State) -> usize {
+    let (reports, now) = (api.cluster.queue_reports(), now());
+    let limit = api.cluster.options().control.launch_timeout_millis;
+    let late = reports.iter().filter(|(_, report)| now.millis_since(report.since) > limit);
+    late.map(|(id, _)| state.queue_count(id)).sum()
+}
+
+fn sum_measured(left: ResourceUsage, right: ResourceUsage) -> ResourceUsage {
+    ResourceUsage {
+        cpus_milli: left.cpus_milli.saturating_add(right.cpus_milli),
+        mem_bytes: left.mem_bytes.saturating_add(right.mem_bytes),
+    }
+}
+
+/// Methods with counters of their own; the last one counts all others.
+pub(crate) const HTTP_METHODS: [&str; 5] = ["get", "post", "put", "delete", "other"];
+/// Task states with counters of their own.
+pub(crate) const MESOS_STATES: [&str; 11] = [
+    "TASK_STAGING",
+    "TASK_STARTING",
+    "TASK_RUNNING",
+    "TASK_KILLING",
+    "TASK_FINISHED",
+    "TASK_FAILED",
+    "TASK_KILLED",
+    "TASK_ERROR",
+    "TASK_UNREACHABLE",
+    "TASK_GONE",
+    "TASK_DROPPED",
+];
+
+/// Counters of one master since it started.
+#[derive(Debug, Default)]
+pub(crate) struct MetricCounters {
+    /// When this master became the leader, if it leads.
+    leading_since: Mutex<Option<Instant>>,
+    pub requests_active: AtomicU64,
+    /// Requests by position in [`HTTP_METHODS`].
+    pub requests: [AtomicU64; HTTP_METHODS.len()],
+    /// Total duration of requests in milliseconds, by position in [`HTTP_METHODS`].
+    pub request_millis: [AtomicU64; HTTP_METHODS.len()],
+    /// Responses by the first digit of their status.
+    pub responses: [AtomicU64; 5],
+    pub deployments: AtomicU64,
+    /// Changes that were refused because too many deployments are running.
+    pub deployments_dismissed: AtomicU64,
+    pub tasks_launched: AtomicU64,
+    /// Placements that were no longer valid when they were applied, by position in [`Reason::ALL`]; the last
+    /// counter is for tasks that were not wanted any more.
+    pub placements_dropped: [AtomicU64; Reason::ALL.len() + 1],
+    /// Task updates by position in [`MESOS_STATES`].
+    pub task_updates: [AtomicU64; MESOS_STATES.len()],
+}
+
+/// Measures a request while it is being answered.
+#[derive(Debug)]
+pub(crate) struct RequestTimer {
+    tally: Arc<MetricCounters>,
+    method: usize,
+    began: Instant,
+}
+
+impl MetricCounters {
+    /// Creates counters that measure how long this master leads, until they are dropped. Applied entries are
+    /// counted by [`Self::count_events`].
+    pub fn watching(cluster: &MasterContext) -> Arc<Self> {
+        let counters = Arc::new(Self::default());
+        let (watching, mut leadership) = (Arc::downgrade(&counters), cluster.watch_leadership());
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                loop {
+                    let leading = leadership.borrow_and_update().leading;
+                    let Some(counters) = watching.upgrade() else { return };
+                    counters.set_leading(leading, Instant::now());
+                    drop(counters);
+                    if leadership.changed().await.is_err() {
+                        return;
+                    }
+                }
+            });
+        }
+        counters
+    }
+
+    fn set_leading(&self, leading: bool, now: Instant) {
+        let mut since = self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
+        *since = leading.then(|| since.unwrap_or(now));
+    }
+
+    /// Returns how long this master has led without interruption; 0 if it does not lead.
+    pub fn time_leading(&self, now: Instant) -> Duration {
+        let since = *self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
+        since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+
+    /// Counts a new request and starts its timer.
+    pub fn start_request(self: &Arc<Self>, method: &Method) -> RequestTimer {
+        self.requests_active.fetch_add(1, Relaxed);
+        let is_name = |known: &&str| known.eq_ignore_ascii_case(method.as_str());
+        let method = HTTP_METHODS.iter().position(is_name).unwrap_or(HTTP_METHODS.len() - 1);
+        RequestTimer { tally: Arc::clone(self), method, began: Instant::now() }
+    }
+
+    /// Counts the events of an applied entry.
+    pub fn count_events(&self, entry: &AppliedEntry) {
+        for event in &entry.events {
+            match event {
+                Event::DeploymentStarted { .. } => add(&self.deployments, 1),
+                Event::TaskPlaced { .. } => add(&self.tasks_launched, 1),
+                Event::PlacementDropped { reason, .. } => {
+                    let position = reason.map_or(Reason::ALL.len(), |reason| reason as usize);
+                    add(&self.placements_dropped[position], 1);
+                }
+                Event::TaskChanged { task, .. } => self.count_task_update(mesos_state(task.condition)),
+                Event::TaskEnded { state, .. } => self.count_task_update(state_names(*state).0),
+                _ => {}
+            }
+        }
+    }
+
+    fn count_task_update(&self, state: &str) {
+        if let Some(position) = MESOS_STATES.iter().position(|known| *known == state) {
+            add(&self.task_updates[position], 1);
+        }
+    }
+}
+
+impl RequestTimer {
+    /// Counts the response of a request and its duration.
+    pub fn finish(self, status: StatusCode) {
+        add(&self.tally.requests[self.method], 1);
+        add(&self.tally.request_millis[self.method], self.began.elapsed().as_millis() as u64);
+        let class = usize::from(status.as_u16() / 100).saturating_sub(1);
+        if let Some(counter) = self.tally.responses.get(class) {
+            add(counter, 1);
+        }
+    }
+}
+
+impl Drop for RequestTimer {
+    /// Counts the request as no longer active, also if its client has disconnected.
+    fn drop(&mut self) {
+        self.tally.requests_active.fetch_sub(1, Relaxed);
+    }
+}
+
+fn add(counter: &AtomicU64, amount: u64) {
+    counter.fetch_add(amount, Relaxed);
+}
+
+/// Counts of one state.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct StateCounts {
+    pub apps: u32,
+    pub groups: usize,
+    /// Number of apps with queued instances.
+    pub queued_apps: u32,
+    /// Number of queued instances.
+    pub queued: usize,
+    /// Number of jobs with a schedule that fail.
+    pub failing_jobs: usize,
+}
+
+impl StateCounts {
+    /// Counts the apps, groups, queued instances and failing jobs of a state.
+    pub fn of(state: &State) -> Self {
+        // The root exists also where it is not stored.
+        let groups = state.groups.len() + usize::from(!state.groups.contains_key("/"));
+        let scheduled = state.jobs.values().filter(|entry| entry.job.active_schedule().is_some());
+        let failing_jobs = scheduled.filter(|entry| job_failure(state, entry).is_some()).count();
+        let mut counts = Self { groups, failing_jobs, ..Self::default() };
+        for entry in lookup::apps(state) {
+            let queued = state.queue_count(&entry.app.id);
+            counts.apps += 1;
+            counts.queued_apps += u32::from(queued > 0);
+            counts.queued += queued;
+        }
+        counts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_leading_is_counted_from_the_last_election() {
+        let (counters, begin) = (MetricCounters::default(), Instant::now());
+        let at = |seconds| begin + Duration::from_secs(seconds);
+        let led = |seconds| counters.time_leading(at(seconds)).as_secs();
+        assert_eq!(led(0), 0);
+        counters.set_leading(true, at(1));
+        counters.set_leading(true, at(2));
+        assert_eq!(led(3), 2);
+        counters.set_leading(false, at(3));
+        assert_eq!(led(4), 0);
+        counters.set_leading(true, at(5));
+        assert_eq!(led(6), 1);
+    }
+}
+
+#[cfg(test)]
+mod census_tests {
+    use serde_json::json;
+    use spec::ids::AgentId;
+    use state::testing::fixture;
+
+    use super::*;
+
+    #[test]
+    fn apps_groups_and_queued_instances_are_counted() {
+        let mut state = fixture::cluster(&[("a", "")]);
+        assert_eq!(StateCounts::of(&state), StateCounts { groups: 1, ..StateCounts::default() });
+        let web = fixture::add_app(&mut state, fixture::app("/shop/web", json!({"instances": 3})));
+        fixture::add_app(&mut state, fixture::app("/shop/db/main", json!({"instances": 0})));
+        fixture::add_task(&mut state, &web, &AgentId::new("a"), &[]);
+        // The root, /shop and /shop/db.
+        assert_eq!(
+            StateCounts::of(&state),
+            StateCounts { apps: 2, groups: 3, queued_apps: 1, queued: 2, failing_jobs: 0 }
+        );
+    }
+}

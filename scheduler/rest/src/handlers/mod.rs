@@ -1,0 +1,21 @@
+//! The handlers of the routes. They read the published state and turn requests into commands.
+
+pub(crate) mod access_routes;
+pub(crate) mod agents;
+pub(crate) mod apply_set;
+pub(crate) mod apps;
+pub(crate) mod changes;
+pub(crate) mod deployments;
+pub(crate) mod docs;
+pub(crate) mod events;
+pub(crate) mod exec;
+pub(crate) mod groups;
+pub(crate) mod jobs;
+pub(crate) mod logs;
+pub(crate) mod masters;
+pub(crate) mod metrics;
+pub(crate) mod queue;
+pub(crate) mod rejections;
+pub(crate) mod status;
+pub(crate) mod tasks;
+pub(crate) mod trust;

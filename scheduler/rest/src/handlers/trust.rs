@@ -1,0 +1,139 @@
+//! Handlers of Gantry's own routes about the CA and join tokens, and of the one that revokes the certificate of an agent.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
+use identity::{NodeRole, key_file};
+use master::certificates;
+use serde_json::{Value, json};
+use spec::ids::AgentId;
+use state::{Command, TrustCommand, TrustRefusal};
+
+use crate::context::ApiContext;
+use crate::handlers::changes;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+
+/// Time for which a token is valid unless the request says otherwise.
+const TOKEN_SECONDS: u64 = 24 * 3600;
+/// Longest time for which a token can be valid: a year.
+const TOKEN_SECONDS_MAX: u64 = 365 * 24 * 3600;
+
+/// A resource of this file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TrustRoute {
+    /// `/v1/ca`.
+    Authority,
+    /// `/v1/ca/rotate`.
+    Rotation,
+    /// `/v1/join-tokens`.
+    Tokens,
+    /// `/v1/join-tokens/{id}`.
+    Token(String),
+    /// `/v2/agents/{id}/revoke`.
+    Revocation(String),
+}
+
+impl TrustRoute {
+    /// Returns the methods that the resource has, for the header `Allow`.
+    pub fn methods(&self) -> &'static str {
+        match self {
+            Self::Authority | Self::Tokens => "GET, HEAD, POST",
+            Self::Rotation | Self::Revocation(_) => "POST",
+            Self::Token(_) => "DELETE",
+        }
+    }
+}
+
+/// Calls the handler of a request.
+pub(crate) async fn dispatch(
+    api: &ApiContext,
+    method: &str,
+    request: &ApiRequest,
+    route: &TrustRoute,
+) -> ApiResult {
+    match (method, route) {
+        ("GET", TrustRoute::Authority) => authority(api),
+        ("POST", TrustRoute::Authority) => {
+            // Two requests at the same time would propose the same CA, and the second one is to be refused.
+            let _creating = api.access_changes.lock().await;
+            let creating =
+                certificates::create_authority(api.cluster.unrestricted(), api.cluster.requester());
+            changes::with_timeout(creating).await?;
+            authority(api)
+        }
+        ("POST", TrustRoute::Rotation) => {
+            let replacing =
+                certificates::rotate_authority(api.cluster.unrestricted(), api.cluster.requester());
+            changes::with_timeout(replacing).await?;
+            authority(api)
+        }
+        ("GET", TrustRoute::Tokens) => Ok(tokens(api)),
+        ("POST", TrustRoute::Tokens) => create_token(api, request).await,
+        ("DELETE", TrustRoute::Token(id)) => execute(api, TrustCommand::RemoveToken { id: id.clone() }).await,
+        ("POST", TrustRoute::Revocation(id)) => {
+            let agent = AgentId::new(id.as_str());
+            let warnings =
+                removal_warnings::of_agent(&api.cluster.state(), &agent, AgentWithdrawal::Revocation);
+            Ok(response::with_warnings(execute(api, TrustCommand::RevokeAgent { agent }).await?, &warnings))
+        }
+        _ => Err(ApiError::method_not_allowed(request.route.methods())),
+    }
+}
+
+async fn execute(api: &ApiContext, command: TrustCommand) -> ApiResult {
+    changes::execute(api, Command::Trust(command)).await?;
+    Ok(response::plain(StatusCode::NO_CONTENT, ""))
+}
+
+/// Returns the certificate of the CA, and the id of its key, by which people and tokens know it. While masters still have
+/// certificates of the CA before it, clients need the certificate of that CA, too.
+fn authority(api: &ApiContext) -> ApiResult {
+    let state = api.cluster.state();
+    let authority = state.trust.authority.as_ref();
+    let authority = authority.ok_or_else(|| ApiError::not_found(TrustRefusal::NoAuthority.to_string()))?;
+    let to_pem = |certificate: &[u8]| key_file::to_pem("CERTIFICATE", certificate);
+    let previous = authority.previous().filter(|_| api.cluster.unrestricted().tls.is_rotating(&state));
+    Ok(response::ok(&json!({
+        "fingerprint": authority.key,
+        "certificate": to_pem(&authority.certificate),
+        "previousCertificate": previous.map(to_pem),
+    })))
+}
+
+/// Returns all tokens without their secrets.
+fn tokens(api: &ApiContext) -> Response {
+    let state = api.cluster.state();
+    let tokens = state.trust.tokens.iter().map(|(id, token)| {
+        json!({
+            "id": id, "role": token.role.name(), "expiresAt": token.expires_at,
+            "singleUse": token.is_single_use, "used": token.used_by.is_some(),
+        })
+    });
+    response::ok(&json!({"tokens": tokens.collect::<Vec<Value>>()}))
+}
+
+/// Creates a token. `role` is `master` or `agent`, `seconds` the time for which it is valid. A token for masters is for one
+/// master only, since it gives away the cluster key.
+async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let role = request.query.get("role").unwrap_or_default();
+    let role: NodeRole = role.parse().map_err(ApiError::unprocessable)?;
+    let seconds = match request.query.get("seconds") {
+        None => TOKEN_SECONDS,
+        Some(text) => {
+            text.parse().ok().filter(|seconds| (1..=TOKEN_SECONDS_MAX).contains(seconds)).ok_or_else(
+                || {
+                    ApiError::unprocessable(format!(
+                        "seconds={text}: give a number from 1 to {TOKEN_SECONDS_MAX}"
+                    ))
+                },
+            )?
+        }
+    };
+    let (master, by) = (api.cluster.unrestricted(), api.cluster.requester());
+    let creating = certificates::create_token(master, by, role, role == NodeRole::Master, seconds);
+    let token = changes::with_timeout(creating).await?;
+    let body = json!({"id": token.id, "role": role.name(), "seconds": seconds, "token": token.to_string()});
+    Ok(response::json(StatusCode::CREATED, &body))
+}

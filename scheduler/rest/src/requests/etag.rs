@@ -1,0 +1,130 @@
+//! `ETag` and `If-Match`: a client makes sure that it changes what it has read, or with `If-None-Match: *` that it replaces no
+//! app and no group.
+//!
+//! The tag of an app is the version of its definition, that of a group changes with everything in it, and that of a job with
+//! its definition and schedules. Tasks, deployments and runs do not change it.
+
+use std::sync::Arc;
+
+use axum::http::header;
+use axum::response::Response;
+use spec::ids::{GroupId, JobId};
+use spec::job::Job;
+use spec::time::Timestamp;
+use state::{Expect, GroupRefusal, PutApp, RefusalReason, State};
+use views::documents::definitions::{entity_tag, job_tag};
+
+use crate::handlers::jobs::JobRoute;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+use crate::routes::Route;
+
+/// Adds the tag of an app or a group to the response that shows it.
+pub(crate) fn with_etag(response: Response, state: &State, path: &str) -> Response {
+    match entity_tag(state, path) {
+        Some(tag) => response::with_header(response, header::ETAG, &tag),
+        None => response,
+    }
+}
+
+/// Adds the tag of a job to the response that shows it.
+pub(crate) fn with_job_etag(response: Response, job: &Job) -> Response {
+    response::with_header(response, header::ETAG, &job_tag(job))
+}
+
+/// Refuses a change with `If-Match` whose handler compares no versions, and one with `If-None-Match: *` whose handler changes
+/// also what exists. Without an error the client would take its change for one of what it has read, or for something new.
+pub(crate) fn check_is_compared(request: &ApiRequest) -> ApiResult<()> {
+    // No `POST` replaces what exists.
+    let can_create_only = matches!(
+        (request.method.as_str(), &request.route),
+        ("GET" | "HEAD" | "POST", _)
+            | (_, Route::Unknown)
+            | ("PUT", Route::Apps | Route::App(_) | Route::Group(_))
+    );
+    if !can_create_only && creates_only(request) {
+        let message = "This request also changes what exists: leave out If-None-Match, which only a PUT of apps or of a \
+                       group can have";
+        return Err(ApiError::unprocessable(message));
+    }
+    let is_compared = match (request.method.as_str(), &request.route) {
+        ("GET" | "HEAD", _) | (_, Route::Unknown | Route::AppRestart(_) | Route::Group(_)) => true,
+        (method, Route::App(_)) => method != "POST",
+        (_, Route::Jobs(route)) => matches!(
+            route,
+            JobRoute::Job(_)
+                | JobRoute::ScheduledJob(_)
+                | JobRoute::Schedules(_)
+                | JobRoute::Schedule { .. }
+                | JobRoute::Unknown
+        ),
+        _ => false,
+    };
+    if is_compared || !request.headers.contains_key(header::IF_MATCH) {
+        return Ok(());
+    }
+    let message =
+        "This request compares no versions: leave out If-Match, or change one app, group or job at a time";
+    Err(ApiError::unprocessable(message))
+}
+
+/// Returns the version that the app or group must still have when a change is applied; `None` if the request has no
+/// `If-Match`. Fails if the header names other versions only.
+pub(crate) fn expected_version(
+    request: &ApiRequest,
+    state: &State,
+    path: &str,
+) -> ApiResult<Option<(String, Timestamp)>> {
+    if !check_if_match(request, path, || entity_tag(state, path))? {
+        return Ok(None);
+    }
+    Ok(state.version_of(path).map(|version| (path.to_owned(), version)))
+}
+
+/// Returns the definition that the job must still have when a change is applied, like [`expected_version`].
+pub(crate) fn expected_job(request: &ApiRequest, state: &State, id: &JobId) -> ApiResult<Option<Arc<Job>>> {
+    let job = state.job(id).map(|entry| entry.job.clone());
+    let is_expected = check_if_match(request, id.as_str(), || job.as_deref().map(job_tag))?;
+    Ok(job.filter(|_| is_expected))
+}
+
+/// Refuses a change of apps with `If-None-Match: *` if one of them exists. If one appears before the change is applied, the
+/// change is computed again, and refused then.
+pub(crate) fn check_creates_only(request: &ApiRequest, put: &[PutApp]) -> ApiResult<()> {
+    match put.iter().find(|put| put.expect != Expect::Absent) {
+        Some(existing) if creates_only(request) => {
+            Err(ApiError::modified(RefusalReason::AppExists(existing.app.0.id.clone()).to_string()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether a change of a group has `If-None-Match: *`. Fails if the group exists then.
+pub(crate) fn creates_only_group(request: &ApiRequest, state: &State, group: &GroupId) -> ApiResult<bool> {
+    let creates_only = creates_only(request);
+    if creates_only && state.has_group(group.as_str()) {
+        return Err(ApiError::modified(format!("Group '{group}' already exists")));
+    }
+    Ok(creates_only)
+}
+
+fn creates_only(request: &ApiRequest) -> bool {
+    request.headers.get_all(header::IF_NONE_MATCH).iter().any(|value| value == "*")
+}
+
+/// Returns whether the request has `If-Match`. Fails if the header does not name the current tag of what it changes.
+fn check_if_match(
+    request: &ApiRequest,
+    name: &str,
+    current: impl FnOnce() -> Option<String>,
+) -> ApiResult<bool> {
+    if !request.headers.contains_key(header::IF_MATCH) {
+        return Ok(false);
+    }
+    let current = current();
+    let given = request.headers.get_all(header::IF_MATCH).iter().filter_map(|value| value.to_str().ok());
+    let mut given = given.flat_map(|value| value.split(',')).map(str::trim);
+    let is_current = given.any(|tag| current.as_deref().is_some_and(|current| tag == "*" || tag == current));
+    if is_current { Ok(true) } else { Err(GroupRefusal::Modified(name.to_owned()).into()) }
+}

@@ -1,0 +1,5 @@
+//! Requests as handlers see them, with their bodies, pages and preconditions.
+
+pub(crate) mod etag;
+pub(crate) mod paging;
+pub(crate) mod request;

@@ -1,0 +1,172 @@
+//! Builds responses. `browser_security` adds the headers that every response has.
+
+use axum::body::Body;
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use serde::Serialize;
+use serde_json::json;
+use spec::ids::DeploymentId;
+use spec::time::Timestamp;
+use spec::violation::Violation;
+use state::{Command, State};
+
+use crate::json::change_plan::ChangePlan;
+use crate::requests::request::ApiRequest;
+use crate::responses::query::FieldSet;
+
+/// Maximum number of warnings of one kind in a response: more would not be read.
+pub(crate) const WARNINGS_MAX: usize = 16;
+
+/// A change that the state has accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AcceptedDeployment {
+    /// Id of the deployment that carries out the change.
+    pub id: DeploymentId,
+    /// Version of the changed definitions.
+    pub version: Timestamp,
+    /// Sentences about consequences that the user may not expect.
+    pub warnings: Vec<String>,
+    /// What a change of groups removes.
+    pub removal: Option<RemovedByChange>,
+}
+
+/// The apps that a change removes, and the tasks that it ends without others in their place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RemovedByChange {
+    apps: usize,
+    tasks: u64,
+}
+
+impl RemovedByChange {
+    /// Counts what a command removes from a state.
+    pub fn of(state: &State, command: &Command) -> Self {
+        let (removed, surplus_tasks) = state.removed_by(command);
+        let removed_tasks = removed.iter().filter_map(|app| state.app(app));
+        let removed_tasks: u64 = removed_tasks.map(|entry| u64::from(entry.task_summary.total)).sum();
+        Self { apps: removed.len(), tasks: removed_tasks + surplus_tasks }
+    }
+}
+
+impl AcceptedDeployment {
+    /// Creates one without warnings.
+    pub fn new(id: DeploymentId, version: Timestamp) -> Self {
+        Self { id, version, warnings: Vec::new(), removal: None }
+    }
+}
+
+/// Number of headers that a response to a change has.
+const HEADERS_TYPICAL: usize = 10;
+
+/// Builds a response without headers.
+pub(crate) fn plain(status: StatusCode, body: impl Into<Body>) -> Response {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    response.headers_mut().reserve(HEADERS_TYPICAL);
+    response
+}
+
+/// Builds a JSON response.
+pub(crate) fn json<T: Serialize + ?Sized>(status: StatusCode, value: &T) -> Response {
+    let Ok(body) = serde_json::to_vec(value) else {
+        return json(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            &json!({"message": "the response could not be serialized"}),
+        );
+    };
+    let mut response = plain(status, body);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// Builds a JSON response with status 200.
+pub(crate) fn ok<T: Serialize + ?Sized>(value: &T) -> Response {
+    json(StatusCode::OK, value)
+}
+
+/// Marathon's `DeploymentResult`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DeploymentResult {
+    version: Timestamp,
+    deployment_id: DeploymentId,
+}
+
+/// Builds Marathon's `DeploymentResult` with its `Marathon-Deployment-Id` header.
+pub(crate) fn deployment(status: StatusCode, accepted: AcceptedDeployment) -> Response {
+    let result = DeploymentResult { version: accepted.version, deployment_id: accepted.id };
+    with_deployment_id(json(status, &result), accepted)
+}
+
+/// Header that says how many apps a change of groups removes, and how many tasks end without others in their place.
+const STOPS: HeaderName = HeaderName::from_static("x-gantry-stops");
+
+/// Adds `Marathon-Deployment-Id`, and what the change removes and may cause.
+pub(crate) fn with_deployment_id(response: Response, accepted: AcceptedDeployment) -> Response {
+    let name = HeaderName::from_static("marathon-deployment-id");
+    let mut response = with_header(response, name, &accepted.id.to_string());
+    if let Some(removal) = accepted.removal {
+        response = with_removal(response, removal);
+    }
+    accepted.warnings.iter().fold(response, |response, text| with_warning(response, text))
+}
+
+/// Adds what a change of groups removes, or would remove.
+fn with_removal(response: Response, RemovedByChange { apps, tasks }: RemovedByChange) -> Response {
+    with_header(response, STOPS, &format!("apps={apps}, tasks={tasks}"))
+}
+
+/// The answer to a dry run.
+pub(crate) fn dry_run(plan: &ChangePlan, fields: FieldSet) -> Response {
+    with_removal(ok(&plan.to_dry_run(fields)), plan.removal)
+}
+
+/// Adds `Location`: the id appended to the address that the client used, without a path
+/// (marathon.md section 0).
+pub(crate) fn with_location(
+    response: Response,
+    request: &ApiRequest,
+    own_address: &str,
+    id: &str,
+) -> Response {
+    let scheme = if request.client.proof.has_tls() { "https" } else { "http" };
+    let host = request.host().unwrap_or(own_address);
+    with_header(response, header::LOCATION, &format!("{scheme}://{host}{id}"))
+}
+
+/// Adds a `Warning` with the code 299, as the API server of Kubernetes does. Characters that a header cannot
+/// hold are written as `\u{..}`.
+pub(crate) fn with_warning(mut response: Response, text: &str) -> Response {
+    let quoted = text.chars().map(|c| match c {
+        '"' | '\\' => format!("\\{c}"),
+        ' '..='~' => c.to_string(),
+        _ => format!("\\{}", c.escape_unicode()),
+    });
+    let value = format!("299 - \"{}\"", quoted.collect::<String>());
+    if let Ok(value) = HeaderValue::from_str(&value) {
+        response.headers_mut().append(header::WARNING, value);
+    }
+    response
+}
+
+/// Adds the first [`WARNINGS_MAX`] warnings.
+pub(crate) fn with_warnings(response: Response, warnings: &[String]) -> Response {
+    warnings.iter().take(WARNINGS_MAX).fold(response, |response, text| with_warning(response, text))
+}
+
+/// Names the fields of a document that have no effect, or another one than they seem to.
+pub(crate) fn with_warned_fields(response: Response, fields: &[Violation]) -> Response {
+    fields.iter().fold(response, |response, field| with_warning(response, &warning_text(field)))
+}
+
+/// Returns the warning about a field that does something else than it seems to.
+pub(crate) fn warning_text(field: &Violation) -> String {
+    format!("\"{}\" {}", field.path.trim_start_matches('/'), field.message)
+}
+
+/// Adds a header. A value that is not valid in a header is left out.
+pub(crate) fn with_header(mut response: Response, name: HeaderName, value: &str) -> Response {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+    response
+}

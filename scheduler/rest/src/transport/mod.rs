@@ -1,0 +1,4 @@
+//! Accepts connections and serves HTTP on them.
+
+pub(crate) mod request_handler;
+pub(crate) mod server;
