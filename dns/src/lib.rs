@@ -1,20 +1,15 @@
 //! DNS: the names of running tasks, the name server of every master, and the forwarder of every agent.
 //!
-//! `zone` is pure: it keeps the running tasks and answers questions about them (`names` has the rules for
-//! names, `answer` encodes records, `packet` reads messages). `server` serves it over UDP and TCP while a
-//! master updates it (`shared_zone`), and passes every other name to `forward`; `resolver` is the small forwarder
-//! that an agent runs for its tasks, and `masters` asks the masters for it and keeps their `last_answers`.
-//! `sockets` has the sockets of both, `client` asks one server one question, and `metrics` counts what they do.
+//! [`zone`] is pure: it keeps the running tasks and answers questions about them. `wire` reads and encodes messages, and
+//! `net` sends them. [`server`] serves the zone over UDP and TCP while a master updates it, and passes every other name to
+//! [`forward`]. [`resolver`] is the small forwarder that an agent runs for its tasks. `metrics` counts what they do.
 //!
-//! Most queries need no new answer: `encoded_answers` has the one that an earlier client got, and `large_record_set` the
-//! records of names that have too many for one answer. `datagrams` reads and writes many messages in one call, and
-//! `shared_port` lets several threads serve one port. `response_rates` limits the large answers to strangers, and
-//! `time_shares` the time for which one client can delay others.
+//! Most queries need no new answer: the server has the one that an earlier client got (`encoded_answers`), and the
+//! records of names that have too many for one answer (`large_record_set`). It limits the large answers to strangers
+//! (`response_rates`), and the time for which one client can delay others (`time_shares`).
 //!
-//! `settings` says which resolvers answer names outside of the cluster, and `forward_clients` for whom they
-//! are asked. Forwarded queries cannot multiply in a loop: `resolv_conf` leaves out the cluster's own
-//! servers, `in_flight` sends equal questions once, and `loop_detection` detects resolvers that lead back
-//! here.
+//! Forwarded queries cannot multiply in a loop: `resolv_conf` leaves out the cluster's own servers, `in_flight` sends equal
+//! questions once, and `loop_detection` detects resolvers that lead back here.
 
 pub mod forward;
 mod metrics;

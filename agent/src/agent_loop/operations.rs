@@ -129,7 +129,7 @@ pub(super) struct Operations {
     exit_watchers: HashMap<RuntimeKind, AbortOnDropHandle<()>>,
     checks: HashMap<TaskId, Vec<AbortOnDropHandle<()>>>,
     /// Locks that run the calls for one task one after the other, such as a signal after the start. A call that is dropped
-    /// frees its lock: what its runtime still does then has a lock of its own (`runtime::task_locks`).
+    /// frees its lock: what its runtime still does then has a lock of its own (`runtimes::task_locks`).
     task_locks: HashMap<TaskId, Arc<Mutex<()>>>,
     calls: JoinSet<()>,
     /// The last SIGKILL of each task.

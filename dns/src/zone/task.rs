@@ -17,7 +17,7 @@ pub enum EndpointReadiness {
     /// The task serves: it runs as wanted, healthy and ready. The shared names contain it.
     Ready,
     /// The task runs and is not ready: the shared names contain it only if no task is ready, or if
-    /// [`ZoneSettings::publish_not_ready`] is set.
+    /// [`super::ZoneSettings::publish_not_ready`] is set.
     NotReady,
     /// The agent of the task is lost, and the task may run on: the shared names contain it only if no task is ready.
     Unreachable,
