@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dns::ZonePort;
-use dns::names::MARATHON;
 use spec::app::{App, HostPort, Protocol};
+use spec::dns::names::MARATHON;
+use spec::dns::{self, ZonePort};
 use spec::ids::{AppId, GroupId};
 use spec::task_ports::task_ports;
 use state::{Condition, State, Task};

@@ -118,7 +118,7 @@ pub struct ShownOptions<'a> {
     /// The name of the cluster.
     pub label: Option<&'a ClusterLabel>,
     /// The DNS domain and its settings.
-    pub zone: &'a dns::ZoneSettings,
+    pub zone: &'a spec::dns::ZoneSettings,
     /// The settings of the control loop.
     pub control: &'a ControlSettings,
     /// Who can reach the master.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use spec::app::{App, EnvValue, message_without_values};
+use spec::dns;
 use spec::ids::{AgentId, AppId, GroupId, JobId};
 use spec::job::TEMPORARY_LABEL;
 use state::feasibility::{AppTaskCounts, exceeds_agents};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
 use serde::{Deserialize, Serialize};
 use spec::ids::MasterId;
 use state::MasterInfo;
-use system::disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
 
 /// The status of one master, for `GET /v2/masters` and for membership decisions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

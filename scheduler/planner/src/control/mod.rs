@@ -99,7 +99,7 @@ impl Default for ControlSettings {
             launch_timeout_millis: LAUNCH_TIMEOUT_MILLIS,
             placement: PlacementPolicy::default(),
             tasks_per_agent: limits::AGENT_TASKS_MAX,
-            dns_ttl_seconds: dns::TTL_SECONDS,
+            dns_ttl_seconds: spec::dns::TTL_SECONDS,
             agent_timeout_millis: AGENT_TIMEOUT_MILLIS,
         }
     }

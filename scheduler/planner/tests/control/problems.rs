@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use diagnosis::problems::{ClusterView, Problem, ProblemCause, Severity, problems};
 use diagnosis::waits::{WaitCause, app_waits};
-use identity::AuthorityRecord;
+use keys::AuthorityRecord;
 use serde_json::json;
 use spec::ids::{GroupId, KeyId};
 use spec::image_pull::{progress_text, retry_text};
@@ -787,7 +787,7 @@ fn a_master_from_before_the_ca_is_named_until_it_has_keys() {
     let trust = Arc::make_mut(&mut cluster.state.trust);
     let (certificate, key) = (vec![1], spec::ids::KeyId([1; 16]));
     trust.authority =
-        Some(identity::AuthorityRecord { certificate, key, sealed_key: Vec::new(), links: Vec::new() });
+        Some(keys::AuthorityRecord { certificate, key, sealed_key: Vec::new(), links: Vec::new() });
     trust.master_keys.insert(spec::ids::MasterId(1), key);
     let listed: Vec<String> = listed(&cluster).into_iter().map(|(name, _)| name).collect();
     assert_eq!(listed, ["m2"]);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use identity::TokenHash;
+use keys::TokenHash;
 use serde_json::{Value, json};
 use spec::app::App;
 use spec::ids::GroupId;
