@@ -6,9 +6,11 @@ mod pages;
 
 use std::sync::Arc;
 
+use diagnosis::problems::SilentTasks;
 use serde_json::json;
 use spec::app::App;
-use spec::ids::DeploymentId;
+use spec::features::Features;
+use spec::ids::{AgentId, DeploymentId, TaskId};
 use spec::job::Job;
 use spec::protocol::{AgentInfo, TaskState};
 use spec::resources::Resources;
@@ -16,10 +18,14 @@ use spec::time::Timestamp;
 use state::testing::fixture::{add_agent, add_app, add_task, app, app_id, cluster, info, job, update_task};
 use state::testing::histories::health;
 use state::{
-    AppEntry, Condition, Deployment, EndedRuns, Event, FailureCause, JobEntry, KillReason, LaunchDelay,
-    Presence, Scheduling, TaskFailure, VolumeClaim,
+    AppEntry, AppliedEntry, Condition, Deployment, EndedRuns, Event, FailureCause, JobEntry, KillReason,
+    LaunchDelay, Presence, Scheduling, State, TaskFailure, VolumeClaim,
 };
 use uuid::Uuid;
+use views::json::cluster_status::Exposure;
+use views::json::measured_agents::MeasuredAgents;
+use views::request::principal::Principal;
+use views::request::query_params::QueryParams;
 
 use super::*;
 
@@ -464,7 +470,7 @@ fn a_stopped_deployment_has_the_time_of_its_failure() {
         reverts: None,
         after: Arc::default(),
     };
-    let html = overview::progress(&deployment, Timestamp::from_millis(30_000)).into_string();
+    let html = crate::pages::overview::progress(&deployment, Timestamp::from_millis(30_000)).into_string();
     assert!(html.contains(">stopped</span>") && html.contains(">30 s</time>"), "{html}");
 }
 

@@ -7,11 +7,12 @@ use spec::protocol::LogFile;
 use state::{AppEntry, short_task};
 use views::request::query_params::QueryParams;
 
-use crate::agents::sentence_with_agents;
-use crate::app::{failure_item, present_failure, present_waits, start_number};
-use crate::elements::{age, count, select};
+use super::agents::sentence_with_agents;
+use super::app::{failure_item, present_failure, present_waits, start_number};
+use crate::context::PageContext;
+use crate::parts::elements::{age, count, select};
+use crate::parts::layout::Page;
 use crate::route::{app_url, segment, task_url};
-use crate::{Page, PageContext};
 
 /// Number of tasks whose logs are on one page.
 pub const LOG_TASKS_MAX: usize = 50;

@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::Viewer;
 use diagnosis::waits::{drain_ends_at, task_reason};
 use maud::{Markup, html};
 use serde_json::json;
@@ -14,12 +13,13 @@ use spec::time::Timestamp;
 use state::{Agent, AppEntry, Event, Task, short_task};
 use views::lookup::agent_hostname;
 
-use crate::action::{Action, actions};
-use crate::app::{silence, task_badge};
-use crate::elements::{age, badge, cores, count, memory, memory_of_bytes, sentence, until};
-use crate::log_view::{log_view, output_files};
+use super::app::{silence, task_badge};
+use super::log_view::{log_view, output_files};
+use crate::context::{PageContext, Viewer};
+use crate::parts::action::{Action, actions};
+use crate::parts::elements::{age, badge, cores, count, memory, memory_of_bytes, sentence, until};
+use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, segment};
-use crate::{Page, PageContext};
 
 /// Number of ports that are shown of a task.
 const PORTS_SHOWN: usize = 10;

@@ -6,12 +6,13 @@ use diagnosis::waits::{RunWaits, queue_reason};
 use maud::html;
 use state::{AppEntry, Run};
 
-use crate::action::Action;
-use crate::agents::sentence_with_agents;
-use crate::elements::TableColumn::{Number, Text};
-use crate::elements::{TableColumn, TableRow, age, list_page, sentence, table};
+use super::agents::sentence_with_agents;
+use crate::context::PageContext;
+use crate::parts::action::Action;
+use crate::parts::elements::TableColumn::{Number, Text};
+use crate::parts::elements::{TableColumn, TableRow, age, list_page, sentence, table};
+use crate::parts::layout::Page;
 use crate::route::{app_url, job_url};
-use crate::{Page, PageContext};
 
 /// The columns of the list.
 const COLUMNS: [TableColumn; 5] =

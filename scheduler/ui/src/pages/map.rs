@@ -7,10 +7,11 @@ use std::sync::Arc;
 use maud::{Markup, html};
 use state::Agent;
 
-use crate::agents::conditions;
-use crate::elements::{bar, cores, count, memory, select};
+use super::agents::conditions;
+use crate::context::PageContext;
+use crate::parts::elements::{bar, cores, count, memory, select};
+use crate::parts::layout::Page;
 use crate::route::agent_url;
-use crate::{Page, PageContext};
 
 /// Number of agents that are drawn. Each takes about 1 kB, and no page may have more than 1 MB. The list of agents has pages for
 /// more.

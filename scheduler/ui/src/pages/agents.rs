@@ -11,16 +11,17 @@ use spec::protocol::MachineConditions;
 use state::{Agent, Presence, Scheduling, State, Task, short_task};
 use views::json::measured_agents::{UsageJson, scheduling};
 
-use crate::action::{Action, FieldTarget, actions};
-use crate::app::task_badge;
-use crate::elements::TableColumn::{Number, Text};
-use crate::elements::{
+use super::app::task_badge;
+use super::overview::{amounts, memory_amounts};
+use crate::context::PageContext;
+use crate::parts::action::{Action, FieldTarget, actions};
+use crate::parts::elements::TableColumn::{Number, Text};
+use crate::parts::elements::{
     TableColumn, TableRow, age, badge, cores, count, list_page, list_status, memory_of_bytes, select,
     sentence, table, until,
 };
-use crate::overview::{amounts, memory_amounts};
+use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, segment, task_url};
-use crate::{Page, PageContext};
 
 /// The columns of the list.
 const COLUMNS: [TableColumn; 6] =

@@ -11,7 +11,7 @@ const FREE_OBJECTS: [&str; 2] = ["env", "labels"];
 
 /// Returns a document without the fields that change nothing. `read` returns what a document defines; `None` if it is not
 /// valid. Such a document stays as it is.
-pub(super) fn shortened<T: PartialEq>(document: Value, read: impl Fn(&Value) -> Option<T>) -> Value {
+pub(crate) fn shortened<T: PartialEq>(document: Value, read: impl Fn(&Value) -> Option<T>) -> Value {
     let Some(defined) = read(&document) else { return document };
     let tries_left = READ_BYTES_MAX / document.to_string().len().max(1);
     let means_the_same = |shorter: &Value| read(shorter).as_ref() == Some(&defined);

@@ -5,7 +5,6 @@
 use std::iter;
 use std::sync::Arc;
 
-use crate::Viewer;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use spec::ids::{AppId, GroupId, JobId};
@@ -13,9 +12,10 @@ use state::State;
 use views::documents::definitions::{definition_by_rollback, entity_tag, job_tag};
 use views::lookup::StateContext;
 
-use crate::app::pretty;
-use crate::short_document::shortened;
-use crate::{Page, PageContext};
+use super::app::pretty;
+use crate::context::{PageContext, Viewer};
+use crate::parts::layout::Page;
+use crate::parts::short_document::shortened;
 
 /// What a new app may begin with, by its name in the query and on the page.
 const CONTAINER: &str = "container";

@@ -1,9 +1,10 @@
 //! A change that a page offers: what it does, its fields, and the same as a line for `clusterctl`. The script of the
 //! pages sends it to the REST API, so a page can do nothing that a client could not do.
 
-use crate::Viewer;
 use maud::{Markup, html};
 use serde_json::Value;
+
+use crate::context::Viewer;
 
 /// A change, shown as a button that opens a small form.
 #[derive(Clone, Debug)]
@@ -162,7 +163,7 @@ impl ActionField {
 }
 
 /// Returns a row of actions.
-pub(super) fn actions<'a>(principal: Viewer<'_>, actions: impl IntoIterator<Item = &'a Action>) -> Markup {
+pub(crate) fn actions<'a>(principal: Viewer<'_>, actions: impl IntoIterator<Item = &'a Action>) -> Markup {
     html! {
         div.actions data-key="actions" { @for action in actions { (action.render(principal)) } }
     }
@@ -170,9 +171,8 @@ pub(super) fn actions<'a>(principal: Viewer<'_>, actions: impl IntoIterator<Item
 
 #[cfg(test)]
 mod tests {
-    use views::request::principal::Principal;
-
     use serde_json::json;
+    use views::request::principal::Principal;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use spec::time::Timestamp;
 use spec::usage_history::{HISTORY_MILLIS, SAMPLE_MILLIS, TaskUsageHistory, UsageSample};
 use state::short_task;
 
-use crate::elements::{cores, count, memory_of_bytes};
+use super::elements::{cores, count, memory_of_bytes};
 
 /// Width of a chart in its own units. The page scales it.
 const WIDTH: f64 = 600.0;

@@ -5,16 +5,16 @@ use spec::time::Timestamp;
 use views::request::query_params::QueryParams;
 
 /// Number of rows of a list on one page.
-pub(super) const ROWS_MAX: usize = 50;
+pub(crate) const ROWS_MAX: usize = 50;
 
 /// Returns how long ago a time was; the whole time is its title. The script of the pages keeps the text current, so it
 /// has the same rule (`ageText`).
-pub(super) fn age(at: Timestamp, now: Timestamp) -> Markup {
+pub(crate) fn age(at: Timestamp, now: Timestamp) -> Markup {
     html! { time datetime=(at) title=(at) { (age_text(now.millis_since(at) / 1000)) } }
 }
 
 /// Returns how long it is until a time. The script keeps it current, too.
-pub(super) fn until(at: Timestamp, now: Timestamp) -> Markup {
+pub(crate) fn until(at: Timestamp, now: Timestamp) -> Markup {
     html! { time datetime=(at) title=(at) data-until { "in " (age_text(at.millis_since(now) / 1000)) } }
 }
 
@@ -28,13 +28,13 @@ fn age_text(seconds: u64) -> String {
 }
 
 /// Formats an amount of CPU with at most two digits after the point: `12`, `0.5`, `0.25`.
-pub(super) fn cores(cpus: f64) -> String {
+pub(crate) fn cores(cpus: f64) -> String {
     let text = format!("{cpus:.2}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 /// Formats an amount of memory in MiB, or from 1 GiB on in GiB.
-pub(super) fn memory(mebibytes: u64) -> String {
+pub(crate) fn memory(mebibytes: u64) -> String {
     match mebibytes {
         0..=1_023 => format!("{mebibytes} MiB"),
         _ => format!("{} GiB", cores(mebibytes as f64 / 1024.0)),
@@ -42,17 +42,17 @@ pub(super) fn memory(mebibytes: u64) -> String {
 }
 
 /// Formats bytes like [`memory`]. Rounds up, so that a small amount does not look like none.
-pub(super) fn memory_of_bytes(bytes: u64) -> String {
+pub(crate) fn memory_of_bytes(bytes: u64) -> String {
     memory(bytes.div_ceil(1 << 20))
 }
 
 /// Formats a count with its noun, which gets an `s` unless the count is 1.
-pub(super) fn count(number: usize, noun: &str) -> String {
+pub(crate) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Returns a sentence in which commands between backticks are shown as code, and pages of the documentation as links.
-pub(super) fn sentence(text: &str) -> Markup {
+pub(crate) fn sentence(text: &str) -> Markup {
     html! {
         @for (number, part) in text.split('`').enumerate() {
             @if number % 2 == 0 { (part) }
@@ -63,13 +63,13 @@ pub(super) fn sentence(text: &str) -> Markup {
 }
 
 /// Returns a word in a coloured frame. The class names the colour and never carries the meaning alone.
-pub(super) fn badge(class: &str, text: &str) -> Markup {
+pub(crate) fn badge(class: &str, text: &str) -> Markup {
     html! { span.badge.(class) { (text) } }
 }
 
 /// Returns a horizontal bar of coloured parts, each a class and an amount. What they lack up to `total` stays empty. Without a
 /// `label` screen readers pass over it: then the text beside it says the same.
-pub(super) fn bar(label: Option<&str>, total: f64, parts: &[(&str, f64)]) -> Markup {
+pub(crate) fn bar(label: Option<&str>, total: f64, parts: &[(&str, f64)]) -> Markup {
     let sum: f64 = parts.iter().map(|(_, amount)| amount).sum();
     let scale = 100.0 / total.max(sum).max(1e-9);
     let mut start = 0.0;
@@ -91,7 +91,7 @@ pub(super) fn bar(label: Option<&str>, total: f64, parts: &[(&str, f64)]) -> Mar
 
 /// A column of a table with its heading.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum TableColumn {
+pub(crate) enum TableColumn {
     Text(&'static str),
     Number(&'static str),
 }
@@ -109,7 +109,7 @@ impl TableColumn {
 }
 
 /// A row of a table.
-pub(super) struct TableRow {
+pub(crate) struct TableRow {
     /// Distinguishes the row from the others. The script of the pages finds it again by this.
     pub key: String,
     /// The cells from the first column on; the others are empty. The first cell names what the row is about.
@@ -117,7 +117,7 @@ pub(super) struct TableRow {
 }
 
 /// Returns a table. Narrow screens show each row as a list, so each cell has the heading of its column.
-pub(super) fn table(columns: &[TableColumn], rows: impl Iterator<Item = TableRow>) -> Markup {
+pub(crate) fn table(columns: &[TableColumn], rows: impl Iterator<Item = TableRow>) -> Markup {
     html! {
         div.scroll {
             table {
@@ -147,7 +147,7 @@ pub(super) fn table(columns: &[TableColumn], rows: impl Iterator<Item = TableRow
 
 /// Says that a list has no items, or how many a filter has found. Screen readers read it aloud whenever it changes, since their
 /// users do not see how the list changes while they type.
-pub(super) fn list_status(items: usize, noun: &str, is_filtered: bool) -> Markup {
+pub(crate) fn list_status(items: usize, noun: &str, is_filtered: bool) -> Markup {
     html! {
         p data-key="status" role="status" {
             @match (items, is_filtered) {
@@ -161,14 +161,14 @@ pub(super) fn list_status(items: usize, noun: &str, is_filtered: bool) -> Markup
 }
 
 /// The part of a list that a page shows.
-pub(super) struct ListPage<'i, T> {
+pub(crate) struct ListPage<'i, T> {
     pub items: &'i [T],
     /// Links to the other pages; empty if there are none.
     pub links: Markup,
 }
 
 /// Returns the part of a list that the query asks for with `page`.
-pub(super) fn list_page<'i, T>(items: &'i [T], path: &str, query: &QueryParams) -> ListPage<'i, T> {
+pub(crate) fn list_page<'i, T>(items: &'i [T], path: &str, query: &QueryParams) -> ListPage<'i, T> {
     let last = items.len().div_ceil(ROWS_MAX).max(1);
     let asked = query.get("page").and_then(|page| page.parse().ok()).unwrap_or(1);
     let number: usize = usize::clamp(asked, 1, last);
@@ -188,7 +188,7 @@ pub(super) fn list_page<'i, T>(items: &'i [T], path: &str, query: &QueryParams) 
 }
 
 /// Returns a choice among values, of which the query names one.
-pub(super) fn select(query: &QueryParams, name: &str, label: &str, options: &[(&str, &str)]) -> Markup {
+pub(crate) fn select(query: &QueryParams, name: &str, label: &str, options: &[(&str, &str)]) -> Markup {
     let chosen = query.get(name).unwrap_or_default();
     html! {
         label {

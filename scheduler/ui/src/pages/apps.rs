@@ -15,16 +15,17 @@ use views::documents::definitions::runs;
 use views::lookup::tasks_by_short_id;
 use views::request::query_params::QueryParams;
 
-use crate::action::{Action, actions};
-use crate::app::{dependents, has_data, present_waits};
-use crate::elements::TableColumn::{Number, Text};
-use crate::elements::{
+use super::app::{dependents, has_data, present_waits};
+use super::task::owner_link;
+use crate::context::PageContext;
+use crate::parts::action::{Action, actions};
+use crate::parts::elements::TableColumn::{Number, Text};
+use crate::parts::elements::{
     TableColumn, TableRow, age, badge, bar, cores, count, list_page, list_status, memory, select, sentence,
     table,
 };
+use crate::parts::layout::Page;
 use crate::route::{app_url, group_url, segment, task_url};
-use crate::task::owner_link;
-use crate::{Page, PageContext};
 
 /// How an app is doing, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,18 +5,18 @@ use std::sync::LazyLock;
 use maud::{DOCTYPE, Markup, html};
 use spec::ids::TaskId;
 
-use crate::elements::age;
+use super::elements::age;
+use crate::context::{PageContext, StateFreshness};
 use crate::route::PageRoute;
-use crate::{Page, PageContext, StateFreshness};
 
 /// The files that pages load, with their content types. They are a part of the program.
 const ASSETS: [(&str, &str, &str); 6] = [
-    ("ui.css", "text/css; charset=utf-8", include_str!("assets/ui.css")),
-    ("ui.js", "text/javascript; charset=utf-8", include_str!("assets/ui.js")),
-    ("changes.js", "text/javascript; charset=utf-8", include_str!("assets/changes.js")),
-    ("editor.js", "text/javascript; charset=utf-8", include_str!("assets/editor.js")),
-    ("output.js", "text/javascript; charset=utf-8", include_str!("assets/output.js")),
-    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+    ("ui.css", "text/css; charset=utf-8", include_str!("../assets/ui.css")),
+    ("ui.js", "text/javascript; charset=utf-8", include_str!("../assets/ui.js")),
+    ("changes.js", "text/javascript; charset=utf-8", include_str!("../assets/changes.js")),
+    ("editor.js", "text/javascript; charset=utf-8", include_str!("../assets/editor.js")),
+    ("output.js", "text/javascript; charset=utf-8", include_str!("../assets/output.js")),
+    ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
 ];
 
 /// A checksum of the files, which is a part of their addresses: browsers keep them, and load them again after an upgrade.
@@ -71,7 +71,7 @@ fn further_script(route: &PageRoute) -> Option<&'static str> {
 }
 
 /// Returns a whole page.
-pub(super) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -> String {
+pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -> String {
     let section = section(route);
     let label = context.options.label;
     let mut masters: Vec<_> = context.state.masters.values().collect();
@@ -166,6 +166,35 @@ fn copy_freshness(context: &PageContext<'_>) -> Markup {
         p.quiet data-key="age" {
             "This page shows what master " (context.options.name) " knew " (age(at, context.now)) " ago."
         }
+    }
+}
+
+/// The content of a page.
+#[derive(Clone, Debug)]
+pub struct Page {
+    title: String,
+    /// What the page shows, as prefixes of [`Topics`]. The page is asked for again when one of them changes.
+    topics: String,
+    content: Markup,
+    /// Whether what the address names exists.
+    pub is_found: bool,
+}
+
+impl Page {
+    pub(crate) fn new(title: impl Into<String>, topics: impl Into<String>, content: Markup) -> Self {
+        Self { title: title.into(), topics: topics.into(), content, is_found: true }
+    }
+
+    /// Creates the page for an address that names nothing.
+    pub(crate) fn missing(what: &str) -> Self {
+        let content = html! {
+            section data-key="missing" {
+                h1 { "Not found" }
+                p { (what) " does not exist. It may have been removed, or the address is wrong." }
+                p { a href="/ui/apps" { "All apps" } " " a href="/ui/jobs" { "All jobs" } " " a href="/ui" { "Overview" } }
+            }
+        };
+        Self { is_found: false, ..Self::new("Not found", "app: job: agent:", content) }
     }
 }
 

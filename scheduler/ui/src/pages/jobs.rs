@@ -11,15 +11,16 @@ use spec::protocol::TaskState;
 use spec::time::Timestamp;
 use state::{Attempt, Condition, EndedRun, JobEntry, Run, RunInfo, RunOutcome, State, Task, short_task};
 
-use crate::action::{Action, actions};
-use crate::app::{pretty, task_badge};
-use crate::elements::TableColumn::{Number, Text};
-use crate::elements::{
+use super::app::{pretty, task_badge};
+use super::log_view::last_lines;
+use crate::context::PageContext;
+use crate::parts::action::{Action, actions};
+use crate::parts::elements::TableColumn::{Number, Text};
+use crate::parts::elements::{
     TableColumn, TableRow, age, badge, count, list_page, list_status, sentence, table, until,
 };
-use crate::log_view::last_lines;
+use crate::parts::layout::Page;
 use crate::route::{job_url, segment, task_url};
-use crate::{Page, PageContext};
 
 /// The columns of the list.
 const COLUMNS: [TableColumn; 4] = [Text("Job"), Text("Last run"), Number("Active runs"), Text("Next run")];

@@ -3,11 +3,12 @@
 use diagnosis::measured::master_status::{self, MasterStatus, role_name};
 use maud::html;
 
-use crate::action::Action;
-use crate::elements::TableColumn::Text;
-use crate::elements::{TableColumn, TableRow, badge, memory_of_bytes, table};
+use crate::context::PageContext;
+use crate::parts::action::Action;
+use crate::parts::elements::TableColumn::Text;
+use crate::parts::elements::{TableColumn, TableRow, badge, memory_of_bytes, table};
+use crate::parts::layout::Page;
 use crate::route::segment;
-use crate::{Page, PageContext};
 
 /// The columns of the list.
 const COLUMNS: [TableColumn; 9] = [

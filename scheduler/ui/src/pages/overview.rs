@@ -11,10 +11,11 @@ use spec::time::Timestamp;
 use state::{Deployment, Presence};
 use views::json::cluster_status::ClusterStatus;
 
-use crate::agents::{drain_deadline, sentence_with_agents};
-use crate::elements::{age, badge, bar, cores, count, memory, sentence};
+use super::agents::{drain_deadline, sentence_with_agents};
+use crate::context::{PageContext, StateFreshness};
+use crate::parts::elements::{age, badge, bar, cores, count, memory, sentence};
+use crate::parts::layout::Page;
 use crate::route::{app_url, segment};
-use crate::{Page, PageContext, StateFreshness};
 
 /// Number of problems and of deployments that are listed. The first page has to stay small.
 const LISTED_MAX: usize = 30;
@@ -170,7 +171,7 @@ fn deployment_item(context: &PageContext<'_>, deployment: &Arc<Deployment>) -> M
 }
 
 /// Says how far a deployment is, and since when: one that is stopped, since the failure.
-pub(super) fn progress(deployment: &Deployment, now: Timestamp) -> Markup {
+pub(crate) fn progress(deployment: &Deployment, now: Timestamp) -> Markup {
     let since = deployment.failure.as_ref().map_or(deployment.version, |failure| failure.at);
     html! {
         @if deployment.is_stopped() {

@@ -23,19 +23,20 @@ use views::json::measured_agents::UsageJson;
 use views::lookup::{StateContext, agent_hostname, missing_dependencies};
 use views::request::query_params::QueryParams;
 
-use crate::action::{Action, FieldTarget, actions};
-use crate::agents::sentence_with_agents;
-use crate::apps::AppSummary;
-use crate::elements::TableColumn::{Number, Text};
-use crate::elements::{
+use super::agents::sentence_with_agents;
+use super::apps::AppSummary;
+use super::log_view::{last_ended, last_lines};
+use super::overview::progress;
+use super::queue::retry;
+use super::task::port_links;
+use crate::context::PageContext;
+use crate::parts::action::{Action, FieldTarget, actions};
+use crate::parts::elements::TableColumn::{Number, Text};
+use crate::parts::elements::{
     TableColumn, TableRow, age, badge, cores, count, list_page, memory_of_bytes, sentence, table, until,
 };
-use crate::log_view::{last_ended, last_lines};
-use crate::overview::progress;
-use crate::queue::retry;
+use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, edit_url, group_url, logs_url, task_url};
-use crate::task::port_links;
-use crate::{Page, PageContext};
 
 /// The columns of the list of tasks.
 const TASK_COLUMNS: [TableColumn; 8] = [

@@ -6,11 +6,12 @@ use maud::{Markup, html};
 use spec::ids::TaskId;
 use state::{Agent, Deployment, Event, Presence, RunOutcome, Scheduling, Task, short_task};
 
-use crate::app::task_badge;
-use crate::elements::{age, badge, list_status, sentence};
+use super::app::task_badge;
+use super::task::owner_link;
+use crate::context::PageContext;
+use crate::parts::elements::{age, badge, list_status, sentence};
+use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, task_url};
-use crate::task::owner_link;
-use crate::{Page, PageContext};
 
 /// Number of events that are listed.
 const EVENTS_MAX: usize = 200;

@@ -1,0 +1,7 @@
+//! What several pages are built from.
+
+pub(crate) mod action;
+pub(crate) mod charts;
+pub(crate) mod elements;
+pub(crate) mod layout;
+pub(crate) mod short_document;
