@@ -1,4 +1,4 @@
-//! Conformance test with Marathon's own documents of apps and groups, with apps of the kinds that users have, and with
+//! Conformance test with documents for Marathon's rules of apps and groups, with apps of the kinds that users have, and with
 //! sequences of requests for groups, sent over REST to a master without agents. Each document gets the status, the path
 //! and the message that Marathon returns, and an accepted app can be read back. Documents that need a start-up option
 //! get a master with that option: some have the same text and are valid only with a feature.
@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use devtools::suites::DOCUMENTS_FOLDER;
 use gantry_tests::in_process::start_master;
 use harness::http::{self, HttpResponse};
 use scheduler::master_options::MasterOptions;
@@ -18,14 +19,18 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("conformance")
 }
 
-/// Returns the test cases of a file, grouped by the options that they require. Their documents are in its folder.
-fn cases(file: &str) -> anyhow::Result<BTreeMap<String, Vec<Value>>> {
-    let lines = std::fs::read_to_string(folder().join(file)).with_context(|| file.to_owned())?;
+/// Returns the test cases of a file, grouped by the options that they require. A case has its `document`, or names a `file` in
+/// the same folder. Pods are left out: Gantry has none.
+fn cases(file: &Path) -> anyhow::Result<BTreeMap<String, Vec<Value>>> {
+    let lines = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
     let mut by_options: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for line in lines.lines() {
         let mut case: Value = serde_json::from_str(line)?;
-        if let (Some((folder, _)), Some(document)) = (file.rsplit_once('/'), case["file"].as_str()) {
-            case["file"] = format!("{folder}/{document}").into();
+        if case["kind"] == "pod" {
+            continue;
+        }
+        if let Some(document) = case["file"].as_str() {
+            case["file"] = file.with_file_name(document).to_str().into();
         }
         by_options.entry(case["requires"].to_string()).or_default().push(case);
     }
@@ -47,7 +52,8 @@ fn features(options: &Value) -> Features {
 /// Sends one document and returns what is wrong with the response, if anything.
 fn judge_document(address: SocketAddr, case: &Value) -> anyhow::Result<Option<String>> {
     http::tcp(address, "DELETE", "/v2/groups?force=true", &[])?;
-    let body = std::fs::read(folder().join(case["file"].as_str().context("a file")?))?;
+    let body =
+        case["file"].as_str().map_or_else(|| Ok(case["document"].to_string().into()), std::fs::read)?;
     let default_path = if case["kind"] == "group" { "/v2/groups" } else { "/v2/apps" };
     let (method, path) = (case["method"].as_str(), case["path"].as_str());
     let response = http::tcp(address, method.unwrap_or("POST"), path.unwrap_or(default_path), &body)?;
@@ -73,6 +79,9 @@ fn judge_document(address: SocketAddr, case: &Value) -> anyhow::Result<Option<St
         return wrong(format!("no message {message:?}"));
     }
     let details: Value = serde_json::from_str(&response.body)?;
+    if case.get("error_class").is_some_and(|class| class.is_string() && *class != details["message"]) {
+        return wrong(format!("expected {}", case["error_class"]));
+    }
     let paths: Vec<&Value> =
         details["details"].as_array().into_iter().flatten().map(|detail| &detail["path"]).collect();
     match &case["expect_path"] {
@@ -185,7 +194,7 @@ fn contains(found: &Value, part: &Value) -> bool {
 /// Runs each case on a master with the options that it requires, and fails if any answer is wrong.
 async fn check(
     cases: BTreeMap<String, Vec<Value>>,
-    count: usize,
+    count_min: usize,
     judge: fn(SocketAddr, &Value) -> anyhow::Result<Option<String>>,
 ) -> anyhow::Result<()> {
     let mut failures = Vec::new();
@@ -213,21 +222,25 @@ async fn check(
     }
     println!("{passed} cases passed, {} failed", failures.len());
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert_eq!(passed, count, "the number of cases");
+    assert!(passed >= count_min, "{passed} cases are fewer than {count_min}");
     Ok(())
 }
 
+/// `cargo xtask test conformance --from DIR` runs the cases of `DIR/index.jsonl` in place of ours.
 #[tokio::test(flavor = "multi_thread")]
-async fn marathon_documents_get_marathon_answers() -> anyhow::Result<()> {
-    check(cases("marathon/index.jsonl")?, 189, judge_document).await
+async fn documents_for_each_rule_get_marathon_answers() -> anyhow::Result<()> {
+    match std::env::var_os(DOCUMENTS_FOLDER) {
+        Some(outside) => check(cases(&Path::new(&outside).join("index.jsonl"))?, 1, judge_document).await,
+        None => check(cases(&folder().join("documents.jsonl"))?, 133, judge_document).await,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn documents_of_each_kind_get_marathon_answers() -> anyhow::Result<()> {
-    check(cases("apps/index.jsonl")?, 16, judge_document).await
+    check(cases(&folder().join("apps/index.jsonl"))?, 16, judge_document).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_for_groups_get_marathon_answers() -> anyhow::Result<()> {
-    check(cases("group-sequences.jsonl")?, 20, judge_sequence).await
+    check(cases(&folder().join("group-sequences.jsonl"))?, 20, judge_sequence).await
 }

@@ -1,4 +1,4 @@
-//! Tests of names, file sizes and citations, which a linter cannot see. They read the files of the workspace.
+//! Tests of layers, names, file sizes and citations, which a linter cannot see. They read the files of the workspace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -227,4 +227,82 @@ fn names_of_tests_begin_with_their_subject() {
     }
     assert!(count > 1000, "only {count} tests were found");
     none(&vague, "the name of a test says subject, condition and result");
+}
+
+/// Returns the top-level modules of a crate that are in a cycle or use one, each with those of them that it uses. `files` are the
+/// paths below `src`, and their texts.
+fn modules_in_cycles<'a>(files: &[(&'a str, &str)]) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
+    let pattern = |text: &str| Regex::new(text).expect("a valid pattern");
+    let ignored = pattern(r"(?ms)^\s*//.*?$|^#\[cfg\(test\)\]\n(?:use .*?;|(?:pub\S* )?mod \w+ \{.*)");
+    let (path, word) = (pattern(r"\b(crate|super)::(\w+|\{[^;]*)"), pattern(r"(::\{[^{}]*\}|::\w+)|\w+"));
+    let export = pattern(r"(?m)^(?:pub\S* )?use (?:crate::|self::)?(\w+)::([^;]*)");
+    let module = |file: &'a str| file.split(['/', '.']).next().unwrap_or_default();
+    let (roots, files): (Vec<_>, Vec<_>) = files
+        .iter()
+        .filter(|(file, _)| !file.contains("test"))
+        .partition(|(file, _)| matches!(*file, "lib.rs" | "main.rs"));
+    let mut owners: BTreeMap<&str, &str> =
+        files.iter().map(|&(file, _)| (module(file), module(file))).collect();
+    // `crate::NAME` may be what the root has imported from a module.
+    for found in roots.iter().flat_map(|&(_, text): &(&str, &str)| export.captures_iter(text)) {
+        let Some(&owner) = owners.get(&found[1]) else { continue };
+        for name in found.get(2).unwrap().as_str().split([',', '{', '}', ':', ' ', '\n']) {
+            owners.entry(name).or_insert(owner);
+        }
+    }
+    let mut uses: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (file, text) in files {
+        let is_top = !file.trim_end_matches("/mod.rs").contains('/');
+        for found in
+            path.captures_iter(&ignored.replace_all(text, "")).filter(|found| is_top || &found[1] == "crate")
+        {
+            let used = word.find_iter(&found[2]).filter_map(|name| owners.get(name.as_str()).copied());
+            uses.entry(module(file)).or_default().extend(used.filter(|used| *used != module(file)));
+        }
+    }
+    loop {
+        let left: BTreeSet<&str> = uses.keys().copied().collect();
+        uses.values_mut().for_each(|used| used.retain(|name| left.contains(name)));
+        uses.retain(|_, used| !used.is_empty());
+        if uses.len() == left.len() {
+            return uses;
+        }
+    }
+}
+
+#[test]
+fn the_top_level_modules_of_a_crate_form_no_cycle() {
+    let sample = [
+        ("lib.rs", "pub use b::B;"),
+        ("a.rs", "use crate::{B, c::b};"),
+        ("b/x.rs", "crate::a::f()"),
+        ("c.rs", ""),
+    ];
+    assert_eq!(modules_in_cycles(&sample).into_keys().collect::<Vec<_>>(), ["a", "b"]);
+    let sources = sources();
+    let mut crates: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
+    for (path, text) in &sources {
+        let Some((name, file)) = path.split_once("/src/") else { continue };
+        crates.entry(name).or_default().push((file, text));
+    }
+    // Its actors own their message types, and send them to each other through one bus.
+    crates.remove("tests/simulation");
+    let cycles = crates.iter().map(|(name, files)| (name, modules_in_cycles(files)));
+    let cycles = cycles.filter(|(_, uses)| !uses.is_empty()).map(|(name, uses)| format!("{name}: {uses:?}"));
+    none(&cycles.collect::<Vec<_>>(), "the top-level modules of a crate form no cycle");
+}
+
+#[test]
+fn pure_crates_do_not_depend_on_tokio() {
+    let pure = ["spec", "state", "planner", "diagnosis", "views", "ui"].map(|name| format!("gantry-{name}"));
+    let tree = |options: &[&str]| -> BTreeSet<String> {
+        let mut cargo = crate::command(env!("CARGO"));
+        cargo.args(["tree", "--locked", "--workspace", "--edges", "normal", "--prefix", "none"]);
+        let output = cargo.args(options).current_dir(root()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect()
+    };
+    let (all, with_tokio) = (tree(&["--depth", "0"]), tree(&["--invert", "tokio"]));
+    let wrong = pure.into_iter().filter(|name| !all.contains(name) || with_tokio.contains(name));
+    none(&wrong.collect::<Vec<_>>(), "each pure crate exists, and does not depend on tokio");
 }

@@ -1,7 +1,6 @@
 //! Properties of reading app documents: no input panics, and an accepted document is stable: showing it,
 //! storing it, posting it again and updating it without fields does not change it.
 
-use std::path::Path;
 use std::sync::LazyLock;
 
 use gantry_spec::app::{AppUpdate, JsonApp, StoredApp, create, update};
@@ -10,14 +9,9 @@ use gantry_spec::{App, Violations};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-/// Every document of the conformance suite, valid and invalid, as the seeds of mutation.
+/// Every app of the conformance suite, valid and invalid, as the seeds of mutation.
 static DOCUMENTS: LazyLock<Vec<Value>> = LazyLock::new(|| {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/conformance/marathon");
-    let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
-    let documents = paths.iter().filter(|path| path.extension().is_some_and(|end| end == "json"));
-    let documents = documents.map(|path| serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap());
-    documents.chain(extended()).collect()
+    crate::conformance::cases().into_iter().map(|(_, document)| document).chain(extended()).collect()
 });
 
 /// Returns documents with every field that Marathon does not have. An app with `indexed` has no canaries.

@@ -1,4 +1,4 @@
-//! The rules that the conformance suite does not cover: one line of `tests/conformance/app-rules.jsonl` for
+//! The rules that `tests/conformance/documents.jsonl` does not cover: one line of `tests/conformance/app-rules.jsonl` for
 //! each, and the results of normalisation (marathon.md sections 2.1 to 2.12 and 3).
 
 use gantry_spec::Violations;

@@ -1,7 +1,5 @@
-//! Runs every app document of the conformance suite through `create`, with the start-up options that it
+//! Runs every app of `tests/conformance/documents.jsonl` through `create`, with the start-up options that it
 //! requires: accepted or refused as in Marathon, with Marathon's message and path.
-
-use std::path::{Path, PathBuf};
 
 use gantry_spec::app::fields::json_schema;
 use gantry_spec::app::{EnvValue, JsonApp, StoredApp, create, unknown_fields};
@@ -9,27 +7,14 @@ use gantry_spec::features::Features;
 use gantry_spec::{App, Violations};
 use serde_json::{Value, json};
 
-/// Number of app cases in the complete suite; fewer would mean that the index has lost some.
-const CASES: usize = 178;
+/// Number of app cases; fewer would mean that the file has lost some.
+const CASES: usize = 124;
 
-fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests").join(name)
-}
-
-fn read(path: &Path) -> Value {
-    let text = std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-fn cases() -> Vec<(Value, Value)> {
-    let folder = folder("conformance/marathon");
-    let index = std::fs::read_to_string(folder.join("index.jsonl")).unwrap();
-    let cases = index.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let with_document = |case: Value| {
-        let document = read(&folder.join(case["file"].as_str().unwrap()));
-        (case, document)
-    };
-    cases.filter(|case| case["kind"] == "app").map(with_document).collect()
+/// Returns each case of an app, and its document.
+pub(crate) fn cases() -> Vec<(Value, Value)> {
+    let lines = include_str!("../../../tests/conformance/documents.jsonl").lines();
+    let cases = lines.map(|line| serde_json::from_str::<Value>(line).unwrap());
+    cases.filter(|case| case["kind"] == "app").map(|case| (case.clone(), case["document"].clone())).collect()
 }
 
 fn features(case: &Value) -> Features {
@@ -75,12 +60,12 @@ fn refusal(case: &Value, violations: &Violations) -> Option<String> {
 #[test]
 fn every_case_ends_as_in_marathon() {
     let cases = cases();
-    assert_eq!(cases.len(), CASES);
+    assert!(cases.len() >= CASES, "{} cases", cases.len());
     let wrong: Vec<String> = cases
         .iter()
         .filter_map(|(case, document)| {
             let outcome = create(document, &features(case));
-            judge(case, &outcome).map(|wrong| format!("{}: {wrong}", case["file"]))
+            judge(case, &outcome).map(|wrong| format!("{}: {wrong}", case["why"]))
         })
         .collect();
     assert!(wrong.is_empty(), "{} cases differ:\n{}", wrong.len(), wrong.join("\n"));
@@ -96,17 +81,17 @@ fn a_shown_app_can_be_posted_again_unchanged() {
             continue;
         };
         let shown = serde_json::to_value(&app).unwrap();
-        assert_eq!(unknown_fields(&shown), [], "{}", case["file"]);
-        let again = create(&shown, &features).unwrap_or_else(|error| panic!("{}: {error}", case["file"]));
-        assert_eq!(app, again, "{}", case["file"]);
+        assert_eq!(unknown_fields(&shown), [], "{}", case["why"]);
+        let again = create(&shown, &features).unwrap_or_else(|error| panic!("{}: {error}", case["why"]));
+        assert_eq!(app, again, "{}", case["why"]);
         let read: App = serde_json::from_value(shown).unwrap();
-        assert_eq!(app, read, "{}", case["file"]);
+        assert_eq!(app, read, "{}", case["why"]);
         let (document, stored) = (JsonApp(app.clone().into()), StoredApp(app.into()));
         let bytes = postcard::to_stdvec(&stored).unwrap();
-        assert_eq!(stored, postcard::from_bytes(&bytes).unwrap(), "{}", case["file"]);
+        assert_eq!(stored, postcard::from_bytes(&bytes).unwrap(), "{}", case["why"]);
         let bytes = postcard::to_stdvec(&document).unwrap();
-        assert_eq!(stored, postcard::from_bytes(&bytes).unwrap(), "{}", case["file"]);
-        assert_eq!(document, postcard::from_bytes(&bytes).unwrap(), "{}", case["file"]);
+        assert_eq!(stored, postcard::from_bytes(&bytes).unwrap(), "{}", case["why"]);
+        assert_eq!(document, postcard::from_bytes(&bytes).unwrap(), "{}", case["why"]);
     }
 }
 
@@ -137,7 +122,7 @@ fn each_text_counts_for_the_size_of_an_app() {
             // Of times, choices and the like no text is kept.
             let longer = serde_json::from_value::<App>(longer).ok();
             let longer = longer.filter(|app| serde_json::to_string(app).unwrap().len() > LONG);
-            assert!(longer.is_none_or(|app| app.memory_bytes() >= LONG), "{}: {path}", case["file"]);
+            assert!(longer.is_none_or(|app| app.memory_bytes() >= LONG), "{}: {path}", case["why"]);
         }
     }
 }
@@ -166,77 +151,63 @@ fn nothing_shown_is_null_or_deprecated() {
             continue;
         };
         let shown = serde_json::to_value(&app).unwrap();
-        assert_no_null(&shown, &case["file"]);
+        assert_no_null(&shown, &case["why"]);
         for field in ["ports", "uris", "ipAddress", "storeUrls"] {
-            assert!(shown.get(field).is_none(), "{}: {field}", case["file"]);
+            assert!(shown.get(field).is_none(), "{}: {field}", case["why"]);
         }
         let docker = &shown["container"]["docker"];
         for field in ["network", "portMappings", "credential"] {
-            assert!(docker.get(field).is_none(), "{}: docker.{field}", case["file"]);
+            assert!(docker.get(field).is_none(), "{}: docker.{field}", case["why"]);
         }
     }
 }
 
-fn assert_no_null(value: &Value, file: &Value) {
+fn assert_no_null(value: &Value, case: &Value) {
     match value {
-        Value::Null => panic!("{file}: null"),
-        Value::Array(items) => items.iter().for_each(|item| assert_no_null(item, file)),
-        Value::Object(fields) => fields.values().for_each(|field| assert_no_null(field, file)),
+        Value::Null => panic!("{case}: null"),
+        Value::Array(items) => items.iter().for_each(|item| assert_no_null(item, case)),
+        Value::Object(fields) => fields.values().for_each(|field| assert_no_null(field, case)),
         _ => {}
     }
 }
 
-/// The three definitions of the first real application, exactly as Marathon shows them.
 #[test]
-fn the_seeds_become_what_marathon_shows() {
-    let seeds = [
-        ("sw2vscheduler", 128, 1, 18001, json!([])),
-        ("sw2vserver", 1200, 1, 10004, json!([])),
-        (
-            "sw2vworker",
-            128,
-            4,
-            10003,
-            json!([{"containerPath": "/mnt/dcos", "hostPath": "/mnt/dcos", "mode": "RO"}]),
-        ),
-    ];
-    for (name, mem, instances, port, volumes) in seeds {
-        let document = read(&folder("seeds").join(format!("{name}.json")));
-        let app = create(&document, &Features::default()).unwrap();
-        let wanted = json!({
-            "id": format!("/{name}"),
-            "backoffFactor": 1.15,
-            "backoffSeconds": 1,
-            "container": {
-                "type": "DOCKER",
-                "docker": {
-                    "forcePullImage": true,
-                    "image": "registry.aliyuncs.com/xlvector/sw2v",
-                    "parameters": [],
-                    "privileged": false
-                },
-                "volumes": volumes
-            },
-            "cpus": 1,
-            "disk": 0,
-            "env": document["env"],
-            "executor": "",
-            "gpus": 0,
-            "instances": instances,
-            "killSelection": "YOUNGEST_FIRST",
-            "labels": {},
-            "maxLaunchDelaySeconds": 300,
-            "mem": mem,
-            "networks": [{"mode": "host"}],
-            "portDefinitions": [{"port": port, "protocol": "tcp"}],
-            "requirePorts": false,
-            "role": "*",
-            "unreachableStrategy": {"inactiveAfterSeconds": 0, "expungeAfterSeconds": 0},
-            "upgradeStrategy": {"maximumOverCapacity": 1, "minimumHealthCapacity": 1},
-            "version": "1970-01-01T00:00:00.000Z"
-        });
-        assert_eq!(serde_json::to_value(&app).unwrap(), wanted, "{name}");
-    }
+fn a_docker_app_in_the_old_form_is_shown_as_marathon_shows_it() {
+    let volumes = json!([{"containerPath": "/scans", "hostPath": "/srv/scans", "mode": "RO"}]);
+    let docker = json!({"image": "museum/restorer", "network": "HOST", "forcePullImage": true});
+    let document = json!({
+        "id": "restorer", "cmd": null, "mem": 640, "instances": 3, "env": {"PALETTE": "baroque"},
+        "container": {"type": "DOCKER", "docker": docker, "volumes": volumes},
+        "portDefinitions": [{"port": 10070, "labels": {}}]
+    });
+    let wanted = json!({
+        "id": "/restorer",
+        "backoffFactor": 1.15,
+        "backoffSeconds": 1,
+        "container": {
+            "type": "DOCKER",
+            "docker": {"forcePullImage": true, "image": "museum/restorer", "parameters": [], "privileged": false},
+            "volumes": volumes
+        },
+        "cpus": 1,
+        "disk": 0,
+        "env": {"PALETTE": "baroque"},
+        "executor": "",
+        "gpus": 0,
+        "instances": 3,
+        "killSelection": "YOUNGEST_FIRST",
+        "labels": {},
+        "maxLaunchDelaySeconds": 300,
+        "mem": 640,
+        "networks": [{"mode": "host"}],
+        "portDefinitions": [{"port": 10070, "protocol": "tcp"}],
+        "requirePorts": false,
+        "role": "*",
+        "unreachableStrategy": {"inactiveAfterSeconds": 0, "expungeAfterSeconds": 0},
+        "upgradeStrategy": {"maximumOverCapacity": 1, "minimumHealthCapacity": 1},
+        "version": "1970-01-01T00:00:00.000Z"
+    });
+    assert_eq!(serde_json::to_value(create(&document, &Features::default()).unwrap()).unwrap(), wanted);
 }
 
 /// Adds the paths of all fields that a schema should describe and does not. An object whose fields the schema does not
@@ -266,6 +237,6 @@ fn each_field_that_the_parser_knows_is_described() {
         let mut found = Vec::new();
         undescribed(&document, &schema, "", &mut found);
         found.retain(|path| !unknown_fields(&document).iter().any(|unknown| unknown.path == *path));
-        assert!(found.is_empty(), "{}: `libs/spec/src/app/fields.rs` lacks {found:?}", case["file"]);
+        assert!(found.is_empty(), "{}: `libs/spec/src/app/fields.rs` lacks {found:?}", case["why"]);
     }
 }

@@ -12,6 +12,27 @@ use spec::resources::Resources;
 use spec::time::Timestamp;
 use uuid::Uuid;
 
+/// Documents that together use most of the fields of an app.
+pub(crate) const EXAMPLE_APPS: [&str; 4] = [
+    r#"{"id": "/web", "cmd": "sleep 1", "instances": 3, "cpus": 0.1, "mem": 32, "labels": {"tier": "web"},
+        "constraints": [["rack", "GROUP_BY", "2"], ["hostname", "UNLIKE", "node-[9]"]],
+        "portDefinitions": [{"port": 0, "name": "http", "labels": {"VIP_0": "web:80"}}],
+        "healthChecks": [{"protocol": "HTTP", "path": "/", "portIndex": 0, "intervalSeconds": 2}],
+        "readinessChecks": [{"name": "r", "portName": "http", "path": "/"}],
+        "upgradeStrategy": {"maximumOverCapacity": 0.5, "minimumHealthCapacity": 0.5}}"#,
+    r#"{"id": "/shop/prod/db", "container": {"type": "DOCKER", "docker": {"image": "db:1", "forcePullImage": true,
+        "parameters": [{"key": "cap-drop", "value": "ALL"}]}, "volumes": [{"containerPath": "/d", "hostPath": "/v",
+        "mode": "RO"}], "portMappings": [{"containerPort": 5432, "hostPort": 0, "protocol": "udp,tcp"}]},
+        "networks": [{"mode": "container/bridge"}], "env": {"A": "b"}, "cpus": 1, "mem": 64, "gpus": 0,
+        "fetch": [{"uri": "http://a/b.tgz", "extract": true}], "user": "nobody", "role": "*"}"#,
+    r#"{"id": "/shop/prod/api", "args": ["a", "b"], "cmd": null, "container": {"type": "MESOS", "docker":
+        {"image": "x"}}, "dependencies": ["/shop/prod/db", "../../web"], "instances": 1, "cpus": 0.5, "mem": 16,
+        "unreachableStrategy": "disabled", "killSelection": "OLDEST_FIRST", "taskKillGracePeriodSeconds": 3}"#,
+    r#"{"id": "old", "cmd": "true", "ports": [0, 8080], "requirePorts": false, "uris": ["http://a/b"], "cpus": 0.1,
+        "mem": 16, "acceptedResourceRoles": ["*"], "backoffSeconds": 2, "backoffFactor": 1.5,
+        "healthChecks": [{"protocol": "COMMAND", "command": {"value": "true"}}]}"#,
+];
+
 /// Time of the first entry, 2020-01-01; each further entry is one second later.
 const BEGIN_MILLIS: u64 = 1_577_836_800_000;
 
@@ -76,7 +97,7 @@ fn running(state: &State, task: &scheduler::state::Task) -> Command {
 /// Returns a cluster with some running apps.
 pub(crate) fn with_running_apps() -> State {
     let mut state = empty();
-    for document in crate::documents::EXAMPLE_APPS {
+    for document in EXAMPLE_APPS {
         let document = serde_json::from_str(document).expect("JSON");
         let app = spec::app::create(&document, &Features::default());
         deploy(&mut state, app.expect("a valid document"));

@@ -1,6 +1,5 @@
 //! Fuzz targets for what users write: app documents, updates of them, jobs, and label selectors.
 
-use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use scheduler::state::State;
@@ -11,28 +10,7 @@ use spec::ids::RunId;
 use spec::job::Job;
 use spec::time::Timestamp;
 
-use crate::cluster;
-
-/// Documents that together use most of the fields of an app.
-pub(crate) const EXAMPLE_APPS: [&str; 4] = [
-    r#"{"id": "/web", "cmd": "sleep 1", "instances": 3, "cpus": 0.1, "mem": 32, "labels": {"tier": "web"},
-        "constraints": [["rack", "GROUP_BY", "2"], ["hostname", "UNLIKE", "node-[9]"]],
-        "portDefinitions": [{"port": 0, "name": "http", "labels": {"VIP_0": "web:80"}}],
-        "healthChecks": [{"protocol": "HTTP", "path": "/", "portIndex": 0, "intervalSeconds": 2}],
-        "readinessChecks": [{"name": "r", "portName": "http", "path": "/"}],
-        "upgradeStrategy": {"maximumOverCapacity": 0.5, "minimumHealthCapacity": 0.5}}"#,
-    r#"{"id": "/shop/prod/db", "container": {"type": "DOCKER", "docker": {"image": "db:1", "forcePullImage": true,
-        "parameters": [{"key": "cap-drop", "value": "ALL"}]}, "volumes": [{"containerPath": "/d", "hostPath": "/v",
-        "mode": "RO"}], "portMappings": [{"containerPort": 5432, "hostPort": 0, "protocol": "udp,tcp"}]},
-        "networks": [{"mode": "container/bridge"}], "env": {"A": "b"}, "cpus": 1, "mem": 64, "gpus": 0,
-        "fetch": [{"uri": "http://a/b.tgz", "extract": true}], "user": "nobody", "role": "*"}"#,
-    r#"{"id": "/shop/prod/api", "args": ["a", "b"], "cmd": null, "container": {"type": "MESOS", "docker":
-        {"image": "x"}}, "dependencies": ["/shop/prod/db", "../../web"], "instances": 1, "cpus": 0.5, "mem": 16,
-        "unreachableStrategy": "disabled", "killSelection": "OLDEST_FIRST", "taskKillGracePeriodSeconds": 3}"#,
-    r#"{"id": "old", "cmd": "true", "ports": [0, 8080], "requirePorts": false, "uris": ["http://a/b"], "cpus": 0.1,
-        "mem": 16, "acceptedResourceRoles": ["*"], "backoffSeconds": 2, "backoffFactor": 1.5,
-        "healthChecks": [{"protocol": "COMMAND", "command": {"value": "true"}}]}"#,
-];
+use crate::cluster::{self, EXAMPLE_APPS};
 
 static FEATURES: LazyLock<Features> =
     LazyLock::new(|| Features { enabled: FEATURE_NAMES.map(str::to_owned).into(), ..Features::default() });
@@ -99,12 +77,16 @@ pub(crate) fn jobs() -> Vec<Vec<u8>> {
     documents.chain(schedules).map(String::into_bytes).collect()
 }
 
-/// Returns Marathon's own documents, valid and invalid.
+/// Returns the documents of the conformance tests, valid and invalid, of the kind `app` or `group`.
+pub(crate) fn conformance_documents(kind: &str) -> Vec<Vec<u8>> {
+    let lines = include_str!("../../conformance/documents.jsonl").lines();
+    let cases = lines.map(|line| serde_json::from_str::<Value>(line).expect("a case"));
+    cases.filter(|case| case["kind"] == kind).map(|case| case["document"].to_string().into()).collect()
+}
+
+/// Returns apps, and some with an update.
 pub(crate) fn examples() -> Vec<Vec<u8>> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../conformance/marathon");
-    let files = std::fs::read_dir(dir).expect("the documents exist").map(|file| file.expect("a file").path());
-    let documents = files.filter(|path| path.extension().is_some_and(|extension| extension == "json"));
-    let mut all: Vec<_> = documents.map(|path| std::fs::read(path).expect("a document")).collect();
+    let mut all = conformance_documents("app");
     all.extend(
         EXAMPLE_APPS.map(|document| {
             [document, r#"{"instances": 2, "cmd": "run", "env": {"C": "d"}}"#].concat().into()

@@ -1,6 +1,5 @@
 //! The fuzz target for documents of groups.
 
-use std::path::Path;
 use std::sync::LazyLock;
 
 use scheduler::state::{
@@ -50,15 +49,9 @@ fn change(state: &mut State, group: GroupId, update: GroupUpdate) -> Vec<Outcome
     cluster::apply(state, vec![Command::Group(GroupCommand::Deploy(Box::new(change)))])
 }
 
-/// Returns Marathon's own documents of groups, and some that change each other's groups.
+/// Returns documents of groups, and some that change each other's groups.
 pub(crate) fn examples() -> Vec<Vec<u8>> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../conformance/marathon");
-    let files = std::fs::read_dir(dir).expect("the documents exist").map(|file| file.expect("a file").path());
-    let is_group = |path: &std::path::PathBuf| {
-        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("group-"))
-    };
-    let mut all: Vec<_> =
-        files.filter(is_group).map(|path| std::fs::read(path).expect("a document")).collect();
+    let mut all = crate::documents::conformance_documents("group");
     let one_after_another = r#"{"id": "/a", "apps": [{"id": "x", "cmd": "sleep 1"}], "dependencies": ["/b"]}
         {"id": "/b", "groups": [{"id": "c", "apps": [{"id": "y", "cmd": "sleep 1", "instances": 3}]}]}
         {"id": "/a", "apps": []} {"scaleBy": 1.5} {"id": "/b", "groups": []}"#;

@@ -16,7 +16,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 use tower::ServiceExt;
 
-use crate::{cluster, documents};
+use crate::cluster;
 
 /// Separates two requests.
 const SEPARATOR: &str = "\n\x1e\n";
@@ -136,7 +136,7 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
     let head = "Host: localhost\nContent-Type: application/json";
     let post = |document: &str| format!("POST /v2/apps?force=true\n{head}\n\n{document}");
     let put = format!("PUT /v2/apps/web?partialUpdate=true\n{head}\n\n{{\"instances\": 2}}");
-    let all = format!("PUT /v2/apps\n{head}\n\n[{}]", documents::EXAMPLE_APPS.join(","));
+    let all = format!("PUT /v2/apps\n{head}\n\n[{}]", cluster::EXAMPLE_APPS.join(","));
     let get = |path: &str| format!("GET {path}\nHost: localhost\nAccept: application/json");
     let delete = |path: &str| format!("DELETE {path}\nHost: localhost\nOrigin: http://localhost");
     let reads = READS.map(get).join(SEPARATOR);
@@ -175,8 +175,8 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
     let restart = format!("POST /v2/apps/web/restart?force=true\n{head}\n\n");
     let job = r#"{"id": "report", "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "date"}}"#;
     let start = format!("POST /v1/jobs\n{head}\n\n{job}{SEPARATOR}POST /v1/jobs/report/runs\n{head}\n\n");
-    let plan = format!("POST /v1/plan\n{head}\n\n{}", documents::EXAMPLE_APPS[0]);
-    let texts = documents::EXAMPLE_APPS
+    let plan = format!("POST /v1/plan\n{head}\n\n{}", cluster::EXAMPLE_APPS[0]);
+    let texts = cluster::EXAMPLE_APPS
         .iter()
         .map(|document| post(&document.replace("/web", "/web2")))
         .chain([put, all, reads, kill, restart, start, plan]);

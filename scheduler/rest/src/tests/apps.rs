@@ -253,12 +253,12 @@ async fn a_removed_app_is_not_seen_while_its_tasks_end() {
 }
 
 #[tokio::test]
-async fn the_seed_documents_are_accepted_as_they_stand() {
+async fn documents_in_old_and_new_forms_are_accepted_as_they_stand() {
     let master = TestMaster::new(0).await;
     for document in [
-        include_str!("../../../../tests/seeds/sw2vscheduler.json"),
-        include_str!("../../../../tests/seeds/sw2vserver.json"),
-        include_str!("../../../../tests/seeds/sw2vworker.json"),
+        include_str!("../../../../tests/conformance/apps/host-network.json"),
+        include_str!("../../../../tests/conformance/apps/bridge-network.json"),
+        include_str!("../../../../tests/conformance/apps/old-uris-and-ports.json"),
     ] {
         master.call("POST", "/v2/apps", document).await.expect(201);
     }

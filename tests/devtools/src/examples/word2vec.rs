@@ -73,12 +73,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_apps_are_those_of_users_with_another_image() {
+    fn the_apps_are_valid_and_use_the_image_of_the_example() {
         for name in ["sw2vscheduler", "sw2vserver", "sw2vworker"] {
-            let seed = cargo::root().join("tests/seeds").join(format!("{name}.json"));
-            let mut seed: Value = serde_json::from_str(&std::fs::read_to_string(seed).unwrap()).unwrap();
-            seed["container"]["docker"]["image"] = json!("gantry/word2vec");
-            assert_eq!(document(&format!("word2vec/{name}.json")).unwrap(), seed);
+            let app = document(&format!("word2vec/{name}.json")).unwrap();
+            assert_eq!(app["container"]["docker"]["image"], "gantry/word2vec");
+            spec::app::create(&app, &spec::features::Features::default()).unwrap();
         }
     }
 }
