@@ -76,7 +76,7 @@ fn launch(args: &[String]) -> io::Result<ExitCode> {
             ("bench", "dev", &args[1..])
         }
         "sim" => {
-            cargo.args(["build", "-p", "simulation", "--profile", "packaging"]);
+            cargo.args(["build", "-p", "simulation", "--features", "mutants", "--profile", "packaging"]);
             ("simulation", "packaging", &args[1..])
         }
         _ => {

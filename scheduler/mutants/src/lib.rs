@@ -1,6 +1,6 @@
 //! Deliberate bugs at the lines where they could be made by mistake, so that tests can prove that the
-//! simulator finds them. They exist only with the feature `mutants`, and each is off until a test turns it on
-//! in its own thread.
+//! simulator finds them. They exist only in debug builds and with the feature `mutants`, and each is off
+//! until a test turns it on in its own thread.
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,7 @@ pub enum Mutant {
     SharedIndex,
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(any(debug_assertions, feature = "mutants"))]
 mod on {
     use std::cell::Cell;
 
@@ -103,9 +103,14 @@ mod on {
     }
 }
 
-#[cfg(not(feature = "mutants"))]
+#[cfg(not(any(debug_assertions, feature = "mutants")))]
 mod on {
     use super::Mutant;
+
+    /// Panics if a bug is asked for.
+    pub fn set(mutant: Option<Mutant>) {
+        assert!(mutant.is_none(), "this build has no mutants: use `cargo xtask sim`");
+    }
 
     /// Always false: this build has no deliberate bugs.
     pub const fn is_enabled(_: Mutant) -> bool {

@@ -1,6 +1,7 @@
 //! Runs a number of seeds, and checks that a run can be repeated to the byte, and that clients ask for nothing that a small
 //! cluster cannot run.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use diagnosis::waits::has_port_by_number;
@@ -8,18 +9,26 @@ use simulation::client::{ClientAction, GroupAction, SimReply};
 use simulation::cluster::SimCluster;
 use simulation::event_bus::SimEvent;
 
-/// Few enough for every test run; `cargo xtask sim` runs any number.
-const SEEDS: u64 = 200;
 const THREADS: usize = 2;
 
 #[test]
 fn simulated_clusters_keep_all_invariants() {
-    let next = AtomicU64::new(0);
+    check_seeds(0..40);
+}
+
+/// For the full tier; `cargo xtask sim` runs any number.
+#[test]
+fn more_simulated_clusters_keep_all_invariants() {
+    check_seeds(40..200);
+}
+
+fn check_seeds(seeds: Range<u64>) {
+    let next = AtomicU64::new(seeds.start);
     let run = || {
         let mut failures = Vec::new();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= SEEDS {
+            if seed >= seeds.end {
                 return failures;
             }
             let report = simulation::run(seed, false);

@@ -73,6 +73,13 @@ pub const DOCUMENTED_PROGRAMS: [PackagedProgram; 2] = [("curl", "curl"), ("dig",
 
 /// The packages of the default tier, as in the alias `build-for-tests`. With others, cargo would build libraries again.
 const PACKAGES: [&str; 3] = ["--workspace", "--exclude", "bench"];
+/// Those of the full tier. Its tests measure how fast masters answer under load, so all of a master is optimised.
+const FULL_PACKAGES: [&str; 4] = [
+    "--workspace",
+    "--config=profile.test.package.gantry-master.opt-level=1",
+    "--config=profile.test.package.gantry-rest.opt-level=1",
+    "--config=profile.test.package.gantry-views.opt-level=1",
+];
 
 /// Runs the tests.
 pub fn run(test: &TestArgs) -> anyhow::Result<ExitCode> {
@@ -98,7 +105,7 @@ pub fn run(test: &TestArgs) -> anyhow::Result<ExitCode> {
 
 impl TestArgs {
     fn packages(&self) -> &[&str] {
-        if self.full { &["--workspace"] } else { &PACKAGES }
+        if self.full { &FULL_PACKAGES } else { &PACKAGES }
     }
 
     /// Builds the programs and the tests, and meanwhile installs what a part needs. Returns the Engine.
