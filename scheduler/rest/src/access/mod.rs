@@ -6,7 +6,7 @@
 
 pub(crate) mod browser_security;
 mod refusals;
-mod restricted_cluster;
+pub(crate) mod restricted_cluster;
 mod rules;
 mod visible_states;
 

@@ -20,18 +20,18 @@ use state::{
     AccessCommand, AuditEntry, Command, Deploy, Deployment, GroupCommand, GroupRequest, Outcome, PutApp,
     Requester, State,
 };
+use system::clock::now;
 use system::connection_limits::UnreadBytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use views::json::measured_agents::MeasuredAgents;
+use views::request::embed::FieldSet;
 use views::request::principal::Principal;
 
 use super::visible_states::VisibleStates;
 use crate::admission::client_limits::client_address;
 use crate::admission::fair_queue::{FairQueue, FairQueueLimits, QueueClient, WorkKind};
-use crate::json::agent::measured_agents;
 use crate::requests::request::{ApiRequest, SMALL_BYTES_MAX};
-use crate::responses::query::FieldSet;
 
 /// Longest method and path that the audit log keeps, in characters.
 const REQUEST_CHARS_MAX: usize = 300;
@@ -318,6 +318,18 @@ fn without_padding(path: &str) -> String {
         }
     }
     utf8_percent_encode(&format!("/{}", segments.join("/")), CONTROLS).to_string()
+}
+
+/// Reads the current measurements.
+pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
+    MeasuredAgents {
+        usage: cluster.usage(),
+        queue_reports: cluster.queue_reports.load_full(),
+        waiting_runs: cluster.waiting_runs.load_full(),
+        conditions: cluster.observed_conditions(),
+        problem_times: cluster.problem_times.load_full(),
+        certificates: cluster.tls.days_left(now()),
+    }
 }
 
 #[cfg(test)]

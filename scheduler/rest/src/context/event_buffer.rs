@@ -18,10 +18,10 @@ use spec::lru::LruCache;
 use state::{AppliedEntry, Event};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OnceCell, watch};
+use views::request::embed::FieldSet;
 
 use crate::handlers::metrics::MetricCounters;
 use crate::json::event::{self, EventFormat, SseEvent};
-use crate::responses::query::FieldSet;
 
 /// Number of events of a log entry that are converted at once. An entry can have thousands, and a stream whose client does
 /// not read needs only the first ones.

@@ -1,27 +1,26 @@
 //! Handlers of Gantry's own routes about what people and programs may do: access tokens, policies, secrets, and the audit
 //! log.
 
-use std::collections::BTreeMap;
-
+use api::{
+    AccessTokenInfo, AccessTokenList, AuditPage, AuditRecord, CallerInfo, NewAccessToken, Policies,
+    SecretInfo, SecretList,
+};
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use diagnosis::changes::removal_warnings;
 use identity::AccessToken;
-use serde_json::{Value, json};
 use spec::hex;
 use spec::ids::GroupId;
 use spec::limits::SECRET_BYTES_MAX;
 use spec::policy::{GroupLimits, Policy};
 use spec::time::Timestamp;
-use state::{
-    AccessCommand, AccessRole, AccessTokenRecord, AuditEntry, Command, SecretRecord, secret_purpose,
-};
+use state::{AccessCommand, AccessRole, AccessTokenRecord, Command, SecretRecord, secret_purpose};
 use system::clock::now;
 
 use crate::context::ApiContext;
 use crate::handlers::changes;
-use crate::json::policy;
+use crate::json::policy::{self, policy_info};
 use crate::requests::request::{self, ApiRequest};
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
@@ -134,14 +133,6 @@ pub(crate) async fn dispatch(
     Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), &warnings))
 }
 
-/// Leaves out the fields of an object that have no value.
-fn without_nulls(mut object: Value) -> Value {
-    if let Some(fields) = object.as_object_mut() {
-        fields.retain(|_, value| !value.is_null());
-    }
-    object
-}
-
 fn group_id(path: &str) -> ApiResult<GroupId> {
     GroupId::parse(path).map_err(|error| ApiError::unprocessable(error.to_string()))
 }
@@ -149,14 +140,17 @@ fn group_id(path: &str) -> ApiResult<GroupId> {
 /// Returns all access tokens without their secrets, and whether clients need one.
 fn tokens(api: &ApiContext) -> Response {
     let state = api.cluster.state();
-    let tokens = state.access.tokens.iter().map(|(name, token)| {
-        without_nulls(json!({
-            "name": name, "role": token.role.name(), "group": token.group, "createdAt": token.created_at,
-            "expiresAt": token.expires_at,
-        }))
+    let tokens = state.access.tokens.iter().map(|(name, token)| AccessTokenInfo {
+        holder: caller(name, token.role, &token.group),
+        created_at: token.created_at,
+        expires_at: token.expires_at,
     });
-    let is_required = api.cluster.options().requires_tokens(&state);
-    response::ok(&json!({"required": is_required, "tokens": tokens.collect::<Vec<Value>>()}))
+    let required = api.cluster.options().requires_tokens(&state);
+    response::ok(&AccessTokenList { required, tokens: tokens.collect() })
+}
+
+fn caller(name: &str, role: AccessRole, group: &GroupId) -> CallerInfo {
+    CallerInfo { name: name.to_owned(), role: role.name().into(), group: group.to_string() }
 }
 
 /// Creates an access token. `role` is one of [`AccessRole`], `group` the group that it is for, and `name` what others know it
@@ -183,10 +177,8 @@ async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
         AccessTokenRecord { hash: token.hash(), role, group: group.clone(), created_at: now, expires_at };
     let command = AccessCommand::AddToken { name: name.as_str().into(), token: record };
     changes::execute(api, Command::Access(command)).await?;
-    let body = json!({
-        "name": name, "role": role.name(), "group": group, "expiresAt": expires_at, "token": token.to_string(),
-    });
-    Ok(response::json(StatusCode::CREATED, &without_nulls(body)))
+    let body = NewAccessToken { holder: caller(&name, role, &group), expires_at, token: token.to_string() };
+    Ok(response::json(StatusCode::CREATED, &body))
 }
 
 /// Returns what applies in a group, and the policies of all groups around it and in it.
@@ -194,17 +186,18 @@ fn policies(api: &ApiContext, group: &GroupId) -> ApiResult {
     let state = api.cluster.state();
     let concerns = |other: &GroupId| other.contains(group.as_str()) || group.contains(other.as_str());
     let policies = state.access.policies.iter().filter(|(other, _)| concerns(other));
-    let policies: BTreeMap<&str, Value> =
-        policies.map(|(group, own)| (group.as_str(), policy::to_json(&own.policy, &own.limits))).collect();
-    let effective = policy::to_json(&state.access.policy_in(group), &GroupLimits::default());
-    Ok(response::ok(&json!({"group": group, "effective": effective, "policies": policies})))
+    let policies =
+        policies.map(|(group, own)| (group.to_string(), policy_info(&own.policy, &own.limits))).collect();
+    let effective = policy_info(&state.access.policy_in(group), &GroupLimits::default());
+    Ok(response::ok(&Policies { group: group.to_string(), effective, policies }))
 }
 
 fn secrets(api: &ApiContext) -> Response {
     let state = api.cluster.state();
     let secrets = state.access.secrets.iter();
-    let secrets = secrets.map(|(name, secret)| json!({"name": name, "changedAt": secret.changed_at}));
-    response::ok(&json!({"secrets": secrets.collect::<Vec<Value>>()}))
+    let secrets =
+        secrets.map(|(name, secret)| SecretInfo { name: name.to_string(), changed_at: secret.changed_at });
+    response::ok(&SecretList { secrets: secrets.collect() })
 }
 
 /// Encrypts the value of a secret, which is the body of the request as it is.
@@ -233,11 +226,8 @@ fn put_secret(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult<AccessCo
 }
 
 fn principal(request: &ApiRequest) -> Response {
-    let shown = request
-        .principal
-        .as_ref()
-        .map(|client| json!({"name": client.name, "role": client.role.name(), "group": client.token_group}));
-    response::ok(&shown.unwrap_or_default())
+    let client = request.principal.as_ref().ok();
+    response::ok(&client.map(|client| caller(&client.name, client.role, &client.token_group)))
 }
 
 /// Returns entries of the audit log: those after the number `after`, or the last `tail`.
@@ -250,13 +240,15 @@ fn audit(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let state = api.cluster.state();
     let log = &state.access.audit;
     let entries = log.after(after.unwrap_or_else(|| log.last_number().saturating_sub(tail)));
-    let entries = entries.iter().map(|entry| {
-        let AuditEntry { number, at, by, subjects, refusal, left_out } = entry;
-        without_nulls(json!({
-            "number": number, "at": at, "by": by.name, "address": by.address, "request": by.request,
-            "subjects": subjects, "refusal": refusal, "leftOut": left_out,
-        }))
+    let entries = entries.iter().map(|entry| AuditRecord {
+        number: entry.number,
+        at: entry.at,
+        by: entry.by.name.to_string(),
+        address: entry.by.address.map(|address| address.to_string()),
+        request: entry.by.request.clone(),
+        subjects: entry.subjects.iter().map(ToString::to_string).collect(),
+        refusal: entry.refusal.clone(),
+        left_out: entry.left_out,
     });
-    let entries = entries.collect::<Vec<Value>>();
-    Ok(response::ok(&json!({"entries": entries, "lastNumber": log.last_number()})))
+    Ok(response::ok(&AuditPage { entries: entries.collect(), last_number: log.last_number() }))
 }

@@ -1,14 +1,17 @@
 //! Handlers of Gantry's own `/v2/agents`: list agents with their resources, cordon, drain and resume them, give
 //! up the tasks of one whose machine is off, and forget one that does not come back.
 
+use api::{AgentDetails, OneAgent};
 use axum::http::StatusCode;
 use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
 use spec::ids::{AgentId, TaskId};
-use state::{Command, Presence, RefusalReason, SchedulingChange, Task};
+use state::{Agent, Command, Presence, RefusalReason, SchedulingChange, State, Task};
+use system::clock::now;
+use views::json::agent::{agent_details, agent_tasks};
+use views::json::measured_agents::MeasuredAgents;
 
 use crate::context::ApiContext;
 use crate::handlers::changes;
-use crate::json::agent::AgentJson;
 use crate::requests::paging::{self, RequestedPage};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
@@ -21,10 +24,8 @@ pub(crate) fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let with_tasks = embeds_tasks(request);
     let page = RequestedPage::of(request, |text| Some(AgentId::new(text)))?;
     let (agents, last) = page.select(state.agents.values().cloned(), |agent| agent.id.clone());
-    let agents = agents
-        .into_iter()
-        .map(move |agent| json_stream::value(&AgentJson::of(&state, &agent, &measured, with_tasks)));
-    let response = json_stream::respond(json_stream::object("agents", json_stream::array(agents)));
+    let agents = agents.into_iter().map(move |agent| details(&state, &agent, &measured, with_tasks));
+    let response = json_stream::respond(json_stream::object("agents", json_stream::list(agents)));
     Ok(paging::with_next_page(response, request, last))
 }
 
@@ -34,8 +35,12 @@ pub(crate) fn get(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult
     let id = AgentId::new(id);
     let agent = state.agents.get(&id);
     let agent = agent.ok_or_else(|| ApiError::not_found(format!("Agent '{id}' does not exist")))?;
-    let agent = json_stream::value(&AgentJson::of(&state, agent, &measured, embeds_tasks(request)));
-    Ok(json_stream::respond(json_stream::object("agent", agent)))
+    Ok(response::ok(&OneAgent { agent: details(&state, agent, &measured, embeds_tasks(request)) }))
+}
+
+fn details(state: &State, agent: &Agent, measured: &MeasuredAgents, with_tasks: bool) -> AgentDetails {
+    let tasks = with_tasks.then(|| agent_tasks(state, agent, measured, now()));
+    AgentDetails { tasks, ..agent_details(state, agent, measured) }
 }
 
 /// `POST /v2/agents/{id}/cordon`, `/drain` and `/resume`. With `deadline`, in seconds, tasks that a drained

@@ -16,14 +16,14 @@ use spec::ids::GroupId;
 use spec::limits::{APPLY_NAME_BYTES_MAX, APPS_PER_CHANGE_MAX, ID_BYTES_MAX};
 use spec::violation::{Violation, Violations};
 use state::{GroupRequest, PutApp, State};
+use views::documents::warnings::WARNINGS_MAX;
 use views::lookup::StateContext;
+use views::request::embed::FieldSet;
 
 use crate::context::ApiContext;
 use crate::handlers::changes::{self, AppChanges};
-use crate::json::change_plan::ChangePlan;
 use crate::requests::request::{ApiRequest, JsonDocument};
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::FieldSet;
 use crate::responses::response;
 
 /// The query of a request that applies a set of definitions.
@@ -69,7 +69,7 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes) ->
     let JsonDocument { json, is_large } = JsonDocument::parse(request, body)?;
     let documents = json.as_array().ok_or_else(|| ApiError::malformed("/", "error.expected.jsarray"))?;
     let fields = |find: fn(&Value) -> Vec<Violation>| -> Vec<Violation> {
-        documents.iter().flat_map(find).take(response::WARNINGS_MAX).collect()
+        documents.iter().flat_map(find).take(WARNINGS_MAX).collect()
     };
     Violations::check(if set.is_strict { fields(unknown_fields) } else { Vec::new() })?;
     let warned = fields(warned_fields);
@@ -84,7 +84,7 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes) ->
         set.changes(state, all)
     };
     let response = if request.query.flag("dryRun", false) {
-        let respond = |plan: &ChangePlan| response::dry_run(plan, FieldSet::Extended);
+        let respond = |tried, removal| response::dry_run(tried, removal, FieldSet::Extended);
         changes::plan(api, force, changes, respond)?
     } else {
         let compute = |state: &State| Ok((changes(state)?, ()));

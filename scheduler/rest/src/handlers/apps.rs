@@ -4,11 +4,12 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::VersionList;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use diagnosis::problems::{SilentCounts, SilentTasks};
-use serde_json::{Value, json};
+use serde_json::Value;
 use spec::app::pattern::PatternSet;
 use spec::app::{self, App, AppUpdate, StoredApp};
 use spec::document_hints::of_other_kind;
@@ -20,21 +21,24 @@ use spec::violation::{Violation, Violations};
 use state::{AppEntry, Command, Expect, PutApp, State};
 use system::clock::now;
 use views::documents::definitions::definition_by_rollback;
+use views::documents::warnings::WARNINGS_MAX;
+use views::json::app::created_app;
 use views::lookup::{self, StateContext};
+use views::request::embed::{AppEmbed, FieldSet};
 use views::request::query_params::QueryParams;
 
 use crate::context::ApiContext;
 use crate::handlers::apply_set::inside;
 use crate::handlers::changes::{self, AppChanges};
-use crate::json::app::{AppInfo, CreatedApp};
 use crate::json::event::SseEvent;
+use crate::json::group::app_json;
 use crate::requests::etag;
 use crate::requests::paging::{self, RequestedPage};
 use crate::requests::request::{ApiRequest, JsonDocument};
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::json_stream::{self, JsonParts};
-use crate::responses::query::{AppEmbed, FieldSet, LabelSelector};
-use crate::responses::response::{self, AcceptedDeployment, WARNINGS_MAX};
+use crate::responses::query::LabelSelector;
+use crate::responses::response::{self, AcceptedDeployment};
 
 /// The filters of `GET /v2/apps`. An app is listed if it passes all of them.
 struct AppFilter {
@@ -76,7 +80,7 @@ pub(crate) fn apps_json(
     json_stream::array(
         entries
             .into_iter()
-            .map(move |entry| AppInfo::json(&state, &entry, parts, &silent.of_app(&entry.app.id), now)),
+            .map(move |entry| app_json(&state, &entry, parts, &silent.of_app(&entry.app.id), now)),
     )
 }
 
@@ -129,7 +133,7 @@ pub(crate) fn get(api: &ApiContext, request: &ApiRequest, path: &str) -> ApiResu
         true => SilentCounts::of(&state, &api.cluster.observed_conditions(), &entry.app.id),
         false => SilentCounts::default(),
     };
-    let info = AppInfo::json(&state, entry, parts, &silent, now());
+    let info = app_json(&state, entry, parts, &silent, now());
     let response = json_stream::respond(json_stream::object("app", info));
     Ok(etag::with_etag(response, &state, entry.app.id.as_str()))
 }
@@ -147,7 +151,7 @@ pub(crate) fn versions(api: &ApiContext, path: &str) -> ApiResult {
     let state = api.cluster.state();
     let entry = app_or_404(&state, path)?;
     let versions: Vec<Timestamp> = entry.versions.timestamps().rev().collect();
-    Ok(response::ok(&json!({ "versions": versions })))
+    Ok(response::ok(&VersionList { versions }))
 }
 
 /// `GET /v2/apps/{id}/versions/{version}`.
@@ -218,11 +222,6 @@ fn distinct_fields(json: &Value, find: impl Fn(&Value) -> Vec<Violation>) -> Vec
     found
 }
 
-/// Returns `{key: value}` without building a tree of JSON values first.
-pub(crate) fn json_object<T>(key: &'static str, value: T) -> std::collections::BTreeMap<&'static str, T> {
-    std::collections::BTreeMap::from([(key, value)])
-}
-
 /// `POST /v2/apps`.
 pub(crate) async fn create(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
     let document = AppsBody::parse(api, request, body, None)?;
@@ -239,7 +238,7 @@ pub(crate) async fn create(api: &ApiContext, request: &ApiRequest, body: &Bytes)
     let app = Arc::new(App { version: accepted.version, ..Arc::unwrap_or_clone(app) });
     publish_api_post(api, request, &app);
     let created =
-        response::json(StatusCode::CREATED, &CreatedApp::of(&app, accepted.id, FieldSet::of(&request.query)));
+        response::json(StatusCode::CREATED, &created_app(&app, accepted.id, FieldSet::of(&request.query)));
     let created = document.with_warnings(created);
     Ok(with_app_location(api, request, response::with_deployment_id(created, accepted), app.id.as_str()))
 }
@@ -379,7 +378,8 @@ pub(crate) fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiR
         Some(kind) => ApiError::unprocessable(kind),
         None => error.with_hints(&document.json),
     };
-    let response = changes::plan(api, force, change, response::ok).map_err(explain)?;
+    let response =
+        changes::plan(api, force, change, |tried, _| response::ok(&tried.plan)).map_err(explain)?;
     Ok(document.with_warnings(response))
 }
 

@@ -13,7 +13,7 @@ use master::context::CommandError;
 use planner::placement::PlanOptions;
 use spec::app::App;
 use spec::ids::{AppId, DeploymentId, GroupId, TaskId};
-use spec::limits::DEPLOYMENT_STEPS_MAX;
+use spec::limits::{DEPLOYMENT_STEPS_MAX, PLAN_BYTES_MAX};
 use spec::time::Timestamp;
 use state::{
     CHANGE_ATTEMPTS_MAX, Command, Deploy, Expect, GroupCommand, GroupDeploy, GroupRequest, Outcome, PutApp,
@@ -22,12 +22,13 @@ use state::{
 use system::clock::now;
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
+use views::documents::warnings::WARNINGS_MAX;
+use views::json::change_plan::{PlanRefusal, TriedChange};
 use views::lookup::{dependents, missing_dependencies};
 
 use crate::context::ApiContext;
-use crate::json::change_plan::ChangePlan;
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::response::{AcceptedDeployment, RemovedByChange, WARNINGS_MAX, with_warning};
+use crate::responses::response::{AcceptedDeployment, RemovedByChange, with_warning};
 
 /// Time for a change to be computed, committed and applied; after that the outcome of a proposed one is unknown.
 /// It is shorter than `leader_proxy::READ_TIMEOUT`, so that this master, and not the one that proxies the
@@ -262,7 +263,7 @@ pub(crate) fn plan(
     api: &ApiContext,
     force: bool,
     change: impl FnOnce(&State) -> ApiResult<AppChanges>,
-    respond: impl FnOnce(&ChangePlan) -> Response,
+    respond: impl FnOnce(TriedChange, RemovedByChange) -> Response,
 ) -> ApiResult {
     // A change may need resources that tasks of other groups use.
     let master = api.cluster.unrestricted();
@@ -280,11 +281,17 @@ pub(crate) fn plan(
         computed_command(api, force, |visible| Ok((change(visible)?, ())))?;
     let group = api.cluster.token_group();
     let mark = |holders: &mut [LockHolder]| mark_replaceable(api, &command, is_scaling, holders);
-    let plan = ChangePlan::of(&state, command.clone(), options);
-    let plan = plan.map_err(|refused| refused.mark_replaceable(mark))?.visible_in(&group);
-    let mut warnings = stop_warnings(api, &plan.after, &stopped_apps(&state, &command));
-    warnings.extend(change_warnings(&plan.after, &group, &plan.changed_definitions()));
-    Ok(warnings.iter().fold(respond(&plan), |response, text| with_warning(response, text)))
+    let tried = TriedChange::of(&state, command.clone(), options).map_err(|refusal| match refusal {
+        PlanRefusal::Refused(reason) => ApiError::from(reason).mark_replaceable(mark),
+        PlanRefusal::TooLarge => ApiError::unprocessable(format!(
+            "the fields that would change have more than {} MiB: ask for parts of the change",
+            PLAN_BYTES_MAX >> 20
+        )),
+    })?;
+    let mut warnings = stop_warnings(api, &tried.after, &stopped_apps(&state, &command));
+    warnings.extend(change_warnings(&tried.after, &group, &tried.changed_definitions()));
+    let response = respond(tried.visible_in(&group), RemovedByChange::of(&state, &command));
+    Ok(warnings.iter().fold(response, |response, text| with_warning(response, text)))
 }
 
 /// Refuses a deployment with too many steps. A change of few apps cannot have that many, so the steps are

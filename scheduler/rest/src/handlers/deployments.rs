@@ -8,15 +8,15 @@ use spec::ids::DeploymentId;
 use state::{Command, Deployment, Outcome};
 use system::clock::now;
 use uuid::Uuid;
+use views::json::deployment::deployment_info;
+use views::request::embed::FieldSet;
 
 use crate::context::ApiContext;
 use crate::handlers::changes;
-use crate::json::deployment::DeploymentJson;
 use crate::requests::paging::{self, RequestedPage};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::json_stream;
-use crate::responses::query::FieldSet;
 use crate::responses::response::{self, AcceptedDeployment};
 
 /// `GET /v2/deployments`.
@@ -27,9 +27,9 @@ pub(crate) fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
         (RequestedPage::of(request, |text| text.parse::<DeploymentId>().ok())?, FieldSet::of(&request.query));
     let (running, last) = page.select(state.deployments.values().cloned(), |deployment| deployment.id);
     let to_json = move |deployment: Arc<Deployment>| {
-        json_stream::value(&DeploymentJson::of(&state, &deployment, &reports, &agents, fields, now))
+        deployment_info(&state, &deployment, &reports, &agents, fields, now)
     };
-    let response = json_stream::respond(json_stream::array(running.into_iter().map(to_json)));
+    let response = json_stream::respond(json_stream::list(running.into_iter().map(to_json)));
     Ok(paging::with_next_page(response, request, last))
 }
 

@@ -30,13 +30,13 @@ use master::context::Leadership;
 use spec::ids::GroupId;
 use system::clock::now;
 use tokio::sync::{mpsc, watch};
+use views::request::embed::FieldSet;
 
 use crate::context::ApiContext;
 use crate::context::event_buffer::{BATCH_EVENTS, Entry, Item, Start};
 use crate::json::event::{EventFormat, EventPiece, SseEvent};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::FieldSet;
 use crate::responses::response;
 use crate::transport::server::ClientConnection;
 

@@ -11,17 +11,17 @@ use spec::time::Timestamp;
 use spec::violation::{Violation, Violations};
 use state::{Command, GroupCommand, GroupRefusal, GroupRequest, PutApp, State, scaled_instances};
 use system::clock::now;
+use views::documents::warnings::WARNINGS_MAX;
 use views::lookup::{self, StateContext};
+use views::request::embed::{AppEmbed, FieldSet, GroupEmbed};
 
 use crate::context::ApiContext;
 use crate::handlers::apps;
 use crate::handlers::changes::{self, AppChanges};
-use crate::json::change_plan::ChangePlan;
 use crate::json::group::group_json;
 use crate::requests::request::{ApiRequest, JsonDocument, parse_json_of_any_type};
 use crate::requests::{etag, paging};
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::{AppEmbed, FieldSet, GroupEmbed};
 use crate::responses::{json_stream, response};
 
 fn no_group(path: &str) -> ApiError {
@@ -103,7 +103,7 @@ impl GroupBody {
         let target = document.target(&address)?;
         // A short document may change all apps of the cluster.
         let is_large = is_large || json.get("scaleBy").is_some() || json.get("version").is_some();
-        misleading.truncate(response::WARNINGS_MAX);
+        misleading.truncate(WARNINGS_MAX);
         for field in &mut misleading {
             field.path.insert_str(0, target.as_str().trim_end_matches('/'));
         }
@@ -213,7 +213,7 @@ fn dry_run(api: &ApiContext, request: &ApiRequest, body: &Bytes, path: &str) -> 
     let before = api.cluster.state();
     // A dry run needs no lock.
     let changes = |state: &State| group.changes(api.state_context(state).with_query(&request.query), false);
-    let respond = |plan: &ChangePlan| response::dry_run(plan, FieldSet::of(&request.query));
+    let respond = |tried, removal| response::dry_run(tried, removal, FieldSet::of(&request.query));
     let planned = changes::plan(api, true, changes, respond)?;
     let planned = etag::with_etag(planned, &before, group.target.as_str());
     Ok(response::with_warned_fields(planned, &group.warned))

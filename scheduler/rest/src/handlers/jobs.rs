@@ -3,6 +3,7 @@
 //!
 //! Unlike Metronome's, runs are found after their end. With `extensions=true` jobs and runs have fields of ours.
 
+use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -21,19 +22,18 @@ use state::{
 use system::clock::now;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout_at};
+use views::json::job::{active_run, ended_run, job_info, new_run, schedule_info, schedules};
 use views::lookup::agent_hostname;
+use views::request::embed::{FieldSet, JobEmbed};
 
 use crate::context::ApiContext;
 use crate::handlers::changes::{self, PROPOSE_TIMEOUT};
 use crate::handlers::{masters, rejections};
-use crate::json::job::{
-    active_run_json, ended_run_json, job_json, new_run_json, schedule_json, schedules_json,
-};
+use crate::json::info::MARATHON_VERSION;
 use crate::requests::etag;
 use crate::requests::paging::{self, RequestedPage};
 use crate::requests::request::{self, ApiRequest};
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::{FieldSet, JobEmbed};
 use crate::responses::{json_stream, response};
 
 /// What a path of Metronome's API names; `Plan` is ours. Ids are not validated.
@@ -110,11 +110,11 @@ pub(crate) async fn dispatch(
         }
         ("DELETE", JobRoute::Job(id)) => remove(api, request, id).await,
         ("GET", JobRoute::Schedules(id)) => {
-            Ok(response::ok(&schedules_json(&find(&api.cluster.state(), &job_id(id)?)?.job, now())))
+            Ok(response::ok(&schedules(&find(&api.cluster.state(), &job_id(id)?)?.job, now())))
         }
         ("POST", JobRoute::Schedules(id)) => {
             let (job, schedule) = (job_id(id)?, read(request, body, job::create_schedule)?);
-            let response = response::json(StatusCode::CREATED, &schedule_json(&schedule, now()));
+            let response = response::json(StatusCode::CREATED, &schedule_info(&schedule, now()));
             change(api, request, JobCommand::AddSchedule { job: job.clone(), schedule }, &job)
                 .await
                 .map(|()| response)
@@ -123,7 +123,7 @@ pub(crate) async fn dispatch(
         ("PUT", JobRoute::Schedule { job, schedule }) => {
             let document = read(request, body, job::create_schedule)?;
             let (job, schedule) = (job_id(job)?, Schedule { id: schedule.clone(), ..document });
-            let response = response::ok(&schedule_json(&schedule, now()));
+            let response = response::ok(&schedule_info(&schedule, now()));
             change(api, request, JobCommand::SetSchedule { job: job.clone(), schedule }, &job)
                 .await
                 .map(|()| response)
@@ -138,7 +138,7 @@ pub(crate) async fn dispatch(
         ("POST", JobRoute::Runs(id)) => start(api, request, id).await,
         ("GET", JobRoute::Run { job, run }) => {
             let id = run_id(&job_id(job)?, run)?;
-            Ok(response::ok(&run_json(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
+            Ok(response::ok(&run_details(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
         }
         ("POST", JobRoute::StopRun { job, run }) => stop(api, request, run_id(&job_id(job)?, run)?).await,
         ("GET", JobRoute::Queue) => Ok(queue(api, request)),
@@ -251,24 +251,26 @@ async fn change(api: &ApiContext, request: &ApiRequest, change: JobCommand, job:
 }
 
 fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
-    let (state, now, embed) = (api.cluster.state(), now(), JobEmbed::of(&request.query, false)?);
+    let (state, now, embed) =
+        (api.cluster.state(), now(), JobEmbed::of(&request.query, false).map_err(ApiError::bad_request)?);
     let page = RequestedPage::of(request, |text| JobId::parse(text).ok())?;
     let (jobs, last) = page.select(state.jobs.values().cloned(), |entry| entry.job.id.clone());
-    let jobs = jobs.into_iter().map(move |entry| json_stream::value(&job_json(&state, &entry, embed, now)));
-    Ok(paging::with_next_page(json_stream::respond(json_stream::array(jobs)), request, last))
+    let jobs = jobs.into_iter().map(move |entry| job_info(&state, &entry, embed, now));
+    Ok(paging::with_next_page(json_stream::respond(json_stream::list(jobs)), request, last))
 }
 
 fn get(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
-    let (state, embed) = (api.cluster.state(), JobEmbed::of(&request.query, true)?);
+    let (state, embed) =
+        (api.cluster.state(), JobEmbed::of(&request.query, true).map_err(ApiError::bad_request)?);
     let entry = find(&state, &job_id(id)?)?;
-    Ok(etag::with_job_etag(response::ok(&job_json(&state, entry, embed, now())), &entry.job))
+    Ok(etag::with_job_etag(response::ok(&job_info(&state, entry, embed, now())), &entry.job))
 }
 
 /// Responds with a job as it is now.
 fn respond(api: &ApiContext, request: &ApiRequest, status: StatusCode, id: &JobId) -> ApiResult {
     let (state, embed) = (api.cluster.state(), JobEmbed::none(FieldSet::of(&request.query)));
     let entry = find(&state, id)?;
-    Ok(etag::with_job_etag(response::json(status, &job_json(&state, entry, embed, now())), &entry.job))
+    Ok(etag::with_job_etag(response::json(status, &job_info(&state, entry, embed, now())), &entry.job))
 }
 
 async fn create(
@@ -329,7 +331,7 @@ fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
     let before = state.job(&job.id);
     let changes = before.map(|entry| document_changes(&json!(&*entry.job), &json!(&job)));
     let changes = changes.unwrap_or_default();
-    let plan = response::ok(&json!({"job": job.id, "created": before.is_none(), "changes": changes}));
+    let plan = response::ok(&JobPlan { job: job.id.to_string(), created: before.is_none(), changes });
     Ok(response::with_warned_fields(plan, &warned))
 }
 
@@ -367,20 +369,20 @@ fn removed_job(api: &ApiContext, request: &ApiRequest, id: &JobId) -> Option<Res
         skipped: SkippedStarts::default(),
     };
     let embed = JobEmbed::none(FieldSet::of(&request.query));
-    Some(response::ok(&job_json(&state, &removed, embed, now())))
+    Some(response::ok(&job_info(&state, &removed, embed, now())))
 }
 
 fn get_schedule(api: &ApiContext, job: &str, schedule: &str) -> ApiResult {
     let state = api.cluster.state();
     let found = find(&state, &job_id(job)?)?.job.schedules.iter().find(|other| other.id == schedule);
     let found = found.ok_or_else(|| JobRefusal::NoSchedule(schedule.to_owned()))?;
-    Ok(response::ok(&schedule_json(found, now())))
+    Ok(response::ok(&schedule_info(found, now())))
 }
 
 fn list_runs(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let (state, id, fields) = (api.cluster.state(), job_id(id)?, FieldSet::of(&request.query));
     find(&state, &id)?;
-    let runs = state.runs_of(&id).map(|run| active_run_json(&state, run, fields));
+    let runs = state.runs_of(&id).map(|run| active_run(&state, run, fields));
     Ok(response::ok(&runs.collect::<Vec<_>>()))
 }
 
@@ -397,7 +399,7 @@ async fn start(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     };
     let state = api.cluster.state();
     let info = state.run_info(&run).ok_or_else(ApiError::internal)?;
-    Ok(response::json(StatusCode::CREATED, &new_run_json(info, FieldSet::of(&request.query))))
+    Ok(response::json(StatusCode::CREATED, &new_run(info, FieldSet::of(&request.query))))
 }
 
 fn run_id(job: &JobId, name: &str) -> ApiResult<RunId> {
@@ -405,12 +407,12 @@ fn run_id(job: &JobId, name: &str) -> ApiResult<RunId> {
 }
 
 /// Returns a run, active or ended. The job of an active run may have been removed.
-fn run_json(state: &State, id: &RunId, fields: FieldSet) -> ApiResult<Value> {
+fn run_details(state: &State, id: &RunId, fields: FieldSet) -> ApiResult<RunDetails> {
     if let Some(run) = state.runs.get(id) {
-        return Ok(active_run_json(state, run, fields));
+        return Ok(active_run(state, run, fields));
     }
     match find(state, &id.job)?.ended_run(id) {
-        Some(run) => Ok(ended_run_json(run, fields)),
+        Some(run) => Ok(ended_run(run, fields)),
         None => Err(ApiError::no_run(&id.job, id.name())),
     }
 }
@@ -428,7 +430,7 @@ async fn stop(api: &ApiContext, request: &ApiRequest, id: RunId) -> ApiResult {
             Ok(Err(RecvError::Closed)) | Err(_) => break,
         }
     }
-    Ok(response::ok(&run_json(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
+    Ok(response::ok(&run_details(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
 }
 
 /// Returns the runs that wait for an agent, by job. With our own fields these are also runs that have started and wait for
@@ -437,30 +439,30 @@ fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
     let (state, waiting_runs) = (api.cluster.state(), api.cluster.waiting_runs());
     let (agents, fields) = (api.cluster.observed_conditions(), FieldSet::of(&request.query));
     let waits = RunWaits::of(&state, &waiting_runs, &agents);
-    let mut jobs: Vec<(&JobId, Vec<Value>)> = Vec::new();
+    let mut jobs: Vec<JobQueue> = Vec::new();
     for (id, run) in &state.runs {
         let reason = fields.extension(|| waits.reason(run)).flatten();
         if reason.is_none() && waits.has_started(run) {
             continue;
         }
-        let mut shown = json!({"runId": id.name()});
-        if let Some(reason) = reason {
-            shown["reason"] = reason.into();
-        }
-        match jobs.last_mut().filter(|(job, _)| **job == id.job) {
-            Some((_, runs)) => runs.push(shown),
-            None => jobs.push((&id.job, vec![shown])),
+        let shown = QueuedRun { run_id: id.name().to_owned(), reason };
+        match jobs.last_mut().filter(|job| job.job_id == id.job.as_str()) {
+            Some(job) => job.runs.push(shown),
+            None => jobs.push(JobQueue { job_id: id.job.to_string(), runs: vec![shown] }),
         }
     }
-    let jobs = jobs.into_iter().map(|(job, runs)| json!({"jobId": job, "runs": runs}));
-    response::ok(&jobs.collect::<Vec<_>>())
+    response::ok(&jobs)
 }
 
 /// The release of Metronome that this API is compatible with.
 const METRONOME_VERSION: &str = "0.6.61";
 
-fn info() -> Value {
-    json!({"version": METRONOME_VERSION, "libVersion": crate::json::info::MARATHON_VERSION, "config": {}})
+fn info() -> JobsInfo {
+    JobsInfo {
+        version: METRONOME_VERSION.to_owned(),
+        lib_version: MARATHON_VERSION.to_owned(),
+        ..JobsInfo::default()
+    }
 }
 
 #[cfg(test)]

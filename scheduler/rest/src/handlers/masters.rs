@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use api::{Confirmation, LeaderInfo, LogLevels, Plugins};
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
@@ -17,10 +18,10 @@ use master::context::{CommandError, MembershipError};
 use serde_json::json;
 use spec::ids::MasterId;
 use system::clock::now;
+use views::json::masters::master_list;
 
 use crate::context::ApiContext;
 use crate::handlers::changes;
-use crate::json::masters::masters_json;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::{json_stream, response};
@@ -42,7 +43,7 @@ async fn statuses_or_503(api: &ApiContext) -> ApiResult<Vec<MasterStatus>> {
 pub(crate) async fn list(api: &ApiContext) -> ApiResult {
     let masters = statuses_or_503(api).await?;
     let (state, term) = (api.cluster.state(), api.leader_watch.current_leadership().term);
-    Ok(response::ok(&masters_json(&state, term, &masters, &api.cluster.unrestricted().tls.days_left(now()))))
+    Ok(response::ok(&master_list(&state, term, &masters, &api.cluster.unrestricted().tls.days_left(now()))))
 }
 
 /// `DELETE /v2/masters/{id or name}`.
@@ -50,7 +51,7 @@ pub(crate) async fn remove(api: &ApiContext, id_or_name: &str) -> ApiResult {
     let id = find_master(&statuses_or_503(api).await?, id_or_name)?;
     api.cluster.record_change().await;
     changes::with_timeout(api.cluster.unrestricted().remove_master(id)).await?;
-    Ok(response::ok(&json!({"message": format!("Master {id_or_name} is removed")})))
+    Ok(response::ok(&Confirmation { message: format!("Master {id_or_name} is removed"), details: None }))
 }
 
 /// `DELETE /v2/leader`. The parameter `to` is Gantry's own: the id or the name of the next leader.
@@ -76,7 +77,7 @@ pub(crate) async fn abdicate(api: &ApiContext, request: &ApiRequest) -> ApiResul
             result => result?,
         }
     }
-    Ok(response::ok(&json!({"message": "Leadership abdicated", "details": []})))
+    Ok(response::ok(&Confirmation { message: "Leadership abdicated".to_owned(), details: Some(Vec::new()) }))
 }
 
 /// Finds a master by its id or its name. Two masters can have the same name while one that lost its disk is
@@ -131,12 +132,12 @@ pub(crate) fn config(api: &ApiContext) -> Response {
 /// `GET /logging`. The level is set when a master starts, by `GANTRY_LOG`.
 pub(crate) fn log_levels() -> Response {
     let level = tracing::level_filters::LevelFilter::current().to_string().to_uppercase();
-    response::ok(&json!({ "ROOT": level }))
+    response::ok(&LogLevels { root: level })
 }
 
 /// `GET /v2/plugins`: there are none.
 pub(crate) fn plugins() -> Response {
-    response::ok(&json!({"plugins": []}))
+    response::ok(&Plugins::default())
 }
 
 /// `GET /capabilities`, which DC/OS has at this address. `dcos job` asks there whether a cluster has Metronome, and compares
@@ -164,7 +165,7 @@ pub(crate) fn help() -> Response {
 pub(crate) fn leader(api: &ApiContext) -> ApiResult {
     let leader = api.cluster.unrestricted().current_leadership().leader_http;
     let leader = leader.ok_or_else(|| ApiError::not_found("There is no leader"))?;
-    Ok(response::ok(&json!({ "leader": leader })))
+    Ok(response::ok(&LeaderInfo { leader }))
 }
 
 /// `GET /v2/backup`.

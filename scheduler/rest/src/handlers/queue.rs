@@ -7,15 +7,15 @@ use diagnosis::problems::SilentTasks;
 use diagnosis::waits::queue_reason;
 use state::{AppEntry, Command};
 use system::clock::now;
+use views::json::queue::{QueueOptions, queue_item};
 use views::lookup;
+use views::request::embed::FieldSet;
 
 use crate::context::ApiContext;
 use crate::handlers::{apps, changes};
-use crate::json::queue::{QueueItem, QueueOptions};
 use crate::requests::paging;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::FieldSet;
 use crate::responses::{json_stream, response};
 
 /// `GET /v2/queue`. In addition to Marathon's `embed=lastUnusedOffers` there is `lastUnusedOffers.detail`,
@@ -39,13 +39,14 @@ pub(crate) fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let apps = lookup::apps(&state).filter(waits).cloned();
     let (apps, last) = apps::page_of(request)?.select(apps, |entry| entry.app.id.clone());
     let items = apps.into_iter().map(move |entry| {
-        let count = state.queue_count(&entry.app.id);
         let report = reports.get(&entry.app.id).map(AsRef::as_ref);
-        let reason = || queue_reason(&state, &entry, &reports, &agents, now);
-        let item = QueueItem::of(&state, &entry, count, report, options, now);
-        let unreachable = || silent.unreachable_count(&state, &entry);
-        let fields = options.fields;
-        json_stream::value(&item.with_extensions(fields.extension(reason), fields.extension(unreachable)))
+        let mut item = queue_item(&state, &entry, report, options, now);
+        if is_extended {
+            let (reason, since) = queue_reason(&state, &entry, &reports, &agents, now);
+            (item.reason, item.since) = (Some(reason), since);
+            item.unreachable = Some(silent.unreachable_count(&state, &entry));
+        }
+        json_stream::value(&item)
     });
     let response = json_stream::respond(json_stream::object("queue", json_stream::array(items)));
     Ok(paging::with_next_page(response, request, last))

@@ -1,9 +1,9 @@
 //! Finds what the cluster would reject of a set of definitions, by applying them to a copy of the state. `clusterctl apply`
 //! asks first, because its jobs are saved one by one after the deployment of its apps.
 
+use api::{RejectedDefinition, Rejections};
 use bytes::Bytes;
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use spec::Violations;
 use spec::app::App;
 use spec::app::group::GroupTree;
@@ -21,14 +21,6 @@ use crate::responses::response;
 
 /// Number of rejections after which the search ends.
 const REJECTIONS_MAX: usize = 20;
-
-#[derive(Serialize)]
-struct RejectedDefinition {
-    /// Its position in the request; `None` if only several definitions together are rejected.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    index: Option<usize>,
-    errors: Vec<String>,
-}
 
 /// `POST /v1/plan/apply`: takes the query and the apps and groups of `PUT /v1/apply`, followed by jobs in the order in which
 /// they would be saved. A deployment in the way is not reported, since it may end or be replaced.
@@ -49,7 +41,7 @@ pub(crate) fn list(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiR
         }
     }
     trial.found.sort_by_key(|rejected| rejected.index);
-    Ok(response::ok(&json!({"rejections": trial.found})))
+    Ok(response::ok(&Rejections { rejections: trial.found }))
 }
 
 /// Fails if a job would be rejected whatever else changes first. Other changes may create its dependencies, or make room for

@@ -2,12 +2,12 @@
 
 use axum::response::Response;
 use system::clock::now;
-use views::json::cluster_status::ClusterStatus;
+use views::json::app_status::{AppNaming, app_status};
+use views::json::cluster_status::cluster_status;
 
 use crate::context::ApiContext;
 use crate::handlers::apps::app_or_404;
 use crate::handlers::masters;
-use crate::json::app_status::AppStatus;
 use crate::responses::error::ApiResult;
 use crate::responses::response;
 
@@ -15,7 +15,8 @@ use crate::responses::response;
 pub(crate) async fn cluster(api: &ApiContext) -> Response {
     let masters = masters::statuses(api).await.ok();
     let (state, measured) = (api.cluster.state(), api.cluster.measured());
-    response::ok(&ClusterStatus::of(&state, &measured, masters.as_deref(), api.exposure(&state), now()))
+    let (status, _) = cluster_status(&state, &measured, masters.as_deref(), api.exposure(&state), now());
+    response::ok(&status)
 }
 
 /// `GET /v1/status/{app}`.
@@ -23,5 +24,7 @@ pub(crate) fn app(api: &ApiContext, path: &str) -> ApiResult {
     let (state, measured) = (api.cluster.state(), api.cluster.measured());
     let entry = app_or_404(&state, path)?;
     let latest = api.events.latest(usize::MAX);
-    Ok(response::ok(&AppStatus::of(&state, entry, &measured, &latest, &api.cluster, now())))
+    let (whole, token_group) = (api.cluster.unrestricted().state(), api.cluster.token_group());
+    let naming = AppNaming { whole: &whole, zone: &api.cluster.options().zone, token_group: &token_group };
+    Ok(response::ok(&app_status(&state, entry, &measured, &latest, naming, now())))
 }

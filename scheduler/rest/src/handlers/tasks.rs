@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::{FoundTasks, KilledTasks, TaskList};
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
@@ -16,17 +17,17 @@ use spec::app::{App, StoredApp};
 use spec::ids::{AppId, TaskId};
 use state::{Command, Event, Expect, KillReason, Outcome, PutApp, RefusalReason, State, Task};
 use tokio::time::Instant;
+use views::json::task::{mesos_state, task_info};
 use views::lookup::{self, agent_hostname};
+use views::request::embed::FieldSet;
 use views::request::query_params::QueryParams;
 
 use crate::context::ApiContext;
-use crate::handlers::apps::{app_or_404, json_object};
+use crate::handlers::apps::app_or_404;
 use crate::handlers::changes::{self, AppChanges, PROPOSE_TIMEOUT};
-use crate::json::task::{TaskJson, mesos_state};
 use crate::requests::paging::{self, RequestedPage};
 use crate::requests::request::{self, ApiRequest};
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::FieldSet;
 use crate::responses::{json_stream, response};
 
 /// Bytes of the ids in one command that kills tasks: few enough for an entry of the log, with what else is in it.
@@ -76,13 +77,13 @@ fn respond_with_tasks(
     };
     let conditions = api.cluster.observed_conditions();
     let tasks = tasks.map(move |task| {
-        let json = match has_service_ports {
-            true => TaskJson::with_service_ports(&state, &task, fields),
-            false => TaskJson::of(&state, &task, fields),
-        };
-        json_stream::value(&json.with_agent(&state, &task, &conditions, fields))
+        let mut info = task_info(&state, &task, Some(&conditions), fields);
+        if has_service_ports {
+            info.service_ports = task.app.ports().iter().map(|port| port.service_port).collect();
+        }
+        info
     });
-    let response = json_stream::respond(json_stream::object("tasks", json_stream::array(tasks)));
+    let response = json_stream::respond(json_stream::object("tasks", json_stream::list(tasks)));
     Ok(paging::with_next_page(response, request, last))
 }
 
@@ -92,7 +93,8 @@ pub(crate) fn find(api: &ApiContext, short: &str) -> Response {
     let group = api.cluster.token_group();
     let ended = latest.iter().flat_map(|entry| entry.events.iter().rev()).filter_map(Event::ended_task);
     let ended = ended.map(|task| &task.id).filter(|task| group.contains(&task.instance.owner.path()));
-    response::ok(&json_object("tasks", lookup::tasks_by_short_id(&state, ended, short)))
+    let found = lookup::tasks_by_short_id(&state, ended, short);
+    response::ok(&FoundTasks { tasks: found.iter().map(ToString::to_string).collect() })
 }
 
 /// `GET /v2/apps/{id}/tasks`.
@@ -150,7 +152,7 @@ pub(crate) async fn kill_of_app(api: &ApiContext, request: &ApiRequest, path: &s
     let claims = apps.iter().flat_map(|app| state.volume_claims(app)).filter(|_| on_host.is_none());
     let ended = claims.map(|claim| &claim.task).filter(|task| !state.tasks.contains_key(*task));
     kill(api, &tasks_to_kill, options.wipe.then_some(ended.cloned().collect())).await?;
-    Ok(response::ok(&json_object("tasks", tasks_json(&state, &tasks_to_kill, FieldSet::of(&request.query)))))
+    Ok(response::ok(&task_list(&state, &tasks_to_kill, request)))
 }
 
 /// `DELETE /v2/apps/{id}/tasks/{taskId}`.
@@ -169,8 +171,8 @@ pub(crate) async fn kill_one(api: &ApiContext, request: &ApiRequest, path: &str,
     let state = api.cluster.state();
     let (_, tasks_to_kill) = task_to_kill(&state)?;
     kill(api, &tasks_to_kill, options.wipe.then(Vec::new)).await?;
-    let killed = tasks_json(&state, &tasks_to_kill, FieldSet::of(&request.query)).into_iter().next();
-    Ok(response::ok(&json_object("task", killed)))
+    let task = task_list(&state, &tasks_to_kill, request).tasks.into_iter().next();
+    Ok(response::ok(&KilledTasks { task, ..KilledTasks::default() }))
 }
 
 /// `POST /v2/tasks/delete`. Valid ids of unknown tasks are ignored, and those of runs, unless their volumes are deleted.
@@ -196,7 +198,7 @@ pub(crate) async fn kill_many(api: &ApiContext, request: &ApiRequest, body: &Byt
         claims.filter(|id| id.run().is_some() || !state.tasks.contains_key(*id)).cloned().collect()
     };
     kill(api, &tasks_to_kill, options.wipe.then(with_volumes)).await?;
-    Ok(response::ok(&json_object("tasks", tasks_json(&state, &tasks_to_kill, FieldSet::of(&request.query)))))
+    Ok(response::ok(&task_list(&state, &tasks_to_kill, request)))
 }
 
 /// Returns the ids in a document, each once: with `scale` every one of them lowers the number of instances.
@@ -285,6 +287,7 @@ fn host_of<'s>(state: &'s State, task: &'s Task) -> &'s str {
     agent_hostname(state.agents.get(&task.agent).map(AsRef::as_ref), &task.agent)
 }
 
-fn tasks_json<'s>(state: &'s State, tasks: &'s [Arc<Task>], fields: FieldSet) -> Vec<TaskJson<'s>> {
-    tasks.iter().map(|task| TaskJson::of(state, task, fields)).collect()
+fn task_list(state: &State, tasks: &[Arc<Task>], request: &ApiRequest) -> TaskList {
+    let fields = FieldSet::of(&request.query);
+    TaskList { tasks: tasks.iter().map(|task| task_info(state, task, None, fields)).collect() }
 }

@@ -1,11 +1,11 @@
 //! Handlers of Gantry's own routes about the CA and join tokens, and of the one that revokes the certificate of an agent.
 
+use api::{AuthorityInfo, JoinTokenInfo, JoinTokenList, NewJoinToken};
 use axum::http::StatusCode;
 use axum::response::Response;
 use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
 use identity::{NodeRole, key_file};
 use master::certificates;
-use serde_json::{Value, json};
 use spec::ids::AgentId;
 use state::{Command, TrustCommand, TrustRefusal};
 
@@ -95,23 +95,24 @@ fn authority(api: &ApiContext) -> ApiResult {
     let authority = authority.ok_or_else(|| ApiError::not_found(TrustRefusal::NoAuthority.to_string()))?;
     let to_pem = |certificate: &[u8]| key_file::to_pem("CERTIFICATE", certificate);
     let previous = authority.previous().filter(|_| api.cluster.unrestricted().tls.is_rotating(&state));
-    Ok(response::ok(&json!({
-        "fingerprint": authority.key,
-        "certificate": to_pem(&authority.certificate),
-        "previousCertificate": previous.map(to_pem),
-    })))
+    Ok(response::ok(&AuthorityInfo {
+        fingerprint: authority.key.to_string(),
+        certificate: to_pem(&authority.certificate),
+        previous_certificate: previous.map(to_pem),
+    }))
 }
 
 /// Returns all tokens without their secrets.
 fn tokens(api: &ApiContext) -> Response {
     let state = api.cluster.state();
-    let tokens = state.trust.tokens.iter().map(|(id, token)| {
-        json!({
-            "id": id, "role": token.role.name(), "expiresAt": token.expires_at,
-            "singleUse": token.is_single_use, "used": token.used_by.is_some(),
-        })
+    let tokens = state.trust.tokens.iter().map(|(id, token)| JoinTokenInfo {
+        id: id.to_string(),
+        role: token.role.name().into(),
+        expires_at: token.expires_at,
+        single_use: token.is_single_use,
+        used: token.used_by.is_some(),
     });
-    response::ok(&json!({"tokens": tokens.collect::<Vec<Value>>()}))
+    response::ok(&JoinTokenList { tokens: tokens.collect() })
 }
 
 /// Creates a token. `role` is `master` or `agent`, `seconds` the time for which it is valid. A token for masters is for one
@@ -134,6 +135,7 @@ async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let (master, by) = (api.cluster.unrestricted(), api.cluster.requester());
     let creating = certificates::create_token(master, by, role, role == NodeRole::Master, seconds);
     let token = changes::with_timeout(creating).await?;
-    let body = json!({"id": token.id, "role": role.name(), "seconds": seconds, "token": token.to_string()});
+    let body =
+        NewJoinToken { id: token.id.clone(), role: role.name().into(), seconds, token: token.to_string() };
     Ok(response::json(StatusCode::CREATED, &body))
 }

@@ -6,18 +6,22 @@
 
 use std::sync::Arc;
 
+use api::{
+    AppEvent, DeploymentEvent, GroupChangeEvent, InstanceChangedEvent, InstanceHealthEvent, MissedEvents,
+    StatusUpdateEvent, StreamEvent, SubscriberEvent, UnknownInstanceEvent,
+};
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use spec::app::App;
-use spec::ids::{AgentId, TaskId};
+use spec::ids::{AgentId, AppId, TaskId};
 use spec::protocol::{HealthReport, TaskState};
 use spec::time::Timestamp;
-use state::{Agent, Condition, Deployment, Event, KillReason, State, Task};
+use state::{Agent, Condition, Deployment, Event, KillReason, State, Task, TaskFailure};
+use views::json::deployment::{event_plan, plan_apps, step_info};
+use views::json::task::{condition_name, ip_addresses, mesos_state, state_names};
 use views::lookup::agent_hostname;
-
-use super::deployment::{plan_apps, plan_json, step_json};
-use super::task::{condition_name, ip_addresses, mesos_state, state_names};
-use crate::responses::query::FieldSet;
+use views::request::embed::FieldSet;
 
 /// The types of all events but `gantry_events_missed`, which only clients get that resume.
 pub const EVENT_TYPES: [&str; 19] = [
@@ -63,12 +67,17 @@ pub(crate) enum EventPiece {
 }
 
 impl SseEvent {
-    fn new(event_type: &'static str, at: Timestamp, fields: Value) -> Self {
+    fn new(event_type: &'static str, at: Timestamp, fields: impl Serialize) -> Self {
         Self { event_type, frame: frame_text(event_type, at, fields).into(), rest: Arc::default() }
     }
 
     /// Creates an event whose lists of apps are empty in `fields`. `lists` has the definitions of each of them, in order.
-    fn with_apps(event_type: &'static str, at: Timestamp, fields: Value, lists: Vec<Vec<Arc<App>>>) -> Self {
+    fn with_apps(
+        event_type: &'static str,
+        at: Timestamp,
+        fields: impl Serialize,
+        lists: Vec<Vec<Arc<App>>>,
+    ) -> Self {
         let text = frame_text(event_type, at, fields);
         let mut texts = text.split_inclusive(APP_LIST).map(|text| Bytes::from(text.to_owned()));
         let (frame, mut rest) = (texts.next().unwrap_or_default(), Vec::new());
@@ -116,22 +125,21 @@ impl SseEvent {
     /// An event stream has begun or ended.
     pub fn stream(attached: bool, remote_address: &str, at: Timestamp) -> Self {
         let kind = if attached { "event_stream_attached" } else { "event_stream_detached" };
-        Self::new(kind, at, json!({"remoteAddress": remote_address}))
+        Self::new(kind, at, SubscriberEvent { remote_address: remote_address.to_owned() })
     }
 
     /// Gantry's own event for clients that resume by `Last-Event-ID`: entries after `after`, up to `up_to`,
     /// are no longer in the buffer or were never in this log.
     pub fn missed(after: u64, up_to: u64, at: Timestamp) -> Self {
-        Self::new("gantry_events_missed", at, json!({"after": after, "upTo": up_to}))
+        Self::new("gantry_events_missed", at, MissedEvents { after, up_to })
     }
 }
 
 /// Returns the frame of an event with these fields.
-fn frame_text(event_type: &str, at: Timestamp, mut fields: Value) -> String {
+fn frame_text(event_type: &'static str, at: Timestamp, fields: impl Serialize) -> String {
     debug_assert!(event_type.starts_with("gantry_") || EVENT_TYPES.contains(&event_type), "{event_type}");
-    fields["eventType"] = event_type.into();
-    fields["timestamp"] = at.to_string().into();
-    format!("event: {event_type}\r\ndata: {fields}\r\n\r\n")
+    let event = StreamEvent { fields, event_type: event_type.into(), timestamp: at };
+    format!("event: {event_type}\r\ndata: {}\r\n\r\n", serde_json::to_string(&event).unwrap_or_default())
 }
 
 /// What the events of a stream contain.
@@ -181,9 +189,10 @@ impl EventBuilder<'_> {
         match event {
             Event::AppPut { definition, .. } => self.health_checks_added(definition.app()),
             Event::AppRemoved { app } => self.health_checks_removed(app),
-            Event::AppGone { id } => vec![self.event("app_terminated_event", json!({"appId": id}))],
+            Event::AppGone { id } => vec![self.event("app_terminated_event", of_app(id))],
             Event::GroupChanged { id: group, version } => {
-                vec![self.event("group_change_success", json!({"groupId": group, "version": version}))]
+                let fields = GroupChangeEvent { group_id: group.to_string(), version: *version };
+                vec![self.event("group_change_success", fields)]
             }
             Event::TaskPlaced { task } => {
                 vec![self.instance_changed(task, condition_name(task.condition))]
@@ -192,23 +201,15 @@ impl EventBuilder<'_> {
             Event::TaskChanged { task, message } => self.task_changed(task, message),
             Event::TaskHealth { task, before } => self.health_changed(task, before),
             Event::TaskEnded { task, state, message, .. } => self.task_ended(task, *state, message),
-            Event::StepStarted { deployment } => {
-                let step = step_json(deployment.current_actions());
-                let fields = json!({"plan": self.plan(deployment), "currentStep": step});
-                vec![self.deployment_event("deployment_info", deployment, fields)]
+            Event::StepStarted { deployment } => self.step_event("deployment_info", deployment, None),
+            Event::StepDone { deployment } => self.step_event("deployment_step_success", deployment, None),
+            Event::DeploymentStopped { deployment } => {
+                let failure = deployment.failure.as_deref().filter(|_| self.format.fields.is_extended());
+                self.step_event("deployment_step_failure", deployment, failure)
             }
-            Event::StepDone { deployment } => {
-                let step = step_json(deployment.current_actions());
-                let fields = json!({"plan": self.plan(deployment), "currentStep": step});
-                vec![self.deployment_event("deployment_step_success", deployment, fields)]
-            }
-            Event::DeploymentStopped { deployment } => vec![self.deployment_stopped(deployment)],
-            Event::DeploymentDone { deployment } => {
-                let fields = json!({"id": deployment.id.to_string(), "plan": self.plan(deployment)});
-                vec![self.deployment_event("deployment_success", deployment, fields)]
-            }
+            Event::DeploymentDone { deployment } => self.end_event("deployment_success", deployment, None),
             Event::DeploymentCancelled { deployment, .. } => {
-                vec![self.deployment_failed(deployment)]
+                self.end_event("deployment_failed", deployment, Some("The upgrade has been cancelled"))
             }
             Event::TaskUnknownEnded { id: task, state } => vec![self.unknown_task_ended(task, *state)],
             Event::DelayChanged { .. }
@@ -230,17 +231,41 @@ impl EventBuilder<'_> {
         }
     }
 
-    fn event(&self, kind: &'static str, fields: Value) -> SseEvent {
+    fn event(&self, kind: &'static str, fields: impl Serialize) -> SseEvent {
         SseEvent::new(kind, self.at, fields)
     }
 
-    /// Creates an event whose fields contain the plan of a deployment.
-    fn deployment_event(&self, kind: &'static str, deployment: &Deployment, fields: Value) -> SseEvent {
-        SseEvent::with_apps(kind, self.at, fields, plan_apps(self.state, deployment, self.format))
+    /// Creates an event about the current step of a deployment, with the failure that has stopped it.
+    fn step_event(
+        &self,
+        kind: &'static str,
+        deployment: &Deployment,
+        failure: Option<&TaskFailure>,
+    ) -> Vec<SseEvent> {
+        let fields = DeploymentEvent {
+            current_step: Some(step_info(deployment.current_actions())),
+            reason: failure.map(|failure| failure.message.to_string()),
+            task_id: failure.map(|failure| failure.task.to_string()),
+            host: failure.map(|failure| failure.host.to_string()),
+            ..DeploymentEvent::default()
+        };
+        self.with_plan(kind, deployment, fields)
     }
 
-    fn plan(&self, deployment: &Deployment) -> Value {
-        plan_json(deployment, self.format)
+    fn end_event(&self, kind: &'static str, deployment: &Deployment, reason: Option<&str>) -> Vec<SseEvent> {
+        let (id, reason) = (Some(deployment.id.to_string()), reason.map(str::to_owned));
+        self.with_plan(kind, deployment, DeploymentEvent { id, reason, ..DeploymentEvent::default() })
+    }
+
+    fn with_plan(
+        &self,
+        kind: &'static str,
+        deployment: &Deployment,
+        fields: DeploymentEvent,
+    ) -> Vec<SseEvent> {
+        let fields = DeploymentEvent { plan: event_plan(deployment, self.format.light), ..fields };
+        let apps = if self.format.light { Vec::new() } else { plan_apps(self.state, deployment) };
+        vec![SseEvent::with_apps(kind, self.at, fields, apps)]
     }
 
     /// Only a new configuration adds the health checks again; scaling does not.
@@ -249,7 +274,8 @@ impl EventBuilder<'_> {
             return Vec::new();
         }
         let added = |check| {
-            let fields = json!({"appId": app.id, "version": app.version, "healthCheck": check});
+            let fields =
+                AppEvent { version: Some(app.version), health_check: Some(json!(check)), ..of_app(&app.id) };
             self.event("add_health_check_event", fields)
         };
         app.health_checks.iter().map(added).collect()
@@ -258,34 +284,34 @@ impl EventBuilder<'_> {
     /// Returns one event for each check, as Marathon does when it stops an app. The event only contains the
     /// app id.
     fn health_checks_removed(&self, app: &App) -> Vec<SseEvent> {
-        let removed = |_| self.event("remove_health_check_event", json!({"appId": app.id}));
+        let removed = |_| self.event("remove_health_check_event", of_app(&app.id));
         app.health_checks.iter().map(removed).collect()
     }
 
-    fn instance_changed(&self, task: &Task, condition: &str) -> SseEvent {
-        let fields = json!({
-            "instanceId": task.id.instance,
-            "condition": condition,
-            "runSpecId": task.id.app(),
-            "agentId": task.agent,
-            "host": self.host(&task.agent),
-            "runSpecVersion": task.app.version,
-        });
+    fn instance_changed(&self, task: &Task, condition: &'static str) -> SseEvent {
+        let fields = InstanceChangedEvent {
+            instance_id: task.id.instance.to_string(),
+            condition: condition.into(),
+            run_spec_id: task.app.id.to_string(),
+            agent_id: task.agent.to_string(),
+            host: self.host(&task.agent),
+            run_spec_version: task.app.version,
+        };
         self.event("instance_changed_event", fields)
     }
 
-    fn status_update(&self, task: &Task, status: &str, message: &str) -> SseEvent {
-        let fields = json!({
-            "slaveId": task.agent,
-            "taskId": task.id,
-            "taskStatus": status,
-            "message": message,
-            "appId": task.id.app(),
-            "host": self.host(&task.agent),
-            "ipAddresses": ip_addresses(task, self.agent(&task.agent)),
-            "ports": task.host_ports,
-            "version": task.app.version,
-        });
+    fn status_update(&self, task: &Task, status: &'static str, message: &str) -> SseEvent {
+        let fields = StatusUpdateEvent {
+            slave_id: task.agent.to_string(),
+            task_id: task.id.to_string(),
+            task_status: status.into(),
+            message: message.to_owned(),
+            app_id: task.app.id.to_string(),
+            host: self.host(&task.agent),
+            ip_addresses: ip_addresses(task, self.agent(&task.agent)),
+            ports: task.host_ports.to_vec(),
+            version: task.app.version,
+        };
         self.event("status_update_event", fields)
     }
 
@@ -310,9 +336,11 @@ impl EventBuilder<'_> {
     }
 
     fn unknown_task_ended(&self, task: &TaskId, ended: TaskState) -> SseEvent {
-        let fields = json!({
-            "instanceId": task.instance, "runSpecId": task.app(), "condition": state_names(ended).1,
-        });
+        let fields = UnknownInstanceEvent {
+            instance_id: task.instance.to_string(),
+            run_spec_id: task.instance.owner.to_string(),
+            condition: state_names(ended).1.into(),
+        };
         self.event("unknown_instance_terminated_event", fields)
     }
 
@@ -334,59 +362,43 @@ impl EventBuilder<'_> {
             return events;
         }
         if let Some(alive) = verdict.filter(|alive| *alive != verdict_before.unwrap_or(false)) {
-            let fields = json!({
-                "appId": task.id.app(), "instanceId": task.id.instance,
-                "version": task.app.version, "alive": alive,
-            });
-            events.push(self.event("health_status_changed_event", fields));
+            events.push(
+                self.event(
+                    "health_status_changed_event",
+                    AppEvent { alive: Some(alive), ..of_instance(task) },
+                ),
+            );
         }
-        let fields = json!({
-            "instanceId": task.id.instance, "runSpecId": task.id.app(),
-            "healthy": verdict, "runSpecVersion": task.app.version,
-        });
+        let fields = InstanceHealthEvent {
+            instance_id: task.id.instance.to_string(),
+            run_spec_id: task.app.id.to_string(),
+            healthy: verdict,
+            run_spec_version: task.app.version,
+        };
         events.push(self.event("instance_health_changed_event", fields));
         events
     }
 
-    /// `taskId` contains an instance id, as in Marathon.
     fn health_check_failed(&self, task: &Task, check: &spec::app::HealthCheck) -> SseEvent {
-        let fields = json!({"appId": task.id.app(), "taskId": task.id.instance, "healthCheck": check});
+        let fields = AppEvent {
+            task_id: Some(task.id.instance.to_string()),
+            health_check: Some(json!(check)),
+            ..of_app(&task.app.id)
+        };
         self.event("failed_health_check_event", fields)
     }
 
     fn unhealthy_kill(&self, task: &Task) -> SseEvent {
         let cause = task.health.iter().find(|result| !result.alive);
         let cause = cause.and_then(|result| result.last_failure_cause.as_deref()).unwrap_or("unknown");
-        let fields = json!({
-            "appId": task.id.app(),
-            "taskId": task.id,
-            "instanceId": task.id.instance,
-            "version": task.app.version,
-            "reason": cause,
-            "host": self.host(&task.agent),
-            "slaveId": task.agent,
-        });
+        let fields = AppEvent {
+            task_id: Some(task.id.to_string()),
+            reason: Some(cause.to_owned()),
+            host: Some(self.host(&task.agent)),
+            slave_id: Some(task.agent.to_string()),
+            ..of_instance(task)
+        };
         self.event("unhealthy_instance_kill_event", fields)
-    }
-
-    fn deployment_stopped(&self, deployment: &Deployment) -> SseEvent {
-        let step = step_json(deployment.current_actions());
-        let mut fields = json!({"plan": self.plan(deployment), "currentStep": step});
-        if let Some(failure) = deployment.failure.as_ref().filter(|_| self.format.fields.is_extended()) {
-            fields["reason"] = failure.message.as_str().into();
-            fields["taskId"] = json!(failure.task);
-            fields["host"] = failure.host.as_str().into();
-        }
-        self.deployment_event("deployment_step_failure", deployment, fields)
-    }
-
-    fn deployment_failed(&self, deployment: &Deployment) -> SseEvent {
-        let fields = json!({
-            "id": deployment.id.to_string(),
-            "plan": self.plan(deployment),
-            "reason": "The upgrade has been cancelled",
-        });
-        self.deployment_event("deployment_failed", deployment, fields)
     }
 
     fn agent(&self, id: &AgentId) -> Option<&Agent> {
@@ -395,5 +407,17 @@ impl EventBuilder<'_> {
 
     fn host(&self, id: &AgentId) -> String {
         agent_hostname(self.agent(id), id).to_owned()
+    }
+}
+
+fn of_app(id: &AppId) -> AppEvent {
+    AppEvent { app_id: id.to_string(), ..AppEvent::default() }
+}
+
+fn of_instance(task: &Task) -> AppEvent {
+    AppEvent {
+        instance_id: Some(task.id.instance.to_string()),
+        version: Some(task.app.version),
+        ..of_app(&task.app.id)
     }
 }

@@ -1,16 +1,41 @@
-//! Marathon's `GroupInfo` (marathon.md section 1.4).
+//! Streams an [`api::AppInfo`] and an [`api::GroupInfo`], which may have very many tasks, in parts.
 
 use std::sync::Arc;
 
-use diagnosis::problems::SilentTasks;
+use diagnosis::problems::{SilentCounts, SilentTasks};
 use spec::ids::GroupId;
 use spec::limits::ID_SEGMENTS_MAX;
 use spec::time::Timestamp;
 use state::{AppEntry, State};
+use views::json::app::app_info;
+use views::json::task::task_info;
+use views::lookup;
+use views::request::embed::{AppEmbed, GroupEmbed};
 
-use super::app::AppInfo;
 use crate::responses::json_stream::{self, JsonParts};
-use crate::responses::query::GroupEmbed;
+
+/// Serializes an app with the chosen parts, as of `now`.
+pub(crate) fn app_json(
+    state: &Arc<State>,
+    entry: &AppEntry,
+    parts: AppEmbed,
+    silent: &SilentCounts,
+    now: Timestamp,
+) -> JsonParts {
+    let info = json_stream::value(&app_info(state, entry, parts, silent, now));
+    if !parts.tasks {
+        return info;
+    }
+    let without_end = info.map(|json| {
+        json.map(|mut json| {
+            json.pop();
+            json
+        })
+    });
+    let (state, tasks) = (state.clone(), lookup::tasks_of(state.clone(), &entry.app.id));
+    let tasks = json_stream::list(tasks.map(move |task| task_info(&state, &task, None, parts.fields)));
+    Box::new(without_end.chain(json_stream::raw(",\"tasks\":")).chain(tasks).chain(json_stream::raw("}")))
+}
 
 /// Serializes a group with its apps and groups. Both arrays are always present, and empty if they are not asked for.
 ///
@@ -63,9 +88,9 @@ impl GroupBuilder {
         };
         let (id, dependencies) = (json_stream::value(&id), json_stream::value(&dependencies));
         let version = json_stream::value(&state.root_version);
-        let apps = apps.into_iter().map(move |entry| {
-            AppInfo::json(&state, &entry, parts.app_embed, &silent.of_app(&entry.app.id), now)
-        });
+        let apps = apps
+            .into_iter()
+            .map(move |entry| app_json(&state, &entry, parts.app_embed, &silent.of_app(&entry.app.id), now));
         let groups = groups.into_iter().map(move |id| self.clone().group(id));
         let fields = [
             json_stream::raw("{\"id\":"),

@@ -1,6 +1,7 @@
 //! Marathon's `/v2/info` (marathon.md section 1.8). It has every key of Marathon's three config objects, with
 //! `null` for settings that Gantry does not have.
 
+use api::{ServerConfig, ServerInfo};
 use master::context::Leadership;
 use master::context::options::MasterOptions;
 use serde_json::{Value, json};
@@ -14,25 +15,29 @@ use crate::leader::leader_proxy::{CONNECT_TIMEOUT, READ_TIMEOUT};
 pub(crate) const MARATHON_VERSION: &str = "1.11.0";
 
 /// Builds the whole document.
-pub(crate) fn info_json(options: &MasterOptions, cluster_id: Uuid, leadership: &Leadership) -> Value {
-    json!({
-        "name": "marathon",
-        "version": MARATHON_VERSION,
-        "buildref": concat!("gantry-", env!("CARGO_PKG_VERSION")),
-        "elected": leadership.leading,
-        "leader": leadership.leader_http,
-        "frameworkId": framework_id(cluster_id),
-        "marathon_config": marathon_config(options),
-        "zookeeper_config": zookeeper_config(),
-        "http_config": {"http_port": options.http.port(), "https_port": null},
-    })
+pub(crate) fn info_json(options: &MasterOptions, cluster_id: Uuid, leadership: &Leadership) -> ServerInfo {
+    ServerInfo {
+        name: "marathon".to_owned(),
+        version: MARATHON_VERSION.to_owned(),
+        buildref: concat!("gantry-", env!("CARGO_PKG_VERSION")).to_owned(),
+        elected: leadership.leading,
+        leader: leadership.leader_http.clone(),
+        framework_id: framework_id(cluster_id),
+        marathon_config: marathon_config(options),
+        zookeeper_config: zookeeper_config(),
+        http_config: config(json!({"http_port": options.http.port(), "https_port": null})),
+    }
+}
+
+fn config(settings: Value) -> ServerConfig {
+    serde_json::from_value(settings).unwrap_or_default()
 }
 
 /// Returns the options of a master under the names that they have in Marathon.
-pub(crate) fn marathon_config(options: &MasterOptions) -> Value {
+pub(crate) fn marathon_config(options: &MasterOptions) -> ServerConfig {
     let features = &options.features;
     let hostname = options.advertised_http.rsplit_once(':').map_or("", |(host, _)| host);
-    json!({
+    config(json!({
         "access_control_allow_origin": null,
         "checkpoint": true,
         "decline_offer_duration": null,
@@ -74,11 +79,11 @@ pub(crate) fn marathon_config(options: &MasterOptions) -> Value {
         "task_reservation_timeout": null,
         "webui_url": null,
         "maintenance_mode": null,
-    })
+    }))
 }
 
-fn zookeeper_config() -> Value {
-    json!({
+fn zookeeper_config() -> ServerConfig {
+    config(json!({
         "zk": null,
         "zk_compression": null,
         "zk_compression_threshold": null,
@@ -87,5 +92,5 @@ fn zookeeper_config() -> Value {
         "zk_max_versions": spec::limits::VERSIONS_MAX,
         "zk_session_timeout": null,
         "zk_timeout": null,
-    })
+    }))
 }

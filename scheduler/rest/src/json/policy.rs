@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use api::PolicyInfo;
+use schemars::schema_for;
 use serde_json::{Map, Value, json};
 use spec::limits::POLICY_BYTES_MAX;
 use spec::policy::{ALL, GroupLimits, Policy};
@@ -10,43 +11,12 @@ use state::GroupPolicy;
 
 use crate::responses::error::{ApiError, ApiResult};
 
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct PolicyJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    allow_root: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    allow_privileged: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    allow_host_namespaces: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    host_paths: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    docker_parameters: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    images: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fetch: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    networks: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_tasks: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_cpus: Option<f64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_mem: Option<f64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_disk: Option<f64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_gpus: Option<u32>,
-}
-
-/// Returns the JSON of a policy.
-pub(crate) fn to_json(policy: &Policy, limits: &GroupLimits) -> Value {
+/// Describes a policy.
+pub(crate) fn policy_info(policy: &Policy, limits: &GroupLimits) -> PolicyInfo {
     let Policy { allow_root, allow_privileged, allow_host_namespaces, .. } = *policy;
     let Policy { host_paths, docker_parameters, images, fetch, networks, .. } = policy.clone();
     let GroupLimits { tasks, cpus, mem, disk, gpus } = *limits;
-    json!(PolicyJson {
+    PolicyInfo {
         allow_root,
         allow_privileged,
         allow_host_namespaces,
@@ -60,14 +30,14 @@ pub(crate) fn to_json(policy: &Policy, limits: &GroupLimits) -> Value {
         max_mem: mem,
         max_disk: disk,
         max_gpus: gpus,
-    })
+    }
 }
 
 /// Returns the policy `before` with the fields of a document, of which `null` removes one. `{"add": [...]}` in place of a list
 /// adds to the list that applies in the group, which `effective` has.
 pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) -> ApiResult<GroupPolicy> {
-    let before = to_json(&before.policy, &before.limits);
-    let effective = to_json(effective, &GroupLimits::default());
+    let before = json!(policy_info(&before.policy, &before.limits));
+    let effective = json!(policy_info(effective, &GroupLimits::default()));
     let mut fields: Map<String, Value> = before.as_object().cloned().unwrap_or_default();
     let change = change.as_object().ok_or_else(|| ApiError::malformed("/", "error.expected.jsobject"))?;
     fields.extend(change.iter().map(|(field, value)| {
@@ -81,7 +51,7 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
             "A policy has up to {POLICY_BYTES_MAX} bytes, and this one {size}"
         )));
     }
-    let policy: PolicyJson = serde_json::from_value(Value::Object(fields))
+    let policy = read_strictly(fields)
         .map_err(|error| ApiError::unprocessable(format!("The policy is not valid: {error}")))?;
     let is_directory =
         |path: &String| path == ALL || path.starts_with('/') && !path.split('/').any(|part| part == "..");
@@ -111,6 +81,18 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
     })
 }
 
+/// Clients ignore the fields that they do not know. A master must not: a misspelt one would leave something allowed.
+fn read_strictly(fields: Map<String, Value>) -> Result<PolicyInfo, String> {
+    let schema = schema_for!(PolicyInfo).to_value();
+    let known = &schema["properties"];
+    if let Some(unknown) = fields.keys().find(|name| known.get(name).is_none()) {
+        let names: Vec<&str> =
+            known.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+        return Err(format!("unknown field `{unknown}`, expected one of `{}`", names.join("`, `")));
+    }
+    serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())
+}
+
 /// Returns a list with further entries, each once.
 fn with_added(list: &Value, more: &[Value]) -> Value {
     let (all, mut seen) = (list.as_array().into_iter().flatten().chain(more), BTreeSet::new());
@@ -130,7 +112,7 @@ mod tests {
                 .unwrap();
         let second = json!({"allowRoot": null, "hostPaths": ["/srv"], "fetch": {"add": ["b", "c", "c"]}});
         let second = changed(&first, &second).unwrap();
-        let shown = to_json(&second.policy, &second.limits);
+        let shown = json!(policy_info(&second.policy, &second.limits));
         let expected = json!({"hostPaths": ["/srv"], "images": ["a"], "fetch": ["b", "c"], "maxCpus": 2.5});
         assert_eq!(shown, expected);
         for wrong in [

@@ -31,12 +31,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tower::{Service, ServiceExt};
 use ui::UiRoute;
+use views::request::embed::FieldSet;
 
 use crate::access::{ClientProof, LOCAL_CLIENT};
 use crate::leader::leader_routing::{self, LeaderWatch, MARATHON_VIA};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::FieldSet;
 use crate::routes::Route;
 
 /// Header of a 503 between masters: the master that was asked does not lead, and the sender has to find the

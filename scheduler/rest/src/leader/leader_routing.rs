@@ -20,6 +20,7 @@ use master::context::{Leadership, MasterContext};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use ui::UiRoute;
+use views::request::embed::FieldSet;
 
 use crate::access::{AuthenticationError, browser_security};
 use crate::admission::fair_queue::{QueueClient, start_deadline};
@@ -30,7 +31,6 @@ use crate::leader::leader_proxy::{KnownLeader, ProxyError};
 use crate::pages;
 use crate::requests::request::{self, ApiRequest, SMALL_BYTES_MAX, check_query_size};
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::FieldSet;
 use crate::responses::response;
 use crate::routes::{self, Route};
 

@@ -1,8 +1,7 @@
-//! The schemas of requests that change a part of an object, derived from the schema of the whole, and of what a plan rejects.
+//! The schemas of requests that change a part of an object, derived from the schema of the whole.
 
 use serde_json::{Map, Value, json};
-use spec::field::FieldKind::{Integer, Text};
-use spec::field::{self, Field, reference};
+use spec::field::reference;
 
 /// Adds them to the other schemas.
 pub(super) fn add_to(schemas: &mut Map<String, Value>) {
@@ -30,6 +29,10 @@ pub(super) fn add_to(schemas: &mut Map<String, Value>) {
     policy["description"] =
         "Any fields of a `Policy`. `null` removes one, and `{\"add\": [...]}` extends a list.".into();
 
+    let mut app_or_group = schemas["GroupDocument"].clone();
+    app_or_group["allOf"] = json!([reference("App")]);
+    app_or_group["description"] = "An app, or a group.".into();
+
     let one = reference("NamedAppUpdate");
     let added = json!({
         "AppUpdate": update,
@@ -40,10 +43,8 @@ pub(super) fn add_to(schemas: &mut Map<String, Value>) {
         "AppUpdates": {"description": "A `NamedAppUpdate`, or a list of them.", "anyOf": [one, {"type": "array", "items": one}]},
         "Definition": {"description": "An `AppOrGroup` or a `Job`.", "anyOf": [reference("AppOrGroup"), reference("Job")]},
         "PolicyUpdate": policy,
-        "Rejections": field::json_schema(&[
-            Field("rejections[].index", Integer, "The position of the definition; absent if several are rejected together."),
-            Field("rejections[].errors[]", Text, "The reasons."),
-        ]),
+        "AppOrGroup": app_or_group,
+        "OpenApi": {"description": "This document.", "type": "object"},
     });
     schemas.extend(added.as_object().cloned().unwrap_or_default());
 }

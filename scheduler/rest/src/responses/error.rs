@@ -1,6 +1,7 @@
 //! Errors of the API, with Marathon's status codes and texts where it has them (marathon.md section 3). They
 //! contain no internal details.
 
+use api::{BlockingDeployment, ErrorBody, ErrorDetails, FieldErrors};
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::Response;
 use diagnosis::changes::deployment_conflicts::LockHolder;
@@ -13,16 +14,16 @@ use spec::protocol::StreamError;
 use spec::time::Timestamp;
 use spec::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
 use state::{AccessRefusal, GroupRefusal, JobRefusal, RefusalReason, SharedLimit, TrustRefusal};
+use views::request::embed::FieldSet;
 
 use crate::leader::leader_proxy::NOT_LEADING;
-use crate::responses::query::FieldSet;
 use crate::responses::response;
 
 /// A response with an error status.
 #[derive(Debug)]
 pub(crate) struct ApiError {
     status: StatusCode,
-    body: Value,
+    body: Box<ErrorBody>,
     /// Nothing was changed, and the same request may succeed later.
     is_retryable: bool,
     /// Nothing was changed, because this master does not lead.
@@ -52,10 +53,10 @@ const LOCKED: &str = "App is locked by one or more deployments. Override with th
                       View details at '/v2/deployments/<DEPLOYMENT_ID>'.";
 
 impl ApiError {
-    fn new(status: StatusCode, body: Value) -> Self {
+    fn message(status: StatusCode, message: impl Into<String>) -> Self {
         Self {
             status,
-            body,
+            body: Box::new(ErrorBody { message: message.into(), ..ErrorBody::default() }),
             is_retryable: false,
             not_leader: false,
             lacks_agent: false,
@@ -65,13 +66,14 @@ impl ApiError {
         }
     }
 
-    fn message(status: StatusCode, message: impl Into<String>) -> Self {
-        Self::new(status, json!({"message": message.into()}))
+    fn with(mut self, complete: impl FnOnce(&mut ErrorBody)) -> Self {
+        complete(&mut self.body);
+        self
     }
 
     /// 404 of a read, with an empty `details`.
     pub fn not_found(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::NOT_FOUND, json!({"message": message.into(), "details": []}))
+        Self::not_found_by_change(message).with(|body| body.details = Some(ErrorDetails::Fields(Vec::new())))
     }
 
     /// 404 of a change, without `details`.
@@ -123,7 +125,7 @@ impl ApiError {
     /// it is.
     pub fn with_hints(mut self, document: &Value) -> Self {
         if matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY) {
-            self.body["hints"] = explain(document, &self.body).into();
+            self.body.hints = Some(explain(document, &json!(self.body)));
         }
         self
     }
@@ -131,27 +133,27 @@ impl ApiError {
     /// Returns the message and what is wrong with each field of `document`, in words.
     pub fn lines(&self, document: &Value) -> Vec<String> {
         let message = Some(self.text()).filter(|message| !Violations::is_headline(message));
-        message.into_iter().chain(explain(document, &self.body)).collect()
+        message.into_iter().chain(explain(document, &json!(self.body))).collect()
     }
 
     /// Adds to the errors of the fields of an app which one it is, since the document has several.
     pub fn of_app(mut self, id: &str) -> Self {
-        if let Some(details) = self.body.get_mut("details").and_then(Value::as_array_mut) {
-            details.push(json!({"path": id, "errors": [OTHER_ERRORS_MESSAGE]}));
+        if let Some(ErrorDetails::Fields(details)) = &mut self.body.details {
+            details.push(FieldErrors { path: id.to_owned(), errors: vec![OTHER_ERRORS_MESSAGE.to_owned()] });
         }
         self
     }
 
     /// 400 for a body that is not JSON; `details` is the parser's message.
     pub fn invalid_json(parser: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, json!({"message": "Invalid JSON", "details": parser.into()}))
+        Self::bad_request("Invalid JSON")
+            .with(|body| body.details = Some(ErrorDetails::Parser(parser.into())))
     }
 
     /// 400 for a missing body.
     pub fn missing_body() -> Self {
-        let details = "No content to map due to end-of-input";
-        let body = json!({"message": "Please specify data in JSON format", "details": details});
-        Self::new(StatusCode::BAD_REQUEST, body)
+        Self::invalid_json("No content to map due to end-of-input")
+            .with(|body| body.message = "Please specify data in JSON format".to_owned())
     }
 
     /// 413.
@@ -193,22 +195,22 @@ impl ApiError {
 
     /// 404 for a path or a method that Metronome's API does not have.
     pub fn unknown_job_route(path: &str) -> Self {
-        Self::new(StatusCode::NOT_FOUND, json!({"message": "Unknown route.", "requestPath": path}))
+        Self::not_found_by_change("Unknown route.").with(|body| body.request_path = Some(path.to_owned()))
     }
 
     /// Gives the refusal of a body that is not JSON the text that Metronome has for it (metronome.md section 0).
     pub fn with_text_of_metronome(mut self, path: &str) -> Self {
-        // Only these errors have a text as their details.
-        if let Some(parser) = self.body["details"].as_str() {
-            self.body = json!({"message": format!("Invalid Json: {parser}"), "requestPath": path});
+        if let Some(ErrorDetails::Parser(parser)) = &self.body.details {
+            let (message, request_path) = (format!("Invalid Json: {parser}"), Some(path.to_owned()));
+            *self.body = ErrorBody { message, request_path, ..ErrorBody::default() };
         }
         self
     }
 
     /// 404 for a run that does not exist.
     pub fn no_run(job: &JobId, name: &str) -> Self {
-        let body = json!({"jobSpec": job, "id": name, "message": "Job Run not found"});
-        Self::new(StatusCode::NOT_FOUND, body)
+        Self::not_found_by_change("Job Run not found")
+            .with(|body| (body.job_spec, body.id) = (Some(job.to_string()), Some(name.to_owned())))
     }
 
     /// 403 for a change that a web page of another site sends.
@@ -320,8 +322,7 @@ impl ApiError {
 
     /// Adds to the message that the change may have been made.
     pub fn outcome_unknown(mut self) -> Self {
-        let message = self.body["message"].as_str().unwrap_or_default();
-        self.body["message"] = format!("{message} The change may or may not have taken effect.").into();
+        self.body.message.push_str(" The change may or may not have taken effect.");
         Self { is_retryable: false, ..self }
     }
 
@@ -335,15 +336,18 @@ impl ApiError {
 
     /// Adds the fields that Marathon does not have, if the client asks for them.
     pub fn with_extensions(mut self, fields: FieldSet) -> Self {
-        if fields.is_extended() && !self.lock_holders.is_empty() {
-            self.body["deployments"] = json!(self.lock_holders);
+        if fields.is_extended() {
+            for (shown, holder) in self.body.deployments.iter_mut().zip(&self.lock_holders) {
+                shown.replaceable = Some(holder.is_replaceable);
+                shown.other_apps = Some(holder.other_apps.iter().map(ToString::to_string).collect());
+            }
         }
         self
     }
 
     /// Returns the message.
     pub fn text(&self) -> String {
-        self.body["message"].as_str().unwrap_or_default().to_owned()
+        self.body.message.clone()
     }
 
     /// Returns whether the client may not do what it asks for.
@@ -385,7 +389,8 @@ impl ApiError {
 
 impl From<Violations> for ApiError {
     fn from(violations: Violations) -> Self {
-        Self::new(StatusCode::UNPROCESSABLE_ENTITY, violations.to_json())
+        let body = serde_json::from_value(violations.to_json()).unwrap_or_default();
+        Self { body, ..Self::unprocessable("") }
     }
 }
 
@@ -461,9 +466,12 @@ impl From<RefusalReason> for ApiError {
             RefusalReason::Changed(_) => Self::try_later(message),
             RefusalReason::Locked(ids) => {
                 let lock_holders = ids.iter().copied().map(LockHolder::new).collect();
-                let ids: Vec<Value> = ids.iter().map(|id| json!({"id": id.to_string()})).collect();
-                let body = json!({"message": LOCKED, "deployments": ids});
-                Self { lock_holders, ..Self::new(StatusCode::CONFLICT, body) }
+                let blocking =
+                    ids.iter().map(|id| BlockingDeployment { id: id.to_string(), ..Default::default() });
+                Self {
+                    lock_holders,
+                    ..Self::conflict(LOCKED).with(|body| body.deployments = blocking.collect())
+                }
             }
             RefusalReason::TooManyDeployments(max) => {
                 Self::message(StatusCode::FORBIDDEN, too_many_deployments(max))
@@ -518,7 +526,8 @@ impl From<GroupRefusal> for ApiError {
 impl From<JobRefusal> for ApiError {
     fn from(refusal: JobRefusal) -> Self {
         let message = refusal.to_string();
-        let not_found = |id: &str| Self::new(StatusCode::NOT_FOUND, json!({"id": id, "message": message}));
+        let not_found =
+            |id: &str| Self::not_found_by_change(&message).with(|body| body.id = Some(id.to_owned()));
         match &refusal {
             JobRefusal::NoJob(id) => not_found(id.as_str()),
             JobRefusal::NoSchedule(id) => not_found(id),

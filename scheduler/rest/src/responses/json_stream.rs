@@ -2,7 +2,7 @@
 //! one, even if the client reads slowly.
 
 use std::io;
-use std::iter::once;
+use std::iter::{from_fn, once};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -36,6 +36,22 @@ pub(crate) fn array(items: impl Iterator<Item = JsonParts> + Send + 'static) -> 
     let separated =
         items.enumerate().flat_map(|(index, item)| raw(if index == 0 { "" } else { "," }).chain(item));
     Box::new(raw("[").chain(separated).chain(raw("]")))
+}
+
+/// Serializes items as a JSON array, many of them into one part.
+pub(crate) fn list(items: impl Iterator<Item = impl Serialize> + Send + 'static) -> JsonParts {
+    let mut items = items.enumerate().fuse();
+    let mut next_part = move || {
+        let mut part = Vec::new();
+        while part.len() < CHUNK_BYTES
+            && let Some((index, item)) = items.next()
+        {
+            part.extend((index > 0).then_some(b','));
+            serde_json::to_writer(&mut part, &item)?;
+        }
+        Ok((!part.is_empty()).then_some(part))
+    };
+    Box::new(raw("[").chain(from_fn(move || next_part().transpose())).chain(raw("]")))
 }
 
 /// Builds a JSON object with one field.
@@ -172,6 +188,8 @@ mod tests {
         assert_eq!(read(numbers(0)).await, (Some(8), json!({"n": []})));
         assert_eq!(read(numbers(3)).await, (Some(13), json!({"n": [0, 1, 2]})));
         let many: Vec<u32> = (0..100_000).collect();
+        assert_eq!(read(list(0..0)).await, (Some(2), json!([])));
+        assert_eq!(read(list(0..100_000)).await, (None, json!(many)));
         assert_eq!(read(numbers(100_000)).await, (None, json!({ "n": many })));
     }
 

@@ -1,21 +1,19 @@
 //! Builds responses. `browser_security` adds the headers that every response has.
 
+use api::{DeploymentResult, ErrorBody};
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use serde::Serialize;
-use serde_json::json;
 use spec::ids::DeploymentId;
 use spec::time::Timestamp;
 use spec::violation::Violation;
 use state::{Command, State};
+use views::documents::warnings::{WARNINGS_MAX, warning_text};
+use views::json::change_plan::TriedChange;
+use views::request::embed::FieldSet;
 
-use crate::json::change_plan::ChangePlan;
 use crate::requests::request::ApiRequest;
-use crate::responses::query::FieldSet;
-
-/// Maximum number of warnings of one kind in a response: more would not be read.
-pub(crate) const WARNINGS_MAX: usize = 16;
 
 /// A change that the state has accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +68,7 @@ pub(crate) fn json<T: Serialize + ?Sized>(status: StatusCode, value: &T) -> Resp
     let Ok(body) = serde_json::to_vec(value) else {
         return json(
             StatusCode::INTERNAL_SERVER_ERROR,
-            &json!({"message": "the response could not be serialized"}),
+            &ErrorBody { message: "the response could not be serialized".to_owned(), ..ErrorBody::default() },
         );
     };
     let mut response = plain(status, body);
@@ -83,17 +81,9 @@ pub(crate) fn ok<T: Serialize + ?Sized>(value: &T) -> Response {
     json(StatusCode::OK, value)
 }
 
-/// Marathon's `DeploymentResult`.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct DeploymentResult {
-    version: Timestamp,
-    deployment_id: DeploymentId,
-}
-
 /// Builds Marathon's `DeploymentResult` with its `Marathon-Deployment-Id` header.
 pub(crate) fn deployment(status: StatusCode, accepted: AcceptedDeployment) -> Response {
-    let result = DeploymentResult { version: accepted.version, deployment_id: accepted.id };
+    let result = DeploymentResult { version: accepted.version, deployment_id: accepted.id.to_string() };
     with_deployment_id(json(status, &result), accepted)
 }
 
@@ -116,8 +106,8 @@ fn with_removal(response: Response, RemovedByChange { apps, tasks }: RemovedByCh
 }
 
 /// The answer to a dry run.
-pub(crate) fn dry_run(plan: &ChangePlan, fields: FieldSet) -> Response {
-    with_removal(ok(&plan.to_dry_run(fields)), plan.removal)
+pub(crate) fn dry_run(tried: TriedChange, removal: RemovedByChange, fields: FieldSet) -> Response {
+    with_removal(ok(&tried.into_dry_run(fields)), removal)
 }
 
 /// Adds `Location`: the id appended to the address that the client used, without a path
@@ -156,11 +146,6 @@ pub(crate) fn with_warnings(response: Response, warnings: &[String]) -> Response
 /// Names the fields of a document that have no effect, or another one than they seem to.
 pub(crate) fn with_warned_fields(response: Response, fields: &[Violation]) -> Response {
     fields.iter().fold(response, |response, field| with_warning(response, &warning_text(field)))
-}
-
-/// Returns the warning about a field that does something else than it seems to.
-pub(crate) fn warning_text(field: &Violation) -> String {
-    format!("\"{}\" {}", field.path.trim_start_matches('/'), field.message)
 }
 
 /// Adds a header. A value that is not valid in a header is left out.

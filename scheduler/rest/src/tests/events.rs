@@ -11,12 +11,12 @@ use spec::ids::GroupId;
 use spec::limits::EVENTS_KEPT_MAX;
 use spec::protocol::TaskState;
 use tower::ServiceExt;
+use views::request::embed::FieldSet;
 
 use super::{TestMaster, follows, others_wait, soon};
 use crate::context::event_buffer::Item;
 use crate::handlers::events::PART_BYTES_MAX;
 use crate::json::event::EventFormat;
-use crate::responses::query::FieldSet;
 
 pub(super) async fn open(master: &TestMaster, path: &str, accept: &str) -> Response<Body> {
     let request = Request::builder().uri(path).header("accept", accept).body(Body::empty()).unwrap();

@@ -92,10 +92,8 @@ fn parts<'d>(document: &'d Value, schema: &'d Value) -> Vec<&'d Value> {
         let target = document.pointer(reference.trim_start_matches('#'));
         return parts(document, target.unwrap_or_else(|| panic!("there is no {reference}")));
     }
-    match schema["allOf"].as_array() {
-        Some(all) => all.iter().rev().flat_map(|schema| parts(document, schema)).collect(),
-        None => vec![schema],
-    }
+    let others = schema["allOf"].as_array().into_iter().flatten().rev();
+    [schema].into_iter().chain(others.flat_map(|schema| parts(document, schema))).collect()
 }
 
 fn is_of_type(value: &Value, name: &str) -> bool {
@@ -278,6 +276,6 @@ async fn responses_have_the_fields_that_are_described() {
         assert!(content.is_object(), "{method} {path} answers with {}", response.status);
         let mut found = Vec::new();
         compare(&document, &content["schema"], &response.json(), "", &mut found);
-        assert!(found.is_empty(), "{method} {path}: `api/openapi/schemas.rs` differs: {found:#?}");
+        assert!(found.is_empty(), "{method} {path}: the schema differs: {found:#?}");
     }
 }

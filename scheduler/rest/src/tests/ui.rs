@@ -27,7 +27,7 @@ use tower::ServiceExt;
 use super::fake_membership::master;
 use super::leader_proxy::served;
 use super::{TestMaster, accept, alive, follows, others_wait, soon, stopped_clock};
-use crate::json::agent::measured_agents;
+use crate::access::restricted_cluster::measured_agents;
 use crate::routes::Route;
 
 /// An action as a page offers it.

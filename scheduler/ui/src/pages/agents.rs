@@ -3,13 +3,14 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use api::UsageInfo;
 use diagnosis::waits::{stays_because, stays_if_drained};
 use maud::{Markup, html};
 use planner::placement::PlanOptions;
 use spec::ids::AgentId;
 use spec::protocol::MachineConditions;
 use state::{Agent, Presence, Scheduling, State, Task, short_task};
-use views::json::measured_agents::{UsageJson, scheduling};
+use views::json::measured_agents::scheduling;
 
 use super::app::task_badge;
 use super::overview::{amounts, memory_amounts};
@@ -68,11 +69,11 @@ pub(super) fn conditions(
     let limits = limits.map(|reason| ("grey", "no limits", reason));
     let closed = match agent.scheduling {
         Scheduling::Eligible => None,
-        Scheduling::Cordoned => Some("it gets no new tasks"),
-        Scheduling::Draining { .. } if agent.tasks.is_empty() => Some("it has no tasks left"),
-        Scheduling::Draining { .. } => Some("its tasks move to other agents"),
+        Scheduling::Cordoned => Some(("cordoned", "it gets no new tasks")),
+        Scheduling::Draining { .. } if agent.tasks.is_empty() => Some(("drained", "it has no tasks left")),
+        Scheduling::Draining { .. } => Some(("draining", "its tasks move to other agents")),
     };
-    let closed = closed.map(|text| ("grey", scheduling(agent).state, text.to_owned()));
+    let closed = closed.map(|(state, text)| ("grey", state, text.to_owned()));
     silent.into_iter().chain(machine).chain(closed).chain(limits).collect()
 }
 
@@ -355,7 +356,7 @@ fn tasks(context: &PageContext<'_>, agent: &Agent) -> Markup {
     }
 }
 
-fn task_row(context: &PageContext<'_>, task: &Task, used: Option<&UsageJson>) -> TableRow {
+fn task_row(context: &PageContext<'_>, task: &Task, used: Option<&UsageInfo>) -> TableRow {
     let owner = html! {
         @if let Some(app) = task.id.app() { a href=(app_url(app)) { (app) } }
         @if let Some(run) = task.id.run() { a href=(job_url(&run.job)) { "job " (run.job) } }

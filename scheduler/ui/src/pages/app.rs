@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::UsageInfo;
 use diagnosis::app_address::{address_notes, address_of, assumed_port, shared_names};
 use diagnosis::problems::repeated_failure;
 use diagnosis::waits::{
@@ -19,7 +20,6 @@ use state::{
     healthy_tasks_left_by_strategy, short_task,
 };
 use views::documents::definitions::{definition_by_rollback, runs};
-use views::json::measured_agents::UsageJson;
 use views::lookup::{StateContext, agent_hostname, missing_dependencies};
 use views::request::query_params::QueryParams;
 
@@ -506,7 +506,7 @@ fn tasks(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
     let app = &entry.app;
     let (tasks, path) = (ordered_tasks(context.state, app), app_url(&app.id));
     let shown = list_page(&tasks, &path, context.query);
-    let mut usage: BTreeMap<&AgentId, BTreeMap<TaskId, UsageJson>> = BTreeMap::new();
+    let mut usage: BTreeMap<&AgentId, BTreeMap<TaskId, UsageInfo>> = BTreeMap::new();
     for task in shown.items {
         usage.entry(&task.agent).or_insert_with(|| context.measured.task_usage(&task.agent));
     }
@@ -555,7 +555,7 @@ fn volumes(state: &State, app: &App) -> Markup {
     }
 }
 
-fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Option<UsageJson>) -> TableRow {
+fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Option<UsageInfo>) -> TableRow {
     let agent = context.state.agents.get(&task.agent).map(AsRef::as_ref);
     let (reports, conditions) = (&context.measured.queue_reports, &context.measured.conditions);
     let state = html! {

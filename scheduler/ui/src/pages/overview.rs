@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::ClusterStatus;
 use diagnosis::problems::{Problem, ProblemCause, ProblemKind, Severity};
 use diagnosis::waits::{closed_agent, deployment_waits};
 use maud::{Markup, html};
 use spec::ids::{AgentId, AppId};
 use spec::time::Timestamp;
 use state::{Deployment, Presence};
-use views::json::cluster_status::ClusterStatus;
+use views::json::cluster_status::cluster_status;
 
 use super::agents::{drain_deadline, sentence_with_agents};
 use crate::context::{PageContext, StateFreshness};
@@ -25,26 +26,26 @@ const APPS_NAMED_MAX: usize = 3;
 /// Returns the page.
 pub(super) fn page(context: &PageContext<'_>) -> Page {
     let PageContext { state, measured, masters, now, .. } = *context;
-    let status = ClusterStatus::of(state, measured, masters, context.options.exposure, now);
+    let (status, listed) = cluster_status(state, measured, masters, context.options.exposure, now);
     let content = html! {
         h1 data-key="title" { "Overview" }
-        (problems(context, &status))
+        (problems(context, &status, &listed))
         (deployments(context))
         (capacity(context, &status))
     };
     Page::new("Overview", "app: job: agent: master:", content)
 }
 
-fn problems(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
+fn problems(context: &PageContext<'_>, status: &ClusterStatus, listed: &[Problem]) -> Markup {
     let left_out = status.problems_left_out + status.problems.len().saturating_sub(LISTED_MAX);
     let is_current = context.freshness == StateFreshness::Current;
-    let closed = closed_agents(context, &status.problems);
+    let closed = closed_agents(context, listed);
     let awaited = |problem: &Problem| {
         let agent = closed.get(problem.agent.as_str());
         agent.filter(|_| problem.cause == ProblemCause::Scheduling).copied()
     };
     // The cause comes before the apps.
-    let mut shown: Vec<&Problem> = status.problems.iter().collect();
+    let mut shown: Vec<&Problem> = listed.iter().collect();
     shown.sort_by_key(|problem| {
         let severity = awaited(problem).map_or(problem.severity, |agent| agent.severity);
         (severity, problem.kind)

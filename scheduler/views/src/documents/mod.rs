@@ -3,3 +3,4 @@
 pub mod definitions;
 pub mod field_change;
 pub mod hidden_values;
+pub mod warnings;

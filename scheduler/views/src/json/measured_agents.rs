@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::{SchedulingInfo, UsageInfo};
 use diagnosis::measured::usage::UsageReport;
 use diagnosis::problems::ProblemTimes;
 use diagnosis::waits::QueueReports;
@@ -72,41 +73,19 @@ impl MeasuredAgents {
     }
 
     /// Returns the measured use of the machine of an agent.
-    pub fn machine_usage(&self, agent: &AgentId) -> Option<UsageJson> {
+    pub fn machine_usage(&self, agent: &AgentId) -> Option<UsageInfo> {
         self.usage.get(agent).map(|usage| used(usage.machine, usage.at))
     }
 
     /// Returns the measured use of each task on an agent.
-    pub fn task_usage(&self, agent: &AgentId) -> BTreeMap<TaskId, UsageJson> {
+    pub fn task_usage(&self, agent: &AgentId) -> BTreeMap<TaskId, UsageInfo> {
         let Some(usage) = self.usage.get(agent) else { return BTreeMap::new() };
         usage.tasks().into_iter().map(|(id, measured)| (id, used(measured, usage.at))).collect()
     }
 }
 
-/// Measured use of a machine or a task.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[allow(missing_docs)]
-pub struct UsageJson {
-    pub cpus: f64,
-    pub mem_bytes: u64,
-    pub at: Timestamp,
-}
-
-/// Whether the agent gets new tasks and keeps those that it has.
-#[derive(Debug, Serialize)]
-#[allow(missing_docs)]
-pub struct SchedulingJson {
-    /// `eligible`, `cordoned`, `draining`, or `drained` when no task is left.
-    pub state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub since: Option<Timestamp>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub deadline: Option<Timestamp>,
-}
-
 /// Returns whether an agent gets new tasks and keeps those that it has.
-pub fn scheduling(agent: &Agent) -> SchedulingJson {
+pub fn scheduling(agent: &Agent) -> SchedulingInfo {
     let (state, deadline) = match agent.scheduling {
         Scheduling::Eligible => ("eligible", None),
         Scheduling::Cordoned => ("cordoned", None),
@@ -114,10 +93,10 @@ pub fn scheduling(agent: &Agent) -> SchedulingJson {
         Scheduling::Draining { deadline } => ("draining", deadline),
     };
     let since = (agent.scheduling != Scheduling::Eligible).then_some(agent.scheduling_since);
-    SchedulingJson { state, since, deadline }
+    SchedulingInfo { state: state.into(), since, deadline }
 }
 
 /// Returns a measurement in the units of the API.
-pub fn used(measured: ResourceUsage, at: Timestamp) -> UsageJson {
-    UsageJson { cpus: measured.cpus_milli as f64 / 1000.0, mem_bytes: measured.mem_bytes, at }
+fn used(measured: ResourceUsage, at: Timestamp) -> UsageInfo {
+    UsageInfo { cpus: measured.cpus_milli as f64 / 1000.0, mem_bytes: measured.mem_bytes, at }
 }

@@ -1,4 +1,18 @@
-//! Builds the answers that both the REST API and the web UI show.
+//! Builds the answers of the REST API from the state. The web UI shows some of them, too.
 
+pub mod agent;
+pub mod app;
+pub mod app_status;
+pub mod change_plan;
 pub mod cluster_status;
+pub mod deployment;
+pub mod job;
+pub mod masters;
 pub mod measured_agents;
+pub mod queue;
+pub mod task;
+
+/// Returns the texts of ids.
+fn texts(ids: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+    ids.into_iter().map(|id| id.to_string()).collect()
+}

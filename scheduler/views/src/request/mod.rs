@@ -1,4 +1,5 @@
 //! Who asks, and for what.
 
+pub mod embed;
 pub mod principal;
 pub mod query_params;

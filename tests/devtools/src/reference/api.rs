@@ -71,17 +71,17 @@ fn add_object(page: &mut String, name: &str, schema: &Value) {
         let _ = write!(page, "See [the fields of documents](fields.md).\n\n");
         return;
     }
-    // One that is derived from others says how.
     if let Some(description) = schema["description"].as_str() {
         let _ = write!(page, "{description}\n\n");
+    }
+    // Their descriptions say how they follow from the whole objects.
+    if name.contains("Update") {
         return;
     }
-    let parts: Vec<&Value> =
-        schema["allOf"].as_array().map_or_else(|| vec![schema], |parts| parts.iter().collect());
-    if let Some(base) = parts.iter().find(|part| part.get("$ref").is_some()) {
+    if let Some(base) = schema["allOf"].get(0) {
         let _ = write!(page, "All fields of {}, and these:\n\n", type_of(base));
     }
-    let rows: String = parts.iter().flat_map(|part| super::fields::rows(part, "")).collect();
+    let rows = super::fields::rows(schema, "").concat();
     if !rows.is_empty() {
         let _ = write!(page, "| field | type | default | meaning |\n|---|---|---|---|\n{rows}\n");
     }
@@ -96,7 +96,11 @@ pub fn type_of(schema: &Value) -> String {
     if let Some(texts) = schema["enum"].as_array() {
         return texts.iter().map(|text| format!("`{}`", self::text(text))).collect::<Vec<_>>().join(", ");
     }
+    if let Some(forms) = schema["anyOf"].as_array() {
+        return forms.iter().map(type_of).collect::<Vec<_>>().join(" or ");
+    }
     match &schema["type"] {
+        Value::Null => "any".to_owned(),
         Value::Array(types) => types.iter().map(text).collect::<Vec<_>>().join(" or "),
         Value::String(name) if name == "array" => format!("list of {}", type_of(&schema["items"])),
         one => text(one).to_owned(),

@@ -30,7 +30,9 @@ pub fn rows(schema: &Value, path: &str) -> Vec<String> {
     }
     let fields =
         schema["properties"].as_object().into_iter().flatten().map(|(name, field)| (name.as_str(), field));
-    let fields = fields.chain(schema.get("additionalProperties").map(|field| ("*", field)));
+    let fields = fields.chain(
+        schema.get("additionalProperties").filter(|field| field.is_object()).map(|field| ("*", field)),
+    );
     fields
         .flat_map(|(name, field)| {
             let path = if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };

@@ -29,6 +29,8 @@ use spec::resources::Resources;
 use state::feasibility::Reason;
 use state::{AppliedEntry, Condition, ConditionCounts, Event, Presence, State};
 use system::clock::now;
+use views::json::queue::reason_name;
+use views::json::task::{condition_name, mesos_state, state_names};
 use views::lookup;
 
 use self::agents::AgentMetrics;
@@ -36,8 +38,6 @@ use self::apps::AppMetrics;
 use crate::context::ApiContext;
 use crate::handlers::masters;
 use crate::json::metrics::Samples;
-use crate::json::queue::reason_name;
-use crate::json::task::{condition_name, mesos_state, state_names};
 use crate::requests::request::ApiRequest;
 use crate::responses::response;
 

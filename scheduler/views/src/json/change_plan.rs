@@ -4,102 +4,59 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::{AppPlan, ChangePlan, DryRun, GroupPlan, RemovedApp};
 use diagnosis::waits::{conflict_with_master, old_tasks_advice};
 use planner::placement::{
     AgentIndex, PlanOptions, TaskDemand, place, placement_failure_reason, visible_reason,
 };
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use spec::app::App;
-use spec::field_change::{FieldChange, document_changes};
-use spec::ids::{AppId, GroupId, TaskId};
+use spec::field_change::document_changes;
+use spec::ids::{AppId, GroupId};
 use spec::limits::PLAN_BYTES_MAX;
-use state::{Command, CommandEntry, Deployment, Event, Goal, Group, Outcome, State, Task};
-use views::documents::field_change::field_changes;
+use state::{
+    AppEntry, Command, CommandEntry, Deployment, Event, Goal, Group, Outcome, RefusalReason, State, Task,
+};
 
-use super::deployment::step_json;
-use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::query::FieldSet;
-use crate::responses::response::RemovedByChange;
+use super::deployment::steps;
+use super::texts;
+use crate::documents::field_change::field_changes;
+use crate::request::embed::FieldSet;
 
 /// Number of replaced tasks that are named of an app.
 const TASKS_NAMED_MAX: usize = 10;
 /// Maximum number of tasks for which room is searched. The last apps of a larger change are not checked.
 const TASKS_PLACED_MAX: u32 = 10_000;
 
-/// What a change would do.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct ChangePlan {
-    apps: Vec<AppPlan>,
-    /// The apps that would be removed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    removed: Vec<RemovedApp>,
-    /// Number of steps of the deployment; 0 if there would be none.
-    steps: usize,
-    /// Only in the answers to dry runs.
-    #[serde(skip)]
-    groups: Vec<GroupPlan>,
-    #[serde(skip)]
-    deployment: Option<Arc<Deployment>>,
+/// A change that was applied to a copy of the state.
+#[derive(Debug)]
+pub struct TriedChange {
+    /// What it would do to apps.
+    pub plan: ChangePlan,
     /// The state after the change.
-    #[serde(skip)]
     pub after: State,
-    /// How much the change would remove.
-    #[serde(skip)]
-    pub removal: RemovedByChange,
+    groups: Vec<GroupPlan>,
+    deployment: Option<Arc<Deployment>>,
 }
 
-/// A group that would be created, changed or removed. Those that merely appear with their first app are left out.
-#[derive(Debug, Serialize)]
-struct GroupPlan {
-    group: GroupId,
-    created: bool,
-    removed: bool,
-    changes: Vec<FieldChange>,
+/// Why a change has no plan.
+#[derive(Debug)]
+pub enum PlanRefusal {
+    /// The change would be refused.
+    Refused(RefusalReason),
+    /// The fields that would change have more than [`PLAN_BYTES_MAX`].
+    TooLarge,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct RemovedApp {
-    app: AppId,
-    /// Number of tasks that would end.
-    tasks: u32,
-    /// Whether persistent volumes would be deleted.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    deletes_data: bool,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct AppPlan {
-    app: AppId,
-    /// Whether the app does not exist yet.
-    created: bool,
-    changes: Vec<FieldChange>,
-    instances: u32,
-    /// Number of tasks that would be started.
-    started: u32,
-    /// Number of tasks that new ones would replace.
-    replaced: usize,
-    /// Some of these.
-    replaced_tasks: Vec<TaskId>,
-    /// How many of the new tasks would find no room.
-    without_room: u32,
-    /// Why they would not; absent if all find room.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    no_room: Option<String>,
-}
-
-impl ChangePlan {
+impl TriedChange {
     /// Returns what a command would do, or why it would be refused. Fails also if that is too much to say.
-    pub fn of(state: &State, command: Command, options: PlanOptions<'_>) -> ApiResult<Self> {
+    pub fn of(state: &State, command: Command, options: PlanOptions<'_>) -> Result<Self, PlanRefusal> {
         let mut ids: Vec<AppId> = command.put_apps().iter().map(|put| put.app.0.id.clone()).collect();
-        let (mut after, removal) = (state.clone(), RemovedByChange::of(state, &command));
+        let mut after = state.clone();
         let batch = CommandEntry { at: options.now, seed: options.seed, commands: vec![command] };
         let (outcomes, applied) = after.apply(state.index + 1, batch);
         if let Some(Outcome::Refused(refusal)) = outcomes.into_iter().next() {
-            return Err(refusal.into());
+            return Err(PlanRefusal::Refused(refusal));
         }
         let (mut removed, mut deployment) = (Vec::new(), None);
         let known: BTreeSet<AppId> = ids.iter().cloned().collect();
@@ -109,7 +66,7 @@ impl ChangePlan {
                 Event::AppRemoved { app } => {
                     let tasks = state.app(&app.id).map_or(0, |entry| entry.task_summary.total);
                     let deletes_data = state.volume_claims(&app.id).next().is_some();
-                    removed.push(RemovedApp { app: app.id.clone(), tasks, deletes_data });
+                    removed.push(RemovedApp { app: app.id.to_string(), tasks, deletes_data });
                 }
                 // The deployment of the change comes last, after those that go on with what the change cancels.
                 Event::DeploymentStarted { deployment: started } => deployment = Some(started),
@@ -117,89 +74,84 @@ impl ChangePlan {
             }
         }
         let (mut apps, mut bytes) = (Vec::new(), 0);
-        for plan in ids.iter().filter_map(|id| AppPlan::of(state, &after, id)) {
+        for plan in ids.iter().filter_map(|id| app_plan(state, &after, id)) {
             bytes += serde_json::to_vec(&plan.changes).map_or(0, |changes| changes.len());
             if bytes > PLAN_BYTES_MAX {
-                return Err(ApiError::unprocessable(format!(
-                    "the fields that would change have more than {} MiB: ask for parts of the change",
-                    PLAN_BYTES_MAX >> 20
-                )));
+                return Err(PlanRefusal::TooLarge);
             }
             apps.push(plan);
         }
         let mut shortages = room_shortages(&after, &apps, options);
         for plan in &mut apps {
-            let Some(RoomShortage { reason, placed }) = shortages.remove(&plan.app) else { continue };
+            let Some(RoomShortage { reason, placed }) = shortages.remove(plan.app.as_str()) else { continue };
             (plan.without_room, plan.no_room) = (plan.started.saturating_sub(placed), Some(reason));
         }
         let running = deployment.as_ref().and_then(|deployment| after.deployments.get(&deployment.id));
         let steps = running.map_or(0, |running| running.steps.len());
         let groups = deployment.iter().flat_map(|deployment| &*deployment.groups);
-        let groups = groups.filter_map(|(id, before)| GroupPlan::of(id, before.as_deref(), &after)).collect();
-        Ok(Self { apps, removed, steps, groups, deployment, after, removal })
+        let groups = groups.filter_map(|(id, before)| group_plan(id, before.as_deref(), &after)).collect();
+        Ok(Self { plan: ChangePlan { apps, removed, steps }, after, groups, deployment })
     }
 
     /// Returns the definitions that would be new or changed.
     pub fn changed_definitions(&self) -> Vec<Arc<App>> {
-        let changed = self.apps.iter().filter(|plan| plan.created || !plan.changes.is_empty());
-        changed.filter_map(|plan| Some(self.after.app(&plan.app)?.app.clone())).collect()
+        let changed = self.plan.apps.iter().filter(|plan| plan.created || !plan.changes.is_empty());
+        changed.filter_map(|plan| Some(entry_of(&self.after, plan)?.app.clone())).collect()
     }
 
     /// Returns the plan for a client that sees one group: only the reasons why there is no room name apps and runs that the
     /// change does not concern.
     pub fn visible_in(mut self, group: &GroupId) -> Self {
-        let reasons = self.apps.iter_mut().filter_map(|plan| plan.no_room.as_mut());
+        let reasons = self.plan.apps.iter_mut().filter_map(|plan| plan.no_room.as_mut());
         reasons.for_each(|reason| *reason = visible_reason(reason, group));
         self
     }
 
     /// Returns Marathon's response to a dry run, with the plan if fields are asked for that Marathon does not have.
-    pub fn to_dry_run(&self, fields: FieldSet) -> Value {
-        let steps = self.deployment.iter().flat_map(|deployment| &*deployment.steps);
-        let mut body = json!({"steps": steps.map(|step| step_json(&step.actions)).collect::<Vec<_>>()});
-        if fields.is_extended() {
-            body["apps"] = json!(self.apps);
-            body["removed"] = json!(self.removed);
-            body["groups"] = json!(self.groups);
+    pub fn into_dry_run(self, fields: FieldSet) -> DryRun {
+        DryRun {
+            steps: self.deployment.as_deref().map_or_else(Vec::new, steps),
+            apps: fields.extension(|| self.plan.apps),
+            removed: fields.extension(|| self.plan.removed),
+            groups: fields.extension(|| self.groups),
         }
-        body
     }
 }
 
-impl GroupPlan {
-    fn of(id: &GroupId, before: Option<&Group>, after: &State) -> Option<Self> {
-        let now = after.groups.get(id).map(|group| &**group);
-        let fields = |group: Option<&Group>| {
-            let dependencies = group.map_or(&[][..], |group| &group.dependencies[..]);
-            let enforce_role = group.is_some_and(|group| group.enforce_role);
-            json!({"dependencies": dependencies, "enforceRole": enforce_role})
-        };
-        // The root always exists, and is stored only for its properties.
-        let (created, removed) = (before.is_none() && !id.is_root(), now.is_none() && !id.is_root());
-        let changes = if removed { Vec::new() } else { document_changes(&fields(before), &fields(now)) };
-        let comes_with_app = created && changes.is_empty() && after.apps_below(id.as_str()).next().is_some();
-        (!comes_with_app).then(|| Self { group: id.clone(), created, removed, changes })
-    }
+fn group_plan(id: &GroupId, before: Option<&Group>, after: &State) -> Option<GroupPlan> {
+    let now = after.groups.get(id).map(|group| &**group);
+    let fields = |group: Option<&Group>| {
+        let dependencies = group.map_or(&[][..], |group| &group.dependencies[..]);
+        let enforce_role = group.is_some_and(|group| group.enforce_role);
+        json!({"dependencies": dependencies, "enforceRole": enforce_role})
+    };
+    // The root always exists, and is stored only for its properties.
+    let (created, removed) = (before.is_none() && !id.is_root(), now.is_none() && !id.is_root());
+    let changes = if removed { Vec::new() } else { document_changes(&fields(before), &fields(now)) };
+    let comes_with_app = created && changes.is_empty() && after.apps_below(id.as_str()).next().is_some();
+    (!comes_with_app).then(|| GroupPlan { group: id.to_string(), created, removed, changes })
 }
 
-impl AppPlan {
-    fn of(before: &State, after: &State, id: &AppId) -> Option<Self> {
-        let (old, new) = (before.app(id), after.app(id)?);
-        let outdated = outdated_tasks(after, id);
-        let wanted = after.tasks_of(id).filter(|task| task.goal == Goal::Running).count();
-        let kept = u32::try_from(wanted - outdated.len()).unwrap_or(u32::MAX);
-        Some(Self {
-            app: id.clone(),
-            created: old.is_none(),
-            changes: old.map_or_else(Vec::new, |old| field_changes(&old.app, &new.app)),
-            instances: new.app.instances,
-            started: new.app.instances.saturating_sub(kept),
-            replaced: outdated.len(),
-            replaced_tasks: outdated.iter().take(TASKS_NAMED_MAX).map(|task| task.id.clone()).collect(),
-            without_room: 0,
-            no_room: None,
-        })
-    }
+fn app_plan(before: &State, after: &State, id: &AppId) -> Option<AppPlan> {
+    let (old, new) = (before.app(id), after.app(id)?);
+    let outdated = outdated_tasks(after, id);
+    let wanted = after.tasks_of(id).filter(|task| task.goal == Goal::Running).count();
+    let kept = u32::try_from(wanted - outdated.len()).unwrap_or(u32::MAX);
+    Some(AppPlan {
+        app: id.to_string(),
+        created: old.is_none(),
+        changes: old.map_or_else(Vec::new, |old| field_changes(&old.app, &new.app)),
+        instances: new.app.instances,
+        started: new.app.instances.saturating_sub(kept),
+        replaced: outdated.len(),
+        replaced_tasks: texts(outdated.iter().take(TASKS_NAMED_MAX).map(|task| &task.id)),
+        without_room: 0,
+        no_room: None,
+    })
+}
+
+fn entry_of<'s>(state: &'s State, plan: &AppPlan) -> Option<&'s Arc<AppEntry>> {
+    state.app_by_path(&plan.app)
 }
 
 /// Returns the wanted tasks that do not run the current configuration.
@@ -225,7 +177,7 @@ fn room_shortages(
 ) -> BTreeMap<AppId, RoomShortage> {
     let demands = |count: &dyn Fn(&AppPlan, u32) -> u32| -> Vec<TaskDemand> {
         let mut left = TASKS_PLACED_MAX;
-        let entries = apps.iter().filter_map(|plan| Some((plan, state.app(&plan.app)?)));
+        let entries = apps.iter().filter_map(|plan| Some((plan, entry_of(state, plan)?)));
         let demands = entries.map(|(plan, entry)| {
             let count = count(plan, state.healthy_tasks_left_by_rollout(&entry.app)).min(left);
             left -= count;
@@ -238,7 +190,11 @@ fn room_shortages(
     });
     let all = demands(&|plan, _| plan.started);
     let mut emptied = state.clone();
-    for task in apps.iter().flat_map(|plan| outdated_tasks(state, &plan.app)) {
+    for task in apps
+        .iter()
+        .filter_map(|plan| entry_of(state, plan))
+        .flat_map(|entry| outdated_tasks(state, &entry.app.id))
+    {
         emptied.remove_task(&task.id);
     }
     let mut index = AgentIndex::default();

@@ -1,0 +1,182 @@
+//! The JSON of jobs and runs as Metronome has it (metronome.md sections 3 to 5). Fields and states of ours are shown
+//! with `extensions=true`.
+
+use api::{
+    FinishedRun, JobHistory, JobInfo, JobTime, Keyword, RunDetails, RunInstances, RunTaskInfo, ScheduleInfo,
+};
+use diagnosis::problems::skip_reason;
+use serde_json::{from_value, json};
+use spec::ids::TaskId;
+use spec::job::{Job, Schedule};
+use spec::protocol::TaskState;
+use spec::time::Timestamp;
+use state::{Attempt, Condition, EndedRun, EndedRuns, JobEntry, Run, RunInfo, RunOutcome, State, Task};
+
+use super::texts;
+use crate::documents::hidden_values::hide_values;
+use crate::request::embed::{FieldSet, JobEmbed};
+
+/// Describes a job with its optional parts. `now` determines when its next run is due.
+pub fn job_info(state: &State, entry: &JobEntry, embed: JobEmbed, now: Timestamp) -> JobInfo {
+    let (job, fields) = (&entry.job, embed.fields);
+    let mut definition = if fields.is_extended() { json!(&**job) } else { json!(&*job.without_extensions()) };
+    if fields.hides_values() {
+        hide_values(&mut definition);
+    }
+    let runs = || state.runs_of(&job.id).map(|run| active_run(state, run, fields)).collect::<Vec<_>>();
+    JobInfo {
+        schedules: schedules(job, now),
+        active_runs: embed.active_runs.then(runs).filter(|runs| !runs.is_empty() || embed.is_single),
+        history: embed.history.then(|| JobHistory {
+            successful_finished_runs: Some(finished_runs(&entry.successes, fields)),
+            failed_finished_runs: Some(finished_runs(&entry.failures, fields)),
+            ..history_summary(state, entry, fields)
+        }),
+        history_summary: embed.history_summary.then(|| history_summary(state, entry, fields)),
+        ..from_value(definition).unwrap_or_default()
+    }
+}
+
+/// Returns the schedules of a job.
+pub fn schedules(job: &Job, now: Timestamp) -> Vec<ScheduleInfo> {
+    job.schedules.iter().map(|schedule| schedule_info(schedule, now)).collect()
+}
+
+/// Returns a schedule with the time of its next run, if there is one.
+pub fn schedule_info(schedule: &Schedule, now: Timestamp) -> ScheduleInfo {
+    ScheduleInfo { schedule: json!(schedule), next_run_at: schedule.next_run(now).map(JobTime) }
+}
+
+fn history_summary(state: &State, entry: &JobEntry, fields: FieldSet) -> JobHistory {
+    let last = |runs: &EndedRuns| runs.latest.front().map(|run| JobTime(run.ended_at));
+    let skip_reason = fields.extension(|| skip_reason(state, entry)).flatten();
+    JobHistory {
+        success_count: entry.successes.count,
+        failure_count: entry.failures.count,
+        last_success_at: last(&entry.successes),
+        last_failure_at: last(&entry.failures),
+        skipped_count: fields.extension(|| entry.skipped.count),
+        last_skipped_at: skip_reason.is_some().then_some(JobTime(entry.skipped.last)),
+        skip_reason,
+        ..JobHistory::default()
+    }
+}
+
+fn finished_runs(runs: &EndedRuns, fields: FieldSet) -> Vec<FinishedRun> {
+    let finished = |run: &EndedRun| FinishedRun {
+        id: run.info.id.name().to_owned(),
+        created_at: JobTime(run.info.created_at),
+        finished_at: JobTime(run.ended_at),
+        tasks: texts(run.info.attempts.iter().map(|attempt| run.info.task_of(attempt))),
+        status: fields.extension(|| status_of(run.outcome, fields)),
+        reason: fields.extension(|| run.reason().into_owned()),
+    };
+    runs.latest.iter().map(|run| finished(run)).collect()
+}
+
+/// Describes a run that was just created, with the state that Metronome then shows.
+pub fn new_run(info: &RunInfo, fields: FieldSet) -> RunDetails {
+    RunDetails {
+        id: info.id.name().to_owned(),
+        job_id: info.id.job.to_string(),
+        status: "INITIAL".into(),
+        created_at: JobTime(info.created_at),
+        tasks: info.attempts.iter().map(|attempt| ended_task(info, attempt, fields)).collect(),
+        attempts: fields.extension(|| info.attempts_count),
+        planned_for: fields.extension(|| info.planned_for.map(JobTime)),
+        ..RunDetails::default()
+    }
+}
+
+/// Describes a run that has not ended. If it only waits for lost agents, it is shown with its result.
+pub fn active_run(state: &State, run: &Run, fields: FieldSet) -> RunDetails {
+    let tasks = || state.tasks_of_run(&run.info.id);
+    let mut shown = new_run(&run.info, fields);
+    shown.tasks.extend(tasks().map(|task| current_task(state, task, fields)));
+    shown.status = if tasks().any(|task| !task.waits_to_start) { "ACTIVE" } else { "STARTING" }.into();
+    let skipped = state.job(&run.info.id.job).map(|entry| &entry.skipped).filter(|_| fields.is_extended());
+    let skipped = skipped.filter(|skipped| skipped.blocked_by.as_ref() == Some(&run.info.id));
+    shown.skipped_starts = skipped.map(|skipped| skipped.in_a_row);
+    shown.instances = run.gang.as_ref().filter(|_| fields.is_extended()).map(|gang| RunInstances {
+        total: run.job.instances(),
+        running: tasks().filter(|task| task.condition == Condition::Running).count(),
+        succeeded: gang.succeeded.iter().sum(),
+    });
+    match state.result_of(run) {
+        Some(result) => with_result(shown, &result, fields),
+        None => shown,
+    }
+}
+
+/// Describes a run that has ended.
+pub fn ended_run(run: &EndedRun, fields: FieldSet) -> RunDetails {
+    with_result(new_run(&run.info, fields), run, fields)
+}
+
+fn with_result(shown: RunDetails, run: &EndedRun, fields: FieldSet) -> RunDetails {
+    RunDetails {
+        status: status_of(run.outcome, fields),
+        completed_at: Some(JobTime(run.ended_at)),
+        exit_code: fields.extension(|| run.decisive_attempt().and_then(|attempt| attempt.exit_code)),
+        reason: fields.extension(|| run.reason().into_owned()),
+        ..shown
+    }
+}
+
+/// Metronome has no state for runs that were stopped.
+fn status_of(outcome: RunOutcome, fields: FieldSet) -> Keyword {
+    Keyword::from(match outcome {
+        RunOutcome::Succeeded => "SUCCESS",
+        RunOutcome::Stopped(_) if fields.is_extended() => "STOPPED",
+        RunOutcome::Failed | RunOutcome::Stopped(_) => "FAILED",
+    })
+}
+
+/// Returns the path of a task's output.
+fn log_path(task: &TaskId) -> String {
+    format!("/v1/logs/{task}")
+}
+
+fn ended_task(info: &RunInfo, attempt: &Attempt, fields: FieldSet) -> RunTaskInfo {
+    let (id, is_finished) = (info.task_of(attempt), attempt.state == TaskState::Finished);
+    let status = match attempt.state {
+        TaskState::Finished => "TASK_FINISHED",
+        TaskState::Killed => "TASK_KILLED",
+        _ => "TASK_FAILED",
+    };
+    RunTaskInfo {
+        id: id.to_string(),
+        started_at: JobTime(attempt.started_at.unwrap_or(attempt.staged_at)),
+        status: status.into(),
+        completed_at: (is_finished || fields.is_extended()).then_some(JobTime(attempt.ended_at)),
+        exit_code: fields.extension(|| attempt.exit_code),
+        message: fields.extension(|| attempt.message.to_string()),
+        host: fields.extension(|| attempt.host.clone()),
+        agent_id: fields.extension(|| attempt.agent.to_string()),
+        log: fields.extension(|| log_path(&id)),
+        progress: None,
+        instance: fields.extension(|| attempt.instance.clone()).filter(|name| !name.is_empty()),
+    }
+}
+
+fn current_task(state: &State, task: &Task, fields: FieldSet) -> RunTaskInfo {
+    let status = match task.condition {
+        Condition::Provisioned => "TASK_CREATED",
+        Condition::Staging => "TASK_STAGING",
+        Condition::Starting => "TASK_STARTING",
+        Condition::Unreachable | Condition::UnreachableInactive if fields.is_extended() => "TASK_UNREACHABLE",
+        _ => "TASK_RUNNING",
+    };
+    let host = || state.agents.get(&task.agent).map_or_else(String::new, |agent| agent.info.hostname.clone());
+    RunTaskInfo {
+        id: task.id.to_string(),
+        started_at: JobTime(task.started_at.unwrap_or(task.staged_at)),
+        status: status.into(),
+        host: fields.extension(host),
+        agent_id: fields.extension(|| task.agent.to_string()),
+        log: fields.extension(|| log_path(&task.id)),
+        progress: fields.extension(|| task.progress.to_string()).filter(|text| !text.is_empty()),
+        instance: fields.extension(|| Some(task.identity.as_ref()?.name())).flatten(),
+        ..RunTaskInfo::default()
+    }
+}
