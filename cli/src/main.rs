@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         return ended.end_process();
     }
     let (red, reset) = (args::RED.render(), args::RED.render_reset());
-    let lines = connection::http::error_lines(&error, error_chain(&error));
+    let lines = connection::error_lines(&error, error_chain(&error));
     terminal::print_error(&format!("{red}error:{reset} {}", lines[0]));
     lines[1..].iter().for_each(|line| terminal::print_error(line));
     ExitCode::FAILURE

@@ -29,7 +29,7 @@ pub async fn request(address: SocketAddr, method: &'static str, path: &str) -> H
     let path = path.to_owned();
     let request = tokio::task::spawn_blocking(move || {
         wait_until("the master to listen", || match http::tcp(address, method, &path, &[]) {
-            Err(error @ RequestError::NotConnected(_)) => Err(error.into()),
+            Err(error @ RequestError::NotConnected(..)) => Err(error.into()),
             result => Ok(result),
         })
     });

@@ -70,9 +70,12 @@ fn a_huge_body_is_refused_without_being_read() -> anyhow::Result<()> {
     let huge = vec![b' '; 10 << 20];
     // The server may respond and close the connection before it has read everything. Both outcomes are a
     // refusal.
-    match http::tcp(cluster.http, "POST", "/v2/apps", &huge).map_err(anyhow::Error::from) {
+    match http::tcp(cluster.http, "POST", "/v2/apps", &huge) {
         Ok(answer) => assert_eq!(answer.status, 413, "{}", answer.body),
-        Err(error) => assert!(error.downcast_ref::<std::io::Error>().is_some(), "{error:#}"),
+        Err(error) => assert!(
+            matches!(&error, http::RequestError::Broken(cause) if cause.kind() != std::io::ErrorKind::InvalidData),
+            "{error:?}"
+        ),
     }
     assert_eq!(cluster.get("/v2/apps")?["apps"], json!([]));
     Ok(())

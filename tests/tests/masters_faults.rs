@@ -210,7 +210,7 @@ fn fill_disk(scratch: &Path, is_leader: bool) -> anyhow::Result<()> {
         let label = "x".repeat(64 * 1024);
         let app = json!({"id": format!("/a{number}"), "cmd": "true", "instances": 0, "labels": {"l": label}});
         wait_until("a write", || {
-            let reply = rest::send(address, "POST", "/v2/apps?force=true", &app)?;
+            let reply = rest::send_within(rest::TIMEOUT, address, "POST", "/v2/apps?force=true", &app)?;
             // 409: an earlier attempt has created the app.
             ensure!(matches!(reply.status, 201 | 409), "{} {}", reply.status, reply.body);
             Ok(())

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use client::{MasterClient, app_path};
 use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
 use super::completion::NamedThing;
 use crate::args::ClientArgs;
-use crate::connection::http::{MasterClient, app_path};
 use crate::output::shell::quote;
 use crate::verbs::ids::{short_deployment, short_task, url_segment};
 
@@ -25,7 +25,7 @@ pub fn known_names(args: &ClientArgs, things: &[NamedThing], app: &str, beginnin
         return Vec::new();
     };
     let found = runtime.block_on(async {
-        let master = MasterClient::new(args).ok()?;
+        let master = crate::connection::master_client(args).ok()?;
         let read = async || join_all(things.iter().map(|thing| list(&master, *thing, app, beginning))).await;
         // Any master will do, also without a leader.
         timeout(ANSWERS_MAX, master.read_copies(&read)).await.ok()
@@ -58,7 +58,7 @@ async fn list(master: &MasterClient, thing: NamedThing, app: &str, beginning: &s
         NamedThing::AccessToken => ("/v1/tokens".to_owned(), "tokens", "name"),
         NamedThing::JoinToken => ("/v1/join-tokens".to_owned(), "tokens", "id"),
     };
-    let answer = master.get(&path).await.unwrap_or_default();
+    let answer: Value = master.get(&path).await.unwrap_or_default();
     // The lists of jobs and of deployments are in no object.
     let listed = answer.get(list).unwrap_or(&answer);
     let names = match thing {

@@ -172,32 +172,29 @@ pub fn paint(style: Style, text: &str) -> String {
     format!("{}{text}{}", style.render(), style.render_reset())
 }
 
-/// Formats a JSON number; `-` when it is missing.
-pub fn number(value: &Value) -> String {
-    match value {
-        Value::Number(number) => number.to_string(),
-        _ => "-".to_owned(),
-    }
+/// Formats a number as JSON does; `-` when it is missing.
+pub fn number(value: impl serde::Serialize) -> String {
+    text(serde_json::to_value(value).ok().filter(Value::is_number))
 }
 
-/// Returns a JSON string; `-` when it is missing.
-pub fn text(value: &Value) -> String {
-    value.as_str().unwrap_or("-").to_owned()
+/// Formats a value; `-` when it is missing.
+pub fn text(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Formats the time since an ISO 8601 timestamp: `42s`, `7m`, `3h`, `12d`.
-pub fn age(value: &Value, now: Timestamp) -> String {
-    time_of(value).map_or_else(|| "-".to_owned(), |then| in_one_unit(now.millis_since(then)))
+/// Formats the time since a timestamp: `42s`, `7m`, `3h`, `12d`.
+pub fn age(then: impl Into<Option<Timestamp>>, now: Timestamp) -> String {
+    // A time that the master has left out reads as the default.
+    text(
+        then.into()
+            .filter(|then| *then != Timestamp::default())
+            .map(|then| in_one_unit(now.millis_since(then))),
+    )
 }
 
-/// Formats the time until an ISO 8601 timestamp: `in 3h`.
-pub fn time_until(value: &Value, now: Timestamp) -> String {
-    let formatted = time_of(value).map(|then| format!("in {}", in_one_unit(then.millis_since(now))));
-    formatted.unwrap_or_else(|| "-".to_owned())
-}
-
-fn time_of(value: &Value) -> Option<Timestamp> {
-    value.as_str()?.parse().ok()
+/// Formats the time until a timestamp: `in 3h`.
+pub fn time_until(then: Option<Timestamp>, now: Timestamp) -> String {
+    text(then.map(|then| format!("in {}", in_one_unit(then.millis_since(now)))))
 }
 
 /// Formats a duration in one unit, as [`age`] does.
@@ -212,7 +209,6 @@ pub fn in_one_unit(millis: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
 
     use super::*;
 
@@ -282,11 +278,11 @@ mod tests {
     #[test]
     fn ages_are_shown_in_one_unit() {
         let now = "2020-01-02T00:00:00Z".parse().unwrap();
-        assert_eq!(age(&json!("2020-01-01T23:59:18.000Z"), now), "42s");
-        assert_eq!(age(&json!("2020-01-01T00:00:00.000Z"), now), "24h");
-        assert_eq!(age(&json!("2019-12-01T00:00:00.000Z"), now), "32d");
-        assert_eq!(age(&Value::Null, now), "-");
-        assert_eq!(time_until(&json!("2020-01-02T03:00:00.000+0000"), now), "in 3h");
-        assert_eq!(time_until(&Value::Null, now), "-");
+        assert_eq!(age("2020-01-01T23:59:18.000Z".parse::<Timestamp>().ok(), now), "42s");
+        assert_eq!(age("2020-01-01T00:00:00.000Z".parse::<Timestamp>().ok(), now), "24h");
+        assert_eq!(age("2019-12-01T00:00:00.000Z".parse::<Timestamp>().ok(), now), "32d");
+        assert_eq!(age(None, now), "-");
+        assert_eq!(time_until("2020-01-02T03:00:00.000+0000".parse::<Timestamp>().ok(), now), "in 3h");
+        assert_eq!(time_until(None, now), "-");
     }
 }

@@ -1,13 +1,15 @@
 //! Short ids: what tables print, and what verbs accept in place of a whole id. Names in URLs.
 
 use anyhow::{Context, bail};
-use reqwest::StatusCode;
+use api::FoundTasks;
+use client::{MasterClient, StatusCode, app_path};
 use serde_json::Value;
 use spec::ids::{JobId, TaskId};
 use uuid::Uuid;
 
+use super::apps::deployments::running_deployments;
 use super::jobs::{last_run, run_named};
-use crate::connection::http::{ErrorResponse, MasterClient, app_path};
+use crate::connection::has_status;
 
 /// Number of characters of a UUID that are printed.
 const SHORT_CHARS: usize = 8;
@@ -71,26 +73,22 @@ pub async fn find_logged(master: &MasterClient, id: &str) -> anyhow::Result<Stri
     }
     match last_run(master, &id).await {
         // The caller's request for the app gets the error that names it.
-        Err(error) if is_forbidden(&error) => Ok(id),
+        Err(error) if has_status(&error, StatusCode::FORBIDDEN) => Ok(id),
         run => Ok(run?.unwrap_or(id)),
     }
 }
 
 /// Whether the client sees an app with this id. As an app's id, the id of a job or a task is outside of the group of a token.
 async fn is_app(master: &MasterClient, id: &str) -> anyhow::Result<bool> {
-    match master.get_optional(&app_path(id)).await {
-        Err(error) if is_forbidden(&error) => Ok(false),
+    match master.get_optional::<Value>(&app_path(id)).await {
+        Err(error) if error.has_status(StatusCode::FORBIDDEN) => Ok(false),
         app => Ok(app?.is_some()),
     }
 }
 
-fn is_forbidden(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ErrorResponse>().is_some_and(|response| response.status == StatusCode::FORBIDDEN)
-}
-
 async fn find_short(master: &MasterClient, short: &str) -> anyhow::Result<Option<String>> {
-    let answer = master.get(&format!("/v1/tasks/{short}")).await?;
-    choose(short, answer["tasks"].as_array().into_iter().flatten().filter_map(Value::as_str))
+    let answer: FoundTasks = master.get(&format!("/v1/tasks/{short}")).await?;
+    choose(short, answer.tasks.iter().map(String::as_str))
 }
 
 /// Returns the whole id of a deployment, which may be given in its short form.
@@ -98,8 +96,8 @@ pub async fn find_deployment(master: &MasterClient, id: &str) -> anyhow::Result<
     if id.parse::<Uuid>().is_ok() {
         return Ok(id.to_owned());
     }
-    let answer = master.get("/v2/deployments").await?;
-    let ids = answer.as_array().into_iter().flatten().filter_map(|one| one["id"].as_str());
+    let answer = running_deployments(master).await?;
+    let ids = answer.iter().map(|one| one.id.as_str());
     let found = choose(id, ids.filter(|known| is_short(id) && known.starts_with(&id.to_ascii_lowercase())))?;
     found.with_context(|| format!("there is no deployment {id}; `clusterctl deployments` lists them"))
 }

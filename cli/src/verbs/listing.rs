@@ -4,11 +4,12 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use client::{ClientError, MasterClient};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::args::{Output, RED};
-use crate::connection::failover_error::NoLeader;
-use crate::connection::http::MasterClient;
 use crate::output::table::{paint, print_json};
 use crate::output::terminal;
 
@@ -27,11 +28,15 @@ pub enum Listing {
 
 impl Listing {
     /// Returns an answer as it is for programs, or the lines that `format` makes of it.
-    pub fn of(output: Output, answer: Value, format: impl FnOnce(&Value) -> Vec<String>) -> Self {
-        match output {
+    pub fn of<T: DeserializeOwned + Default>(
+        output: Output,
+        answer: Value,
+        format: impl FnOnce(T) -> Vec<String>,
+    ) -> anyhow::Result<Self> {
+        Ok(match output {
             Output::Json => Self::Json(answer),
-            Output::Table => Self::Lines(format(&answer)),
-        }
+            Output::Table => Self::Lines(format(parse(&answer)?)),
+        })
     }
 
     /// Prints the listing once. Fails if the listing is incomplete.
@@ -61,6 +66,11 @@ impl Listing {
     }
 }
 
+/// Reads the type of an answer that programs get as the master sent it, with the keys that this release does not know.
+pub fn parse<T: DeserializeOwned + Default>(answer: &Value) -> Result<T, ClientError> {
+    Ok(Option::deserialize(answer)?.unwrap_or_default())
+}
+
 /// Takes a field out of an answer.
 pub fn take_field(mut answer: Value, name: &str) -> Value {
     answer.as_object_mut().and_then(|fields| fields.remove(name)).unwrap_or_default()
@@ -72,7 +82,7 @@ pub async fn read_known(
     list: &impl AsyncFn() -> anyhow::Result<Listing>,
 ) -> anyhow::Result<Listing> {
     let error = match list().await {
-        Err(error) if error.is::<NoLeader>() => error,
+        Err(error) if matches!(error.downcast_ref(), Some(ClientError::NoLeader(_))) => error,
         listing => return listing,
     };
     let Ok(mut known) = master.read_copies(list).await else { return Err(error) };

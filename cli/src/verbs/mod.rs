@@ -6,7 +6,7 @@
 // Output goes through `crate::output::terminal`, which escapes control characters in texts of the cluster.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-pub mod access;
+mod access;
 mod apps;
 mod changes;
 mod cluster;
@@ -15,10 +15,14 @@ mod jobs;
 mod listing;
 mod logs;
 mod tasks;
+#[cfg(test)]
+mod testing;
 mod wait;
 
 use std::process::ExitCode;
 use std::time::Duration;
+
+use client::MasterClient;
 
 use self::access::{login, tokens};
 use self::apps::{deployments, status};
@@ -30,8 +34,7 @@ use crate::args::{
     AgentsVerb, CaVerb, ClientArgs, DeploymentsArgs, JobsArgs, MastersVerb, Output, PolicyVerb, QueueArgs,
     TokenVerb, Verb,
 };
-use crate::connection::address;
-use crate::connection::http::MasterClient;
+use crate::connection;
 use crate::host::ended_by_signal::StopSignals;
 use crate::output::terminal;
 
@@ -46,10 +49,10 @@ pub fn run(args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
     let interrupted = interrupt_text(&verb);
     let ended = runtime.block_on(async {
         if let Verb::Ca { verb: CaVerb::Trust { url, fingerprint } } = verb {
-            return address::trust(&url, fingerprint).await.map(|()| ExitCode::SUCCESS);
+            return connection::trust(&url, fingerprint).await.map(|()| ExitCode::SUCCESS);
         }
-        address::wait_for_installed_master(&args).await;
-        let master = MasterClient::new(&args)?;
+        connection::wait_for_installed_master(&args).await;
+        let master = connection::master_client(&args)?;
         // Signals that are not caught end a verb that only reads, also while it waits for a paused reader of its output. The
         // first process of a container is ended only by those that it catches.
         let ends_uncaught = interrupted.is_none() && std::process::id() != 1;

@@ -170,6 +170,7 @@ fn ctrl_c_stops_a_run_that_the_master_has_not_confirmed_yet() {
             response("201 Created", "", r#"{"id":"20200101120000ab1c2"}"#)
         }
         line if line.starts_with("GET /v1/jobs/t/runs/") => ended_run(),
+        "GET /v1/queue" => response("200 OK", "", "[]"),
         _ => response("200 OK", "", "{}"),
     });
     let args = ["run", "--name", "t", "--master", &slow.base, "--", "true"];
@@ -202,6 +203,7 @@ fn a_signal_at_the_end_of_a_run_removes_its_job() {
                 response("404 Not Found", "", r#"{"message":"Job Run not found"}"#)
             }
             line if line.starts_with("GET /v1/jobs/") && has_ended.load(Ordering::Relaxed) => ended_run(),
+            "GET /v1/queue" => response("200 OK", "", "[]"),
             _ => response("200 OK", "", "{}"),
         });
         let args = ["run", "--master", &ended.base, "--", "true"];
@@ -227,6 +229,7 @@ fn a_run_is_stopped_although_the_reader_of_the_messages_has_gone() {
             response("200 OK", "", "{}")
         }
         line if line.starts_with("GET /v1/jobs/") && has_ended.load(Ordering::Relaxed) => ended_run(),
+        "GET /v1/queue" => response("200 OK", "", "[]"),
         _ => response("200 OK", "", "{}"),
     });
     let mut command = Command::new(clusterctl());

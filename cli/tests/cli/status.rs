@@ -90,9 +90,13 @@ fn the_cause_of_a_fault_is_named_within_two_commands() {
 #[test]
 fn of_a_large_change_that_fails_the_app_that_has_failed_comes_first() {
     let ids: Vec<String> = (10..30).map(|number| format!("/a{number}")).collect();
-    let apps: Vec<Value> = ids.iter().map(|id| json!({"id": id, "cmd": "true", "version": "2020"})).collect();
+    let apps: Vec<Value> = ids
+        .iter()
+        .map(|id| json!({"id": id, "cmd": "true", "version": "2020-01-01T00:00:00.000Z"}))
+        .collect();
     let wait = json!({"app": "/a29", "cause": "failure", "reason": "exit 3", "needsPerson": true});
-    let (change, listed) = (json!({"deploymentId": "d", "version": "2020"}), json!({"apps": apps}));
+    let (change, listed) =
+        (json!({"deploymentId": "d", "version": "2020-01-01T00:00:00.000Z"}), json!({"apps": apps}));
     let stopped = json!([{"id": "d", "affectedApps": ids, "waits": [wait]}]);
     let waiting = json!({"waits": [{"reason": "no room"}]});
     let fake = ScriptedMaster::new(move |_, line, _| {
@@ -120,10 +124,12 @@ fn a_deployment_that_a_newer_change_has_replaced_is_not_explained_by_what_the_ap
     let ended = "data: {\"eventType\":\"deployment_failed\",\"id\":\"d\"}\r\n\r\n";
     let master = ScriptedMaster::new(move |_, line, _| match line {
         "GET /v2/deployments" => response("200 OK", "", "[]"),
-        "GET /v2/apps/a" => response("200 OK", "", r#"{"app": {"version": "2021", "instances": 1}}"#),
+        "GET /v2/apps/a" => {
+            response("200 OK", "", r#"{"app": {"version": "2021-01-01T00:00:00.000Z", "instances": 1}}"#)
+        }
         "GET /v1/status/a" => response("200 OK", "", r#"{"waits": [{"reason": "no room"}]}"#),
         line if line.starts_with("GET /v2/events") => unfinished_response("text/event-stream", ended),
-        _ => response("200 OK", "", r#"{"deploymentId": "d", "version": "2020"}"#),
+        _ => response("200 OK", "", r#"{"deploymentId": "d", "version": "2020-01-01T00:00:00.000Z"}"#),
     });
     let run = CommandResult::without_cluster(&["scale", "/a", "1", "--master", &master.base]);
     let run = run.expect_exit(1, &[], &["a newer change has taken the place of deployment d"]);
@@ -148,7 +154,7 @@ fn a_change_replaces_a_deployment_only_if_the_master_says_that_it_may() {
             "GET /v2/deployments" => response("200 OK", "", &listed),
             line if line.contains("force=false") => locked(more.clone()),
             line if line.contains("force=true") => {
-                response("200 OK", "", r#"{"deploymentId": "e", "version": "2020"}"#)
+                response("200 OK", "", r#"{"deploymentId": "e", "version": "2020-01-01T00:00:00.000Z"}"#)
             }
             _ => response("200 OK", "", "{}"),
         });
@@ -183,7 +189,7 @@ fn a_deployment_that_follows_a_forced_change_is_named() {
             locked(json!({"replaceable": true, "otherApps": ["/b"]}))
         }
         "PUT /v2/apps/a?force=true&partialUpdate=false&strict=false&keepInstances=true" => {
-            response("200 OK", "", r#"{"deploymentId": "e", "version": "2020"}"#)
+            response("200 OK", "", r#"{"deploymentId": "e", "version": "2020-01-01T00:00:00.000Z"}"#)
         }
         _ => response("200 OK", "", "{}"),
     });
@@ -199,7 +205,7 @@ fn a_file_that_names_instances_does_not_ask_to_keep_others() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("a.json");
     std::fs::write(&file, r#"{"id": "/a", "cmd": "sleep 1000", "instances": 2}"#).unwrap();
-    let accepted = r#"{"deploymentId": "e", "version": "2020"}"#;
+    let accepted = r#"{"deploymentId": "e", "version": "2020-01-01T00:00:00.000Z"}"#;
     let master = ScriptedMaster::new(move |_, _, _| response("200 OK", "", accepted));
     let args = ["deploy", file.to_str().unwrap(), "--detach", "--master", &master.base];
     CommandResult::without_cluster(&args).expect_exit(0, &["accepted"], &[]);
@@ -214,7 +220,7 @@ fn a_file_without_instances_says_how_many_the_app_keeps() {
     std::fs::write(&file, r#"{"id": "/a", "cmd": "sleep 1000"}"#).unwrap();
     let master = ScriptedMaster::new(|_, line, _| match line {
         "GET /v2/apps/a" => response("200 OK", "", r#"{"app": {"instances": 2}}"#),
-        _ => response("200 OK", "", r#"{"deploymentId": "e", "version": "2020"}"#),
+        _ => response("200 OK", "", r#"{"deploymentId": "e", "version": "2020-01-01T00:00:00.000Z"}"#),
     });
     for way in ["--detach", "--plan"] {
         let args = ["deploy", file.to_str().unwrap(), way, "--master", &master.base];
@@ -230,7 +236,7 @@ fn a_change_that_a_stopped_release_locks_says_so() {
     let listed = json!([{"id": "d", "waits": [wait]}]).to_string();
     let master = ScriptedMaster::new(move |_, line, _| match line {
         "GET /v2/deployments" => response("200 OK", "", &listed),
-        "GET /v1/status/a" => response("200 OK", "", r#"{"rollback": "2020"}"#),
+        "GET /v1/status/a" => response("200 OK", "", r#"{"rollback": "2020-01-01T00:00:00.000Z"}"#),
         line if line.contains("force=false") => locked(json!({"replaceable": false, "otherApps": []})),
         _ => response("200 OK", "", "{}"),
     });
@@ -279,7 +285,7 @@ fn a_deployment_that_has_begun_after_the_plan_is_not_replaced() {
     let master = ScriptedMaster::new(|_, line, _| match line {
         _ if !line.starts_with("PUT /v1/apply") => response("200 OK", "", "{}"),
         _ if line.contains("force=true") => {
-            response("200 OK", "", r#"{"deploymentId": "f", "version": "2020"}"#)
+            response("200 OK", "", r#"{"deploymentId": "f", "version": "2020-01-01T00:00:00.000Z"}"#)
         }
         _ if line.contains("dryRun=true") => locked(json!({"replaceable": true})),
         _ => locked(json!({"id": "e", "replaceable": false})),

@@ -75,9 +75,10 @@ described_objects! {
     }
 
     /// All apps below a group.
-    pub struct AppsBelow {
+    pub struct AppsBelow<A: Default = Value> {
         #[serde(rename = "*")]
-        pub apps: Vec<AppInfo>,
+        #[schemars(with = "Vec<AppInfo>")]
+        pub apps: Vec<AppInfo<A>>,
     }
 
     /// The versions of an app that are kept.
@@ -215,5 +216,33 @@ described_objects! {
         /// Whether they must; `false` without it.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub enforce_role: Option<bool>,
+    }
+}
+
+/// An app as clients read it.
+pub type ListedApp = AppInfo<AppOutline>;
+
+objects! {
+    /// The fields of an app's definition that clients show or wait for.
+    pub struct AppOutline {
+        pub id: String,
+        pub version: Option<Timestamp>,
+        pub version_info: OutlineVersions,
+        pub instances: u64,
+        pub cpus: Option<serde_json::Number>,
+        pub mem: Option<serde_json::Number>,
+        pub cmd: Option<String>,
+        pub args: Option<Vec<String>>,
+        pub container: Value,
+        pub health_checks: Vec<Value>,
+        pub upgrade_strategy: OutlineStrategy,
+    }
+
+    pub struct OutlineVersions {
+        pub last_config_change_at: Option<Timestamp>,
+    }
+
+    pub struct OutlineStrategy {
+        pub min_healthy_seconds: Option<u64>,
     }
 }

@@ -33,13 +33,8 @@ fn small(id: &str) -> Value {
 fn send(master: SocketAddr, method: &str, path: &str, body: &Value) -> anyhow::Result<(u16, Value)> {
     let start = Instant::now();
     let reply = rest::send_within(Duration::from_secs(30), master, method, path, body)?;
-    println!(
-        "{method} {path:.40}: {} after {:?}: {:.160}",
-        reply.status,
-        start.elapsed(),
-        reply.body.to_string()
-    );
-    Ok((reply.status, reply.body))
+    println!("{method} {path:.40}: {} after {:?}: {:.160}", reply.status, start.elapsed(), reply.body);
+    Ok((reply.status, reply.json()))
 }
 
 /// Sends a change of the attacker, which is accepted.

@@ -5,15 +5,14 @@
 
 use std::ffi::OsString;
 use std::fs::{self, Permissions};
-use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::{ArgMatches, CommandFactory};
+use client::{MasterAddress, RequestError, RestRequest, blocking};
 use rustix::process::geteuid;
 use system::files;
 
@@ -204,17 +203,14 @@ fn wait_for_leader(socket: &Path) -> bool {
 }
 
 /// Returns whether the master at this socket knows a leader. Fails if no master answers there.
-fn has_leader(socket: &Path) -> io::Result<bool> {
-    let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(START_TIMEOUT))?;
-    stream.write_all(b"GET /v2/leader HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut status = [0; 12];
-    stream.read_exact(&mut status)?;
-    Ok(status == *b"HTTP/1.1 200")
+fn has_leader(socket: &Path) -> Result<bool, RequestError> {
+    let request = RestRequest::get("/v2/leader", "*/*");
+    Ok(blocking::send(&MasterAddress::socket(socket), &request, START_TIMEOUT)?.status().is_success())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
     use std::os::unix::net::UnixListener;
 
     use clap::FromArgMatches;
@@ -287,7 +283,6 @@ mod tests {
             for (status, stream) in ["404 Not Found", "200 OK"].into_iter().zip(listener.incoming()) {
                 let mut stream = stream.unwrap();
                 let _ = stream.read(&mut [0; 4096]);
-                // At once: the client closes the connection when it has read the status.
                 stream.write_all(format!("HTTP/1.1 {status}\r\n\r\n").as_bytes()).unwrap();
             }
         });

@@ -1,32 +1,16 @@
 //! `clusterctl login`: saves the access token of a user, for the masters that it was given for.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 
 use anyhow::{Context, bail};
+use api::CallerInfo;
+use client::MasterClient;
 use identity::AccessToken;
 use system::files::write_atomic;
 
 use crate::args::LoginArgs;
-use crate::connection::address::{TOKEN_VARIABLE, settings_file};
-use crate::connection::http::MasterClient;
-use crate::output::table::text;
+use crate::connection::{TOKEN_VARIABLE, TOKENS, saved_tokens, settings_file};
 use crate::output::terminal;
-
-/// File with the tokens. Only the user can read it.
-const TOKENS: &str = "tokens.json";
-
-/// Returns the saved tokens by the addresses of their masters, as users write them.
-pub fn saved_tokens() -> anyhow::Result<BTreeMap<String, String>> {
-    let Some(file) = settings_file(TOKENS) else { return Ok(BTreeMap::new()) };
-    match std::fs::read(&file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
-        text => text
-            .map_err(anyhow::Error::from)
-            .and_then(|bytes| Ok(serde_json::from_str(&spec::reader::decode(&bytes)?)?))
-            .with_context(|| format!("cannot read the access tokens in {}", file.display())),
-    }
-}
 
 /// Asks for a token, tries it, and saves it.
 pub async fn run(master: &MasterClient, args: &LoginArgs) -> anyhow::Result<()> {
@@ -43,13 +27,13 @@ pub async fn run(master: &MasterClient, args: &LoginArgs) -> anyhow::Result<()> 
     let given = terminal::read_hidden("access token: ").context("cannot read the access token")?;
     let token: AccessToken = spec::reader::decode(&given)?.parse()?;
     master.set_token(&token.to_string());
-    let caller = master.get("/v1/whoami").await?;
+    let CallerInfo { name, role, group } = master.get("/v1/whoami").await?;
     // The token is good for all masters of the cluster.
     master.discover_masters().await;
     masters.extend(master.remote_masters());
     saved.extend(masters.into_iter().map(|name| (name, token.to_string())));
     save(&saved)?;
-    let [name, role, group] = ["name", "role", "group"].map(|field| text(&caller[field]));
+
     terminal::print(&format!("{}: you are {name}, with the role {role} for {group}", master.base_url()));
     if std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty()) {
         terminal::print_error(&format!(

@@ -6,12 +6,13 @@ pub mod tokens;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use reqwest::Method;
+use api::{AuditPage, AuditRecord, SecretInfo};
+use client::{MasterClient, Method};
 use serde_json::{Map, Value, json};
 
 use super::ids::url_segment;
+use super::listing::{parse, take_field};
 use crate::args::{AuditArgs, Output, PolicyArgs, PolicyVerb, RED, SecretVerb, YELLOW};
-use crate::connection::http::MasterClient;
 use crate::output::table::{age, paint, print_done, print_json, table, text};
 use crate::output::terminal;
 
@@ -50,7 +51,7 @@ pub async fn policy(master: &MasterClient, output: Output, verb: PolicyVerb) -> 
             show_policies(master, output, &args.group).await
         }
         PolicyVerb::Remove { group } => {
-            master.call(Method::DELETE, &policy_path(&group), None).await?;
+            master.execute(Method::DELETE, &policy_path(&group), None).await?;
             print_done(output, &format!("{group} has no policy of its own any more"))
         }
     }
@@ -79,7 +80,7 @@ async fn set_policy(master: &MasterClient, args: &PolicyArgs) -> anyhow::Result<
     let (path, change) = (policy_path(&args.group), policy_change(args));
     ensure!(args.strict || !change.is_empty(), "say what to change; `clusterctl policy set --help` lists it");
     let path = if args.strict { format!("{path}?strict=true") } else { path };
-    master.call(Method::PATCH, &path, Some(&Value::Object(change))).await.map(drop)
+    Ok(master.execute(Method::PATCH, &path, Some(&Value::Object(change))).await?)
 }
 
 /// Returns the fields that the options set. Values of options that may be repeated are added to those that apply, since the
@@ -123,7 +124,7 @@ fn policy_change(args: &PolicyArgs) -> Map<String, Value> {
 }
 
 async fn show_policies(master: &MasterClient, output: Output, group: &str) -> anyhow::Result<()> {
-    let answer = master.get(&policy_path(group)).await?;
+    let answer: Value = master.get(&policy_path(group)).await?;
     if output == Output::Json {
         return print_json(&answer);
     }
@@ -135,7 +136,9 @@ async fn show_policies(master: &MasterClient, output: Output, group: &str) -> an
                 Value::Bool(true) => "yes".to_owned(),
                 Value::Bool(false) => "no".to_owned(),
                 Value::Array(entries) if entries.is_empty() => "none".to_owned(),
-                Value::Array(entries) => entries.iter().map(text).collect::<Vec<_>>().join(" "),
+                Value::Array(entries) => {
+                    entries.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
+                }
                 limit => limit.to_string(),
             };
             rows.add_row([group.clone(), format!("--{option}"), shown]);
@@ -170,17 +173,17 @@ pub async fn secret(master: &MasterClient, output: Output, verb: SecretVerb) -> 
             print_done(output, &saved)?;
         }
         SecretVerb::Remove { name } => {
-            master.call(Method::DELETE, &path(&name), None).await?;
+            master.execute(Method::DELETE, &path(&name), None).await?;
             print_done(output, &format!("{name} is removed"))?;
         }
         SecretVerb::List => {
-            let answer = master.get("/v1/secrets").await?;
+            let answer = take_field(master.get("/v1/secrets").await?, "secrets");
             if output == Output::Json {
-                return print_json(&answer["secrets"]);
+                return print_json(&answer);
             }
             let mut rows = table(&["SECRET", "CHANGED"]);
-            for secret in answer["secrets"].as_array().into_iter().flatten() {
-                rows.add_row([text(&secret["name"]), age(&secret["changedAt"], master.now())]);
+            for secret in parse::<Vec<SecretInfo>>(&answer)? {
+                rows.add_row([secret.name, age(secret.changed_at, master.now())]);
             }
             rows.lines(&[], "no secrets; `clusterctl secret put NAME` saves one")
                 .iter()
@@ -199,30 +202,30 @@ fn is_line_with_break(value: &[u8]) -> bool {
 pub async fn audit(master: &MasterClient, output: Output, args: &AuditArgs) -> anyhow::Result<()> {
     let mut path = format!("/v1/audit?tail={}", args.tail);
     loop {
-        let answer = master.get(&path).await?;
+        let answer: Value = master.get(&path).await?;
         for entry in answer["entries"].as_array().into_iter().flatten() {
             match output {
                 Output::Json => terminal::print_json(&entry.to_string()),
-                Output::Table => terminal::print(&audit_line(entry)),
+                Output::Table => terminal::print(&audit_line(parse(entry)?)),
             }
         }
         if !args.follow {
             return Ok(());
         }
-        path = format!("/v1/audit?after={}", answer["lastNumber"]);
+        path = format!("/v1/audit?after={}", parse::<AuditPage>(&answer)?.last_number);
         tokio::time::sleep(AUDIT_INTERVAL).await;
     }
 }
 
 /// Formats an entry: `2020-01-01T00:00:00.000Z ann 10.0.0.7 PUT /v2/apps/shop/web`.
-fn audit_line(entry: &Value) -> String {
-    let mut words = Vec::from(["at", "by", "address", "request"].map(|field| text(&entry[field])));
-    words.extend(entry["subjects"].as_array().into_iter().flatten().map(text));
-    if let Some(refusal) = entry["refusal"].as_str() {
+fn audit_line(entry: AuditRecord) -> String {
+    let mut words = vec![entry.at.to_string(), entry.by, text(entry.address), entry.request];
+    words.extend(entry.subjects);
+    if let Some(refusal) = entry.refusal {
         words.push(format!("{}: {refusal}", paint(RED, "refused")));
     }
-    if let Some(more) = entry["leftOut"].as_u64().filter(|more| *more > 0) {
-        words.push(format!("(and {more} more refused requests)"));
+    if entry.left_out > 0 {
+        words.push(format!("(and {} more refused requests)", entry.left_out));
     }
     words.join(" ")
 }
@@ -233,6 +236,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Verb};
+    use crate::verbs::testing::typed;
 
     fn change(options: &str) -> Value {
         let line = format!("clusterctl policy set /shop {options}");
@@ -262,11 +266,11 @@ mod tests {
 
     #[test]
     fn an_entry_of_the_audit_log_is_one_line() {
-        let entry = json!({
+        let entry = typed!({
             "number": 1, "at": "2020-01-01T00:00:00.000Z", "by": "ann", "address": "10.0.0.7",
             "request": "PUT /v2/apps", "subjects": ["/shop/web"], "refusal": "no", "leftOut": 2,
         });
-        let line = anstream::adapter::strip_str(&audit_line(&entry)).to_string();
+        let line = anstream::adapter::strip_str(&audit_line(entry)).to_string();
         let expected = "2020-01-01T00:00:00.000Z ann 10.0.0.7 PUT /v2/apps /shop/web refused: no (and 2 more refused \
                         requests)";
         assert_eq!(line, expected);

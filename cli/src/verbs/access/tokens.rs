@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use api::{AccessTokenInfo, AccessTokenList, JoinTokenList, NewAccessToken, NewJoinToken};
+use client::{MasterClient, Method, StatusCode};
 use identity::{AccessToken, JoinToken};
-use reqwest::{Method, StatusCode};
 use serde_json::{Value, json as value};
 
 use crate::args::{CreateTokenArgs, Output, TokenRole, TokenVerb};
-use crate::connection::http::{ErrorResponse, MasterClient};
 use crate::output::table::{print_done, print_json, table, text};
 use crate::output::terminal;
 use crate::verbs::ids::url_segment;
+use crate::verbs::listing::parse;
 
 /// Time for which a token of machines is valid by default.
 const JOIN_TOKEN_TIME: Duration = Duration::from_secs(24 * 3600);
@@ -27,18 +28,18 @@ pub async fn run(master: &MasterClient, output: Output, verb: TokenVerb) -> anyh
             print_done(output, &format!("token {token} is worth nothing any more"))
         }
         TokenVerb::Rotate { id } => {
-            let (id, tokens) = (name_of(id)?, master.get("/v1/join-tokens").await?);
-            let known = tokens["tokens"].as_array().into_iter().flatten().find(|token| token["id"] == *id);
+            let (id, tokens) = (name_of(id)?, master.get::<JoinTokenList>("/v1/join-tokens").await?);
+            let known = tokens.tokens.iter().find(|token| token.id == id);
             let known = known.with_context(|| {
                 format!("there is no token {id} for machines; `clusterctl token list` shows them")
             })?;
-            let role = if known["role"] == "master" { TokenRole::Master } else { TokenRole::Agent };
+            let role = if known.role == "master" { TokenRole::Master } else { TokenRole::Agent };
             create(master, output, &CreateTokenArgs { role, name: None, group: None, ttl: None }).await?;
             remove(master, &id).await
         }
         TokenVerb::Require { off } => {
             let method = if off { Method::DELETE } else { Method::PUT };
-            master.call(method, "/v1/tokens-required", None).await?;
+            master.execute(method, "/v1/tokens-required", None).await?;
             let state = if off { "accepted" } else { "refused" };
             print_done(output, &format!("requests without an access token are {state}"))
         }
@@ -76,51 +77,55 @@ async fn create(master: &MasterClient, output: Output, args: &CreateTokenArgs) -
     if output == Output::Json {
         return print_json(&created);
     }
-    terminal::print(&text(&created["token"]));
+    terminal::print(&match role.is_for_machines() {
+        true => parse::<NewJoinToken>(&created)?.token,
+        false => parse::<NewAccessToken>(&created)?.token,
+    });
     Ok(())
 }
 
 /// Removes an access token with this name, or else a token of machines with this id.
 async fn remove(master: &MasterClient, token: &str) -> anyhow::Result<()> {
     for kind in ["tokens", "join-tokens"] {
-        match master.call(Method::DELETE, &format!("/v1/{kind}/{}", url_segment(token)), None).await {
-            Ok(_) => return Ok(()),
-            Err(error) => match error.downcast_ref::<ErrorResponse>() {
-                Some(refused) if refused.status == StatusCode::NOT_FOUND => {}
-                _ => return Err(error),
-            },
+        match master.execute(Method::DELETE, &format!("/v1/{kind}/{}", url_segment(token)), None).await {
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
+            removed => return Ok(removed?),
         }
     }
     bail!("there is no token {token}; `clusterctl token list` shows them")
 }
 
 async fn list(master: &MasterClient, output: Output) -> anyhow::Result<()> {
-    let (access, join) = (master.get("/v1/tokens").await?, master.get("/v1/join-tokens").await?);
+    let (access, join): (Value, Value) =
+        (master.get("/v1/tokens").await?, master.get("/v1/join-tokens").await?);
     if output == Output::Json {
         return print_json(&value!({
             "required": access["required"], "access": access["tokens"], "machines": join["tokens"],
         }));
     }
-    let tokens = |answer: &Value| answer["tokens"].as_array().cloned().unwrap_or_default();
+    let (access, join): (AccessTokenList, JoinTokenList) = (parse(&access)?, parse(&join)?);
     let mut rows = table(&["TOKEN", "ROLE", "GROUP", "USED", "ENDS"]);
-    for token in tokens(&access) {
-        let [name, role, group, end] =
-            ["name", "role", "group", "expiresAt"].map(|field| text(&token[field]));
-        rows.add_row([name, role, group, "-".to_owned(), end]);
+    for AccessTokenInfo { holder, expires_at, .. } in access.tokens {
+        rows.add_row([holder.name, holder.role.into(), holder.group, "-".to_owned(), text(expires_at)]);
     }
-    for token in tokens(&join) {
-        let used = match (token["singleUse"] == true, token["used"] == true) {
+    for token in join.tokens {
+        let used = match (token.single_use, token.used) {
             (true, true) => "yes",
             (true, false) => "no",
             (false, _) => "-",
         };
-        let [id, role, end] = ["id", "role", "expiresAt"].map(|field| text(&token[field]));
-        rows.add_row([id, role, "-".to_owned(), used.to_owned(), end]);
+        rows.add_row([
+            token.id,
+            token.role.into(),
+            "-".to_owned(),
+            used.to_owned(),
+            token.expires_at.to_string(),
+        ]);
     }
     rows.lines(&[], "no tokens; `clusterctl token create --help` says how to make one")
         .iter()
         .for_each(|line| terminal::print(line));
-    if access["required"] == false {
+    if !access.required {
         terminal::print("requests without a token are accepted; `clusterctl token require` changes that");
     }
     Ok(())

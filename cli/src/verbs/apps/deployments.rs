@@ -1,35 +1,43 @@
 //! `clusterctl deployments`, `promote` and `queue`.
 
-use reqwest::Method;
-use serde_json::Value;
+use api::{AppOutline, DeploymentInfo, DeploymentResult, QueueItem, QueueList, WaitInfo};
+use client::{ClientError, MasterClient, Method, app_path};
 use spec::time::Timestamp;
 
 use crate::args::{DeploymentsArgs, Output, QueueArgs, YELLOW};
-use crate::connection::http::{MasterClient, app_path};
-use crate::output::table::{age, number, paint, print_json, table, text, time_until};
+use crate::output::table::{age, paint, print_json, table, time_until};
 use crate::output::terminal;
 use crate::verbs::ids::{find_deployment, short_deployment};
 use crate::verbs::jobs;
-use crate::verbs::listing::{Listing, show, take_field};
+use crate::verbs::listing::{Listing, parse, show, take_field};
 
 /// Number of apps that are named of a deployment.
 const APPS_NAMED_MAX: usize = 3;
 
+/// An app whose tasks wait to be started.
+pub type QueuedApp = QueueItem<AppOutline>;
+
+/// Returns the deployments that run or wait.
+pub async fn running_deployments(master: &MasterClient) -> Result<Vec<DeploymentInfo>, ClientError> {
+    master.get("/v2/deployments").await
+}
+
 /// Cancels a deployment. With `force` it stops without restoring earlier definitions.
 async fn cancel(master: &MasterClient, output: Output, id: &str, force: bool) -> anyhow::Result<()> {
     // They can be asked for only while the deployment runs.
-    let listed = if force { Value::Null } else { master.get("/v2/deployments").await? };
-    let found = listed.as_array().into_iter().flatten().find(|deployment| deployment["id"] == id);
+    let listed = if force { Vec::new() } else { running_deployments(master).await? };
+    let found = listed.iter().find(|deployment| deployment.id == id);
     let created = found.map(created_apps).unwrap_or_default();
     let answer = master.call(Method::DELETE, &format!("/v2/deployments/{id}?force={force}"), None).await?;
     if output == Output::Json {
         return print_json(&answer);
     }
-    match answer["deploymentId"].as_str() {
-        Some(revert) if revert == id => terminal::print(&format!(
+    match &*parse::<DeploymentResult>(&answer)?.deployment_id {
+        "" => terminal::print(&format!("{id} is stopped; changes that it has made stay")),
+        revert if revert == id => terminal::print(&format!(
             "{id} goes back already, and continues; `clusterctl deployments --cancel {id} --force` stops it where it is"
         )),
-        Some(revert) => {
+        revert => {
             let removed = match &created[..] {
                 [] => String::new(),
                 apps => format!(", and removes the apps that were new: {}", apps.join(", ")),
@@ -38,17 +46,14 @@ async fn cancel(master: &MasterClient, output: Output, id: &str, force: bool) ->
                 "{id} is cancelled; deployment {revert} restores earlier definitions{removed}"
             ));
         }
-        None => terminal::print(&format!("{id} is stopped; changes that it has made stay")),
     }
     Ok(())
 }
 
 /// Returns the apps that a deployment has created, and that its revert removes.
-pub fn created_apps(deployment: &Value) -> Vec<String> {
-    let steps = deployment["steps"].as_array().into_iter().flatten();
-    let actions = steps.flat_map(|step| step["actions"].as_array().into_iter().flatten());
-    let starts = actions.filter(|action| action["action"] == "StartApplication");
-    starts.map(|action| text(&action["app"])).collect()
+pub fn created_apps(deployment: &DeploymentInfo) -> Vec<String> {
+    let actions = deployment.steps.iter().flat_map(|step| &step.actions);
+    actions.filter(|action| action.action == "StartApplication").map(|action| action.app.clone()).collect()
 }
 
 /// Says which apps are removed when a deployment is cancelled that has created these.
@@ -76,7 +81,7 @@ pub async fn promote(master: &MasterClient, output: Output, app: &str) -> anyhow
     if output == Output::Json {
         return print_json(&answer);
     }
-    let deployment = text(&answer["deploymentId"]);
+    let deployment = parse::<DeploymentResult>(&answer)?.deployment_id;
     terminal::print(&format!("the canaries of {app} replace the old tasks now (deployment {deployment})"));
     Ok(())
 }
@@ -95,25 +100,22 @@ pub async fn deployments(master: &MasterClient, output: Output, args: Deployment
 async fn list_deployments(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
     let answer = master.get("/v2/deployments").await?;
     let now = master.now();
-    Ok(Listing::of(output, answer, |deployments| deployment_lines(deployments, now)))
+    Listing::of(output, answer, |deployments: Vec<_>| deployment_lines(&deployments, now))
 }
 
-fn deployment_lines(deployments: &Value, now: Timestamp) -> Vec<String> {
+fn deployment_lines(deployments: &[DeploymentInfo], now: Timestamp) -> Vec<String> {
     let mut rows = table(&["DEPLOYMENT", "AGE", "STEP", "APPS"]);
-    for deployment in deployments.as_array().into_iter().flatten() {
-        let apps = deployment["affectedApps"].as_array().map_or(&[][..], Vec::as_slice);
-        let mut names: Vec<String> = apps.iter().take(APPS_NAMED_MAX).map(text).collect();
+    for DeploymentInfo { id, version, affected_apps: apps, current_step, total_steps, waits, .. } in
+        deployments
+    {
+        let mut names: Vec<String> = apps.iter().take(APPS_NAMED_MAX).cloned().collect();
         if apps.len() > names.len() {
             names.push(format!("{} more", apps.len() - names.len()));
         }
-        rows.add_row([
-            short_deployment(&text(&deployment["id"])),
-            age(&deployment["version"], now),
-            format!("{}/{}", number(&deployment["currentStep"]), number(&deployment["totalSteps"])),
-            names.join(", "),
-        ]);
-        if let Some(wait) = deployment["waits"].get(0) {
-            rows.add_note(&format!("{}: {}", text(&wait["app"]), wait_line(wait, now)));
+        let step = format!("{current_step}/{total_steps}");
+        rows.add_row([short_deployment(id), age(*version, now), step, names.join(", ")]);
+        if let Some(wait) = waits.iter().flatten().next() {
+            rows.add_note(&format!("{}: {}", wait.app, wait_line(wait, now)));
         }
     }
     rows.lines(&[1, 2], "no deployments are running")
@@ -121,43 +123,32 @@ fn deployment_lines(deployments: &Value, now: Timestamp) -> Vec<String> {
 
 /// Formats one cause for which a deployment or an app waits, without the name of the app, and what a person has to do if
 /// it does not end by itself.
-pub fn wait_line(wait: &Value, now: Timestamp) -> String {
-    let tasks = match wait["count"].as_u64() {
-        None | Some(0 | 1) => String::new(),
-        Some(count) => format!(", {count} tasks"),
-    };
-    let time = match wait["cause"] == "launchDelay" && wait["until"].is_string() {
+pub fn wait_line(wait: &WaitInfo, now: Timestamp) -> String {
+    let WaitInfo { app, count, reason, .. } = wait;
+    let tasks = if *count > 1 { format!(", {count} tasks") } else { String::new() };
+    let time = match wait.cause == "launchDelay" && wait.until.is_some() {
         true => {
-            let (next, app) = (time_until(&wait["until"], now), text(&wait["app"]));
-            format!("next try {next}{tasks}; now: `clusterctl queue --retry {app}`")
+            format!("next try {}{tasks}; now: `clusterctl queue --retry {app}`", time_until(wait.until, now))
         }
-        false => format!("{}{tasks}", age(&wait["since"], now)),
+        false => format!("{}{tasks}", age(wait.since, now)),
     };
-    let line = format!("{} ({time})", text(&wait["reason"]));
-    match advice(wait) {
-        Some(advice) => paint(YELLOW, &format!("{line}; to do: {advice}")),
-        None => line,
+    match &wait.advice {
+        Some(advice) => paint(YELLOW, &format!("{reason} ({time}); to do: {advice}")),
+        None => format!("{reason} ({time})"),
     }
 }
 
-/// Returns what a person has to do so that a wait ends. Masters of builds before the release 0.3.0 call it `step`.
-pub fn advice(wait: &Value) -> Option<&str> {
-    wait["advice"].as_str().or_else(|| wait["step"].as_str())
-}
-
 /// Returns the failure for which a deployment has stopped until a person decides, as the deployment lists it among its waits.
-pub fn stopping_failure(deployment: &Value) -> Option<&Value> {
-    let mut waits = deployment["waits"].as_array().into_iter().flatten();
-    waits.find(|wait| wait["cause"] == "failure" && wait["needsPerson"] == true)
+pub fn stopping_failure(deployment: &DeploymentInfo) -> Option<&WaitInfo> {
+    deployment.waits.iter().flatten().find(|wait| wait.cause == "failure" && wait.needs_person)
 }
 
 /// Path of the launch queue, including the agents that could not take a task and what they lacked.
 const QUEUE_PATH: &str = "/v2/queue?embed=lastUnusedOffers&embed=lastUnusedOffers.detail";
 
 /// Returns the items of the launch queue: apps whose tasks wait to be started.
-pub async fn queue_items(master: &MasterClient) -> anyhow::Result<Vec<Value>> {
-    let items = take_field(master.get(QUEUE_PATH).await?, "queue");
-    Ok(if let Value::Array(items) = items { items } else { Vec::new() })
+pub async fn queue_items(master: &MasterClient) -> anyhow::Result<Vec<QueuedApp>> {
+    Ok(master.get::<QueueList<AppOutline>>(QUEUE_PATH).await?.queue)
 }
 
 /// Lists what waits to be started, or ends the launch delay of an app.
@@ -183,29 +174,23 @@ async fn end_delay(master: &MasterClient, output: Output, app: &str) -> anyhow::
 
 /// Lists apps whose tasks wait to be started, and for people also the runs of jobs that wait, with the reason.
 async fn list_queue(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
-    let items = queue_items(master).await?;
     if output == Output::Json {
-        return Ok(Listing::Json(Value::Array(items)));
+        return Ok(Listing::Json(take_field(master.get(QUEUE_PATH).await?, "queue")));
     }
-    let runs = jobs::waits(master).await?;
+    let (items, runs) = (queue_items(master).await?, jobs::waits(master).await?);
     Ok(Listing::Lines(queue_lines(&items, &runs, master.now())))
 }
 
-fn queue_lines(items: &[Value], runs: &[(String, String)], now: Timestamp) -> Vec<String> {
+fn queue_lines(items: &[QueuedApp], runs: &[(String, String)], now: Timestamp) -> Vec<String> {
     let mut rows = table(&["APP OR RUN", "WAITING", "SINCE", "BACK-OFF"]);
     for item in items {
-        let delay = match item["delay"]["timeLeftSeconds"].as_u64() {
-            None | Some(0) => "-".to_owned(),
-            Some(left) => format!("{left}s"),
+        let delay = match item.delay.time_left_seconds {
+            0 => "-".to_owned(),
+            left => format!("{left}s"),
         };
-        let counts = ["count", "unreachable"].into_iter().filter_map(|field| item[field].as_u64());
-        rows.add_row([
-            text(&item["app"]["id"]),
-            paint(YELLOW, &counts.sum::<u64>().to_string()),
-            age(&item["since"], now),
-            delay,
-        ]);
-        rows.add_note(item["reason"].as_str().unwrap_or_default());
+        let count = paint(YELLOW, &(item.count + item.unreachable.unwrap_or(0)).to_string());
+        rows.add_row([item.app.id.clone(), count, age(item.since, now), delay]);
+        rows.add_note(item.reason.as_deref().unwrap_or_default());
     }
     for (run, reason) in runs {
         rows.add_row([run.clone(), paint(YELLOW, "1"), "-".to_owned(), "-".to_owned()]);
@@ -216,13 +201,12 @@ fn queue_lines(items: &[Value], runs: &[(String, String)], now: Timestamp) -> Ve
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn the_queue_counts_tasks_that_wait_for_a_lost_agent() {
-        let app = json!({"app": {"id": "/db"}, "count": 1, "unreachable": 6, "reason": "it is lost"});
+        let app = typed!({"app": {"id": "/db"}, "count": 1, "unreachable": 6, "reason": "it is lost"});
         let lines = queue_lines(&[app], &[], Timestamp::default()).join("\n");
         assert!(lines.contains("/db") && lines.contains('7') && lines.contains("it is lost"), "{lines}");
     }
@@ -230,7 +214,7 @@ mod tests {
     #[test]
     fn an_app_in_back_off_says_when_its_next_task_starts() {
         let at = |second: u32| format!("2020-01-01T00:00:{second}.000Z");
-        let wait = json!({"app": "/crash", "cause": "launchDelay", "reason": "exit 3", "since": at(10),
+        let wait = typed!({"app": "/crash", "cause": "launchDelay", "reason": "exit 3", "since": at(10),
             "until": at(50), "count": 2});
         let expected = "exit 3 (next try in 31s, 2 tasks; now: `clusterctl queue --retry /crash`)";
         assert_eq!(wait_line(&wait, at(19).parse().unwrap()), expected);

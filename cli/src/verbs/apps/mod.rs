@@ -8,21 +8,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use reqwest::{Method, StatusCode};
+use api::{
+    AppList, AppOutline, AppStatus, AppsBelow, DeploymentInfo, DeploymentResult, FailureInfo, ListedApp,
+    OneApp, VersionStatus, WaitInfo,
+};
+use client::{ClientError, MasterClient, Method, StatusCode, app_path};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use spec::app::HIDDEN_VALUE;
 use spec::field_change::{rollback_changes, summary};
 use spec::time::Timestamp;
 use spec::violation::similar_path;
 
-use self::deployments::{queue_items, stopping_failure};
+use self::deployments::{QueuedApp, queue_items, running_deployments, stopping_failure};
 use self::status::app_status;
+use super::changes::locks::change;
 use super::ids::{is_short, url_segment};
-use super::listing::{Listing, take_field};
+use super::listing::{Listing, parse, take_field};
 use super::wait::progress::{all_waits, has_health_checks, healthy_tasks};
-use super::wait::{AcceptedChange, wait_for_all, wait_for_deployment};
+use super::wait::{AcceptedChange, is_decision, wait_for_all, wait_for_deployment};
 use crate::args::{GREEN, Output, WaitArgs, YELLOW};
-use crate::connection::http::{ErrorResponse, MasterClient, app_path};
+use crate::connection::has_status;
 use crate::output::table::{age, number, paint, print_json, table, text};
 use crate::output::terminal;
 
@@ -55,57 +61,66 @@ async fn with_waits(master: &MasterClient, output: Output, apps: Value) -> anyho
     if output == Output::Json {
         return Ok(Listing::Json(apps));
     }
-    let deployments = match apps.as_array().is_some_and(|apps| apps.iter().any(is_deploying)) {
-        true => master.get("/v2/deployments").await?,
-        false => Value::Null,
-    };
-    let queue = match apps.as_array().is_some_and(|apps| apps.iter().any(lacks_tasks)) {
-        true => queue_items(master).await?,
-        false => Vec::new(),
-    };
+    let apps: Vec<ListedApp> = parse(&apps)?;
+    let deployments =
+        if apps.iter().any(is_deploying) { running_deployments(master).await? } else { Vec::new() };
+    let queue = if apps.iter().any(lacks_tasks) { queue_items(master).await? } else { Vec::new() };
     Ok(Listing::Lines(app_lines(&apps, &deployments, &queue, master.now())))
 }
 
-fn lacks_tasks(app: &Value) -> bool {
-    Some(running_count(app)) < app["instances"].as_u64()
+fn lacks_tasks(app: &ListedApp) -> bool {
+    running_count(app) < app.definition.instances
 }
 
-fn is_deploying(app: &Value) -> bool {
-    app["deployments"].as_array().is_some_and(|list| !list.is_empty())
+/// Returns whether a deployment changes an app.
+pub fn is_deploying(app: &ListedApp) -> bool {
+    app.deployments.as_ref().is_some_and(|list| !list.is_empty())
 }
 
 /// Formats apps. What they wait for is in `deployments`, or in the `queue` of tasks that are to be started.
-fn app_lines(apps: &Value, deployments: &Value, queue: &[Value], now: Timestamp) -> Vec<String> {
+fn app_lines(
+    apps: &[ListedApp],
+    deployments: &[DeploymentInfo],
+    queue: &[QueuedApp],
+    now: Timestamp,
+) -> Vec<String> {
     let mut rows = table(&["APP", "TASKS", "HEALTHY", "RESTARTS", "CPUS", "MEM", "DEPLOYING", "RUNS"]);
     // The first one of each app. There may be many thousands of both.
-    let mut waits: BTreeMap<&str, &Value> = BTreeMap::new();
+    let mut waits: BTreeMap<&String, &WaitInfo> = BTreeMap::new();
     for wait in all_waits(deployments) {
-        waits.entry(wait["app"].as_str().unwrap_or_default()).or_insert(wait);
+        waits.entry(&wait.app).or_insert(wait);
     }
-    let queued = queue.iter().filter(|item| item["reason"].is_string());
-    let queued: BTreeMap<&str, &Value> =
-        queued.filter_map(|item| Some((item["app"]["id"].as_str()?, item))).collect();
-    let stopped = deployments.as_array().into_iter().flatten().filter(|one| stopping_failure(one).is_some());
-    let stopped: BTreeSet<&str> = stopped.filter_map(|one| one["id"].as_str()).collect();
-    for app in apps.as_array().into_iter().flatten() {
-        let id = app["id"].as_str().unwrap_or_default();
+    let queued = queue.iter().filter(|item| item.reason.is_some());
+    let queued: BTreeMap<&String, &QueuedApp> = queued.map(|item| (&item.app.id, item)).collect();
+    let stopped = deployments.iter().filter(|one| stopping_failure(one).is_some());
+    let stopped: BTreeSet<&String> = stopped.map(|one| &one.id).collect();
+    for app in apps {
+        let AppOutline { id, cpus, mem, .. } = &app.definition;
         let reasons = wait_reasons(app, queued.get(id).copied(), waits.get(id).copied());
         // The definition that most serving tasks run.
-        let serving = if app["serves"].is_object() { &app["serves"] } else { app };
+        let [cpus, mem] = match &app.serves {
+            Some(serving) => [serving.cpus, serving.mem].map(|amount| amount.to_string()),
+            None => [cpus, mem].map(number),
+        };
+        let (restarts, deploying) = (number(app.restarts), deployment_state(app, &stopped));
         rows.add_row([
-            text(&app["id"]),
+            id.clone(),
             running_tasks(app),
             health(app),
-            number(&app["restarts"]),
-            number(&serving["cpus"]),
-            number(&serving["mem"]),
-            deployment_state(app, &stopped),
+            restarts,
+            cpus,
+            mem,
+            deploying,
             image_or_command(app),
         ]);
         reasons.iter().for_each(|reason| rows.add_note(&format!("waits: {reason}")));
         rows.add_note(&other_version(app).unwrap_or_default());
         // Some waits name the failure that they follow.
-        if !reasons.iter().any(|reason| reason.contains(&text(&app["lastFailure"]["reason"]))) {
+        if app
+            .last_failure
+            .as_ref()
+            .is_some_and(|last| !reasons.iter().any(|said| said.contains(&last.reason)))
+        {
             rows.add_note(&last_failure(app, now).unwrap_or_default());
         }
     }
@@ -114,90 +129,93 @@ fn app_lines(apps: &Value, deployments: &Value, queue: &[Value], now: Timestamp)
 
 /// Returns what an app waits for, the present cause first. A deployment that waits for a decision does not explain why tasks
 /// are missing, and neither does one whose old tasks are on lost agents.
-fn wait_reasons(app: &Value, queued: Option<&Value>, of_deployment: Option<&Value>) -> Vec<String> {
-    let silent = app["tasksSilent"].as_u64().map(|count| {
+fn wait_reasons(
+    app: &ListedApp,
+    queued: Option<&QueuedApp>,
+    of_deployment: Option<&WaitInfo>,
+) -> Vec<String> {
+    let silent = app.tasks_silent.map(|count| {
         let tasks = if count == 1 {
             "1 task is on an agent that is".to_owned()
         } else {
             format!("{count} tasks are on agents that are")
         };
-        format!("{tasks} not responding: `clusterctl status {}` shows which", text(&app["id"]))
+        format!("{tasks} not responding: `clusterctl status {}` shows which", app.definition.id)
     });
-    let is_explained =
-        of_deployment.is_some_and(|wait| !matches!(wait["cause"].as_str(), Some("failure" | "promotion")));
-    let queued = queued.filter(|item| !is_explained || item["unreachable"].as_u64() > Some(0));
-    let others = queued.into_iter().chain(of_deployment).map(|wait| text(&wait["reason"]));
+    let is_explained = of_deployment.is_some_and(|wait| !is_decision(wait));
+    let queued = queued.filter(|item| !is_explained || item.unreachable > Some(0));
+    let others = queued
+        .and_then(|item| item.reason.clone())
+        .into_iter()
+        .chain(of_deployment.map(|wait| wait.reason.clone()));
     let mut reasons: Vec<String> = silent.into_iter().chain(others).collect();
     reasons.dedup_by(|later, first| first.starts_with(later.as_str()));
     reasons
 }
 
 /// Says whether a deployment changes an app, or would if a failure had not stopped it.
-fn deployment_state(app: &Value, stopped: &BTreeSet<&str>) -> String {
+fn deployment_state(app: &ListedApp, stopped: &BTreeSet<&String>) -> String {
     if !is_deploying(app) {
         return "no".to_owned();
     }
-    let mut ids = app["deployments"].as_array().into_iter().flatten().filter_map(|one| one["id"].as_str());
-    paint(YELLOW, if ids.any(|id| stopped.contains(id)) { "stopped" } else { "yes" })
+    let is_stopped = app.deployments.iter().flatten().any(|one| stopped.contains(&one.id));
+    paint(YELLOW, if is_stopped { "stopped" } else { "yes" })
 }
 
-fn running_tasks(app: &Value) -> String {
-    let (running, wanted) = (running_count(app), app["instances"].as_u64().unwrap_or(0));
+fn running_tasks(app: &ListedApp) -> String {
+    let (running, wanted) = (running_count(app), app.definition.instances);
     paint(if running == wanted { GREEN } else { YELLOW }, &format!("{running}/{wanted}"))
 }
 
 /// Returns how many tasks run on agents that answer. Marathon's number contains all that ran when their agent was last heard.
-fn running_count(app: &Value) -> u64 {
-    let count = |field: &str| app[field].as_u64().unwrap_or(0);
-    count("tasksRunning").saturating_sub(count("tasksSilent"))
+fn running_count(app: &ListedApp) -> u64 {
+    app.tasks_running.unwrap_or(0).saturating_sub(app.tasks_silent.unwrap_or(0) as u64)
 }
 
 /// Says that tasks run another definition than the current one. It is an earlier one during a change, and a later one after a
 /// cancelled change.
-fn other_version(app: &Value) -> Option<String> {
-    let count = app["tasksOutdated"].as_u64().filter(|count| *count > 0)?;
+fn other_version(app: &ListedApp) -> Option<String> {
+    let count = app.tasks_outdated.filter(|count| *count > 0)?;
     let tasks = if count == 1 { "1 task is".to_owned() } else { format!("{count} tasks are") };
-    Some(format!("{tasks} of another version: `clusterctl status {}` says why", text(&app["id"])))
+    Some(format!("{tasks} of another version: `clusterctl status {}` says why", app.definition.id))
 }
 
 /// Describes the last failure, unless the app has been well since or has another definition now.
-fn last_failure(app: &Value, now: Timestamp) -> Option<String> {
-    let failure = &app["lastFailure"];
-    let at: Timestamp = failure["timestamp"].as_str()?.parse().ok()?;
-    let (reason, host) = (text(&failure["reason"]), text(&failure["host"]));
+fn last_failure(app: &ListedApp, now: Timestamp) -> Option<String> {
+    let FailureInfo { timestamp: at, reason, host, version, .. } = app.last_failure.as_ref()?;
     let shown_millis = match is_well(app) {
         // A release that failed does not concern the version after it.
-        true if failure["version"] != app["version"] => 0,
+        true if Some(*version) != app.definition.version => 0,
         true => PAST_FAILURE_SHOWN_MILLIS,
         false => FAILURE_SHOWN_MILLIS,
     };
     // Scaling makes versions that differ in nothing else, and a task keeps the one that it was started from.
-    let is_earlier = failure["version"].as_str() < app["versionInfo"]["lastConfigChangeAt"].as_str();
-    (now.millis_since(at) < shown_millis && !is_earlier)
-        .then(|| format!("failed {} ago on {host}: {reason}", age(&failure["timestamp"], now)))
+    let is_earlier = Some(*version) < app.definition.version_info.last_config_change_at;
+    (now.millis_since(*at) < shown_millis && !is_earlier)
+        .then(|| format!("failed {} ago on {host}: {reason}", age(*at, now)))
 }
 
 /// Whether all tasks of an app run its current version and are healthy.
-fn is_well(app: &Value) -> bool {
-    let wanted = app["instances"].as_u64();
-    Some(running_count(app)) >= wanted
-        && app["tasksOutdated"].as_u64().unwrap_or(0) == 0
-        && (!has_health_checks(app) || healthy_tasks(app).as_u64() >= wanted)
+fn is_well(app: &ListedApp) -> bool {
+    !lacks_tasks(app)
+        && app.tasks_outdated.unwrap_or(0) == 0
+        && (!has_health_checks(app) || healthy_tasks(app) >= app.definition.instances)
 }
 
-fn health(app: &Value) -> String {
+fn health(app: &ListedApp) -> String {
     if has_health_checks(app) { number(healthy_tasks(app)) } else { "-".to_owned() }
 }
 
 /// Returns the image, or else the command, as a short line. While another definition serves than the current one, its image or
 /// command is returned.
-fn image_or_command(app: &Value) -> String {
-    let named = [&app["serves"]["runs"], &app["container"]["docker"]["image"], &app["cmd"]];
-    let words = named.into_iter().find_map(Value::as_str).map(str::to_owned).unwrap_or_else(|| {
-        let args = app["args"].as_array().into_iter().flatten();
-        args.filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
-    });
-    one_line(&words, LISTED_WIDTH)
+fn image_or_command(app: &ListedApp) -> String {
+    let AppOutline { container, cmd, args, .. } = &app.definition;
+    let serving = app.serves.as_ref().map(|serving| serving.runs.as_str());
+    let args = args.as_deref().unwrap_or_default().join(" ");
+    one_line(
+        serving.or(container["docker"]["image"].as_str()).or(cmd.as_deref()).unwrap_or(&args),
+        LISTED_WIDTH,
+    )
 }
 
 /// Returns a text as one line that is cut to `width` characters.
@@ -217,7 +235,7 @@ pub async fn scale(
 ) -> anyhow::Result<ExitCode> {
     require_app(app)?;
     let mut path = format!("{}?force={}&stable=true", app_path(app), args.force);
-    let answer = master.change(Method::PATCH, &mut path, Some(&json!({"instances": instances}))).await;
+    let answer = change(master, Method::PATCH, &mut path, Some(&json!({"instances": instances}))).await;
     let answer = explain_missing(master, app, answer).await?;
     wait_for_deployment(master, output, AcceptedChange::update(&answer, [app]), args, 0).await
 }
@@ -232,26 +250,26 @@ pub async fn rollback(
     args: &WaitArgs,
 ) -> anyhow::Result<ExitCode> {
     require_app(app)?;
-    let (status, is_named) = (app_status(master, app).await?, version.is_some());
-    let proposed = version.or_else(|| status["rollback"].as_str().map(str::to_owned));
+    let (status, is_named): (AppStatus, _) = (app_status(master, app).await?, version.is_some());
+    let proposed = version.or_else(|| status.rollback.map(|version| version.to_string()));
     let version = proposed.with_context(|| {
         format!(
             "no earlier version of {app} with another configuration is known to have worked; `clusterctl versions \
              {app}` lists all, and `clusterctl rollback {app} VERSION` goes back to any"
         )
     })?;
-    let current = definition(master, app, &text(&status["version"])).await;
+    let current = definition(master, app, &status.version.to_string()).await;
     let mut path = format!("{}?force={}&keepInstances=true", app_path(app), args.force);
-    let answer = master.change(Method::PUT, &mut path, Some(&json!({"version": version}))).await?;
+    let answer: DeploymentResult =
+        change(master, Method::PUT, &mut path, Some(&json!({"version": version}))).await?;
     // The masters may restore the version with other capacities. If nothing has changed, there is no new definition.
-    let restored = definition(master, app, &text(&answer["version"])).await;
-    let image_of = |version: &str| {
-        let mut versions = status["versions"].as_array().into_iter().flatten();
-        versions.find(|one| one["version"] == version)?["imageDigest"].as_str()
+    let restored = definition(master, app, &answer.version.to_string()).await;
+    let image_of = |version: Option<Timestamp>| {
+        status.versions.iter().find(|one| Some(one.version) == version)?.image_digest.as_deref()
     };
     let changes = current.ok().zip(restored.ok()).map(|(current, restored)| {
         let fields = rollback_changes(&current, &restored);
-        match (image_of(&text(&status["version"])), image_of(&version)) {
+        match (image_of(Some(status.version)), image_of(version.parse().ok())) {
             (from, Some(to)) if fields.is_empty() && from != Some(to) => {
                 format!(": image {:.19} -> {to:.19}", from.unwrap_or("of the tag"))
             }
@@ -259,22 +277,22 @@ pub async fn rollback(
         }
     });
     terminal::print_error(&format!("{app} goes back to version {version}{}", changes.unwrap_or_default()));
-    if let Ok(changed) = master.get(&app_path(app)).await {
-        let told = instances_after_rollback(&status, &changed["app"]["instances"], is_named);
+    if let Ok(changed) = master.get::<OneApp<AppOutline>>(&app_path(app)).await {
+        let told = instances_after_rollback(&status, changed.app.definition.instances, is_named);
         terminal::print_error(&told);
     }
     wait_for_deployment(master, output, AcceptedChange::update(&answer, [app]), args, 0).await
 }
 
 /// Returns the definition that an app has in this version.
-async fn definition(master: &MasterClient, app: &str, version: &str) -> anyhow::Result<Value> {
+async fn definition(master: &MasterClient, app: &str, version: &str) -> Result<Value, ClientError> {
     master.get(&format!("{}/versions/{}", app_path(app), url_segment(version))).await
 }
 
 /// Prints the current definition of an app as `clusterctl deploy` takes it.
 pub async fn print_definition(master: &MasterClient, app: &str) -> anyhow::Result<()> {
-    let found = get_of_app(master, app, &app_path(app)).await?;
-    let mut document = definition(master, app, &text(&found["app"]["version"])).await?;
+    let found: OneApp<AppOutline> = get_of_app(master, app, &app_path(app)).await?;
+    let mut document = definition(master, app, &text(found.app.definition.version)).await?;
     if let Some(fields) = document.as_object_mut() {
         // The next deployment makes its own.
         fields.retain(|name, _| !matches!(name.as_str(), "version" | "versionInfo"));
@@ -290,17 +308,19 @@ pub async fn print_definition(master: &MasterClient, app: &str) -> anyhow::Resul
 
 /// Says what a rollback has made of the number of tasks. `status` is the status of the app before the rollback. If no version was
 /// named, a person may have wanted to take back the last change, and that change may have been only one of the number of tasks.
-fn instances_after_rollback(status: &Value, now: &Value, is_named: bool) -> String {
-    let (before, now) = (number(&status["instances"]), number(now));
-    if before != now {
+fn instances_after_rollback(status: &AppStatus, now: u64, is_named: bool) -> String {
+    let AppStatus { app, instances: before, versions, .. } = status;
+    if u64::from(*before) != now {
         return format!("the number of its tasks changes from {before} to {now}");
     }
-    let (last, earlier) = (&status["versions"][0], &status["versions"][1]["instances"]);
-    let hint = match earlier.as_u64() {
-        Some(earlier) if !is_named && last["changes"] == json!(["instances"]) => format!(
-            "; the last change was only that, from {earlier}: `clusterctl scale {} {earlier}` takes it back",
-            text(&status["app"])
-        ),
+    let hint = match &versions[..] {
+        [last, VersionStatus { instances: earlier, .. }, ..]
+            if !is_named && last.changes == ["instances"] =>
+        {
+            format!(
+                "; the last change was only that, from {earlier}: `clusterctl scale {app} {earlier}` takes it back"
+            )
+        }
         _ => String::new(),
     };
     format!("the number of its tasks stays {now}{hint}")
@@ -315,7 +335,7 @@ pub async fn restart(
 ) -> anyhow::Result<ExitCode> {
     require_app(app)?;
     let mut path = format!("{}/restart?force={}", app_path(app), args.force);
-    let answer = master.change(Method::POST, &mut path, Some(&json!({}))).await;
+    let answer = change(master, Method::POST, &mut path, Some(&json!({}))).await;
     let answer = explain_missing(master, app, answer).await?;
     wait_for_deployment(master, output, AcceptedChange::update(&answer, [app]), args, 0).await
 }
@@ -332,22 +352,22 @@ pub async fn remove(
     let mut found = Vec::new();
     for app in apps {
         require_app(app)?;
-        match master.get(&app_path(app)).await {
-            Err(error) if is_missing(&error) => {
+        match master.get::<OneApp<AppOutline>>(&app_path(app)).await {
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => {
                 ensure!(
                     !exists(master, &below(app)).await,
                     "{app} is a group: `clusterctl remove --group {app}` removes it with all that is in it"
                 );
                 return Err(with_similar_app(master, app, error).await);
             }
-            answer => found.push(take_field(answer?, "app")),
+            answer => found.push(answer?.app),
         }
     }
     require_wipe(&with_data(&found), wipe)?;
     let mut changes = Vec::new();
     for app in apps {
         let mut path = format!("{}?force={}", app_path(app), args.force);
-        let answer = master.change(Method::DELETE, &mut path, None).await;
+        let answer = change(master, Method::DELETE, &mut path, None).await;
         let answer = answer.with_context(|| format!("{app} is not removed"))?;
         changes.push(AcceptedChange::removal(&answer, app));
     }
@@ -366,16 +386,15 @@ pub async fn remove_groups(
     for group in groups {
         let path = group.trim_matches('/');
         ensure!(!path.is_empty(), "name a group, such as /shop: {group} would be all apps of the cluster");
-        let apps = take_field(master.get(&below(path)).await?, "*");
-        let apps = apps.as_array().map_or(&[][..], Vec::as_slice);
-        data.extend(with_data(apps));
-        found.push((path, apps.iter().map(|app| text(&app["id"])).collect::<Vec<_>>()));
+        let apps = master.get::<AppsBelow<AppOutline>>(&below(path)).await?.apps;
+        data.extend(with_data(&apps));
+        found.push((path, apps.into_iter().map(|app| app.definition.id).collect::<Vec<_>>()));
     }
     require_wipe(&data, wipe)?;
     let mut changes = Vec::new();
     for (path, apps) in found {
         let mut request = format!("/v2/groups/{path}?force={}", args.force);
-        let answer = master.change(Method::DELETE, &mut request, None).await;
+        let answer = change(master, Method::DELETE, &mut request, None).await;
         let answer = answer.with_context(|| format!("/{path} is not removed"))?;
         if apps.is_empty() && output == Output::Table {
             terminal::print(&format!("group /{path} is removed; it had no apps"));
@@ -393,9 +412,9 @@ fn require_app(id: &str) -> anyhow::Result<()> {
 }
 
 /// Returns the ids of those apps that have persistent volumes.
-fn with_data<'a>(apps: impl IntoIterator<Item = &'a Value>) -> Vec<String> {
-    let with_data = apps.into_iter().filter(|app| has_persistent(&app["container"]["volumes"]));
-    with_data.map(|app| text(&app["id"])).collect()
+fn with_data(apps: &[ListedApp]) -> Vec<String> {
+    let apps = apps.iter().map(|app| &app.definition);
+    apps.filter(|app| has_persistent(&app.container["volumes"])).map(|app| app.id.clone()).collect()
 }
 
 /// Whether one of these volumes is persistent.
@@ -425,11 +444,15 @@ pub fn below(group: &str) -> String {
 }
 
 /// Asks for an app, or for what belongs to it. If there is no such app, the error says what else has the id.
-pub async fn get_of_app(master: &MasterClient, id: &str, path: &str) -> anyhow::Result<Value> {
+pub async fn get_of_app<T: DeserializeOwned>(
+    master: &MasterClient,
+    id: &str,
+    path: &str,
+) -> anyhow::Result<T> {
     require_app(id)?;
     let error = match master.get(path).await {
-        Err(error) if is_missing(&error) => error,
-        answer => return answer,
+        Err(error) if error.has_status(StatusCode::NOT_FOUND) => error,
+        answer => return Ok(answer?),
     };
     ensure!(
         !exists(master, &format!("/v1/jobs/{id}")).await,
@@ -443,32 +466,29 @@ pub async fn get_of_app(master: &MasterClient, id: &str, path: &str) -> anyhow::
 }
 
 /// Adds to the error for an app that does not exist which one was probably meant.
-async fn with_similar_app(master: &MasterClient, id: &str, error: anyhow::Error) -> anyhow::Error {
+async fn with_similar_app(master: &MasterClient, id: &str, mut error: ClientError) -> anyhow::Error {
     // It may be the id of a task, for which the caller looks.
     if is_short(id) {
-        return error;
+        return error.into();
     }
-    let listed = master.get(&format!("/v2/apps?limit={APPS_COMPARED_MAX}")).await.unwrap_or_default();
-    let apps = listed["apps"].as_array().into_iter().flatten().filter_map(|app| app["id"].as_str());
+    let listed: AppList<AppOutline> =
+        master.get(&format!("/v2/apps?limit={APPS_COMPARED_MAX}")).await.unwrap_or_default();
     let id = format!("/{}", id.trim_matches('/'));
-    match (similar_path(&id, apps), error.downcast::<ErrorResponse>()) {
-        (Some(meant), Ok(missing)) => {
-            let message = format!("App '{id}' does not exist; did you mean {meant}?");
-            ErrorResponse { message, ..missing }.into()
-        }
-        (None, Ok(missing)) => missing.into(),
-        (_, Err(error)) => error,
+    let meant = similar_path(&id, listed.apps.iter().map(|app| app.definition.id.as_str()));
+    if let (Some(meant), ClientError::Refused(missing)) = (meant, &mut error) {
+        missing.message = format!("App '{id}' does not exist; did you mean {meant}?");
     }
+    error.into()
 }
 
 /// Returns the answer to a change of an app. If there is no such app, the error says what else has the id.
 async fn explain_missing(
     master: &MasterClient,
     app: &str,
-    answer: anyhow::Result<Value>,
-) -> anyhow::Result<Value> {
+    answer: anyhow::Result<DeploymentResult>,
+) -> anyhow::Result<DeploymentResult> {
     if answer.as_ref().is_err_and(is_missing) {
-        get_of_app(master, app, &app_path(app)).await?;
+        get_of_app::<Value>(master, app, &app_path(app)).await?;
     }
     answer
 }
@@ -479,30 +499,31 @@ async fn explain_missing(
 pub struct IsGroup(String);
 
 async fn exists(master: &MasterClient, path: &str) -> bool {
-    master.get_optional(path).await.is_ok_and(|found| found.is_some())
+    master.get_optional::<Value>(path).await.is_ok_and(|found| found.is_some())
 }
 
 /// Returns whether a master has answered that something does not exist.
 pub fn is_missing(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ErrorResponse>().is_some_and(|refused| refused.status == StatusCode::NOT_FOUND)
+    has_status(error, StatusCode::NOT_FOUND)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verbs::testing::{V1, V2, V3, typed};
 
     #[test]
     fn a_dead_machine_is_listed_before_a_release_that_stopped_earlier() {
-        let stopped = json!({"cause": "failure", "reason": "cannot pull image"});
-        let silent = wait_reasons(&json!({"id": "/db", "tasksSilent": 1}), None, Some(&stopped));
+        let stopped = typed!({"cause": "failure", "reason": "cannot pull image"});
+        let silent = wait_reasons(&typed!({"id": "/db", "tasksSilent": 1}), None, Some(&stopped));
         assert!(silent[0].contains("is not responding") && silent[1] == "cannot pull image", "{silent:?}");
-        let (app, lost) = (json!({"id": "/db"}), json!({"reason": "agent n1 is lost", "unreachable": 1}));
+        let (app, lost) = (typed!({"id": "/db"}), typed!({"reason": "agent n1 is lost", "unreachable": 1}));
         assert_eq!(
             wait_reasons(&app, Some(&lost), Some(&stopped)),
             ["agent n1 is lost", "cannot pull image"]
         );
         let (queued, starting) =
-            (json!({"reason": "queued"}), json!({"cause": "start", "reason": "starting"}));
+            (typed!({"reason": "queued"}), typed!({"cause": "start", "reason": "starting"}));
         assert_eq!(wait_reasons(&app, Some(&queued), Some(&starting)), ["starting"]);
     }
 
@@ -514,7 +535,8 @@ mod tests {
         };
         let now = "2020-01-02T00:00:00.000Z".parse().unwrap();
         let plain = |apps: &Value, deployments: &Value| {
-            anstream::adapter::strip_str(&app_lines(apps, deployments, &[], now).join("\n")).to_string()
+            let (apps, deployments): (Vec<_>, Vec<_>) = (parse(apps).unwrap(), parse(deployments).unwrap());
+            anstream::adapter::strip_str(&app_lines(&apps, &deployments, &[], now).join("\n")).to_string()
         };
         let lines = |at| plain(&app(at), &Value::Null);
         assert_eq!(
@@ -528,14 +550,14 @@ mod tests {
         let mut app = app("2020-01-01T23:59:18.000Z");
         app[0]["tasksOutdated"] = json!(1);
         app[0]["serves"] = json!({"runs": "serve old", "cpus": 0.5, "mem": 64});
-        (app[0]["version"], app[0]["versionInfo"]) = (json!("v3"), json!({"lastConfigChangeAt": "v2"}));
-        app[0]["lastFailure"]["version"] = json!("v1");
+        (app[0]["version"], app[0]["versionInfo"]) = (json!(V3), json!({"lastConfigChangeAt": V2}));
+        app[0]["lastFailure"]["version"] = json!(V1);
         let waiting = |reason: &str| json!([{"waits": [{"app": "/web", "reason": reason}]}]);
         let lines = plain(&app, &waiting("connection refused"));
         let expected = "  0.5   64  no         serve old\n  waits: connection refused\n  \
             1 task is of another version: `clusterctl status /web` says why";
         assert!(lines.ends_with(expected), "the failure is of an earlier version: {lines}");
-        app[0]["lastFailure"]["version"] = json!("v2");
+        app[0]["lastFailure"]["version"] = json!(V2);
         let scaled = plain(&app, &Value::Null);
         assert!(scaled.contains("failed 42s ago on n1: no configuration"), "{scaled}");
         let delayed = plain(&app, &waiting("the next launch is delayed after a failure: no configuration"));
@@ -544,10 +566,10 @@ mod tests {
 
     #[test]
     fn an_app_whose_deployment_a_failure_has_stopped_is_not_listed_as_deploying() {
-        let apps = json!([{"id": "/web", "deployments": [{"id": "d"}]}]);
+        let apps: Vec<ListedApp> = typed!([{"id": "/web", "deployments": [{"id": "d"}]}]);
         let shown = |needs_person: bool| {
             let wait = json!({"app": "/web", "cause": "failure", "needsPerson": needs_person});
-            let deployments = json!([{"id": "d", "waits": [wait]}, {"id": "e", "waits": []}]);
+            let deployments: Vec<_> = typed!([{"id": "d", "waits": [wait]}, {"id": "e", "waits": []}]);
             app_lines(&apps, &deployments, &[], Timestamp::default()).swap_remove(1)
         };
         assert!(shown(true).contains("stopped"), "{}", shown(true));
@@ -558,11 +580,12 @@ mod tests {
     #[test]
     fn an_app_that_waits_for_room_without_a_deployment_says_so() {
         let failure = json!({"timestamp": "2020-01-01T23:50:00.000Z", "host": "n1", "reason": "signal 9"});
-        let apps = json!([{"id": "/web", "instances": 1, "tasksRunning": 0, "lastFailure": failure}]);
+        let apps: Vec<ListedApp> =
+            typed!([{"id": "/web", "instances": 1, "tasksRunning": 0, "lastFailure": failure}]);
         assert!(lacks_tasks(&apps[0]));
-        let queue = [json!({"app": {"id": "/web"}, "reason": "not enough cpus"})];
+        let queue = [typed!({"app": {"id": "/web"}, "reason": "not enough cpus"})];
         let now = "2020-01-02T00:00:00.000Z".parse().unwrap();
-        let lines = app_lines(&apps, &Value::Null, &queue, now);
+        let lines = app_lines(&apps, &[], &queue, now);
         assert_eq!(lines[2..], ["  waits: not enough cpus", "  failed 10m ago on n1: signal 9"]);
     }
 
@@ -570,7 +593,7 @@ mod tests {
     fn a_rollback_says_what_becomes_of_the_number_of_tasks() {
         let status = |changed: &str| {
             let versions = [json!({"changes": [changed]}), json!({"instances": 3})];
-            json!({"app": "/web", "instances": 0, "versions": versions})
+            typed!({"app": "/web", "instances": 0, "versions": versions})
         };
         let stays = "the number of its tasks stays 0";
         let scaled = "; the last change was only that, from 3: `clusterctl scale /web 3` takes it back";
@@ -580,31 +603,31 @@ mod tests {
             ("cmd", 0, false, stays.to_owned()),
             ("instances", 3, true, "the number of its tasks changes from 0 to 3".to_owned()),
         ] {
-            assert_eq!(instances_after_rollback(&status(changed), &json!(now), is_named), expected);
+            assert_eq!(instances_after_rollback(&status(changed), now, is_named), expected);
         }
     }
 
     #[test]
     fn tasks_on_silent_agents_do_not_count_as_running() {
-        let mut app = json!({"instances": 2, "tasksRunning": 2});
+        let mut app = typed!({"instances": 2, "tasksRunning": 2});
         assert!(running_tasks(&app).contains("2/2"));
-        app["tasksSilent"] = json!(2);
+        app.tasks_silent = Some(2);
         assert!(running_tasks(&app).contains("0/2"));
     }
 
     #[test]
     fn an_app_that_has_been_well_since_its_failure_does_not_show_it() {
         let app = json!({"id": "/web", "instances": 2, "tasksRunning": 2, "tasksServing": 2, "healthChecks": [{}],
-            "version": "v2", "lastFailure": {"timestamp": "2020-01-01T23:55:00.000Z", "version": "v2"}});
+            "version": V2, "lastFailure": {"timestamp": "2020-01-01T23:55:00.000Z", "version": V2}});
         let is_shown = |field: &str, value: Value, now: &str| {
             let mut app = app.clone();
             app[field] = value;
-            last_failure(&app, now.parse().unwrap()).is_some()
+            last_failure(&typed!(app), now.parse().unwrap()).is_some()
         };
         let (soon, later) = ("2020-01-02T00:00:00.000Z", "2020-01-02T01:00:00.000Z");
         assert!(is_shown("id", json!("/web"), soon), "it may fail again in a moment");
         assert!(!is_shown("id", json!("/web"), later));
-        assert!(!is_shown("version", json!("v3"), soon), "the version that failed is replaced");
+        assert!(!is_shown("version", json!(V3), soon), "the version that failed is replaced");
         for (field, value) in [("tasksRunning", 1), ("tasksServing", 1), ("tasksOutdated", 1)] {
             assert!(is_shown(field, json!(value), later), "{field}");
         }

@@ -4,6 +4,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context;
+use api::{AppStatus, ClusterStatus, FailureInfo, RunningDeployment, Share, VersionStatus, VolumesStatus};
+use client::MasterClient;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use spec::ids::TaskId;
 use spec::limits::FAILURES_MAX;
@@ -12,11 +15,10 @@ use spec::time::Timestamp;
 use super::deployments::wait_line;
 use super::{IsGroup, get_of_app, is_missing, list_group, one_line};
 use crate::args::{GREEN, Output, RED, YELLOW};
-use crate::connection::http::MasterClient;
-use crate::output::table::{age, number, paint, table, text};
+use crate::output::table::{age, number, paint, table};
 use crate::verbs::cluster::agents::mebibytes;
 use crate::verbs::ids::{find_app_or_task, short_deployment, short_task};
-use crate::verbs::listing::{Listing, take_field};
+use crate::verbs::listing::{Listing, parse, take_field};
 use crate::verbs::logs;
 use crate::verbs::logs::log_tasks::{LogTask, split_task_id};
 use crate::verbs::tasks::{ports, state};
@@ -38,7 +40,7 @@ pub fn status_path(app: &str) -> String {
 }
 
 /// Returns the status of an app, as the masters give it.
-pub async fn app_status(master: &MasterClient, app: &str) -> anyhow::Result<Value> {
+pub async fn app_status<T: DeserializeOwned>(master: &MasterClient, app: &str) -> anyhow::Result<T> {
     get_of_app(master, app, &status_path(app)).await
 }
 
@@ -63,7 +65,7 @@ fn keep_instance(status: &mut Value, task: &str) {
         }
     }
     // Of a large app the masters may have left out this task, too.
-    if !list(&status["tasks"]).is_empty() {
+    if status["tasks"].get(0).is_some() {
         status["tasksLeftOut"] = 0.into();
     }
 }
@@ -73,7 +75,7 @@ pub async fn status(master: &MasterClient, output: Output, app: Option<&str>) ->
     let Some(app) = app.filter(|app| !app.trim_matches('/').is_empty()) else {
         let answer = master.get("/v1/status").await?;
         let (now, is_copy) = (master.now(), master.is_reading_copies());
-        return Ok(Listing::of(output, answer, |status| cluster_lines(status, now, is_copy)));
+        return Listing::of(output, answer, |status| cluster_lines(&status, now, is_copy));
     };
     let status = match app_status(master, app).await {
         Err(error) if error.is::<IsGroup>() => return list_group(master, output, app).await,
@@ -86,8 +88,8 @@ pub async fn status(master: &MasterClient, output: Output, app: Option<&str>) ->
     if output == Output::Json {
         return Ok(Listing::Json(status));
     }
-    let now = master.now();
-    let log = match LogTask::of_failure(&status["failures"][0]) {
+    let (now, status) = (master.now(), parse::<AppStatus>(&status)?);
+    let log = match status.failures.first().map(LogTask::of_failure) {
         Some(task) => logs::last_lines(master, &task, LOG_LINES).await,
         None => Vec::new(),
     };
@@ -98,190 +100,173 @@ pub async fn status(master: &MasterClient, output: Output, app: Option<&str>) ->
 pub async fn versions(master: &MasterClient, output: Output, app: &str) -> anyhow::Result<Listing> {
     let versions = take_field(app_status(master, app).await?, "versions");
     let now = master.now();
-    Ok(Listing::of(output, versions, |versions| version_lines(list(versions), now)))
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[][..], Vec::as_slice)
+    Listing::of(output, versions, |versions: Vec<_>| version_lines(&versions, now))
 }
 
 /// Draws the status of the cluster. `is_copy` says that the status comes from a master without a leader, which does not know what
 /// works.
-fn cluster_lines(status: &Value, now: Timestamp, is_copy: bool) -> Vec<String> {
-    let counted = |count: &Value, nouns: &str| {
-        let noun = if *count == 1 { nouns.trim_end_matches('s') } else { nouns };
-        format!("{} {noun}", number(count))
+fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<String> {
+    let counted = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let share = |share: Option<Share>, noun: &str, state: &str| match share {
+        None if is_copy => format!("- {noun}s"),
+        None => format!("- of - {noun}s {state}"),
+        Some(Share { total, .. }) if is_copy => counted(total, noun),
+        Some(Share { up, total }) if up == total => format!("{up} of {total} {noun}s {state}"),
+        Some(Share { up, total }) => paint(YELLOW, &format!("{up} of {total} {noun}s {state}")),
     };
-    let share = |part: &str, name: &str| {
-        let (up, total) = (&status[part]["up"], &status[part]["total"]);
-        if is_copy {
-            return counted(total, part);
-        }
-        let count = format!("{} of {} {name}", number(up), number(total));
-        if up == total { count } else { paint(YELLOW, &count) }
-    };
-    let [masters, agents] = [share("masters", "masters reachable"), share("agents", "agents connected")];
-    let reserved = |part: &str| {
-        format!("{} of {}", number(&status[part]["reserved"]), number(&status[part]["capacity"]))
-    };
-    let gpus = if status["gpus"].is_null() { String::new() } else { format!(", {} GPUs", reserved("gpus")) };
-    let [apps, deployments] = ["apps", "deployments"].map(|field| counted(&status[field], field));
+    let masters = share(status.masters, "master", "reachable");
+    let agents = share(Some(status.agents), "agent", "connected");
+    let tasks = share(Some(status.tasks), "task", "running") + &unknown_tasks(status.tasks_silent);
+    let ClusterStatus { cpus, mem, gpus, .. } = status;
+    let cpus = format!("{} of {}", number(cpus.reserved), number(cpus.capacity));
+    let gpus = gpus.map_or_else(String::new, |gpus| format!(", {} of {} GPUs", gpus.reserved, gpus.capacity));
     let mut lines = vec![
         format!("{masters}, {agents}"),
-        format!("{}{}, {apps}, {deployments}", share("tasks", "tasks running"), unknown_tasks(status)),
-        format!("reserved: {} CPUs, {} MiB memory{gpus}", reserved("cpus"), reserved("mem")),
+        format!("{tasks}, {}, {}", counted(status.apps, "app"), counted(status.deployments, "deployment")),
+        format!("reserved: {cpus} CPUs, {} of {} MiB memory{gpus}", mem.reserved, mem.capacity),
         String::new(),
     ];
     let mut rows = table(&["PROBLEM", "WHERE", "SINCE"]);
-    let problems = list(&status["problems"]);
+    let problems = &status.problems;
     for problem in problems.iter().take(PROBLEMS_SHOWN) {
         // Programs see how bad it is if the app does not serve.
-        let severity = match problem["unknown"] == true {
-            true => "unknown".to_owned(),
-            false => text(&problem["severity"]),
-        };
+        let severity = if problem.unknown { "unknown" } else { &*problem.severity };
         let style = if severity == "critical" { RED } else { YELLOW };
-        let place = format!("{} {}", text(&problem["kind"]), text(&problem["name"]));
-        rows.add_row([paint(style, &severity), place, age(&problem["since"], now)]);
-        rows.add_note(&text(&problem["reason"]));
-        rows.add_note(&format!("more: {}", text(&problem["command"])));
+        let place = format!("{} {}", problem.kind, problem.name);
+        rows.add_row([paint(style, severity), place, age(problem.since, now)]);
+        rows.add_note(&problem.reason);
+        rows.add_note(&format!("more: {}", problem.command));
     }
     let none = match is_copy {
         true => "only a leader knows the problems".to_owned(),
         false => paint(GREEN, "no problems"),
     };
     lines.extend(rows.lines(&[2], &none));
-    let further = problems.len().saturating_sub(PROBLEMS_SHOWN) as u64;
-    let further = further + status["problemsLeftOut"].as_u64().unwrap_or(0);
+    let further = problems.len().saturating_sub(PROBLEMS_SHOWN) + status.problems_left_out;
     lines.extend(left_out(further, "problems; `clusterctl status --output json` has up to 100"));
     lines
 }
 
 /// Says how many tasks may run although their agents do not answer, besides those that surely run.
-fn unknown_tasks(status: &Value) -> String {
-    status["tasksSilent"].as_u64().map_or_else(String::new, |count| format!(" ({count} unknown)"))
+fn unknown_tasks(silent: Option<usize>) -> String {
+    silent.map_or_else(String::new, |count| format!(" ({count} unknown)"))
 }
 
 /// Returns a line that says how many more there are, if any, and which command shows them.
-fn left_out(count: u64, of: &str) -> Option<String> {
+fn left_out(count: usize, of: &str) -> Option<String> {
     (count > 0).then(|| format!("and {count} more {of}"))
 }
 
-fn app_lines(status: &Value, log: &[String], now: Timestamp) -> Vec<String> {
-    let running = status["tasksRunning"].as_u64().unwrap_or(0);
-    let is_stopped = status["deployment"]["stopped"] == true;
+fn app_lines(status: &AppStatus, log: &[String], now: Timestamp) -> Vec<String> {
+    let AppStatus { app, instances, tasks_running: running, versions, .. } = status;
+    let is_stopped = status.deployment.as_ref().is_some_and(|deployment| deployment.stopped);
     // Tasks that fail again and again may all run for the moment.
-    let is_down = status["downSince"].is_string();
-    let style = match Some(running) == status["instances"].as_u64() && !is_stopped {
+    let is_down = status.down_since.is_some();
+    let style = match *running == *instances as usize && !is_stopped {
         _ if is_down => RED,
         true => GREEN,
         false => YELLOW,
     };
-    let instances = number(&status["instances"]);
-    let unknown = unknown_tasks(status);
+
+    let unknown = unknown_tasks(status.tasks_silent);
     let tasks = match is_down {
         true => format!("0 of {instances} tasks serve, {running} running{unknown}"),
         false => format!("{running} of {instances} tasks running{unknown}"),
     };
-    let healthy = status["tasksHealthy"].as_u64().map(|count| format!(", {count} healthy"));
-    let is_unused = |version: &Value| version["current"] == true && version["tasks"] == 0;
-    let has_old = running > 0 && list(&status["versions"]).iter().any(is_unused);
+    let healthy = status.tasks_healthy.map(|count| format!(", {count} healthy"));
+    let has_old = *running > 0 && versions.iter().any(|version| version.current && version.tasks == 0);
     let mut lines = vec![format!(
-        "{}: {}{}, version {}{}",
-        text(&status["app"]),
+        "{app}: {}{}, version {}{}",
         paint(style, &tasks),
         healthy.unwrap_or_default(),
-        text(&status["version"]),
+        status.version,
         if has_old { ", which no task runs yet" } else { "" },
     )];
-    if status["instances"] == 0 {
-        lines.push(format!("`clusterctl scale {} 1` starts it", text(&status["app"])));
+    if status.instances == 0 {
+        lines.push(format!("`clusterctl scale {app} 1` starts it"));
     }
     // Without these lines people try the port of the container.
-    lines.extend(list(&status["addressNotes"]).iter().map(text));
-    let warnings = list(&status["warnings"]).iter().chain(list(&status["taskWarnings"]));
-    lines.extend(warnings.map(|warning| format!("warning: {}", text(warning))));
-    lines.extend(list(&status["waits"]).iter().map(|wait| format!("waits: {}", wait_line(wait, now))));
-    lines.extend(deployment_line(&status["deployment"], now));
+    lines.extend(status.address_notes.clone());
+    let warnings = status.warnings.iter().chain(&status.task_warnings);
+    lines.extend(warnings.map(|warning| format!("warning: {warning}")));
+    lines.extend(status.waits.iter().map(|wait| format!("waits: {}", wait_line(wait, now))));
+    lines.extend(status.deployment.iter().map(|deployment| deployment_line(deployment, now)));
     let mut section = |rows: Vec<String>| {
         lines.push(String::new());
         lines.extend(rows);
     };
     section(task_lines(status, now));
-    if !list(&status["volumes"]).is_empty() {
+    if !status.volumes.is_empty() {
         section(volume_lines(status, now));
     }
-    if !list(&status["failures"]).is_empty() {
+    if !status.failures.is_empty() {
         section(failure_lines(status, log, now));
     }
-    let versions = list(&status["versions"]);
+
     section(version_lines(&versions[..versions.len().min(VERSIONS_SHOWN)], now));
-    let list = format!("in `clusterctl versions {}`", text(&status["app"]));
-    lines.extend(left_out(versions.len().saturating_sub(VERSIONS_SHOWN) as u64, &list));
+    let list = format!("in `clusterctl versions {app}`");
+    lines.extend(left_out(versions.len().saturating_sub(VERSIONS_SHOWN), &list));
     lines
 }
 
-fn deployment_line(deployment: &Value, now: Timestamp) -> Option<String> {
-    let id = short_deployment(deployment["id"].as_str()?);
-    let step =
-        format!("step {} of {}", number(&deployment["currentStep"]), number(&deployment["totalSteps"]));
-    let since = age(&deployment["since"], now);
-    Some(match deployment["stopped"].as_bool() {
-        Some(true) => format!("deployment {id} is stopped"),
-        _ => format!("deployment {id}: {step}, {since}"),
-    })
+fn deployment_line(deployment: &RunningDeployment, now: Timestamp) -> String {
+    let RunningDeployment { current_step, total_steps, since, .. } = deployment;
+    let id = short_deployment(&deployment.id);
+    match deployment.stopped {
+        true => format!("deployment {id} is stopped"),
+        false => format!("deployment {id}: step {current_step} of {total_steps}, {}", age(*since, now)),
+    }
 }
 
 /// Whether a line about what the app waits for has this reason already. Some reasons are as long as two lines.
-fn is_said(status: &Value, reason: &str) -> bool {
-    let mut waits = list(&status["waits"]).iter().filter_map(|wait| wait["reason"].as_str());
+fn is_said(status: &AppStatus, reason: &str) -> bool {
+    let mut waits = status.waits.iter().map(|wait| &wait.reason);
     waits.any(|said| said == reason || said.strip_suffix(reason).is_some_and(|before| before.ends_with(": ")))
 }
 
-fn task_lines(status: &Value, now: Timestamp) -> Vec<String> {
+fn task_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
     let mut rows = table(&["TASK", "STATE", "HEALTH", "HOST", "PORTS", "VERSION", "CPUS", "MEM", "SINCE"]);
     let mut said = BTreeSet::new();
-    let has_checks = status["tasksHealthy"].is_u64();
-    for task in list(&status["tasks"]) {
-        let health = match task["healthy"].as_bool() {
+    let has_checks = status.tasks_healthy.is_some();
+    for task in &status.tasks {
+        let health = match task.healthy {
             Some(true) => paint(GREEN, "healthy"),
             Some(false) => paint(RED, "unhealthy"),
             // As in the list of tasks: no check has succeeded yet, and the failures do not count yet.
-            None if has_checks && task["state"] == "TASK_RUNNING" && task["agentSilentSeconds"].is_null() => {
+            None if has_checks && task.state == "TASK_RUNNING" && task.agent_silent_seconds.is_none() => {
                 paint(YELLOW, "not yet")
             }
             None => "-".to_owned(),
         };
         rows.add_row([
-            short_task(&text(&task["id"])),
-            state(task),
+            short_task(&task.id),
+            state(&task.state, task.outdated, task.agent_silent_seconds),
             health,
-            text(&task["host"]),
-            ports(task),
+            task.host.to_string(),
+            ports(&task.ports),
             // The version itself is as wide as three columns. The current one may be younger than the task, which a rollback
             // has left as it was.
-            match task["version"] == status["version"] {
+            match task.version == status.version {
                 true => "current".to_owned(),
-                false => format!("{} old", age(&task["version"], now)),
+                false => format!("{} old", age(task.version, now)),
             },
-            number(&task["used"]["cpus"]),
-            mebibytes(&task["used"]["memBytes"]),
-            age(&task["since"], now),
+            number(task.used.map(|used| used.cpus)),
+            mebibytes(task.used),
+            age(task.since, now),
         ]);
-        let reason = task["reason"].as_str().unwrap_or_default();
+        let reason = task.reason.as_deref().unwrap_or_default();
         if !is_said(status, reason) && said.insert(reason) {
             rows.add_note(reason);
         }
-        let devices: Vec<String> = list(&task["devices"]).iter().map(text).collect();
-        if !devices.is_empty() {
-            rows.add_note(&format!("devices: {}", devices.join(", ")));
+        if !task.devices.is_empty() {
+            rows.add_note(&format!("devices: {}", task.devices.join(", ")));
         }
     }
     let mut lines = rows.lines(&[5, 6, 7, 8], "no tasks");
-    let others = format!("tasks; `clusterctl tasks {}` has all", text(&status["app"]));
-    lines.extend(left_out(status["tasksLeftOut"].as_u64().unwrap_or(0), &others));
+    let others = format!("tasks; `clusterctl tasks {}` has all", status.app);
+    lines.extend(left_out(status.tasks_left_out, &others));
     // Some tasks that have failed are not started again yet, or others have taken their places.
-    let restarts = status["restarts"].as_u64().filter(|count| *count > 0);
+    let restarts = Some(status.restarts).filter(|count| *count > 0);
     lines.extend(
         restarts.map(|count| {
             format!("started again after failures, since the configuration last changed: {count}")
@@ -291,63 +276,61 @@ fn task_lines(status: &Value, now: Timestamp) -> Vec<String> {
 }
 
 /// Lists where the data of each instance is.
-fn volume_lines(status: &Value, now: Timestamp) -> Vec<String> {
+fn volume_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
     let mut rows = table(&["VOLUMES OF", "PATHS", "MIB", "HOST", "STATE", "SINCE"]);
-    for volumes in list(&status["volumes"]) {
-        let state = text(&volumes["state"]);
-        let paths: Vec<String> = list(&volumes["containerPaths"]).iter().map(text).collect();
+    for VolumesStatus { task_id, container_paths: paths, size, host, state, since, .. } in &status.volumes {
+        let state = paint(if state == "used" { GREEN } else { YELLOW }, state);
         rows.add_row([
-            short_task(&text(&volumes["taskId"])),
+            short_task(task_id),
             paths.join(","),
-            number(&volumes["size"]),
-            text(&volumes["host"]),
-            paint(if state == "used" { GREEN } else { YELLOW }, &state),
-            age(&volumes["since"], now),
+            size.to_string(),
+            host.clone(),
+            state,
+            age(*since, now),
         ]);
     }
     rows.lines(&[2, 5], "")
 }
 
 /// Returns one line in place of the failures if the app is well and none of them is of its version: they explain nothing now.
-fn earlier_failures(status: &Value, now: Timestamp) -> Option<String> {
-    let failures = list(&status["failures"]);
-    let is_well = status["tasksRunning"] == status["instances"]
-        && list(&status["waits"]).is_empty()
-        && ["downSince", "deployment"].iter().all(|field| status[*field].is_null());
+fn earlier_failures(status: &AppStatus, now: Timestamp) -> Option<String> {
+    let failures = &status.failures;
+    let is_well = status.tasks_running == status.instances as usize
+        && status.waits.is_empty()
+        && status.down_since.is_none()
+        && status.deployment.is_none();
     // A task keeps its version when the app is scaled. Only a new configuration resets the number of restarts.
-    let is_earlier =
-        status["restarts"] == 0 && failures.iter().all(|failure| failure["version"] != status["version"]);
+    let is_earlier = status.restarts == 0 && failures.iter().all(|failure| failure.version != status.version);
     let last = failures.first()?;
-    let (since, reason) = (age(&last["timestamp"], now), one_line(&text(&last["reason"]), REASON_WIDTH));
+    let (since, reason) = (age(last.timestamp, now), one_line(&last.reason, REASON_WIDTH));
     (is_well && is_earlier).then(|| {
         format!("no task of this version has failed; one of another version did {since} ago: {reason}")
     })
 }
 
 /// Lists the last failures, the newest with the last lines of its log. Those that are alike take one row.
-fn failure_lines(status: &Value, log: &[String], now: Timestamp) -> Vec<String> {
+fn failure_lines(status: &AppStatus, log: &[String], now: Timestamp) -> Vec<String> {
     let mut rows = table(&["FAILED", "TASK", "HOST", "EXIT", "VERSION"]);
     // Reasons may name the port of the task, which each has for itself.
-    let words =
-        |failure: &Value| text(&failure["reason"]).replace(|letter: char| letter.is_ascii_digit(), "");
-    let is_same = |one: &Value, other: &Value| {
-        ["exitCode", "version"].iter().all(|field| one[*field] == other[*field]) && words(one) == words(other)
+    let words = |failure: &FailureInfo| failure.reason.replace(|letter: char| letter.is_ascii_digit(), "");
+    let is_same = |one: &FailureInfo, other: &FailureInfo| {
+        (one.exit_code, one.version) == (other.exit_code, other.version) && words(one) == words(other)
     };
-    let failures = list(&status["failures"]);
+    let failures = &status.failures;
     let mut shown = 0;
     for (index, same) in failures.chunk_by(is_same).enumerate() {
         shown += same.len();
         let failure = &same[0];
         rows.add_row([
-            age(&failure["timestamp"], now),
-            short_task(&text(&failure["taskId"])),
-            text(&failure["host"]),
-            number(&failure["exitCode"]),
-            text(&failure["version"]),
+            age(failure.timestamp, now),
+            short_task(&failure.task_id),
+            failure.host.to_string(),
+            number(failure.exit_code),
+            failure.version.to_string(),
         ]);
-        rows.add_note(&text(&failure["reason"]));
+        rows.add_note(&failure.reason);
         if let [_, .., first] = same {
-            let (count, since) = (same.len(), age(&first["timestamp"], now));
+            let (count, since) = (same.len(), age(first.timestamp, now));
             // The masters keep only the latest, so there may have been more before.
             let may_be_more = shown == failures.len() && shown >= FAILURES_MAX;
             let (at_least, or_earlier) = if may_be_more { ("at least ", " or earlier") } else { ("", "") };
@@ -362,7 +345,7 @@ fn failure_lines(status: &Value, log: &[String], now: Timestamp) -> Vec<String> 
         Some(line) => vec![line],
         None => rows.lines(&[0, 3], ""),
     };
-    if let Some(count) = status["memoryKills"].as_u64().filter(|count| *count > 0) {
+    if let Some(count) = Some(status.memory_kills).filter(|count| *count > 0) {
         let (were, their) = if count == 1 { ("process was", "its") } else { ("processes were", "their") };
         let text = format!("{count} {were} killed because {their} task had used up its memory (`mem`)");
         lines.push(paint(YELLOW, &text));
@@ -370,29 +353,34 @@ fn failure_lines(status: &Value, log: &[String], now: Timestamp) -> Vec<String> 
     lines
 }
 
-fn version_lines(versions: &[Value], now: Timestamp) -> Vec<String> {
+fn version_lines(versions: &[VersionStatus], now: Timestamp) -> Vec<String> {
     let mut rows = table(&["VERSION", "AGE", "TASKS", "STATE"]);
     for version in versions {
-        let flags = ["current", "stable", "failed"].into_iter();
-        let flags = flags.filter(|flag| version[*flag].as_bool() == Some(true));
         // A suspended app has no tasks that could prove its definition.
-        let is_unproven = version["current"] == true
-            && version["stable"] == false
-            && version["failed"] != true
-            && version["instances"] != 0;
-        let flags = flags.chain(is_unproven.then_some("not fully deployed yet"));
-        let state = flags.collect::<Vec<_>>().join(", ");
+        let is_unproven = version.current && !version.stable && !version.failed && version.instances != 0;
+        let flags = [
+            (version.current, "current"),
+            (version.stable, "stable"),
+            (version.failed, "failed"),
+            (is_unproven, "not fully deployed yet"),
+        ];
+        let state = flags
+            .into_iter()
+            .filter_map(|(is_set, flag)| is_set.then_some(flag))
+            .collect::<Vec<_>>()
+            .join(", ");
         rows.add_row([
-            text(&version["version"]),
-            age(&version["version"], now),
-            format!("{}/{}", number(&version["tasks"]), number(&version["instances"])),
+            version.version.to_string(),
+            age(version.version, now),
+            format!("{}/{}", version.tasks, version.instances),
             state,
         ]);
-        let changes: Vec<String> = list(&version["changes"]).iter().map(text).collect();
+        let changes = &version.changes;
         let changed = (!changes.is_empty()).then(|| format!("changed: {}", changes.join(", ")));
-        let runs = version["runs"].as_str().map(|runs| format!("runs: {}", one_line(runs, RUNS_WIDTH)));
+        let runs =
+            (!version.runs.is_empty()).then(|| format!("runs: {}", one_line(&version.runs, RUNS_WIDTH)));
         // As many digits as Docker shows.
-        let image = version["imageDigest"].as_str().map(|digest| format!("image: {digest:.19}"));
+        let image = version.image_digest.as_deref().map(|digest| format!("image: {digest:.19}"));
         rows.add_note(&changed.into_iter().chain(runs).chain(image).collect::<Vec<_>>().join("; "));
     }
     rows.lines(&[1, 2], "no versions")
@@ -403,6 +391,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::verbs::testing::{V1, V2, typed};
 
     fn plain(lines: &[String]) -> String {
         anstream::adapter::strip_str(&lines.join("\n")).to_string()
@@ -414,7 +403,7 @@ mod tests {
         let wait = json!({"app": "/web", "reason": "the next launch is delayed", "since": at, "count": 1});
         let failure =
             json!({"taskId": "t", "host": "n1", "exitCode": 3, "reason": "exit 3", "timestamp": at});
-        let status = json!({"app": "/web", "instances": 2, "tasksRunning": 1, "version": at, "waits": [wait],
+        let status = typed!({"app": "/web", "instances": 2, "tasksRunning": 1, "version": at, "waits": [wait],
             "addressNotes": ["Other tasks reach it at `web`.", "It has an SRV record."],
             "warnings": ["\"container\" publishes no port"],
             "tasks": [{"id": "t2", "state": "TASK_RUNNING", "ports": [31005, 80], "version": at, "since": at,
@@ -456,7 +445,7 @@ mod tests {
     #[test]
     fn an_app_without_instances_says_how_to_start_it() {
         for (instances, is_said) in [(0, true), (1, false)] {
-            let status = json!({"app": "/web", "instances": instances, "tasksRunning": 0});
+            let status = typed!({"app": "/web", "instances": instances, "tasksRunning": 0});
             let lines = plain(&app_lines(&status, &[], Timestamp::default()));
             assert_eq!(lines.contains("\n`clusterctl scale /web 1` starts it\n"), is_said, "{lines}");
         }
@@ -465,10 +454,14 @@ mod tests {
     #[test]
     fn a_version_that_no_task_runs_is_not_said_to_run() {
         for (tasks, is_unused) in [(0, true), (1, false)] {
-            let version = json!({"version": "v2", "current": true, "tasks": tasks});
-            let status = json!({"app": "/web", "instances": 1, "tasksRunning": 1, "version": "v2", "versions": [version]});
+            let version = json!({"version": V2, "current": true, "tasks": tasks});
+            let status = typed!({"app": "/web", "instances": 1, "tasksRunning": 1, "version": V2, "versions": [version]});
             let lines = plain(&app_lines(&status, &[], Timestamp::default()));
-            assert_eq!(lines.contains("version v2, which no task runs yet"), is_unused, "{lines}");
+            assert_eq!(
+                lines.contains(&format!("version {V2}, which no task runs yet")),
+                is_unused,
+                "{lines}"
+            );
         }
     }
 
@@ -476,7 +469,7 @@ mod tests {
     fn a_task_whose_health_checks_have_not_succeeded_is_not_healthy_yet() {
         let is_shown = |healthy: Value, silence: Value| {
             let task = json!({"id": "t", "state": "TASK_RUNNING", "agentSilentSeconds": silence});
-            let status = json!({"app": "/web", "tasksHealthy": healthy, "tasks": [task]});
+            let status = typed!({"app": "/web", "tasksHealthy": healthy, "tasks": [task]});
             plain(&task_lines(&status, Timestamp::default())).contains("not yet")
         };
         assert!(is_shown(json!(0), Value::Null));
@@ -487,7 +480,7 @@ mod tests {
     #[test]
     fn versions_that_the_status_leaves_out_are_counted() {
         for (count, is_said) in [(VERSIONS_SHOWN, false), (VERSIONS_SHOWN + 2, true)] {
-            let status = json!({"app": "/web", "versions": vec![json!({"version": "v1"}); count]});
+            let status = typed!({"app": "/web", "versions": vec![json!({"version": V1}); count]});
             let lines = plain(&app_lines(&status, &[], Timestamp::default()));
             let told = "\nand 2 more in `clusterctl versions /web`";
             assert_eq!(lines.ends_with(told), is_said, "{lines}");
@@ -498,7 +491,7 @@ mod tests {
     #[test]
     fn a_current_version_that_was_never_fully_deployed_says_so() {
         let state = |count: u32, current: bool, stable: bool| {
-            let version = json!({"version": "v2", "tasks": count, "instances": count, "current": current,
+            let version = typed!({"version": V2, "tasks": count, "instances": count, "current": current,
                 "stable": stable});
             plain(&version_lines(&[version], Timestamp::default()))
         };
@@ -511,12 +504,15 @@ mod tests {
     /// The list of problems says the same.
     #[test]
     fn an_app_whose_tasks_fail_is_down_while_all_of_them_run() {
-        let version = json!({"version": "v2", "tasks": 4, "instances": 4, "current": true, "stable": false,
+        let version = json!({"version": V2, "tasks": 4, "instances": 4, "current": true, "stable": false,
             "failed": true});
-        let status = json!({"app": "/web", "instances": 4, "tasksRunning": 4, "tasksHealthy": 4, "version": "v2",
+        let status = typed!({"app": "/web", "instances": 4, "tasksRunning": 4, "tasksHealthy": 4, "version": V2,
             "downSince": "2020-01-01T00:00:00.000Z", "versions": [version]});
         let lines = plain(&app_lines(&status, &[], Timestamp::default()));
-        assert!(lines.starts_with("/web: 0 of 4 tasks serve, 4 running, 4 healthy, version v2"), "{lines}");
+        assert!(
+            lines.starts_with(&format!("/web: 0 of 4 tasks serve, 4 running, 4 healthy, version {V2}")),
+            "{lines}"
+        );
         assert!(lines.ends_with("4/4  current, failed"), "{lines}");
     }
 
@@ -533,7 +529,7 @@ mod tests {
             failure(1, "exit 3"),
         ];
         let now = "2020-01-01T00:00:09.000Z".parse().unwrap();
-        let lines = plain(&failure_lines(&json!({"failures": failures}), &[], now));
+        let lines = plain(&failure_lines(&typed!({"failures": failures}), &[], now));
         assert_eq!(lines.matches("no image").count(), 1, "{lines}");
         assert!(
             lines.contains("3 failures like this in a row, the first 7s ago") && lines.contains("exit 3"),
@@ -546,13 +542,13 @@ mod tests {
         let at = "2020-01-01T00:00:00.000Z";
         let lines = |version: &str, running: u32, restarts: u32| {
             let failure = json!({"taskId": "t", "reason": "exit 3", "timestamp": at, "version": version});
-            let status = json!({"instances": 1, "tasksRunning": running, "restarts": restarts, "version": "v2",
+            let status = typed!({"instances": 1, "tasksRunning": running, "restarts": restarts, "version": V2,
                 "failures": [failure]});
             plain(&failure_lines(&status, &[], Timestamp::default()))
         };
-        assert!(lines("v1", 1, 0).ends_with(" ago: exit 3") && lines("v1", 1, 0).lines().count() == 1);
-        assert!(lines("v2", 1, 0).contains("exit 3") && lines("v1", 0, 0).contains("exit 3"));
-        assert!(lines("v1", 1, 1).contains("exit 3"), "the app was scaled");
+        assert!(lines(V1, 1, 0).ends_with(" ago: exit 3") && lines(V1, 1, 0).lines().count() == 1);
+        assert!(lines(V2, 1, 0).contains("exit 3") && lines(V1, 0, 0).contains("exit 3"));
+        assert!(lines(V1, 1, 1).contains("exit 3"), "the app was scaled");
     }
 
     #[test]
@@ -563,7 +559,7 @@ mod tests {
             (FAILURES_MAX - 1, "9 failures like this in a row, the first 9s ago"),
             (FAILURES_MAX, "at least 10 failures like this in a row, the first 9s ago or earlier"),
         ] {
-            let lines = plain(&failure_lines(&json!({"failures": vec![failure.clone(); count]}), &[], now));
+            let lines = plain(&failure_lines(&typed!({"failures": vec![failure.clone(); count]}), &[], now));
             assert!(lines.contains(expected), "{lines}");
         }
     }
@@ -574,7 +570,7 @@ mod tests {
         let sick = "the task is not healthy: HTTP status 404";
         let again = "started again after a failure: exit 3";
         let task = |id: &str, reason: &str| json!({"id": id, "state": "TASK_RUNNING", "reason": reason, "since": at});
-        let status = json!({"app": "/web", "instances": 4, "tasksRunning": 4, "version": at,
+        let status = typed!({"app": "/web", "instances": 4, "tasksRunning": 4, "version": at,
             "waits": [{"reason": format!("the next launch is delayed after a failure: {pull}"), "since": at},
                 {"reason": sick, "since": at}],
             "tasks": [task("t1", sick), task("t2", sick), task("t3", again), task("t4", again)],
@@ -587,7 +583,7 @@ mod tests {
     fn a_cluster_without_problems_says_so() {
         let share = json!({"up": 1, "total": 1});
         let gpus = json!({"reserved": 3, "capacity": 8});
-        let status = json!({"masters": share, "agents": share, "tasks": share, "apps": 1, "deployments": 2,
+        let status = typed!({"masters": share, "agents": share, "tasks": share, "apps": 1, "deployments": 2,
             "gpus": gpus, "problems": []});
         let now = Timestamp::default();
         let lines = plain(&cluster_lines(&status, now, false));
@@ -598,7 +594,7 @@ mod tests {
         assert!(!lines.contains("no problems"), "{lines}");
         let problem = json!({"severity": "critical", "kind": "agent", "name": "n1", "reason": "it is lost",
             "command": "clusterctl agents"});
-        let status = json!({"problems": vec![problem; PROBLEMS_SHOWN + 2], "problemsLeftOut": 3});
+        let status = typed!({"problems": vec![problem; PROBLEMS_SHOWN + 2], "problemsLeftOut": 3});
         let lines = plain(&cluster_lines(&status, now, false));
         assert!(
             lines.contains("critical  agent n1") && lines.contains("  it is lost\n  more: clusterctl agents")
@@ -610,11 +606,11 @@ mod tests {
     #[test]
     fn an_app_that_may_serve_is_unknown_and_not_critical() {
         let problem = json!({"severity": "critical", "unknown": true, "kind": "app", "name": "/web"});
-        let status = json!({"tasks": {"up": 0, "total": 6}, "tasksSilent": 6, "problems": [problem]});
+        let status = typed!({"tasks": {"up": 0, "total": 6}, "tasksSilent": 6, "problems": [problem]});
         let lines = plain(&cluster_lines(&status, Timestamp::default(), false));
         assert!(lines.contains("\n0 of 6 tasks running (6 unknown), "), "{lines}");
         assert!(lines.contains("unknown  app /web") && !lines.contains("critical"), "{lines}");
-        let status = json!({"app": "/web", "instances": 6, "tasksRunning": 0, "tasksSilent": 6});
+        let status = typed!({"app": "/web", "instances": 6, "tasksRunning": 0, "tasksSilent": 6});
         let lines = plain(&app_lines(&status, &[], Timestamp::default()));
         assert!(lines.starts_with("/web: 0 of 6 tasks running (6 unknown), version"), "{lines}");
     }

@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use reqwest::{Method, StatusCode};
+use api::{JobInfo, JobPlan, Rejections};
+use client::{MasterClient, Method, StatusCode};
 use serde_json::Value;
 use spec::job::TEMPORARY_LABEL;
 
@@ -18,12 +19,11 @@ use super::definition::SourcedDefinition;
 use super::folder::{FolderContent, mentions};
 use super::plan::{self, PlannedChange};
 use crate::args::{ApplyArgs, ChangeArgs, Output, RED};
-use crate::connection::http::{ErrorResponse, MasterClient};
 use crate::output::shell::quote;
 use crate::output::table::{paint, text};
 use crate::output::terminal;
 use crate::verbs::jobs;
-use crate::verbs::listing::Listing;
+use crate::verbs::listing::{Listing, parse};
 use crate::verbs::wait::{AcceptedChange, wait_for_deployment};
 
 /// Number of apps and groups, or of jobs, without a file that are named.
@@ -74,7 +74,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     let documents: Value = definitions.iter().map(|definition| definition.json.clone()).collect();
     if args.prune && !doubtful.is_empty() {
         let plan = plan::preview(master, Method::PUT, path(true, true) + "&dryRun=true", &documents).await?;
-        for app in plan::removed_apps(&plan) {
+        for app in plan::removed_apps(&parse(&plan)?) {
             if let Some((file, _)) = doubtful.iter().find(|(_, text)| mentions(text, &app)) {
                 bail!(
                     "--prune would remove {app}, but the skipped file {file} mentions it and may be its definition. Correct \
@@ -84,10 +84,14 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         }
     }
     let job_plans = plan_jobs(master, &jobs, strict).await?;
-    let planned = jobs.iter().zip(&job_plans);
-    let changed_jobs: Vec<&SourcedDefinition> =
-        planned.filter(|(_, plan)| !plan::is_unchanged(plan)).map(|(job, _)| job).collect();
-    let job_plans = Value::Array(job_plans);
+    let planned: Vec<JobPlan> = parse(&job_plans)?;
+    let changed_jobs: Vec<&SourcedDefinition> = jobs
+        .iter()
+        .zip(&planned)
+        .filter(|(_, plan)| plan.created || !plan.changes.is_empty())
+        .map(|(job, _)| job)
+        .collect();
+
     if args.prune {
         name_other_jobs(master, &jobs).await;
     } else {
@@ -97,11 +101,11 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         let path = path(args.prune, wait.force) + "&dryRun=true";
         let mut plan = plan::preview(master, Method::PUT, path, &documents).await?;
         plan["jobs"] = job_plans;
-        Listing::of(output, plan, plan::lines).print()?;
+        Listing::of(output, plan, |plan| plan::lines(&plan))?.print()?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut change = PlannedChange::ask(master, path(args.prune, wait.force), &documents).await?;
-    change.plan["jobs"] = job_plans;
+    change.plan.jobs = planned;
     let (changed, removed) = (change.changed_apps(), change.removed_apps());
     if output == Output::Table {
         plan::lines(&change.plan).iter().for_each(|line| terminal::print(line));
@@ -134,21 +138,16 @@ async fn rejections(
     all: &[&SourcedDefinition],
 ) -> anyhow::Result<Vec<String>> {
     let documents: Value = all.iter().map(|definition| definition.json.clone()).collect();
-    let answer = match master.call(Method::POST, &format!("/v1/plan/apply?{query}"), Some(&documents)).await {
-        // Masters before 0.4 lack this check. Their plans still find most errors.
-        Err(error)
-            if error
-                .downcast_ref::<ErrorResponse>()
-                .is_some_and(|answer| answer.status == StatusCode::NOT_FOUND) =>
-        {
-            return Ok(Vec::new());
-        }
-        answer => answer?,
-    };
+    let answer: Rejections =
+        match master.call(Method::POST, &format!("/v1/plan/apply?{query}"), Some(&documents)).await {
+            // Masters before 0.4 lack this check. Their plans still find most errors.
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => return Ok(Vec::new()),
+            answer => answer?,
+        };
     let mut found = Vec::new();
-    for rejection in answer["rejections"].as_array().into_iter().flatten() {
-        let definition = rejection["index"].as_u64().and_then(|index| all.get(index as usize));
-        for error in rejection["errors"].as_array().into_iter().flatten().map(text) {
+    for rejection in answer.rejections {
+        let definition = rejection.index.and_then(|index| all.get(index));
+        for error in rejection.errors {
             found.push(match definition {
                 Some(definition) => definition.place(&error),
                 None => {
@@ -165,17 +164,13 @@ async fn rejections(
 }
 
 /// Returns what saving each job would change.
-async fn plan_jobs(
-    master: &MasterClient,
-    jobs: &[SourcedDefinition],
-    strict: bool,
-) -> anyhow::Result<Vec<Value>> {
+async fn plan_jobs(master: &MasterClient, jobs: &[SourcedDefinition], strict: bool) -> anyhow::Result<Value> {
     let (path, mut plans) = (format!("/v1/plan/job?strict={strict}"), Vec::new());
     for job in jobs {
         let plan = master.call(Method::POST, &path, Some(&job.json)).await;
-        plans.push(plan.map_err(|error| job.locate(error))?);
+        plans.push(plan.map_err(|error| job.locate(error.into()))?);
     }
-    Ok(plans)
+    Ok(Value::Array(plans))
 }
 
 /// Names the apps and groups that have no file any more: those that the request with this path would remove.
@@ -189,11 +184,11 @@ async fn name_without_file(master: &MasterClient, pruning_path: &str, documents:
 /// Names the jobs that have no file. The masters do not remember which jobs came from the folder, so these jobs may belong to
 /// other users, and all of them stay.
 async fn name_other_jobs(master: &MasterClient, jobs: &[SourcedDefinition]) {
-    let own: BTreeSet<String> = jobs.iter().map(|job| text(&job.json["id"])).collect();
+    let own: BTreeSet<String> = jobs.iter().map(|job| text(job.json["id"].as_str())).collect();
     // Without an answer none is named, as above.
-    let saved = master.get("/v1/jobs").await.unwrap_or_default();
-    let others = saved.as_array().into_iter().flatten();
-    let others = others.filter(|job| job["labels"][TEMPORARY_LABEL] != "true").map(|job| text(&job["id"]));
+    let saved: Vec<JobInfo> = master.get("/v1/jobs").await.unwrap_or_default();
+    let is_kept = |job: &JobInfo| job.labels.get(TEMPORARY_LABEL).is_none_or(|label| label != "true");
+    let others = saved.into_iter().filter(is_kept).map(|job| job.id);
     let left: Vec<String> = others.filter(|id| !own.contains(id)).collect();
     print_left("these jobs have no file here and stay; `clusterctl jobs --remove JOB` removes one", &left);
 }

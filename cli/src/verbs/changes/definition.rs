@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use anyhow::{Context, anyhow};
-use reqwest::StatusCode;
+use client::{ClientError, ErrorResponse, StatusCode};
 use serde_json::Value;
 use spec::reader::{self, SourceNode};
 
 use super::misspelt;
 use crate::args::YELLOW;
-use crate::connection::http::ErrorResponse;
 use crate::host::text_file;
 use crate::output::shell::quote;
 use crate::output::table::paint;
@@ -90,7 +89,7 @@ impl SourcedDefinition {
 
     /// Adds files and lines to the masters' rejection of this definition. Other errors stay as they are.
     pub fn locate(&self, mut error: anyhow::Error) -> anyhow::Error {
-        if let Some(ErrorResponse { status, message, .. }) = error.downcast_mut::<ErrorResponse>()
+        if let Some(ClientError::Refused(ErrorResponse { status, message, .. })) = error.downcast_mut()
             && matches!(*status, StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY)
         {
             *message = message.lines().map(|line| self.place(line)).collect::<Vec<_>>().join("\n");

@@ -3,17 +3,19 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use reqwest::Method;
+use api::{AppOutline, OneApp};
+use client::{MasterClient, Method, app_path};
 use serde_json::Value;
 use spec::app::group;
 
 use super::definition::SourcedDefinition;
 use super::plan::{self, PlannedChange};
 use crate::args::{ChangeArgs, DeployArgs, Output};
-use crate::connection::http::{MasterClient, app_path};
 use crate::host::text_file::shown_name;
 use crate::output::shell::quote;
 use crate::output::terminal;
+use crate::verbs::apps::is_deploying;
+use crate::verbs::changes::locks::change;
 use crate::verbs::jobs;
 use crate::verbs::wait::{AcceptedChange, wait_for_deployment};
 
@@ -62,7 +64,7 @@ async fn deploy_apps(
         name_kept_instances(master, output, document, only_plan).await;
         return Ok(exit);
     }
-    let answer = master.change(Method::PUT, &mut path, Some(document)).await?;
+    let answer = change(master, Method::PUT, &mut path, Some(document)).await?;
     name_kept_instances(master, output, document, only_plan).await;
     let change = AcceptedChange::update(&answer, apps.iter().map(String::as_str));
     wait_for_deployment(master, output, change, &wait, max_failures).await
@@ -75,11 +77,11 @@ async fn name_kept_instances(master: &MasterClient, output: Output, document: &V
         return;
     }
     // The change is accepted, whether or not the masters answer now.
-    let found = master.get(&app_path(id)).await.unwrap_or_default();
-    let app = &found["app"];
+    let Ok(OneApp::<AppOutline> { app }) = master.get(&app_path(id)).await else { return };
     // The change may go back to the number from before a release that is not over.
-    let is_known = !only_plan || app["deployments"].as_array().is_none_or(Vec::is_empty);
-    if let Some(kept) = app["instances"].as_u64().filter(|count| *count != 1 && is_known) {
+    let is_known = !only_plan || !is_deploying(&app);
+    let kept = app.definition.instances;
+    if kept != 1 && is_known {
         terminal::print_error(&format!("the file names no \"instances\", so {id} keeps {kept}"));
     }
 }

@@ -142,7 +142,7 @@ impl FolderContent {
     fn sort_jobs(&mut self) {
         let mut waiting: BTreeMap<String, SourcedDefinition> = BTreeMap::new();
         for job in std::mem::take(&mut self.jobs) {
-            let (id, place) = (text(&job.json["id"]), job.beginning());
+            let (id, place) = (text(job.json["id"].as_str()), job.beginning());
             if let Some(other) = waiting.insert(id.clone(), job) {
                 self.errors.push(format!("{place}: the job {id} is also defined in {}", other.beginning()));
             }
@@ -150,7 +150,7 @@ impl FolderContent {
         loop {
             let is_ready = |job: &SourcedDefinition| {
                 let mut dependencies = job.json["dependencies"].as_array().into_iter().flatten();
-                dependencies.all(|on| !waiting.contains_key(&text(&on["id"])))
+                dependencies.all(|on| !waiting.contains_key(&text(on["id"].as_str())))
             };
             let ready: Vec<String> =
                 waiting.iter().filter(|(_, job)| is_ready(job)).map(|(id, _)| id.clone()).collect();
@@ -235,7 +235,9 @@ mod tests {
             ("data.yaml", "- id: 1\n  title: a\n"),
             ("empty.yaml", ""),
         ]);
-        let ids = |all: &[SourcedDefinition]| all.iter().map(|one| text(&one.json["id"])).collect::<Vec<_>>();
+        let ids = |all: &[SourcedDefinition]| {
+            all.iter().map(|one| text(one.json["id"].as_str())).collect::<Vec<_>>()
+        };
         assert_eq!(content.errors, [""; 0]);
         assert_eq!(ids(&content.definitions), ["/shop/a", "/shop/b", "/shop", "/z"]);
         assert_eq!(ids(&content.jobs), ["import", "export"]);

@@ -2,89 +2,86 @@
 //! clients have to send `force=true` then. Here a person has to say `--force` only where a deployment does well so far, or concerns
 //! other apps too.
 
-use reqwest::Method;
+use api::{AppStatus, BlockingDeployment, DeploymentInfo, DeploymentResult};
+use client::{ClientError, MasterClient, Method, deployment_ids};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::connection::http::{ErrorResponse, LockingDeployment, MasterClient, deployment_ids};
-use crate::output::table::text;
 use crate::output::terminal;
-use crate::verbs::apps::deployments::{created_apps, stopping_failure};
+use crate::verbs::apps::deployments::{created_apps, running_deployments, stopping_failure};
 use crate::verbs::apps::status::status_path;
+use crate::verbs::listing::parse;
 
 /// Number of apps of a deployment that are named.
 const APPS_NAMED_MAX: usize = 5;
 
-impl MasterClient {
-    /// Sends a change of apps or groups, and again with `force=true` if only deployments are in its way that it may replace.
-    /// `path` contains `force=false`, which is replaced then.
-    pub async fn change(
-        &self,
-        method: Method,
-        path: &mut String,
-        body: Option<&Value>,
-    ) -> anyhow::Result<Value> {
-        let answer = self.change_or_replace(method, path, body).await?;
-        if path.contains("force=true") && !is_plan(path) {
-            self.name_followers(&answer["deploymentId"]).await;
-        }
-        Ok(answer)
+/// Sends a change of apps or groups, and again with `force=true` if only deployments are in its way that it may replace.
+/// `path` contains `force=false`, which is replaced then.
+pub async fn change<T: DeserializeOwned + Default>(
+    master: &MasterClient,
+    method: Method,
+    path: &mut String,
+    body: Option<&Value>,
+) -> anyhow::Result<T> {
+    let answer = change_or_replace(master, method, path, body).await?;
+    if path.contains("force=true") && !is_plan(path) {
+        name_followers(master, &parse::<DeploymentResult>(&answer)?.deployment_id).await;
     }
+    Ok(parse(&answer)?)
+}
 
-    /// Says which deployments go on after this one, and so keep the locks of their apps. The change does not name these apps.
-    async fn name_followers(&self, deployment: &Value) {
-        // The change is accepted, whether or not the masters answer now.
-        let listed = self.get("/v2/deployments").await.unwrap_or_default();
-        for follower in listed.as_array().into_iter().flatten() {
-            let mut awaited = follower["after"].as_array().into_iter().flatten();
-            if awaited.any(|id| id == deployment) {
-                let apps = follower["affectedApps"].as_array().into_iter().flatten().map(text);
-                let (id, apps) = (text(&follower["id"]), named(&apps.collect::<Vec<_>>()));
-                terminal::print_error(&format!(
-                    "deployment {id} goes on with {apps} after this change, and keeps the lock until it has ended"
-                ));
-            }
+/// Says which deployments go on after this one, and so keep the locks of their apps. The change does not name these apps.
+async fn name_followers(master: &MasterClient, deployment: &String) {
+    // The change is accepted, whether or not the masters answer now.
+    let listed = running_deployments(master).await.unwrap_or_default();
+    for follower in listed {
+        if follower.after.contains(deployment) {
+            let (id, apps) = (follower.id, named(&follower.affected_apps));
+            terminal::print_error(&format!(
+                "deployment {id} goes on with {apps} after this change, and keeps the lock until it has ended"
+            ));
         }
     }
+}
 
-    async fn change_or_replace(
-        &self,
-        method: Method,
-        path: &mut String,
-        body: Option<&Value>,
-    ) -> anyhow::Result<Value> {
-        let error = match self.call(method.clone(), path, body).await {
-            Ok(answer) => return Ok(answer),
-            Err(error) => error,
-        };
-        let mut refused: ErrorResponse = error.downcast()?;
-        if refused.locks.is_empty() || refused.locks.iter().any(|lock| !lock.is_replaceable) {
-            if let Some(message) = self.explain_lock(&refused.locks).await {
-                refused.message = message;
-            }
-            return Err(refused.into());
+async fn change_or_replace(
+    master: &MasterClient,
+    method: Method,
+    path: &mut String,
+    body: Option<&Value>,
+) -> Result<Value, ClientError> {
+    let mut refused = match master.call(method.clone(), path, body).await {
+        Err(ClientError::Refused(refused)) => refused,
+        answer => return answer,
+    };
+    if refused.locks.is_empty() || refused.locks.iter().any(|lock| lock.replaceable != Some(true)) {
+        if let Some(message) = explain_lock(master, &refused.locks).await {
+            refused.message = message;
         }
-        *path = path.replace("force=false", "force=true");
-        let answer = self.call(method, path, body).await?;
-        let takes = if is_plan(path) { "would take" } else { "takes" };
-        let replaced = deployment_ids(&refused.locks);
-        terminal::print_error(&format!("this change {takes} the place of deployment {replaced}"));
-        Ok(answer)
+        return Err(ClientError::Refused(refused));
     }
+    *path = path.replace("force=false", "force=true");
+    let answer = master.call(method, path, body).await?;
+    let takes = if is_plan(path) { "would take" } else { "takes" };
+    let replaced = deployment_ids(&refused.locks);
+    terminal::print_error(&format!("this change {takes} the place of deployment {replaced}"));
+    Ok(answer)
+}
 
-    /// Says why a change does not take the place of a deployment that changes other apps too, or that a failure has stopped, and
-    /// what a person can do; `None` if there is no such deployment.
-    async fn explain_lock(&self, locks: &[LockingDeployment]) -> Option<String> {
-        let kept = || locks.iter().filter(|lock| !lock.is_replaceable);
-        let lock = kept().find(|lock| !lock.other_apps.is_empty()).or_else(|| kept().next())?;
-        let listed = self.get("/v2/deployments").await.ok()?;
-        let deployment = listed.as_array()?.iter().find(|deployment| deployment["id"] == lock.id)?;
-        if !lock.other_apps.is_empty() {
-            return Some(lock_with_others(deployment, &lock.other_apps));
-        }
-        let app = text(&stopping_failure(deployment)?["app"]);
-        let status = self.get(&status_path(&app)).await.unwrap_or_default();
-        Some(lock_of_stopped(&lock.id, &app, status["rollback"].is_string()))
+/// Says why a change does not take the place of a deployment that changes other apps too, or that a failure has stopped, and
+/// what a person can do; `None` if there is no such deployment.
+async fn explain_lock(master: &MasterClient, locks: &[BlockingDeployment]) -> Option<String> {
+    let kept = || locks.iter().filter(|lock| lock.replaceable != Some(true));
+    let others = |lock: &BlockingDeployment| lock.other_apps.clone().unwrap_or_default();
+    let lock = kept().find(|lock| !others(lock).is_empty()).or_else(|| kept().next())?;
+    let listed = running_deployments(master).await.ok()?;
+    let deployment = listed.iter().find(|deployment| deployment.id == lock.id)?;
+    if !others(lock).is_empty() {
+        return Some(lock_with_others(deployment, &others(lock)));
     }
+    let app = &stopping_failure(deployment)?.app;
+    let status: AppStatus = master.get(&status_path(app)).await.unwrap_or_default();
+    Some(lock_of_stopped(&lock.id, app, status.rollback.is_some()))
 }
 
 /// Whether a request only asks what a change would do.
@@ -102,10 +99,10 @@ fn named(apps: &[String]) -> String {
 }
 
 /// Says that a deployment locks the app and also changes `others`, and how all of them go back.
-fn lock_with_others(deployment: &Value, others: &[String]) -> String {
-    let (id, names) = (text(&deployment["id"]), named(others));
+fn lock_with_others(deployment: &DeploymentInfo, others: &[String]) -> String {
+    let (id, names) = (&deployment.id, named(others));
     let removes = if created_apps(deployment).is_empty() { "" } else { ", and removes those that are new" };
-    let way_out = match deployment["reverts"].is_string() {
+    let way_out = match deployment.reverts.is_some() {
         true => "it takes back an earlier change of all of them, so wait until it is complete".to_owned(),
         false => format!("`clusterctl deployments --cancel {id}` brings all of them back{removes}"),
     };
@@ -132,12 +129,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn a_change_of_one_app_is_told_how_all_apps_of_the_deployment_go_back() {
         let refusal = |action: &str| {
             let steps = json!([{"actions": [{"action": action, "app": "/r/web"}]}]);
-            lock_with_others(&json!({"id": "d1", "steps": steps}), &["/r/web".to_owned()])
+            lock_with_others(&typed!({"id": "d1", "steps": steps}), &["/r/web".to_owned()])
         };
         let changed = refusal("RestartApplication");
         let expected = "d1, which also changes /r/web: `clusterctl deployments --cancel d1` brings all of them back. --force";

@@ -3,16 +3,30 @@
 
 use std::process::ExitCode;
 
-use reqwest::{Method, StatusCode};
+use api::{AppPlan, DeploymentResult, GroupPlan, JobPlan, RemovedApp};
+use client::{MasterClient, Method, StatusCode};
 use serde_json::Value;
+use spec::field_change::FieldChange;
 
 use crate::args::{GREEN, Output, RED};
-use crate::connection::http::{ErrorResponse, MasterClient};
-use crate::output::table::{paint, text};
+use crate::connection::has_status;
+use crate::output::table::paint;
 use crate::output::terminal;
 use crate::verbs::apps::require_wipe;
+use crate::verbs::changes::locks::change;
 use crate::verbs::ids::short_task;
 use crate::verbs::listing::Listing;
+
+/// What a change would do. The answers to plans and to dry runs have some of these parts each.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+pub struct ShownPlan {
+    apps: Vec<AppPlan>,
+    removed: Vec<RemovedApp>,
+    groups: Vec<GroupPlan>,
+    /// The plans of jobs, which are asked for one by one.
+    pub jobs: Vec<JobPlan>,
+}
 
 /// A PUT request that changes any number of apps, and the answer to its dry run.
 pub struct PlannedChange<'a> {
@@ -21,39 +35,36 @@ pub struct PlannedChange<'a> {
     path: String,
     document: &'a Value,
     /// What the masters would do.
-    pub plan: Value,
+    pub plan: ShownPlan,
 }
 
 impl<'a> PlannedChange<'a> {
     /// Asks the masters what the request would do. `path` has the parameter `force`.
     pub async fn ask(master: &'a MasterClient, path: String, document: &'a Value) -> anyhow::Result<Self> {
         let mut dry_run = format!("{path}&dryRun=true");
-        let plan = master.change(Method::PUT, &mut dry_run, Some(document)).await?;
+        let plan = change(master, Method::PUT, &mut dry_run, Some(document)).await?;
         Ok(Self { master, path, document, plan })
     }
 
     /// Sends the request, and returns the answer. Another deployment than at the dry run may hold the apps now.
-    pub async fn send(&self) -> anyhow::Result<Value> {
-        self.master.change(Method::PUT, &mut self.path.clone(), Some(self.document)).await
+    pub async fn send(&self) -> anyhow::Result<DeploymentResult> {
+        change(self.master, Method::PUT, &mut self.path.clone(), Some(self.document)).await
     }
 
     /// Returns the ids of the apps that are new or change, or whose tasks do not all run.
     pub fn changed_apps(&self) -> Vec<String> {
-        let apps = self.plan["apps"].as_array().into_iter().flatten();
-        apps.filter(|app| !is_unchanged(app) || count(app, "started") > 0)
-            .map(|app| text(&app["app"]))
-            .collect()
+        let is_changed = |app: &&AppPlan| app.created || !app.changes.is_empty() || app.started > 0;
+        self.plan.apps.iter().filter(is_changed).map(|app| app.app.clone()).collect()
     }
 
     /// Whether groups are created, changed or removed, apart from those that come with their first app.
     pub fn changes_groups(&self) -> bool {
-        self.plan["groups"].as_array().is_some_and(|groups| !groups.is_empty())
+        !self.plan.groups.is_empty()
     }
 
     /// Refuses a change that deletes the data of removed apps, unless `wipe` is set.
     pub fn check_data(&self, wipe: bool) -> anyhow::Result<()> {
-        let removed = self.plan["removed"].as_array().into_iter().flatten();
-        let with_data = removed.filter(|app| deletes_data(app)).map(|app| text(&app["app"]));
+        let with_data = self.plan.removed.iter().filter(|app| app.deletes_data).map(|app| app.app.clone());
         require_wipe(&with_data.collect::<Vec<_>>(), wipe)
     }
 
@@ -72,7 +83,7 @@ pub async fn show(
     document: &Value,
 ) -> anyhow::Result<ExitCode> {
     let plan = preview(master, method, path, document).await?;
-    Listing::of(output, plan, lines).print()?;
+    Listing::of(output, plan, |plan| lines(&plan))?.print()?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -84,8 +95,8 @@ pub async fn preview(
     mut path: String,
     document: &Value,
 ) -> anyhow::Result<Value> {
-    Ok(match master.change(method.clone(), &mut path, Some(document)).await {
-        Err(error) if is_conflict(&error) && path.contains("force=false") => {
+    Ok(match change(master, method.clone(), &mut path, Some(document)).await {
+        Err(error) if has_status(&error, StatusCode::CONFLICT) && path.contains("force=false") => {
             let forced = path.replace("force=false", "force=true");
             let plan = master.call(method, &forced, Some(document)).await?;
             terminal::print_error(&format!("{error}. With --force:"));
@@ -95,115 +106,91 @@ pub async fn preview(
     })
 }
 
-fn is_conflict(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ErrorResponse>().is_some_and(|refused| refused.status == StatusCode::CONFLICT)
-}
-
-fn count(of: &Value, field: &str) -> u64 {
-    of[field].as_u64().unwrap_or(0)
-}
-
 /// Returns the ending of a noun after a number.
 fn plural(count: u64) -> &'static str {
     if count == 1 { "" } else { "s" }
 }
 
-/// Whether a change leaves an app or a job as it is.
-pub fn is_unchanged(planned: &Value) -> bool {
-    planned["created"].as_bool() != Some(true) && planned["changes"].as_array().is_none_or(Vec::is_empty)
+/// Says what becomes of an app or a job.
+fn outcome(is_created: bool, changes: &[FieldChange]) -> &'static str {
+    match changes {
+        _ if is_created => "is new",
+        [] => "stays as it is",
+        _ => "changes",
+    }
 }
 
 /// Formats what a change would do: for each app the changed fields, the replaced tasks, and whether the new ones fit.
-pub fn lines(plan: &Value) -> Vec<String> {
+pub fn lines(plan: &ShownPlan) -> Vec<String> {
     let mut lines = Vec::new();
-    for app in plan["apps"].as_array().into_iter().flatten() {
-        let (id, started, replaced) = (text(&app["app"]), count(app, "started"), count(app, "replaced"));
-        lines.push(match app["created"].as_bool() {
-            Some(true) => format!("{id} is new"),
-            _ if is_unchanged(app) => format!("{id} stays as it is"),
-            _ => format!("{id} changes"),
-        });
-        lines.extend(change_lines(app));
+    for app in &plan.apps {
+        let AppPlan { started, replaced, without_room, .. } = *app;
+        lines.push(format!("{} {}", app.app, outcome(app.created, &app.changes)));
+        lines.extend(change_lines(&app.changes));
         if replaced > 0 {
-            let tasks = app["replacedTasks"].as_array().into_iter().flatten();
-            let names: Vec<String> = tasks.map(|task| short_task(&text(task))).collect();
-            let more = if names.len() < replaced as usize { ", ..." } else { "" };
-            let (names, s) = (names.join(", "), plural(replaced));
+            let names: Vec<String> = app.replaced_tasks.iter().map(|task| short_task(task)).collect();
+            let more = if names.len() < replaced { ", ..." } else { "" };
+            let (names, s) = (names.join(", "), plural(replaced as u64));
             lines.push(format!("  {replaced} task{s} to replace: {names}{more}"));
         }
         if started > 0 {
-            // Masters of earlier versions do not say how many.
-            let lacking = app["withoutRoom"].as_u64().filter(|count| *count < started);
-            let room = match (app["noRoom"].as_str(), lacking) {
-                (None, _) => paint(GREEN, " with room"),
-                (Some(reason), None) => paint(RED, &format!(" without room: {reason}")),
-                (Some(reason), Some(count)) => paint(RED, &format!(", {count} without room: {reason}")),
+            let room = match &app.no_room {
+                None => paint(GREEN, " with room"),
+                // Masters of earlier versions do not say how many.
+                Some(reason) if (1..started).contains(&without_room) => {
+                    paint(RED, &format!(", {without_room} without room: {reason}"))
+                }
+                Some(reason) => paint(RED, &format!(" without room: {reason}")),
             };
-            lines.push(format!("  {started} new task{}{room}", plural(started)));
+            lines.push(format!("  {started} new task{}{room}", plural(started.into())));
         }
     }
     lines.extend(removal_lines(plan));
-    for group in plan["groups"].as_array().into_iter().flatten() {
-        let id = text(&group["group"]);
-        lines.push(match (group["created"].as_bool(), group["removed"].as_bool()) {
-            (Some(true), _) => format!("the group {id} is new"),
-            (_, Some(true)) => format!("the group {id} {}", paint(RED, "is removed")),
+    for GroupPlan { group: id, created, removed, changes } in &plan.groups {
+        lines.push(match (created, removed) {
+            (true, _) => format!("the group {id} is new"),
+            (_, true) => format!("the group {id} {}", paint(RED, "is removed")),
             _ => format!("the group {id} changes"),
         });
-        lines.extend(change_lines(group));
+        lines.extend(change_lines(changes));
     }
-    for job in plan["jobs"].as_array().into_iter().flatten() {
-        let id = text(&job["job"]);
-        lines.push(match job["created"].as_bool() {
-            Some(true) => format!("the job {id} is new"),
-            _ if is_unchanged(job) => format!("the job {id} stays as it is"),
-            _ => format!("the job {id} changes"),
-        });
-        lines.extend(change_lines(job));
+    for JobPlan { job, created, changes } in &plan.jobs {
+        lines.push(format!("the job {job} {}", outcome(*created, changes)));
+        lines.extend(change_lines(changes));
     }
     lines
 }
 
 /// Formats the changed fields of an app, a group or a job.
-fn change_lines(of: &Value) -> impl Iterator<Item = String> {
-    let value = |value: &Value| if value.is_null() { "(none)".to_owned() } else { value.to_string() };
-    of["changes"].as_array().into_iter().flatten().map(move |change| {
-        format!("  {}: {} -> {}", text(&change["field"]), value(&change["before"]), value(&change["after"]))
-    })
+fn change_lines(changes: &[FieldChange]) -> impl Iterator<Item = String> {
+    let value = |value: &Option<Value>| value.as_ref().map_or_else(|| "(none)".to_owned(), Value::to_string);
+    changes.iter().map(move |one| format!("  {}: {} -> {}", one.field, value(&one.before), value(&one.after)))
 }
 
 /// Returns the ids of the apps and groups that a change would remove.
-pub fn removed(plan: &Value) -> Vec<String> {
-    let groups = plan["groups"].as_array().into_iter().flatten();
-    let groups =
-        groups.filter(|group| group["removed"].as_bool() == Some(true)).map(|group| text(&group["group"]));
+pub fn removed(plan: &ShownPlan) -> Vec<String> {
+    let groups = plan.groups.iter().filter(|group| group.removed).map(|group| group.group.clone());
     removed_apps(plan).chain(groups).collect()
 }
 
 /// Returns the ids of the apps that a plan removes.
-pub fn removed_apps(plan: &Value) -> impl Iterator<Item = String> {
-    plan["removed"].as_array().into_iter().flatten().map(|app| text(&app["app"]))
-}
-
-fn deletes_data(removed: &Value) -> bool {
-    removed["deletesData"].as_bool() == Some(true)
+pub fn removed_apps(plan: &ShownPlan) -> impl Iterator<Item = String> {
+    plan.removed.iter().map(|app| app.app.clone())
 }
 
 /// Formats which apps a change would remove.
-pub fn removal_lines(plan: &Value) -> Vec<String> {
-    let removed = plan["removed"].as_array().into_iter().flatten();
-    let line = |app: &Value| {
-        let data = if deletes_data(app) { " and its data" } else { "" };
-        let tasks = count(app, "tasks");
-        let (id, is_removed, s) = (text(&app["app"]), paint(RED, "is removed"), plural(tasks));
-        format!("{id} {is_removed}, with {tasks} task{s}{data}")
+pub fn removal_lines(plan: &ShownPlan) -> Vec<String> {
+    let line = |RemovedApp { app, tasks, deletes_data }: &RemovedApp| {
+        let data = if *deletes_data { " and its data" } else { "" };
+        format!("{app} {}, with {tasks} task{}{data}", paint(RED, "is removed"), plural((*tasks).into()))
     };
-    removed.map(line).collect()
+    plan.removed.iter().map(line).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn a_plan_is_printed_field_by_field() {
@@ -217,7 +204,7 @@ mod tests {
             serde_json::json!({"group": "/g", "created": false, "removed": false, "changes": [order]});
         let gone = serde_json::json!({"group": "/h", "created": false, "removed": true, "changes": []});
         let job = serde_json::json!({"job": "report", "created": true, "changes": []});
-        let plan = serde_json::json!({"apps": [changed, same], "removed": [removed], "groups": [group, gone],
+        let plan = typed!({"apps": [changed, same], "removed": [removed], "groups": [group, gone],
             "jobs": [job]});
         let expected = "/a changes\n  env.A: \"1\" -> (none)\n  1 task to replace: t1\n  \
             2 new tasks without room: not enough cpus\n/b stays as it is\n/c is removed, with 3 tasks and its data\n\
@@ -229,7 +216,7 @@ mod tests {
     #[test]
     fn a_plan_says_how_many_new_tasks_find_no_room() {
         let app = serde_json::json!({"app": "/a", "created": true, "started": 2, "withoutRoom": 1, "noRoom": "port 80"});
-        let lines = lines(&serde_json::json!({"apps": [app]})).join("\n");
+        let lines = lines(&typed!({"apps": [app]})).join("\n");
         let plain = anstream::adapter::strip_str(&lines).to_string();
         assert_eq!(plain, "/a is new\n  2 new tasks, 1 without room: port 80");
     }

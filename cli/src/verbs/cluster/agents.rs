@@ -4,16 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::bail;
-use reqwest::Method;
-use serde_json::Value;
+use api::{AgentDetails, AgentList, OneAgent, UsageInfo};
+use client::{MasterClient, Method};
 
 use super::ca::certificate;
 use crate::args::{AgentsVerb, GREEN, Output, RED, YELLOW};
-use crate::connection::http::MasterClient;
 use crate::output::table::{number, paint, print_done, print_json, table, text};
 use crate::output::terminal;
 use crate::verbs::ids::short_agent;
-use crate::verbs::listing::{Listing, show, take_field};
+use crate::verbs::listing::{Listing, parse, show, take_field};
 
 /// Time between two looks at an agent that is drained.
 const DRAIN_POLL: Duration = Duration::from_secs(1);
@@ -48,26 +47,25 @@ pub async fn run(master: &MasterClient, output: Output, verb: AgentsVerb) -> any
 /// Lists agents with what is reserved of their resources and what their machines use.
 pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
     let agents = take_field(master.get("/v2/agents").await?, "agents");
-    Ok(Listing::of(output, agents, agent_lines))
+    Listing::of(output, agents, agent_lines)
 }
 
-fn agent_lines(agents: &Value) -> Vec<String> {
+fn agent_lines(agents: Vec<AgentDetails>) -> Vec<String> {
     let heads = ["AGENT", "HOST", "PRESENCE", "TASKS", "CPUS", "CPUS USED", "MEM", "MEM USED"];
     let mut rows = table(&heads);
-    for agent in agents.as_array().into_iter().flatten() {
-        let reserved_of_capacity =
-            |what: &str| format!("{}/{}", number(&agent["reserved"][what]), number(&agent["capacity"][what]));
+    for agent in &agents {
+        let AgentDetails { reserved, capacity, .. } = agent;
         rows.add_row([
-            short_agent(&text(&agent["id"])).to_owned(),
-            text(&agent["hostname"]),
+            short_agent(&agent.id).to_owned(),
+            agent.hostname.to_string(),
             presence(agent),
-            number(&agent["taskCount"]),
-            reserved_of_capacity("cpus"),
-            number(&agent["used"]["cpus"]),
-            reserved_of_capacity("mem"),
-            mebibytes(&agent["used"]["memBytes"]),
+            number(agent.task_count),
+            format!("{}/{}", number(reserved.cpus), number(capacity.cpus)),
+            number(agent.used.map(|used| used.cpus)),
+            format!("{}/{}", reserved.mem, capacity.mem),
+            mebibytes(agent.used),
         ]);
-        rows.add_note(&certificate(agent));
+        rows.add_note(&certificate(agent.certificate_days_left));
         rows.add_note(&properties(agent));
         rows.add_note(&devices(agent));
         rows.add_note(&conditions(agent));
@@ -75,30 +73,30 @@ fn agent_lines(agents: &Value) -> Vec<String> {
     rows.lines(&[3, 4, 5, 6, 7], "no agents; `clusterctl agent --help` says how to run one")
 }
 
-/// Formats a number of bytes in MiB.
-pub fn mebibytes(bytes: &Value) -> String {
-    bytes.as_u64().map_or_else(|| "-".to_owned(), |bytes| (bytes >> 20).to_string())
+/// Formats the used memory in MiB.
+pub fn mebibytes(used: Option<UsageInfo>) -> String {
+    text(used.map(|used| used.mem_bytes >> 20))
 }
 
 /// Returns `connected`, `silent 12s` or `lost`. An agent that is silent is declared lost later.
-pub fn connection(agent: &Value) -> String {
-    let presence = text(&agent["presence"]);
-    match agent["silentSeconds"].as_u64() {
+pub fn connection(agent: &AgentDetails) -> String {
+    let presence = agent.presence.to_string();
+    match agent.silent_seconds {
         Some(seconds) if presence == "connected" => format!("silent {seconds}s"),
         _ => presence,
     }
 }
 
 /// Returns the state of the connection, and `cordoned`, `draining` or `drained` after it.
-fn presence(agent: &Value) -> String {
+fn presence(agent: &AgentDetails) -> String {
     let mut presence = connection(agent);
     let style = match presence.as_str() {
         "connected" => GREEN,
         silent if silent.starts_with("silent") => YELLOW,
         _ => RED,
     };
-    let scheduling = agent["scheduling"]["state"].as_str();
-    if let Some(scheduling) = scheduling.filter(|state| *state != "eligible") {
+    let scheduling = &agent.scheduling.state;
+    if !matches!(&**scheduling, "eligible" | "") {
         presence = format!("{presence},{scheduling}");
         return paint(if style == GREEN { YELLOW } else { style }, &presence);
     }
@@ -106,26 +104,24 @@ fn presence(agent: &Value) -> String {
 }
 
 /// Returns what keeps new tasks away from the agent, and what else is wrong with its machine.
-fn conditions(agent: &Value) -> String {
-    let all = agent["conditions"].as_array().into_iter().flatten();
-    let messages: Vec<String> = all.map(|condition| text(&condition["message"])).collect();
+fn conditions(agent: &AgentDetails) -> String {
+    let messages: Vec<&str> = agent.conditions.iter().map(|condition| condition.message.as_str()).collect();
     if messages.is_empty() { String::new() } else { paint(YELLOW, &messages.join("; ")) }
 }
 
 /// Returns the role of the agent, if it has one, and its attributes.
-fn properties(agent: &Value) -> String {
-    let role = agent["role"].as_str().filter(|role| *role != "*").map(|role| format!("only for role {role}"));
-    let attributes = agent["attributes"].as_object().into_iter().flatten();
-    let pairs = attributes.map(|(name, value)| format!("{name}:{}", value.as_str().unwrap_or_default()));
+fn properties(agent: &AgentDetails) -> String {
+    let role = (!matches!(&*agent.role, "*" | "")).then(|| format!("only for role {}", agent.role));
+    let pairs = agent.attributes.iter().map(|(name, value)| format!("{name}:{value}"));
     role.into_iter().chain(pairs).collect::<Vec<String>>().join("; ")
 }
 
 /// Returns how many devices of each kind tasks have, such as `gpu 2/8`.
-fn devices(agent: &Value) -> String {
+fn devices(agent: &AgentDetails) -> String {
     let mut kinds: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
-    for device in agent["devices"].as_array().into_iter().flatten() {
-        let (used, total) = kinds.entry(device["kind"].as_str().unwrap_or_default()).or_default();
-        *used += usize::from(device["task"].is_string());
+    for device in &agent.devices {
+        let (used, total) = kinds.entry(&device.kind).or_default();
+        *used += usize::from(device.task.is_some());
         *total += 1;
     }
     let counts: Vec<String> =
@@ -134,34 +130,32 @@ fn devices(agent: &Value) -> String {
 }
 
 /// Returns the agent with this id, short id or host name.
-async fn find(master: &MasterClient, name: &str) -> anyhow::Result<Value> {
-    let answer = master.get("/v2/agents").await?;
-    choose(answer["agents"].as_array().map_or(&[][..], Vec::as_slice), name).cloned()
+async fn find(master: &MasterClient, name: &str) -> anyhow::Result<AgentDetails> {
+    choose(&master.get::<AgentList>("/v2/agents").await?.agents, name).cloned()
 }
 
-fn choose<'a>(agents: &'a [Value], name: &str) -> anyhow::Result<&'a Value> {
-    let has_id =
-        |agent: &&Value| agent["id"].as_str().is_some_and(|id| id == name || short_agent(id) == name);
-    let named: Vec<&Value> = agents.iter().filter(|agent| agent["hostname"] == name).collect();
+fn choose<'a>(agents: &'a [AgentDetails], name: &str) -> anyhow::Result<&'a AgentDetails> {
+    let has_id = |agent: &&AgentDetails| agent.id == name || short_agent(&agent.id) == name;
+    let named: Vec<&AgentDetails> = agents.iter().filter(|agent| agent.hostname == name).collect();
     match (agents.iter().find(has_id), &named[..]) {
         (None, []) => bail!("there is no agent {name}; `clusterctl agents` lists them"),
         (Some(agent), []) | (None, &[agent]) => Ok(agent),
-        (Some(agent), &[same]) if agent == same => Ok(agent),
+        (Some(agent), &[same]) if agent.id == same.id => Ok(agent),
         // An agent chooses its host name, and could have another agent thrown out in its place.
         (Some(agent), _) => bail!(
             "{name} is the id of the agent on {} and the host name of {}. Give the id of one; the first is {} or {}",
-            text(&agent["hostname"]),
+            agent.hostname,
             ids(&named),
-            short_agent(&text(&agent["id"])),
-            text(&agent["id"])
+            short_agent(&agent.id),
+            agent.id
         ),
         (None, _) => bail!("several agents have the host name {name}. Give the id of one: {}", ids(&named)),
     }
 }
 
 /// Names agents by their short ids, with what tells an old agent from the one that has replaced it.
-fn ids(agents: &[&Value]) -> String {
-    let id = |agent: &&Value| format!("{} ({})", short_agent(&text(&agent["id"])), connection(agent));
+fn ids(agents: &[&AgentDetails]) -> String {
+    let id = |agent: &&AgentDetails| format!("{} ({})", short_agent(&agent.id), connection(agent));
     let mut ids: Vec<String> = agents.iter().take(NAMED_MAX).map(id).collect();
     if agents.len() > NAMED_MAX {
         ids.push(format!("and {} more in `clusterctl agents`", agents.len() - NAMED_MAX));
@@ -169,8 +163,8 @@ fn ids(agents: &[&Value]) -> String {
     ids.join(", ")
 }
 
-fn agent_path(agent: &Value) -> String {
-    format!("/v2/agents/{}", text(&agent["id"]))
+fn agent_path(agent: &AgentDetails) -> String {
+    format!("/v2/agents/{}", agent.id)
 }
 
 async fn schedule(
@@ -183,7 +177,7 @@ async fn schedule(
     let agent = find(master, name).await?;
     let answer = master.call(Method::POST, &format!("{}/{verb}", agent_path(&agent)), None).await?;
     if output == Output::Json {
-        return print_json(&answer["agent"]);
+        return print_json(&take_field(answer, "agent"));
     }
     terminal::print(&format!("agent {name} {result}"));
     Ok(())
@@ -200,12 +194,13 @@ async fn drain(
     let request = format!("{path}/drain?deadline={}", deadline.as_secs());
     let mut answer = master.call(Method::POST, &request, None).await?;
     let mut said = BTreeSet::new();
-    while answer["agent"]["taskCount"].as_u64().unwrap_or(0) > 0 {
+    while parse::<OneAgent>(&answer)?.agent.task_count > 0 {
         answer = master.get(&format!("{path}?embed=tasks")).await?;
+        let OneAgent { agent } = parse(&answer)?;
         if output == Output::Table {
-            progress(&answer["agent"], &mut said).iter().for_each(|line| terminal::print(line));
+            progress(&agent, &mut said).iter().for_each(|line| terminal::print(line));
         }
-        if !matches!(answer["agent"]["scheduling"]["state"].as_str(), Some("draining" | "drained")) {
+        if !matches!(&*agent.scheduling.state, "draining" | "drained") {
             bail!("agent {name} was resumed or cordoned meanwhile and keeps the tasks that are left");
         }
         if detach {
@@ -214,7 +209,7 @@ async fn drain(
         tokio::time::sleep(DRAIN_POLL).await;
     }
     if output == Output::Json {
-        return print_json(&answer["agent"]);
+        return print_json(&take_field(answer, "agent"));
     }
     match detach {
         true => terminal::print(&format!(
@@ -229,20 +224,20 @@ async fn drain(
 
 /// Returns how many tasks are left, and why those that do not move stay and until when, unless `said` has the reason already. The
 /// free resources of agents change all the time, so a reason in which only numbers differ is not said again.
-fn progress(agent: &Value, said: &mut BTreeSet<String>) -> Vec<String> {
-    let tasks = || agent["tasks"].as_array().into_iter().flatten();
+fn progress(agent: &AgentDetails, said: &mut BTreeSet<String>) -> Vec<String> {
+    let tasks = || agent.tasks.iter().flatten();
     let left = match tasks().count() {
         0 => return Vec::new(),
         1 => "1 task left".to_owned(),
         count => format!("{count} tasks left"),
     };
     let mut lines: Vec<String> = said.insert(left.clone()).then_some(left).into_iter().collect();
-    let deadline = agent["scheduling"]["deadline"].as_str();
+    let deadline = agent.scheduling.deadline;
     for task in tasks() {
-        let (app, Some(reason)) = (text(&task["appId"]), task["staysBecause"].as_str()) else { continue };
+        let (app, Some(reason)) = (&task.app_id, task.stays_because.as_deref()) else { continue };
         let without_numbers = reason.replace(|letter: char| letter.is_ascii_digit() || letter == '.', "");
         if said.insert(format!("{app} {without_numbers}")) {
-            let end = deadline.filter(|_| task["state"] != "TASK_KILLING");
+            let end = deadline.filter(|_| task.state != "TASK_KILLING");
             let end = end.map_or_else(String::new, |at| format!(", and is ended at {at}"));
             lines.push(format!("  {app} stays{end}: {reason}"));
         }
@@ -266,9 +261,9 @@ async fn remove(master: &MasterClient, output: Output, name: &str, wipe: bool) -
 
 /// Returns what a person has to do after the removal of an agent that had tasks. If it has only lost its data directory, they run
 /// on, and no agent knows them.
-fn removal_warning(agent: &Value) -> Option<String> {
-    let host = text(&agent["hostname"]);
-    (agent["taskCount"].as_u64() > Some(0)).then(|| {
+fn removal_warning(agent: &AgentDetails) -> Option<String> {
+    let host = &agent.hostname;
+    (agent.task_count > 0).then(|| {
         format!(
             "its tasks start elsewhere now, and the old ones may still run on {host} beside them: restart this machine, \
              unless it is off"
@@ -278,24 +273,28 @@ fn removal_warning(agent: &Value) -> Option<String> {
 
 async fn revoke(master: &MasterClient, output: Output, name: &str) -> anyhow::Result<()> {
     let agent = find(master, name).await?;
-    master.call(Method::POST, &format!("{}/revoke", agent_path(&agent)), None).await?;
+    master.execute(Method::POST, &format!("{}/revoke", agent_path(&agent)), None).await?;
     print_done(output, &format!("agent {name} is thrown out; switch its machine off"))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::AgentDetails;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::verbs::testing::{V2, typed};
 
     #[test]
     fn agents_are_found_by_id_and_by_a_host_name_that_only_one_has() {
-        let agent = |id: &str, host: &str| json!({"id": id, "hostname": host, "presence": "connected"});
+        let agent = |id: &str, host: &str| -> AgentDetails {
+            typed!({"id": id, "hostname": host, "presence": "connected"})
+        };
         let mut agents = ["c-S1", "c-S2", "c-S3"].map(|id| agent(id, "n2")).to_vec();
-        agents[0]["presence"] = "lost".into();
-        agents[1]["silentSeconds"] = 9.into();
+        agents[0].presence = "lost".into();
+        agents[1].silent_seconds = Some(9);
         agents.push(agent("c-S0", "n1"));
-        let id = |name| choose(&agents, name).map(|agent| agent["id"].clone()).map_err(|it| it.to_string());
+        let id = |name| choose(&agents, name).map(|agent| json!(agent.id)).map_err(|it| it.to_string());
         assert_eq!((id("n1"), id("c-S2")), (Ok(json!("c-S0")), Ok(json!("c-S2"))));
         assert_eq!(id("S1"), Ok(json!("c-S1")));
         assert!(
@@ -314,7 +313,7 @@ mod tests {
 
     #[test]
     fn the_removal_of_an_agent_with_tasks_warns_that_they_may_still_run() {
-        let warning = |tasks: u32| removal_warning(&json!({"hostname": "n2", "taskCount": tasks}));
+        let warning = |tasks: u32| removal_warning(&typed!({"hostname": "n2", "taskCount": tasks}));
         assert!(warning(1).is_some_and(|text| text.contains("may still run on n2")));
         assert_eq!(warning(0), None);
     }
@@ -322,9 +321,9 @@ mod tests {
     #[test]
     fn devices_are_counted_by_kind() {
         let device = |kind: &str, task: Value| json!({"kind": kind, "id": "x", "task": task});
-        let agent = json!({"devices": [device("gpu", json!("t1")), device("gpu", Value::Null),
+        let agent = typed!({"devices": [device("gpu", json!("t1")), device("gpu", Value::Null),
             device("fpga", Value::Null)]});
-        assert_eq!((devices(&agent).as_str(), devices(&json!({})).as_str()), ("fpga 0/1; gpu 1/2", ""));
+        assert_eq!((devices(&agent).as_str(), devices(&typed!({})).as_str()), ("fpga 0/1; gpu 1/2", ""));
     }
 
     #[test]
@@ -345,7 +344,7 @@ mod tests {
             (vec![task("/db", json!("why"))], vec!["1 task left"]),
             (vec![], vec![]),
         ] {
-            assert_eq!(progress(&json!({"tasks": tasks}), &mut said), expected);
+            assert_eq!(progress(&typed!({"tasks": tasks}), &mut said), expected);
         }
     }
 
@@ -353,8 +352,9 @@ mod tests {
     fn progress_says_when_a_task_that_stays_is_ended() {
         let task = |state: &str| json!({"appId": state, "state": state, "staysBecause": "why"});
         let tasks = ["TASK_RUNNING", "TASK_KILLING"].map(task);
-        let agent = json!({"scheduling": {"deadline": "10:00"}, "tasks": tasks});
-        let expected = ["  TASK_RUNNING stays, and is ended at 10:00: why", "  TASK_KILLING stays: why"];
+        let agent = typed!({"scheduling": {"deadline": V2}, "tasks": tasks});
+        let expected =
+            [&format!("  TASK_RUNNING stays, and is ended at {V2}: why"), "  TASK_KILLING stays: why"];
         assert_eq!(progress(&agent, &mut BTreeSet::new())[1..], expected);
     }
 }

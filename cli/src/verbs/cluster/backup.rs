@@ -7,16 +7,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use client::{BodyStream, MasterClient};
 use futures_util::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
-use reqwest::Response;
 use scheduler::backup::{BackupError, BackupHeader, BackupReader};
 use serde_json::json as value;
 use system::files::AtomicFile;
 use tokio::sync::mpsc;
 
 use crate::args::{BackupArgs, Output};
-use crate::connection::http::MasterClient;
 use crate::output::shell::quote;
 use crate::output::table::print_json;
 use crate::output::terminal;
@@ -76,8 +75,7 @@ fn report(output: Output, place: Option<&Path>, saved: &SavedBackup) -> anyhow::
     Ok(())
 }
 
-async fn forward_body(answer: Response, parts: mpsc::Sender<io::Result<bytes::Bytes>>) {
-    let mut chunks = answer.bytes_stream();
+async fn forward_body(mut chunks: BodyStream, parts: mpsc::Sender<io::Result<bytes::Bytes>>) {
     loop {
         let part = match tokio::time::timeout(SILENCE_MAX, chunks.next()).await {
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the master stopped sending")),

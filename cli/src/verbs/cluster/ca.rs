@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use reqwest::Method;
+use api::{AgentList, AuthorityInfo};
+use client::{MasterClient, Method};
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::agents::connection;
 use crate::args::{CaVerb, Output};
-use crate::connection::http::MasterClient;
-use crate::output::table::{print_json, text};
+use crate::output::table::print_json;
 use crate::output::terminal;
+use crate::verbs::listing::parse;
 
 /// Time for which `ca rotate` waits until all masters have the new CA. Each master looks for one once a second.
 const ROTATION_WAIT: Duration = Duration::from_secs(10);
@@ -34,7 +35,8 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
     if output == Output::Json {
         return print_json(&authority);
     }
-    terminal::print(&format!("fingerprint {}", text(&authority["fingerprint"])));
+    let authority: AuthorityInfo = parse(&authority)?;
+    terminal::print(&format!("fingerprint {}", authority.fingerprint));
     if matches!(verb, CaVerb::Rotate) {
         // Masters keep them until all of them have feature level 15.
         terminal::print(
@@ -43,7 +45,7 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
     }
     if method == Method::GET {
         // A certificate has no control characters, and keeps its lines.
-        certificates(&authority).lines().for_each(terminal::print);
+        certificates(authority).lines().for_each(terminal::print);
     } else {
         terminal::print(
             "no backup has its key: save it with `clusterctl ca export-key FILE --data-dir DIR` on the machine of a master",
@@ -57,7 +59,9 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
 async fn finish_rotation(master: &MasterClient, mut authority: Value) -> Value {
     // Agents that are connected now reconnect soon, for their new certificates.
     let agents = master.get("/v2/agents").await;
-    let is_rotating = |authority: &Value| authority["previousCertificate"].is_string();
+    let is_rotating = |authority: &Value| {
+        parse::<AuthorityInfo>(authority).is_ok_and(|authority| authority.previous_certificate.is_some())
+    };
     let deadline = Instant::now() + ROTATION_WAIT;
     while is_rotating(&authority) && Instant::now() < deadline {
         tokio::time::sleep(ROTATION_POLL).await;
@@ -82,10 +86,9 @@ async fn finish_rotation(master: &MasterClient, mut authority: Value) -> Value {
 }
 
 /// Returns a warning if agents are away, and so do not learn of a new CA.
-fn absent_agents(listed: &Value) -> Option<String> {
-    let agents = listed["agents"].as_array()?.iter();
-    let absent: Vec<&Value> = agents.filter(|agent| connection(agent) != "connected").collect();
-    let names: Vec<String> = absent.iter().take(NAMED_MAX).map(|agent| text(&agent["hostname"])).collect();
+fn absent_agents(listed: &AgentList) -> Option<String> {
+    let absent: Vec<_> = listed.agents.iter().filter(|agent| connection(agent) != "connected").collect();
+    let names: Vec<String> = absent.iter().take(NAMED_MAX).map(|agent| agent.hostname.clone()).collect();
     let more = if absent.len() > NAMED_MAX { " and more in `clusterctl agents`" } else { "" };
     (!absent.is_empty()).then(|| {
         format!(
@@ -97,9 +100,9 @@ fn absent_agents(listed: &Value) -> Option<String> {
 
 /// Returns the certificate of the CA. While masters still have certificates of the CA before it, the certificate of the former CA
 /// follows. Programs read both from one text, and skip what is between them.
-fn certificates(authority: &Value) -> String {
-    let certificate = text(&authority["certificate"]);
-    match authority["previousCertificate"].as_str() {
+fn certificates(authority: AuthorityInfo) -> String {
+    let AuthorityInfo { certificate, previous_certificate, .. } = authority;
+    match previous_certificate {
         None => certificate,
         Some(previous) => {
             format!("{certificate}some masters still have certificates of the CA before it:\n{previous}")
@@ -108,9 +111,8 @@ fn certificates(authority: &Value) -> String {
 }
 
 /// Returns for how long the certificate of a master or an agent is valid; an empty text if it has none.
-pub fn certificate(node: &Value) -> String {
-    let days = node["certificateDaysLeft"].as_u64();
-    days.map_or_else(String::new, |days| format!("certificate: {days} days left"))
+pub fn certificate(days_left: Option<u64>) -> String {
+    days_left.map_or_else(String::new, |days| format!("certificate: {days} days left"))
 }
 
 #[cfg(test)]
@@ -118,22 +120,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn a_rotation_names_the_agents_that_are_away() {
         let agent = |host: &str, presence: &str| json!({"hostname": host, "presence": presence});
-        assert_eq!(absent_agents(&json!({"agents": [agent("a", "connected")]})), None);
+        assert_eq!(absent_agents(&typed!({"agents": [agent("a", "connected")]})), None);
         let mut agents =
             json!({"agents": [agent("a", "connected"), agent("b", "lost"), agent("c", "connected")]});
         agents["agents"][2]["silentSeconds"] = 3.into();
-        assert!(absent_agents(&agents).is_some_and(|warning| warning.ends_with("again: b, c")));
+        assert!(absent_agents(&typed!(agents)).is_some_and(|warning| warning.ends_with("again: b, c")));
     }
 
     #[test]
     fn both_cas_are_printed_while_masters_use_both() {
-        let authority = |previous: Value| json!({"certificate": "new\n", "previousCertificate": previous});
-        assert_eq!(certificates(&authority(Value::Null)), "new\n");
-        let both = certificates(&authority(json!("old\n")));
+        let authority = |previous: Value| typed!({"certificate": "new\n", "previousCertificate": previous});
+        assert_eq!(certificates(authority(Value::Null)), "new\n");
+        let both = certificates(authority(json!("old\n")));
         assert!(both.starts_with("new\n") && both.ends_with(":\nold\n"), "{both}");
     }
 }

@@ -6,12 +6,12 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use api::{DeploymentRef, StreamEvent};
+use client::{BodyStream, MasterClient};
 use futures_util::StreamExt;
-use reqwest::Response;
 use serde_json::Value;
 
 use crate::args::{GREEN, Output, YELLOW};
-use crate::connection::http::MasterClient;
 use crate::output::table::paint;
 use crate::output::terminal;
 
@@ -34,7 +34,7 @@ pub async fn ended_well(master: &MasterClient, deployment: &str) -> Option<bool>
     let search = async {
         // All kept events come, and then new ones: the event may reach the stream a little after the end shows elsewhere.
         let resume = [("Last-Event-ID", "0".to_owned())];
-        let mut chunks = master.stream_with(path, "text/event-stream", &resume).await.ok()?.bytes_stream();
+        let mut chunks = master.stream_with(path, "text/event-stream", &resume).await.ok()?;
         let mut reader = EventReader::default();
         while let Some(Ok(chunk)) = chunks.next().await {
             let events = reader.push(&chunk).ok()?;
@@ -49,9 +49,9 @@ pub async fn ended_well(master: &MasterClient, deployment: &str) -> Option<bool>
 
 /// Returns whether an event says that the deployment was completed (`true`) or cancelled (`false`).
 fn end_of(event: &str, deployment: &str) -> Option<bool> {
-    let event: Value = serde_json::from_str(event).ok()?;
-    match event["eventType"].as_str()? {
-        _ if event["id"].as_str() != Some(deployment) => None,
+    let event: StreamEvent<DeploymentRef> = serde_json::from_str(event).ok()?;
+    match &*event.event_type {
+        _ if event.fields.id != deployment => None,
         "deployment_success" => Some(true),
         "deployment_failed" => Some(false),
         _ => None,
@@ -101,9 +101,9 @@ struct EventReader {
 impl EventReader {
     /// Prints the events of a stream and returns the reason why it ended. Fails if the response is not an
     /// event stream.
-    async fn read(&mut self, answer: Response) -> anyhow::Result<String> {
+    async fn read(&mut self, mut chunks: BodyStream) -> anyhow::Result<String> {
         (self.pending, self.pending_id) = (Vec::new(), None);
-        let mut chunks = answer.bytes_stream();
+
         loop {
             let chunk = match tokio::time::timeout(SILENCE_MAX, chunks.next()).await {
                 Err(_) => return Ok(format!("no data for {} s", SILENCE_MAX.as_secs())),

@@ -1,13 +1,13 @@
 //! `clusterctl masters`: lists the masters, removes one, or transfers leadership.
 
 use anyhow::{Context, bail};
+use api::{Confirmation, MasterDetails, MasterList};
+use client::{MasterClient, Method};
 use futures_util::future::join_all;
-use reqwest::Method;
 use serde_json::{Value, json as value};
 
 use super::ca::certificate;
 use crate::args::{GREEN, MastersVerb, Output, RED, YELLOW};
-use crate::connection::http::MasterClient;
 use crate::output::table::{number, paint, print_json, table, text};
 use crate::output::terminal;
 use crate::verbs::listing::{Listing, show};
@@ -33,10 +33,10 @@ pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listi
         }
     };
     match tokio::try_join!(of_leader, async { Ok::<_, Value>(known_masters(master).await) }) {
-        Err(answer) => Ok(Listing::of(output, answer, master_lines)),
-        Ok((error, None)) => Err(error),
+        Err(answer) => Listing::of(output, answer, master_lines),
+        Ok((error, None)) => Err(error.into()),
         Ok((error, Some(known))) => {
-            Ok(Listing::Incomplete(Box::new(Listing::of(output, known, master_lines)), error))
+            Ok(Listing::Incomplete(Box::new(Listing::of(output, known, master_lines)?), error.into()))
         }
     }
 }
@@ -60,38 +60,37 @@ async fn check_reachable(client: &MasterClient, listed: &mut Value) {
     }
 }
 
-fn master_lines(answer: &Value) -> Vec<String> {
+fn master_lines(mut answer: MasterList) -> Vec<String> {
     let mut rows = table(&["MASTER", "ID", "ROLE", "REACHABLE", "BEHIND", "DISK", "HTTP", "VERSION"]);
-    let mut masters: Vec<&Value> = answer["masters"].as_array().into_iter().flatten().collect();
-    masters.sort_by_key(|master| (text(&master["name"]), master["id"].as_u64()));
-    for master in masters {
+    answer.masters.sort_by_key(|master| (master.name.clone(), master.id));
+    for master in &answer.masters {
         rows.add_row([
-            text(&master["name"]),
-            number(&master["id"]),
+            text(master.name.as_ref()),
+            number(master.id),
             role(master),
             reachable(master),
-            number(&master["behind"]),
+            number(master.behind),
             disk_use(master),
-            text(&master["http"]),
-            text(&master["version"]),
+            text(master.http.as_ref()),
+            text(master.version.as_ref()),
         ]);
         rows.add_note(&absence(master));
-        rows.add_note(master["diskProblem"].as_str().unwrap_or_default());
-        rows.add_note(&certificate(master));
+        rows.add_note(master.disk_problem.as_deref().unwrap_or_default());
+        rows.add_note(&certificate(master.certificate_days_left));
     }
     rows.lines(&[1, 4, 5], "no masters")
 }
 
-fn role(master: &Value) -> String {
-    let role = text(&master["role"]);
-    if master["leader"] == true {
+fn role(master: &MasterDetails) -> String {
+    let role = master.role.to_string();
+    if master.leader {
         return paint(GREEN, "leader");
     }
     paint(if role == "voter" { GREEN } else { YELLOW }, &role)
 }
 
-fn reachable(master: &Value) -> String {
-    match master["reachable"].as_bool() {
+fn reachable(master: &MasterDetails) -> String {
+    match master.reachable {
         Some(true) => paint(GREEN, "yes"),
         Some(false) => paint(RED, "no"),
         None => "-".to_owned(),
@@ -99,26 +98,26 @@ fn reachable(master: &Value) -> String {
 }
 
 /// Returns why a master is not reachable, as far as this program or the leader knows it, or else what to do about it.
-fn absence(master: &Value) -> String {
-    let is_missed = master["reachable"] == false && master["role"] != "outside";
-    match master["noAnswer"].as_str() {
+fn absence(master: &MasterDetails) -> String {
+    let is_missed = master.reachable == Some(false) && master.role != "outside";
+    match master.no_answer.as_deref() {
         Some(reason) => reason.to_owned(),
         // A master whose disk hangs does not answer either.
-        None if is_missed && master["diskProblem"].is_null() => format!(
+        None if is_missed && master.disk_problem.is_none() => format!(
             "the leader does not reach it: start it again, or look at the network between them if it runs. If it is gone \
              for good, `clusterctl masters remove {}` takes it out",
-            text(&master["name"])
+            text(master.name.as_ref())
         ),
         None => String::new(),
     }
 }
 
 /// Returns how much of a master's disk is in use, like `df`.
-fn disk_use(master: &Value) -> String {
-    let bytes = |key: &str| master[key].as_f64().filter(|bytes| *bytes > 0.0);
-    let Some(total) = bytes("diskBytes") else { return "-".to_owned() };
-    let percent = format!("{:.0}%", 100.0 - 100.0 * bytes("diskFreeBytes").unwrap_or_default() / total);
-    if master["diskProblem"].is_null() { percent } else { paint(RED, &percent) }
+fn disk_use(master: &MasterDetails) -> String {
+    let Some(total) = master.disk_bytes.filter(|bytes| *bytes > 0) else { return "-".to_owned() };
+    let percent =
+        format!("{:.0}%", 100.0 - 100.0 * master.disk_free_bytes.unwrap_or(0) as f64 / total as f64);
+    if master.disk_problem.is_none() { percent } else { paint(RED, &percent) }
 }
 
 async fn remove(master: &MasterClient, output: Output, name: &str) -> anyhow::Result<()> {
@@ -127,7 +126,7 @@ async fn remove(master: &MasterClient, output: Output, name: &str) -> anyhow::Re
         return print_json(&answer);
     }
     terminal::print(&format!("master {name} is taken out; end its process if it still runs"));
-    if master.get_optional("/v1/ca").await.is_ok_and(|authority| authority.is_some()) {
+    if master.get_optional::<Value>("/v1/ca").await.is_ok_and(|authority| authority.is_some()) {
         terminal::print(
             "It still has the keys of the cluster: if its disk may be in wrong hands, `clusterctl ca rotate`",
         );
@@ -140,15 +139,15 @@ async fn transfer(master: &MasterClient, output: Output, to: Option<&str>) -> an
         None => "/v2/leader".to_owned(),
         Some(to) => format!("/v2/leader?to={}", path_segment(to)?),
     };
-    let answer = master.call(Method::DELETE, &path, None).await?;
+    let answer: Confirmation = master.call(Method::DELETE, &path, None).await?;
     // The new leader comes from the list of masters, which any master can answer.
-    let masters = master.get("/v2/masters").await?;
-    let leader = masters["masters"].as_array().into_iter().flatten().find(|master| master["leader"] == true);
+    let MasterList { masters, .. } = master.get("/v2/masters").await?;
+    let leader = masters.into_iter().find(|master| master.leader);
     let leader = leader.context("no leader is elected yet; `clusterctl masters` shows when there is one")?;
     if output == Output::Json {
-        return print_json(&value!({"leader": leader["name"], "message": answer["message"]}));
+        return print_json(&value!({"leader": leader.name, "message": answer.message}));
     }
-    terminal::print(&format!("{} leads now", text(&leader["name"])));
+    terminal::print(&format!("{} leads now", text(leader.name)));
     Ok(())
 }
 
@@ -164,6 +163,7 @@ fn path_segment(name: &str) -> anyhow::Result<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn masters_are_listed_with_the_use_of_their_disks() {
@@ -171,7 +171,7 @@ mod tests {
             |name: &str, disk: Value| value!({"name": name, "diskBytes": 1000, "diskFreeBytes": disk});
         let mut full = master("m2", 40.into());
         full["diskProblem"] = "its disk is nearly full".into();
-        let lines = master_lines(&value!({"masters": [master("m1", 754.into()), full, {"name": "m3"}]}));
+        let lines = master_lines(typed!({"masters": [master("m1", 754.into()), full, {"name": "m3"}]}));
         assert!(lines[1].contains(" 25%") && lines[2].contains("96%"), "{lines:?}");
         assert_eq!(lines[3].trim(), "its disk is nearly full");
         assert!(!lines[4].contains('%'), "an earlier version does not say it: {lines:?}");
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn a_master_that_is_not_reached_may_run_behind_a_broken_network() {
         let master = value!({"name": "m2", "role": "voter", "reachable": false});
-        let lines = master_lines(&value!({"masters": [master]}));
+        let lines = master_lines(typed!({"masters": [master]}));
         assert!(lines[2].contains("start it again, or look at the network"), "{lines:?}");
     }
 

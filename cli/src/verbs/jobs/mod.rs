@@ -8,9 +8,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use api::{CallerInfo, JobInfo, JobQueue, RunDetails, RunTaskInfo, ScheduleInfo};
+use client::{MasterClient, Method, StatusCode};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
-use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use spec::ids::{JobId, RunId, TaskId};
 use spec::image_pull::without_counts;
@@ -24,11 +25,11 @@ use self::run_output::FollowedRun;
 use super::apps::{has_persistent, require_wipe};
 use super::changes::definition::SourcedDefinition;
 use super::ids::{find_app_or_task, is_short, short_task};
-use super::listing::{Listing, show};
+use super::listing::{Listing, parse, show};
 use super::logs::log_lines::Unwritable;
 use super::logs::log_tasks::has_started;
 use crate::args::{GREEN, JobsArgs, Output, RED, RunArgs, YELLOW};
-use crate::connection::http::{ErrorResponse, MasterClient};
+use crate::connection::refusal;
 use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
 use crate::output::shell::quote;
 use crate::output::table::{age, number, paint, print_json, table, text, time_until};
@@ -58,10 +59,9 @@ pub async fn run_named(master: &MasterClient, name: &str) -> anyhow::Result<Opti
     if run_id(&format!("job/{name}")).is_none() {
         return Ok(None);
     }
-    let jobs = master.get("/v1/jobs?embed=activeRuns,history").await?;
-    let has_run = |job: &&Value| runs_left(job, false).chain(ended_runs(job)).any(|run| run["id"] == name);
-    let job = jobs.as_array().into_iter().flatten().find(has_run);
-    Ok(job.and_then(|job| run_id(&format!("{}/{name}", text(&job["id"])))))
+    let jobs: Vec<JobInfo> = master.get("/v1/jobs?embed=activeRuns,history").await?;
+    let has_run = |job: &&JobInfo| runs_left(job, false).chain(&ended_runs(job)).any(|run| run.id == name);
+    Ok(jobs.iter().find(has_run).and_then(|job| run_id(&format!("{}/{name}", job.id))))
 }
 
 /// Returns the run that an id stands for: its own, its name, or the full or short id of one of its tasks.
@@ -86,61 +86,66 @@ pub fn run_path(run: &RunId) -> String {
 }
 
 /// Returns a job with its active and ended runs. `None` if there is none with this id.
-async fn find_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<Value>> {
+async fn find_job(master: &MasterClient, id: &str) -> anyhow::Result<Option<JobInfo>> {
     if JobId::parse(id).is_err() {
         return Ok(None);
     }
-    master.get_optional(&format!("/v1/jobs/{id}?embed=activeRuns,history")).await
+    Ok(master.get_optional(&format!("/v1/jobs/{id}?embed=activeRuns,history")).await?)
 }
 
 /// Returns the runs of a job that have no result yet or, with `have_result`, the runs that have a result and are left on a lost
 /// agent.
-fn runs_left(answer: &Value, have_result: bool) -> impl Iterator<Item = &Value> {
-    let runs = answer["activeRuns"].as_array().into_iter().flatten();
-    runs.filter(move |run| run["completedAt"].is_string() == have_result)
+fn runs_left(job: &JobInfo, have_result: bool) -> impl Iterator<Item = &RunDetails> {
+    job.active_runs.iter().flatten().filter(move |run| run.completed_at.is_some() == have_result)
 }
 
 /// Returns the id of the active run of a job, if there is one. Fails if there are several.
-fn active_run(job: &str, answer: &Value) -> anyhow::Result<Option<String>> {
+fn active_run(job: &str, answer: &JobInfo) -> anyhow::Result<Option<String>> {
     let active = runs_left(answer, false);
-    let mut active: Vec<String> = active.map(|run| format!("{job}/{}", text(&run["id"]))).collect();
+    let mut active: Vec<String> = active.map(|run| format!("{job}/{}", run.id)).collect();
     ensure!(active.len() < 2, "job {job} has several active runs, name one of them: {}", active.join(", "));
     Ok(active.pop())
 }
 
 /// Returns the ended runs of a job, the latest first.
-fn ended_runs(answer: &Value) -> Vec<&Value> {
-    let history = &answer["history"];
-    let lists = [&history["successfulFinishedRuns"], &history["failedFinishedRuns"]];
-    let ended = lists.into_iter().filter_map(Value::as_array).flatten();
-    let mut ended: Vec<&Value> = ended.chain(runs_left(answer, true)).collect();
-    ended.sort_by_cached_key(|run| std::cmp::Reverse(text(ended_at(run))));
+fn ended_runs(job: &JobInfo) -> Vec<RunDetails> {
+    let lists = job.history.iter().flat_map(|all| [&all.successful_finished_runs, &all.failed_finished_runs]);
+    let finished = lists.flatten().flatten().cloned().map(|run| RunDetails {
+        id: run.id,
+        status: run.status.unwrap_or("-".into()),
+        created_at: run.created_at,
+        completed_at: Some(run.finished_at),
+        tasks: run.tasks.into_iter().map(|id| RunTaskInfo { id, ..RunTaskInfo::default() }).collect(),
+        reason: run.reason,
+        ..RunDetails::default()
+    });
+    let mut ended: Vec<RunDetails> = finished.chain(runs_left(job, true).cloned()).collect();
+    ended.sort_by_key(|run| std::cmp::Reverse(run.completed_at));
     ended
-}
-
-/// Returns when a run has ended. The history of a job has another name for it.
-fn ended_at(run: &Value) -> &Value {
-    run.get("finishedAt").unwrap_or(&run["completedAt"])
 }
 
 /// Returns the id of the active run of a job, or else of the last one. `None` if there is no job with this id. Fails if the job has
 /// not run yet.
 pub async fn last_run(master: &MasterClient, job: &str) -> anyhow::Result<Option<String>> {
     let Some(answer) = find_job(master, job).await? else { return Ok(None) };
-    let last = || ended_runs(&answer).first().map(|run| format!("{job}/{}", text(&run["id"])));
+    let last = || ended_runs(&answer).first().map(|run| format!("{job}/{}", run.id));
     let run = active_run(job, &answer)?.or_else(last);
     ensure!(run.is_some(), not_run_text(&answer, master.now()));
     Ok(run)
 }
 
+fn is_enabled(schedule: &ScheduleInfo) -> bool {
+    schedule.schedule["enabled"] != false
+}
+
 /// Says that a job has not run yet, and when it does.
-fn not_run_text(job: &Value, now: Timestamp) -> String {
-    let next = &job["schedules"][0]["nextRunAt"];
-    let next = match next.is_string() && job["schedules"][0]["enabled"] != false {
-        true => format!("; its next run begins {}", time_until(next, now)),
-        false => String::new(),
-    };
-    format!("the job has not run yet{next}. To start it now: clusterctl jobs --start {}", text(&job["id"]))
+fn not_run_text(job: &JobInfo, now: Timestamp) -> String {
+    let next =
+        match job.schedules.first().filter(|first| is_enabled(first)).and_then(|first| first.next_run_at) {
+            Some(next) => format!("; its next run begins {}", time_until(Some(next.0), now)),
+            None => String::new(),
+        };
+    format!("the job has not run yet{next}. To start it now: clusterctl jobs --start {}", job.id)
 }
 
 /// Returns the run to stop: the one with this id, or the active one of the job with this id.
@@ -190,11 +195,6 @@ fn shell_command(arguments: &[String]) -> String {
     }
 }
 
-/// Whether a master has answered with this status.
-fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
-    error.downcast_ref::<ErrorResponse>().is_some_and(|answer| answer.status == status)
-}
-
 /// Reads a job from a file, or from standard input if that is `-`. Refuses misspelt fields unless unknown ones are allowed.
 fn read_job(file: &str, allows_unknown: bool) -> anyhow::Result<SourcedDefinition> {
     let mut job = SourcedDefinition::read(file)?;
@@ -233,10 +233,10 @@ fn job_id(job: &Value) -> anyhow::Result<&str> {
 pub async fn put_job(master: &MasterClient, job: &Value, replaces_schedules: bool) -> anyhow::Result<Value> {
     let path = format!("/v1/jobs/{}?replaceSchedules={replaces_schedules}", job_id(job)?);
     match master.call(Method::POST, "/v1/jobs", Some(job)).await {
-        Err(error) if has_status(&error, StatusCode::CONFLICT) => {
-            master.call(Method::PUT, &path, Some(job)).await
+        Err(error) if error.has_status(StatusCode::CONFLICT) => {
+            Ok(master.call(Method::PUT, &path, Some(job)).await?)
         }
-        created => created,
+        created => Ok(created?),
     }
 }
 
@@ -256,8 +256,8 @@ pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow
         }
         None if args.name.is_some() => job_of(&args, "/"),
         None => {
-            let caller = master.get_optional("/v1/whoami").await?.unwrap_or_default();
-            job_of(&args, caller["group"].as_str().unwrap_or("/"))
+            let caller: Option<CallerInfo> = master.get_optional("/v1/whoami").await?;
+            job_of(&args, &caller.unwrap_or_default().group)
         }
     };
     let mut ended = run_to_end(master, output, &args, &job).await;
@@ -270,8 +270,8 @@ pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow
     };
     let is_over = ended.as_ref().err().is_none_or(ends_run);
     if is_temporary(&args) && is_over {
-        let removal = format!("/v1/jobs/{}?stopCurrentJobRuns=true", text(&job["id"]));
-        let removed = master.call(Method::DELETE, &removal, None).await;
+        let removal = format!("/v1/jobs/{}?stopCurrentJobRuns=true", text(job["id"].as_str()));
+        let removed = master.execute(Method::DELETE, &removal, None).await;
         // A refusal may concern the job itself, and a signal may come before the answer that tells whether there is one.
         if ended.is_ok() {
             removed?;
@@ -310,11 +310,11 @@ async fn run_to_end(
         }
     }
     let started = start(master, id, !args.detach, &mut interrupts).await;
-    let StartedRun { answer, signal } = started.map_err(|error| match error.downcast::<ErrorResponse>() {
-        Ok(refused) => anyhow::Error::new(NotStarted(refused.to_string())),
-        Err(error) => error,
+    let StartedRun { answer, signal } = started.map_err(|error| match refusal(&error) {
+        Some(refused) => anyhow::Error::new(NotStarted(refused.to_string())),
+        None => error,
     })?;
-    let run: RunId = format!("{id}/{}", text(&answer["id"])).parse()?;
+    let run: RunId = format!("{id}/{}", parse::<RunDetails>(&answer)?.id).parse()?;
     if args.detach && signal.is_none() {
         print_answer(output, &answer, &run.to_string())?;
         return Ok(ExitCode::SUCCESS);
@@ -344,10 +344,10 @@ async fn run_to_end(
     };
     let path = format!("{}/actions/stop", run_path(&run));
     tokio::select! {
-        stopped = master.call(Method::POST, &path, None) => match stopped {
+        stopped = master.execute(Method::POST, &path, None) => match stopped {
             // It has ended by itself meanwhile.
-            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {}
-            stopped => drop(stopped?),
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
+            stopped => stopped?,
         },
         _ = interrupts.received() => return Err(signal.into()),
     }
@@ -426,16 +426,15 @@ fn room_hint(is_command: bool, reason: &str) -> &'static str {
 async fn wait_for_start(master: &MasterClient, is_command: bool, run: &RunId) -> anyhow::Result<()> {
     let (id, mut printed) = (run.to_string(), String::new());
     loop {
-        let found = master.get(&run_path(run)).await?;
-        let tasks = found["tasks"].as_array().map_or(&[][..], Vec::as_slice);
-        if tasks.iter().any(has_started) || found["completedAt"].is_string() {
+        let RunDetails { tasks, completed_at, .. } = master.get(&run_path(run)).await?;
+        if tasks.iter().any(has_started) || completed_at.is_some() {
             return Ok(());
         }
         let reason = if tasks.is_empty() {
             let wait = waits(master).await?.into_iter().find(|(waiting, _)| *waiting == id);
             wait.map(|(_, reason)| format!("{id} waits: {reason}{}", room_hint(is_command, &reason)))
         } else {
-            let mut launches = tasks.iter().filter_map(|task| task["message"].as_str());
+            let mut launches = tasks.iter().filter_map(|task| task.message.as_deref());
             launches.next().map(|progress| format!("{id}: {}", without_counts(progress)))
         };
         if let Some(reason) = reason.filter(|reason| *reason != printed) {
@@ -449,20 +448,20 @@ async fn wait_for_start(master: &MasterClient, is_command: bool, run: &RunId) ->
 /// Returns the exit code of a run that has ended, and prints why it has failed.
 fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
     let ended = &followed.ended;
-    if ended["status"] == "SUCCESS" {
+    if ended.status == "SUCCESS" {
         if followed.is_complete {
             return ExitCode::SUCCESS;
         }
         terminal::print_error("the command succeeded, but not all of its output was delivered");
         return ExitCode::FAILURE;
     }
-    let reason = text(&ended["reason"]);
+    let reason = text(ended.reason.as_ref());
     terminal::print_error(&match is_temporary(args) {
         // Its id would be of no use.
         true => format!("the command has failed: {reason} (`--name JOB` keeps the run and its log)"),
         false => format!("{run} has failed: {reason}"),
     });
-    let code = ended["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
+    let code = ended.exit_code.flatten().and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
     ExitCode::from(code.unwrap_or(1))
 }
 
@@ -479,7 +478,7 @@ fn print_answer(output: Output, answer: &Value, line: &str) -> anyhow::Result<()
 pub async fn jobs(master: &MasterClient, output: Output, args: JobsArgs) -> anyhow::Result<()> {
     if let Some(job) = args.start {
         let run = master.call(Method::POST, &format!("/v1/jobs/{job}/runs"), None).await?;
-        return print_answer(output, &run, &format!("{job}/{}", text(&run["id"])));
+        return print_answer(output, &run, &format!("{job}/{}", parse::<RunDetails>(&run)?.id));
     }
     if let Some(file) = args.save {
         let job = read_job(&file, args.allow_unknown)?;
@@ -487,7 +486,9 @@ pub async fn jobs(master: &MasterClient, output: Output, args: JobsArgs) -> anyh
         return print_answer(output, &saved, &format!("job {} is saved", job_id(&job.json)?));
     }
     if let Some(job) = args.remove {
-        if let Some(found) = master.get_optional(&format!("/v1/jobs/{job}")).await? {
+        if let Some(JobInfo { definition: found, .. }) =
+            master.get_optional(&format!("/v1/jobs/{job}")).await?
+        {
             let roles = found["roles"].as_array().into_iter().flatten();
             let mut parts = std::iter::once(&found["run"]).chain(roles);
             let has_data = parts.any(|part| has_persistent(&part["volumes"]));
@@ -503,25 +504,26 @@ pub async fn jobs(master: &MasterClient, output: Output, args: JobsArgs) -> anyh
 async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
     let answer = master.get("/v1/jobs?embed=activeRuns,historySummary").await?;
     let now = master.now();
-    Ok(Listing::of(output, answer, |jobs| job_lines(jobs, now)))
+    Listing::of(output, answer, |jobs| job_lines(jobs, now))
 }
 
-fn job_lines(jobs: &Value, now: Timestamp) -> Vec<String> {
+fn job_lines(jobs: Vec<JobInfo>, now: Timestamp) -> Vec<String> {
     let mut rows = table(&["JOB", "SCHEDULE", "NEXT RUN", "ACTIVE", "SUCCESS", "FAILED", "LAST SUCCESS"]);
-    for job in jobs.as_array().into_iter().flatten() {
-        let (schedule, history) = (&job["schedules"][0], &job["historySummary"]);
-        let next = match schedule["enabled"].as_bool() {
-            Some(false) => "disabled".to_owned(),
-            _ => time_until(&schedule["nextRunAt"], now),
+    for job in jobs {
+        let schedule = job.schedules.into_iter().next().unwrap_or_default();
+        let next = match is_enabled(&schedule) {
+            true => time_until(schedule.next_run_at.map(|at| at.0), now),
+            false => "disabled".to_owned(),
         };
+        let history = job.history_summary.unwrap_or_default();
         rows.add_row([
-            text(&job["id"]),
-            text(&schedule["cron"]),
+            job.id,
+            text(schedule.schedule["cron"].as_str()),
             next,
-            job["activeRuns"].as_array().map_or(0, Vec::len).to_string(),
-            number(&history["successCount"]),
-            number(&history["failureCount"]),
-            age(&history["lastSuccessAt"], now),
+            job.active_runs.map_or(0, |runs| runs.len()).to_string(),
+            history.success_count.to_string(),
+            history.failure_count.to_string(),
+            age(history.last_success_at.map(|at| at.0), now),
         ]);
     }
     rows.lines(&[3, 4, 5, 6], "there are no jobs")
@@ -536,19 +538,22 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
         }
         let (now, id, waits) = (master.now(), run.to_string(), waits(master).await?);
         let wait = waits.into_iter().find(|(waiting, _)| *waiting == id).map(|(_, reason)| reason);
-        return Ok(Listing::Lines(task_lines(&answer["tasks"], wait.as_deref(), now)));
+        return Ok(Listing::Lines(task_lines(&parse::<RunDetails>(&answer)?.tasks, wait.as_deref(), now)));
     }
     let answer = master.get(&format!("/v1/jobs/{job}?embed=activeRuns,history")).await?;
-    let runs: Vec<&Value> = runs_left(&answer, false).chain(ended_runs(&answer)).collect();
+    let found: JobInfo = parse(&answer)?;
+    let runs: Vec<RunDetails> = runs_left(&found, false).cloned().chain(ended_runs(&found)).collect();
     if output == Output::Json {
-        return Ok(Listing::Json(json!(runs)));
+        let lists = ["/activeRuns", "/history/successfulFinishedRuns", "/history/failedFinishedRuns"];
+        let sent = || lists.iter().filter_map(|list| answer.pointer(list)?.as_array()).flatten();
+        let as_sent = runs.iter().filter_map(|run| sent().find(|sent| sent["id"] == run.id).cloned());
+        return Ok(Listing::Json(as_sent.collect()));
     }
     let (now, waits) = (master.now(), waits(master).await?);
     let mut rows = table(&["RUN", "STATUS", "CREATED", "ENDED", "TASKS"]);
     for run in runs {
-        let id = format!("{job}/{}", text(&run["id"]));
-        let status = text(&run["status"]);
-        let colour = match status.as_str() {
+        let id = format!("{job}/{}", run.id);
+        let colour = match &*run.status {
             "SUCCESS" | "ACTIVE" => GREEN,
             "STARTING" | "STOPPED" => YELLOW,
             _ => RED,
@@ -556,36 +561,35 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
         let wait = waits.iter().find(|(waiting, _)| *waiting == id).map(|(_, reason)| reason.as_str());
         rows.add_row([
             id,
-            paint(colour, &status),
-            age(&run["createdAt"], now),
-            age(ended_at(run), now),
-            match &run["instances"] {
-                Value::Object(counts) => format!("{}/{}", counts["running"], counts["total"]),
-                _ => run["tasks"].as_array().map_or(0, Vec::len).to_string(),
-            },
+            paint(colour, &run.status),
+            age(run.created_at.0, now),
+            age(run.completed_at.map(|at| at.0), now),
+            run.instances
+                .map_or_else(|| run.tasks.len().to_string(), |all| format!("{}/{}", all.running, all.total)),
         ]);
-        rows.add_note(wait.or_else(|| run["reason"].as_str()).unwrap_or_default());
+        rows.add_note(wait.or(run.reason.as_deref()).unwrap_or_default());
     }
-    let (mut lines, history) = (rows.lines(&[2, 3, 4], "the job has not run yet"), &answer["history"]);
-    if let Some(reason) = history["skipReason"].as_str() {
-        let (count, last) = (number(&history["skippedCount"]), age(&history["lastSkippedAt"], now));
+    let (mut lines, history) =
+        (rows.lines(&[2, 3, 4], "the job has not run yet"), found.history.unwrap_or_default());
+    if let Some(reason) = history.skip_reason {
+        let (count, last) = (number(history.skipped_count), age(history.last_skipped_at.map(|at| at.0), now));
         lines.extend([format!("skipped starts: {count}, the last one {last} ago"), format!("  {reason}")]);
     }
     Ok(Listing::Lines(lines))
 }
 
 /// Lists the tasks of a run, and below them what the run waits for.
-fn task_lines(tasks: &Value, wait: Option<&str>, now: Timestamp) -> Vec<String> {
+fn task_lines(tasks: &[RunTaskInfo], wait: Option<&str>, now: Timestamp) -> Vec<String> {
     let mut rows = table(&["INSTANCE", "TASK", "STATUS", "AGENT", "STARTED", "ENDED", "EXIT"]);
-    for task in tasks.as_array().into_iter().flatten() {
+    for task in tasks {
         rows.add_row([
-            text(&task["instance"]),
-            short_task(&text(&task["id"])),
-            text(&task["status"]).trim_start_matches("TASK_").to_owned(),
-            text(&task["host"]),
-            age(&task["startedAt"], now),
-            age(&task["completedAt"], now),
-            number(&task["exitCode"]),
+            text(task.instance.as_ref()),
+            short_task(&task.id),
+            task.status.trim_start_matches("TASK_").to_owned(),
+            text(task.host.as_ref()),
+            age(task.started_at.0, now),
+            age(task.completed_at.map(|at| at.0), now),
+            number(task.exit_code),
         ]);
     }
     rows.add_note(wait.unwrap_or_default());
@@ -594,14 +598,9 @@ fn task_lines(tasks: &Value, wait: Option<&str>, now: Timestamp) -> Vec<String> 
 
 /// Returns the runs that wait for an agent, with the reason.
 pub async fn waits(master: &MasterClient) -> anyhow::Result<Vec<(String, String)>> {
-    let queue = master.get("/v1/queue").await?;
-    let jobs = queue.as_array().into_iter().flatten();
-    let runs = jobs.flat_map(|job| {
-        let runs = job["runs"].as_array().into_iter().flatten();
-        runs.filter_map(move |run| {
-            let id = format!("{}/{}", text(&job["jobId"]), text(&run["runId"]));
-            Some((id, run["reason"].as_str()?.to_owned()))
-        })
+    let queue: Vec<JobQueue> = master.get("/v1/queue").await?;
+    let runs = queue.into_iter().flat_map(|JobQueue { job_id, runs }| {
+        runs.into_iter().filter_map(move |run| Some((format!("{job_id}/{}", run.run_id), run.reason?)))
     });
     Ok(runs.collect())
 }
@@ -612,7 +611,9 @@ pub async fn stop(master: &MasterClient, output: Output, id: &str) -> anyhow::Re
     let answer = master.call(Method::POST, &format!("{}/actions/stop", run_path(&run)), None).await?;
     match output {
         Output::Json => print_json(&answer)?,
-        Output::Table if answer["completedAt"].is_string() => terminal::print(&format!("{run} has ended")),
+        Output::Table if parse::<RunDetails>(&answer)?.completed_at.is_some() => {
+            terminal::print(&format!("{run} has ended"))
+        }
         Output::Table => {
             let (id, waits) = (run.to_string(), waits(master).await.unwrap_or_default());
             let wait = waits.into_iter().find(|(waiting, _)| *waiting == id);
@@ -629,6 +630,8 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Verb};
+    use crate::output::table::text;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn a_job_has_the_resources_of_an_app_unless_it_names_others() {
@@ -656,7 +659,7 @@ mod tests {
         };
         for (group, start) in [("/", "run-"), ("/shop/eu", "shop.eu.run-")] {
             let job = job_of(&args, group);
-            assert!(text(&job["id"]).starts_with(start) && job["run"]["disk"] == 9, "{job}");
+            assert!(text(job["id"].as_str()).starts_with(start) && job["run"]["disk"] == 9, "{job}");
         }
     }
 
@@ -681,7 +684,7 @@ mod tests {
     #[test]
     fn a_job_stands_for_its_only_active_run() {
         let active =
-            |runs: Value| active_run("a.b", &json!({"activeRuns": runs})).map_err(|error| error.to_string());
+            |runs: Value| active_run("a.b", &typed!({"activeRuns": runs})).map_err(|error| error.to_string());
         assert_eq!(active(json!([])), Ok(None));
         assert_eq!(active(json!([{"id": "2020"}])), Ok(Some("a.b/2020".to_owned())));
         let left = json!([{"id": "2020", "completedAt": "2020-01-01T12:00:00.000+0000"}, {"id": "2021"}]);
@@ -694,7 +697,7 @@ mod tests {
     fn a_job_that_has_not_run_yet_says_when_it_does() {
         let told = |schedules: Value| {
             not_run_text(
-                &json!({"id": "report", "schedules": schedules}),
+                &typed!({"id": "report", "schedules": schedules}),
                 "2020-01-01T00:00:00Z".parse().unwrap(),
             )
         };
@@ -708,9 +711,9 @@ mod tests {
 
     #[test]
     fn the_tasks_of_a_run_name_the_machine_that_is_lost() {
-        let task = json!({"instance": "worker-0", "id": "a", "status": "TASK_UNREACHABLE", "host": "node1",
+        let task = typed!({"instance": "worker-0", "id": "a", "status": "TASK_UNREACHABLE", "host": "node1",
             "agentId": "0f4a3c5e-S0"});
-        let lines = task_lines(&json!([task]), Some("agent node1 is lost"), Timestamp::default());
+        let lines = task_lines(&[task], Some("agent node1 is lost"), Timestamp::default());
         assert!(lines[1].contains("UNREACHABLE  node1"), "{lines:?}");
         assert_eq!((lines.len(), lines[2].trim()), (3, "agent node1 is lost"), "{lines:?}");
     }

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
+use api::{RunDetails, RunTaskInfo};
+use client::{BodyStream, MasterClient, StatusCode};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use reqwest::{Response, StatusCode};
 use serde_json::Value;
 use spec::ids::RunId;
 use spec::limits::OUTPUT_SPOOL_BYTES_MAX;
@@ -20,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::run_path;
 use crate::args::{LogFile, Output};
-use crate::connection::http::{ErrorResponse, MasterClient};
+use crate::connection::refusal;
 use crate::output::table::text;
 use crate::verbs::apps::is_missing;
 use crate::verbs::logs::log_lines::{LineFormat, Unwritable, is_error, print_note, take_lines, write_all};
@@ -44,7 +45,7 @@ const CONTAINER_LINES_KEPT_MIN: usize = 10_000;
 /// A run that has ended, and whose output was printed.
 pub struct FollowedRun {
     /// The run, as the masters describe it.
-    pub ended: Value,
+    pub ended: RunDetails,
     /// Whether all its output was delivered. If not, the reason was printed.
     pub is_complete: bool,
 }
@@ -110,13 +111,9 @@ fn spool_path(task: &LogTask, after: u64, follow: bool) -> String {
     format!("{}&spool=true&positions=true&after={after}&follow={follow}", log_path(task, LogFile::Stdout))
 }
 
-fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
-    error.downcast_ref::<ErrorResponse>().map(|response| response.status)
-}
-
 /// Returns the tasks of a run that are not `known`, the earlier attempts first. Masters do not list attempts that were only stopped
 /// because another instance failed, so these are looked for on the agent of the next one.
-fn new_tasks(run: &Value, known: &BTreeSet<String>) -> Vec<LogTask> {
+fn new_tasks(run: &RunDetails, known: &BTreeSet<String>) -> Vec<LogTask> {
     let mut tasks = tasks_of_run(run);
     tasks.retain(|task| !known.contains(&task.id));
     let listed: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();
@@ -129,23 +126,21 @@ fn new_tasks(run: &Value, known: &BTreeSet<String>) -> Vec<LogTask> {
 }
 
 /// Returns the attempts of a run that did not succeed and are followed by another one, each with the message that says so.
-fn retries(run: &Value) -> Vec<(String, String)> {
-    let tasks = run["tasks"].as_array().map_or(&[][..], Vec::as_slice);
-    let retry = |task: &Value| {
-        let how = match task["status"].as_str()? {
+fn retries(run: &RunDetails) -> Vec<(String, String)> {
+    let retry = |task: &RunTaskInfo| {
+        let how = match &*task.status {
             "TASK_FAILED" => "failed",
             "TASK_KILLED" => "was stopped",
             _ => return None,
         };
-        let (instance, number) = split_task_id(task["id"].as_str()?);
-        let mut others = tasks.iter().filter_map(|other| other["id"].as_str()).map(split_task_id);
+        let (instance, number) = split_task_id(&task.id);
+        let mut others = run.tasks.iter().map(|other| split_task_id(&other.id));
         others.find(|other| other.0 == instance && other.1 > number)?;
-        let (name, host) = (task["instance"].as_str().unwrap_or("the command"), text(&task["host"]));
-        let message =
-            format!("{name} {how} on {host}: {}; attempt {} begins", text(&task["message"]), number + 1);
-        Some((text(&task["id"]), message))
+        let [host, message] = [&task.host, &task.message].map(|field| text(field.as_ref()));
+        let name = task.instance.as_deref().unwrap_or("the command");
+        Some((task.id.clone(), format!("{name} {how} on {host}: {message}; attempt {} begins", number + 1)))
     };
-    tasks.iter().filter_map(retry).collect()
+    run.tasks.iter().filter_map(retry).collect()
 }
 
 /// Whether a log certainly was the whole output of its task, unchanged.
@@ -164,7 +159,7 @@ struct RunPrinter<'a> {
     id: &'a RunId,
     has_containers: bool,
     /// The run, as the masters described it last.
-    run: RefCell<Value>,
+    run: RefCell<RunDetails>,
     queue: RefCell<LogQueue>,
     /// Ids of the tasks that were queued.
     known: RefCell<BTreeSet<String>>,
@@ -204,17 +199,20 @@ impl RunPrinter<'_> {
     async fn watch(&self) -> anyhow::Result<bool> {
         let mut answered_at = Instant::now();
         loop {
-            let run = match self.master.get(&run_path(self.id)).await {
+            let run = match self.master.get::<RunDetails>(&run_path(self.id)).await {
                 Ok(run) => run,
-                Err(error) if is_missing(&error) || answered_at.elapsed() > RESUME_MAX => return Err(error),
+                Err(error)
+                    if error.has_status(StatusCode::NOT_FOUND) || answered_at.elapsed() > RESUME_MAX =>
+                {
+                    return Err(error.into());
+                }
                 Err(_) => {
                     sleep(RESUME_PAUSE).await;
                     continue;
                 }
             };
             answered_at = Instant::now();
-            let (is_over, size) =
-                (run["completedAt"].is_string(), run["tasks"].as_array().map_or(0, Vec::len));
+            let (is_over, size) = (run.completed_at.is_some(), run.tasks.len());
             self.note(run);
             if is_over {
                 break;
@@ -232,13 +230,14 @@ impl RunPrinter<'_> {
         Ok(unseen == 0)
     }
 
-    fn note(&self, run: Value) {
+    fn note(&self, run: RunDetails) {
         let tasks = new_tasks(&run, &self.known.borrow());
         self.known.borrow_mut().extend(tasks.iter().map(|task| task.id.clone()));
         self.queue.borrow_mut().waiting.extend(tasks.into_iter().map(|task| (task, None)));
-        let has_run = |task: &&Value| task["status"] == "TASK_RUNNING" || task["exitCode"].is_number();
-        let have_run = run["tasks"].as_array().into_iter().flatten().filter(has_run);
-        self.have_run.borrow_mut().extend(have_run.map(|task| text(&task["id"])));
+        let has_run =
+            |task: &&RunTaskInfo| task.status == "TASK_RUNNING" || task.exit_code.flatten().is_some();
+        let have_run = run.tasks.iter().filter(has_run);
+        self.have_run.borrow_mut().extend(have_run.map(|task| task.id.to_string()));
         *self.unended.borrow_mut() = unended_tasks(&run);
         *self.run.borrow_mut() = run;
         self.changed.notify_one();
@@ -352,9 +351,9 @@ impl RunPrinter<'_> {
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }
-                Err(error) => error,
+                Err(error) => error.into(),
             };
-            match status_of(&error) {
+            match refusal(&error).map(|refused| refused.status) {
                 Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND) if position == 0 => return Ok(false),
                 Some(status) if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
                     return Err(error);
@@ -372,11 +371,11 @@ impl RunPrinter<'_> {
     /// Prints what a response contains. Returns whether that was the end of the output.
     async fn print_stream(
         &self,
-        response: Response,
+        response: BodyStream,
         output: &mut TaskOutput<'_>,
         progress: &SpoolProgress,
     ) -> anyhow::Result<bool> {
-        let (mut chunks, mut frames) = (response.bytes_stream(), LogFrameReader::default());
+        let (mut chunks, mut frames) = (response, LogFrameReader::default());
         while let Ok(Some(Ok(chunk))) = timeout(HEARTBEAT, chunks.next()).await {
             frames.push(&chunk);
             while let Some(frame) = frames.next_frame()? {
@@ -434,13 +433,12 @@ impl RunPrinter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn attempts_that_the_masters_do_not_list_are_printed_before_the_next_one() {
-        let run = json!({"tasks": [
+        let run = typed!({"tasks": [
             {"id": "b._app.1", "instance": "worker-1", "status": "TASK_FAILED", "host": "n1", "message": "status 5"},
             {"id": "a._app.2", "status": "TASK_RUNNING"},
             {"id": "b._app.2", "status": "TASK_STAGING"},

@@ -6,17 +6,16 @@ use std::iter;
 use std::pin::pin;
 
 use anyhow::bail;
+use api::{AgentList, AppStatus, FailureInfo, ListedApp, OneApp, RunDetails, RunTaskInfo};
+use client::{MasterClient, StatusCode, app_path};
 use futures_util::{StreamExt, stream};
-use serde_json::Value;
 use spec::ids::TaskId;
 use spec::limits::GANG_ATTEMPTS_KEPT_MAX;
 use spec::time::Timestamp;
 
 use crate::args::LogFile;
-use crate::connection::http::{MasterClient, app_path};
-use crate::output::table::{age, text};
+use crate::output::table::age;
 use crate::output::terminal;
-use crate::verbs::apps::is_missing;
 use crate::verbs::apps::status::status_path;
 use crate::verbs::ids::short_task;
 use crate::verbs::jobs::run_path;
@@ -53,10 +52,9 @@ impl LogTask {
     }
 
     /// Returns a task of a run, as the masters describe it.
-    fn of_run(task: &Value) -> Option<Self> {
-        let text = |field: &str| task[field].as_str().map(str::to_owned);
-        let end = text("message").filter(|_| task["status"] == "TASK_FAILED");
-        Some(Self { id: text("id")?, agent: text("agentId"), instance: text("instance"), end })
+    fn of_run(task: &RunTaskInfo) -> Self {
+        let RunTaskInfo { id, agent_id: agent, instance, message, status, .. } = task.clone();
+        Self { id, agent, instance, end: message.filter(|_| status == "TASK_FAILED") }
     }
 
     /// Returns the id of its instance, without the number of the attempt.
@@ -81,9 +79,11 @@ impl LogTask {
     }
 
     /// Returns the task of a failure, as the masters describe it.
-    pub fn of_failure(failure: &Value) -> Option<Self> {
-        let text = |field: &str| failure[field].as_str().map(str::to_owned);
-        Some(Self { end: text("reason"), ..Self::new(text("taskId")?, text("agentId")) })
+    pub fn of_failure(failure: &FailureInfo) -> Self {
+        Self {
+            end: non_empty(&failure.reason),
+            ..Self::new(failure.task_id.clone(), non_empty(&failure.agent_id))
+        }
     }
 }
 
@@ -115,6 +115,10 @@ impl LogQueue {
     }
 }
 
+fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
 /// Splits the id of a task into that of its instance and the number of the attempt.
 pub fn split_task_id(id: &str) -> (&str, u32) {
     id.rsplit_once("._app.").map_or((id, 0), |(instance, number)| (instance, number.parse().unwrap_or(0)))
@@ -138,30 +142,26 @@ pub fn cut_tasks(tasks: &mut Vec<LogTask>) {
 }
 
 /// Returns those tasks of an app that have been started.
-pub fn started_tasks(app: &Value) -> Vec<LogTask> {
-    let tasks = app["tasks"].as_array().into_iter().flatten();
+pub fn started_tasks(app: &ListedApp) -> Vec<LogTask> {
     let started =
-        tasks.filter(|task| !matches!(task["state"].as_str(), Some("TASK_STAGING" | "TASK_STARTING")));
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    started.filter_map(|task| Some(LogTask::new(text(&task["id"])?, text(&task["slaveId"])))).collect()
+        app.tasks.iter().flatten().filter(|task| !matches!(&*task.state, "TASK_STAGING" | "TASK_STARTING"));
+    started.map(|task| LogTask::new(task.id.clone(), non_empty(&task.slave_id))).collect()
 }
 
 /// Returns whether a task of a run has been started.
-pub fn has_started(task: &Value) -> bool {
-    let begins = ["TASK_CREATED", "TASK_STAGING", "TASK_STARTING"];
-    task["status"].as_str().is_some_and(|status| !begins.contains(&status))
+pub fn has_started(task: &RunTaskInfo) -> bool {
+    !matches!(&*task.status, "TASK_CREATED" | "TASK_STAGING" | "TASK_STARTING")
 }
 
 /// Returns those tasks of a run that have been started.
-pub fn tasks_of_run(run: &Value) -> Vec<LogTask> {
-    let tasks = run["tasks"].as_array().into_iter().flatten();
-    tasks.filter(|task| has_started(task)).filter_map(LogTask::of_run).collect()
+pub fn tasks_of_run(run: &RunDetails) -> Vec<LogTask> {
+    run.tasks.iter().filter(|task| has_started(task)).map(LogTask::of_run).collect()
 }
 
 /// Returns the latest task of each instance of a run, also those that have not been started.
-fn latest_tasks(run: &Value) -> Vec<LogTask> {
+fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
     let mut latest = BTreeMap::<String, LogTask>::new();
-    for task in run["tasks"].as_array().into_iter().flatten().filter_map(LogTask::of_run) {
+    for task in run.tasks.iter().map(LogTask::of_run) {
         let is_later = |known: &LogTask| split_task_id(&known.id).1 < split_task_id(&task.id).1;
         if latest.get(task.instance_id()).is_none_or(is_later) {
             latest.insert(task.instance_id().to_owned(), task);
@@ -172,7 +172,7 @@ fn latest_tasks(run: &Value) -> Vec<LogTask> {
 
 /// Returns the latest tasks of the restarted instances of a run whose earlier logs are searched, and whether all agents are
 /// asked for these.
-fn restarted_tasks(run: &Value) -> (Vec<LogTask>, bool) {
+fn restarted_tasks(run: &RunDetails) -> (Vec<LogTask>, bool) {
     let mut restarted = latest_tasks(run);
     restarted.retain(|task| split_task_id(&task.id).1 > 1);
     cut_tasks(&mut restarted);
@@ -181,7 +181,7 @@ fn restarted_tasks(run: &Value) -> (Vec<LogTask>, bool) {
 }
 
 /// Finds the tasks before the latest ones of the instances of a run.
-pub async fn tasks_before(master: &MasterClient, run: &Value) -> Vec<LogTask> {
+pub async fn tasks_before(master: &MasterClient, run: &RunDetails) -> Vec<LogTask> {
     let (known, mut found) = (tasks_of_run(run), Vec::new());
     let (restarted, asks_all) = restarted_tasks(run);
     let earlier = search_all(restarted.iter(), |latest| earlier_task(master, latest, &known, asks_all)).await;
@@ -267,15 +267,14 @@ async fn find_log(
 }
 
 /// Returns the ids of the tasks of a run that have not ended; none if the run has its result.
-pub fn unended_tasks(run: &Value) -> BTreeSet<String> {
-    let tasks = run["tasks"].as_array().filter(|_| run["completedAt"].is_null());
-    let unended = tasks.into_iter().flatten().filter(|task| task["completedAt"].is_null());
-    unended.filter_map(|task| task["id"].as_str().map(str::to_owned)).collect()
+pub fn unended_tasks(run: &RunDetails) -> BTreeSet<String> {
+    let unended = run.tasks.iter().filter(|task| run.completed_at.or(task.completed_at).is_none());
+    unended.map(|task| task.id.clone()).collect()
 }
 
 /// Prints how many tasks of a run have ended before they were found, if there are any: the masters keep only the latest
 /// ones. `known` are those that were found.
-pub fn print_unseen_tasks(run: &Value, known: &[String]) {
+pub fn print_unseen_tasks(run: &RunDetails, known: &[String]) {
     let unseen = unseen_tasks(run, known);
     if unseen > 0 {
         terminal::print_error(&format!(
@@ -286,66 +285,70 @@ pub fn print_unseen_tasks(run: &Value, known: &[String]) {
 }
 
 /// Returns how many tasks of a run have ended before they were found.
-pub fn unseen_tasks(run: &Value, known: &[String]) -> usize {
+pub fn unseen_tasks(run: &RunDetails, known: &[String]) -> usize {
     let tasks = tasks_of_run(run);
     if tasks.len() < GANG_ATTEMPTS_KEPT_MAX {
         return 0;
     }
     let new = tasks.iter().filter(|task| !known.contains(&task.id)).count();
-    let all = run["attempts"].as_u64().and_then(|count| usize::try_from(count).ok());
-    all.unwrap_or_default().saturating_sub(known.len() + new)
+    (run.attempts.unwrap_or(0) as usize).saturating_sub(known.len() + new)
 }
 
 /// Returns the last task of an app that has failed, or whose command has ended with status 0.
-pub fn last_failed_task(app: &Value) -> Option<LogTask> {
-    LogTask::of_failure(&app["lastFailure"])
+pub fn last_failed_task(app: &ListedApp) -> Option<LogTask> {
+    app.last_failure.as_ref().map(LogTask::of_failure)
 }
 
 /// Returns the last task of an app that has ended, and says on standard error which one that is. The masters remember failures.
 /// Other ends are only in their latest events.
-pub async fn last_ended_task(master: &MasterClient, id: &str, app: &Value) -> Option<LogTask> {
-    let status = master.get_optional(&status_path(id)).await.ok().flatten().unwrap_or_default();
-    let failure = &app["lastFailure"];
-    let end = latest_end(failure, &status["ended"][0]);
-    let task = LogTask::of_failure(end)?;
+pub async fn last_ended_task(master: &MasterClient, id: &str, app: &ListedApp) -> Option<LogTask> {
+    let status: AppStatus = master.get(&status_path(id)).await.unwrap_or_default();
+    let failure = app.last_failure.as_ref();
+    let end = latest_end(failure, status.ended.first())?;
     terminal::print_error(&ended_task_line(id, end, master.now()));
     // A task that has not failed has run. If its log is missing, its end is not the reason.
-    Some(LogTask { end: task.end.filter(|_| end == failure), ..task })
+    let has_failed = failure.is_some_and(|failure| failure.task_id == end.task_id);
+    Some(if has_failed { LogTask::of_failure(end) } else { LogTask::of_failure(end).without_end() })
 }
 
 /// Says which of these apps has tasks of which none has started, and what they wait for; `None` if there is none.
-pub async fn unstarted_text(master: &MasterClient, apps: &[Value]) -> Option<String> {
-    let is_starting = |app: &&Value| !app["tasks"][0].is_null() && started_tasks(app).is_empty();
-    let id = text(&apps.iter().find(is_starting)?["id"]);
-    let status = master.get_optional(&status_path(&id)).await.ok().flatten().unwrap_or_default();
-    let mut waits = status["waits"].as_array().into_iter().flatten();
-    let progress = waits.find_map(|wait| wait["progress"].as_str());
+pub async fn unstarted_text(master: &MasterClient, apps: &[ListedApp]) -> Option<String> {
+    let is_starting =
+        |app: &&ListedApp| app.tasks.iter().flatten().next().is_some() && started_tasks(app).is_empty();
+    let id = &apps.iter().find(is_starting)?.definition.id;
+    let status: AppStatus = master.get(&status_path(id)).await.unwrap_or_default();
+    let progress = status.waits.into_iter().find_map(|wait| wait.progress);
     let progress = progress.map_or_else(String::new, |progress| format!(": {progress}"));
     Some(format!("{id}: its tasks have not started yet{progress}"))
 }
 
 /// Returns the later one of the last failure of an app and its last ended task. If both are the same task, the failure has the
 /// reason.
-fn latest_end<'v>(failure: &'v Value, ended: &'v Value) -> &'v Value {
-    let is_later = ended["timestamp"].as_str() > failure["timestamp"].as_str();
-    if is_later && ended["taskId"] != failure["taskId"] { ended } else { failure }
+fn latest_end<'f>(
+    failure: Option<&'f FailureInfo>,
+    ended: Option<&'f FailureInfo>,
+) -> Option<&'f FailureInfo> {
+    let is_later = |ended: &&FailureInfo| {
+        failure.is_none_or(|failure| ended.timestamp > failure.timestamp && ended.task_id != failure.task_id)
+    };
+    ended.filter(is_later).or(failure)
 }
 
 /// Returns the tasks of an app that have failed after those in `seen`, the oldest first. `failures` are its latest failures, the
 /// newest first, as masters list them.
-pub fn failed_tasks_after(failures: &Value, seen: &BTreeSet<String>) -> Vec<LogTask> {
-    let failed = failures.as_array().into_iter().flatten().filter_map(LogTask::of_failure);
+pub fn failed_tasks_after(failures: &[FailureInfo], seen: &BTreeSet<String>) -> Vec<LogTask> {
+    let failed = failures.iter().map(LogTask::of_failure);
     let mut failed: Vec<LogTask> = failed.take_while(|task| !seen.contains(&task.id)).collect();
     failed.reverse();
     failed
 }
 
-fn ended_task_line(id: &str, end: &Value, now: Timestamp) -> String {
-    let [task, reason] = ["taskId", "reason"].map(|field| text(&end[field]));
+fn ended_task_line(id: &str, end: &FailureInfo, now: Timestamp) -> String {
+    let FailureInfo { task_id: task, reason, .. } = end;
     format!(
         "{id}: this is the output of {task}, which ended {} ago ({reason}). `clusterctl logs TASK` prints that of another one \
          by its full id while its agent keeps it; `clusterctl status {id} -o json` has the latest ids in `ended`",
-        age(&end["timestamp"], now)
+        age(end.timestamp, now)
     )
 }
 
@@ -366,26 +369,23 @@ pub async fn locate(master: &MasterClient, task: &TaskId) -> anyhow::Result<LogT
         }
     }
     if let Some(app) = task.app()
-        && let Some(answer) = master.get_optional(&app_path(app.as_str())).await?
+        && let Some(OneApp { app }) = master.get_optional(&app_path(app.as_str())).await?
     {
-        let app = &answer["app"];
-        let known = app["tasks"].as_array().into_iter().flatten().find(|known| known["id"] == id.as_str());
+        let known = app.tasks.iter().flatten().find(|known| known.id == id);
         if let Some(known) = known {
-            return Ok(LogTask::new(id, known["slaveId"].as_str().map(str::to_owned)));
+            return Ok(LogTask::new(id, non_empty(&known.slave_id)));
         }
-        if let Some(failed) = last_failed_task(app).filter(|failed| failed.id == id) {
+        if let Some(failed) = last_failed_task(&app).filter(|failed| failed.id == id) {
             return Ok(failed);
         }
     }
     // The masters know the agents of the last failures. If that of this task is lost, the others need not be asked.
     match master.stream(&format!("/v1/logs/{id}?tail=0"), "text/plain").await {
-        Err(error) if is_missing(&error) => {}
-        known => return known.map(|_| LogTask::new(id, None)),
+        Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
+        known => return Ok(known.map(|_| LogTask::new(id, None))?),
     }
-    let agents = master.get("/v2/agents").await?;
-    let connected = agents["agents"].as_array().into_iter().flatten();
-    let connected =
-        connected.filter(|agent| agent["presence"] == "connected").filter_map(|agent| agent["id"].as_str());
+    let AgentList { agents } = master.get("/v2/agents").await?;
+    let connected = agents.iter().filter(|agent| agent.presence == "connected").map(|agent| &agent.id);
     let paths = connected.take(AGENTS_ASKED_MAX);
     let paths = paths.map(|agent| (agent.to_owned(), format!("/v1/logs/{id}?tail=0&agent={agent}")));
     let asked = stream::iter(paths.collect::<Vec<_>>()).map(|(agent, path)| async move {
@@ -410,6 +410,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn attempts_of_an_instance_are_printed_one_after_the_other() {
@@ -448,7 +449,7 @@ mod tests {
     fn tasks_that_the_masters_no_longer_list_are_counted() {
         let run = |listed: std::ops::Range<usize>, attempts: usize| {
             let task = |number: usize| json!({"id": number.to_string(), "status": "TASK_FINISHED"});
-            json!({"attempts": attempts, "tasks": listed.map(task).collect::<Vec<_>>()})
+            typed!({"attempts": attempts, "tasks": listed.map(task).collect::<Vec<_>>()})
         };
         let known: Vec<String> = (0..30).map(|number| number.to_string()).collect();
         let large = run(20..20 + GANG_ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX + 50);
@@ -461,7 +462,7 @@ mod tests {
         let searched = |instances: usize| {
             let task = |number: usize| json!({"id": format!("{number}._app.{}", 1 + number.min(1))});
             let (tasks, asks_all) =
-                restarted_tasks(&json!({"tasks": (0..=instances).map(task).collect::<Vec<_>>()}));
+                restarted_tasks(&typed!({"tasks": (0..=instances).map(task).collect::<Vec<_>>()}));
             (tasks.len(), asks_all)
         };
         assert_eq!(searched(SEARCHED_INSTANCES_MAX), (SEARCHED_INSTANCES_MAX, true), "one has not restarted");
@@ -473,14 +474,21 @@ mod tests {
     fn the_last_ended_task_is_found_whether_it_has_failed_or_not() {
         let end = |task: &str, second: u32, reason: &str| {
             let at = format!("2020-01-01T00:00:0{second}.000Z");
-            json!({"taskId": task, "timestamp": at, "reason": reason})
+            typed!({"taskId": task, "timestamp": at, "reason": reason})
         };
         let (failure, later) = (end("t1", 1, "unhealthy"), end("t2", 2, "Killed on request"));
-        assert_eq!(latest_end(&failure, &later), &later);
-        assert_eq!(latest_end(&Value::Null, &later), &later);
-        assert_eq!(latest_end(&failure, &Value::Null), &failure, "the masters no longer have the events");
-        assert_eq!(latest_end(&failure, &end("t0", 0, "")), &failure);
-        assert_eq!(latest_end(&failure, &end("t1", 2, "Killed on request")), &failure, "it has the reason");
+        let latest = |failure: Option<&FailureInfo>, ended: Option<&FailureInfo>| {
+            latest_end(failure, ended).unwrap().reason.clone()
+        };
+        assert_eq!(latest(Some(&failure), Some(&later)), later.reason);
+        assert_eq!(latest(None, Some(&later)), later.reason);
+        assert_eq!(latest(Some(&failure), None), failure.reason, "the masters no longer have the events");
+        assert_eq!(latest(Some(&failure), Some(&end("t0", 0, ""))), failure.reason);
+        assert_eq!(
+            latest(Some(&failure), Some(&end("t1", 2, "Killed on request"))),
+            failure.reason,
+            "it has the reason"
+        );
         let line = ended_task_line("/web", &later, "2020-01-01T00:00:08Z".parse().unwrap());
         assert!(
             line.starts_with("/web: this is the output of t2, which ended 6s ago (Killed on request). "),
@@ -490,7 +498,7 @@ mod tests {
 
     #[test]
     fn failures_after_the_last_known_one_are_new() {
-        let failures = json!(["t4", "t3", "t2", "t1"].map(|task| json!({"taskId": task})));
+        let failures = ["t4", "t3", "t2", "t1"].map(|task| typed!({"taskId": task}));
         let new = |seen: &str| {
             let failed = failed_tasks_after(&failures, &BTreeSet::from([seen.to_owned()]));
             failed.into_iter().map(|task| task.id).collect::<Vec<_>>()

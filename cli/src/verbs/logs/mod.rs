@@ -12,11 +12,11 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail, ensure};
+use api::{AppOutline, AppStatus, AppsBelow, ListedApp, OneApp};
+use client::{BodyStream, MasterClient, StatusCode, app_path};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use reqwest::{Response, StatusCode};
-use serde_json::Value;
 use spec::ids::TaskId;
 use spec::log_frame::{LogFrame, LogFrameReader, PART_BYTES_MAX};
 use spec::log_time::parse_line_time;
@@ -34,9 +34,8 @@ use super::apps::status::status_path;
 use super::apps::{IsGroup, below, get_of_app, is_missing};
 use super::ids::{find_logged, is_short};
 use super::jobs::{run_id, run_path};
-use super::listing::take_field;
 use crate::args::{LogFile, LogsArgs, Output};
-use crate::connection::http::{ErrorResponse, MasterClient, app_path};
+use crate::connection::refusal;
 use crate::output::terminal;
 
 /// Pause before a broken log stream is opened again.
@@ -169,7 +168,7 @@ pub async fn run(master: &MasterClient, output: Output, mut args: LogsArgs) -> a
 
 /// Whether a master has answered that the agent of the task is lost, so that its output is not waited for.
 pub fn is_agent_lost(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ErrorResponse>().is_some_and(|refused| refused.lacks_agent)
+    refusal(error).is_some_and(|refused| refused.lacks_agent)
 }
 
 /// Returns the last log lines of an ended task; empty when its agent no longer has them, or does not answer: it may be lost,
@@ -316,7 +315,7 @@ impl<'a> LogPrinter<'a> {
             }
             return Ok((tasks, false));
         }
-        let answer = get_of_app(self.master, id, &app_path(id)).await;
+        let answer = get_of_app::<OneApp<AppOutline>>(self.master, id, &app_path(id)).await;
         if is_short(id) && answer.as_ref().is_err_and(is_missing) {
             bail!(
                 "no task with the id {id} is known, and no app has it. The masters forget ended tasks after a while; \
@@ -326,7 +325,7 @@ impl<'a> LogPrinter<'a> {
         self.is_group.set(answer.as_ref().is_err_and(|error| error.is::<IsGroup>()));
         let apps = match self.is_group.get() {
             true => self.current_apps().await?.unwrap_or_default(),
-            false => vec![take_field(answer?, "app")],
+            false => vec![answer?.app],
         };
         let mut tasks = Vec::new();
         for app in &apps {
@@ -345,7 +344,11 @@ impl<'a> LogPrinter<'a> {
                 self.silent.borrow_mut().extend(next.map(|task| task.id.clone()));
             }
             if found.is_empty() {
-                let id = app["id"].as_str().unwrap_or(id);
+                let id = if self.is_group.get() {
+                    &app.definition.id
+                } else {
+                    &format!("/{}", id.trim_matches('/'))
+                };
                 found.extend(last_ended_task(self.master, id, app).await);
             }
             tasks.extend(found);
@@ -371,14 +374,14 @@ impl<'a> LogPrinter<'a> {
     }
 
     /// Returns the app, or the apps of the group; `None` if it does not exist any more.
-    async fn current_apps(&self) -> anyhow::Result<Option<Vec<Value>>> {
+    async fn current_apps(&self) -> anyhow::Result<Option<Vec<ListedApp>>> {
         let id = &self.args.id;
         if !self.is_group.get() {
             let answer = self.master.get_optional(&app_path(id)).await?;
-            return Ok(answer.map(|answer| vec![take_field(answer, "app")]));
+            return Ok(answer.map(|OneApp { app }| vec![app]));
         }
         let answer = self.master.get_optional(&below(id)).await?;
-        Ok(answer.map(|answer| take_field(answer, "*").as_array().cloned().unwrap_or_default()))
+        Ok(answer.map(|AppsBelow { apps }| apps))
     }
 
     /// Returns the tasks of a followed app, group or run, and whether no others will follow: the app or the group was
@@ -388,7 +391,7 @@ impl<'a> LogPrinter<'a> {
             let run = self.master.get_optional(&run_path(&run)).await?;
             *self.unended.borrow_mut() = run.as_ref().map(unended_tasks).unwrap_or_default();
             let Some(run) = run else { return Ok((Vec::new(), true)) };
-            let is_over = run["completedAt"].is_string();
+            let is_over = run.completed_at.is_some();
             if is_over {
                 print_unseen_tasks(&run, &self.known.borrow());
             }
@@ -408,12 +411,11 @@ impl<'a> LogPrinter<'a> {
 
     /// Returns the tasks of a followed app that have failed since the last look. The app itself names only the last one, and
     /// several may fail together before they are seen running.
-    async fn newly_failed(&self, app: &Value) -> Vec<LogTask> {
+    async fn newly_failed(&self, app: &ListedApp) -> Vec<LogTask> {
         let is_new = |task: &LogTask| !self.last_failed.borrow().contains(&task.id);
         let Some(last) = last_failed_task(app).filter(is_new) else { return Vec::new() };
-        let path = status_path(app["id"].as_str().unwrap_or_default());
-        let status = self.master.get_optional(&path).await.ok().flatten().unwrap_or_default();
-        let failed = failed_tasks_after(&status["failures"], &self.last_failed.borrow());
+        let status: AppStatus = self.master.get(&status_path(&app.definition.id)).await.unwrap_or_default();
+        let failed = failed_tasks_after(&status.failures, &self.last_failed.borrow());
         self.last_failed.borrow_mut().insert(last.id.clone());
         if failed.is_empty() { vec![last] } else { failed }
     }
@@ -617,7 +619,7 @@ impl<'a> LogPrinter<'a> {
         task: &LogTask,
         tail: Option<u32>,
         log: &PrintedLog<'_>,
-    ) -> anyhow::Result<(Response, bool)> {
+    ) -> anyhow::Result<(BodyStream, bool)> {
         let follows = self.args.follow && log.order.is_none();
         let mut path = format!("{}&follow={follows}", log_path(task, log.file));
         if self.args.timestamps {
@@ -627,11 +629,11 @@ impl<'a> LogPrinter<'a> {
         path.push_str(&wanted_lines(self.args.since.as_deref(), tail, log.after, elapsed));
         let times = if log.order.is_some() && !self.args.timestamps { "&timestamps=true" } else { "" };
         let framed = self.master.stream(&format!("{path}{times}&positions=true&gaps=true"), "*/*").await;
-        let is_old = |error: &anyhow::Error| {
-            error.downcast_ref::<ErrorResponse>().is_some_and(|error| error.status == StatusCode::CONFLICT)
-        };
+
         match framed {
-            Err(error) if is_old(&error) => Ok((self.master.stream(&path, "*/*").await?, false)),
+            Err(error) if error.has_status(StatusCode::CONFLICT) => {
+                Ok((self.master.stream(&path, "*/*").await?, false))
+            }
             answer => Ok((answer?, true)),
         }
     }
@@ -639,13 +641,13 @@ impl<'a> LogPrinter<'a> {
     /// Prints the complete lines of a stream. Returns whether it has ended with the log, and was not cut off.
     async fn print_stream(
         &self,
-        answer: Response,
+        answer: BodyStream,
         is_framed: bool,
         task: &LogTask,
         log: &mut PrintedLog<'_>,
     ) -> anyhow::Result<bool> {
         let silence_max = if log.order.is_some() { SILENCE_MAX } else { Duration::MAX };
-        let (mut chunks, mut frames) = (answer.bytes_stream(), LogFrameReader::default());
+        let (mut chunks, mut frames) = (answer, LogFrameReader::default());
         // The beginning of a part that was split. It would be sent again after a break, so it waits for the rest.
         let mut unfinished = Vec::new();
         loop {

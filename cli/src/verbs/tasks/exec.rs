@@ -7,11 +7,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use api::{RunDetails, TaskList};
+use client::{MasterClient, RestSocket, app_path};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
-use reqwest::Upgraded;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
-use serde_json::Value;
 use spec::exec::{ExecMessage, ExecResult, TerminalSize};
 use spec::ids::TaskId;
 use spec::protocol::LogFile;
@@ -19,18 +19,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{interval, timeout};
-use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::args::ExecArgs;
-use crate::connection::http::{MasterClient, app_path};
 use crate::output::terminal;
 use crate::verbs::apps::get_of_app;
 use crate::verbs::ids::find_logged;
 use crate::verbs::jobs::{run_id, run_path};
-
-/// The WebSocket of a command in a task.
-type ExecSocket = WebSocketStream<Upgraded>;
 
 /// Maximum number of bytes of the input in one message; masters accept twice as much.
 const INPUT_BYTES: usize = 16 * 1024;
@@ -73,20 +68,21 @@ async fn find_task(master: &MasterClient, id: &str) -> anyhow::Result<String> {
     if id.parse::<TaskId>().is_ok() {
         return Ok(id.to_owned());
     }
-    let (answer, kind, listing) = match run_id(id) {
-        Some(run) => (master.get(&run_path(&run)).await?, "run", format!("`clusterctl runs {id}`")),
-        None => (
-            get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?,
-            "app",
-            format!("`clusterctl tasks {id}`"),
-        ),
+    let (running, kind, listing): (Vec<String>, _, _) = match run_id(id) {
+        Some(run) => {
+            let RunDetails { tasks, .. } = master.get(&run_path(&run)).await?;
+            let running = tasks.into_iter().filter(|task| task.status == "TASK_RUNNING");
+            (running.map(|task| task.id).collect(), "run", "runs")
+        }
+        None => {
+            let TaskList { mut tasks } = get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?;
+            tasks.sort_by_key(|task| task.agent_silent_seconds.is_some());
+            let running = tasks.into_iter().filter(|task| task.state == "TASK_RUNNING");
+            (running.map(|task| task.id).collect(), "app", "tasks")
+        }
     };
-    let tasks = answer["tasks"].as_array().into_iter().flatten();
-    let is_running = |task: &&Value| task["state"] == "TASK_RUNNING" || task["status"] == "TASK_RUNNING";
-    let mut running: Vec<&Value> = tasks.filter(is_running).collect();
-    running.sort_by_key(|task| task["agentSilentSeconds"].is_u64());
-    let Some(task) = running.first().and_then(|task| task["id"].as_str()) else {
-        bail!("{kind} {id} has no running task; {listing} lists its tasks");
+    let Some(task) = running.first() else {
+        bail!("{kind} {id} has no running task; `clusterctl {listing} {id}` lists its tasks");
     };
     if running.len() > 1 {
         terminal::print_error(&format!("{task} is one of {} tasks of {id}", running.len()));
@@ -115,7 +111,7 @@ fn terminal_size() -> TerminalSize {
 }
 
 /// Connects the command with the standard streams until it has ended.
-async fn connect(socket: &mut ExecSocket, has_input: bool, has_terminal: bool) -> anyhow::Result<ExecResult> {
+async fn connect(socket: &mut RestSocket, has_input: bool, has_terminal: bool) -> anyhow::Result<ExecResult> {
     let (mut sink, mut source) = socket.split();
     tokio::select! {
         result = receive_output(&mut source) => result,
@@ -124,7 +120,7 @@ async fn connect(socket: &mut ExecSocket, has_input: bool, has_terminal: bool) -
 }
 
 /// Prints the output of the command and returns its result.
-async fn receive_output(source: &mut SplitStream<&mut ExecSocket>) -> anyhow::Result<ExecResult> {
+async fn receive_output(source: &mut SplitStream<&mut RestSocket>) -> anyhow::Result<ExecResult> {
     let mut printer = Printer::start();
     let result = loop {
         let message = timeout(SILENCE_MAX, source.next()).await.ok().flatten();
@@ -152,7 +148,7 @@ async fn receive_output(source: &mut SplitStream<&mut ExecSocket>) -> anyhow::Re
 
 /// Sends the input, the size of the terminal when it changes, and pings. Returns only if the input cannot be read.
 async fn send_input(
-    sink: &mut SplitSink<&mut ExecSocket, Message>,
+    sink: &mut SplitSink<&mut RestSocket, Message>,
     has_input: bool,
     has_terminal: bool,
 ) -> anyhow::Result<ExecResult> {

@@ -6,18 +6,18 @@ pub mod top;
 use std::collections::BTreeSet;
 
 use anyhow::bail;
-use reqwest::Method;
-use serde_json::{Value, json as value};
+use api::{KilledTasks, TaskInfo};
+use client::{MasterClient, Method, app_path};
+use serde_json::json as value;
 use spec::ids::TaskId;
 use spec::time::Timestamp;
 
-use super::apps::deployments::queue_items;
+use super::apps::deployments::{QueuedApp, queue_items};
 use super::apps::{IsGroup, below, get_of_app};
 use super::ids::{find_task, short_task};
-use super::listing::{Listing, take_field};
+use super::listing::{Listing, parse, take_field};
 use crate::args::{GREEN, Output, RED, YELLOW};
-use crate::connection::http::{MasterClient, app_path};
-use crate::output::table::{age, paint, print_json, table, text};
+use crate::output::table::{age, paint, print_json, table};
 use crate::output::terminal;
 
 /// Number of ports of a task that tables name.
@@ -36,12 +36,10 @@ pub async fn list(master: &MasterClient, output: Output, app: Option<&str>) -> a
     if output == Output::Json {
         return Ok(Listing::Json(tasks));
     }
-    let is_shown = |item: &Value| {
-        let id = item["app"]["id"].as_str().unwrap_or_default();
-        unplaced(item) > 0 && app.is_none_or(|app| is_within(id, app))
-    };
-    let waiting: Vec<Value> = queue_items(master).await?.into_iter().filter(is_shown).collect();
-    Ok(Listing::Lines(task_lines(&tasks, &waiting, master.now())))
+    let is_shown =
+        |item: &QueuedApp| unplaced(item) > 0 && app.is_none_or(|app| is_within(&item.app.id, app));
+    let waiting: Vec<QueuedApp> = queue_items(master).await?.into_iter().filter(is_shown).collect();
+    Ok(Listing::Lines(task_lines(&parse::<Vec<_>>(&tasks)?, &waiting, master.now())))
 }
 
 /// Whether an app has this path, or is in a group that has it.
@@ -52,27 +50,26 @@ fn is_within(app: &str, path: &str) -> bool {
 
 /// Returns how many tasks of an app in the launch queue have no agent. The others that wait, for an answer of their agent or for a
 /// lost one, are among the tasks.
-fn unplaced(item: &Value) -> u64 {
-    let count = |field: &str| item[field].as_u64().unwrap_or(0);
-    count("count").saturating_sub(count("unconfirmed"))
+fn unplaced(item: &QueuedApp) -> usize {
+    item.count.saturating_sub(item.unconfirmed.unwrap_or(0) as usize)
 }
 
 /// Formats tasks and what waits to be started. A reason that several tasks of an app share is below the first of them.
-fn task_lines(tasks: &Value, waiting: &[Value], now: Timestamp) -> Vec<String> {
+fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<String> {
     let mut said = BTreeSet::new();
     let mut rows = table(&["APP", "TASK", "STATE", "HEALTH", "HOST", "PORTS", "AGE"]);
-    for task in tasks.as_array().into_iter().flatten() {
+    for task in tasks {
         rows.add_row([
-            text(&task["appId"]),
-            short_task(&text(&task["id"])),
-            state(task),
+            task.app_id.to_string(),
+            short_task(&task.id),
+            state(&task.state, task.outdated == Some(true), task.agent_silent_seconds),
             health(task),
-            text(&task["host"]),
-            ports(task),
-            age(&task["stagedAt"], now),
+            task.host.to_string(),
+            ports(&task.ports),
+            age(task.staged_at, now),
         ]);
-        let reason = task["reason"].as_str().unwrap_or_default();
-        if said.insert((task["appId"].as_str(), reason)) {
+        let reason = task.reason.as_deref().unwrap_or_default();
+        if said.insert((&task.app_id, reason)) {
             rows.add_note(reason);
         }
         rows.add_note(&volumes(task));
@@ -80,55 +77,51 @@ fn task_lines(tasks: &Value, waiting: &[Value], now: Timestamp) -> Vec<String> {
     let dash = || "-".to_owned();
     for item in waiting {
         let state = paint(YELLOW, &format!("{} waiting", unplaced(item)));
-        let (app, since) = (text(&item["app"]["id"]), age(&item["since"], now));
+        let (app, since) = (item.app.id.to_string(), age(item.since, now));
         rows.add_row([app, dash(), state, dash(), dash(), dash(), since]);
-        rows.add_note(item["reason"].as_str().unwrap_or_default());
+        rows.add_note(item.reason.as_deref().unwrap_or_default());
     }
     rows.lines(&[6], "no tasks")
 }
 
 /// Formats the state of a task, with what is unusual about it.
-pub fn state(task: &Value) -> String {
-    let state = text(&task["state"]);
-    let is_outdated = task["outdated"].as_bool() == Some(true);
-    let silence = task["agentSilentSeconds"].as_u64().filter(|_| state != "TASK_UNREACHABLE");
-    let style = match state.as_str() {
+pub fn state(state: &str, is_outdated: bool, silent_seconds: Option<u64>) -> String {
+    let silence = silent_seconds.filter(|_| state != "TASK_UNREACHABLE");
+    let style = match state {
         "TASK_RUNNING" if !is_outdated && silence.is_none() => GREEN,
         "TASK_UNREACHABLE" => RED,
         _ => YELLOW,
     };
     let silence = silence.map_or_else(String::new, |seconds| format!(", agent silent {seconds}s"));
     let suffix = if is_outdated { ", old" } else { "" };
-    paint(style, &format!("{}{suffix}{silence}", state.strip_prefix("TASK_").unwrap_or(&state)))
+    paint(style, &format!("{}{suffix}{silence}", state.strip_prefix("TASK_").unwrap_or(state)))
 }
 
 /// Formats the combined result of the health checks of a task in `/v2/tasks`. Within the grace period a failing
 /// check has no counted failures. While the agent does not answer, the last results say nothing.
-fn health(task: &Value) -> String {
-    if task["state"] == "TASK_UNREACHABLE" || task["agentSilentSeconds"].is_u64() {
+fn health(task: &TaskInfo) -> String {
+    if task.state == "TASK_UNREACHABLE" || task.agent_silent_seconds.is_some() {
         return "-".to_owned();
     }
-    let results = task["healthCheckResults"].as_array().map_or(&[][..], Vec::as_slice);
-    let failing: Vec<_> = results.iter().filter(|result| result["alive"] == false).collect();
+    let results = &task.health_check_results;
+    let failing: Vec<_> = results.iter().filter(|result| !result.alive).collect();
     match failing.as_slice() {
         [] if results.is_empty() => "-".to_owned(),
         [] => paint(GREEN, "healthy"),
-        all if all.iter().all(|result| result["consecutiveFailures"] == 0) => paint(YELLOW, "not yet"),
+        all if all.iter().all(|result| result.consecutive_failures == 0) => paint(YELLOW, "not yet"),
         _ => paint(RED, "unhealthy"),
     }
 }
 
 /// Returns the paths of the persistent volumes of a task.
-fn volumes(task: &Value) -> String {
-    let volumes = task["localVolumes"].as_array().into_iter().flatten();
-    let paths: Vec<String> = volumes.map(|volume| text(&volume["containerPath"])).collect();
+fn volumes(task: &TaskInfo) -> String {
+    let paths: Vec<&str> = task.local_volumes.iter().map(|volume| volume.container_path.as_str()).collect();
     if paths.is_empty() { String::new() } else { format!("persistent volumes: {}", paths.join(", ")) }
 }
 
 /// Lists the first ports of a task on its machine, and how many others it has.
-pub fn ports(task: &Value) -> String {
-    let ports = task["ports"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut named: Vec<String> = ports.iter().take(PORTS_NAMED_MAX).map(Value::to_string).collect();
+pub fn ports(ports: &[u16]) -> String {
+    let mut named: Vec<String> = ports.iter().take(PORTS_NAMED_MAX).map(u16::to_string).collect();
     if ports.len() > named.len() {
         named.push(format!("+{}", ports.len() - named.len()));
     }
@@ -150,9 +143,10 @@ pub async fn kill(
         bail!("{task} belongs to a run: `clusterctl stop {run}` ends it");
     }
     let answer = master.call(Method::POST, &path, Some(&value!({"ids": [id]}))).await?;
-    let killed = answer["tasks"].as_array().is_some_and(|tasks| !tasks.is_empty());
+    let KilledTasks { tasks, deployment_id, .. } = parse(&answer)?;
+    let killed = tasks.is_some_and(|tasks| !tasks.is_empty());
     // With `wipe` the task may have ended before.
-    if !killed && !wipe && answer["deploymentId"].is_null() {
+    if !killed && !wipe && deployment_id.is_none() {
         bail!("there is no task {task}; `clusterctl tasks` lists them");
     }
     if output == Output::Json {
@@ -172,13 +166,16 @@ pub async fn kill(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn a_reason_that_tasks_of_an_app_share_is_shown_once() {
         let task =
-            |app: &str| value!({"id": "t", "appId": app, "state": "TASK_RUNNING", "reason": "it is sick"});
-        let lines = task_lines(&value!([task("/a"), task("/a"), task("/b")]), &[], Timestamp::default());
+            |app: &str| typed!({"id": "t", "appId": app, "state": "TASK_RUNNING", "reason": "it is sick"});
+        let lines = task_lines(&["/a", "/a", "/b"].map(task), &[], Timestamp::default());
         let notes: Vec<_> = lines.iter().map(|line| line.contains("it is sick")).collect();
         assert_eq!(notes, [false, false, true, false, false, true], "{lines:?}");
     }
@@ -192,14 +189,14 @@ mod tests {
 
     #[test]
     fn tasks_that_have_an_agent_are_not_counted_as_waiting_too() {
-        let item = |count: u32, unconfirmed: Value| value!({"count": count, "unconfirmed": unconfirmed});
+        let item = |count: u32, unconfirmed: Value| typed!({"count": count, "unconfirmed": unconfirmed});
         let items = [item(2, value!(2)), item(3, value!(2)), item(3, Value::Null)];
         assert_eq!(items.each_ref().map(unplaced), [0, 1, 3], "masters of earlier versions do not say it");
     }
 
     #[test]
     fn a_table_names_the_first_ports_of_a_task_and_counts_the_others() {
-        let shown = |count: u16| ports(&value!({"ports": (0..count).collect::<Vec<u16>>()}));
+        let shown = |count: u16| ports(&(0..count).collect::<Vec<u16>>());
         assert_eq!([0, 1, 3, 4, 1000].map(shown), ["-", "0", "0,1,2", "0,1,2,+1", "0,1,2,+997"]);
     }
 
@@ -207,7 +204,7 @@ mod tests {
     fn the_health_of_a_task_is_unknown_while_its_agent_does_not_answer() {
         let shown = |state: &str, silence: Value| {
             let results = value!([{"alive": true, "consecutiveFailures": 0}]);
-            let task = value!({"state": state, "agentSilentSeconds": silence, "healthCheckResults": results});
+            let task = typed!({"state": state, "agentSilentSeconds": silence, "healthCheckResults": results});
             anstream::adapter::strip_str(&health(&task)).to_string()
         };
         assert_eq!(shown("TASK_RUNNING", Value::Null), "healthy");

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
 
-use serde_json::Value;
+use api::{AgentDetails, AgentList, AgentTask, OneAgent, UsageInfo};
+use client::MasterClient;
 
 use crate::args::Output;
-use crate::connection::http::MasterClient;
-use crate::output::table::{number, table, text};
+use crate::output::table::{number, table};
 use crate::verbs::cluster::agents::mebibytes;
 use crate::verbs::ids::short_task;
 use crate::verbs::listing::{Listing, show, take_field};
@@ -33,55 +33,52 @@ pub async fn run(master: &MasterClient, output: Output) -> anyhow::Result<()> {
 }
 
 /// Returns all agents, the busiest first, and the busiest ones with their tasks.
-async fn busiest_agents(master: &MasterClient) -> anyhow::Result<Vec<Value>> {
-    let Value::Array(mut agents) = take_field(master.get("/v2/agents").await?, "agents") else {
-        return Ok(Vec::new());
-    };
-    agents.sort_by_key(|agent| Reverse(usage(agent)));
+async fn busiest_agents(master: &MasterClient) -> anyhow::Result<Vec<AgentDetails>> {
+    let AgentList { mut agents } = master.get("/v2/agents").await?;
+    agents.sort_by_key(|agent| Reverse(usage(agent.used)));
     for agent in agents.iter_mut().take(AGENTS_COMPARED) {
-        let path = format!("/v2/agents/{}?embed=tasks", text(&agent["id"]));
+        let path = format!("/v2/agents/{}?embed=tasks", agent.id);
         // An agent that was removed meanwhile has none.
-        if let Some(found) = master.get_optional(&path).await? {
-            *agent = take_field(found, "agent");
+        if let Some(found) = master.get_optional::<OneAgent>(&path).await? {
+            *agent = found.agent;
         }
     }
     Ok(agents)
 }
 
 /// Returns the used CPUs in thousandths and the used memory, to sort by them.
-fn usage(value: &Value) -> (u64, u64) {
-    let used = &value["used"];
-    ((used["cpus"].as_f64().unwrap_or(0.0) * 1000.0) as u64, used["memBytes"].as_u64().unwrap_or(0))
+fn usage(used: Option<UsageInfo>) -> (u64, u64) {
+    used.map_or((0, 0), |used| ((used.cpus * 1000.0) as u64, used.mem_bytes))
 }
 
-fn lines(agents: &[Value]) -> Vec<String> {
+fn lines(agents: &[AgentDetails]) -> Vec<String> {
     let mut rows = table(&["HOST", "TASKS", "CPUS", "OF", "MEM", "OF"]);
     for agent in agents.iter().take(AGENTS_SHOWN) {
         rows.add_row([
-            text(&agent["hostname"]),
-            number(&agent["taskCount"]),
-            number(&agent["used"]["cpus"]),
-            number(&agent["capacity"]["cpus"]),
-            mebibytes(&agent["used"]["memBytes"]),
-            number(&agent["capacity"]["mem"]),
+            agent.hostname.to_string(),
+            number(agent.task_count),
+            number(agent.used.map(|used| used.cpus)),
+            number(agent.capacity.cpus),
+            mebibytes(agent.used),
+            number(agent.capacity.mem),
         ]);
     }
     let mut lines = rows.lines(&[1, 2, 3, 4, 5], "no agents; `clusterctl agent --help` says how to run one");
-    let mut tasks: Vec<(&Value, &Value)> = Vec::new();
+    let mut tasks: Vec<(&AgentDetails, &AgentTask)> = Vec::new();
     for agent in agents {
-        tasks.extend(agent["tasks"].as_array().into_iter().flatten().map(|task| (agent, task)));
+        tasks.extend(agent.tasks.iter().flatten().map(|task| (agent, task)));
     }
-    tasks.sort_by_key(|(_, task)| Reverse(usage(task)));
+    tasks.sort_by_key(|(_, task)| Reverse(usage(task.used)));
     let mut rows = table(&["TASK", "APP", "HOST", "CPUS", "OF", "MEM", "OF"]);
     for (agent, task) in tasks.into_iter().take(TASKS_SHOWN) {
         rows.add_row([
-            short_task(&text(&task["id"])),
-            text(&task["appId"]),
-            text(&agent["hostname"]),
-            number(&task["used"]["cpus"]),
-            number(&task["reserved"]["cpus"]),
-            mebibytes(&task["used"]["memBytes"]),
-            number(&task["reserved"]["mem"]),
+            short_task(&task.id),
+            task.app_id.to_string(),
+            agent.hostname.to_string(),
+            number(task.used.map(|used| used.cpus)),
+            number(task.reserved.cpus),
+            mebibytes(task.used),
+            number(task.reserved.mem),
         ]);
     }
     lines.push(String::new());
@@ -94,14 +91,15 @@ fn lines(agents: &[Value]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn the_busiest_come_first() {
         let task = |id: &str, cpus: f64| json!({"id": id, "appId": "/a", "used": {"cpus": cpus, "memBytes": 1 << 20}});
-        let agent = |host: &str, cpus: f64, tasks: Value| json!({"hostname": host, "used": {"cpus": cpus}, "tasks": tasks});
+        let agent = |host: &str, cpus: f64, tasks: Value| typed!({"hostname": host, "used": {"cpus": cpus}, "tasks": tasks});
         let agents = [
             agent("n2", 2.0, json!([task("t3", 0.5)])),
             agent("n1", 1.6, json!([task("t1", 0.1), task("t2", 1.5)])),

@@ -14,20 +14,20 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use reqwest::Method;
+use api::{AppList, AppOutline, DeploymentInfo, DeploymentResult, ListedApp, OneApp, WaitInfo};
+use client::{MasterClient, Method, app_path};
 use serde_json::{Value, json as value};
+use spec::time::Timestamp;
 
 use self::failures_by_app::FailuresByApp;
 use self::progress::{ProgressBars, has_healthy_tasks};
 use self::wait_reasons::{print_reasons, print_task_warnings};
-use super::apps::deployments::{advice, created_apps, removed_by_cancel, stopping_failure};
+use super::apps::deployments::{created_apps, removed_by_cancel, running_deployments, stopping_failure};
 use super::apps::status::status_path;
 use super::cluster::events;
-use super::listing::take_field;
 use crate::args::{GREEN, Output, RED, WaitArgs};
-use crate::connection::http::{MasterClient, app_path};
 use crate::host::ended_by_signal::StopSignals;
-use crate::output::table::{paint, print_json, text};
+use crate::output::table::{paint, print_json};
 use crate::output::terminal;
 
 /// Shortest pause between two polls. Each poll is a few cheap requests, and a shorter pause would not be noticed.
@@ -46,7 +46,7 @@ pub struct AcceptedChange {
     /// Id of the deployment that the change started; empty when the response contained none.
     deployment: String,
     /// The version of the changed apps.
-    pub version: Option<String>,
+    pub version: Timestamp,
     /// Ids of the changed apps, also of those that are removed.
     pub apps: Vec<String>,
     removed: Vec<String>,
@@ -56,10 +56,10 @@ pub struct AcceptedChange {
 
 impl AcceptedChange {
     /// A change that creates or updates apps.
-    pub fn update<'a>(answer: &Value, apps: impl IntoIterator<Item = &'a str>) -> Self {
+    pub fn update<'a>(answer: &DeploymentResult, apps: impl IntoIterator<Item = &'a str>) -> Self {
         Self {
-            deployment: answer["deploymentId"].as_str().unwrap_or_default().to_owned(),
-            version: answer["version"].as_str().map(str::to_owned),
+            deployment: answer.deployment_id.clone(),
+            version: answer.version,
             apps: apps.into_iter().map(absolute).collect(),
             removed: Vec::new(),
             source: None,
@@ -67,12 +67,17 @@ impl AcceptedChange {
     }
 
     /// A change that removes an app.
-    pub fn removal(answer: &Value, app: &str) -> Self {
+    pub fn removal(answer: &DeploymentResult, app: &str) -> Self {
         Self { removed: vec![absolute(app)], ..Self::update(answer, [app]) }
     }
 
     /// A change of a group or folder, which creates or updates some apps and removes others.
-    pub fn of_many(answer: &Value, source: String, changed: Vec<String>, removed: Vec<String>) -> Self {
+    pub fn of_many(
+        answer: &DeploymentResult,
+        source: String,
+        changed: Vec<String>,
+        removed: Vec<String>,
+    ) -> Self {
         let apps = changed.iter().chain(&removed).map(String::as_str);
         Self { removed: removed.clone(), source: Some(source), ..Self::update(answer, apps) }
     }
@@ -87,18 +92,16 @@ impl AcceptedChange {
     }
 
     /// Whether an app or a deployment with this version is older than the change.
-    fn is_after(&self, version: Option<&str>) -> bool {
-        version.is_some() && version < self.version.as_deref()
+    fn is_after(&self, version: Option<Timestamp>) -> bool {
+        version.is_some_and(|version| version < self.version)
     }
 
     /// Returns the earlier deployments that a failure of one of these apps has stopped, each with that app. The change has left
     /// the app as it is: otherwise it would have taken the place of the deployment.
-    fn stopped_before(&self, deployments: &Value) -> Vec<(String, String)> {
-        let deployments = deployments.as_array().into_iter().flatten();
-        let earlier = deployments.filter(|one| self.is_after(one["version"].as_str()));
-        let stopped = earlier.filter_map(|one| {
-            let app = text(&stopping_failure(one)?["app"]);
-            self.apps.contains(&app).then(|| (text(&one["id"]), app))
+    fn stopped_before(&self, deployments: &[DeploymentInfo]) -> Vec<(String, String)> {
+        let stopped = deployments.iter().filter(|one| one.version < self.version).filter_map(|one| {
+            let app = &stopping_failure(one)?.app;
+            self.apps.contains(app).then(|| (one.id.clone(), app.clone()))
         });
         stopped.collect()
     }
@@ -196,9 +199,9 @@ async fn follow(
 /// failure.
 async fn retry_stopped(master: &MasterClient, change: &AcceptedChange) {
     // The change is accepted, whether or not the masters answer now.
-    let deployments = master.get("/v2/deployments").await.unwrap_or_default();
+    let deployments = running_deployments(master).await.unwrap_or_default();
     for (id, app) in change.stopped_before(&deployments) {
-        if master.call(Method::POST, &format!("/v2/deployments/{id}/retry"), None).await.is_ok() {
+        if master.execute(Method::POST, &format!("/v2/deployments/{id}/retry"), None).await.is_ok() {
             terminal::print_error(&format!(
                 "the release of {app} had stopped after a failure, and is tried again (deployment {id})"
             ));
@@ -373,7 +376,7 @@ pub struct DeploymentStatus {
     /// Whether the deployment is still listed.
     running: bool,
     /// What the deployment waits for, as the masters list it.
-    waits: Vec<Value>,
+    waits: Vec<WaitInfo>,
     /// Apps that the deployment has created.
     created: Vec<String>,
     /// Whether another deployment reverts this one.
@@ -386,7 +389,7 @@ pub struct DeploymentStatus {
     /// event, or were not asked for it: see [`Self::needs_event`].
     ended_well: Option<bool>,
     /// The changed apps; `None` for an app that does not exist.
-    pub apps: Vec<(String, Option<Value>)>,
+    pub apps: Vec<(String, Option<ListedApp>)>,
 }
 
 async fn fetch_status(
@@ -394,56 +397,43 @@ async fn fetch_status(
     change: &AcceptedChange,
     deployment: &str,
 ) -> anyhow::Result<DeploymentStatus> {
-    let listed = master.get("/v2/deployments").await?;
-    let listed = listed.as_array().map_or(&[][..], Vec::as_slice);
-    let found = listed.iter().find(|one| one["id"].as_str() == Some(deployment));
-    let running = found.is_some();
-    let waits = found.and_then(|one| one["waits"].as_array().cloned()).unwrap_or_default();
-    let created = found.map(created_apps).unwrap_or_default();
-    let has_reversal = listed.iter().any(|one| one["reverts"].as_str() == Some(deployment));
+    let listed = running_deployments(master).await?;
+    let found = listed.iter().find(|one| one.id == deployment);
     // It has the version of the change.
-    let has_version =
-        |one: &&Value| change.version.is_some() && one["version"].as_str() == change.version.as_deref();
-    let remainder = listed.iter().filter(|_| !running).find(has_version).and_then(|one| one["id"].as_str());
-    let remainder = remainder.map(str::to_owned);
+    let remainder = listed.iter().find(|one| found.is_none() && one.version == change.version);
     let apps = fetch_apps(master, &change.apps).await?;
     let left = apps.iter().filter(|(_, app)| change.is_after(app_version(app.as_ref())));
-    let left: Vec<&str> = left.map(|(id, _)| id.as_str()).collect();
-    let concerns = |one: &&Value| {
-        let mut affected = one["affectedApps"].as_array().into_iter().flatten();
-        affected.any(|app| left.iter().any(|ours| app.as_str() == Some(*ours)))
-    };
-    let other = listed.iter().find(concerns).and_then(|one| one["id"].as_str()).map(str::to_owned);
-    let (other_deployment, ended_well) = (other, None);
+    let left: Vec<&String> = left.map(|(id, _)| id).collect();
+    let other = listed.iter().find(|one| one.affected_apps.iter().any(|app| left.contains(&app)));
     Ok(DeploymentStatus {
-        running,
-        waits,
-        created,
-        has_reversal,
-        remainder,
-        other_deployment,
-        ended_well,
+        running: found.is_some(),
+        waits: found.and_then(|one| one.waits.clone()).unwrap_or_default(),
+        created: found.map(created_apps).unwrap_or_default(),
+        has_reversal: listed.iter().any(|one| one.reverts.as_deref() == Some(deployment)),
+        remainder: remainder.map(|one| one.id.clone()),
+        other_deployment: other.map(|one| one.id.clone()),
+        ended_well: None,
         apps,
     })
 }
 
 /// Returns the apps with these ids, and `None` for those that do not exist.
-async fn fetch_apps(master: &MasterClient, ids: &[String]) -> anyhow::Result<Vec<(String, Option<Value>)>> {
+async fn fetch_apps(
+    master: &MasterClient,
+    ids: &[String],
+) -> anyhow::Result<Vec<(String, Option<ListedApp>)>> {
     let mut apps = Vec::new();
     if ids.len() <= APPS_ASKED_MAX {
         for id in ids {
             let found = master.get_optional(&app_path(id)).await?;
-            apps.push((id.clone(), found.map(|answer| take_field(answer, "app"))));
+            apps.push((id.clone(), found.map(|OneApp { app }| app)));
         }
         return Ok(apps);
     }
     let mut found = BTreeMap::new();
     for part in ids.chunks(APPS_PER_LIST) {
-        let listed = master.get(&format!("/v2/apps?ids={}", part.join(","))).await?;
-        let Value::Array(listed) = take_field(listed, "apps") else {
-            anyhow::bail!("the master has sent no list of apps");
-        };
-        found.extend(listed.into_iter().map(|app| (text(&app["id"]), app)));
+        let listed: AppList<AppOutline> = master.get(&format!("/v2/apps?ids={}", part.join(","))).await?;
+        found.extend(listed.apps.into_iter().map(|app| (app.definition.id.clone(), app)));
     }
     apps.extend(ids.iter().map(|id| (id.clone(), found.remove(id))));
     Ok(apps)
@@ -453,17 +443,16 @@ impl DeploymentStatus {
     /// Returns the result if the deployment goes on only when a person decides. With a `failures_max` of 0 this waits for a machine
     /// that has what the others lack: something may start one on demand.
     fn needed_decision(&self, failures_max: u32) -> Option<WaitResult> {
-        let stops = |wait: &Value| match wait["cause"].as_str() {
-            Some("infeasible") => failures_max > 0,
-            cause => cause == Some("ports") || is_decision(wait),
+        let stops = |wait: &WaitInfo| match &*wait.cause {
+            "infeasible" => failures_max > 0,
+            cause => cause == "ports" || is_decision(wait),
         };
-        let is_needed = |wait: &&Value| stops(wait) && wait["needsPerson"].as_bool() == Some(true);
-        let wait = self.waits.iter().find(is_needed)?;
-        let app = text(&wait["app"]);
-        Some(match wait["cause"].as_str() {
-            Some("promotion") => WaitResult::Canaries { app },
-            Some("ports" | "infeasible") => WaitResult::Blocked { app },
-            _ => WaitResult::Stopped { app, reason: text(&wait["reason"]) },
+        let wait = self.waits.iter().find(|wait| stops(wait) && wait.needs_person)?;
+        let app = wait.app.clone();
+        Some(match &*wait.cause {
+            "promotion" => WaitResult::Canaries { app },
+            "ports" | "infeasible" => WaitResult::Blocked { app },
+            _ => WaitResult::Stopped { app, reason: wait.reason.clone() },
         })
     }
 
@@ -474,41 +463,38 @@ impl DeploymentStatus {
         // The apps are asked for after the waits, and their tasks may have become healthy in between.
         let is_healthy =
             self.apps.iter().any(|(id, state)| id == app && state.as_ref().is_some_and(has_healthy_tasks));
-        let is_over = move |wait: &Value| match wait["cause"].as_str() {
-            Some("health") => is_healthy,
+        let is_over = move |wait: &WaitInfo| match &*wait.cause {
+            "health" => is_healthy,
             // The deployment replaces it.
-            cause => cause == Some("oldTask"),
+            cause => cause == "oldTask",
         };
-        let waits =
-            || self.waits.iter().filter(move |wait| wait["app"].as_str() == Some(app) && !is_over(wait));
-        let is_start = |wait: &Value| wait["cause"].as_str() == Some("start") && advice(wait).is_none();
+        let waits = || self.waits.iter().filter(move |wait| wait.app == app && !is_over(wait));
+        let is_start = |wait: &WaitInfo| wait.cause == "start" && wait.advice.is_none();
         let told = waits().find(|wait| !is_start(wait) && !is_decision(wait)).map(reason_and_advice);
-        let progress = || waits().find_map(|wait| wait["progress"].as_str());
-        told.or_else(|| progress().map(str::to_owned))
+        told.or_else(|| waits().find_map(|wait| wait.progress.clone()))
     }
 
     /// Returns whether tasks find no room now. Other tasks may make room, or an agent may join, so the wait goes on.
     pub fn lacks_room(&self) -> bool {
-        self.waits.iter().any(|wait| wait["cause"].as_str() == Some("placement"))
+        self.waits.iter().any(|wait| wait.cause == "placement")
     }
 
     /// Returns whether a health check has failed. The task may still be starting, so the wait goes on.
     pub fn fails_health_checks(&self) -> bool {
-        let is_failing = |wait: &Value| text(&wait["reason"]).starts_with("the task is not healthy");
-        self.waits.iter().any(|wait| wait["cause"] == "health" && is_failing(wait))
+        let is_failing = |wait: &WaitInfo| wait.reason.starts_with("the task is not healthy");
+        self.waits.iter().any(|wait| wait.cause == "health" && is_failing(wait))
     }
 
     /// Returns whether the masters have reverted the change after a failure.
     fn is_reverted(&self, change: &AcceptedChange) -> bool {
-        let has_failed = |app: &Value| {
-            change.version.is_some() && app["lastFailure"]["version"].as_str() == change.version.as_deref()
-        };
+        let has_failed =
+            |app: &ListedApp| app.last_failure.as_ref().is_some_and(|last| last.version == change.version);
         (self.has_reversal || self.ended_well == Some(false) && !self.is_current(change))
             && self.apps.iter().any(|(_, app)| app.as_ref().is_some_and(has_failed))
     }
 
     /// Returns whether each app is as the change wants it: removed, or in the state that `is_reached` looks for.
-    fn all_reach(&self, change: &AcceptedChange, is_reached: impl Fn(&Value) -> bool) -> bool {
+    fn all_reach(&self, change: &AcceptedChange, is_reached: impl Fn(&ListedApp) -> bool) -> bool {
         self.apps.iter().all(|(id, app)| match app {
             Some(app) => !change.removes(id) && is_reached(app),
             None => change.removes(id),
@@ -519,8 +505,8 @@ impl DeploymentStatus {
     /// listed. An app with a newer version was changed by another client, so it does not count as complete.
     fn is_complete(&self, change: &AcceptedChange) -> bool {
         self.all_reach(change, |app| {
-            let ours = change.version.is_none() || app["version"].as_str() <= change.version.as_deref();
-            ours && app["proven"].as_bool().unwrap_or_else(|| runs_all_tasks(app))
+            let ours = app.definition.version <= Some(change.version);
+            ours && app.proven.unwrap_or_else(|| runs_all_tasks(app))
         })
     }
 
@@ -532,7 +518,7 @@ impl DeploymentStatus {
 
     /// Returns whether the masters say which apps are proven. Masters of earlier versions do not.
     fn tells_proven(&self) -> bool {
-        self.apps.iter().filter_map(|(_, app)| app.as_ref()).all(|app| app["proven"].is_boolean())
+        self.apps.iter().filter_map(|(_, app)| app.as_ref()).all(|app| app.proven.is_some())
     }
 
     /// Returns whether all tasks run, for however short a time, and removed apps are gone.
@@ -544,23 +530,21 @@ impl DeploymentStatus {
     /// apps without instances, which may still be ending.
     fn has_outdated_tasks(&self) -> bool {
         let apps = self.apps.iter().filter_map(|(_, app)| app.as_ref());
-        let mut apps = apps.filter(|app| app["instances"].as_u64() != Some(0));
-        apps.any(|app| app["tasksOutdated"].as_u64() > Some(0))
+        let mut apps = apps.filter(|app| app.definition.instances != 0);
+        apps.any(|app| app.tasks_outdated > Some(0))
     }
 
     /// Returns whether no task of an app runs.
     fn runs_nothing(&self, id: &str) -> bool {
         let found = self.apps.iter().find(|(app, _)| app == id).and_then(|(_, found)| found.as_ref());
-        found.is_some_and(|app| app["tasksRunning"].as_u64() == Some(0))
+        found.is_some_and(|app| app.tasks_running == Some(0))
     }
 
     /// Returns whether no app was changed after this change.
     fn is_current(&self, change: &AcceptedChange) -> bool {
         self.apps.iter().all(|(id, app)| match app {
             None => change.removes(id),
-            Some(app) => {
-                app["version"].as_str().is_some_and(|version| Some(version) <= change.version.as_deref())
-            }
+            Some(app) => app.definition.version.is_some_and(|version| version <= change.version),
         })
     }
 
@@ -572,26 +556,25 @@ impl DeploymentStatus {
 }
 
 /// Returns the version of an app, unless it does not exist.
-pub fn app_version(app: Option<&Value>) -> Option<&str> {
-    app?["version"].as_str()
+pub fn app_version(app: Option<&ListedApp>) -> Option<Timestamp> {
+    app?.definition.version
 }
 
 /// Whether an app has as many running tasks as it wants.
-pub fn runs_all_tasks(app: &Value) -> bool {
-    app["tasksRunning"].as_u64() >= app["instances"].as_u64()
+pub fn runs_all_tasks(app: &ListedApp) -> bool {
+    app.tasks_running.unwrap_or(0) >= app.definition.instances
 }
 
 /// Whether a deployment waits for a decision. The result of the wait names the choices.
-fn is_decision(wait: &Value) -> bool {
-    matches!(wait["cause"].as_str(), Some("failure" | "promotion"))
+pub fn is_decision(wait: &WaitInfo) -> bool {
+    matches!(&*wait.cause, "failure" | "promotion")
 }
 
 /// Returns the reason of a wait and what a person has to do, unless the result of the wait says that.
-pub fn reason_and_advice(wait: &Value) -> String {
-    let reason = text(&wait["reason"]);
-    match advice(wait).filter(|_| !is_decision(wait)) {
-        Some(advice) => format!("{reason}; to do: {advice}"),
-        None => reason,
+pub fn reason_and_advice(wait: &WaitInfo) -> String {
+    match wait.advice.as_ref().filter(|_| !is_decision(wait)) {
+        Some(advice) => format!("{}; to do: {advice}", wait.reason),
+        None => wait.reason.clone(),
     }
 }
 
@@ -712,7 +695,7 @@ async fn report(master: &MasterClient, output: Output, outcome: &DeploymentRepor
     let mut reasons = Vec::new();
     for app in failed.into_iter().chain(others) {
         // A line of progress may have said the reason. Who reads a log looks at its end.
-        reasons.extend(print_reasons(master, app, change.version.as_deref(), &described).await);
+        reasons.extend(print_reasons(master, app, change.version, &described).await);
         if reasons.len() == APPS_EXPLAINED_MAX {
             terminal::print_error("  `clusterctl status` lists all apps that are not well");
             break;

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use api::{DeploymentInfo, ListedApp, WaitInfo};
+use client::MasterClient;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 use spec::app::ReleaseOptions;
@@ -10,9 +12,9 @@ use spec::image_pull::without_counts;
 use spec::time::Timestamp;
 
 use super::{DeploymentStatus, runs_all_tasks};
-use crate::connection::http::MasterClient;
-use crate::output::table::{age, in_one_unit, text};
+use crate::output::table::{age, in_one_unit};
 use crate::output::terminal;
+use crate::verbs::listing::parse;
 
 /// Width of a bar.
 const BAR_WIDTH: usize = 24;
@@ -63,7 +65,8 @@ impl ProgressBars {
 
     /// Shows the state of one poll.
     pub fn show(&mut self, status: &DeploymentStatus) {
-        let is_suspended = |app: &Option<Value>| app.as_ref().is_some_and(|app| app["instances"] == 0);
+        let is_suspended =
+            |app: &Option<ListedApp>| app.as_ref().is_some_and(|app| app.definition.instances == 0);
         let suspended = status.apps.iter().filter(|(_, app)| is_suspended(app));
         self.suspended = suspended.map(|(id, _)| id.clone()).collect();
         for (id, app) in &status.apps {
@@ -72,7 +75,7 @@ impl ProgressBars {
                 waits.as_deref().map(|reason| if self.terminal { reason } else { without_counts(reason) });
             let line = status_line(app.as_ref(), waits);
             if let Some(bar) = self.bars.get(id) {
-                let wanted = app.as_ref().and_then(|app| app["instances"].as_u64()).unwrap_or(0);
+                let wanted = app.as_ref().map_or(0, |app| app.definition.instances);
                 bar.set_length(wanted.max(1));
                 bar.set_position(app.as_ref().map_or(0, good_tasks));
                 let line = terminal::printable(&timed_line(&line, bar.elapsed()));
@@ -134,15 +137,15 @@ impl Drop for ProgressBars {
 
 /// Returns how many tasks of an app are healthy. Older masters have only Marathon's number, which contains tasks that are being
 /// ended.
-pub fn healthy_tasks(app: &Value) -> &Value {
-    app.get("tasksServing").unwrap_or(&app["tasksHealthy"])
+pub fn healthy_tasks(app: &ListedApp) -> u64 {
+    app.tasks_serving.map(|count| count as u64).or(app.tasks_healthy).unwrap_or(0)
 }
 
 /// Returns how many tasks of an app run the current definition, and are healthy if it has health checks.
-fn good_tasks(app: &Value) -> u64 {
-    let running = app["tasksRunning"].as_u64().unwrap_or(0);
-    let healthy = if has_health_checks(app) { healthy_tasks(app).as_u64().unwrap_or(0) } else { running };
-    healthy.min(running).saturating_sub(app["tasksOutdated"].as_u64().unwrap_or(0))
+fn good_tasks(app: &ListedApp) -> u64 {
+    let running = app.tasks_running.unwrap_or(0);
+    let healthy = if has_health_checks(app) { healthy_tasks(app) } else { running };
+    healthy.min(running).saturating_sub(app.tasks_outdated.unwrap_or(0).into())
 }
 
 /// Adds to the line behind a bar for how long it has been there. An image may be pulled for minutes without any other change.
@@ -158,27 +161,27 @@ fn reminder(quiet: Duration, left: Duration, lacks_room: bool) -> Option<String>
 }
 
 /// Says for how long the tasks of an app have to go on when its deployment is over. Such a deployment waits for nothing any more.
-fn proof_reason(app: &Value) -> Option<String> {
-    let is_over = app["deployments"].as_array().is_some_and(Vec::is_empty);
-    let seconds = app["upgradeStrategy"]["minHealthySeconds"].as_u64();
+fn proof_reason(app: &ListedApp) -> Option<String> {
+    let is_over = app.deployments.as_ref().is_some_and(Vec::is_empty);
+    let seconds = app.definition.upgrade_strategy.min_healthy_seconds;
     let seconds = seconds.unwrap_or(ReleaseOptions::MIN_HEALTHY_SECONDS.into());
-    (is_over && app["proven"] == false && runs_all_tasks(app) && seconds > 0)
+    (is_over && app.proven == Some(false) && runs_all_tasks(app) && seconds > 0)
         .then(|| format!("its tasks have to run well for at least {seconds} s (`minHealthySeconds`)"))
 }
 
 /// Whether an app has health checks.
-pub fn has_health_checks(app: &Value) -> bool {
-    app["healthChecks"].as_array().is_some_and(|checks| !checks.is_empty())
+pub fn has_health_checks(app: &ListedApp) -> bool {
+    !app.definition.health_checks.is_empty()
 }
 
 /// Whether all running tasks of an app are healthy.
-pub fn has_healthy_tasks(app: &Value) -> bool {
-    let running = app["tasksRunning"].as_u64().unwrap_or(0);
-    running > 0 && healthy_tasks(app).as_u64() >= Some(running)
+pub fn has_healthy_tasks(app: &ListedApp) -> bool {
+    let running = app.tasks_running.unwrap_or(0);
+    running > 0 && healthy_tasks(app) >= running
 }
 
 /// Formats the state of one app: `2/5 running, 1 staged, 2 healthy; waits: not enough cpus on the only agent`.
-fn status_line(app: Option<&Value>, waits: Option<&str>) -> String {
+fn status_line(app: Option<&ListedApp>, waits: Option<&str>) -> String {
     let Some(app) = app else {
         // The first part of the reason says that they are being ended, and the rest what keeps an agent from it.
         let cause = waits.and_then(|waits| waits.split_once("; "));
@@ -187,13 +190,12 @@ fn status_line(app: Option<&Value>, waits: Option<&str>) -> String {
             |(_, cause)| format!("ending its tasks; waits: {cause}"),
         );
     };
-    let count = |field: &str| app[field].as_u64().unwrap_or(0);
-    let mut line = format!("{}/{} running", count("tasksRunning"), count("instances"));
-    if count("tasksStaged") > 0 {
-        line.push_str(&format!(", {} staged", count("tasksStaged")));
+    let mut line = format!("{}/{} running", app.tasks_running.unwrap_or(0), app.definition.instances);
+    if let Some(staged @ 1..) = app.tasks_staged {
+        line.push_str(&format!(", {staged} staged"));
     }
     if has_health_checks(app) {
-        line.push_str(&format!(", {} healthy", healthy_tasks(app).as_u64().unwrap_or(0)));
+        line.push_str(&format!(", {} healthy", healthy_tasks(app)));
     }
     if let Some(waits) = waits {
         line.push_str(&format!("; waits: {waits}"));
@@ -203,27 +205,27 @@ fn status_line(app: Option<&Value>, waits: Option<&str>) -> String {
 
 /// Prints what the removal of an app waits for, and since when: a removed app has no status. Returns these waits.
 pub async fn print_removal_waits(master: &MasterClient, id: &str) -> Vec<Value> {
-    let deployments = master.get("/v2/deployments").await.unwrap_or_default();
-    let waits: Vec<Value> = waits_of(id, &deployments).cloned().collect();
-    waits.iter().for_each(|wait| {
-        terminal::print_error(&format!("  {}", removal_line(id, wait, master.now())));
-    });
+    let deployments: Vec<Value> = master.get("/v2/deployments").await.unwrap_or_default();
+    let waits = waits_of(id, &deployments);
+    for wait in waits.iter().flat_map(parse) {
+        terminal::print_error(&format!("  {}", removal_line(&wait, master.now())));
+    }
     waits
 }
 
 /// Returns what deployments wait for.
-pub fn all_waits(deployments: &Value) -> impl Iterator<Item = &Value> {
-    let deployments = deployments.as_array().into_iter().flatten();
-    deployments.flat_map(|one| one["waits"].as_array().into_iter().flatten())
+pub fn all_waits(deployments: &[DeploymentInfo]) -> impl Iterator<Item = &WaitInfo> {
+    deployments.iter().flat_map(|one| one.waits.iter().flatten())
 }
 
-/// Returns what deployments wait for because of an app.
-fn waits_of<'d>(id: &str, deployments: &'d Value) -> impl Iterator<Item = &'d Value> {
-    all_waits(deployments).filter(move |wait| wait["app"].as_str() == Some(id))
+/// Returns what deployments wait for because of an app, as the masters sent it.
+fn waits_of(id: &str, deployments: &[Value]) -> Vec<Value> {
+    let waits = deployments.iter().filter_map(|one| one["waits"].as_array()).flatten();
+    waits.filter(|wait| wait["app"] == id).cloned().collect()
 }
 
-fn removal_line(id: &str, wait: &Value, now: Timestamp) -> String {
-    format!("{id} waits for {}: {}", age(&wait["since"], now), text(&wait["reason"]))
+fn removal_line(wait: &WaitInfo, now: Timestamp) -> String {
+    format!("{} waits for {}: {}", wait.app, age(wait.since, now), wait.reason)
 }
 
 #[cfg(test)]
@@ -231,16 +233,17 @@ mod tests {
     use serde_json::json as value;
 
     use super::*;
+    use crate::verbs::testing::typed;
 
     #[test]
     fn the_status_line_has_task_counts_and_the_reason_of_the_wait() {
-        let app = value!({"instances": 5, "tasksRunning": 2, "tasksStaged": 1, "tasksHealthy": 2, "healthChecks": [{}]});
+        let app = typed!({"instances": 5, "tasksRunning": 2, "tasksStaged": 1, "tasksHealthy": 2, "healthChecks": [{}]});
         assert_eq!(
             status_line(Some(&app), Some("not enough cpus on the only agent")),
             "2/5 running, 1 staged, 2 healthy; waits: not enough cpus on the only agent"
         );
         // Two old tasks are being ended.
-        let app = value!({"instances": 2, "tasksRunning": 2, "tasksHealthy": 4, "tasksServing": 2, "healthChecks": [{}]});
+        let app = typed!({"instances": 2, "tasksRunning": 2, "tasksHealthy": 4, "tasksServing": 2, "healthChecks": [{}]});
         assert_eq!(status_line(Some(&app), None), "2/2 running, 2 healthy");
     }
 
@@ -254,9 +257,9 @@ mod tests {
             (2, false, value!([{"id": "d"}]), None),
         ] {
             let strategy = value!({"minHealthySeconds": 30});
-            let app = value!({"instances": 2, "tasksRunning": running, "proven": proven, "deployments": deployments,
+            let app = typed!({"instances": 2, "tasksRunning": running, "proven": proven, "deployments": deployments,
                 "upgradeStrategy": strategy});
-            assert_eq!(proof_reason(&app).as_deref(), expected, "{app}");
+            assert_eq!(proof_reason(&app).as_deref(), expected, "{app:?}");
         }
     }
 
@@ -273,7 +276,7 @@ mod tests {
     #[test]
     fn a_bar_is_full_when_all_tasks_are_healthy() {
         let good = |healthy: u64, checks: Value| {
-            good_tasks(&value!({"tasksRunning": 2, "tasksServing": healthy, "healthChecks": checks}))
+            good_tasks(&typed!({"tasksRunning": 2, "tasksServing": healthy, "healthChecks": checks}))
         };
         assert_eq!([good(0, value!([{}])), good(2, value!([{}])), good(0, value!([]))], [0, 2, 2]);
     }
@@ -281,7 +284,7 @@ mod tests {
     #[test]
     fn a_bar_does_not_count_the_tasks_that_are_replaced() {
         let good = |outdated: u64| {
-            good_tasks(&value!({"tasksRunning": 5, "tasksOutdated": outdated, "healthChecks": []}))
+            good_tasks(&typed!({"tasksRunning": 5, "tasksOutdated": outdated, "healthChecks": []}))
         };
         assert_eq!([good(5), good(3), good(0)], [0, 2, 5]);
     }
@@ -319,9 +322,9 @@ mod tests {
         assert_eq!(status_line(None, Some(reason)), format!("ending its tasks; waits: {cause}"));
         assert_eq!(status_line(None, Some("the task is being ended")), "ending its tasks");
         let wait = |app: &str| value!({"app": app, "reason": reason, "since": "2026-01-01T00:00:00.000Z"});
-        let deployments = value!([{"waits": [wait("/other")]}, {"waits": [wait("/rm")]}]);
+        let deployments = ["/other", "/rm"].map(|app| value!({"waits": [wait(app)]}));
         let now = "2026-01-01T00:00:40.000Z".parse().unwrap();
-        let lines = waits_of("/rm", &deployments).map(|wait| removal_line("/rm", wait, now));
+        let lines = waits_of("/rm", &deployments).into_iter().map(|wait| removal_line(&typed!(wait), now));
         assert_eq!(lines.collect::<Vec<_>>(), [format!("/rm waits for 40s: {reason}")]);
     }
 }

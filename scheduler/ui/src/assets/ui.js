@@ -169,7 +169,7 @@ async function offerToCancel(name, request, holders) {
   // Apps that a deployment has created would be deleted.
   const isCreation = ({ action }) => action === 'StartApplication';
   const canGoBack = !running.some(({ steps }) => steps.some(({ actions }) => actions.some(isCreation)));
-  // `clusterctl` says it like this, too (`error_text` in cli/src/client/http.rs).
+  // `clusterctl` says it like this, too (`error_text` in libs/client/src/errors.rs).
   let text = `${name}: the app is locked by a deployment${apps.length > 0 ? ` of ${listed(apps)}` : ''}, which ends by itself ` +
     'unless a failure has stopped it: this message says when to try again.';
   let offered = [cancel];

@@ -11,6 +11,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use api::OneApp;
 use harness::cargo::{self, Profile, run_command};
 use harness::docker::{self, DockerEngine};
 use harness::{DevCluster, DevOptions, RestClient, http, stop};
@@ -109,8 +110,8 @@ fn launch_with_gantry(options: &LaunchArgs, programs: &Path) -> anyhow::Result<D
     let started = Instant::now();
     cluster.create_app(&app)?;
     wait_until(started, || {
-        let app = cluster.get("/v2/apps//bench?embed=app.counts")?;
-        Ok(app["app"]["tasksRunning"].as_u64() == Some(options.instances as u64))
+        let OneApp::<Value> { app } = cluster.read("/v2/apps//bench?embed=app.counts")?;
+        Ok(app.tasks_running == Some(options.instances as u64))
     })
     .with_context(|| cluster.daemon.last_lines())
 }

@@ -10,15 +10,15 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use api::{FinishedRun, JobInfo, JobTime};
+use client::{Method, RestConnection, StatusCode};
 use harness::process_memory::ProcessMemory;
 use harness::{Daemon, RestClient, cargo, stop};
-use hyper::{Method, StatusCode};
-use serde_json::{Value, json};
-use spec::time::Timestamp;
+use serde_json::json;
 
 use crate::measurements::disk_usage::{MIB, disk_usage};
 use crate::measurements::growth::{Series, SeriesKind};
-use crate::servers::gantry::{GantryServers, RestConnection, get};
+use crate::servers::gantry::{GantryServers, get};
 use crate::servers::server_group::{ServerGroup, ServerKind, cpu_time};
 use crate::{Percentiles, measured_programs};
 
@@ -71,11 +71,12 @@ pub async fn run(options: &RunsArgs) -> anyhow::Result<()> {
     let mut rest = RestConnection::open(leader).await?;
     let times = start_runs(&mut rest, options, &mut watch).await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let summary = get(leader, "/v1/jobs/quick?embed=historySummary").await?["historySummary"].take();
-    println!("{} runs were started: {summary}", options.rate * options.minutes);
+    let job: JobInfo = get(leader, "/v1/jobs/quick?embed=historySummary").await?;
+    let (started, summary) = (options.rate * options.minutes, job.history_summary.context("no summary")?);
+    println!("{started} runs were started: {}", json!(summary));
     let idle_share_more = measure_schedules(leader, options.jobs, master).await?;
     watch.check()?;
-    ensure!(summary["successCount"] == options.rate * options.minutes, "not all runs have succeeded");
+    ensure!(summary.success_count == u64::from(started), "not all runs have succeeded");
     ensure!(idle_share_more <= IDLE_SHARE_MORE_MAX, "jobs that are not due take CPU time");
     let (first, last) = (times.first().context("no runs")?, times.last().context("no runs")?);
     ensure!(last.p50 <= first.p50 + SLOWER_MAX, "the last runs took longer than the first ones");
@@ -126,17 +127,15 @@ async fn start_runs(
 
 /// Returns the times of the latest successful runs, by their ids.
 async fn latest_times(rest: &mut RestConnection) -> anyhow::Result<Vec<(String, Duration)>> {
-    let (_, answer) = rest.send(Method::GET, "/v1/jobs/quick?embed=history", String::new()).await?;
-    let answer: Value = serde_json::from_slice(&answer)?;
-    let runs = answer["history"]["successfulFinishedRuns"].as_array().context("no history")?;
-    Ok(runs.iter().filter_map(run_time).collect())
+    let job: JobInfo = rest.get("/v1/jobs/quick?embed=history").await?;
+    let runs = job.history.and_then(|history| history.successful_finished_runs).context("no history")?;
+    Ok(runs.into_iter().filter_map(run_time).collect())
 }
 
 /// Returns the id of an ended run, and the time from its creation to its end.
-fn run_time(run: &Value) -> Option<(String, Duration)> {
-    let time = |key: &str| run[key].as_str()?.replace("+0000", "Z").parse::<Timestamp>().ok();
-    let millis = time("finishedAt")?.millis_since(time("createdAt")?);
-    Some((run["id"].as_str()?.to_owned(), Duration::from_millis(millis)))
+fn run_time(run: FinishedRun) -> Option<(String, Duration)> {
+    let time = Duration::from_millis(run.finished_at.0.millis_since(run.created_at.0));
+    (run.finished_at != JobTime::default()).then_some((run.id, time))
 }
 
 /// Measures the CPU time of the master without and with jobs that are due once a year. Returns the difference, in percent of
@@ -228,7 +227,8 @@ mod tests {
     fn the_time_of_a_run_is_from_its_creation_to_its_end() {
         let run = json!({"id": "20200101120000ab1c2", "createdAt": "2020-01-01T12:00:00.100+0000",
             "finishedAt": "2020-01-01T12:00:00.350+0000"});
-        assert_eq!(run_time(&run), Some(("20200101120000ab1c2".to_owned(), Duration::from_millis(250))));
-        assert_eq!(run_time(&json!({"id": "x"})), None);
+        let run_time = |run| run_time(serde_json::from_value(run).unwrap());
+        assert_eq!(run_time(run), Some(("20200101120000ab1c2".to_owned(), Duration::from_millis(250))));
+        assert_eq!(run_time(json!({"id": "x"})), None);
     }
 }

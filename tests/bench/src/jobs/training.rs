@@ -12,10 +12,10 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use api::{OneAgent, RunDetails, RunTaskInfo};
 use devtools::examples;
 use faults::task_processes::kill_task;
-use harness::cargo;
-use harness::{DevCluster, DevOptions, RestClient, stop, wait_for, wait_until};
+use harness::{DevCluster, DevOptions, RestClient, cargo, stop, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use crate::measured_programs;
@@ -81,7 +81,7 @@ fn measure(options: &TrainingArgs, programs: &Path) -> anyhow::Result<TrainingRe
             attempt = training.wait_for_attempt_after(attempt)?;
         }
         pause(half)?;
-        kill_task(training.random_task()?["id"].as_str().unwrap_or_default())?;
+        kill_task(training.random_task()?.id.as_str())?;
         kills += 1;
         attempt = training.wait_for_attempt_after(attempt)?;
     }
@@ -121,10 +121,9 @@ impl TrainingRun<'_> {
     }
 
     /// Returns one of the running tasks.
-    fn random_task(&self) -> anyhow::Result<Value> {
-        let mut run = self.cluster.get(&format!("{}?extensions=true", self.path))?;
-        let mut tasks = std::mem::take(run["tasks"].as_array_mut().context("the run has no tasks")?);
-        tasks.retain(|task| task["status"] == "TASK_RUNNING");
+    fn random_task(&self) -> anyhow::Result<RunTaskInfo> {
+        let RunDetails { mut tasks, .. } = self.cluster.read(&format!("{}?extensions=true", self.path))?;
+        tasks.retain(|task| task.status == "TASK_RUNNING");
         ensure!(!tasks.is_empty(), "no task runs");
         Ok(tasks.swap_remove(fastrand::usize(..tasks.len())))
     }
@@ -133,9 +132,11 @@ impl TrainingRun<'_> {
     /// deadline, less the time of their notice.
     fn drain_agent(&self) -> anyhow::Result<()> {
         let task = self.random_task()?;
-        let path = format!("/v2/agents/{}", task["agentId"].as_str().context("the task has no agent")?);
+        let path = format!("/v2/agents/{}", task.agent_id.context("the task has no agent")?);
         self.cluster.request_ok("POST", &format!("{path}/drain?deadline=1"), &Value::Null)?;
-        wait_for("the agent to have no tasks", || Ok(self.cluster.get(&path)?["agent"]["taskCount"] == 0))?;
+        wait_for("the agent to have no tasks", || {
+            Ok(self.cluster.read::<OneAgent>(&path)?.agent.task_count == 0)
+        })?;
         self.cluster.request_ok("POST", &format!("{path}/resume"), &Value::Null).map(drop)
     }
 }

@@ -9,11 +9,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use client::{Method, RestConnection};
 use harness::{cargo, stop};
-use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::servers::gantry::{GantryServers, RestConnection};
+use crate::servers::gantry::GantryServers;
 use crate::servers::server_group::{ServerGroup, ServerKind};
 use crate::{Percentiles, measured_programs};
 
@@ -182,7 +182,8 @@ impl MeasuredRequest {
 /// Sends a request, which must succeed.
 async fn send(client: &mut RestConnection, method: Method, path: &str, body: &Value) -> anyhow::Result<()> {
     let text = if body.is_null() { String::new() } else { body.to_string() };
-    client.send_ok(method, path, text).await.map(drop)
+    client.send_ok(method, path, text).await?;
+    Ok(())
 }
 
 fn app(id: &str) -> Value {

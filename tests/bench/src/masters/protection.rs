@@ -21,18 +21,22 @@
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use api::{AuthorityInfo, LeaderInfo, NewAccessToken};
+use client::{MasterAddress, Method, RestConnection, RestRequest};
 use harness::{DevCluster, DevOptions, RestClient, cargo, stop};
-use hyper::Method;
-use identity::key_file;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use identity::tls::anonymous_client_config;
+use identity::{ClientConfig, TrustedMasters, key_file};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::writes::write_for;
-use crate::servers::gantry::{EventStream, Login, RestConnection};
 use crate::servers::server_group::cpu_time;
 use crate::{measured_programs, median};
 
@@ -197,6 +201,12 @@ impl fmt::Display for RateComparison {
     }
 }
 
+/// What a client needs in a cluster with TLS.
+struct Login {
+    tls: Arc<ClientConfig>,
+    token: String,
+}
+
 /// A running cluster, and what its clients need if it is protected.
 struct MeasuredCluster {
     cluster: DevCluster,
@@ -220,21 +230,24 @@ impl MeasuredCluster {
         cluster.wait_for_agents(AGENTS)?;
         let mut login = None;
         if is_protected {
-            let authority = cluster.get("/v1/ca")?;
+            let authority: AuthorityInfo = cluster.read("/v1/ca")?;
             let token = cluster.request_ok("POST", "/v1/tokens?role=admin&name=bench", &Value::Null)?;
-            let root =
-                authority["certificate"].as_str().and_then(|pem| key_file::from_pem("CERTIFICATE", pem));
-            let token = token["token"].as_str().context("no token")?;
-            login = Some(Login::new(root.context("no certificate")?, token)?);
+            let root = key_file::from_pem("CERTIFICATE", &authority.certificate);
+            let NewAccessToken { token, .. } = serde_json::from_value(token)?;
+            let tls = anonymous_client_config(TrustedMasters::certified_by(root.context("no certificate")?))?;
+            login = Some(Login { tls: tls.into(), token });
         }
         Ok(Self { cluster, login })
     }
 
     /// Connects to the leader. Any other master would pass all requests on to it.
     async fn connect(&self) -> anyhow::Result<RestConnection> {
-        let known = self.cluster.get("/v2/leader")?;
-        let leader = known["leader"].as_str().and_then(|leader| leader.parse().ok()).context("no leader")?;
-        RestConnection::open_as(leader, self.login.as_ref()).await
+        let LeaderInfo { leader } = self.cluster.read("/v2/leader")?;
+        let scheme = if self.login.is_some() { "https" } else { "http" };
+        let mut leader = MasterAddress::parse(&format!("{scheme}://{leader}")).context("no leader")?;
+        (leader.tls, leader.token) =
+            self.login.as_ref().map(|login| (login.tls.clone(), login.token.clone())).unzip();
+        Ok(RestConnection::open(leader).await?)
     }
 
     async fn connect_all(&self, count: usize) -> anyhow::Result<Vec<RestConnection>> {
@@ -272,8 +285,10 @@ impl MeasuredCluster {
             }
             MeasuredWorkload::Events => {
                 let (client, mut reading) = (self.connect().await?, JoinSet::new());
-                for stream in self.connect_all(options.streams).await? {
-                    reading.spawn(count_events(stream.events(EVENTS).await?));
+                for mut connection in self.connect_all(options.streams).await? {
+                    let stream = connection.request(&RestRequest::get(EVENTS, "text/event-stream")).await?;
+                    anyhow::ensure!(stream.status().is_success(), "GET {EVENTS}: {}", stream.status());
+                    reading.spawn(count_events(stream.into_body()));
                 }
                 let events = timeout(TIMEOUT, self.meter(follow_tasks(client, reading))).await;
                 let events = events.context("the event streams take too long")??;
@@ -351,10 +366,11 @@ async fn deploy(mut client: RestConnection, method: Method, path: &str, body: St
 }
 
 /// Reads a stream until the deployment of the tasks has ended, and returns the number of its events.
-async fn count_events(mut stream: EventStream) -> anyhow::Result<usize> {
+async fn count_events(mut stream: Incoming) -> anyhow::Result<usize> {
     let (mut count, mut received) = (0, String::new());
     loop {
-        received.push_str(std::str::from_utf8(&stream.read().await?)?);
+        let part = stream.frame().await.context("the master has closed an event stream")??;
+        received.push_str(std::str::from_utf8(&part.into_data().unwrap_or_default())?);
         let Some((events, begun)) = received.rsplit_once(EVENT_END) else { continue };
         for event in events.split(EVENT_END) {
             count += 1;

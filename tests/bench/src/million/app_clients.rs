@@ -7,13 +7,12 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use hyper::{Method, StatusCode};
+use client::{Method, RestConnection, StatusCode};
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::app_shape::AppShape;
 use super::{MillionArgs, check_interrupted};
-use crate::servers::gantry::RestConnection;
 
 /// Pause after a request that was refused because too many deployments run.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);

@@ -5,15 +5,16 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use api::RunDetails;
+use client::{Method, RestConnection, StatusCode};
 use harness::cargo;
-use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::app_shape::AppShape;
 use super::processes::ClusterProcesses;
 use super::watch::{self, ClusterCounts};
 use super::{MillionArgs, check_interrupted};
-use crate::servers::gantry::{GantryServers, RestConnection};
+use crate::servers::gantry::GantryServers;
 use crate::{DurationSummary, measured_programs};
 
 /// Time between two polls. Each measured time may be too long by this.
@@ -59,12 +60,12 @@ pub async fn run(options: &GangArgs) -> anyhow::Result<()> {
     let (mut placed, mut running) = (Vec::new(), Vec::new());
     for _ in 0..options.runs {
         let (cpu, began) = (processes.cpu(), Instant::now());
-        let run = post(leader, "/v1/jobs/gang/runs", "").await?;
+        let run: RunDetails = serde_json::from_value(post(leader, "/v1/jobs/gang/runs", "").await?)?;
         let timeout = size.patience();
         placed.push(time_until(&mut metrics, began, timeout, |counts| counts.all >= instances).await?);
         running.push(time_until(&mut metrics, began, timeout, |counts| counts.running >= instances).await?);
         processes.print_cpu("run", &cpu, instances);
-        let stop = format!("/v1/jobs/gang/runs/{}/actions/stop", run["id"].as_str().unwrap_or_default());
+        let stop = format!("/v1/jobs/gang/runs/{}/actions/stop", run.id);
         post(leader, &stop, "").await?;
         time_until(&mut metrics, began, timeout, |counts| counts.all == 0).await?;
     }

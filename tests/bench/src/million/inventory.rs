@@ -4,13 +4,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 
-use anyhow::Context;
-use hyper::Method;
-use serde_json::Value;
+use api::TaskList;
+use client::RestConnection;
 
 use super::app_clients::app_id;
 use super::{MillionArgs, check_interrupted};
-use crate::servers::gantry::RestConnection;
 
 /// Marathon's state of a running task.
 const RUNNING: &str = "TASK_RUNNING";
@@ -23,13 +21,8 @@ impl TaskInventory {
     pub(super) async fn fetch(leader: SocketAddr, options: &MillionArgs) -> anyhow::Result<Self> {
         let (mut rest, mut tasks) = (RestConnection::open(leader).await?, HashMap::new());
         for number in 0..options.apps {
-            let path = format!("/v2/apps{}/tasks", app_id(number));
-            let (status, body) = rest.send(Method::GET, &path, String::new()).await?;
-            anyhow::ensure!(status.is_success(), "GET {path}: {status}");
-            let body: Value = serde_json::from_slice(&body)?;
-            for task in body["tasks"].as_array().context("no tasks")? {
-                let text = |field: &str| task[field].as_str().unwrap_or_default().to_owned();
-                tasks.insert(text("id"), format!("{} {}", text("startedAt"), text("state")));
+            for task in rest.get::<TaskList>(&format!("/v2/apps{}/tasks", app_id(number))).await?.tasks {
+                tasks.insert(task.id, format!("{:?} {}", task.started_at, task.state));
             }
             check_interrupted()?;
         }

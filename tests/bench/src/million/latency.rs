@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use api::OneApp;
+use client::{Method, RestConnection};
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
-use hyper::Method;
 use serde_json::Value;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
@@ -15,7 +16,6 @@ use super::app_clients::app_id;
 use super::app_shape::AppShape;
 use super::{MillionArgs, check_interrupted};
 use crate::Percentiles;
-use crate::servers::gantry::RestConnection;
 
 /// Number of requests of each kind.
 const REQUESTS: usize = 20;
@@ -77,16 +77,15 @@ async fn deploy(rest: &mut RestConnection, number: usize, options: &MillionArgs)
     let id = format!("/bench/deploy-{number}");
     let document = AppShape::of(number, options).of_tasks(TASKS_PER_DEPLOY).document(&id, options);
     let began = Instant::now();
-    let (status, answer) = rest.send(Method::POST, "/v2/apps", document).await?;
-    ensure!(status.is_success(), "POST {id}: {status} {}", String::from_utf8_lossy(&answer));
+    rest.send_ok(Method::POST, "/v2/apps", document).await?;
     let path = format!("/v2/apps{id}?embed=app.counts");
     loop {
         let (_, body) = rest.send(Method::GET, &path, String::new()).await?;
-        let app: Value = serde_json::from_slice(&body)?;
-        if app["app"]["tasksRunning"].as_u64() == Some(TASKS_PER_DEPLOY as u64) {
+        let OneApp::<Value> { app } = serde_json::from_slice(&body)?;
+        if app.tasks_running == Some(TASKS_PER_DEPLOY as u64) {
             break;
         }
-        ensure!(began.elapsed() < DEPLOY_PATIENCE, "{id} does not run: {app}");
+        ensure!(began.elapsed() < DEPLOY_PATIENCE, "{id} does not run: {}", String::from_utf8_lossy(&body));
         check_interrupted()?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -3,9 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::Context;
-use hyper::Method;
-
-use crate::servers::gantry::RestConnection;
+use client::{Method, RestConnection};
 
 /// Pauses of one master since it was started, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -5,15 +5,15 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use client::{Method, RestConnection};
 use devtools::clients::ui_test;
 use harness::cargo;
-use hyper::Method;
 use serde_json::json;
 
 use super::app_clients::app_id;
 use super::processes::ClusterProcesses;
 use super::{MillionArgs, watch};
-use crate::servers::gantry::{GantryServers, RestConnection};
+use crate::servers::gantry::GantryServers;
 use crate::servers::server_group::ServerKind;
 use crate::{Percentiles, measured_programs};
 

@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use hyper::Method;
+use client::{Method, RestConnection};
 
 use super::check_interrupted;
-use crate::servers::gantry::RestConnection;
 
 /// Time between two polls. The metrics of a large cluster are thousands of lines: at ten polls a second, they took a
 /// quarter of the leader's processor time.

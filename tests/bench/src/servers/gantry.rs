@@ -1,23 +1,13 @@
-//! Gantry's masters as servers of a benchmark: separate processes with default settings, and a client of
-//! their REST API.
+//! Gantry's masters as servers of a benchmark: separate processes with default settings.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 
-use anyhow::{Context, ensure};
-use bytes::Bytes;
+use api::{LeaderInfo, MasterDetails, MasterList};
+use client::{Method, RestConnection};
 use harness::MasterAddresses;
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::{Method, Request, Response, header};
-use hyper_util::rt::TokioIo;
-use identity::tls::anonymous_client_config;
-use identity::{ClientConfig, NodeStream, TrustedMasters};
-use serde_json::Value;
-use tokio::net::TcpStream;
+use serde::de::DeserializeOwned;
 
 use super::server_group::{Client, ServerKind};
 
@@ -76,9 +66,8 @@ impl ServerKind for GantryServers {
 
     async fn leader(&self) -> Option<usize> {
         for at in &self.at {
-            let Ok(response) = get(at.http, "/v2/leader").await else { continue };
-            let leader = response["leader"].as_str().and_then(|leader| leader.parse::<SocketAddr>().ok());
-            if let Some(leader) = leader {
+            let Ok(LeaderInfo { leader }) = get(at.http, "/v2/leader").await else { continue };
+            if let Ok(leader) = leader.parse::<SocketAddr>() {
                 return self.at.iter().position(|at| at.http == leader);
             }
         }
@@ -87,8 +76,10 @@ impl ServerKind for GantryServers {
 
     async fn is_healthy(&self) -> bool {
         let Some(leader) = self.leader().await else { return false };
-        let Ok(response) = get(self.at[leader].http, "/v2/masters").await else { return false };
-        let masters = response["masters"].as_array().map_or(&[][..], Vec::as_slice);
+        let Ok(MasterList { masters, .. }) = get(self.at[leader].http, "/v2/masters").await else {
+            return false;
+        };
+
         let caught_up = masters.iter().filter(|master| is_caught_up(master)).count();
         masters.len() == self.at.len() && caught_up == masters.len()
     }
@@ -98,123 +89,15 @@ fn name(member: usize) -> String {
     format!("m{}", member + 1)
 }
 
-fn is_caught_up(master: &Value) -> bool {
-    let is_near = master["leader"] == true
-        || master["reachable"] == true && master["behind"].as_u64().is_some_and(|behind| behind < BEHIND_MAX);
-    master["role"] == "voter" && is_near
+fn is_caught_up(master: &MasterDetails) -> bool {
+    let is_near = master.leader
+        || master.reachable == Some(true) && master.behind.is_some_and(|behind| behind < BEHIND_MAX);
+    master.role == "voter" && is_near
 }
 
 /// Sends a GET request, which must succeed, and returns its JSON.
-pub(crate) async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Value> {
-    let mut client = RestConnection::open(address).await?;
-    Ok(serde_json::from_slice(&client.send_ok(Method::GET, path, String::new()).await?)?)
-}
-
-/// What a client needs in a cluster with TLS.
-pub(crate) struct Login {
-    config: Arc<ClientConfig>,
-    /// The header `Authorization`.
-    authorization: String,
-}
-
-impl Login {
-    /// Trusts the masters whose certificates lead to this CA (DER), and sends this access token.
-    pub(crate) fn new(root: Vec<u8>, token: &str) -> anyhow::Result<Self> {
-        let config = anonymous_client_config(TrustedMasters::certified_by(root))?;
-        Ok(Self { config: Arc::new(config), authorization: format!("Bearer {token}") })
-    }
-}
-
-/// A persistent connection to a master's REST API.
-pub(crate) struct RestConnection {
-    sender: SendRequest<Full<Bytes>>,
-    host: String,
-    authorization: Option<String>,
-}
-
-impl RestConnection {
-    pub(crate) async fn open(address: SocketAddr) -> anyhow::Result<Self> {
-        Self::open_as(address, None).await
-    }
-
-    /// Connects to a master, with TLS if there is a login.
-    pub(crate) async fn open_as(address: SocketAddr, login: Option<&Login>) -> anyhow::Result<Self> {
-        let tcp = TcpStream::connect(address).await?;
-        tcp.set_nodelay(true)?;
-        let stream = match login {
-            Some(login) => NodeStream::connect(tcp, login.config.clone()).await?.0,
-            None => NodeStream::plain(tcp),
-        };
-        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let authorization = login.map(|login| login.authorization.clone());
-        Ok(Self { sender, host: address.to_string(), authorization })
-    }
-
-    pub(crate) async fn send(
-        &mut self,
-        method: Method,
-        path: &str,
-        body: String,
-    ) -> anyhow::Result<(hyper::StatusCode, Bytes)> {
-        let response = self.respond(method, path, "*/*", body).await?;
-        let status = response.status();
-        let body = response.into_body().collect().await.context("the response ended early")?;
-        Ok((status, body.to_bytes()))
-    }
-
-    /// Sends a request that must succeed, and returns the body of the response.
-    pub(crate) async fn send_ok(
-        &mut self,
-        method: Method,
-        path: &str,
-        body: String,
-    ) -> anyhow::Result<Bytes> {
-        let (status, answer) = self.send(method.clone(), path, body).await?;
-        ensure!(status.is_success(), "{method} {path}: {status} {}", String::from_utf8_lossy(&answer));
-        Ok(answer)
-    }
-
-    /// Opens an event stream.
-    pub(crate) async fn events(mut self, path: &str) -> anyhow::Result<EventStream> {
-        let response = self.respond(Method::GET, path, "text/event-stream", String::new()).await?;
-        ensure!(response.status().is_success(), "GET {path}: {}", response.status());
-        Ok(EventStream { body: response.into_body(), _connection: self })
-    }
-
-    async fn respond(
-        &mut self,
-        method: Method,
-        path: &str,
-        accept: &str,
-        body: String,
-    ) -> anyhow::Result<Response<Incoming>> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, &self.host)
-            .header(header::ACCEPT, accept)
-            .header(header::CONTENT_TYPE, "application/json");
-        if let Some(authorization) = &self.authorization {
-            request = request.header(header::AUTHORIZATION, authorization);
-        }
-        self.sender.ready().await?;
-        Ok(self.sender.send_request(request.body(Full::from(body))?).await?)
-    }
-}
-
-/// An open event stream of a master.
-pub(crate) struct EventStream {
-    body: Incoming,
-    _connection: RestConnection,
-}
-
-impl EventStream {
-    /// Returns the next part, which may end within an event.
-    pub(crate) async fn read(&mut self) -> anyhow::Result<Bytes> {
-        let frame = self.body.frame().await.context("the master has closed an event stream")??;
-        Ok(frame.into_data().unwrap_or_default())
-    }
+pub(crate) async fn get<T: DeserializeOwned>(address: SocketAddr, path: &str) -> anyhow::Result<T> {
+    Ok(RestConnection::open(address).await?.get(path).await?)
 }
 
 impl Client for RestConnection {

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
+use api::{JobInfo, RunDetails, RunTaskInfo, TaskList};
 use harness::{http, stop};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::cluster::Disruption;
@@ -36,7 +38,7 @@ impl ClusterClient {
     /// Sends a request to one master after the other until one accepts it, and returns the body of the response. A change
     /// may be made twice if a master is lost meanwhile.
     pub fn request(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<String> {
-        let bytes = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+        let bytes = http::json_body(body);
         let mut refusal = anyhow!("there are no masters");
         for master in &self.0 {
             match http::tcp_within(*master, RESPONSE_TIMEOUT, method, path, &bytes) {
@@ -49,7 +51,7 @@ impl ClusterClient {
     }
 
     /// Sends a GET request and returns the JSON of the response.
-    pub fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         Ok(serde_json::from_str(&self.request("GET", path, &Value::Null)?)?)
     }
 
@@ -61,24 +63,21 @@ impl ClusterClient {
         }
         self.request("POST", "/v1/jobs", &document)?;
         let started = self.request("POST", &format!("/v1/jobs/{id}/runs"), &Value::Null)?;
-        let started: Value = serde_json::from_str(&started)?;
-        let run = started["id"].as_str().with_context(|| format!("not a run: {started}"))?;
+        let RunDetails { id: run, .. } = serde_json::from_str(&started)?;
         let roles = job["roles"].as_array().into_iter().flatten();
         let instances = roles.map(|role| role["instances"].as_u64().unwrap_or(1)).sum::<u64>().max(1);
-        Ok(JobRun { client: self, job: format!("/v1/jobs/{id}"), run: run.to_owned(), instances })
+        Ok(JobRun { client: self, job: format!("/v1/jobs/{id}"), run, instances })
     }
 
     /// Returns the tasks that an app has now.
     pub fn tasks_of_app(&self, app: &str) -> anyhow::Result<Vec<TaskPlace>> {
-        let listed = self.get(&format!("/v2/apps{app}/tasks"))?;
-        let tasks = listed["tasks"].as_array().into_iter().flatten();
-        tasks.map(|task| task_place(task, "slaveId")).collect()
+        let TaskList { tasks } = self.get(&format!("/v2/apps{app}/tasks"))?;
+        Ok(tasks.into_iter().map(|task| TaskPlace { task: task.id, agent: task.slave_id }).collect())
     }
 
     /// Removes all jobs and apps, which an example that has failed may have left.
     pub fn remove_all(&self) -> anyhow::Result<()> {
-        let jobs = self.get("/v1/jobs")?;
-        for job in jobs.as_array().into_iter().flatten().filter_map(|job| job["id"].as_str()) {
+        for JobInfo { id: job, .. } in self.get::<Vec<_>>("/v1/jobs")? {
             self.request("DELETE", &format!("/v1/jobs/{job}?stopCurrentJobRuns=true"), &Value::Null)?;
         }
         self.request("DELETE", "/v2/groups?force=true", &Value::Null).map(drop)
@@ -119,16 +118,16 @@ pub struct JobRun<'c> {
 }
 
 impl JobRun<'_> {
-    fn fetch(&self) -> anyhow::Result<Value> {
+    fn fetch(&self) -> anyhow::Result<RunDetails> {
         self.client.get(&format!("{}/runs/{}?extensions=true", self.job, self.run))
     }
 
     /// Calls `attempt` with the run until it succeeds. Fails at once when the run has ended.
-    fn wait<T>(&self, what: &str, attempt: impl Fn(&Value) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    fn wait<T>(&self, what: &str, attempt: impl Fn(&RunDetails) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let found = wait(what, || {
             let run = self.fetch()?;
             match attempt(&run) {
-                Err(error) if run["completedAt"].is_string() => Ok(Err(error.context("the run has ended"))),
+                Err(error) if run.completed_at.is_some() => Ok(Err(error.context("the run has ended"))),
                 attempted => attempted.map(Ok),
             }
         });
@@ -147,8 +146,8 @@ impl JobRun<'_> {
     /// Waits until the run has succeeded. Fails if tasks were started again although the disruption has ended none.
     pub fn wait_for_success(&self, disruption: Disruption) -> anyhow::Result<()> {
         let attempts = self.wait("the end of the run", |run| {
-            ensure!(run["status"] == "SUCCESS", "it is {}", run["status"]);
-            run["attempts"].as_u64().context("the run has no attempts")
+            ensure!(run.status == "SUCCESS", "it is {}", run.status);
+            run.attempts.map(u64::from).context("the run has no attempts")
         })?;
         let has_restarted = attempts > self.instances;
         ensure!(
@@ -173,11 +172,10 @@ impl JobRun<'_> {
     /// Returns the state of the run, and the last lines of each of its tasks.
     fn describe(&self) -> String {
         let Ok(run) = self.fetch() else { return "the run cannot be read".to_owned() };
-        let mut text = format!("run {}: {} {}", self.run, run["status"], run["reason"]);
-        for task in run["tasks"].as_array().into_iter().flatten() {
-            text += &format!("\n{} {} {}", task["instance"], task["status"], task["message"]);
-            let output =
-                task_place(task, "agentId").and_then(|place| self.client.output(&place)).unwrap_or_default();
+        let mut text = format!("run {}: {} {}", self.run, run.status, run.reason.unwrap_or_default());
+        for task in &run.tasks {
+            text += &format!("\n{:?} {} {:?}", task.instance, task.status, task.message);
+            let output = task_place(task).and_then(|place| self.client.output(&place)).unwrap_or_default();
             let lines: Vec<&str> = output.lines().collect();
             let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
             text.extend(last.iter().map(|line| format!("\n    {line}")));
@@ -186,18 +184,15 @@ impl JobRun<'_> {
     }
 }
 
-/// Returns the place of a task in the JSON of the API, which names its agent under this key.
-fn task_place(task: &Value, agent: &str) -> anyhow::Result<TaskPlace> {
-    let text =
-        |key: &str| task[key].as_str().map(str::to_owned).with_context(|| format!("no {key} in {task}"));
-    Ok(TaskPlace { task: text("id")?, agent: text(agent)? })
+fn task_place(task: &RunTaskInfo) -> anyhow::Result<TaskPlace> {
+    let agent = task.agent_id.clone().with_context(|| format!("{} has no agent", task.id))?;
+    Ok(TaskPlace { task: task.id.clone(), agent })
 }
 
-/// Returns the latest task of an instance in the JSON of a run; an empty name stands for that of a job without roles.
-fn latest_task(run: &Value, instance: &str) -> anyhow::Result<TaskPlace> {
-    let mut tasks = run["tasks"].as_array().into_iter().flatten();
-    let task = tasks.rfind(|task| task["instance"].as_str().unwrap_or_default() == instance);
-    task_place(task.with_context(|| format!("{instance} has no task yet"))?, "agentId")
+/// Returns the latest task of an instance of a run; an empty name stands for that of a job without roles.
+fn latest_task(run: &RunDetails, instance: &str) -> anyhow::Result<TaskPlace> {
+    let task = run.tasks.iter().rfind(|task| task.instance.as_deref().unwrap_or_default() == instance);
+    task_place(task.with_context(|| format!("{instance} has no task yet"))?)
 }
 
 #[cfg(test)]
@@ -208,9 +203,10 @@ mod tests {
     fn the_latest_task_of_an_instance_is_the_last_one_of_the_run() {
         let task = |id: &str, instance: &str| json!({"id": id, "instance": instance, "agentId": "a"});
         let run = json!({"tasks": [task("1", "w-0"), task("2", "w-1"), task("3", "w-0"), task("4", "w-1")]});
+        let run = serde_json::from_value(run).unwrap();
         assert_eq!(latest_task(&run, "w-0").unwrap().task, "3");
         assert!(latest_task(&run, "w-2").is_err());
-        let single = json!({"tasks": [{"id": "1", "agentId": "a"}]});
+        let single = serde_json::from_value(json!({"tasks": [{"id": "1", "agentId": "a"}]})).unwrap();
         assert_eq!(latest_task(&single, "").unwrap().task, "1");
     }
 }

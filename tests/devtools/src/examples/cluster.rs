@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use api::AgentList;
 use faults::netns_cluster::NetnsCluster;
 use faults::network::NetworkNode;
 use faults::{prepare_cluster, rest, start_processes, task_processes, verify};
@@ -111,9 +112,9 @@ impl ExampleCluster {
 
     /// Returns the machine of a task.
     fn node_of(&self, cluster: &NetnsCluster, place: &TaskPlace) -> anyhow::Result<NetworkNode> {
-        let listed = self.client.get("/v2/agents")?;
-        let agent = rest::list(&listed, "agents")?.iter().find(|agent| agent["id"] == place.agent.as_str());
-        let name = agent.and_then(|agent| agent["hostname"].as_str()).context("the agent is not listed")?;
+        let AgentList { agents } = self.client.get("/v2/agents")?;
+        let agent = agents.into_iter().find(|agent| agent.id == place.agent);
+        let name = agent.context("the agent is not listed")?.hostname;
         let process = cluster.processes.iter().find(|process| process.name == name);
         Ok(process.with_context(|| format!("no machine is called {name}"))?.node)
     }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use api::TaskList;
 use harness::python::PythonEnv;
 use serde_json::{Value, json};
 
@@ -56,8 +57,8 @@ pub fn run(cluster: &ExampleCluster, disruption: Disruption) -> anyhow::Result<(
 fn remove_apps(client: &ClusterClient) -> anyhow::Result<()> {
     client.request("DELETE", "/v2/groups/dask?force=true", &Value::Null)?;
     client::wait("the tasks of Dask to end", || {
-        let listed = client.get("/v2/tasks")?;
-        ensure!(listed["tasks"].as_array().is_some_and(Vec::is_empty), "{listed}");
+        let TaskList { tasks } = client.get("/v2/tasks")?;
+        ensure!(tasks.is_empty(), "{tasks:?}");
         Ok(())
     })
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use harness::http::{self, RequestError};
+use harness::http::{self, HttpResponse, RequestError};
 use harness::wait_until;
 use serde_json::{Value, json};
 
@@ -15,27 +15,6 @@ use crate::history::{Call, CallOutcome, RegisterField, RegisterFields};
 /// Maximum time for a response; the outcome of an operation that takes longer is unknown.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A response of a master.
-#[derive(Clone, Debug)]
-pub struct RestResponse {
-    /// Status code.
-    pub status: u16,
-    /// The JSON body; null if the body is not JSON.
-    pub body: Value,
-    /// Whether a server error has `Retry-After`, which means that nothing was done.
-    pub not_applied: bool,
-}
-
-/// Sends a request with the usual timeout.
-pub fn send(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    body: &Value,
-) -> Result<RestResponse, RequestError> {
-    send_within(TIMEOUT, address, method, path, body)
-}
-
 /// Sends a request with its own timeout.
 pub fn send_within(
     timeout: Duration,
@@ -43,10 +22,8 @@ pub fn send_within(
     method: &str,
     path: &str,
     body: &Value,
-) -> Result<RestResponse, RequestError> {
-    let bytes = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
-    let answer = http::tcp_within(address, timeout, method, path, &bytes)?;
-    Ok(RestResponse { status: answer.status, body: answer.json(), not_applied: answer.is_not_applied() })
+) -> Result<HttpResponse, RequestError> {
+    http::tcp_within(address, timeout, method, path, &http::json_body(body))
 }
 
 /// Sends a request and returns the status and the body.
@@ -56,7 +33,7 @@ pub fn call(
     path: &str,
     body: &Value,
 ) -> Result<(u16, Value), RequestError> {
-    send(address, method, path, body).map(|reply| (reply.status, reply.body))
+    send_within(TIMEOUT, address, method, path, body).map(|reply| (reply.status, reply.json()))
 }
 
 /// Sends a GET request that must succeed, and returns the body.
@@ -117,13 +94,15 @@ pub fn request(id: &str, call: Call) -> (&'static str, String, Value) {
 
 /// Converts the response to a call into its outcome. The error describes a response that no client should
 /// ever get.
-pub fn outcome(call: Call, reply: &Result<RestResponse, RequestError>) -> Result<CallOutcome, String> {
-    let RestResponse { status, body, not_applied } = match reply {
-        Err(RequestError::NotConnected(_)) => return Ok(CallOutcome::Failed),
+pub fn outcome(call: Call, reply: &Result<HttpResponse, RequestError>) -> Result<CallOutcome, String> {
+    let reply = match reply {
         Err(RequestError::Broken(_)) => return Ok(CallOutcome::Unknown),
+        Err(RequestError::NotConnected(..) | RequestError::Closed) => return Ok(CallOutcome::Failed),
+        Err(RequestError::Invalid(error)) => return Err(format!("{call}: {error}")),
         Ok(reply) => reply,
     };
-    match (call, *status) {
+    let (status, body) = (reply.status, &reply.json());
+    match (call, status) {
         (Call::Create(_), 201) | (Call::Set(..) | Call::Delete, 200) => Ok(CallOutcome::Done),
         (Call::Read, 200) => match fields(&body["app"]) {
             Some(fields) => Ok(CallOutcome::Found(fields)),
@@ -133,7 +112,7 @@ pub fn outcome(call: Call, reply: &Result<RestResponse, RequestError>) -> Result
         (Call::Create(_), 409) => Ok(CallOutcome::Exists),
         (Call::Set(..) | Call::Delete | Call::Read, 404) => Ok(CallOutcome::Absent),
         (Call::Set(..) | Call::Delete, 409) if is_locked(body) => Ok(CallOutcome::Failed),
-        (_, 502..=504) if *not_applied => Ok(CallOutcome::Failed),
+        (_, 502..=504) if reply.is_not_applied() => Ok(CallOutcome::Failed),
         (_, 502..=504) => Ok(CallOutcome::Unknown),
         _ => Err(format!("{call}: {status} {body}")),
     }
@@ -156,6 +135,10 @@ pub fn list<'a>(listing: &'a Value, key: &str) -> anyhow::Result<&'a Vec<Value>>
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
+    use client::ConnectionProblem;
+
     use super::*;
 
     #[test]
@@ -179,14 +162,15 @@ mod tests {
             (Call::Create([1, 2, 3]), 422, &none, None),
         ];
         for (call, status, body, expected) in cases {
-            let reply = RestResponse { status, body: body.clone(), not_applied: false };
+            let reply = HttpResponse { status, body: body.to_string(), retry_after: false };
             assert_eq!(outcome(call, &Ok(reply)).ok(), expected, "{call} {status} {body}");
         }
-        let not_applied = RestResponse { status: 503, body: none, not_applied: true };
+        let not_applied = HttpResponse { status: 503, body: String::new(), retry_after: true };
         assert_eq!(outcome(Call::Delete, &Ok(not_applied)), Ok(CallOutcome::Failed));
-        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
-        assert_eq!(outcome(Call::Delete, &Err(RequestError::NotConnected(refused))), Ok(CallOutcome::Failed));
-        let reset = RequestError::Broken(anyhow::anyhow!("reset"));
+        let refused =
+            RequestError::NotConnected(ConnectionProblem::Refused, ErrorKind::ConnectionRefused.into());
+        assert_eq!(outcome(Call::Delete, &Err(refused)), Ok(CallOutcome::Failed));
+        let reset = RequestError::Broken(ErrorKind::ConnectionReset.into());
         assert_eq!(outcome(Call::Delete, &Err(reset)), Ok(CallOutcome::Unknown));
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
+use api::{AgentList, AppList, TaskList};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::http::{self, HttpResponse};
@@ -22,19 +24,24 @@ pub trait RestClient {
     /// Sends a request with a JSON body, or with none if `body` is null. Returns the status and the JSON of
     /// the response.
     fn call(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<(u16, Value)> {
-        let response = self.exchange(method, path, &bytes(body))?;
+        let response = self.exchange(method, path, &http::json_body(body))?;
         Ok((response.status, response.json()))
     }
 
     /// Sends a request that must succeed. Returns the JSON of the response.
     fn request_ok(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
-        let response = self.exchange(method, path, &bytes(body))?;
+        let response = self.exchange(method, path, &http::json_body(body))?;
         response.success().with_context(|| format!("{method} {path}"))
     }
 
     /// Sends a GET request that must succeed. Returns the JSON of the response.
     fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.request_ok("GET", path, &Value::Null)
+    }
+
+    /// Sends a GET request that must succeed, and decodes the response. Tests of the wire format use [`Self::get`].
+    fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        serde_json::from_value(self.get(path)?).with_context(|| format!("GET {path}"))
     }
 
     /// Creates an app.
@@ -49,13 +56,13 @@ pub trait RestClient {
 
     /// Returns all tasks.
     fn tasks(&self) -> anyhow::Result<Vec<Value>> {
-        Ok(list(&self.get("/v2/tasks")?, "tasks").cloned().collect())
+        Ok(serde_json::from_value(self.get("/v2/tasks")?["tasks"].take())?)
     }
 
     /// Returns the ids of the running tasks.
     fn running_tasks(&self) -> anyhow::Result<BTreeSet<String>> {
-        let running = self.tasks()?.into_iter().filter(|task| task["state"] == "TASK_RUNNING");
-        Ok(running.filter_map(|task| Some(task["id"].as_str()?.to_owned())).collect())
+        let TaskList { tasks } = self.read("/v2/tasks")?;
+        Ok(tasks.into_iter().filter(|task| task.state == "TASK_RUNNING").map(|task| task.id).collect())
     }
 
     /// Waits until exactly `wanted` tasks exist and all of them run. Returns their ids.
@@ -63,9 +70,9 @@ pub trait RestClient {
         wait_until(&format!("{wanted} running tasks"), || {
             let (all, running) = (self.tasks()?.len(), self.running_tasks()?);
             if all != wanted || running.len() != wanted {
-                let apps = self.get("/v2/apps?embed=apps.lastTaskFailure")?;
-                let failures = list(&apps, "apps").map(|app| app["lastTaskFailure"]["message"].to_string());
-                let failures: Vec<_> = failures.collect();
+                let AppList::<Value> { apps } = self.read("/v2/apps?embed=apps.lastTaskFailure")?;
+                let failures: Vec<_> =
+                    apps.into_iter().filter_map(|app| Some(app.last_task_failure?.message)).collect();
                 anyhow::bail!("{} of {all} run: {}", running.len(), failures.join("; "));
             }
             Ok(running)
@@ -84,9 +91,9 @@ pub trait RestClient {
     /// Waits until exactly `count` agents are connected.
     fn wait_for_agents(&self, count: usize) -> anyhow::Result<()> {
         wait_until(&format!("{count} connected agents"), || {
-            let agents = self.get("/v2/agents")?;
-            let connected = list(&agents, "agents").filter(|agent| agent["presence"] == "connected");
-            ensure!(connected.count() == count, "{agents}");
+            let AgentList { agents } = self.read("/v2/agents")?;
+            let connected = agents.iter().filter(|agent| agent.presence == "connected").count();
+            ensure!(connected == count, "{connected} of {} are connected", agents.len());
             Ok(())
         })
     }
@@ -111,12 +118,4 @@ impl RestClient for SocketAddr {
     fn http(&self) -> SocketAddr {
         *self
     }
-}
-
-fn bytes(body: &Value) -> Vec<u8> {
-    if body.is_null() { Vec::new() } else { body.to_string().into_bytes() }
-}
-
-fn list<'a>(response: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    response[key].as_array().into_iter().flatten()
 }

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use client::RestConnection;
 use harness::cargo;
 use serde_json::json;
 
@@ -19,7 +20,7 @@ use super::processes::ClusterProcesses;
 use super::watch::{self, ProgressWatch};
 use super::{MillionArgs, check_interrupted};
 use crate::measured_programs;
-use crate::servers::gantry::{GantryServers, RestConnection};
+use crate::servers::gantry::GantryServers;
 use report::{ChurnReport, ChurnSample};
 
 /// Percentage of tasks that must run at once before the measurement starts. Some are always being replaced.

@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use client::RestConnection;
+
 use super::RecoveredInstances;
 use crate::measurements::disk_usage::{MIB, disk_usage};
 use crate::measurements::growth::{Series, SeriesKind};
 use crate::million::processes::{ClusterProcesses, CpuTimes};
 use crate::million::watch::{self, ClusterCounts};
-use crate::servers::gantry::RestConnection;
 
 /// Minimum share of the requested failure rate.
 const RATE_SHARE: f64 = 0.9;

@@ -2,6 +2,9 @@
 
 use std::io::{self, ErrorKind};
 
+use identity::tls::is_unknown_master;
+use tokio_rustls::rustls;
+
 /// Why no connection to a master comes about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectionProblem {
@@ -22,20 +25,17 @@ pub enum ConnectionProblem {
 }
 
 impl ConnectionProblem {
-    /// Returns the problem if a request has failed because there was no connection.
-    pub fn of(error: &reqwest::Error) -> Option<Self> {
-        let mut causes = anyhow::Chain::new(error);
-        let system = causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
-        error.is_connect().then(|| match system {
-            _ if error.is_dns() => Self::UnknownName,
-            // The cause is several errors deep, in types of other crates.
-            _ if format!("{error:?}").contains("InvalidMessage(") => Self::WithoutTls,
-            _ if format!("{error:?}").contains("UnknownIssuer") => Self::Untrusted,
-            Some(ErrorKind::ConnectionRefused) => Self::Refused,
-            Some(ErrorKind::NotFound) => Self::NoSocket,
-            Some(ErrorKind::PermissionDenied) => Self::Forbidden,
+    /// Returns the problem that an error of a connection attempt shows.
+    pub(super) fn of(error: &io::Error) -> Self {
+        let tls = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        match error.kind() {
+            _ if matches!(tls, Some(rustls::Error::InvalidMessage(_))) => Self::WithoutTls,
+            _ if is_unknown_master(error) => Self::Untrusted,
+            ErrorKind::ConnectionRefused => Self::Refused,
+            ErrorKind::NotFound => Self::NoSocket,
+            ErrorKind::PermissionDenied => Self::Forbidden,
             _ => Self::Unreachable,
-        })
+        }
     }
 
     /// Returns why a master has not answered. Without a problem there was a connection.
@@ -82,16 +82,16 @@ impl ConnectionProblem {
 mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
+    use std::time::Duration;
 
-    use clap::Parser;
-    use reqwest::Method;
+    use identity::TrustedMasters;
+    use identity::tls::anonymous_client_config;
 
     use super::*;
-    use crate::args::Cli;
-    use crate::connection::address::MasterAddress;
+    use crate::{MasterAddress, RequestError, RestRequest, blocking};
 
-    #[tokio::test]
-    async fn a_failed_connection_has_its_cause() {
+    #[test]
+    fn a_failed_connection_has_its_cause() {
         let plain = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = plain.local_addr().unwrap();
         std::thread::spawn(move || {
@@ -106,10 +106,16 @@ mod tests {
             (format!("https://{address}"), Some(ConnectionProblem::WithoutTls)),
             (format!("http://{address}"), None),
         ] {
-            let cli = Cli::parse_from(["clusterctl", "--master", &master, "apps"]);
-            let address = MasterAddress::all(&cli.client).unwrap().remove(0);
-            let error = address.request(Method::GET, "/ping").send().await.unwrap_err();
-            assert_eq!(ConnectionProblem::of(&error), expected, "{error:?}");
+            let mut address = MasterAddress::parse(&master).unwrap();
+            address.tls = Some(anonymous_client_config(TrustedMasters::default()).unwrap().into());
+            match blocking::send(&address, &RestRequest::get("/ping", "*/*"), Duration::from_secs(60)) {
+                Err(RequestError::NotConnected(problem, _)) => {
+                    assert_eq!(Some(problem), expected, "{master}")
+                }
+                sent => {
+                    assert!(expected.is_none() && matches!(sent, Err(RequestError::Broken(_))), "{sent:?}")
+                }
+            }
         }
     }
 }

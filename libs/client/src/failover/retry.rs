@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::connection_problem::ConnectionProblem;
+use crate::transport::problem::ConnectionProblem;
 
 /// Maximum time spent on one request. An election takes less than a second, the restart of a master a few
 /// seconds.

@@ -3,16 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::anyhow;
-
-use super::connection_problem::ConnectionProblem;
-use super::http::ErrorResponse;
 use super::retry::RequestFailure;
-
-/// Masters answer, and none of them leads with a majority.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct NoLeader(String);
+use crate::errors::ClientError;
+use crate::transport::problem::ConnectionProblem;
 
 /// The failures of one request, collected over all masters that were tried.
 #[derive(Debug, Default)]
@@ -29,14 +22,13 @@ pub struct FailoverErrors {
 
 impl FailoverErrors {
     /// Adds the failure of the master at `base`.
-    pub fn record(&mut self, base: String, failure: RequestFailure, error: &anyhow::Error) {
+    pub fn record(&mut self, base: String, failure: RequestFailure, error: &ClientError) {
         match failure {
             RequestFailure::RetryAfter(_) | RequestFailure::OutcomeUnknown => {
                 self.unanswered.remove(&base);
                 self.last_refusal = Some(error.to_string());
-                let refusal = error.downcast_ref::<ErrorResponse>();
-                self.lacks_agent = refusal.is_some_and(|refusal| refusal.lacks_agent);
-                self.has_leader = refusal.is_some_and(|refusal| refusal.has_leader);
+                self.lacks_agent = matches!(error, ClientError::Refused(refusal) if refusal.lacks_agent);
+                self.has_leader = matches!(error, ClientError::Refused(refusal) if refusal.has_leader);
             }
             RequestFailure::NoConnection(problem) => {
                 self.unanswered.insert(base, Some(problem));
@@ -79,28 +71,30 @@ impl FailoverErrors {
     }
 
     /// Returns the error that ends the request.
-    pub fn to_error(&self) -> anyhow::Error {
+    pub fn to_error(&self) -> ClientError {
         const CURE: &str = "A majority of the masters has to run and to reach each other; \
                             `clusterctl masters` shows which do not";
         if let Some(message) = self.last_refusal.as_ref().filter(|_| self.lacks_agent || self.has_leader) {
-            return anyhow!("{message}");
+            return ClientError::Unavailable(message.clone());
         }
         match self.last_refusal.as_ref().map(|message| message.trim_end_matches('.')) {
-            Some(message) if self.unanswered.is_empty() => NoLeader(format!("{message}. {CURE}")).into(),
+            Some(message) if self.unanswered.is_empty() => {
+                ClientError::NoLeader(format!("{message}. {CURE}"))
+            }
             Some(message) => {
-                NoLeader(format!("{message}; no answer from {}. {CURE}", self.unanswered_list())).into()
+                ClientError::NoLeader(format!("{message}; no answer from {}. {CURE}", self.unanswered_list()))
             }
             None => {
                 // Of several problems, that of a master which runs is explained first.
                 let advice = ConnectionProblem::advice(self.unanswered.values().min().copied().flatten());
-                anyhow!("no master answers at {}: {advice}", self.unanswered_list())
+                ClientError::Unavailable(format!("no master answers at {}: {advice}", self.unanswered_list()))
             }
         }
     }
 }
 
 /// Returns the error of a change that may or may not have been made. `path` is the path of the request.
-pub fn outcome_unknown(error: &anyhow::Error, path: &str) -> anyhow::Error {
+pub fn outcome_unknown(error: &ClientError, path: &str) -> ClientError {
     let error = error.to_string();
     let error = error.trim_end_matches('.');
     let verbs = match path.starts_with("/v1/jobs") {
@@ -112,21 +106,22 @@ pub fn outcome_unknown(error: &anyhow::Error, path: &str) -> anyhow::Error {
         true => "",
         false => ": the change may or may not have been made",
     };
-    anyhow!("{error}{unknown}. Check with {verbs} before you repeat it")
+    ClientError::OutcomeUnknown(format!("{error}{unknown}. Check with {verbs} before you repeat it"))
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use reqwest::StatusCode;
+    use hyper::StatusCode;
 
     use super::*;
+    use crate::errors::ErrorResponse;
 
     #[test]
     fn that_the_outcome_is_unknown_is_said_once() {
         for message in ["It timed out. The change may or may not have taken effect.", "It timed out"] {
-            let told = outcome_unknown(&anyhow!(message), "/v2/apps").to_string();
+            let told = outcome_unknown(&ClientError::Unavailable(message.to_owned()), "/v2/apps").to_string();
             assert_eq!(told.matches("may or may not").count(), 1, "{told}");
             assert!(told.contains("`clusterctl deployments`"), "{told}");
         }
@@ -139,8 +134,12 @@ mod tests {
             let refusal =
                 ErrorResponse { status, message, lacks_agent: false, has_leader, locks: Vec::new() };
             let mut errors = FailoverErrors::default();
-            errors.record("a".to_owned(), RequestFailure::RetryAfter(Duration::ZERO), &refusal.into());
-            (errors.waiting(), errors.to_error().is::<NoLeader>())
+            errors.record(
+                "a".to_owned(),
+                RequestFailure::RetryAfter(Duration::ZERO),
+                &ClientError::Refused(refusal),
+            );
+            (errors.waiting(), matches!(errors.to_error(), ClientError::NoLeader(_)))
         };
         assert_eq!(refused(true), ("trying again", false));
         assert_eq!(refused(false), ("waiting for a leader", true));
@@ -152,7 +151,7 @@ mod tests {
         let combined = |failures: &[(&str, RequestFailure, &str)]| {
             let mut errors = FailoverErrors::default();
             for (base, failure, message) in failures {
-                errors.record((*base).to_owned(), *failure, &anyhow!((*message).to_owned()));
+                errors.record((*base).to_owned(), *failure, &ClientError::Unavailable((*message).to_owned()));
             }
             errors.to_error().to_string()
         };

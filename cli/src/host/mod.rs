@@ -1,0 +1,7 @@
+//! What the program needs of its process and machine: memory, signals, name lookups and files.
+
+pub mod allocator;
+pub mod ended_by_signal;
+pub mod hidden_tokens;
+pub mod name_lookup;
+pub mod text_file;

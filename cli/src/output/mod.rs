@@ -1,0 +1,5 @@
+//! What the program prints: lines on a terminal, tables, and words for a shell.
+
+pub mod shell;
+pub mod table;
+pub mod terminal;

@@ -1,0 +1,7 @@
+//! Verbs for the cluster itself: its agents, masters, CA, backups and events.
+
+pub mod agents;
+pub mod backup;
+pub mod ca;
+pub mod events;
+pub mod masters;
