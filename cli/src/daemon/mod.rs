@@ -26,6 +26,7 @@ use identity::TlsMode;
 use scheduler::master::MasterError;
 use scheduler::master_options::DocsFile;
 use system::files;
+use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 use crate::host::allocator;
@@ -39,8 +40,10 @@ pub fn block_on(
     default_filter: &str,
     daemon: impl Future<Output = anyhow::Result<ExitCode>>,
 ) -> anyhow::Result<ExitCode> {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("GANTRY_LOG")
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(default_filter));
+    let filter = std::env::var("GANTRY_LOG")
+        .ok()
+        .and_then(|given| EnvFilter::builder().parse(with_current_targets(&given)).ok())
+        .unwrap_or_else(|| EnvFilter::new(default_filter));
     let terminal = std::io::stderr().is_terminal();
     let output = (|| LogOutput).with_filter(is_shown);
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(output).with_ansi(terminal).init();
@@ -51,6 +54,17 @@ pub fn block_on(
     let code = runtime.block_on(daemon);
     runtime.shutdown_timeout(Duration::from_secs(2));
     code
+}
+
+/// Rewrites the targets of 0.3.0, in which the layers of the scheduler were modules of one crate.
+fn with_current_targets(filter: &str) -> String {
+    filter
+        .replace("gantry_scheduler::consensus", "gantry_scheduler_consensus")
+        .replace("gantry_scheduler::api", "gantry_scheduler_rest")
+        .replace("gantry_scheduler::agent_sessions", "gantry_scheduler_master::agent_sessions")
+        .replace("gantry_scheduler::certificates", "gantry_scheduler_master::certificates")
+        .replace("gantry_scheduler::membership", "gantry_scheduler_master::quorum::membership")
+        .replace("gantry_scheduler::peers", "gantry_scheduler_master::quorum::peers")
 }
 
 /// Time without an answer after which a disk hangs, as for a master that runs.
@@ -160,6 +174,16 @@ pub fn check_exposure(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn log_filters_of_0_3_name_the_same_layers() {
+        let filter =
+            "info,gantry_scheduler::consensus::node=debug,gantry_scheduler::api=off,gantry_scheduler=warn";
+        let expected =
+            "info,gantry_scheduler_consensus::node=debug,gantry_scheduler_rest=off,gantry_scheduler=warn";
+        assert_eq!(with_current_targets(filter), expected);
+        assert_eq!(with_current_targets(expected), expected);
+    }
 
     #[test]
     fn only_loopback_is_open_by_default() {
