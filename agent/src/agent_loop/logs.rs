@@ -11,11 +11,11 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use spec::ids::TaskId;
 use spec::log_frame::{LogFrame, PART_BYTES_MAX};
-use spec::port_conflict;
 use spec::protocol::{LogFile, OpenLog, StreamError};
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::timeout;
 
+use super::logged_cause;
 use super::task_streams::TaskStreamSender;
 use crate::core::exit_message;
 use crate::runtimes::cgroup;
@@ -159,6 +159,8 @@ pub(super) fn stream_error(error: &RuntimeError) -> StreamError {
         RuntimeError::Unavailable(_) | RuntimeError::Unconfirmed(_) => StreamError::Unavailable(reason),
         RuntimeError::Unsupported(_) => StreamError::Unsupported(reason),
         RuntimeError::Failed(_)
+        | RuntimeError::Pull { .. }
+        | RuntimeError::PortTaken(_)
         | RuntimeError::NoSpace { .. }
         | RuntimeError::ReadOnly(_)
         | RuntimeError::NotFetched
@@ -201,7 +203,7 @@ async fn message_with_cause(runtime: &dyn Runtime, task: &TaskId, message: &str)
         let Ok(parts) = runtime.log(&request).await else { continue };
         let lines: Vec<u8> = last_lines(parts, CAUSE_BYTES_MAX).await.0.into_iter().flatten().collect();
         let lines = String::from_utf8_lossy(&lines);
-        if let Some(message) = port_conflict::with_logged_cause(message, &lines, &reserved) {
+        if let Some((_, message)) = logged_cause::find(message, &lines, &reserved) {
             return Some(message);
         }
     }

@@ -6,6 +6,7 @@ mod disk_limits;
 mod effects;
 mod exec;
 mod hollow_agents;
+mod logged_cause;
 mod logs;
 pub(crate) mod master_connection;
 mod operations;

@@ -78,7 +78,9 @@ impl PrePullLaunch {
         let Self { runtime, launch, disk, rules, artifact_bytes_max, .. } = self;
         let progress: ProgressFn = Arc::new(|_: &str| {});
         let pulled = runtime.fetch(launch, &progress).await;
-        if launch.app.fetch.is_empty() || !matches!(pulled, Err(RuntimeError::Failed(_))) {
+        if launch.app.fetch.is_empty()
+            || !matches!(pulled, Err(RuntimeError::Pull { .. } | RuntimeError::Failed(_)))
+        {
             return pulled;
         }
         // A login for the registry may be among the artifacts. They are not fetched for images that need none.

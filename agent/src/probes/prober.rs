@@ -35,8 +35,6 @@ const CONTAINER_TIMEOUT: Duration = Duration::from_secs(1);
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between probes of a task that is still starting, if the interval of its check is longer (Docker's `start_interval`).
 const START_INTERVAL: Duration = Duration::from_secs(5);
-/// The end of the cause when nothing listens at an address.
-const REFUSED: &str = ": connection refused";
 /// Maximum number of bytes of a response body that are read.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
@@ -45,6 +43,8 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 enum ProbeError {
     /// The task is at fault.
     Failed(String),
+    /// The same, since nothing listens at the address.
+    Refused(String),
     /// The machine could not run the probe ([`ProbeResult::NotRun`]).
     NotRun(String),
 }
@@ -119,13 +119,10 @@ pub async fn probe(spec: &ProbeSpec, task: &TaskId, runtime: &dyn Runtime) -> Pr
     match outcome {
         Ok(result) => result,
         Err(ProbeError::NotRun(cause)) => ProbeResult::NotRun(cause),
-        Err(ProbeError::Failed(cause)) => {
-            let cause = match &spec.if_refused {
-                Some(advice) if cause.ends_with(REFUSED) => advice.clone(),
-                _ => cause,
-            };
-            failed_result(&spec.action, cause)
+        Err(ProbeError::Refused(cause)) => {
+            failed_result(&spec.action, spec.if_refused.clone().unwrap_or(cause))
         }
+        Err(ProbeError::Failed(cause)) => failed_result(&spec.action, cause),
     }
 }
 
@@ -140,9 +137,8 @@ fn may_be_of_proxy(probe: &ProbeAction, outcome: &Result<ProbeResult, ProbeError
 async fn container_error(port: ContainerPort) -> Option<ProbeError> {
     let connected = tokio::time::timeout(CONTAINER_TIMEOUT, connect(port.address)).await;
     match connected.ok()?.err()? {
-        ProbeError::Failed(cause) => {
-            cause.ends_with(REFUSED).then(|| ProbeError::Failed(not_listening(port)))
-        }
+        ProbeError::Refused(_) => Some(ProbeError::Failed(not_listening(port))),
+        ProbeError::Failed(_) => None,
         not_run @ ProbeError::NotRun(_) => Some(not_run),
     }
 }
@@ -197,6 +193,7 @@ fn connect_error(target: SocketAddr, error: &io::Error) -> ProbeError {
         io::ErrorKind::AddrNotAvailable if !is_missing_loopback(target.ip()) => {
             ProbeError::NotRun(format!("{cause}: programs of this machine use all local ports towards it"))
         }
+        io::ErrorKind::ConnectionRefused => ProbeError::Refused(cause),
         _ if machine::is_exhausted(error) => ProbeError::NotRun(cause),
         _ => ProbeError::Failed(cause),
     }

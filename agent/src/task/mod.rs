@@ -22,7 +22,9 @@ use spec::devices::DeviceId;
 use spec::exec::TerminalSize;
 use spec::ids::{AgentId, TaskId};
 use spec::image::{ImageHealth, ImagePin, TaskImage};
+use spec::image_pull::PullFailure;
 use spec::job::NoticeSignal;
+use spec::port_conflict;
 use spec::protocol::{LogFile, MachineConditions, OpenExec, OpenLog, ResourceUsage};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
@@ -146,7 +148,7 @@ pub enum Signal {
 }
 
 /// Why a runtime could not carry out a call.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum RuntimeError {
     /// No agent can ever run this definition: the task ends as `TASK_ERROR`.
     #[error("{0}")]
@@ -155,6 +157,13 @@ pub enum RuntimeError {
     /// delay.
     #[error("{0}")]
     Failed(String),
+    /// The launch failed because the image was not pulled. `reason` begins with the words of Docker.
+    #[error("cannot pull image {image}: {reason}")]
+    #[allow(missing_docs)]
+    Pull { image: String, reason: String, failure: PullFailure },
+    /// The launch failed because another program has this host port.
+    #[error("{}", port_conflict::taken_text(.0))]
+    PortTaken(u16),
     /// The launch failed because a disk has no space left. Never concluded from a text alone, since apps write parts of it.
     #[error("{reason}")]
     NoSpace {

@@ -306,7 +306,7 @@ async fn an_image_that_cannot_be_pulled_is_an_error() {
     assert!(matches!(error, RuntimeError::NotFetched), "{error:?}");
     let error = fixture.docker.fetch(&launch, &progress).await.unwrap_err();
     assert!(
-        matches!(&error, RuntimeError::Failed(text) if text.contains("cannot pull image scratch")),
+        matches!(&error, RuntimeError::Pull { .. } if error.to_string().contains("cannot pull image scratch")),
         "{error:?}"
     );
     assert_eq!(messages.lock().unwrap()[0], "pulling image scratch:latest");

@@ -61,9 +61,15 @@ described_objects! {
         /// What a person has to do, if the wait does not end by itself.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub advice: Option<String>,
+        /// What keeps an agent from starting or ending the tasks. The reason has it too.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub agent_problem: Option<String>,
         pub app: String,
         /// The kind of wait, such as `placement`.
         pub cause: Keyword,
+        /// For the cause `health`: whether a check has failed, and not only has no result yet.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub check_failed: Option<bool>,
         /// Tasks that are missing or not as they must be.
         pub count: usize,
         /// Whether the wait ends only if a person does something.

@@ -194,6 +194,9 @@ described_objects! {
     #[schemars(inline)]
     pub struct QueuedRun {
         pub run_id: String,
+        /// Extension: whether agents have too few CPUs or too little memory for it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub lacks_resources: Option<bool>,
         /// Extension: why the run waits.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub reason: Option<String>,

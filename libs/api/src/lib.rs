@@ -38,6 +38,7 @@ mod errors;
 mod events;
 mod jobs;
 mod masters;
+mod older_masters;
 mod plans;
 mod queue;
 mod status;

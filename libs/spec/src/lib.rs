@@ -36,7 +36,7 @@ pub use app::devices;
 pub use explain::{document_hints, error_words, field_change};
 pub use primitives::{hex, lru, random, resources, tagged, time};
 pub use streams::{log_frame, log_time, run_output, usage_history};
-pub use task::{image, image_pull, port_conflict, runtime, task_ports, volumes};
+pub use task::{agent_text, fault, image, image_pull, port_conflict, runtime, task_ports, volumes};
 pub use validation::{features, field, repeated_fields, violation};
 pub use wire::exec;
 

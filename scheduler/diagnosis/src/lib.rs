@@ -7,4 +7,5 @@ pub mod app_address;
 pub mod changes;
 pub mod measured;
 pub mod problems;
+pub mod reasons;
 pub mod waits;

@@ -17,13 +17,12 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, RunId};
+use spec::ids::{AgentId, GroupId, Owner, RunId};
 use spec::protocol::MachineConditions;
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
@@ -214,28 +213,67 @@ impl AgentCondition {
     }
 
     /// Returns the reason why the agent takes no new tasks that need this runtime.
-    pub fn reason_against(&self, runtime: RuntimeKind) -> Option<Cow<'_, str>> {
+    pub fn reason_against(&self, runtime: RuntimeKind) -> Option<ClosedReason> {
         if self.silent_since.is_some() {
-            return Some(Cow::Borrowed("the agent does not answer"));
+            return Some(ClosedReason::Silent);
         }
         if self.is_disconnected {
-            return Some(Cow::Borrowed("the agent has not connected to the present leader yet"));
+            return Some(ClosedReason::Disconnected);
         }
         if let Some(run) = &self.kept_for {
-            return Some(Cow::Owned(format!(
-                "its room is kept for {OWNER_FOLLOWS}run {run}, which has waited for long"
-            )));
+            return Some(ClosedReason::KeptFor(TaskHolder::of(Owner::Run(Arc::new(run.clone())))));
         }
         let MachineConditions { docker, disk, memory, processes, .. } = &self.machine;
         let docker = docker.as_ref().filter(|_| runtime == RuntimeKind::Docker);
         let report = docker.or(disk.as_ref()).or(memory.as_ref()).or(processes.as_ref())?;
-        // The next quotation mark ends the report.
-        Some(Cow::Owned(format!("{REPORT_FOLLOWS}{}\"", report.replace('"', "'"))))
+        Some(ClosedReason::Report(report.clone()))
     }
 }
 
-/// Stands before the app or the run that a reason names, as in `port 80 is taken by a task of /web`.
-pub const OWNER_FOLLOWS: &str = "a task of ";
+/// Why an agent takes no new tasks, whatever is free.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum ClosedReason {
+    #[error("the agent is lost")]
+    Lost,
+    #[error("the agent is cordoned or drained (`clusterctl agents resume AGENT`)")]
+    Cordoned,
+    #[error("the agent does not answer")]
+    Silent,
+    #[error("the agent has not connected to the present leader yet")]
+    Disconnected,
+    #[error("its room is kept for {0}, which has waited for long")]
+    KeptFor(TaskHolder),
+    #[error("it reports \"{}\"", .0.replace('"', "'"))]
+    Report(String),
+    #[error("it reports a problem of its machine")]
+    HiddenReport,
+}
 
-/// Stands before what an agent reports of its machine, which ends with a quotation mark and has no other.
-pub const REPORT_FOLLOWS: &str = "it reports \"";
+impl ClosedReason {
+    /// Clears what a client of this group may not see. The report of an agent may name anything.
+    pub fn hide_outside(&mut self, group: &GroupId) {
+        match self {
+            Self::KeptFor(holder) => holder.hide_outside(group),
+            Self::Report(_) if !group.is_root() => *self = Self::HiddenReport,
+            _ => {}
+        }
+    }
+}
+
+/// The app or the run whose task has what another one needs, unless the reader may not see it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a task of {}", .0.as_ref().map_or_else(|| "another group".to_owned(), Owner::to_string))]
+pub struct TaskHolder(Option<Owner>);
+
+impl TaskHolder {
+    /// Names this app or run.
+    pub fn of(owner: impl Into<Owner>) -> Self {
+        Self(Some(owner.into()))
+    }
+
+    /// Forgets the owner if it is outside of this group.
+    pub fn hide_outside(&mut self, group: &GroupId) {
+        self.0.take_if(|owner| !group.contains(&owner.path()));
+    }
+}

@@ -4,7 +4,6 @@ use std::error::Error as _;
 use std::path::{Path, PathBuf};
 
 use bollard::errors::Error;
-use spec::port_conflict::taken_text;
 use system::disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
 
 use crate::task::RuntimeError;
@@ -31,7 +30,8 @@ pub(super) fn runtime_error(error: Error) -> RuntimeError {
         Error::DockerResponseServerError { status_code, message }
             if status_code < 500 || !message.is_empty() =>
         {
-            RuntimeError::Failed(taken_port(&message).map_or_else(|| message.trim().to_owned(), taken_text))
+            let port = taken_port(&message).and_then(|port| port.parse().ok());
+            port.map_or_else(|| RuntimeError::Failed(message.trim().to_owned()), RuntimeError::PortTaken)
         }
         Error::DockerStreamError { error } => RuntimeError::Failed(error.trim().to_owned()),
         Error::JsonDataError { .. } | Error::JsonSerdeError { .. } | Error::URLParseError { .. } => {
@@ -44,7 +44,7 @@ pub(super) fn runtime_error(error: Error) -> RuntimeError {
 /// Whether the Engine names a full disk as the reason. Apps can write these words too: [`with_space`] decides.
 pub(super) fn says_full(error: &RuntimeError) -> bool {
     let words = "no space left on device";
-    matches!(error, RuntimeError::Failed(reason) if reason.to_ascii_lowercase().contains(words))
+    matches!(error, RuntimeError::Failed(reason) | RuntimeError::Pull { reason, .. } if reason.to_ascii_lowercase().contains(words))
 }
 
 /// Translates an error that [`says_full`], if a disk with the Engine's data is nearly full.
@@ -166,6 +166,8 @@ fn innermost(error: &Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use spec::port_conflict::taken_text;
+
     use super::*;
     use crate::host::machine::tests::SmallDisk;
 

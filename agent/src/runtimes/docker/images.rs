@@ -60,34 +60,16 @@ struct Pull {
 #[derive(Clone, Debug)]
 enum PullState {
     Working(String),
-    Done(Result<(), PullError>),
+    Done(Result<(), RuntimeError>),
 }
 
-/// Why a pull failed. Unlike `RuntimeError` it can be cloned, because several tasks may get it.
-#[derive(Clone, Debug)]
-enum PullError {
-    Failed(String),
-    Unavailable(String),
-}
-
-impl From<PullError> for RuntimeError {
-    fn from(error: PullError) -> Self {
-        match error {
-            PullError::Failed(text) => Self::Failed(text),
-            PullError::Unavailable(text) => Self::Unavailable(text),
-        }
-    }
-}
-
-impl PullError {
-    /// Adds the name of the image, which Docker's message often omits.
-    fn of(image: &str, error: RuntimeError) -> Self {
-        let text = |error: &dyn std::fmt::Display| format!("cannot pull image {image}: {error}");
-        match error {
-            RuntimeError::Unavailable(reason) => Self::Unavailable(text(&reason)),
-            RuntimeError::Failed(reason) => Self::Failed(text(&reason)),
-            other => Self::Failed(text(&other)),
-        }
+/// Adds the name of the image to the error of a pull, which Docker's message often omits.
+fn pull_error(image: &str, error: RuntimeError) -> RuntimeError {
+    let reason = error.to_string();
+    let failed = RuntimeError::Pull { image: image.to_owned(), failure: PullFailure::of(&reason), reason };
+    match error {
+        RuntimeError::Unavailable(_) => RuntimeError::Unavailable(failed.to_string()),
+        _ => failed,
     }
 }
 
@@ -210,7 +192,7 @@ impl Images {
         while state.changed().await.is_ok() {
             let now = state.borrow_and_update().clone();
             match now {
-                PullState::Done(result) => return result.map_err(RuntimeError::from),
+                PullState::Done(result) => return result,
                 PullState::Working(text) => progress(&text),
             }
         }
@@ -270,7 +252,7 @@ impl Images {
             };
             let pulling = run(&api, credentials.clone(), &image, &last_download, &report);
             let result = run_and_record(pulling, &api, &engine, credentials, &image, hash, &pulled).await;
-            let result = result.map_err(|error| PullError::of(&image, error));
+            let result = result.map_err(|error| pull_error(&image, error));
             report.send_replace(PullState::Done(result));
         });
         Pull { state }
@@ -285,13 +267,13 @@ where
     let (mut pause, mut first_failure) = (RETRY_PAUSE_MIN, None);
     loop {
         let pulled = pull().await;
-        let Err(RuntimeError::Failed(reason)) = &pulled else { return pulled };
+        let Err(RuntimeError::Pull { reason, failure, .. }) = &pulled else { return pulled };
         let left = RETRY_MAX.saturating_sub(first_failure.get_or_insert_with(Instant::now).elapsed());
-        if left.is_zero() || !PullFailure::of(reason).may_pass() {
+        if left.is_zero() || !failure.may_pass() {
             return pulled;
         }
-        let cause = reason.split_once(": ").map_or(reason.as_str(), |(_, cause)| cause);
-        progress(&retry_text(image, cause));
+
+        progress(&retry_text(image, reason));
         sleep(pause.min(left)).await;
         pause *= 2;
     }
@@ -392,23 +374,26 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_image() {
-        let refusal = PullError::of("shop/web:7", RuntimeError::Failed("manifest unknown".to_owned()));
-        assert_eq!(RuntimeError::from(refusal).to_string(), "cannot pull image shop/web:7: manifest unknown");
+        let refusal = pull_error("shop/web:7", RuntimeError::Failed("manifest unknown".to_owned()));
+        assert_eq!(refusal.to_string(), "cannot pull image shop/web:7: manifest unknown");
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_pull_that_may_succeed_later_is_repeated() {
         for (reason, expected) in [
-            ("cannot pull image web:2: dial tcp 10.0.0.1:443: connection refused", vec![0, 2, 6, 14, 30, 60]),
-            ("cannot pull image web:2: manifest unknown", vec![0]),
+            ("dial tcp 10.0.0.1:443: connection refused", vec![0, 2, 6, 14, 30, 60]),
+            ("manifest unknown", vec![0]),
         ] {
             let (begun, attempts) = (Instant::now(), Mutex::new(Vec::new()));
             let pull = || {
                 attempts.lock().unwrap().push(begun.elapsed().as_secs());
-                std::future::ready(Err(RuntimeError::Failed(reason.to_owned())))
+                std::future::ready(Err(pull_error("web:2", RuntimeError::Failed(reason.to_owned()))))
             };
             let progress: ProgressFn = Arc::new(|_: &str| {});
-            assert_eq!(with_retries("web:2", &progress, pull).await.unwrap_err().to_string(), reason);
+            assert_eq!(
+                with_retries("web:2", &progress, pull).await.unwrap_err().to_string(),
+                format!("cannot pull image web:2: {reason}")
+            );
             assert_eq!(*attempts.lock().unwrap(), expected, "{reason}");
         }
     }

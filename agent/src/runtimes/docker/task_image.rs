@@ -107,11 +107,12 @@ impl DockerRuntime {
 /// pinned by a digest, so a failed pull is the only sign that it is gone.
 pub(super) fn with_pin(error: RuntimeError, launch: &LaunchSpec) -> RuntimeError {
     match (error, &launch.image) {
-        (RuntimeError::Failed(reason), Some(pin)) if reason.starts_with("cannot pull image ") => {
-            RuntimeError::Failed(format!(
+        (RuntimeError::Pull { image, reason, failure }, Some(pin)) => {
+            let reason = format!(
                 "{reason}; it is the image {:.19} that this version ran, and `clusterctl restart {}` uses the current one",
                 pin.hashes.id, launch.app.id
-            ))
+            );
+            RuntimeError::Pull { image, reason, failure }
         }
         (error, _) => error,
     }

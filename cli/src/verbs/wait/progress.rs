@@ -7,8 +7,8 @@ use api::{DeploymentInfo, ListedApp, WaitInfo};
 use client::MasterClient;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
+use spec::agent_text::without_counts;
 use spec::app::ReleaseOptions;
-use spec::image_pull::without_counts;
 use spec::time::Timestamp;
 
 use super::{DeploymentStatus, runs_all_tasks};

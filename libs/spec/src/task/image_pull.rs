@@ -1,42 +1,23 @@
 //! The progress of an image pull as text: agents report it in the message of a task, masters pass it on, and `clusterctl`
-//! shows it. Also why a pull has failed, which agents and masters read from the words of Docker.
+//! shows it. Also why a pull has failed, which agents read from the words of Docker.
 
-/// What the text begins with.
-const PULLING: &str = "pulling image ";
-/// What the text begins with after a failed attempt.
-const PULLING_AGAIN: &str = "pulling the image ";
+use serde::{Deserialize, Serialize};
 
 /// Returns the progress of a pull. `counts` are the numbers that change every second, such as `1 of 3 layers, 2 of 9 MiB`.
 pub fn progress_text(image: &str, counts: Option<&str>) -> String {
     match counts {
-        Some(counts) => format!("{PULLING}{image}: {counts}"),
-        None => format!("{PULLING}{image}"),
+        Some(counts) => format!("pulling image {image}: {counts}"),
+        None => format!("pulling image {image}"),
     }
 }
 
 /// Returns the progress of a pull that has failed for this cause, and that the agent tries again.
 pub fn retry_text(image: &str, cause: &str) -> String {
-    format!("{PULLING_AGAIN}{image} again: {cause}")
+    format!("pulling the image {image} again: {cause}")
 }
 
-/// Whether this is the progress of a pull that has failed, and that the agent tries again.
-pub fn is_retry(progress: &str) -> bool {
-    progress.starts_with(PULLING_AGAIN)
-}
-
-/// Returns the progress of a launch without the counts of a pull, for a log that gets a line for each change.
-pub fn without_counts(progress: &str) -> &str {
-    let image = progress.split_once(": ").map(|(image, _)| image);
-    image.filter(|image| image.starts_with(PULLING)).unwrap_or(progress)
-}
-
-/// Whether this is the progress of a pull of which nothing has come yet, also if the agent tries it again.
-pub fn awaits_registry(progress: &str) -> bool {
-    progress.starts_with("pulling ") && without_counts(progress) == progress
-}
-
-/// Why an image was not pulled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why an image was not pulled. It is stored by position, so new variants are appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PullFailure {
     /// The registry takes no more pulls for now.
     RateLimit,
@@ -201,18 +182,5 @@ mod tests {
             let found = PullFailure::of(&format!("cannot pull image reg/web:1: {start}: {end}"));
             assert_eq!((found, found.may_pass()), (failure, is_retried), "{end}");
         }
-    }
-
-    #[test]
-    fn the_progress_of_a_pull_differs_only_in_its_counts() {
-        let before = progress_text("reg:5000/x:1", None);
-        assert_eq!(before, "pulling image reg:5000/x:1");
-        let counts = progress_text("reg:5000/x:1", Some("1 of 3 layers, 2 of 9 MiB"));
-        assert_eq!([&before, &counts].map(|text| without_counts(text)), [before.as_str(); 2]);
-        assert_eq!(without_counts("not enough cpus: 1"), "not enough cpus: 1");
-        let again = retry_text("web:2", "no such host");
-        assert!(awaits_registry(&before) && awaits_registry(&again));
-        assert!(is_retry(&again) && !is_retry(&before));
-        assert!(!awaits_registry(&counts) && !awaits_registry(""));
     }
 }

@@ -1,5 +1,7 @@
 //! What masters and agents both have to know of a task: its runtime, image, ports and volumes.
 
+pub mod agent_text;
+pub mod fault;
 pub mod image;
 pub mod image_pull;
 pub mod port_conflict;

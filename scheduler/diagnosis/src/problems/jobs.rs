@@ -5,6 +5,7 @@ use spec::time::Timestamp;
 use state::{Condition, JobEntry, RunOutcome, SkippedStarts, State, StopReason};
 
 use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};
+use crate::reasons::{ProblemReason, SkipReason};
 use crate::waits::RunWaits;
 
 /// Returns the problems of a job: that it skips starts, and that it fails or has a run which waits for an agent. Waits that may
@@ -19,40 +20,32 @@ pub(super) fn job_problems(
     let waiting = || {
         let is_late = |at: Timestamp| now.millis_since(at) >= EXPECTED_MILLIS;
         let mut late = state.runs_of(id).filter(|run| is_late(run.info.created_at));
-        let (run, reason) = late.find_map(|run| Some((run, run_waits.room_reason(run)?)))?;
-        let waiting = match state.missing_instances(run) {
-            _ if !run_waits.has_started(run) => "a run waits".to_owned(),
-            1 => "an instance of a run waits".to_owned(),
-            count => format!("{count} instances of a run wait"),
-        };
-        Some((Severity::Notice, format!("{waiting} to be started: {reason}"), run.info.created_at))
+        let (run, wait) = late.find_map(|run| Some((run, run_waits.room_reason(run)?)))?;
+        let missing = run_waits.has_started(run).then(|| state.missing_instances(run));
+        Some((Severity::Notice, ProblemReason::RunUnplaced { missing, wait }, run.info.created_at))
     };
     let stuck = || {
-        let (run, reason) = state.runs_of(id).find_map(|run| Some((run, run_waits.away_reason(run)?)))?;
-        Some((Severity::Notice, format!("run {} waits: {reason}", run.info.id), run.info.created_at))
+        let (run, wait) = state.runs_of(id).find_map(|run| Some((run, run_waits.away_reason(run)?)))?;
+        Some((
+            Severity::Notice,
+            ProblemReason::RunStuck { run: run.info.id.clone(), wait },
+            run.info.created_at,
+        ))
     };
     let too_large = || {
         let run = state.runs_of(id).next()?;
-        let reason = format!("run {} cannot start: it {}", run.info.id, run_waits.shortfall(run)?);
+        let reason = ProblemReason::RunTooLarge(run.info.id.clone(), run_waits.shortfall(run)?);
         Some((Severity::Warning, reason, run.info.created_at))
     };
     let problem = |cause, severity, reason, since| Problem {
-        severity,
-        kind: ProblemKind::Job,
-        name: id.to_string(),
-        reason,
         since: Some(since),
-        command: format!("clusterctl runs {id}"),
-        cause,
-        host: None,
-        agent: String::new(),
-        is_unknown: false,
+        ..Problem::new(severity, ProblemKind::Job, id.to_string(), cause, reason)
     };
     let skipped = unresolved_skips(state, entry).and_then(|skipped| {
         Some(problem(
             ProblemCause::SkippedStarts,
             Severity::Warning,
-            skip_reason(state, entry)?,
+            ProblemReason::Skipped(skip_reason(state, entry)?),
             skipped.since,
         ))
     });
@@ -64,7 +57,7 @@ pub(super) fn job_problems(
 
 /// Returns how a job fails, and since when: its latest run has failed, or a run is started again after a failure and is not
 /// up yet.
-pub fn job_failure(state: &State, entry: &JobEntry) -> Option<(String, Timestamp)> {
+pub fn job_failure(state: &State, entry: &JobEntry) -> Option<(ProblemReason, Timestamp)> {
     let mut retried = state.runs_of(&entry.job.id).filter(|run| {
         let has_delayed = run.gang.as_ref().is_some_and(|gang| !gang.delayed.is_empty());
         // The time stays set while the next attempt of a run without roles is in progress.
@@ -72,15 +65,12 @@ pub fn job_failure(state: &State, entry: &JobEntry) -> Option<(String, Timestamp
         has_delayed || run.retry_at.is_some() && !is_up()
     });
     if let Some(attempt) = retried.find_map(|run| run.info.last_failure()) {
-        return Some((
-            format!("a run is started again after a failure: {}", attempt.message),
-            attempt.ended_at,
-        ));
+        return Some((ProblemReason::RunRetried { failure: attempt.message.to_string() }, attempt.ended_at));
     }
     // One that has waited for an earlier run until it was too late says nothing of the job.
     let last = entry.ended_runs().into_iter().find(|run| run.info.waited_for.is_none());
     let last = last.filter(|run| is_failure(run.outcome))?;
-    Some((format!("its last run has failed: {}", last.reason()), last.ended_at))
+    Some((ProblemReason::RunFailed { failure: last.reason().to_string() }, last.ended_at))
 }
 
 /// Whether a run has failed. One that a person has stopped has not.
@@ -104,23 +94,13 @@ pub fn unresolved_skips<'e>(state: &State, entry: &'e JobEntry) -> Option<&'e Sk
 }
 
 /// Says why the latest starts of a job were skipped and, while they matter, what to do. `None` if none was ever skipped.
-pub fn skip_reason(state: &State, entry: &JobEntry) -> Option<String> {
-    let (id, SkippedStarts { in_a_row, blocked_by, .. }) = (&entry.job.id, &entry.skipped);
-    let starts = match in_a_row {
-        0 => return None,
-        1 => "1 scheduled start was".to_owned(),
-        count => format!("{count} scheduled starts were"),
-    };
-    let no_leader = "missed because the cluster had no leader within `startingDeadlineSeconds`";
-    let policy = entry.job.active_schedule().map(|schedule| schedule.concurrency_policy);
-    let policy = if policy == Some(ConcurrencyPolicy::Forbid) { " (FORBID)" } else { "" };
-    Some(match (blocked_by, unresolved_skips(state, entry)) {
-        (Some(run), Some(_)) => format!(
-            "{starts} skipped because run {run} is still active{policy}; to do: if it hangs, `clusterctl stop {run}` stops \
-             it, and `maxRunSeconds` limits later runs"
-        ),
-        (Some(run), None) => format!("{starts} skipped while run {run} was active"),
-        (None, Some(_)) => format!("{starts} {no_leader}; to do: `clusterctl jobs --start {id}` runs it now"),
-        (None, None) => format!("{starts} {no_leader}"),
+pub fn skip_reason(state: &State, entry: &JobEntry) -> Option<SkipReason> {
+    let starts = Some(entry.skipped.in_a_row).filter(|starts| *starts > 0)?;
+    let is_forbidden =
+        entry.job.active_schedule().is_some_and(|it| it.concurrency_policy == ConcurrencyPolicy::Forbid);
+    Some(match (entry.skipped.blocked_by.clone(), unresolved_skips(state, entry)) {
+        (Some(run), Some(_)) => SkipReason::RunIsActive { starts, run, is_forbidden },
+        (Some(run), None) => SkipReason::RunWasActive { starts, run },
+        (None, unresolved) => SkipReason::NoLeader { starts, job: unresolved.map(|_| entry.job.id.clone()) },
     })
 }

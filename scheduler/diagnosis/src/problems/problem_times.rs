@@ -55,13 +55,14 @@ fn key(problem: &Problem) -> String {
 mod tests {
     use super::*;
     use crate::problems::no_leader;
+    use crate::reasons::ProblemReason;
 
     #[test]
     fn a_problem_without_a_recorded_beginning_is_there_since_it_was_first_found() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1000);
         let away = |reason: &str| Problem {
             cause: ProblemCause::MasterUnreachable,
-            reason: reason.to_owned(),
+            reason: ProblemReason::MasterUnreachable { disk: Some(reason.to_owned()) },
             ..no_leader("m2")
         };
         let recorded = Problem { since: Some(at(1)), ..no_leader("m3") };

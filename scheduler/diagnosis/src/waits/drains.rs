@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use planner::placement::{AgentIndex, PlanOptions, QueueReport, TaskDemand, place, placement_reason};
-use spec::ids::{AgentId, AppId, TaskId};
+use spec::ids::{AgentId, AppId, Owner, TaskId};
 use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::feasibility::Reason;
@@ -14,8 +14,9 @@ use state::{
     Task, max_capacity, task_id_range,
 };
 
-use super::advice::{for_held_task, name_in_commands};
-use super::{QueueReports, TASKS_NAMED_MAX, Wait, WaitCause, is_silent, machine_problem};
+use super::advice::for_held_task;
+use super::wait::{QueueReports, Wait, WaitCause, is_silent, machine_problem};
+use crate::reasons::{AgentProblem, NamedAgent, StayReason, SuggestedCommand, WaitReason};
 
 /// Returns why a task of a drained agent has not moved yet at `now`, if it is not about to.
 pub fn stays_because(
@@ -24,21 +25,20 @@ pub fn stays_because(
     reports: &QueueReports,
     agents: &ObservedConditions,
     now: Timestamp,
-) -> Option<String> {
+) -> Option<StayReason> {
     obstacle(state, task, reports)
         .or_else(|| awaits_silent_agent(state, task, reports, agents, now))
         .or_else(|| cannot_end_first(state, task, agents))
 }
 
 /// Returns why a task of a drained agent goes on that has to end before the next one starts, if its agent cannot end it now.
-fn cannot_end_first(state: &State, task: &Task, agents: &ObservedConditions) -> Option<String> {
+fn cannot_end_first(state: &State, task: &Task, agents: &ObservedConditions) -> Option<StayReason> {
     if !task.must_migrate() || task.goal != Goal::Running || !agents.cannot_end(task) {
         return None;
     }
     let definition = state.effective_definition(state.app_of(&task.id)?);
     let problem = machine_problem(state, task, WaitCause::End, agents)?;
-    (max_capacity(&definition) <= definition.instances)
-        .then(|| format!("it has to end before the next one starts, and cannot end now: {problem}"))
+    (max_capacity(&definition) <= definition.instances).then_some(StayReason::CannotEnd(problem))
 }
 
 /// Returns for which silent agent a task of a drained one waits. The app has a task there that may be gone with its machine, so
@@ -49,7 +49,7 @@ pub fn awaits_silent_agent(
     reports: &QueueReports,
     agents: &ObservedConditions,
     now: Timestamp,
-) -> Option<String> {
+) -> Option<StayReason> {
     let is_waiting = |task: &Task| task.must_migrate() && task.goal == Goal::Running;
     let app = task.id.app().filter(|_| is_waiting(task))?;
     // Mostly all agents answer, and the rest takes longer.
@@ -76,77 +76,77 @@ pub fn awaits_silent_agent(
     if obstacle(state, task, reports).is_some() {
         return None;
     }
-    let (host, since) = (&agent.info.hostname, agents.silent_since(&agent.id, now)?);
-    Some(format!(
-        "it waits for agent {host}, which has another task of the app and has not answered since {since}, at most until \
-         that agent is declared lost (`--agent-timeout`)"
-    ))
+    Some(StayReason::SilentAgent {
+        host: agent.info.hostname.clone(),
+        since: agents.silent_since(&agent.id, now)?,
+    })
 }
 
 /// Returns why a task of a drained agent cannot move now, apart from agents that do not answer.
-fn obstacle(state: &State, task: &Task, reports: &QueueReports) -> Option<String> {
+fn obstacle(state: &State, task: &Task, reports: &QueueReports) -> Option<StayReason> {
     if !task.is_migrating || task.goal != Goal::Running {
         return None;
     }
     if !task.must_migrate() {
-        return Some("persistent volumes are on this agent".to_owned());
+        return Some(StayReason::Volumes);
     }
     if task.is_unreachable() {
-        let name = name_in_commands(state, state.agents.get(&task.agent)?);
-        return Some(format!(
-            "the agent is lost; if its machine is off, `clusterctl agents off {name}` starts the task elsewhere"
-        ));
+        let agent = NamedAgent::of(state, state.agents.get(&task.agent)?);
+        return Some(StayReason::AgentLost(SuggestedCommand::Off(agent)));
     }
     let Some(app) = task.id.app() else {
-        return Some("it belongs to a run, which may end here".to_owned());
+        return Some(StayReason::Run);
     };
     match state.phase(app) {
         AppPhase::Changing(_, deployment)
             if deployment.has_canaries(app) && !moves_beside_canaries(state, app) =>
         {
-            return Some(format!("its canaries have to be promoted first: `clusterctl promote {app}`"));
+            return Some(StayReason::Canaries(app.clone()));
         }
         AppPhase::Paused(deployment) if !state.feature_level().migrates_during_stops() => {
-            return Some(format!("deployment {} has to end first", deployment.id));
+            return Some(StayReason::Deployment(deployment.id));
         }
         _ => {}
     }
     let report = reports.get(app);
     if let Some(obstacle) = report.and_then(|report| report.pre_pull.as_ref()?.obstacle.clone()) {
-        return Some(obstacle);
+        return Some(StayReason::NoSuccessor(obstacle));
     }
     let mut others = state.agents.values().filter(|agent| agent.id != task.agent);
     let has_other = others.any(|agent| agent.presence == Presence::NotLost);
     let reason = report.and_then(|report| match has_other {
         // The drained agent is one of them, and what the others lack is the cause.
-        true => placement_reason(state, report),
-        false => Some("no other agent is connected".to_owned()),
+        true => placement_reason(state, report).map(StayReason::Unplaced),
+        false => Some(StayReason::NoOtherAgent),
     });
-    if let Some(reason) = reason {
-        return Some(format!("no agent takes its replacement: {reason}"));
+    if reason.is_some() {
+        return reason;
     }
     // The next new task starts after a delay.
     let drained_at = state.agents.get(&task.agent)?.scheduling_since;
     let failure = state.app(app)?.failures.last()?;
     let is_of_replacement = failure.agent != task.agent && failure.at > drained_at;
-    is_of_replacement.then(|| format!("a new task has failed on {}: {}", failure.host, failure.reason()))
+    is_of_replacement.then(|| StayReason::NewTaskFailed {
+        host: failure.host.clone(),
+        failure: failure.reason().to_owned(),
+    })
 }
 
 /// Returns why a task that leaves a drained agent has not ended yet, if the agent cannot end it now: it does not answer, or its
 /// disk or Docker does not.
-pub fn ends_late_because(state: &State, task: &Task, agents: &ObservedConditions) -> Option<String> {
+pub fn ends_late_because(state: &State, task: &Task, agents: &ObservedConditions) -> Option<WaitReason> {
     if !task.is_migrating || task.condition != Condition::Killing {
         return None;
     }
     let agent = state.agents.get(&task.agent)?;
     if is_silent(agent, agents) {
-        return Some(format!("the task is being ended; agent {} does not answer", agent.info.hostname));
+        let silent = AgentProblem::Silent { host: agent.info.hostname.clone() };
+        return Some(WaitReason::Ending(None).with_agent(Some(silent)));
     }
     // A disk that is only nearly full or slow keeps no task from ending.
     let problem = machine_problem(state, task, WaitCause::End, agents).filter(|_| agents.cannot_end(task))?;
     let advice = if agents.is_disk_silent(&agent.id) { for_held_task(state, task, agents) } else { None };
-    let advice = advice.map_or_else(String::new, |advice| format!("; to do: {advice}"));
-    Some(format!("the task is being ended; {problem}{advice}"))
+    Some(WaitReason::Ending(None).with_agent(Some(problem)).with_advice(advice))
 }
 
 /// Returns why new tasks of an app wait that are to replace those of drained agents, and since when; `None` if none do.
@@ -154,16 +154,20 @@ pub(super) fn replacement_wait(
     state: &State,
     app: &AppId,
     reports: &QueueReports,
-) -> Option<(String, Timestamp)> {
+) -> Option<(WaitReason, Timestamp)> {
     let since = reports.get(app)?.since;
     let mut unsettled = state.unsettled_tasks(app).into_iter();
     let reason = unsettled.find_map(|task| obstacle(state, task, reports))?;
-    Some((format!("the task stays on a drained agent: {reason}"), since))
+    Some((WaitReason::Stays(reason), since))
 }
 
 /// Returns why tasks would stay on an agent if it was drained now: for each of them its app or its run, with the reason. The drain
 /// is applied to a copy of the state and the replacements are placed there, so [`obstacle`] decides it as during a real one.
-pub fn stays_if_drained(state: &State, agent: &AgentId, options: PlanOptions<'_>) -> Vec<String> {
+pub fn stays_if_drained(
+    state: &State,
+    agent: &AgentId,
+    options: PlanOptions<'_>,
+) -> Vec<(Owner, StayReason)> {
     let change = SchedulingChange::Drain { timeout_millis: None };
     let commands = vec![Command::SetScheduling { agent: agent.clone(), change }];
     let mut drained = state.clone();
@@ -193,7 +197,7 @@ pub fn stays_if_drained(state: &State, agent: &AgentId, options: PlanOptions<'_>
                 *left -= 1;
                 None
             }
-            _ => Some(format!("{}, since {reason}", task.id.instance.owner)),
+            _ => Some((task.id.instance.owner.clone(), reason)),
         }
     };
     drained.tasks_on(agent).filter_map(stays).collect()
@@ -216,17 +220,11 @@ pub fn drain_ends_at(state: &State, task: &Task) -> Option<Timestamp> {
     deadline.filter(|_| task.goal == Goal::Running && !task.is_unreachable())
 }
 
-/// Says what becomes of a task of an app whose agent is drained.
-pub(super) fn drained_reason(state: &State, task: &Task) -> String {
-    match (task.can_move(), drain_ends_at(state, task)) {
-        (true, None) => "its agent is drained, and the task moves once another one can take it".to_owned(),
-        (true, Some(at)) => {
-            format!("its agent is drained: the task moves once another one can take it, or is ended at {at}")
-        }
-        (false, None) => "its agent is drained, and the task stays with its data".to_owned(),
-        (false, Some(at)) => {
-            format!("its agent is drained: the task is ended at {at}, since it cannot leave its data")
-        }
+/// Returns what becomes of a task of an app whose agent is drained.
+pub(super) fn drained_reason(state: &State, task: &Task) -> WaitReason {
+    match task.can_move() {
+        true => drain_ends_at(state, task).map_or(WaitReason::Moves, WaitReason::MovesOrEnds),
+        false => drain_ends_at(state, task).map_or(WaitReason::StaysWithData, WaitReason::EndsWithData),
     }
 }
 
@@ -241,20 +239,9 @@ pub fn drain_wait(state: &State, app: &AppId, reports: &QueueReports) -> Option<
     // The advice names their agent.
     ended.retain(|(_, task)| task.agent == first.agent);
     let agent = state.agents.get(&first.agent)?;
-    Some(Wait {
-        app: app.clone(),
-        cause: WaitCause::Drain,
-        reason: format!(
-            "the drain of agent {} ends the task at {at}, without a replacement: {reason}",
-            agent.info.hostname
-        ),
-        since: agent.scheduling_since,
-        until: Some(at),
-        count: ended.len(),
-        tasks: ended.iter().take(TASKS_NAMED_MAX).map(|(_, task)| task.id.clone()).collect(),
-        progress: None,
-        advice: None,
-    })
+    let reason = WaitReason::DrainEnds { host: agent.info.hostname.clone(), at, reason };
+    let wait = Wait { until: Some(at), ..Wait::new(app, WaitCause::Drain, reason, agent.scheduling_since) };
+    Some(wait.for_tasks(ended.into_iter().map(|(_, task)| task)))
 }
 
 /// Returns an agent that takes no new task of the app only because it is cordoned or drained. While it still has one, the task that

@@ -2,26 +2,85 @@
 //! its deployment starts first.
 
 use planner::placement::placement_reason;
+use spec::ids::AppId;
 use spec::time::Timestamp;
 use state::feasibility::CapacityShortfall;
 use state::{AppEntry, AppPhase, Deployment, DeploymentAction, Presence, State};
 
-use super::advice::is_infeasible;
+use super::advice::{self, is_infeasible};
+use super::apps::step_waits;
 use super::drains::closed_agent;
 use super::port_obstacles::{PortObstacle, failure_reason};
-use super::{QueueReports, WaitCause, step_waits, task_waits};
+use super::room_holders::{blocked_by_old_tasks, is_room_kept};
+use super::tasks::{data_reason, task_waits};
+use super::wait::{QueueReports, Wait, WaitCause};
+use crate::reasons::WaitReason;
 
 /// Maximum number of apps that are examined to find the one for which others wait. A step may have thousands, and as many
 /// may wait for it.
 const ACTIONS_EXAMINED_MAX: usize = 100;
 
+/// Returns the waits for tasks that are wanted and not placed yet: one for lost agents that have their data, one for anything
+/// else.
+pub(super) fn missing(state: &State, entry: &AppEntry, reports: &QueueReports, now: Timestamp) -> Vec<Wait> {
+    let id = &entry.app.id;
+    let allowed = state.allowed_placements(entry).count;
+    let summary = entry.task_summary;
+    // Without a deployment outdated tasks fill their instances.
+    let count = match state.phase(id) {
+        AppPhase::Maintained => {
+            allowed.min(entry.app.instances.saturating_sub(summary.total - summary.surplus))
+        }
+        _ => allowed,
+    } as usize;
+    if count == 0 {
+        return Vec::new();
+    }
+    let data = lost_data(state, id, count);
+    let count = count - data.as_ref().map_or(0, |wait| wait.count);
+    let others = (count > 0).then(|| {
+        let (mut cause, mut reason, until) = pending_cause(state, entry, reports, now);
+        let (report, mut advice) = (reports.get(id), None);
+        if cause == WaitCause::Placement
+            && let Some(report) = report
+            && let Some(deployment) = blocked_by_old_tasks(state, entry)
+        {
+            if is_room_kept(state, entry, report) {
+                cause = WaitCause::Infeasible;
+            }
+            if cause == WaitCause::Infeasible || advice::has_lacked_room(report, now) {
+                reason = WaitReason::OldTasksHaveRoom(reason.into());
+                advice = Some(advice::for_old_tasks(entry, report, deployment));
+            }
+        }
+        let since = report.map_or(entry.app.version, |report| report.since);
+        Wait { until, count, advice, ..Wait::new(id, cause, reason, since) }
+    });
+    data.into_iter().chain(others).collect()
+}
+
+/// Returns the wait of missing tasks for lost agents that have their data, given the number of all missing tasks.
+fn lost_data(state: &State, app: &AppId, missing: usize) -> Option<Wait> {
+    let claims = state.idle_claims(app);
+    let agents = claims.iter().filter_map(|claim| Some((claim, state.agents.get(&claim.agent)?)));
+    let lost: Vec<_> = agents.filter(|(_, agent)| agent.presence == Presence::Lost).collect();
+    // Other tasks can start where their data is.
+    let count = missing.saturating_sub(claims.len() - lost.len()).min(lost.len());
+    let (claim, agent) = lost.into_iter().min_by_key(|(_, agent)| agent.presence_since)?;
+    (count > 0).then(|| Wait {
+        count,
+        advice: Some(advice::for_lost_data(state, &claim.agent, &claim.task)),
+        ..Wait::new(app, WaitCause::Data, data_reason(state, &agent.id), agent.presence_since)
+    })
+}
+
 /// Returns why missing tasks of an app are not placed, and until when, if that is known.
-pub(super) fn pending_cause(
+fn pending_cause(
     state: &State,
     entry: &AppEntry,
     reports: &QueueReports,
     now: Timestamp,
-) -> (WaitCause, String, Option<Timestamp>) {
+) -> (WaitCause, WaitReason, Option<Timestamp>) {
     // An app that has never been fully deployed starts nothing before its turn.
     if entry.stable_version.is_none()
         && let AppPhase::Paused(deployment) = state.phase(&entry.app.id)
@@ -32,18 +91,13 @@ pub(super) fn pending_cause(
         return (WaitCause::Dependency, dependency_reason(state, dependency), None);
     }
     if let Some(until) = entry.delay.map(|delay| delay.until()).filter(|until| *until > now) {
-        let failure = entry.failures.last();
-        let failure =
-            failure.map_or_else(|| "a task has ended".to_owned(), |last| failure_reason(state, last));
-        let reason = format!("the next launch is delayed after a failure: {failure}");
+        let failure = entry.failures.last().map(|last| failure_reason(state, last));
+        let reason = failure.map_or(WaitReason::Delayed, WaitReason::DelayedAfter);
         return (WaitCause::LaunchDelay, reason, Some(until));
     }
     if !state.agents.values().any(|agent| agent.presence == Presence::NotLost) {
-        let advice = match state.agents.is_empty() {
-            true => "`clusterctl agent --help` says how to run one",
-            false => "`clusterctl agents` shows why",
-        };
-        return (WaitCause::Placement, format!("no agent is connected; {advice}"), None);
+        let reason = if state.agents.is_empty() { WaitReason::NoAgents } else { WaitReason::AllAgentsLost };
+        return (WaitCause::Placement, reason, None);
     }
     let report = reports.get(&entry.app.id);
     let obstacle = report.and_then(|report| PortObstacle::find(state, entry, report));
@@ -56,39 +110,40 @@ pub(super) fn pending_cause(
     };
     let reason = obstacle.and_then(PortObstacle::reason);
     let no_room = || {
-        let (report, mut lacking) = (report?, placement_reason(state, report?)?);
+        let (report, reason) = (report?, placement_reason(state, report?)?);
         // Lost agents count, since they may come back.
         let agents = state.agents.values().map(|agent| &*agent.info);
-        match CapacityShortfall::of(&[&*entry.app], agents) {
-            // The reason has these numbers already.
-            Some(CapacityShortfall::Task { .. }) if state.agents.len() == 1 => {}
-            Some(shortfall) => lacking = format!("{lacking}; the app {shortfall}"),
-            None => {}
-        }
+        let shortfall = CapacityShortfall::of(&[&*entry.app], agents);
+        // The reason has these numbers already.
+        let shortfall =
+            shortfall.filter(|it| state.agents.len() > 1 || !matches!(it, CapacityShortfall::Task { .. }));
+        let lacking = WaitReason::Unplaced { reason, shortfall };
         Some(match closed_agent(state, &entry.app.id, report) {
-            Some(agent) => {
-                let closed = if agent.is_draining() { "drained" } else { "cordoned" };
-                let reason = format!("agent {} could take the task, but is {closed}", agent.info.hostname);
+            Some(agent) => WaitReason::AgentClosed {
+                host: agent.info.hostname.clone(),
+                is_draining: agent.is_draining(),
                 // The others may lack something else.
-                match report.last_agents.processed {
-                    1 => reason,
-                    _ => format!("{reason}; {lacking}"),
-                }
-            }
+                others: (report.last_agents.processed != 1).then(|| lacking.into()),
+            },
             None => lacking,
         })
     };
     match reason.or_else(no_room) {
         Some(reason) => (cause, reason, None),
-        None => (WaitCause::Start, "the task is about to be placed".to_owned(), None),
+        None => (WaitCause::Start, WaitReason::AboutToBePlaced, None),
     }
 }
 
-fn paused_reason(state: &State, deployment: &Deployment, reports: &QueueReports, now: Timestamp) -> String {
+fn paused_reason(
+    state: &State,
+    deployment: &Deployment,
+    reports: &QueueReports,
+    now: Timestamp,
+) -> WaitReason {
     if let Some(failure) = &deployment.failure
         && let Some(app) = failure.task.app()
     {
-        return format!("its deployment is stopped, since {app} has failed: {}", failure.reason());
+        return WaitReason::OtherAppFailed { app: app.clone(), failure: failure.reason().to_owned() };
     }
     let mut actions = deployment.current_actions().iter().take(ACTIONS_EXAMINED_MAX);
     let first_wait = |action: &DeploymentAction| {
@@ -96,21 +151,19 @@ fn paused_reason(state: &State, deployment: &Deployment, reports: &QueueReports,
     };
     match actions.find_map(first_wait) {
         // This app may not depend on it.
-        Some(wait) => format!(
-            "{} has to run first, since each step of a deployment waits for all apps of the one before: {}",
-            wait.app, wait.reason
-        ),
-        None => "other apps of its deployment start first".to_owned(),
+        Some(wait) => WaitReason::AfterStep(wait.app, wait.reason.into()),
+        None => WaitReason::AfterOthers,
     }
 }
 
 /// Says which app has to run first, and why it does not. That it waits for a further one is left out: there may be many in a row.
-fn dependency_reason(state: &State, dependency: &AppEntry) -> String {
+fn dependency_reason(state: &State, dependency: &AppEntry) -> WaitReason {
     let id = &dependency.app.id;
     let first = task_waits(state, id, false).into_iter().min_by_key(|wait| wait.cause);
     let failure = dependency.delay.and(dependency.failures.last());
-    match first.map(|wait| wait.reason).or_else(|| failure.map(|failure| failure.reason().to_owned())) {
-        Some(reason) => format!("{id} has to run first: {reason}"),
-        None => format!("{id} has to run first"),
+    let failed = || failure.map(|failure| WaitReason::Failed { failure: failure.reason().to_owned() });
+    WaitReason::Dependency {
+        app: id.clone(),
+        reason: first.map(|wait| wait.reason).or_else(failed).map(Box::new),
     }
 }

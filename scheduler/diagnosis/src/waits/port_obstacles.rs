@@ -7,15 +7,16 @@ use std::sync::Arc;
 
 use planner::placement::{QueueReport, UnfitAgent};
 use spec::app::{App, HostPort};
+use spec::fault::TaskFault;
 use spec::ids::TaskId;
-use spec::port_conflict;
 use state::feasibility::{AppTaskCounts, PortProblem, Reason, Requirements};
 use state::{
     ActionKind, Agent, AppEntry, AppPhase, Condition, Goal, Placement, State, Task, TaskFailure,
-    healthy_tasks_left_by_strategy, short_task,
+    healthy_tasks_left_by_strategy,
 };
 
 use super::advice::is_property;
+use crate::reasons::{Advice, FailureReason, PortHint, WaitReason};
 
 /// Why no agent can give a task its port. The first is the easiest to overcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,30 +68,21 @@ impl PortObstacle {
         }
     }
 
-    /// Returns the reason in words; `None` if what the agents lack says enough.
-    pub(super) fn reason(self) -> Option<String> {
+    /// Returns the reason; `None` if what the agents lack says enough.
+    pub(super) fn reason(self) -> Option<WaitReason> {
         match self {
-            Self::OldTask(port) => Some(format!(
-                "port {port} is taken by the app's own old task, which stays until a new one is healthy"
-            )),
-            Self::SameApp(port) => {
-                Some(format!("port {port} is taken by another task of the same app on each agent that fits"))
-            }
+            Self::OldTask(port) => Some(WaitReason::OldTaskHasPort(port)),
+            Self::SameApp(port) => Some(WaitReason::SameAppHasPort(port)),
             Self::NotAllowed(_) => None,
         }
     }
 
     /// Returns what a person has to do.
-    pub(super) fn advice(self, entry: &AppEntry) -> String {
+    pub(super) fn advice(self, entry: &AppEntry) -> Advice {
         match self {
             Self::OldTask(_) => end_first_advice(entry),
-            Self::SameApp(_) => {
-                "add an agent, ask for fewer instances, or for any port (`hostPort` 0, or no `requirePorts`)"
-                    .to_owned()
-            }
-            Self::NotAllowed(port) => {
-                format!("start an agent with `--fixed-ports {port}`, or let the app ask for another port")
-            }
+            Self::SameApp(_) => Advice::AnyPort,
+            Self::NotAllowed(port) => Advice::AllowPort(port),
         }
     }
 }
@@ -147,89 +139,63 @@ fn stays(state: &State, task: &TaskId) -> bool {
         && task.app().is_some_and(|app| matches!(state.phase(app), AppPhase::Maintained))
 }
 
-/// Returns why a task has failed. If it could not listen in the network of its machine, also which task has the port or probably has
-/// the address, and what a person has to do.
-pub(super) fn failure_reason(state: &State, failure: &TaskFailure) -> String {
-    let reason = failure.reason();
-    if let Some(port) = port_of_master(state, failure) {
-        return format!(
-            "{reason}, which is Gantry itself: {port} is the port of its REST API. Let the app ask for another one, or start \
-             `clusterctl dev` (or that master) with another `--http`"
-        );
-    }
-    let entry = state.app_of(&failure.task).filter(|entry| entry.app.is_host_mode());
-    let Some(entry) = entry else { return reason.to_owned() };
-    if port_conflict::is_port_refused(reason) {
-        return format!("{reason}: {}", refusal_text(state, entry, failure));
-    }
-    if !port_conflict::is_address_used(reason) {
-        return reason.to_owned();
-    }
-    let holders = state.tasks_of(&entry.app.id).filter(|task| failure.is_address_held_by(task));
-    let (holder, way_out) = match holders.max_by_key(|task| task.is_outdated(&entry.app)) {
-        Some(task) if task.is_outdated(&entry.app) => (
-            format!(
-                ", probably by the app's own old task {}, which stays until a new one is healthy",
-                short_task(&task.id)
-            ),
-            end_first_advice(entry),
-        ),
-        Some(task) => (
-            format!(", probably by task {} of the same app", short_task(&task.id)),
-            "add an agent, or ask for fewer instances".to_owned(),
-        ),
-        None => (
-            String::new(),
-            format!("end the program that has the address: `ss -ltunp` on {} names it", failure.host),
-        ),
-    };
-    format!("{reason}{holder}. Let its program listen on $PORT0, or {way_out}")
+/// Returns why a task has failed, with what the masters know if it could not listen.
+pub(super) fn failure_reason(state: &State, failure: &TaskFailure) -> FailureReason {
+    let hint = port_of_master(state, failure).map(PortHint::Master).or_else(|| port_hint(state, failure));
+    FailureReason { host: failure.host.clone(), message: failure.reason().to_owned(), hint }
+}
+
+/// Returns which task has the port, or probably has the address, on which another one could not listen in the network of its machine.
+fn port_hint(state: &State, failure: &TaskFailure) -> Option<PortHint> {
+    let entry = state.app_of(&failure.task).filter(|entry| entry.app.is_host_mode())?;
+    let end_first = || Box::new(end_first_advice(entry));
+    Some(match failure.fault()? {
+        TaskFault::PortRefused(None) => PortHint::Kept(None),
+        TaskFault::PortRefused(Some(port)) => {
+            match state.tasks_on(&failure.agent).find(|task| task.host_ports.contains(&port)) {
+                Some(task) if task.id.app() == Some(&entry.app.id) => {
+                    PortHint::KeptForApp { task: task.id.clone(), port, end_first: end_first() }
+                }
+                Some(task) => PortHint::KeptForOther { owner: task.id.instance.owner.clone(), port },
+                None => PortHint::Kept(Some(port)),
+            }
+        }
+        TaskFault::AddressInUse => {
+            let holders = state.tasks_of(&entry.app.id).filter(|task| failure.is_address_held_by(task));
+            match holders.max_by_key(|task| task.is_outdated(&entry.app)) {
+                Some(task) if task.is_outdated(&entry.app) => {
+                    PortHint::OldTask { task: task.id.clone(), end_first: end_first() }
+                }
+                Some(task) => PortHint::SameApp(task.id.clone()),
+                None => PortHint::Program { host: failure.host.clone() },
+            }
+        }
+        TaskFault::Pull(_) | TaskFault::PortTaken(_) => return None,
+    })
 }
 
 /// Returns the ports that masters on the machine of an agent have for their REST API.
-fn ports_of_masters<'s>(state: &'s State, agent: &Agent) -> impl Iterator<Item = &'s str> {
+fn ports_of_masters(state: &State, agent: &Agent) -> impl Iterator<Item = u16> {
     let masters = state.masters.values().filter(move |master| master.info.rpc.ip() == agent.info.ip);
-    masters.filter_map(|master| Some(master.info.http.rsplit_once(':')?.1))
+    masters.filter_map(|master| master.info.http.rsplit_once(':')?.1.parse().ok())
 }
 
 /// Returns the host port that a container could not have because a master on the same machine has it for its REST API.
-pub(super) fn port_of_master<'s>(state: &'s State, failure: &TaskFailure) -> Option<&'s str> {
-    let mut ports = ports_of_masters(state, state.agents.get(&failure.agent)?);
-    ports.find(|port| failure.message.contains(&port_conflict::taken_text(port)))
+pub(super) fn port_of_master(state: &State, failure: &TaskFailure) -> Option<u16> {
+    let TaskFault::PortTaken(taken) = failure.fault()? else { return None };
+    ports_of_masters(state, state.agents.get(&failure.agent)?).find(|port| *port == taken)
 }
 
 /// Returns why a task will not get the host port that its app asks for, although no other task has it: a master there has it.
 pub fn conflict_with_master(state: &State, placement: &Placement) -> Option<String> {
     let (agent, entry) = (state.agents.get(&placement.agent)?, state.app(&placement.app)?);
-    let is_asked_for = |port: &&str| {
-        let number = port.parse::<u16>().map(HostPort::Fixed);
-        number.is_ok_and(|number| entry.app.ports().iter().any(|asked| asked.host == number))
-    };
+    let is_asked_for =
+        |port: &u16| entry.app.ports().iter().any(|asked| asked.host == HostPort::Fixed(*port));
     let port = ports_of_masters(state, agent).find(is_asked_for)?;
     Some(format!(
         "{port} is the port of Gantry's REST API on {}; to do: let the app ask for another one",
         agent.info.hostname
     ))
-}
-
-/// Returns for which task an agent keeps the port on which another one was not permitted to listen, and what a person has to do.
-fn refusal_text(state: &State, entry: &AppEntry, failure: &TaskFailure) -> String {
-    let port = port_conflict::refused_port(failure.reason());
-    let has_port = |task: &&Arc<Task>| port.is_some_and(|port| task.host_ports.contains(&port));
-    let (holder, place, end_first) = match state.tasks_on(&failure.agent).find(has_port) {
-        Some(task) if task.id.app() == Some(&entry.app.id) => (
-            format!("the app's own task {}", short_task(&task.id)),
-            "",
-            format!(", and {}", end_first_advice(entry)),
-        ),
-        Some(task) => (format!("a task of {}", task.id.instance.owner), " on another machine", String::new()),
-        None => ("tasks to which it is assigned".to_owned(), "", String::new()),
-    };
-    let port = port.map_or_else(|| "...".to_owned(), |port| port.to_string());
-    format!(
-        "its agent keeps the port for {holder}. Let its program listen on $PORT0, or ask for the port{place} with \
-         `\"portDefinitions\": [{{\"port\": {port}}}], \"requirePorts\": true`{end_first}"
-    )
 }
 
 /// Whether an app asks for a port by number.
@@ -241,7 +207,7 @@ pub fn has_port_by_number(app: &App) -> bool {
 /// instead.
 fn lasting_conflict(entry: &AppEntry) -> Option<&TaskFailure> {
     let last = entry.failures.last()?;
-    (port_conflict::is_address_used(&last.message) && !entry.app.refers_to_ports()).then_some(&**last)
+    (last.fault() == Some(TaskFault::AddressInUse) && !entry.app.refers_to_ports()).then_some(&**last)
 }
 
 /// Whether [`blocked_upgrade`] may have a warning for an app. To look at its agents takes longer.
@@ -309,15 +275,11 @@ pub fn blocked_upgrade(state: &State, entry: &AppEntry) -> Option<String> {
 }
 
 /// Returns how a person has old tasks of an app end before the new ones that need their place.
-pub(super) fn end_first_advice(entry: &AppEntry) -> String {
+pub(super) fn end_first_advice(entry: &AppEntry) -> Advice {
     end_first(entry.app.instances, entry.task_summary.settled)
 }
 
-fn end_first(instances: u32, settled: u32) -> String {
+fn end_first(instances: u32, settled: u32) -> Advice {
     // Half of them may stay if that lets one end.
-    let share = if instances.div_ceil(2) < settled { "0.5" } else { "0" };
-    format!(
-        "deploy the app with {}, which ends an old task first",
-        port_conflict::strategy_to_end_first(share)
-    )
+    Advice::EndOldFirst(if instances.div_ceil(2) < settled { "0.5" } else { "0" })
 }

@@ -7,7 +7,8 @@ use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::{AppEntry, State, Task};
 
-use super::{TASKS_NAMED_MAX, Wait, WaitCause};
+use super::wait::{Wait, WaitCause};
+use crate::reasons::WaitReason;
 
 /// Returns the waits of an app with the present causes first: agents that are lost or not responding, then missing capacity.
 pub fn present_cause_first(
@@ -47,16 +48,8 @@ fn silent_wait(state: &State, entry: &AppEntry, agents: &ObservedConditions, now
     let is_silent = |task: &&Arc<Task>| task.is_serving() && agents.silent_seconds(&task.agent).is_some();
     let tasks: Vec<&Arc<Task>> = state.tasks_of(&entry.app.id).filter(is_silent).collect();
     let agent = state.agents.get(&tasks.first()?.agent)?;
-    let others = if tasks.iter().any(|task| task.agent != agent.id) { " (nor are others)" } else { "" };
-    Some(Wait {
-        app: entry.app.id.clone(),
-        cause: WaitCause::Start,
-        reason: format!("the task is on agent {}, which is not responding{others}", agent.info.hostname),
-        since: agents.silent_since(&agent.id, now)?,
-        until: None,
-        count: tasks.len(),
-        tasks: tasks.iter().take(TASKS_NAMED_MAX).map(|task| task.id.clone()).collect(),
-        progress: None,
-        advice: None,
-    })
+    let has_others = tasks.iter().any(|task| task.agent != agent.id);
+    let reason = WaitReason::OnSilentAgent { host: agent.info.hostname.clone(), has_others };
+    let wait = Wait::new(&entry.app.id, WaitCause::Start, reason, agents.silent_since(&agent.id, now)?);
+    Some(wait.for_tasks(tasks.into_iter()))
 }

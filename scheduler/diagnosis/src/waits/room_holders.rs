@@ -11,6 +11,7 @@ use state::feasibility::Reason;
 use state::{ActionKind, Agent, AppEntry, AppPhase, Deployment, State};
 
 use super::port_obstacles::{agents_lacking, end_first_advice, old_tasks_stay};
+use crate::reasons::Advice;
 
 /// Reasons against an agent that has too little room.
 const LACKS_ROOM: [Reason; 4] = [
@@ -59,10 +60,10 @@ pub(super) fn is_room_kept(state: &State, entry: &AppEntry, report: &QueueReport
 
 /// Returns what a person has to do for an app whose old tasks have what its new ones lack. `last_agents` has the reasons for
 /// which agents take none.
-pub fn old_tasks_advice(entry: &AppEntry, last_agents: &RejectCounts) -> String {
+pub fn old_tasks_advice(entry: &AppEntry, last_agents: &RejectCounts) -> Advice {
     let end_first = end_first_advice(entry);
     match LACKS_ROOM.iter().any(|reason| last_agents.declined[*reason as usize] > 0) {
-        true => format!("let the app ask for less, or {end_first}"),
+        true => Advice::AskForLess.or(end_first),
         false => end_first,
     }
 }

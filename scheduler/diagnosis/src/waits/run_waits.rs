@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use planner::placement::RunReasons;
 use spec::app::UnreachableStrategy;
 use spec::ids::RunId;
 use spec::job::Job;
@@ -12,12 +12,14 @@ use state::agent_condition::ObservedConditions;
 use state::feasibility::CapacityShortfall;
 use state::{Agent, Goal, Presence, Run, State, Task, definitions_of};
 
+use crate::reasons::{NamedAgent, RunWait, SuggestedCommand};
+
 /// Why runs wait, at one moment.
 #[derive(Clone, Debug)]
 pub struct RunWaits<'s> {
     state: &'s State,
     /// Why runs wait for an agent with room.
-    waiting_runs: &'s OrdMap<RunId, Arc<str>>,
+    waiting_runs: &'s RunReasons,
     agents: &'s ObservedConditions,
     /// For each run with tasks on agents that are lost or do not answer: one of these agents.
     away: BTreeMap<&'s RunId, &'s Agent>,
@@ -36,11 +38,7 @@ pub fn job_shortfall(state: &State, job: &Job) -> Option<CapacityShortfall> {
 
 impl<'s> RunWaits<'s> {
     /// Finds the runs that have tasks on such agents. The cost grows with the number of tasks there.
-    pub fn of(
-        state: &'s State,
-        waiting_runs: &'s OrdMap<RunId, Arc<str>>,
-        agents: &'s ObservedConditions,
-    ) -> Self {
+    pub fn of(state: &'s State, waiting_runs: &'s RunReasons, agents: &'s ObservedConditions) -> Self {
         let mut away: BTreeMap<&RunId, &Agent> = BTreeMap::new();
         for agent in state.agents.values() {
             if agent.presence == Presence::Lost || agents.silent_seconds(&agent.id).is_some() {
@@ -52,31 +50,30 @@ impl<'s> RunWaits<'s> {
     }
 
     /// Returns why a run waits. `None` if it goes on, or is about to be placed.
-    pub fn reason(&self, run: &Run) -> Option<String> {
+    pub fn reason(&self, run: &Run) -> Option<RunWait> {
         let next_attempt = || {
             // The time stays set while that attempt is in progress.
             let (at, last) = (run.retry_at.filter(|_| !self.has_started(run))?, run.info.last_failure()?);
-            Some(format!("the next attempt begins at {at}, after a failure: {}", last.message))
+            Some(RunWait::Retry { at, failure: last.message.to_string() })
         };
         self.room_reason(run).or_else(|| self.away_reason(run)).or_else(next_attempt)
     }
 
     /// Returns why a run has no agent yet: none has room, or a limit of its group leaves none.
-    pub fn room_reason(&self, run: &Run) -> Option<String> {
-        let no_room = self.waiting_runs.get(&run.info.id);
-        let no_room = no_room.map(|reason| match self.shortfall(run) {
-            Some(shortfall @ CapacityShortfall::Task { .. }) => format!("{reason}; it {shortfall}"),
+    pub fn room_reason(&self, run: &Run) -> Option<RunWait> {
+        let no_room = self.waiting_runs.get(&run.info.id).cloned().map(|reason| match self.shortfall(run) {
+            shortfall @ Some(CapacityShortfall::Task { .. }) => RunWait::Unplaced { reason, shortfall },
             // The last attempt stopped where the instances before had used everything up, which says nothing.
-            Some(shortfall) => format!("it {shortfall}. Ask for less, or add agents"),
-            None => format!("{reason}{}", self.lost_data(run).unwrap_or_default()),
+            Some(shortfall) => RunWait::TooLarge(shortfall),
+            None => match self.lost_data(run) {
+                Some(agent) => {
+                    let wipe = SuggestedCommand::Wipe(self.named(agent));
+                    RunWait::DataLost { reason, host: agent.info.hostname.clone(), wipe }
+                }
+                None => RunWait::Unplaced { reason, shortfall: None },
+            },
         });
-        let over_limit = || {
-            let group = run.info.over_limit.as_ref()?;
-            Some(format!(
-                "the limits of the group {group} leave no room for another run. An administrator raises them with \
-                 `clusterctl policy set {group}`"
-            ))
-        };
+        let over_limit = || run.info.over_limit.clone().map(RunWait::OverLimit);
         no_room.or_else(over_limit).filter(|_| !run.is_ending())
     }
 
@@ -86,16 +83,15 @@ impl<'s> RunWaits<'s> {
         is_first_start.then(|| job_shortfall(self.state, &run.job)).flatten()
     }
 
-    /// Names a lost agent with data of the job, without which the run cannot start, and says what to do.
-    fn lost_data(&self, run: &Run) -> Option<String> {
+    /// Returns a lost agent with data of the job, without which the run cannot start.
+    fn lost_data(&self, run: &Run) -> Option<&'s Agent> {
         let agents = self.state.job_claims(&run.info.id.job).filter(|claim| claim.has_data);
         let mut agents = agents.filter_map(|claim| self.state.agents.get(&claim.agent));
-        let agent = agents.find(|agent| agent.presence == Presence::Lost)?;
-        let (host, name) = (&agent.info.hostname, agent.name_in_commands(&self.shared_hosts));
-        Some(format!(
-            "; agent {host} is lost, with data of the job: start it again. If it never comes back, \
-             `clusterctl agents remove {name} --wipe` forgets it and the data"
-        ))
+        agents.find(|agent| agent.presence == Presence::Lost).map(AsRef::as_ref)
+    }
+
+    fn named(&self, agent: &Agent) -> NamedAgent {
+        NamedAgent::new(&agent.id, agent.name_in_commands(&self.shared_hosts))
     }
 
     /// Whether a run has tasks that do not only hold their places.
@@ -104,31 +100,29 @@ impl<'s> RunWaits<'s> {
     }
 
     /// Returns which agent a run waits for that is lost or does not answer, and until when.
-    pub fn away_reason(&self, run: &Run) -> Option<String> {
+    pub fn away_reason(&self, run: &Run) -> Option<RunWait> {
         let (id, agent) = (&run.info.id, *self.away.get(&run.info.id)?);
         let tasks: Vec<&Arc<Task>> =
             self.state.tasks_of_run(id).filter(|task| task.agent == agent.id).collect();
-        let (first, host) = (tasks.first()?, &agent.info.hostname);
-        let count = if tasks.len() == 1 { "a task".to_owned() } else { format!("{} tasks", tasks.len()) };
+        let (first, tasks, host) = (*tasks.first()?, tasks.len(), agent.info.hostname.clone());
         if agent.presence != Presence::Lost {
-            let seconds = self.agents.silent_seconds(&agent.id)?;
-            return Some(format!("agent {host} has not answered for {seconds} s, with {count} of the run"));
+            return Some(RunWait::AgentSilent {
+                host,
+                seconds: self.agents.silent_seconds(&agent.id)?,
+                tasks,
+            });
         }
-        let next_step = if run.is_ending() { "the next run of the job can begin" } else { "the run goes on" };
-        let next = match first.app.unreachable_strategy {
-            strategy if strategy.stop_after_seconds().is_some() => format!(
-                "; {next_step} when the agent has surely ended what ran there (`stopAfterSeconds`), or at once after \
-                 `clusterctl agents off {}`, if that machine is off",
-                agent.name_in_commands(&self.shared_hosts)
-            ),
+        let lost = RunWait::AgentLost { host, tasks };
+        Some(match first.app.unreachable_strategy {
+            strategy if strategy.stop_after_seconds().is_some() => {
+                let off = SuggestedCommand::Off(self.named(agent));
+                RunWait::UntilStopped { lost: lost.into(), is_ending: run.is_ending(), off }
+            }
             UnreachableStrategy::Enabled { expunge_after_seconds, .. } if first.goal == Goal::Running => {
                 let at = first.condition_since.plus_seconds(expunge_after_seconds);
-                format!(
-                    "; the run fails if the agent is not back by {at}, and `clusterctl stop {id}` ends it now"
-                )
+                RunWait::UntilExpunged { lost: lost.into(), at, run: id.clone() }
             }
-            _ => String::new(),
-        };
-        Some(format!("agent {host} is lost, with {count} of the run{next}"))
+            _ => lost,
+        })
     }
 }

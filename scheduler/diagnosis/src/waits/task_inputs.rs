@@ -1,14 +1,9 @@
 //! Words for what tasks take from outside their definitions: the `HEALTHCHECK` and `VOLUME` of an image, secrets, and what a
 //! rollback leaves as it is.
 
-use state::{AppEntry, ImageCheck, State, Task, Unrestored};
+use state::{AppEntry, State, Unrestored};
 
-/// Says why a release waits for a task, if it waits for the check of its image.
-pub(super) fn image_check_reason(task: &Task) -> Option<String> {
-    let last = task.image_check_failure().map_or_else(String::new, |failure| format!(": {failure}"));
-    (task.image_check != ImageCheck::NotAwaited)
-        .then(|| format!("the task has not passed the HEALTHCHECK of its image yet{last}"))
-}
+use crate::reasons::ProblemReason;
 
 /// Returns warnings about an app that may run differently than it seems to.
 pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
@@ -38,16 +33,18 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
              volume there"
         )
     });
-    unrestored.chain(failing).chain(anonymous).chain(missing_secret(state, entry)).collect()
+    unrestored
+        .chain(failing)
+        .chain(anonymous)
+        .chain(missing_secret(state, entry).map(|reason| reason.to_string()))
+        .collect()
 }
 
 /// Names a secret of an app that does not exist. Tasks that run have its value, so only the next one fails.
-pub fn missing_secret(state: &State, entry: &AppEntry) -> Option<String> {
+pub fn missing_secret(state: &State, entry: &AppEntry) -> Option<ProblemReason> {
     let mut names = entry.app.secrets.values().map(|secret| &secret.source);
     let name = names.find(|name| state.secret_for(entry.app.id.as_str(), name).is_none())?;
-    Some(format!(
-        "its secret {name} does not exist, so no new task can start; to do: `clusterctl secret put {name}`"
-    ))
+    Some(ProblemReason::MissingSecret(name.to_string()))
 }
 
 #[cfg(test)]
@@ -69,6 +66,6 @@ mod tests {
         let warning = |state: &State| missing_secret(state, &state.apps[&app_id("/web")]);
         assert_eq!(warning(&state), None);
         state.access.secrets.remove("old");
-        assert!(warning(&state).is_some_and(|text| text.contains("secret put old")));
+        assert!(warning(&state).is_some_and(|reason| reason.to_string().contains("secret put old")));
     }
 }

@@ -20,8 +20,8 @@ use diagnosis::measured::usage::{UsageReport, UsageReports, UsageUpdate};
 use diagnosis::problems::ProblemTimes;
 use dns::DnsMetrics;
 use imbl::OrdMap;
-use planner::placement::QueueReport;
-use spec::ids::{AgentId, AppId, MasterId, RunId, TaskId};
+use planner::placement::{QueueReport, RunReasons};
+use spec::ids::{AgentId, AppId, MasterId, TaskId};
 use spec::protocol::{OpenExec, OpenLog, PrePull, StreamError};
 use state::agent_condition::{AgentConditions, ObservedConditions};
 use state::{AppliedEntry, Command, FeatureLevel, MasterInfo, Outcome, State};
@@ -252,7 +252,7 @@ pub struct MasterContext {
     /// Why tasks wait, by app; the control loop replaces the whole map.
     pub queue_reports: ArcSwap<OrdMap<AppId, Arc<QueueReport>>>,
     /// Why runs wait for an agent; the control loop replaces the whole map.
-    pub waiting_runs: ArcSwap<OrdMap<RunId, Arc<str>>>,
+    pub waiting_runs: ArcSwap<RunReasons>,
     /// Since when masters and agents have problems; maintained by the leader's `problem_reporter`.
     pub problem_times: ArcSwap<ProblemTimes>,
     usage: RwLock<UsageReports>,

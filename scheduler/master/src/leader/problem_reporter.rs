@@ -91,7 +91,7 @@ fn write(changes: Vec<ProblemChange>) {
         let named = |kind| (problem.kind == kind).then_some(problem.name.as_str());
         let (host, app) = (problem.host.as_deref(), problem.app());
         let (job, master) = (named(ProblemKind::Job), named(ProblemKind::Master));
-        let (text, reason) = (problem.cause.text(), problem.reason.as_str());
+        let (text, reason) = (problem.cause.text(), problem.reason.to_string());
         match change {
             ProblemChange::Begins(_) => warn!(host, app, job, master, reason, "{text}"),
             ProblemChange::Ends(_) => info!(host, app, job, master, "no longer: {text}"),

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
-use spec::ids::{AppId, RunId};
+use spec::ids::AppId;
 use spec::protocol::StreamError;
 use spec::time::Timestamp;
 use state::agent_condition::AgentConditions;
 use state::{AppliedEntry, Command, State};
 
 use super::{ClockJump, ControlSettings, LeaderMemory, PrePullRequest, reconcile, split_command, successors};
-use crate::placement::QueueReport;
+use crate::placement::{QueueReport, RunReasons};
 
 /// Maximum time between two decisions. It bounds the delay if a wake-up is lost.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -116,7 +116,7 @@ impl ControlLoop {
     }
 
     /// Returns why runs wait for an agent.
-    pub fn waiting_runs(&self) -> OrdMap<RunId, Arc<str>> {
+    pub fn waiting_runs(&self) -> RunReasons {
         self.memory.runs.waiting()
     }
 }

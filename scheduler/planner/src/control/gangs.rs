@@ -21,7 +21,8 @@ use super::failed_agents::AGENTS_MAX;
 use super::reservation::{self, Reservation};
 use super::runs::{RunActions, RunQueue};
 use crate::placement::{
-    FailedAgent, GangDemand, PlacementPlan, PlanOptions, TaskDemand, placement_failure_reason,
+    FailedAgent, GangDemand, PlacementPlan, PlacementReason, PlanOptions, TaskDemand,
+    placement_failure_reason,
 };
 
 /// Maximum number of instances in one pass. Further runs are left to the next one; a single run may have more.
@@ -39,7 +40,7 @@ pub(super) fn examine(state: &State, run: &Run, gang: &Gang, now: Timestamp, act
         return;
     }
     if let Some(other) = state.run_before(run) {
-        actions.wait = Some(format!("run {} has to end first", other.info.id).into());
+        actions.wait = Some(PlacementReason::AfterRun(other.info.id.clone()).into());
         return;
     }
     let is_due = state.role_to_start(run, now).is_some() || gang.delayed.values().any(|at| *at <= now);
@@ -213,9 +214,7 @@ impl WaitingGangs {
             if let Some((_, failure)) = plan.failures.first() {
                 let (needs_all, lacking) = (run.needs_all_places(), placement_failure_reason(state, failure));
                 let reason = match ranks.len() {
-                    count @ 2.. if needs_all => {
-                        format!("needs places for {count} instances at once: {lacking}")
-                    }
+                    count @ 2.. if needs_all => PlacementReason::Gang(count, Box::new(lacking)),
                     _ => lacking,
                 };
                 queue.wait(&id, reason.into());

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use imbl::OrdMap;
 use spec::app::App;
 use spec::ids::{AppId, JobId, RunId};
 use spec::job::{Job, Schedule, TEMPORARY_LABEL};
@@ -22,7 +21,9 @@ use super::app_view::{AppView, ClockJumps};
 use super::failed_agents::AGENTS_MAX;
 use super::reservation::{self, Reservation};
 use super::{ControlSettings, RECHECK_MILLIS, failing_tasks, gangs, migrate};
-use crate::placement::{FailedAgent, PlacementPlan, TaskDemand, placement_failure_reason};
+use crate::placement::{
+    FailedAgent, PlacementPlan, PlacementReason, RunReasons, TaskDemand, placement_failure_reason,
+};
 
 /// Maximum number of jobs and runs that one pass examines. The placements fit into one log entry.
 const ITEMS_EXAMINED_MAX: usize = 1_000;
@@ -48,7 +49,7 @@ pub struct RunQueue {
     timers: BTreeSet<(Timestamp, JobItem)>,
     timer_of: BTreeMap<JobItem, Timestamp>,
     /// Runs that no agent could take when they were last tried, and why.
-    waiting: OrdMap<RunId, Arc<str>>,
+    waiting: RunReasons,
     /// When places for large runs are searched again at the earliest, since each search takes long.
     paused: BTreeMap<RunId, Timestamp>,
     /// Since when runs with roles lack places, as far as this leader knows.
@@ -127,7 +128,7 @@ impl RunQueue {
     }
 
     /// Records why a run waits for an agent.
-    pub(super) fn wait(&mut self, run: &RunId, reason: Arc<str>) {
+    pub(super) fn wait(&mut self, run: &RunId, reason: Arc<PlacementReason>) {
         self.waiting.insert(run.clone(), reason);
     }
 
@@ -142,7 +143,7 @@ impl RunQueue {
     }
 
     /// Returns why runs wait for an agent.
-    pub fn waiting(&self) -> OrdMap<RunId, Arc<str>> {
+    pub fn waiting(&self) -> RunReasons {
         self.waiting.clone()
     }
 
@@ -237,7 +238,7 @@ pub(super) struct RunActions {
     /// Whether the run waits for an agent.
     pub(super) is_waiting: bool,
     /// Why the run waits although there may be agents.
-    pub(super) wait: Option<Arc<str>>,
+    pub(super) wait: Option<Arc<PlacementReason>>,
     /// Whether a limit of its group keeps the run from its start, and not the agents.
     is_over_limit: bool,
     /// Time at which it needs action even if nothing changes.
@@ -459,7 +460,7 @@ impl WaitingRuns {
             }
         }
         for (app, failure) in plan.failures {
-            let reason: Arc<str> = placement_failure_reason(state, &failure).into();
+            let reason = Arc::new(placement_failure_reason(state, &failure));
             for run in self.runs.remove(&app).into_iter().flatten() {
                 queue.waiting.insert(run, reason.clone());
             }

@@ -33,7 +33,8 @@ use super::leader_memory::LeaderMemory;
 use super::lost_places::{RESOURCES_KEPT_MAX, RESOURCES_KEPT_MILLIS};
 use super::{RECHECK_MILLIS, kill_selection};
 use crate::placement::{
-    self, Demands, KeptResources, PlanOptions, PrePullWait, TaskDemand, placement_failure_reason,
+    self, Demands, KeptResources, PlacementReason, PlanOptions, PrePullWait, TaskDemand,
+    placement_failure_reason,
 };
 
 /// Time after which an image is requested again that could not be pulled, if that stops no deployment. After the same time
@@ -64,9 +65,16 @@ pub struct PrePullRequest {
 struct ChosenAgent {
     /// Number of tasks of their definition that the agent will have, those included that it has already.
     tasks: usize,
-    /// Whether the agent can start the successors, or why not; `None` while it pulls the image. After
-    /// [`StreamError::Unavailable`] another agent may get the tasks.
-    answer: Option<Result<(), StreamError>>,
+    /// Whether the agent can start the successors, or why not; `None` while it pulls the image.
+    answer: Option<Result<(), SuccessorObstacle>>,
+}
+
+/// Why an agent cannot start successors.
+#[derive(Clone, Debug, PartialEq)]
+struct SuccessorObstacle {
+    reason: PlacementReason,
+    /// Whether the next attempt may succeed, perhaps on another agent.
+    may_pass: bool,
 }
 
 /// The successors of tasks of one app, from the moment at which old tasks wait for them until they run.
@@ -109,8 +117,8 @@ impl AppSuccessors {
         self.agents.iter().find_map(|(agent, chosen)| {
             let reason = match &chosen.answer {
                 Some(Ok(())) => return None,
-                Some(Err(StreamError::Unavailable(_))) | None if !is_overdue => return None,
-                Some(Err(error)) => truncated(error),
+                Some(Err(SuccessorObstacle { may_pass: true, .. })) | None if !is_overdue => return None,
+                Some(Err(obstacle)) => truncated(&obstacle.reason),
                 None => format!("pulling image {} takes too long", self.image()),
             };
             Some((agent, reason))
@@ -120,7 +128,7 @@ impl AppSuccessors {
     /// Returns when agents have to be chosen again; `None` if the present ones may still answer.
     fn next_plan(&self) -> Option<Timestamp> {
         let pause = |chosen: &ChosenAgent| match chosen.answer.as_ref()?.as_ref().err()? {
-            StreamError::Unavailable(_) if !self.is_blocked => Some(RECHECK_MILLIS),
+            SuccessorObstacle { may_pass: true, .. } if !self.is_blocked => Some(RECHECK_MILLIS),
             _ => Some(PULL_RETRY_MILLIS),
         };
         self.agents.values().filter_map(pause).min().map(|pause| self.planned_at.plus_millis(pause))
@@ -155,13 +163,13 @@ impl AppSuccessors {
             tasks: self.old.iter().take(TASKS_NAMED_MAX).cloned().collect(),
             image: self.image().to_owned(),
             agents: missing.map(|(agent, _)| agent.clone()).collect(),
-            obstacle: error.map(truncated),
+            obstacle: error.map(|obstacle| obstacle.reason.clone()),
         }
     }
 }
 
-fn truncated(error: &StreamError) -> String {
-    let mut reason = error.to_string();
+fn truncated(reason: &impl ToString) -> String {
+    let mut reason = reason.to_string();
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     reason
 }
@@ -444,8 +452,8 @@ fn choose_agents(
         let is_blocked = failure.is_some();
         if let (Some((_, failure)), Some(agent)) = (failure, agent) {
             let reason = placement_failure_reason(&without_old, failure);
-            let reason = format!("no agent can take a new one, even without the old one: {reason}");
-            let answer = Some(Err(StreamError::Unavailable(reason)));
+            let reason = PlacementReason::WithoutOldTask(Box::new(reason));
+            let answer = Some(Err(SuccessorObstacle { reason, may_pass: true }));
             agents.insert(agent, ChosenAgent { tasks: 0, answer });
         }
         let since = before.map_or(options.now, |before| before.since);
@@ -475,9 +483,14 @@ pub fn on_answer(memory: &mut LeaderMemory, request: &PrePullRequest, answer: Re
     let successors = memory.successors.by_app.get_mut(&app.id);
     let successors = successors.filter(|successors| successors.app.version == app.version);
     if let Some(chosen) = successors.and_then(|successors| Arc::make_mut(successors).agents.get_mut(agent)) {
-        // Agents below protocol 8 pull the image when the task starts.
-        let is_outdated = matches!(answer, Err(StreamError::Outdated(_)));
-        chosen.answer = Some(if is_outdated { Ok(()) } else { answer });
+        chosen.answer = Some(answer.or_else(|error| match error {
+            // Agents below protocol 8 pull the image when the task starts.
+            StreamError::Outdated(_) => Ok(()),
+            error => {
+                let may_pass = matches!(error, StreamError::Unavailable(_));
+                Err(SuccessorObstacle { reason: PlacementReason::Told(truncated(&error)), may_pass })
+            }
+        }));
         memory.queue.mark_dirty(&app.id);
     }
 }

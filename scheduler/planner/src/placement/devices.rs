@@ -3,7 +3,7 @@
 use spec::devices::GPU;
 use state::feasibility::{AgentView, DeviceRequirements};
 
-use super::explain::{ShownAmount, shortage_text};
+use super::reason::{AgentLack, AmountLack, ShownAmount};
 
 /// Returns the positions of the devices that a task gets, or `None` if there are not enough. These are the first free ones
 /// of each kind, since neighbours are usually the best connected.
@@ -19,8 +19,8 @@ pub(super) fn choose(required: &DeviceRequirements, agent: &AgentView<'_>) -> Op
     Some(chosen)
 }
 
-/// Describes of which devices the agent has too few.
-pub(super) fn missing_text(required: &DeviceRequirements, agent: &AgentView<'_>) -> String {
+/// Returns of which devices the agent has too few.
+pub(super) fn missing(required: &DeviceRequirements, agent: &AgentView<'_>) -> AgentLack {
     let lacking = required.by_kind().filter_map(|(kind, count)| {
         let named = (agent.named_count(kind, count) > 0).then(|| agent.free_devices(kind).count());
         // GPUs of an instance with volumes stay reserved while it has no task.
@@ -32,8 +32,8 @@ pub(super) fn missing_text(required: &DeviceRequirements, agent: &AgentView<'_>)
             GPU => ("gpus", agent.info.capacity.gpus),
             _ => (kind, of_kind()),
         };
-        let text = || shortage_text(unit, count as u64, free as u64, capacity, ShownAmount::Whole);
-        (free < count).then(text)
+        let [needed, left, capacity] = [count as u64, free as u64, capacity].map(ShownAmount::Whole);
+        (free < count).then(|| AmountLack { unit: unit.to_owned().into(), needed, free: left, capacity })
     });
-    lacking.collect::<Vec<_>>().join(", ")
+    AgentLack::Devices(lacking.collect())
 }

@@ -1,21 +1,22 @@
 //! Reports why tasks wait: counts for `/v2/queue` (marathon.md section 1.7), and a sample of agents with every
-//! reason in words.
+//! reason.
 
-use std::fmt::{self, Display};
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::ids::{AgentId, GroupId, RunId, TaskId};
 use spec::resources::Resources;
 use spec::time::Timestamp;
 use state::State;
-use state::agent_condition::{OWNER_FOLLOWS, REPORT_FOLLOWS};
+use state::agent_condition::TaskHolder;
 use state::feasibility::{AgentView, Allocated, Reason, Requirements};
 
 use super::agent_index::{AgentBlock, AgentIndex, BLOCK_AGENTS};
 use super::eligible_agents::{EligibleAgents, set_bits};
 use super::plan_counts::PlanCounts;
+use super::reason::{AgentLack, AmountLack, DeclinedAgents, PlacementReason, ShownAmount};
 use super::{devices, ports};
 
 /// Why tasks of an app could not be placed: the reasons against each agent.
@@ -67,98 +68,43 @@ impl QueueReport {
         self.sample.clone_from(&failure.sample);
     }
 
-    /// Returns the report for a client that sees one group ([`visible_reason`]).
+    /// Returns the report for a client that sees one group ([`PlacementReason::hide_outside`]).
     pub fn visible_in(&self, group: &GroupId) -> Self {
         let mut report = self.clone();
         let obstacle = report.pre_pull.as_mut().and_then(|wait| wait.obstacle.as_mut());
         for reason in report.sample.iter_mut().map(|unfit| &mut unfit.detail).chain(obstacle) {
-            *reason = visible_reason(reason, group);
+            reason.hide_outside(group);
         }
         report
     }
 }
 
 /// Returns what the agents lacked for a task that a plan could not place.
-pub fn placement_failure_reason(state: &State, failure: &PlacementFailure) -> String {
+pub fn placement_failure_reason(state: &State, failure: &PlacementFailure) -> PlacementReason {
     let mut report = QueueReport::new(failure.at);
     report.add_failure(failure);
-    placement_reason(state, &report).unwrap_or_else(|| "no agent is connected".to_owned())
+    placement_reason(state, &report).unwrap_or(PlacementReason::NoAgent)
 }
 
-/// Returns what the agents lacked in the last placement attempt: `not enough cpus on 2 of 3 agents (n2: needs 4.0
-/// cpus, 1.5 free)`. `None` if no agent was considered yet.
-pub fn placement_reason(state: &State, report: &QueueReport) -> Option<String> {
+/// Returns what the agents lacked in the last placement attempt; `None` if no agent was considered yet.
+pub fn placement_reason(state: &State, report: &QueueReport) -> Option<PlacementReason> {
     let all = report.last_agents.processed;
-    // To Marathon's clients a missing runtime is a constraint. Here it is a reason of its own.
     let declined = Reason::ALL.into_iter().zip(report.last_agents.declined).flat_map(|(reason, count)| {
         let is_constraint = reason == Reason::UnfulfilledConstraint;
         let without_runtime = if is_constraint { report.without_runtime.min(count) } else { 0 };
         [(reason, true, without_runtime), (reason, false, count - without_runtime)]
     });
     let describe = |(reason, lacks_runtime, count): (Reason, bool, u64)| {
-        let agents = if all == 1 { "the only agent".to_owned() } else { format!("{count} of {all} agents") };
-        let text = if lacks_runtime { "runtime missing" } else { reason_text(reason) };
-        format!("{text} on {agents}{}", example_agent(state, report, reason, lacks_runtime))
+        let mut sample = report.sample.iter().filter(|unfit| unfit.lacks_runtime == lacks_runtime);
+        let example = sample.find(|unfit| unfit.reasons.first() == Some(&reason)).map(|unfit| {
+            let agent = state.agents.get(&unfit.agent);
+            let host = agent.map_or(unfit.agent.as_str(), |agent| agent.info.hostname.as_str());
+            (host.to_owned(), unfit.detail.clone())
+        });
+        DeclinedAgents { reason, lacks_runtime, count, all, example }
     };
-    let reasons: Vec<String> = declined.filter(|(.., count)| *count > 0).map(describe).collect();
-    (!reasons.is_empty()).then(|| reasons.join(", "))
-}
-
-/// Returns one agent that was declined for this reason, with what it lacked.
-fn example_agent(state: &State, report: &QueueReport, reason: Reason, lacks_runtime: bool) -> String {
-    let mut sample = report.sample.iter().filter(|unfit| unfit.lacks_runtime == lacks_runtime);
-    let found = sample.find(|unfit| unfit.reasons.first() == Some(&reason) && !unfit.detail.is_empty());
-    found.map_or_else(String::new, |unfit| {
-        let agent = state.agents.get(&unfit.agent);
-        let host = agent.map_or(unfit.agent.as_str(), |agent| agent.info.hostname.as_str());
-        format!(" ({host}: {})", unfit.detail)
-    })
-}
-
-fn reason_text(reason: Reason) -> &'static str {
-    match reason {
-        Reason::UnfulfilledRole => "role not accepted",
-        Reason::UnfulfilledConstraint => "constraint not met",
-        Reason::NoCorrespondingReservationFound => "volumes are on another agent",
-        Reason::AgentMaintenance => "no new tasks",
-        Reason::InsufficientCpus => "not enough cpus",
-        Reason::InsufficientMemory => "not enough memory",
-        Reason::InsufficientDisk => "not enough disk",
-        Reason::InsufficientGpus => "not enough gpus or other devices",
-        Reason::InsufficientPorts => "ports not available",
-        Reason::DeclinedScarceResources => "scarce resources reserved for other apps",
-    }
-}
-
-/// Returns a reason for a client that sees one group: apps and runs outside of it are not named, and what agents report of their
-/// machines is left out, since it may name anything.
-pub fn visible_reason(reason: &str, group: &GroupId) -> String {
-    if group.is_root() {
-        return reason.to_owned();
-    }
-    let reason = without_reports(reason);
-    let mut parts = reason.split(OWNER_FOLLOWS);
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |visible, part| {
-        // No id has these characters.
-        let (owner, rest) = part.split_at(part.find([',', ';', ')']).unwrap_or(part.len()));
-        let path = match owner.strip_prefix("run ") {
-            Some(run) => run.parse::<RunId>().map(|run| run.job.path()).unwrap_or_default(),
-            None => owner.to_owned(),
-        };
-        let shown = if group.contains(&path) { owner } else { "another group" };
-        format!("{visible}{OWNER_FOLLOWS}{shown}{rest}")
-    })
-}
-
-fn without_reports(reason: &str) -> String {
-    let mut parts = reason.split(REPORT_FOLLOWS);
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |visible, part| {
-        // The end of a long reason is cut off.
-        let rest = part.split_once('"').map_or("", |(_, rest)| rest);
-        format!("{visible}it reports a problem of its machine{rest}")
-    })
+    let declined: Vec<_> = declined.filter(|(.., count)| *count > 0).map(describe).collect();
+    (!declined.is_empty()).then_some(PlacementReason::Declined(declined))
 }
 
 /// Finds the reasons against every agent after the placements of the running plan. Lost agents offer nothing
@@ -214,7 +160,7 @@ pub(super) fn explain_failure(
     }
     // The first agent with a reason is the example that people read. They can do most where only the task of another app is in
     // the way.
-    Arc::make_mut(&mut failure.sample).sort_by_cached_key(|unfit| !unfit.detail.contains(OWNER_FOLLOWS));
+    Arc::make_mut(&mut failure.sample).sort_by_key(|unfit| !unfit.detail.names_holder());
     let mut kept = index.positions_with_kept_resources();
     failure.leaves_resources = kept.any(|position| leaves_resources(eligible, index, counts, position));
     failure
@@ -286,101 +232,59 @@ impl PlacementFailure {
         self.without_runtime += u64::from(lacks_runtime);
         if self.sample.len() < SAMPLE_MAX || self.reasons_seen() != reasons_before {
             let agent = index.view(position);
-            let unmet =
-                eligible.unmet(counts, position).map(|requirement| requirement.unmet_text(agent.info));
-            let lacking = reasons
-                .iter()
-                .filter_map(|reason| lacking_text(*reason, eligible.requirements, &agent, index));
+            let unmet = eligible
+                .unmet(counts, position)
+                .map(|unmet| AgentLack::Unmet(unmet.kind.clone(), index.agent(position).info.clone()));
+            let lacking =
+                reasons.iter().filter_map(|reason| lack(*reason, eligible.requirements, &agent, index));
             let kept_for = index.resources_kept_for(position);
             let kept_for = kept_for.filter(|_| leaves_resources(eligible, index, counts, position));
-            let kept = kept_for
-                .map(|app| format!("its room is kept for {OWNER_FOLLOWS}{app}, which is being restarted"));
-            let detail =
-                unmet.chain(lacking).chain(kept).reduce(|all, next| all + "; " + &next).unwrap_or_default();
+            let kept = kept_for.map(|app| AgentLack::RoomKept(TaskHolder::of(app.clone())));
+            let detail = PlacementReason::Lacks(unmet.chain(lacking).chain(kept).collect());
             let agent = index.agent(position).id.clone();
             Arc::make_mut(&mut self.sample).push(UnfitAgent { agent, reasons, lacks_runtime, detail });
         }
     }
 }
 
-/// Describes what the agent has too little of, if that is the reason.
-fn lacking_text(
+/// Returns what the agent has too little of, if that is the reason.
+fn lack(
     reason: Reason,
     requirements: &Requirements,
     agent: &AgentView<'_>,
     index: &AgentIndex,
-) -> Option<String> {
+) -> Option<AgentLack> {
     let needed = &requirements.amounts.resources;
-    let (free, capacity) = (&agent.available.resources, &agent.info.capacity);
-    let too_little = |unit: &str, amount: fn(&Resources) -> u64, number: fn(u64) -> ShownAmount| {
-        shortage_text(unit, amount(needed), amount(free), amount(capacity), number)
+    let too_little = |unit: &'static str, amount: fn(&Resources) -> ShownAmount| {
+        let [needed, free, capacity] = [needed, &agent.available.resources, &agent.info.capacity].map(amount);
+        AmountLack { unit: unit.into(), needed, free, capacity }
     };
+    let cpus = || too_little("cpus", |it| ShownAmount::Cores(it.cpus_milli));
     Some(match reason {
         Reason::AgentMaintenance => {
-            let full = || {
-                format!("the agent has its maximum of {} tasks (--max-tasks-per-agent)", index.tasks_max)
-                    .into()
-            };
-            agent.reason_against(requirements.runtime).unwrap_or_else(full).into_owned()
+            let closed = agent.reason_against(requirements.runtime);
+            closed.map_or(AgentLack::TasksMax(index.tasks_max), AgentLack::Closed)
         }
         Reason::InsufficientCpus if needed.cpus_milli == CPUS_MILLI_DEFAULT && !requirements.is_for_run() => {
-            let found =
-                found_text(needed.cpus_milli, free.cpus_milli, capacity.cpus_milli, ShownAmount::Cores);
-            format!("asks for 1 CPU (the default of `cpus`), {found}")
+            AgentLack::DefaultCpus(cpus())
         }
-        Reason::InsufficientCpus => too_little("cpus", |resources| resources.cpus_milli, ShownAmount::Cores),
+        Reason::InsufficientCpus => AgentLack::Amount(cpus()),
         Reason::InsufficientMemory => {
-            too_little("MiB memory", |resources| resources.mem_mib, ShownAmount::Whole)
+            AgentLack::Amount(too_little("MiB memory", |it| ShownAmount::Whole(it.mem_mib)))
         }
         Reason::InsufficientDisk => {
-            too_little("MiB disk", |resources| resources.disk_mib, ShownAmount::Whole)
+            AgentLack::Amount(too_little("MiB disk", |it| ShownAmount::Whole(it.disk_mib)))
         }
-        Reason::InsufficientGpus => devices::missing_text(&requirements.devices, agent),
-        Reason::InsufficientPorts => ports::missing_text(&requirements.ports, agent),
+        Reason::InsufficientGpus => devices::missing(&requirements.devices, agent),
+        Reason::InsufficientPorts => ports::missing(&requirements.ports, agent),
         // Described by the requirements themselves, or not used yet.
         _ => return None,
-    })
-}
-
-/// Says how much an agent has free of what a task needs, or how much it has at all if that is too little.
-pub(super) fn shortage_text(
-    unit: &str,
-    needed: u64,
-    free: u64,
-    capacity: u64,
-    number: fn(u64) -> ShownAmount,
-) -> String {
-    format!("needs {} {unit}, {}", number(needed), found_text(needed, free, capacity, number))
-}
-
-fn found_text(needed: u64, free: u64, capacity: u64, number: fn(u64) -> ShownAmount) -> impl Display {
-    fmt::from_fn(move |f| match needed > capacity {
-        true => write!(f, "the agent has {}", number(capacity)),
-        false => write!(f, "{} free", number(free)),
     })
 }
 
 /// What an app gets whose document does not name `cpus`; users may not expect it to be a whole core. The state does not
 /// know whether the document named it. Jobs always name it.
 const CPUS_MILLI_DEFAULT: u64 = (App::CPUS_DEFAULT * 1000.0) as u64;
-
-/// An amount as reasons show it.
-pub(super) enum ShownAmount {
-    Whole(u64),
-    /// Thousandths of a core, shown as `2.0`, `0.5` or `0.125`.
-    Cores(u64),
-}
-
-impl Display for ShownAmount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::Whole(number) => number.fmt(f),
-            Self::Cores(milli) if milli % 100 == 0 => write!(f, "{}.{}", milli / 1000, milli % 1000 / 100),
-            Self::Cores(milli) if milli % 10 == 0 => write!(f, "{}.{:02}", milli / 1000, milli % 1000 / 10),
-            Self::Cores(milli) => write!(f, "{}.{:03}", milli / 1000, milli % 1000),
-        }
-    }
-}
 
 /// The number of agents for each first reason, by position in [`Reason::ALL`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -436,8 +340,11 @@ pub struct PrePullWait {
     /// The agents that do not have it yet.
     pub agents: Vec<AgentId>,
     /// Why new tasks cannot start now, if that is so.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<PlacementReason>,
 }
+
+/// Why runs of jobs wait for an agent.
+pub type RunReasons = OrdMap<RunId, Arc<PlacementReason>>;
 
 /// Maximum number of agents in [`QueueReport::sample`], besides the examples for further reasons.
 pub const SAMPLE_MAX: usize = 20;
@@ -452,50 +359,6 @@ pub struct UnfitAgent {
     /// Whether the agent has all required properties but the runtime.
     #[serde(default)]
     pub lacks_runtime: bool,
-    /// The reasons in words, with names and numbers: "needs 2.0 cpus, 0.5 free", or "needs 8.0 cpus, the agent has 2.0".
-    pub detail: String,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cores_are_shown_with_one_to_three_decimals() {
-        let shown =
-            [0, 2_000, 500, 50, 1_250, 125, 10_001].map(|milli| ShownAmount::Cores(milli).to_string());
-        assert_eq!(shown, ["0.0", "2.0", "0.5", "0.05", "1.25", "0.125", "10.001"]);
-    }
-
-    #[test]
-    fn a_reason_names_only_the_apps_and_runs_that_its_reader_sees() {
-        let group = GroupId::parse("/shop").unwrap();
-        for (named, shown) in [
-            ("/shop/web", "/shop/web"),
-            ("run shop.report/1a", "run shop.report/1a"),
-            ("/shopping", "another group"),
-            ("run other.report/1a", "another group"),
-            // The end of a long reason is cut off.
-            ("run shop", "another group"),
-        ] {
-            for (start, end) in [("", ""), ("port 1 is free; a (", "), b"), ("", ", which waits")] {
-                let reason = |owner| format!("{start}taken by a task of {owner}{end}");
-                assert_eq!(visible_reason(&reason(named), &group), reason(shown));
-                assert_eq!(visible_reason(&reason(named), &GroupId::root()), reason(named));
-            }
-        }
-        let two = "port 1 is taken by a task of /db, port 2 is taken by a task of /shop/web";
-        assert_eq!(visible_reason(two, &group), two.replace("/db", "another group"));
-    }
-
-    #[test]
-    fn a_reason_leaves_out_what_agents_report_to_a_reader_of_one_group() {
-        let group = GroupId::parse("/shop").unwrap();
-        let report =
-            r#"no new tasks on 1 of 2 agents (n1: it reports "no room (/db), b"), c (n2: it reports "cut"#;
-        let shown = "no new tasks on 1 of 2 agents (n1: it reports a problem of its machine), c (n2: it reports a problem \
-                     of its machine";
-        assert_eq!(visible_reason(report, &group), shown);
-        assert_eq!(visible_reason(report, &GroupId::root()), report);
-    }
+    /// The reasons with names and numbers: "needs 2.0 cpus, 0.5 free", or "needs 8.0 cpus, the agent has 2.0".
+    pub detail: PlacementReason,
 }

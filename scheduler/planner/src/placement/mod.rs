@@ -7,7 +7,7 @@
 //! `agent_index` keeps all agents in arrays, `eligible_agents` finds those that meet the constraints of an
 //! app, `plan_counts` counts its tasks, `candidates` keeps agents ranked by their `score`, `coarse_spread`
 //! lets large plans use fewer agents, `ports` chooses host ports and `devices` devices, `plan` places the tasks,
-//! and `explain` reports why tasks wait.
+//! and `explain` finds the `reason` why tasks wait.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -20,15 +20,17 @@ mod explain;
 mod plan;
 mod plan_counts;
 mod ports;
+mod reason;
 mod score;
 #[cfg(test)]
 mod tests;
 
 pub use agent_index::AgentIndex;
-pub use explain::PlacementFailure;
+
 pub use explain::*;
 pub use plan::{
     Demands, FailedAgent, GangDemand, KeptAgents, KeptPorts, KeptResources, PlacementPlan, PlanOptions,
     Plans, TaskDemand, place, place_all,
 };
+pub use reason::{AgentLack, AmountLack, DeclinedAgents, PlacementReason, PortLack};
 pub use score::PlacementPolicy;

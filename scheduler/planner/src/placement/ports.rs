@@ -3,11 +3,10 @@
 
 use spec::app::HostPort;
 use state::Agent;
-use state::agent_condition::OWNER_FOLLOWS;
+use state::agent_condition::TaskHolder;
 use state::feasibility::{AgentView, Allocated, PortProblem, PortRequirements};
 
-/// Maximum number of ports and of ranges that a reason names.
-const NAMED_MAX: usize = 5;
+use super::reason::{AgentLack, NAMED_MAX, PortLack};
 
 /// Returns a host port for each requested one, or `None` if there are not enough.
 pub(super) fn choose(required: &PortRequirements, agent: &AgentView<'_>, seed: u64) -> Option<Vec<u16>> {
@@ -70,42 +69,24 @@ pub(super) fn free_count(agent: &Agent) -> usize {
     port_count(ranges) - used
 }
 
-/// Describes which ports are missing, and what can be done about it.
-pub(super) fn missing_text(required: &PortRequirements, agent: &AgentView<'_>) -> String {
+/// Returns which ports are missing.
+pub(super) fn missing(required: &PortRequirements, agent: &AgentView<'_>) -> AgentLack {
     if let Some(port) = required.conflict {
-        return format!("the app asks for port {port} twice with the same protocol");
+        return AgentLack::PortTwice(port);
     }
     let problem = |port: &u16| Some((*port, agent.fixed_port_problem(required, *port)?));
     let problems = required.fixed.iter().filter_map(problem);
     let problems = problems.take(NAMED_MAX).map(|(port, problem)| match problem {
-        PortProblem::Taken(task) => format!("port {port} is taken by {OWNER_FOLLOWS}{}", task.instance.owner),
-        PortProblem::Planned => format!("port {port} goes to another new task"),
-        PortProblem::Kept(app) => {
-            format!("port {port} is kept for {OWNER_FOLLOWS}{app}, which is being restarted")
-        }
+        PortProblem::Taken(task) => PortLack::Taken(port, TaskHolder::of(task.instance.owner.clone())),
+        PortProblem::Planned => PortLack::Planned(port),
+        PortProblem::Kept(app) => PortLack::Kept(port, TaskHolder::of(app.clone())),
         PortProblem::NotAllowed => {
-            let allowed = [&agent.info.ports[..], &agent.info.fixed_ports].concat();
-            format!(
-                "port {port} is outside of the agent's ports {} (allow it with --fixed-ports {port})",
-                ranges_text(&allowed)
-            )
+            PortLack::NotAllowed { port, allowed: [&agent.info.ports[..], &agent.info.fixed_ports].concat() }
         }
     });
-    let problems: Vec<String> = problems.collect();
-    if problems.is_empty() {
-        let (needed, free) = (agent.ports_used(required), agent.available.ports);
-        let s = if needed == 1 { "" } else { "s" };
-        return format!("needs {needed} port{s}, {free} free (--ports)");
+    let problems: Vec<PortLack> = problems.collect();
+    match problems.is_empty() {
+        true => AgentLack::PortCount { needed: agent.ports_used(required), free: agent.available.ports },
+        false => AgentLack::Ports(problems),
     }
-    problems.join(", ")
-}
-
-/// Formats ranges of ports as the options of agents name them: `31000-32000,33000`.
-fn ranges_text(ranges: &[(u16, u16)]) -> String {
-    let range = |(first, last): &(u16, u16)| match first == last {
-        true => first.to_string(),
-        false => format!("{first}-{last}"),
-    };
-    let more = (ranges.len() > NAMED_MAX).then(|| "...".to_owned());
-    ranges.iter().take(NAMED_MAX).map(range).chain(more).collect::<Vec<_>>().join(",")
 }

@@ -571,7 +571,7 @@ fn a_task_that_does_not_fit_waits_with_a_reason() {
     cluster.run(MINUTE);
     let waiting = cluster.memory.queue_reports();
     let report = &waiting[&id];
-    assert_eq!(report.sample[0].detail, "needs 3.5 cpus, 0.5 free");
+    assert_eq!(report.sample[0].detail.to_string(), "needs 3.5 cpus, 0.5 free");
     assert_eq!((report.last_agents.processed, report.last_agents.declined[4]), (1, 1));
     cluster.change(vec![], |deploy| deploy.remove = vec![app_id("/big")]);
     cluster.run(MINUTE);
@@ -613,7 +613,9 @@ fn the_number_of_tasks_is_limited_by_the_maximum_per_agent() {
     cluster.run(MINUTE);
     let (id, most) = (app_id("/x"), 2 * limits::AGENT_TASKS_MAX as usize);
     assert_eq!(cluster.ids(&id).len(), most);
-    assert!(cluster.memory.queue_reports()[&id].sample[0].detail.contains("--max-tasks-per-agent"));
+    assert!(
+        cluster.memory.queue_reports()[&id].sample[0].detail.to_string().contains("--max-tasks-per-agent")
+    );
     cluster.change(vec![wanted(3)], |deploy| deploy.force = true);
     cluster.run(MINUTE);
     cluster.assert_settled(&id, 3);
@@ -636,7 +638,7 @@ fn a_requirement_that_is_added_to_the_rule_holds_for_placement_apply_and_queue()
         (cluster.state.agents.keys().next().unwrap().clone(), cluster.state.agents.keys().next_back());
     assert_eq!(agents.iter().collect::<Vec<_>>(), taken.into_iter().collect::<Vec<_>>(), "placement");
     assert_eq!(
-        cluster.memory.queue_reports()[&id].sample[0].detail,
+        cluster.memory.queue_reports()[&id].sample[0].detail.to_string(),
         "constraint hostname UNLIKE a0 against a0",
         "queue"
     );

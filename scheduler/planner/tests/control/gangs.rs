@@ -117,7 +117,7 @@ fn an_instance_is_replaced_at_once_when_its_machine_is_off() {
     let assert_advice = |cluster: &TestCluster, name: &str| {
         let (waiting_runs, agents) = (cluster.memory.runs.waiting(), ObservedConditions::default());
         let waits = RunWaits::of(&cluster.state, &waiting_runs, &agents);
-        let reason = waits.reason(&cluster.state.runs[&run]).unwrap();
+        let reason = waits.reason(&cluster.state.runs[&run]).unwrap().to_string();
         assert!(reason.contains(&format!("at once after `clusterctl agents off {name}`")), "{reason}");
     };
     let info = cluster.state.agents[&lost].info.as_ref().clone();
@@ -208,7 +208,10 @@ fn a_run_that_does_not_fit_holds_nothing() {
     assert_eq!(cluster.running_instances(&large).len(), 0);
     let waits = cluster.memory.runs.waiting();
     let reason = &waits[&large];
-    assert!(reason.starts_with("needs places for 8 instances at once: not enough cpus"), "{reason}");
+    assert!(
+        reason.to_string().starts_with("needs places for 8 instances at once: not enough cpus"),
+        "{reason}"
+    );
     let small = cluster.start_gang("b", &json!([{"name": "worker", "instances": 4}]), sleeping());
     cluster.run(MINUTE);
     assert_eq!(cluster.running_instances(&small).len(), 4);
@@ -235,7 +238,7 @@ fn a_run_that_lacks_a_place_ends_no_instance_that_must_not_start_again() {
     cluster.run(MINUTE);
     assert_eq!(cluster.running_instances(&run).len(), 1, "the place of the other worker is free for others");
     let reason = cluster.memory.runs.waiting()[&run].clone();
-    assert!(reason.starts_with("needs places for 2 instances at once"), "{reason}");
+    assert!(reason.to_string().starts_with("needs places for 2 instances at once"), "{reason}");
     let told = listed(&cluster).into_iter().find(|(job, _)| job == "a").expect("it waits").1;
     assert_eq!(told, format!("2 instances of a run wait to be started: {reason}"));
     cluster.apply(vec![Command::SetScheduling { agent, change: SchedulingChange::Resume }]);
@@ -309,7 +312,10 @@ fn the_next_run_of_a_job_with_roles_waits_for_the_one_before() {
     let runs: Vec<RunId> = cluster.state.runs.keys().cloned().collect();
     let active: Vec<_> = runs.iter().map(|run| cluster.running_instances(run).len()).collect();
     assert_eq!(active, [2, 0]);
-    assert_eq!(&*cluster.memory.runs.waiting()[&runs[1]], format!("run {} has to end first", runs[0]));
+    assert_eq!(
+        cluster.memory.runs.waiting()[&runs[1]].to_string(),
+        format!("run {} has to end first", runs[0])
+    );
     let stop = JobCommand::Stop { run: runs[0].clone(), reason: StopReason::Requested };
     cluster.apply(vec![Command::Job(stop)]);
     cluster.run(MINUTE);
@@ -333,7 +339,7 @@ fn a_run_whose_data_is_on_a_lost_agent_names_it() {
     cluster.run(MINUTE);
     let run = cluster.state.runs.values().next().unwrap();
     let (waiting_runs, agents) = (cluster.memory.runs.waiting(), ObservedConditions::default());
-    let reason = RunWaits::of(&cluster.state, &waiting_runs, &agents).reason(run).unwrap();
+    let reason = RunWaits::of(&cluster.state, &waiting_runs, &agents).reason(run).unwrap().to_string();
     let host = &cluster.state.agents[&agent].info.hostname;
     for part in [format!("agent {host} is lost, with data"), format!("agents remove {host} --wipe")] {
         assert!(reason.contains(&part), "{reason}");
@@ -375,7 +381,7 @@ fn the_next_run_returns_to_the_volumes_of_its_instances() {
     run = next(&mut cluster, &run);
     assert_eq!(cluster.state.tasks_of_run(&run).count(), 0);
     let reason = cluster.memory.runs.waiting()[&run].clone();
-    assert!(reason.contains("volumes are on another agent"), "{reason}");
+    assert!(reason.to_string().contains("volumes are on another agent"), "{reason}");
     let there = cluster.state.job_claims(&run.job).filter(|claim| claim.agent == agent);
     let tasks = there.map(|claim| claim.task.clone()).collect();
     cluster.apply(vec![Command::KillTasks { tasks, wipe: true, reason: KillReason::Requested }]);
@@ -419,8 +425,10 @@ fn agents_are_kept_for_a_run_that_has_waited_for_long() {
         let early = placed(&cluster);
         assert!(early.len() <= 1, "only until the large run was tried again: {early:?}");
         let waits = cluster.memory.runs.waiting();
-        let kept =
-            after.iter().filter_map(|run| waits.get(run)).filter(|reason| reason.contains("is kept for"));
+        let kept = after
+            .iter()
+            .filter_map(|run| waits.get(run))
+            .filter(|reason| reason.to_string().contains("is kept for"));
         assert_eq!(kept.count(), 8 - early.len(), "{waits:?}");
         early.iter().for_each(|run| stop(&mut cluster, run));
         assert_eq!(cluster.running_instances(&large).len(), 8);

@@ -120,7 +120,7 @@ fn the_number_of_a_lost_task_is_free_when_it_is_expunged() {
     let entry = cluster.state.app(&id).unwrap();
     let waits =
         diagnosis::waits::app_waits(&cluster.state, entry, &cluster.memory.queue_reports(), cluster.now);
-    assert!(waits[0].reason.contains("index"), "{waits:?}");
+    assert!(waits[0].reason.to_string().contains("index"), "{waits:?}");
     cluster.run(10 * MINUTE);
     assert_eq!(instances(&cluster).into_keys().collect::<Vec<_>>(), [0, 1, 2]);
 }
@@ -143,7 +143,7 @@ fn the_number_of_a_lost_task_stays_taken_without_an_unreachable_strategy() {
     let entry = cluster.state.app(&app_id("/web")).unwrap();
     let waits =
         diagnosis::waits::app_waits(&cluster.state, entry, &cluster.memory.queue_reports(), cluster.now);
-    assert!(waits[0].reason.contains("clusterctl agents off"), "{waits:?}");
+    assert!(waits[0].reason.to_string().contains("clusterctl agents off"), "{waits:?}");
     // That verb does this.
     cluster.apply(vec![Command::Expunge { tasks: lost }]);
     cluster.run(10 * MINUTE);

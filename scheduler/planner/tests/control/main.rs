@@ -419,3 +419,8 @@ fn assert_all_taken(commands: &[Command], events: &[Event]) {
     assert_eq!(placed, wanted, "placements refused: {commands:?}");
     assert!(events.len() >= commands.len(), "a proposal changed nothing: {commands:?}");
 }
+
+/// Returns what people are told about a task.
+fn task_text(state: &State, task: &Task) -> Option<String> {
+    diagnosis::waits::task_reason(state, task).map(|reason| reason.to_string())
+}

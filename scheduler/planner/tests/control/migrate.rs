@@ -1,6 +1,6 @@
 //! Tests of agents that are cordoned, drained and resumed.
 
-use diagnosis::waits::{WaitCause, app_waits, queue_reason, task_reason};
+use diagnosis::waits::{WaitCause, app_waits, queue_reason};
 use serde_json::{Value, json};
 use state::agent_condition::ObservedConditions;
 use state::feasibility::Reason;
@@ -122,10 +122,10 @@ fn a_task_that_no_other_agent_takes_says_why_and_is_ended_at_the_deadline() {
     cluster.run(9 * MINUTE);
     assert_eq!(cluster.ids(&id), [task]);
     let reports = cluster.memory.queue_reports();
-    assert!(reports[&id].sample[0].detail.contains("cordoned"), "{:?}", reports[&id].sample);
+    assert!(reports[&id].sample[0].detail.to_string().contains("cordoned"), "{:?}", reports[&id].sample);
     assert_eq!(cluster.state.queue_count(&id), 1, "the replacement waits in the queue");
     let (entry, agents) = (&cluster.state.apps[&id], ObservedConditions::default());
-    let told = queue_reason(&cluster.state, entry, &reports, &agents, cluster.now).0;
+    let told = queue_reason(&cluster.state, entry, &reports, &agents, cluster.now).0.to_string();
     let expected =
         "the task stays on a drained agent: no agent takes its replacement: constraint not met on ";
     assert!(told.starts_with(expected), "{told}");
@@ -156,11 +156,17 @@ fn a_task_that_a_drain_ends_without_a_replacement_says_so_before_and_after() {
         let (wait, task) = (first_wait(&cluster), &cluster.state.tasks[&cluster.ids(&id)[0]]);
         let reason =
             format!("the drain of agent a0 ends the task at {end}, without a replacement: no agent ");
-        assert!(wait.reason.starts_with(&reason), "{wait:?}");
+        assert!(wait.reason.to_string().starts_with(&reason), "{wait:?}");
         assert_eq!((wait.cause, wait.since, wait.until), (WaitCause::Drain, begin, Some(end)));
-        assert!(wait.advice.expect("advice").starts_with("`clusterctl agents resume a0` keeps the task"));
         assert!(
-            task_reason(&cluster.state, task).expect("a reason").ends_with(&format!("or is ended at {end}"))
+            wait.advice
+                .as_ref()
+                .expect("advice")
+                .to_string()
+                .starts_with("`clusterctl agents resume a0` keeps the task")
+        );
+        assert!(
+            task_text(&cluster.state, task).expect("a reason").ends_with(&format!("or is ended at {end}"))
         );
         let problem = format!("1 of 1 tasks serve: {reason}");
         let listed = listed(&cluster);
@@ -169,8 +175,11 @@ fn a_task_that_a_drain_ends_without_a_replacement_says_so_before_and_after() {
         cluster.run(9 * MINUTE + 10_000);
         assert!(cluster.ids(&id).is_empty());
         let wait = first_wait(&cluster);
-        assert!(wait.reason.starts_with("agent a0 could take the task, but is drained; "), "{wait:?}");
-        let advice = wait.advice.expect("advice");
+        assert!(
+            wait.reason.to_string().starts_with("agent a0 could take the task, but is drained; "),
+            "{wait:?}"
+        );
+        let advice = wait.advice.as_ref().expect("advice").to_string();
         assert!(advice.starts_with("`clusterctl agents resume a0` lets a0 take the task"), "{advice}");
     }
 }
@@ -184,7 +193,7 @@ fn an_app_that_waits_for_the_only_agent_says_once_that_it_is_cordoned() {
     cluster.run(MINUTE);
     let reports = cluster.memory.queue_reports();
     let wait = app_waits(&cluster.state, &cluster.state.apps[&id], &reports, cluster.now).remove(0);
-    assert_eq!(wait.reason, "agent a0 could take the task, but is cordoned");
+    assert_eq!(wait.reason.to_string(), "agent a0 could take the task, but is cordoned");
 }
 
 /// Returns an app whose `upgradeStrategy` lets old tasks end before the next ones start.
@@ -240,8 +249,10 @@ fn as_many_tasks_leave_a_drained_agent_as_others_have_room_for() {
         cluster.run(5 * MINUTE);
         assert_eq!(serving(&cluster), [1, 1], "{instances:?} {has_image}");
         let reports = cluster.memory.queue_reports();
-        let waits = ids.iter().filter_map(|id| reports.get(id)?.pre_pull.as_ref()?.obstacle.as_deref());
-        let waits: Vec<&str> = waits.collect();
+        let waits = ids
+            .iter()
+            .filter_map(|id| reports.get(id)?.pre_pull.as_ref()?.obstacle.as_ref().map(ToString::to_string));
+        let waits: Vec<String> = waits.collect();
         assert!(waits.len() == 1 && waits[0].contains("not enough cpus"), "{waits:?}");
         cluster.change(Vec::new(), |deploy| deploy.remove = vec![app_id("/second")]);
         cluster.run(5 * MINUTE);

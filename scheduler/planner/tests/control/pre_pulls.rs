@@ -58,7 +58,7 @@ fn an_old_task_stays_until_the_agent_of_the_next_one_has_its_image() {
         let host = &cluster.state.agents[&request.agent].info.hostname;
         let wait = first_wait(&cluster);
         let reason = format!("the old task stays until {host} has pulled image web:2");
-        assert_eq!((wait.cause, wait.count, wait.reason), (WaitCause::Start, 1, reason));
+        assert_eq!((wait.cause, wait.count, wait.reason.to_string()), (WaitCause::Start, 1, reason));
         cluster.answer_pre_pull(&request, answer);
         cluster.run(MINUTE);
         cluster.assert_settled(&id, 1);
@@ -82,8 +82,11 @@ fn an_image_that_cannot_be_pulled_stops_the_release_and_keeps_the_old_task() {
         assert_eq!((cluster.ids(&id), extremes(&cluster, &id)), (before, (1, 1)));
         let wait = first_wait(&cluster);
         let reason = format!("a new task failed on a0: {failure}");
-        assert_eq!((wait.cause, wait.needs_decision(), wait.reason), (WaitCause::Failure, true, reason));
-        let advice = wait.advice.expect("advice");
+        assert_eq!(
+            (wait.cause, wait.needs_decision(), wait.reason.to_string()),
+            (WaitCause::Failure, true, reason)
+        );
+        let advice = wait.advice.as_ref().expect("advice").to_string();
         assert_eq!(advice.starts_with("correct the name of the image"), answer.is_some(), "{advice}");
         // The image was pushed meanwhile.
         let deployment = *cluster.state.deployments.keys().next().unwrap();
@@ -121,7 +124,7 @@ fn an_old_task_stays_if_no_agent_could_take_the_next_one() {
     let (mut cluster, id, before) = settled(1);
     cluster.deploy(vec![web("web:2", json!({"cpus": 100}))]);
     cluster.run(MINUTE);
-    let reason = first_wait(&cluster).reason;
+    let reason = first_wait(&cluster).reason.to_string();
     let expected = "the old task goes on: no agent can take a new one, even without the old one: \
         not enough cpus on the only agent (a0: needs 100.0 cpus";
     assert!(reason.starts_with(expected), "{reason}");

@@ -20,7 +20,7 @@ use crate::volumes::resident;
 
 /// Returns what `clusterctl status` lists: places with their reasons.
 pub(super) fn listed(cluster: &TestCluster) -> Vec<(String, String)> {
-    found(cluster, false).into_iter().map(|problem| (problem.name, problem.reason)).collect()
+    found(cluster, false).into_iter().map(|problem| (problem.name, problem.reason.to_string())).collect()
 }
 
 fn found(cluster: &TestCluster, is_public: bool) -> Vec<Problem> {
@@ -174,7 +174,7 @@ fn an_app_that_fails_its_first_checks_is_a_notice_before_it_is_critical() {
         cluster.now = begin.plus_seconds(seconds);
         let problem = found(&cluster, false).into_iter().next();
         assert_eq!(problem.as_ref().map(|problem| problem.severity), severity, "{problem:?}");
-        assert!(problem.is_none_or(|problem| problem.reason.contains("connection refused")));
+        assert!(problem.is_none_or(|problem| problem.reason.to_string().contains("connection refused")));
     }
 }
 
@@ -192,7 +192,9 @@ fn an_image_that_was_not_pulled_is_a_problem_from_the_first_attempt_on() {
         cluster.apply(vec![Command::Report { agent: task.agent.clone(), complete: false, reports }]);
         let problems = found(&cluster, false);
         assert_eq!(problems.len(), count, "{problems:?}");
-        assert!(problems.iter().all(|problem| problem.reason.contains("web:2 again: no such host")));
+        assert!(
+            problems.iter().all(|problem| problem.reason.to_string().contains("web:2 again: no such host"))
+        );
     }
 }
 
@@ -215,7 +217,10 @@ fn an_app_that_a_cancelled_deployment_leaves_with_a_failed_definition_is_named()
     let entry = cluster.state.app(&id).unwrap();
     let target = cluster.state.rollback_target(entry, cluster.now).unwrap();
     let advice = format!("`clusterctl rollback /web {target}` goes back");
-    assert!(problem.reason.contains("the current one has failed") && problem.reason.contains(&advice));
+    assert!(
+        problem.reason.to_string().contains("the current one has failed")
+            && problem.reason.to_string().contains(&advice)
+    );
     let before = App::clone(entry.definition_at(target).unwrap());
     cluster.deploy(vec![before]);
     cluster.run(MINUTE);
@@ -239,7 +244,8 @@ fn an_app_that_a_cancelled_deployment_leaves_with_an_untried_definition_is_named
     let target = cluster.state.rollback_target(&cluster.state.apps[&id], cluster.now).unwrap();
     let advice = format!("to do: `clusterctl rollback /web {target}` goes back");
     assert!(
-        problem.reason.contains(&advice) && problem.reason.contains("or deploy the app again"),
+        problem.reason.to_string().contains(&advice)
+            && problem.reason.to_string().contains("or deploy the app again"),
         "{problem:?}"
     );
 }
@@ -319,7 +325,7 @@ fn assert_down_since(cluster: &TestCluster, begin: Timestamp) {
     let problem = problem.expect("it serves nothing");
     let since = problem.since.expect("a failure began it");
     assert_eq!(problem.severity, Severity::Critical, "{problem:?}");
-    assert!(problem.reason.starts_with("0 of 1 tasks serve: "), "{problem:?}");
+    assert!(problem.reason.to_string().starts_with("0 of 1 tasks serve: "), "{problem:?}");
     assert!(since >= begin && since.millis_since(begin) < 5_000, "{problem:?}, begun at {begin}");
 }
 
@@ -415,7 +421,7 @@ fn a_problem_that_no_failure_has_caused_does_not_begin_with_an_earlier_one() {
     cluster.deploy(vec![web(json!({"instances": 200}))]);
     cluster.run(MINUTE);
     let problem = found(&cluster, false).into_iter().find(|problem| problem.name == "/web").expect("no room");
-    assert!(problem.reason.contains("not enough") && problem.since >= Some(begin), "{problem:?}");
+    assert!(problem.reason.to_string().contains("not enough") && problem.since >= Some(begin), "{problem:?}");
 }
 
 /// The old tasks have run all the time.
@@ -481,7 +487,7 @@ fn a_lost_agent_is_named_with_what_its_machine_had_lacked() {
     let conditions = AgentConditions::from([(agent.clone(), Arc::new(condition))]);
     cluster.lose(&agent);
     let known = ObservedConditions::new(Arc::new(conditions), Duration::ZERO);
-    let reason = found_with(&cluster, false, &known).remove(0).reason;
+    let reason = found_with(&cluster, false, &known).remove(0).reason.to_string();
     let begin = "it is lost: unless its machine is off, look at it";
     assert!(reason.starts_with(begin) && reason.ends_with(" it reported: exhausted"), "{reason}");
 }
@@ -499,7 +505,7 @@ fn a_lost_agent_that_has_only_data_and_its_tasks_is_to_be_started_again() {
         cluster.lose(&agent);
         let problem = found(&cluster, false).into_iter().find(|problem| problem.name == "a0").unwrap();
         assert_eq!(problem.severity, severity);
-        let reason = problem.reason;
+        let reason = problem.reason.to_string();
         assert!(reason.contains("data directory") && !reason.contains("agents off"), "{reason}");
     }
 }
@@ -534,7 +540,7 @@ fn an_app_that_waits_for_a_lost_agent_is_named_at_once() {
         let problem = found(&cluster, false).into_iter().find(|problem| problem.name == "/db");
         let problem = problem.expect("the app is down");
         assert_eq!(problem.severity, Severity::Critical);
-        assert!(problem.reason.starts_with("0 of 1 tasks serve"), "{}", problem.reason);
+        assert!(problem.reason.to_string().starts_with("0 of 1 tasks serve"), "{}", problem.reason);
         assert_eq!(cluster.state.unreachable_count(&app_id("/db")), 1, "it is in the queue");
     }
 }
@@ -569,8 +575,8 @@ fn an_app_whose_data_is_on_a_lost_agent_says_since_when_and_what_to_do() {
             let [wait] = &waits[..] else { panic!("{waits:?}") };
             assert_eq!((wait.cause, wait.count, wait.since), (WaitCause::Data, 1, begin));
             let reason = format!("agent {host} is lost, and the task waits for its data there");
-            assert_eq!(wait.reason, reason);
-            let advice = wait.advice.as_deref().expect("advice");
+            assert_eq!(wait.reason.to_string(), reason);
+            let advice = wait.advice.as_ref().expect("advice").to_string();
             assert!(
                 advice.contains("data directory")
                     && advice.contains(&format!("`clusterctl kill --wipe {task}`"))
@@ -578,7 +584,7 @@ fn an_app_whose_data_is_on_a_lost_agent_says_since_when_and_what_to_do() {
             let problem = found(&cluster, false).into_iter().find(|problem| problem.name == "/db");
             let problem = problem.expect("the app is down");
             assert_eq!((problem.severity, problem.since), (Severity::Critical, Some(begin)));
-            assert_eq!(problem.reason, format!("0 of 1 tasks serve: {reason}; to do: {advice}"));
+            assert_eq!(problem.reason.to_string(), format!("0 of 1 tasks serve: {reason}; to do: {advice}"));
         }
     }
 }
@@ -599,7 +605,11 @@ fn an_agent_that_the_leader_refuses_is_named_with_the_reason() {
         }
         let problem = found_with(&cluster, false, &refused).remove(0);
         let expected = "the leader refuses a connection with its id: the agent has obeyed other masters";
-        assert_eq!((problem.severity, problem.reason.as_str()), (Severity::Critical, expected), "{is_lost}");
+        assert_eq!(
+            (problem.severity, problem.reason.to_string()),
+            (Severity::Critical, expected.to_owned()),
+            "{is_lost}"
+        );
     }
 }
 
@@ -615,7 +625,10 @@ fn an_agent_whose_tasks_do_not_resolve_names_is_named() {
     let conditions = AgentConditions::from([(agent, Arc::new(condition))]);
     let found = found_with(&cluster, false, &ObservedConditions::new(Arc::new(conditions), Duration::ZERO));
     let problem = found.iter().find(|problem| problem.cause == ProblemCause::Dns).expect("a problem");
-    assert_eq!((problem.severity, problem.reason.as_str()), (Severity::Warning, "port 53 is taken"));
+    assert_eq!(
+        (problem.severity, problem.reason.to_string()),
+        (Severity::Warning, "port 53 is taken".to_owned())
+    );
 }
 
 #[test]
@@ -629,7 +642,7 @@ fn an_agent_that_can_start_no_process_gets_no_tasks_and_is_named() {
     let found = found_with(&cluster, false, &ObservedConditions::new(Arc::new(conditions), Duration::ZERO));
     let problem = found.iter().find(|problem| problem.cause == ProblemCause::Processes).expect("a problem");
     assert_eq!(problem.severity, Severity::Warning);
-    assert!(problem.reason.starts_with("/fork has 900; "), "{}", problem.reason);
+    assert!(problem.reason.to_string().starts_with("/fork has 900; "), "{}", problem.reason.to_string());
 }
 
 #[test]
@@ -648,8 +661,10 @@ fn each_condition_that_keeps_tasks_away_says_what_to_do() {
         let condition = AgentCondition { machine, ..AgentCondition::default() };
         let conditions = AgentConditions::from([(agent.clone(), Arc::new(condition))]);
         let observed = ObservedConditions::new(Arc::new(conditions), Duration::ZERO);
-        let reasons: Vec<String> =
-            found_with(&cluster, false, &observed).into_iter().map(|problem| problem.reason).collect();
+        let reasons: Vec<String> = found_with(&cluster, false, &observed)
+            .into_iter()
+            .map(|problem| problem.reason.to_string())
+            .collect();
         assert_eq!(reasons.len(), 4, "{reasons:?}");
         assert!(reasons.iter().all(|reason| reason.starts_with("report; to do: ")), "{reasons:?}");
     }
@@ -664,8 +679,8 @@ fn an_agent_without_limits_for_tasks_is_a_notice() {
     assert!(!condition.is_closed() && condition.reason_against(RuntimeKind::Process).is_none());
     let conditions = AgentConditions::from([(agent, Arc::new(condition))]);
     let found = found_with(&cluster, false, &ObservedConditions::new(Arc::new(conditions), Duration::ZERO));
-    let found: Vec<_> = found.iter().map(|problem| (problem.severity, problem.reason.as_str())).collect();
-    assert_eq!(found, [(Severity::Notice, "no limits")]);
+    let found: Vec<_> = found.iter().map(|problem| (problem.severity, problem.reason.to_string())).collect();
+    assert_eq!(found, [(Severity::Notice, "no limits".to_owned())]);
 }
 
 #[test]
@@ -751,7 +766,11 @@ fn an_app_is_unknown_while_no_agent_answers_unless_it_was_down_before() {
         let of_app = |name: &str| problems.iter().find(|problem| problem.name == name).expect("a problem");
         let (web, bad) = (of_app("/web"), of_app("/bad"));
         assert_eq!((web.is_unknown, web.severity), (is_unknown, severity), "{web:?}");
-        assert_eq!(web.reason.ends_with("with 2 of the app's tasks, which may serve"), is_unknown, "{web:?}");
+        assert_eq!(
+            web.reason.to_string().ends_with("with 2 of the app's tasks, which may serve"),
+            is_unknown,
+            "{web:?}"
+        );
         assert_eq!((bad.is_unknown, bad.severity), (false, Severity::Critical), "{bad:?}");
     }
 }
@@ -770,7 +789,8 @@ fn a_leader_that_hears_no_agent_is_named_with_what_ends_that() {
         let mut problems = found_with(&cluster, false, &silent).into_iter();
         let problem = problems.find(|problem| problem.cause == ProblemCause::CutOff);
         assert_eq!(problem.is_some(), is_cut_off);
-        let has_advice = |problem: Problem| problem.reason.contains("`clusterctl agents off AGENT`");
+        let has_advice =
+            |problem: Problem| problem.reason.to_string().contains("`clusterctl agents off AGENT`");
         assert!(problem.is_none_or(has_advice));
     }
 }
@@ -814,7 +834,7 @@ fn older_masters_are_named_until_all_read_the_same_level() {
         assert_eq!(problem.severity, Severity::Notice);
         let reason =
             format!("reads feature level {reads}: the cluster stays at level 5 until all masters read 7");
-        assert!(problem.reason.contains(&reason), "{}", problem.reason);
+        assert!(problem.reason.to_string().contains(&reason), "{}", problem.reason);
     }
     assert!(named_at([7, 7, 7]).is_empty());
 }

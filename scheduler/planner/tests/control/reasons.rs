@@ -1,7 +1,7 @@
 //! Tests of the reasons why apps and tasks are not as they should be.
 
 use diagnosis::waits::{
-    Wait, WaitCause, app_waits, blocked_upgrade, deployment_waits, may_be_blocked, queue_reason, task_reason,
+    Wait, WaitCause, app_waits, blocked_upgrade, deployment_waits, may_be_blocked, queue_reason,
 };
 use gantry_planner::placement::SAMPLE_MAX;
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ fn first(cluster: &TestCluster, id: &str) -> (WaitCause, String) {
     let (reports, agents) = (cluster.memory.queue_reports(), ObservedConditions::default());
     let in_queue = queue_reason(&cluster.state, entry, &reports, &agents, cluster.now);
     assert_eq!(in_queue, (wait.reason.clone(), wait.since));
-    (wait.cause, wait.reason)
+    (wait.cause, wait.reason.to_string())
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn an_app_whose_tasks_fail_says_why() {
     cluster.assert_settled(&app_id("/web"), 4);
     assert!(waits(&cluster, "/web").is_empty());
     let again = Some("started again after a failure: the task has ended".to_owned());
-    assert!(cluster.state.tasks.values().any(|task| task_reason(&cluster.state, task) == again));
+    assert!(cluster.state.tasks.values().any(|task| task_text(&cluster.state, task) == again));
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn tasks_of_a_corrected_definition_do_not_name_the_failures_of_the_one_before() 
     cluster.run(1_000);
     cluster.assert_settled(&id, 4);
     assert!(cluster.state.tasks.values().any(|task| failed.contains(&task.id.instance)), "it goes on");
-    assert!(cluster.state.tasks.values().all(|task| task_reason(&cluster.state, task).is_none()));
+    assert!(cluster.state.tasks.values().all(|task| task_text(&cluster.state, task).is_none()));
 }
 
 /// People look for the mistake that is named first, and that of the old definition is corrected already.
@@ -87,7 +87,8 @@ fn causes_of_old_tasks_come_after_those_of_corrected_ones() {
         let (agent, reports) = (task.agent.clone(), vec![report]);
         cluster.apply(vec![Command::Report { agent, complete: false, reports }]);
     }
-    let found: Vec<_> = waits(&cluster, "/web").into_iter().map(|wait| (wait.cause, wait.reason)).collect();
+    let found: Vec<_> =
+        waits(&cluster, "/web").into_iter().map(|wait| (wait.cause, wait.reason.to_string())).collect();
     let unhealthy = |command: &str| format!("the task is not healthy: {command}");
     let old = format!("a task of an older definition: {}", unhealthy("sleep 1"));
     assert_eq!(found, [(WaitCause::Health, unhealthy("sleep 2")), (WaitCause::OldTask, old)]);
@@ -109,7 +110,7 @@ fn a_check_whose_failures_do_not_count_yet_says_when_the_task_is_ended() {
         report.health[0].last_failure_cause = Some("HTTP status 503".to_owned());
         let (agent, reports) = (task.agent.clone(), vec![report]);
         cluster.apply(vec![Command::Report { agent, complete: false, reports }]);
-        let reason = task_reason(&cluster.state, &cluster.state.tasks[&task.id]);
+        let reason = task_text(&cluster.state, &cluster.state.tasks[&task.id]);
         assert_eq!(reason, Some(format!("the task is not healthy: HTTP status 503{expected}")));
     }
 }
@@ -125,7 +126,7 @@ fn a_check_that_is_refused_at_a_port_by_number_names_the_field() {
         report.health[0].last_failure_cause = Some("127.0.0.1:9999: connection refused".to_owned());
         let (agent, reports) = (task.agent.clone(), vec![report]);
         cluster.apply(vec![Command::Report { agent, complete: false, reports }]);
-        let reason = task_reason(&cluster.state, &cluster.state.tasks[&task.id]).expect("a reason");
+        let reason = task_text(&cluster.state, &cluster.state.tasks[&task.id]).expect("a reason");
         assert_eq!(reason.contains("remove `port` from the health check"), is_named, "{reason}");
     }
 }
@@ -165,7 +166,10 @@ fn a_new_app_that_does_not_listen_after_half_a_minute_asks_for_a_person() {
         let wait = waits(&cluster, "/web").remove(0);
         assert_eq!(wait.cause, WaitCause::Health);
         assert_eq!(wait.advice.is_some(), advice.is_some(), "{cause}: {wait:?}");
-        assert!(wait.advice.unwrap_or_default().contains(advice.unwrap_or_default()), "{cause}");
+        assert!(
+            wait.advice.map(|it| it.to_string()).unwrap_or_default().contains(advice.unwrap_or_default()),
+            "{cause}"
+        );
     }
 }
 
@@ -177,7 +181,7 @@ fn a_task_that_docker_did_not_start_has_not_failed() {
     cluster.apply(vec![Command::Report { agent: task.agent.clone(), complete: false, reports }]);
     cluster.run(MINUTE);
     let again = Some("started again: the task has ended".to_owned());
-    assert!(cluster.state.tasks.values().any(|task| task_reason(&cluster.state, task) == again));
+    assert!(cluster.state.tasks.values().any(|task| task_text(&cluster.state, task) == again));
 }
 
 #[test]
@@ -268,8 +272,8 @@ fn old_tasks_that_a_cancelled_upgrade_has_left_are_outdated() {
     let wait = waits(&cluster, "/web").remove(0);
     assert_eq!(wait.cause, WaitCause::OldDefinition, "{wait:?}");
     let outdated = cluster.state.tasks_of(&id).filter(|task| task.app.cmd.as_deref() == Some("sleep 1"));
-    let reasons: Vec<_> = outdated.map(|task| task_reason(&cluster.state, task)).collect();
-    assert_eq!(reasons, vec![Some(wait.reason); wait.count]);
+    let reasons: Vec<_> = outdated.map(|task| task_text(&cluster.state, task)).collect();
+    assert_eq!(reasons, vec![Some(wait.reason.to_string()); wait.count]);
 }
 
 /// Returns what the only deployment asks of a person, if anything.
@@ -277,7 +281,7 @@ fn advice(cluster: &TestCluster) -> Option<String> {
     let deployment = cluster.state.deployments.values().next().expect("a deployment that waits");
     let reports = cluster.memory.queue_reports();
     let waits = deployment_waits(&cluster.state, deployment, &reports, cluster.now);
-    waits.into_iter().next().expect("a wait").advice
+    waits.into_iter().next().expect("a wait").advice.map(|advice| advice.to_string())
 }
 
 #[test]
@@ -451,9 +455,12 @@ fn an_old_task_with_the_address_of_the_new_one_is_named_with_the_ways_out() {
     let holder = format!("probably by the app's own old task {old}, ");
     let end_first = r#"`"upgradeStrategy": {"minimumHealthCapacity": 0, "maximumOverCapacity": 0}`"#;
     for part in [holder.as_str(), "$PORT0", end_first] {
-        assert!(wait.reason.contains(part), "{wait:?}");
+        assert!(wait.reason.to_string().contains(part), "{wait:?}");
     }
-    assert!(!wait.advice.expect("advice").contains("--retry"), "the next task would fail as well");
+    assert!(
+        !wait.advice.as_ref().expect("advice").to_string().contains("--retry"),
+        "the next task would fail as well"
+    );
 
     // The next change is warned of, unless its program can listen elsewhere.
     for (command, is_warned) in [("serve 3", true), ("serve $PORT0", false)] {
@@ -494,7 +501,7 @@ fn a_port_on_which_a_task_may_not_listen_is_named_with_its_holder_and_the_ways_o
         cluster.failing_commands.insert("serve".to_owned());
         cluster.deploy(vec![listening("serve", &json!([]))]);
         cluster.run(500);
-        waits(&cluster, "/web").remove(0).reason
+        waits(&cluster, "/web").remove(0).reason.to_string()
     };
     let fixed = json!({"portDefinitions": [{"port": 31_000, "protocol": "tcp"}], "requirePorts": true});
     let door = || app("/door", fixed.clone());
@@ -612,7 +619,10 @@ fn a_task_that_is_too_large_for_every_agent_says_so_at_once() {
         cluster.deploy(vec![app("/large", fields)]);
         cluster.run(500);
         let begin = "let the app ask for less, or add a larger agent";
-        assert_eq!(advice(&cluster).is_some_and(|advice| advice.starts_with(begin)), is_too_large);
+        assert_eq!(
+            advice(&cluster).is_some_and(|advice| advice.to_string().starts_with(begin)),
+            is_too_large
+        );
     }
 }
 
@@ -687,7 +697,8 @@ fn a_deployment_whose_tasks_never_become_ready_or_healthy_asks_for_a_person() {
     let advice = advice(&cluster).expect("advice");
     assert!(advice.starts_with("mend the app: `clusterctl status /web` shows its failures"), "{advice}");
     // The status of the app does not send people to itself.
-    let advice = waits(&cluster, "/web").into_iter().find_map(|wait| wait.advice).expect("advice");
+    let advice =
+        waits(&cluster, "/web").into_iter().find_map(|wait| wait.advice).expect("advice").to_string();
     assert!(advice.starts_with("mend the app") && !advice.contains("clusterctl status"), "{advice}");
 }
 
@@ -700,7 +711,8 @@ fn an_app_that_is_scaled_while_it_fails_still_asks_for_a_person() {
     cluster.run(MINUTE);
     cluster.change(vec![web(json!({"instances": 2}))], |deploy| deploy.force = true);
     cluster.run(500);
-    let advice = waits(&cluster, "/web").into_iter().find_map(|wait| wait.advice).expect("advice");
+    let advice =
+        waits(&cluster, "/web").into_iter().find_map(|wait| wait.advice).expect("advice").to_string();
     assert!(advice.starts_with("mend the app"), "{advice}");
 }
 
@@ -720,8 +732,14 @@ fn a_host_port_that_another_program_has_names_what_to_do() {
     let master = state::testing::master_fixture::entry(1, "m1");
     cluster.state.masters.insert(master.id, master.into());
     let wait = waits(&cluster, "/web").remove(0);
-    assert!(wait.reason.contains("8080 is the port of its REST API"), "{wait:?}");
-    assert!(wait.advice.expect("advice").starts_with("let the app ask for another host port"));
+    assert!(wait.reason.to_string().contains("8080 is the port of its REST API"), "{wait:?}");
+    assert!(
+        wait.advice
+            .as_ref()
+            .expect("advice")
+            .to_string()
+            .starts_with("let the app ask for another host port")
+    );
 }
 
 /// No program has run that could lack a port.
@@ -766,8 +784,9 @@ fn a_pull_that_is_tried_again_keeps_the_reason_and_the_advice() {
         let reports = vec![TaskReport { message: progress.to_owned(), ..report }];
         cluster.apply(vec![Command::Report { agent: task.agent.clone(), complete: false, reports }]);
         let wait = waits(&cluster, "/web").remove(0);
-        assert_eq!(wait.reason.ends_with(&cluster.failure_message), is_kept, "{wait:?}");
-        let has_advice = wait.advice.is_some_and(|advice| advice.starts_with("let the machines reach"));
+        assert_eq!(wait.reason.to_string().ends_with(&cluster.failure_message), is_kept, "{wait:?}");
+        let has_advice =
+            wait.advice.is_some_and(|advice| advice.to_string().starts_with("let the machines reach"));
         assert_eq!(has_advice, is_kept, "{progress}");
     }
 }
@@ -813,19 +832,19 @@ fn wait_after(state: TaskState, exit: Option<TaskExit>) -> Wait {
 fn tasks_that_their_machines_did_not_start_are_no_fault_of_the_app() {
     let wait = wait_after(TaskState::Dropped, None);
     assert_eq!(wait.cause, WaitCause::LaunchDelay, "{wait:?}");
-    assert!(wait.advice.expect("advice").starts_with("mend the machines"));
+    assert!(wait.advice.as_ref().expect("advice").to_string().starts_with("mend the machines"));
 }
 
 #[test]
 fn an_app_whose_command_is_meant_to_end_is_to_be_a_job() {
-    let advice = wait_after(TaskState::Finished, None).advice.expect("advice");
+    let advice = wait_after(TaskState::Finished, None).advice.as_ref().expect("advice").to_string();
     assert!(advice.contains("run it as a job instead: `clusterctl run -- COMMAND`"), "{advice}");
 }
 
 #[test]
 fn an_app_whose_tasks_use_up_their_memory_is_to_get_more() {
     let exit = TaskExit { code: Some(137), out_of_memory: true };
-    let advice = wait_after(TaskState::Failed, Some(exit)).advice.expect("advice");
+    let advice = wait_after(TaskState::Failed, Some(exit)).advice.as_ref().expect("advice").to_string();
     assert!(advice.starts_with("raise `mem`, which is 32 MiB now, or let the app use less"), "{advice}");
 }
 

@@ -1,7 +1,7 @@
 //! Tests of releases: new tasks that fail early stop the deployment and not the app, canaries, and what is left of
 //! an upgrade that was interrupted.
 
-use diagnosis::waits::{Wait, WaitCause, app_waits, deployment_waits, task_reason};
+use diagnosis::waits::{Wait, WaitCause, app_waits, deployment_waits};
 use gantry_planner::control::app_view::ClockJump;
 use serde_json::{Value, json};
 use spec::protocol::TaskExit;
@@ -47,7 +47,7 @@ fn a_bad_release_keeps_the_old_tasks_and_says_why() {
     assert_eq!(extremes(&cluster, &id).0, 4);
     let wait = waits(&cluster).remove(0);
     assert_eq!((wait.cause, wait.needs_decision(), wait.count), (WaitCause::Failure, true, 1));
-    assert!(wait.reason.starts_with("a new task failed on a"), "{}", wait.reason);
+    assert!(wait.reason.to_string().starts_with("a new task failed on a"), "{}", wait.reason);
     assert_eq!(cluster.state.running_deployments(), 0, "it does not count towards the limit");
     let locked = cluster.deploy(vec![release("sleep 9", json!({}))]);
     assert!(matches!(locked, Outcome::Refused(RefusalReason::Locked(_))), "{locked:?}");
@@ -64,8 +64,11 @@ fn an_app_whose_deployment_another_one_has_stopped_names_that_one() {
     let entry = cluster.state.app(&other).unwrap();
     let wait = app_waits(&cluster.state, entry, &cluster.memory.queue_reports(), cluster.now).remove(0);
     assert_eq!((&wait.app, wait.cause), (&other, WaitCause::Failure));
-    assert!(wait.reason.starts_with("its deployment is stopped, since /web has failed: "), "{wait:?}");
-    let advice = wait.advice.expect("advice");
+    assert!(
+        wait.reason.to_string().starts_with("its deployment is stopped, since /web has failed: "),
+        "{wait:?}"
+    );
+    let advice = wait.advice.as_ref().expect("advice").to_string();
     assert!(advice.contains("` goes back and removes the apps that were new, `"), "{advice}");
 }
 
@@ -212,8 +215,10 @@ fn a_revert_that_is_refused_says_why_and_is_made_when_nothing_prevents_it() {
     let why = "the app does not go back by itself: \
         Volume name 'data' in /web conflicts with volume(s) of same name in app(s): /other";
     for wait in [of_app, waits(&cluster).remove(0)] {
-        assert!(wait.needs_decision() && wait.reason.ends_with(why), "{wait:?}");
-        assert!(wait.advice.is_some_and(|advice| advice.contains("end what prevents the revert")));
+        assert!(wait.needs_decision() && wait.reason.to_string().ends_with(why), "{wait:?}");
+        assert!(
+            wait.advice.is_some_and(|advice| advice.to_string().contains("end what prevents the revert"))
+        );
     }
     cluster.change(Vec::new(), |deploy| deploy.remove = vec![other]);
     cluster.run(MINUTE);
@@ -233,7 +238,7 @@ fn an_app_goes_back_by_itself_only_when_the_definition_before_works() {
     let why =
         "; the app does not go back by itself: tasks of the definition before fail, too: the task has ended";
     let wait = waits(&cluster).remove(0);
-    assert!(wait.needs_decision() && wait.reason.ends_with(why), "{wait:?}");
+    assert!(wait.needs_decision() && wait.reason.to_string().ends_with(why), "{wait:?}");
     cluster.failing_commands.remove("sleep 1");
     cluster.run(10 * MINUTE);
     cluster.assert_settled(&id, 4);
@@ -482,7 +487,7 @@ fn canaries_run_beside_the_old_tasks_until_they_are_promoted() {
             true => "the task runs an older definition until the canaries are promoted",
             false => "the canary runs beside the old tasks until it is promoted",
         };
-        assert_eq!(task_reason(&cluster.state, task).as_deref(), Some(expected));
+        assert_eq!(task_text(&cluster.state, task).as_deref(), Some(expected));
     }
     assert_eq!(cluster.apply(promote()), [Outcome::Done]);
     assert_eq!(cluster.apply(promote()), [Outcome::Refused(RefusalReason::NoCanaries(id.clone()))]);
@@ -537,7 +542,7 @@ fn canaries_are_promoted_by_themselves_when_their_time_has_come() {
     cluster.deploy(vec![release("sleep 2", json!({"canary": 1, "canarySeconds": 600}))]);
     cluster.run(9 * MINUTE);
     assert_eq!((cluster.count(&id), waits(&cluster)[0].needs_decision()), ((5, 5), false));
-    assert_eq!(waits(&cluster)[0].reason, "1 canary runs well and waits for its promotion");
+    assert_eq!(waits(&cluster)[0].reason.to_string(), "1 canary runs well and waits for its promotion");
     cluster.run(2 * MINUTE);
     cluster.assert_settled(&id, 4);
 }
@@ -618,8 +623,8 @@ fn an_app_of_a_cancelled_deployment_keeps_its_old_tasks_until_the_forced_change_
         let reason = format!(
             "the task runs an older definition until deployment {forced} has ended, which changes /db first"
         );
-        assert_eq!((wait.cause, wait.count, &wait.reason), (WaitCause::Outdated, 4, &reason));
-        assert!(waits(&cluster).iter().any(|wait| wait.app == id && wait.reason == reason));
+        assert_eq!((wait.cause, wait.count, &wait.reason.to_string()), (WaitCause::Outdated, 4, &reason));
+        assert!(waits(&cluster).iter().any(|wait| wait.app == id && wait.reason.to_string() == reason));
         if has_new_leader {
             cluster.change_leader();
         }

@@ -220,9 +220,9 @@ fn an_upgrade_whose_old_tasks_keep_the_room_says_so_everywhere_with_the_way_out(
         let (state, reports, now) = (&cluster.state, cluster.memory.queue_reports(), cluster.now);
         let entry = state.app(&id).unwrap();
         for told in [
-            queue_reason(state, entry, &reports, &ObservedConditions::default(), now).0,
-            app_waits(state, entry, &reports, now)[0].reason_with_advice(),
-            waits(&cluster)[0].reason_with_advice(),
+            queue_reason(state, entry, &reports, &ObservedConditions::default(), now).0.to_string(),
+            app_waits(state, entry, &reports, now)[0].reason_with_advice().to_string(),
+            waits(&cluster)[0].reason_with_advice().to_string(),
             listed(&cluster)[0].1.clone(),
         ] {
             assert!(told.ends_with(&expected), "{told}");
@@ -279,7 +279,8 @@ fn an_app_whose_task_was_killed_or_has_failed_gets_its_room_back() {
         assert_eq!(counts(&cluster), [0, 0], "during the launch delay");
         let (state, reports) = (&cluster.state, cluster.memory.queue_reports());
         let entry = state.app(&copy).unwrap();
-        let told = queue_reason(state, entry, &reports, &ObservedConditions::default(), cluster.now).0;
+        let told =
+            queue_reason(state, entry, &reports, &ObservedConditions::default(), cluster.now).0.to_string();
         let kept = "needs 3.0 cpus, 1.0 free; its room is kept for a task of /shop, which is being restarted";
         assert!(told.contains(kept), "{told}");
         (cluster.failing, cluster.unhealthy) = (BTreeSet::new(), BTreeSet::new());
@@ -330,7 +331,7 @@ fn an_app_without_room_names_the_largest_other_one_that_frees_enough() {
         let told = waits(&cluster)[0].reason_with_advice();
         let expected =
             format!("or scale another app down{example}; `clusterctl remove /new` removes the app");
-        assert!(told.ends_with(&expected), "{told}");
+        assert!(told.to_string().ends_with(&expected), "{told}");
     }
 }
 
@@ -345,7 +346,7 @@ fn an_app_without_room_gets_it_when_the_named_one_is_scaled_down() {
     cluster.run(2 * MINUTE);
     let wait = waits(&cluster).into_iter().find(|wait| wait.app == new).expect("it waits for room");
     let told = wait.reason_with_advice();
-    assert!(told.contains("`clusterctl scale /large 3`"), "{told}");
+    assert!(told.to_string().contains("`clusterctl scale /large 3`"), "{told}");
     cluster.change(vec![large(3)], |deploy| deploy.force = true);
     cluster.run(MINUTE);
     assert_eq!(cluster.count(&new), (1, 1));

@@ -48,7 +48,7 @@ impl TestCluster {
     fn latest_wait(&self) -> String {
         let (waiting_runs, agents) = (self.memory.runs.waiting(), ObservedConditions::default());
         let latest = self.state.runs.values().next_back().expect("a run");
-        RunWaits::of(&self.state, &waiting_runs, &agents).reason(latest).expect("a reason")
+        RunWaits::of(&self.state, &waiting_runs, &agents).reason(latest).expect("a reason").to_string()
     }
 }
 
@@ -145,8 +145,8 @@ fn runs_wait_for_an_agent_with_room() {
     let (running, waiting) = (first.clone().min(second.clone()), first.max(second));
     assert_eq!(waits.keys().collect::<Vec<_>>(), [&waiting]);
     let reason = waits.values().next().unwrap();
-    assert!(reason.starts_with("not enough cpus on the only agent (a"), "{reason}");
-    assert!(reason.ends_with(": needs 3.0 cpus, 1.0 free)"), "{reason}");
+    assert!(reason.to_string().starts_with("not enough cpus on the only agent (a"), "{reason}");
+    assert!(reason.to_string().ends_with(": needs 3.0 cpus, 1.0 free)"), "{reason}");
     let stop = JobCommand::Stop { run: running, reason: StopReason::Requested };
     cluster.apply(vec![Command::Job(stop)]);
     cluster.run(MINUTE);
@@ -225,7 +225,10 @@ fn a_requirement_that_is_added_to_the_rule_holds_for_runs_too() {
     assert_eq!(agents, [taken], "placement");
     let waiting = runs.iter().find(|run| cluster.state.runs[*run].info.attempts_count == 0).unwrap().clone();
     let reason = cluster.memory.runs.waiting()[&waiting].clone();
-    assert!(reason.contains("constraint hostname UNLIKE a0 against a0"), "the reason of the wait: {reason}");
+    assert!(
+        reason.to_string().contains("constraint hostname UNLIKE a0 against a0"),
+        "the reason of the wait: {reason}"
+    );
     let placement =
         RunPlacement { run: waiting.clone(), agent: refused, host_ports: vec![], devices: vec![] };
     cluster.apply(vec![Command::Job(JobCommand::Place(vec![placement]))]);
@@ -377,7 +380,9 @@ fn a_run_says_for_which_agent_it_waits_and_until_when() {
     let host = cluster.state.agents[&agent].info.hostname.clone();
     let reason = |cluster: &TestCluster, agents: &ObservedConditions| {
         let waiting_runs = cluster.memory.runs.waiting();
-        RunWaits::of(&cluster.state, &waiting_runs, agents).reason(&cluster.state.runs[&id])
+        RunWaits::of(&cluster.state, &waiting_runs, agents)
+            .reason(&cluster.state.runs[&id])
+            .map(|wait| wait.to_string())
     };
     assert_eq!(reason(&cluster, &ObservedConditions::default()), None);
 

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use diagnosis::waits::task_reason;
 use serde_json::{Value, json};
 use spec::app::App;
 use spec::protocol::MachineConditions;
@@ -71,7 +70,7 @@ fn a_task_of_a_lost_agent_says_when_another_one_takes_its_place() {
     cluster.lose(&agent);
     let lost = cluster.state.tasks_on(&agent).next().expect("a task");
     let expected = format!("the agent of the task is lost; another one takes its place at {replaced_at}");
-    assert_eq!(task_reason(&cluster.state, lost), Some(expected));
+    assert_eq!(task_text(&cluster.state, lost), Some(expected));
     let (host, count) = (&cluster.state.agents[&agent].info.hostname, cluster.state.tasks_on(&agent).count());
     let expected =
         format!("{} of 4 tasks serve: agent {host} is lost, with {count} of the app's tasks", 4 - count);

@@ -177,11 +177,15 @@ fn an_instance_waits_for_the_agent_that_has_its_data() {
     let (reports, host) = (cluster.memory.queue_reports(), &cluster.state.agents[&agent].info.hostname);
     let others = reports[&id].sample.iter().filter(|unfit| unfit.agent != agent);
     let says_why = others.map(|unfit| {
-        unfit.reasons[0] == Reason::NoCorrespondingReservationFound && unfit.detail.contains(host.as_str())
+        unfit.reasons[0] == Reason::NoCorrespondingReservationFound
+            && unfit.detail.to_string().contains(host.as_str())
     });
     assert_eq!(says_why.collect::<Vec<_>>(), [true; 2], "{:?}", reports[&id].sample);
     let waits = app_waits(&cluster.state, &cluster.state.apps[&id], &reports, cluster.now);
-    assert!(waits[0].advice.as_deref().is_some_and(|advice| advice.contains("--wipe")), "{waits:?}");
+    assert!(
+        waits[0].advice.as_ref().is_some_and(|advice| advice.to_string().contains("--wipe")),
+        "{waits:?}"
+    );
     // More instances start on the others meanwhile.
     cluster.deploy(vec![resident(json!({"instances": 3}))]);
     cluster.run(MINUTE);

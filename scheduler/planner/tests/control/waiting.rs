@@ -164,7 +164,7 @@ fn an_app_that_has_never_served_leaves_its_port_to_one_that_is_restarted() {
     assert_eq!(counts(&cluster), [0, 0], "during the launch delay");
     let reports = cluster.memory.queue_reports();
     let kept = "port 31000 is kept for a task of /shop, which is being restarted";
-    assert_eq!(reports[&copy].sample[0].detail, kept);
+    assert_eq!(reports[&copy].sample[0].detail.to_string(), kept);
     cluster.failing.clear();
     cluster.run(MINUTE);
     assert_eq!(counts(&cluster), [1, 0], "after a failure");

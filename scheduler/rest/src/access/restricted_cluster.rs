@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use diagnosis::waits::QueueReports;
-use imbl::OrdMap;
 use master::context::options::MasterOptions;
 use master::context::{CommandError, MasterContext, StreamPart, StreamSource};
 use master::replication::batching::COMMAND_BYTES_MAX;
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
-use planner::placement::visible_reason;
+use planner::placement::{PlacementReason, RunReasons};
 use spec::app::App;
-use spec::ids::{AgentId, GroupId, RunId, TaskId};
+use spec::ids::{AgentId, GroupId, TaskId};
 use spec::limits::LARGE_CHANGES_WAITING_MAX;
 use spec::protocol::StreamError;
 use state::agent_condition::ObservedConditions;
@@ -130,13 +129,18 @@ impl RestrictedCluster {
     }
 
     /// Returns why runs wait for an agent, as far as the client may see it.
-    pub fn waiting_runs(&self) -> Arc<OrdMap<RunId, Arc<str>>> {
+    pub fn waiting_runs(&self) -> Arc<RunReasons> {
         let (all, group) = (self.master.waiting_runs.load_full(), self.token_group());
         if group.is_root() {
             return all;
         }
         let visible = all.iter().filter(|(run, _)| group.contains(&run.job.path()));
-        Arc::new(visible.map(|(run, reason)| (run.clone(), visible_reason(reason, &group))).collect())
+        let hidden = |reason: &PlacementReason| {
+            let mut reason = reason.clone();
+            reason.hide_outside(&group);
+            reason
+        };
+        Arc::new(visible.map(|(run, reason)| (run.clone(), hidden(reason))).collect())
     }
 
     /// Returns the silent agents, and what agents have found wrong with their machines. All clients see the agents, but only

@@ -281,16 +281,17 @@ pub(crate) fn plan(
         computed_command(api, force, |visible| Ok((change(visible)?, ())))?;
     let group = api.cluster.token_group();
     let mark = |holders: &mut [LockHolder]| mark_replaceable(api, &command, is_scaling, holders);
-    let tried = TriedChange::of(&state, command.clone(), options).map_err(|refusal| match refusal {
-        PlanRefusal::Refused(reason) => ApiError::from(reason).mark_replaceable(mark),
-        PlanRefusal::TooLarge => ApiError::unprocessable(format!(
-            "the fields that would change have more than {} MiB: ask for parts of the change",
-            PLAN_BYTES_MAX >> 20
-        )),
-    })?;
+    let tried =
+        TriedChange::of(&state, command.clone(), options, &group).map_err(|refusal| match refusal {
+            PlanRefusal::Refused(reason) => ApiError::from(reason).mark_replaceable(mark),
+            PlanRefusal::TooLarge => ApiError::unprocessable(format!(
+                "the fields that would change have more than {} MiB: ask for parts of the change",
+                PLAN_BYTES_MAX >> 20
+            )),
+        })?;
     let mut warnings = stop_warnings(api, &tried.after, &stopped_apps(&state, &command));
     warnings.extend(change_warnings(&tried.after, &group, &tried.changed_definitions()));
-    let response = respond(tried.visible_in(&group), RemovedByChange::of(&state, &command));
+    let response = respond(tried, RemovedByChange::of(&state, &command));
     Ok(warnings.iter().fold(response, |response, text| with_warning(response, text)))
 }
 

@@ -7,6 +7,7 @@ use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use diagnosis::reasons::RunWait;
 use diagnosis::waits::{RunWaits, job_shortfall};
 use serde_json::{Value, json};
 use spec::field_change::document_changes;
@@ -445,7 +446,11 @@ fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
         if reason.is_none() && waits.has_started(run) {
             continue;
         }
-        let shown = QueuedRun { run_id: id.name().to_owned(), reason };
+        let shown = QueuedRun {
+            run_id: id.name().to_owned(),
+            lacks_resources: reason.as_ref().map(RunWait::lacks_cpus_or_memory),
+            reason: reason.map(|reason| reason.to_string()),
+        };
         match jobs.last_mut().filter(|job| job.job_id == id.job.as_str()) {
             Some(job) => job.runs.push(shown),
             None => jobs.push(JobQueue { job_id: id.job.to_string(), runs: vec![shown] }),

@@ -43,7 +43,7 @@ pub(crate) fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
         let mut item = queue_item(&state, &entry, report, options, now);
         if is_extended {
             let (reason, since) = queue_reason(&state, &entry, &reports, &agents, now);
-            (item.reason, item.since) = (Some(reason), since);
+            (item.reason, item.since) = (Some(reason.to_string()), since);
             item.unreachable = Some(silent.unreachable_count(&state, &entry));
         }
         json_stream::value(&item)

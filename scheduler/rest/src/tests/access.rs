@@ -6,16 +6,17 @@ use axum::body::Body;
 use axum::http::Request;
 use diagnosis::waits::QueueReports;
 use http_body_util::BodyExt;
-use imbl::OrdMap;
 use master::context::caller::CertifiedKey;
-use planner::placement::{QueueReport, RejectCounts, UnfitAgent};
+use planner::placement::{
+    AgentLack, PlacementReason, PortLack, QueueReport, RejectCounts, RunReasons, UnfitAgent,
+};
 use serde_json::{Value, json};
 use spec::app::HIDDEN_VALUE;
-use spec::ids::{AppId, KeyId, RunId};
+use spec::ids::{AppId, KeyId};
 use spec::limits::DEPLOYMENT_STEPS_MAX;
 use spec::protocol::{MachineConditions, TaskState};
 use spec::runtime::RuntimeKind;
-use state::agent_condition::AgentCondition;
+use state::agent_condition::{AgentCondition, TaskHolder};
 use state::feasibility::Reason;
 use state::{AccessCommand, Command, MasterInfo, Outcome};
 use tokio::time::{Duration, sleep};
@@ -205,11 +206,12 @@ async fn reasons_why_tasks_wait_name_no_app_and_no_run_of_another_group() {
     master.app("/shop/web", door("/shop/web")).await;
     let mut rejects = RejectCounts { processed: 1, ..RejectCounts::default() };
     rejects.declined[Reason::InsufficientPorts as usize] = 1;
+    let holder = TaskHolder::of(AppId::parse("/concealed").unwrap());
     let unfit = UnfitAgent {
         agent: master.agent(1),
         reasons: vec![Reason::InsufficientPorts],
         lacks_runtime: false,
-        detail: no_room.to_owned(),
+        detail: PlacementReason::Lacks([AgentLack::Ports(vec![PortLack::Taken(31000, holder)])].into()),
     };
     let report = QueueReport { last_agents: rejects, sample: vec![unfit], ..QueueReport::default() };
     let web: AppId = "/shop/web".parse().unwrap();
@@ -222,8 +224,9 @@ async fn reasons_why_tasks_wait_name_no_app_and_no_run_of_another_group() {
     let run = master.cluster.state().runs.keys().next().unwrap().clone();
     let kept_for = Some("concealed.train/1".parse().unwrap());
     let kept = AgentCondition { kept_for, ..AgentCondition::default() };
-    let reason: Arc<str> = kept.reason_against(RuntimeKind::Process).unwrap().into();
-    let waiting: OrdMap<RunId, Arc<str>> = [(run, reason)].into_iter().collect();
+    let closed = AgentLack::Closed(kept.reason_against(RuntimeKind::Process).unwrap());
+    let reason = Arc::new(PlacementReason::Lacks([closed].into()));
+    let waiting: RunReasons = [(run, reason)].into_iter().collect();
     master.cluster.waiting_runs.store(Arc::new(waiting));
 
     for path in [

@@ -84,7 +84,7 @@ async fn the_queue_says_why_tasks_wait() {
         agent: master.agent(1),
         reasons: vec![Reason::InsufficientCpus],
         lacks_runtime: false,
-        detail: "needs 4.0 cpus".to_owned(),
+        detail: "needs 4.0 cpus".to_owned().into(),
     };
     let report = QueueReport {
         since: Timestamp::from_millis(1_577_836_800_000),
@@ -347,7 +347,7 @@ async fn a_task_that_only_a_drained_agent_may_run_names_the_constraint() {
         agent: master.agent(n),
         reasons: vec![reason],
         lacks_runtime: false,
-        detail: detail.to_owned(),
+        detail: detail.to_owned().into(),
     };
     let sample = vec![
         unfit(1, Reason::AgentMaintenance, "the agent is cordoned"),
@@ -378,7 +378,7 @@ async fn a_task_that_stays_until_another_agent_has_room_says_so() {
         tasks: Vec::new(),
         image: String::new(),
         agents: Vec::new(),
-        obstacle: Some(obstacle.to_owned()),
+        obstacle: Some(obstacle.to_owned().into()),
     };
     let report = QueueReport { pre_pull: Some(wait), ..QueueReport::default() };
     let all = [("/a".parse().unwrap(), Arc::new(report))].into_iter().collect();

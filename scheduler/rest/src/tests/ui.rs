@@ -427,7 +427,7 @@ async fn the_editor_of_a_job_has_the_tag_of_its_definition() {
 fn queue_reports(agent: AgentId, reason: Reason) -> Arc<QueueReports> {
     let mut last_agents = RejectCounts { processed: 1, ..RejectCounts::default() };
     last_agents.declined[reason as usize] = 1;
-    let detail = "needs 99.0 cpus, 10.0 free".to_owned();
+    let detail = "needs 99.0 cpus, 10.0 free".to_owned().into();
     let reasons = vec![reason];
     let sample = vec![UnfitAgent { agent, reasons, lacks_runtime: false, detail }];
     let report = QueueReport { last_agents, sample, ..QueueReport::default() };

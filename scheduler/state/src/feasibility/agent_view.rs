@@ -1,6 +1,5 @@
 //! The view of an agent that feasibility checks use.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use imbl::OrdMap;
@@ -10,7 +9,7 @@ use spec::protocol::AgentInfo;
 use spec::runtime::RuntimeKind;
 
 use super::Amounts;
-use crate::agent_condition::AgentCondition;
+use crate::agent_condition::{AgentCondition, ClosedReason};
 
 /// An agent as it is in the state or, during planning, with the tasks that the plan has placed on it.
 #[derive(Clone, Copy, Debug)]
@@ -40,14 +39,12 @@ pub struct AgentView<'a> {
 
 impl AgentView<'_> {
     /// Returns the reason why the agent takes no new tasks that need this runtime, whatever is free.
-    pub fn reason_against(&self, runtime: RuntimeKind) -> Option<Cow<'_, str>> {
+    pub fn reason_against(&self, runtime: RuntimeKind) -> Option<ClosedReason> {
         if self.is_lost {
-            return Some(Cow::Borrowed("the agent is lost"));
+            return Some(ClosedReason::Lost);
         }
         if self.is_cordoned {
-            return Some(Cow::Borrowed(
-                "the agent is cordoned or drained (`clusterctl agents resume AGENT`)",
-            ));
+            return Some(ClosedReason::Cordoned);
         }
         self.condition.and_then(|condition| condition.reason_against(runtime))
     }

@@ -57,6 +57,12 @@ pub enum Feasibility {
     Never,
 }
 
+impl From<RequirementKind> for Requirement {
+    fn from(kind: RequirementKind) -> Self {
+        Self { kind, pattern: OnceLock::new() }
+    }
+}
+
 impl Requirement {
     /// Returns the requirements of `app`, in the order of the reasons.
     pub fn all_of(app: &App) -> Vec<Self> {
@@ -72,12 +78,12 @@ impl Requirement {
         let protocol = app.indexed.then_some(RequirementKind::Protocol(ROLES_SINCE));
         let kinds = [role, RequirementKind::Runtime(app.runtime())].into_iter().chain(protocol);
         let kinds = kinds.chain(constraints);
-        kinds.map(|kind| Self { kind, pattern: OnceLock::new() }).collect()
+        kinds.map(Self::from).collect()
     }
 
     /// Returns the requirement to speak this version of the protocol.
     pub(super) fn for_protocol(version: u16) -> Self {
-        Self { kind: RequirementKind::Protocol(version), pattern: OnceLock::new() }
+        Self::from(RequirementKind::Protocol(version))
     }
 
     /// Returns what an instance with volumes requires besides.

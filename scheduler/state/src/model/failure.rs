@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use spec::fault::TaskFault;
 use spec::ids::TaskId;
+use spec::image_pull::PullFailure;
 use spec::protocol::TaskState;
 use spec::time::Timestamp;
-use spec::{AgentId, port_conflict};
+use spec::{AgentId, agent_text};
 
 use super::{AppEntry, Condition, Goal, State, Task};
 
@@ -159,6 +161,16 @@ impl TaskFailure {
 }
 
 impl TaskFailure {
+    /// Returns what its agent knew about the cause.
+    pub fn fault(&self) -> Option<TaskFault> {
+        agent_text::task_fault(&self.message)
+    }
+
+    /// Returns why the image of the task was not pulled, if that has made it fail.
+    pub fn failed_pull(&self) -> Option<PullFailure> {
+        if let Some(TaskFault::Pull(failure)) = self.fault() { Some(failure) } else { None }
+    }
+
     /// Returns what ended the task, in words.
     pub fn reason(&self) -> &str {
         match self.message.as_str() {
@@ -174,7 +186,7 @@ impl TaskFailure {
     /// in the network of the same machine. The masters do not know on which port a program listens if the definition does not
     /// say it.
     pub fn is_address_held_by(&self, task: &Task) -> bool {
-        port_conflict::is_address_used(&self.message)
+        self.fault() == Some(TaskFault::AddressInUse)
             && task.agent == self.agent
             && task.id.instance != self.task.instance
             && (task.goal, task.condition) == (Goal::Running, Condition::Running)

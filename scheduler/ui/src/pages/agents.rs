@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api::UsageInfo;
+use diagnosis::reasons::SuggestedCommand;
 use diagnosis::waits::{stays_because, stays_if_drained};
 use maud::{Markup, html};
 use planner::placement::PlanOptions;
@@ -19,7 +20,7 @@ use crate::parts::action::{Action, FieldTarget, actions};
 use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{
     TableColumn, TableRow, age, badge, cores, count, list_page, list_status, memory_of_bytes, select,
-    sentence, table, until,
+    sentence, sentence_with, table, until,
 };
 use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, segment, task_url};
@@ -79,22 +80,16 @@ pub(super) fn conditions(
 
 /// Like [`sentence`]. A command for an agent is followed by a link to the page of the agent, which has a button for the same, and
 /// one that runs a job by a link to the editor.
-pub(super) fn sentence_with_agents(state: &State, text: &str) -> Markup {
-    let agent_of = |command: &str| {
-        let name = command.strip_prefix("clusterctl agents ")?.split(' ').nth(1)?;
-        state.agents.values().find(|agent| agent.info.hostname == name || agent.id.as_str() == name)
-    };
-    html! {
-        @for (number, part) in text.split('`').enumerate() {
-            @if number % 2 == 0 { (part) } @else {
-                code { (part) }
-                @if let Some(agent) = agent_of(part) {
-                    " (or a button on " a href=(agent_url(&agent.id)) { "the page of " (agent.info.hostname) } ")"
-                }
-                @if part == "clusterctl run job.json" { " (or " a href="/ui/new-job" { "New job" } ")" }
+pub(super) fn sentence_with_links(state: &State, text: &str, commands: &[&SuggestedCommand]) -> Markup {
+    sentence_with(text, |code| {
+        let command = commands.iter().find(|command| command.to_string() == code);
+        html! {
+            @if let Some(agent) = command.and_then(|command| state.agents.get(command.agent()?)) {
+                " (or a button on " a href=(agent_url(&agent.id)) { "the page of " (agent.info.hostname) } ")"
             }
+            @if command == Some(&&SuggestedCommand::RunJob) { " (or " a href="/ui/new-job" { "New job" } ")" }
         }
-    }
+    })
 }
 
 fn condition_list(context: &PageContext<'_>, agent: &Agent) -> Markup {
@@ -263,7 +258,9 @@ fn drain_check(context: &PageContext<'_>, agent: &Agent) -> Page {
         now: context.now,
         seed: 0,
     };
-    let mut reasons = stays_if_drained(context.state, &agent.id, options);
+    let reasons = stays_if_drained(context.state, &agent.id, options).into_iter();
+    let mut reasons: Vec<String> =
+        reasons.map(|(owner, reason)| format!("{owner}, since {reason}")).collect();
     let staying = reasons.len();
     reasons.sort();
     reasons.dedup();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api::UsageInfo;
 use diagnosis::app_address::{address_notes, address_of, assumed_port, shared_names};
 use diagnosis::problems::repeated_failure;
+use diagnosis::reasons::Advice;
 use diagnosis::waits::{
     Wait, WaitCause, app_waits, deployment_waits, failing_wait, present_cause_first, stays_because,
     task_reason,
@@ -23,7 +24,7 @@ use views::documents::definitions::{definition_by_rollback, runs};
 use views::lookup::{StateContext, agent_hostname, missing_dependencies};
 use views::request::query_params::QueryParams;
 
-use super::agents::sentence_with_agents;
+use super::agents::sentence_with_links;
 use super::apps::AppSummary;
 use super::log_view::{last_ended, last_lines};
 use super::overview::progress;
@@ -313,8 +314,8 @@ fn waits(context: &PageContext<'_>, entry: &AppEntry, mut offered: Vec<Action>) 
 /// Lists waits on the page of `app`. Those of other apps in its deployment name their app. Where the page offers a
 /// command of the advice as an action, the advice names its button.
 fn wait_list(context: &PageContext<'_>, app: &AppId, waits: &[Wait], offered: &[Action]) -> Markup {
-    let with_buttons = |advice: &String| {
-        offered.iter().fold(advice.clone(), |advice, action| {
+    let with_buttons = |advice: &Advice| {
+        offered.iter().fold(advice.to_string(), |advice, action| {
             advice.replace(&format!("`{}`", action.command), &format!("\"{}\"", action.label))
         })
     };
@@ -323,7 +324,7 @@ fn wait_list(context: &PageContext<'_>, app: &AppId, waits: &[Wait], offered: &[
             @for wait in waits {
                 li {
                     @if wait.app != *app { a href=(app_url(&wait.app)) { (wait.app) } ": " }
-                    (sentence_with_agents(context.state, &wait.reason)) " "
+                    (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) " "
                     span.quiet {
                         "(" (count(wait.count, "task")) ", since " (age(wait.since, context.now))
                         @if let Some(end) = wait.until.filter(|end| *end > context.now) {
@@ -332,7 +333,7 @@ fn wait_list(context: &PageContext<'_>, app: &AppId, waits: &[Wait], offered: &[
                         ")"
                     }
                     @if let Some(advice) = &wait.advice {
-                        p { strong { "What to do: " } (sentence_with_agents(context.state, &with_buttons(advice))) }
+                        p { strong { "What to do: " } (sentence_with_links(context.state, &with_buttons(advice), &advice.commands())) }
                     }
                 }
             }

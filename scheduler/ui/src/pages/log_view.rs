@@ -7,7 +7,7 @@ use spec::protocol::LogFile;
 use state::{AppEntry, short_task};
 use views::request::query_params::QueryParams;
 
-use super::agents::sentence_with_agents;
+use super::agents::sentence_with_links;
 use super::app::{failure_item, present_failure, present_waits, start_number};
 use crate::context::PageContext;
 use crate::parts::elements::{age, count, select};
@@ -51,7 +51,7 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
             (ended)
         }
         @if let Some(wait) = waits.first() {
-            p data-key="wait" { "No task runs: " (sentence_with_agents(context.state, &wait.reason)) }
+            p data-key="wait" { "No task runs: " (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) }
         }
         @if let Some(failure) = present_failure(entry) {
             // While old tasks go on, the log has nothing of the new ones that have failed.

@@ -12,7 +12,7 @@ use spec::time::Timestamp;
 use state::{Deployment, Presence};
 use views::json::cluster_status::cluster_status;
 
-use super::agents::{drain_deadline, sentence_with_agents};
+use super::agents::{drain_deadline, sentence_with_links};
 use crate::context::{PageContext, StateFreshness};
 use crate::parts::elements::{age, badge, bar, cores, count, memory, sentence};
 use crate::parts::layout::Page;
@@ -120,7 +120,7 @@ fn problem_item(context: &PageContext<'_>, problem: &Problem, awaited: Option<Cl
             (badge(class, severity)) " "
             a href=(problem_url(problem)) { (kind) " " (problem.name) }
             @if let Some(since) = problem.since { " " span.quiet { "since " (age(since, context.now)) } }
-            p { (sentence_with_agents(context.state, &problem.reason)) }
+            p { (sentence_with_links(context.state, &problem.reason.to_string(), &problem.reason.commands())) }
             @if let Some(agent) = awaited { p { "It could take tasks of " (count(agent.apps, "app")) " that wait." } }
             @if let Some(agent) = drained { (drain_deadline(context, agent)) }
             p.command { code { (problem.command) } }

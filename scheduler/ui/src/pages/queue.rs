@@ -6,7 +6,7 @@ use diagnosis::waits::{RunWaits, queue_reason};
 use maud::html;
 use state::{AppEntry, Run};
 
-use super::agents::sentence_with_agents;
+use super::agents::sentence_with_links;
 use crate::context::PageContext;
 use crate::parts::action::Action;
 use crate::parts::elements::TableColumn::{Number, Text};
@@ -63,7 +63,7 @@ fn app_row(context: &PageContext<'_>, entry: &AppEntry, waiting: usize) -> Table
     let cells = vec![
         html! { a href=(app_url(id)) { (id) } },
         html! { (waiting) },
-        sentence_with_agents(context.state, &reason),
+        sentence_with_links(context.state, &reason.to_string(), &reason.commands()),
         age(since, context.now),
         html! { @if let Some(retry) = retry(context, entry) { (retry.render(context.principal)) } },
     ];
@@ -95,7 +95,7 @@ fn run_row(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run) -> TableR
     let cells = vec![
         html! { a href=(job_url(&id.job)) { "Job " (id.job) } },
         html! { (waiting) },
-        sentence(reason.as_deref().unwrap_or("the run is about to be placed")),
+        reason.as_ref().map_or_else(|| sentence("the run is about to be placed"), sentence),
         age(run.info.created_at, context.now),
     ];
     TableRow { key: id.to_string(), cells }

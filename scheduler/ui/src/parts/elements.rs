@@ -52,12 +52,17 @@ pub(crate) fn count(number: usize, noun: &str) -> String {
 }
 
 /// Returns a sentence in which commands between backticks are shown as code, and pages of the documentation as links.
-pub(crate) fn sentence(text: &str) -> Markup {
+pub(crate) fn sentence(text: &(impl ToString + ?Sized)) -> Markup {
+    sentence_with(&text.to_string(), |_| html! {})
+}
+
+/// Like [`sentence`], with something after each piece of code.
+pub(crate) fn sentence_with(text: &str, after_code: impl Fn(&str) -> Markup) -> Markup {
     html! {
         @for (number, part) in text.split('`').enumerate() {
             @if number % 2 == 0 { (part) }
             @else if part.starts_with("/docs/") { a href=(part) { (part) } }
-            @else { code { (part) } }
+            @else { code { (part) } (after_code(part)) }
         }
     }
 }

@@ -113,7 +113,8 @@ pub fn agent_tasks(
             app_id: task.app.id.to_string(),
             state: mesos_state(task.condition).into(),
             stays_because: stays_because(state, task, reports, conditions, now)
-                .or_else(|| ends_late_because(state, task, conditions)),
+                .map(|reason| reason.to_string())
+                .or_else(|| ends_late_because(state, task, conditions).map(|reason| reason.to_string())),
             reserved: amounts(&task.app.resources()),
             ports: task.host_ports.to_vec(),
             devices: texts(task.devices.iter()),

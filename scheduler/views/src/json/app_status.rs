@@ -120,7 +120,7 @@ fn task_statuses<'s>(
         let answers = silent_seconds.is_none() && !task.is_unreachable();
         let used = usage.entry(&task.agent).or_insert_with(|| measured.task_usage(&task.agent));
         let reason = task_reason(state, task)
-            .map(|reason| with_machine_problem(reason, state, task, &measured.conditions));
+            .map(|reason| with_machine_problem(reason, state, task, &measured.conditions).to_string());
         let awaited = awaits_silent_agent(state, task, &measured.queue_reports, &measured.conditions, now);
         TaskStatus {
             id: task.id.to_string(),
@@ -137,7 +137,10 @@ fn task_statuses<'s>(
             restarts: task.id.incarnation.saturating_sub(1),
             used: used.get(&task.id).copied(),
             devices: texts(task.devices.iter()),
-            reason: reason.into_iter().chain(awaited).reduce(|all, next| format!("{all}; {next}")),
+            reason: reason
+                .into_iter()
+                .chain(awaited.map(|reason| reason.to_string()))
+                .reduce(|all, next| format!("{all}; {next}")),
         }
     };
     tasks.iter().map(status).collect()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use api::{AppPlan, ChangePlan, DryRun, GroupPlan, RemovedApp};
 use diagnosis::waits::{conflict_with_master, old_tasks_advice};
 use planner::placement::{
-    AgentIndex, PlanOptions, TaskDemand, place, placement_failure_reason, visible_reason,
+    AgentIndex, PlacementFailure, PlanOptions, TaskDemand, place, placement_failure_reason,
 };
 use serde_json::json;
 use spec::app::App;
@@ -49,8 +49,13 @@ pub enum PlanRefusal {
 }
 
 impl TriedChange {
-    /// Returns what a command would do, or why it would be refused. Fails also if that is too much to say.
-    pub fn of(state: &State, command: Command, options: PlanOptions<'_>) -> Result<Self, PlanRefusal> {
+    /// Returns what a command would do, or why it would be refused. Fails also if that is too much to say. The client sees `group`.
+    pub fn of(
+        state: &State,
+        command: Command,
+        options: PlanOptions<'_>,
+        group: &GroupId,
+    ) -> Result<Self, PlanRefusal> {
         let mut ids: Vec<AppId> = command.put_apps().iter().map(|put| put.app.0.id.clone()).collect();
         let mut after = state.clone();
         let batch = CommandEntry { at: options.now, seed: options.seed, commands: vec![command] };
@@ -81,7 +86,7 @@ impl TriedChange {
             }
             apps.push(plan);
         }
-        let mut shortages = room_shortages(&after, &apps, options);
+        let mut shortages = room_shortages(&after, &apps, options, group);
         for plan in &mut apps {
             let Some(RoomShortage { reason, placed }) = shortages.remove(plan.app.as_str()) else { continue };
             (plan.without_room, plan.no_room) = (plan.started.saturating_sub(placed), Some(reason));
@@ -97,14 +102,6 @@ impl TriedChange {
     pub fn changed_definitions(&self) -> Vec<Arc<App>> {
         let changed = self.plan.apps.iter().filter(|plan| plan.created || !plan.changes.is_empty());
         changed.filter_map(|plan| Some(entry_of(&self.after, plan)?.app.clone())).collect()
-    }
-
-    /// Returns the plan for a client that sees one group: only the reasons why there is no room name apps and runs that the
-    /// change does not concern.
-    pub fn visible_in(mut self, group: &GroupId) -> Self {
-        let reasons = self.plan.apps.iter_mut().filter_map(|plan| plan.no_room.as_mut());
-        reasons.for_each(|reason| *reason = visible_reason(reason, group));
-        self
     }
 
     /// Returns Marathon's response to a dry run, with the plan if fields are asked for that Marathon does not have.
@@ -174,6 +171,7 @@ fn room_shortages(
     state: &State,
     apps: &[AppPlan],
     options: PlanOptions<'_>,
+    group: &GroupId,
 ) -> BTreeMap<AppId, RoomShortage> {
     let demands = |count: &dyn Fn(&AppPlan, u32) -> u32| -> Vec<TaskDemand> {
         let mut left = TASKS_PLACED_MAX;
@@ -208,18 +206,24 @@ fn room_shortages(
             None => *placed.entry(&placement.app).or_default() += 1,
         }
     }
+    // Only these reasons name apps and runs that the change does not concern.
+    let visible_reason = |state, failure: &PlacementFailure| {
+        let mut reason = placement_failure_reason(state, failure);
+        reason.hide_outside(group);
+        reason.to_string()
+    };
     let mut shortages = BTreeMap::new();
     for (app, reason) in conflicts {
         let placed = placed.get(app).copied().unwrap_or_default();
         shortages.insert(app.clone(), RoomShortage { reason, placed });
     }
     for (app, failure) in in_place.failures {
-        let reason = placement_failure_reason(&emptied, &failure);
+        let reason = visible_reason(&emptied, &failure);
         let placed = placed.get(&app).copied().unwrap_or_default();
         shortages.insert(app, RoomShortage { reason, placed });
     }
     for (app, failure) in beside {
-        let mut reason = placement_failure_reason(state, &failure);
+        let mut reason = visible_reason(state, &failure);
         if !shortages.contains_key(&app)
             && let Some(entry) = state.app(&app)
         {

@@ -49,15 +49,17 @@ pub fn deployment_info(
 }
 
 pub(super) fn wait_info(wait: Wait) -> WaitInfo {
-    let Wait { app, cause, reason, since, until, count, tasks, progress, advice } = wait;
+    let Wait { app, cause, reason, since, until, count, tasks, progress, advice, .. } = wait;
     WaitInfo {
         needs_person: advice.is_some(),
-        advice,
+        advice: advice.map(|advice| advice.to_string()),
+        agent_problem: reason.agent_problem().map(ToString::to_string),
+        check_failed: (cause == WaitCause::Health).then(|| reason.is_failed_check()),
         app: app.to_string(),
         cause: cause_name(cause).into(),
         count,
         progress: progress.map(String::from),
-        reason,
+        reason: reason.to_string(),
         since,
         tasks: texts(tasks),
         until,

@@ -49,7 +49,8 @@ pub fn schedule_info(schedule: &Schedule, now: Timestamp) -> ScheduleInfo {
 
 fn history_summary(state: &State, entry: &JobEntry, fields: FieldSet) -> JobHistory {
     let last = |runs: &EndedRuns| runs.latest.front().map(|run| JobTime(run.ended_at));
-    let skip_reason = fields.extension(|| skip_reason(state, entry)).flatten();
+    let skip_reason =
+        fields.extension(|| skip_reason(state, entry)).flatten().map(|reason| reason.to_string());
     JobHistory {
         success_count: entry.successes.count,
         failure_count: entry.failures.count,

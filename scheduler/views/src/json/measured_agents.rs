@@ -7,10 +7,9 @@ use api::{SchedulingInfo, UsageInfo};
 use diagnosis::measured::usage::UsageReport;
 use diagnosis::problems::ProblemTimes;
 use diagnosis::waits::QueueReports;
-use imbl::OrdMap;
-use planner::placement::QueueReport;
+use planner::placement::{QueueReport, RunReasons};
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, KeyId, RunId, TaskId};
+use spec::ids::{AgentId, KeyId, TaskId};
 use spec::protocol::{ResourceUsage, Usage};
 use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
@@ -27,7 +26,7 @@ pub struct MeasuredAgents {
     #[serde(rename = "waiting")]
     pub queue_reports: Arc<QueueReports>,
     /// Why runs of jobs wait for an agent.
-    pub waiting_runs: Arc<OrdMap<RunId, Arc<str>>>,
+    pub waiting_runs: Arc<RunReasons>,
     /// What keeps new tasks away from agents.
     #[serde(rename = "silent")]
     pub conditions: ObservedConditions,

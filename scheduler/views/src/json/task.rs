@@ -26,8 +26,8 @@ pub fn task_info(
     let reason = || {
         let reason = task_reason(state, task)?;
         Some(match conditions {
-            Some(conditions) => with_machine_problem(reason, state, task, conditions),
-            None => reason,
+            Some(conditions) => with_machine_problem(reason, state, task, conditions).to_string(),
+            None => reason.to_string(),
         })
     };
     let active = task.condition != Condition::UnreachableInactive;

@@ -31,7 +31,7 @@ fn each_task_gets_devices_of_its_own() {
     assert_eq!(devices(&plan), [[0, 1], [2, 3]]);
     let failure = &plan.failures[0].1;
     assert_eq!(failure.sample[0].reasons, [Reason::InsufficientGpus]);
-    assert_eq!(failure.sample[0].detail, "needs 1 fpga, 0 free");
+    assert_eq!(failure.sample[0].detail.to_string(), "needs 1 fpga, 0 free");
 }
 
 #[test]
@@ -82,5 +82,5 @@ fn an_agent_that_only_counts_its_gpus_gives_none_in_particular() {
     let app = add_app(&mut state, app("/x", json!({"gpus": 1})));
     let plan = plan(&state, &app, 3, 1);
     assert_eq!(devices(&plan), [[0_u16; 0]; 2]);
-    assert_eq!(plan.failures[0].1.sample[0].detail, "needs 1 gpu, 0 free");
+    assert_eq!(plan.failures[0].1.sample[0].detail.to_string(), "needs 1 gpu, 0 free");
 }

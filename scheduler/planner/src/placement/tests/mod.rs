@@ -206,7 +206,7 @@ fn dynamic_ports_are_consecutive_from_a_seeded_start_and_wrap_round() {
     let full = plan(&state, &app, 5, 1);
     assert_eq!(full.placements.len(), 3, "ten ports are enough for three tasks of three");
     assert_eq!(full.failures[0].1.rejects.declined[Reason::InsufficientPorts as usize], 1);
-    assert_eq!(full.failures[0].1.sample[0].detail, "needs 3 ports, 1 free (--ports)");
+    assert_eq!(full.failures[0].1.sample[0].detail.to_string(), "needs 3 ports, 1 free (--ports)");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn fixed_ports_go_once_to_each_agent() {
     let plan = plan(&state, &app, 3, 1);
     assert_eq!(spread(&plan), BTreeMap::from([("a", 1), ("b", 1)]));
     assert!(plan.placements.iter().all(|placement| placement.host_ports == [31_003]));
-    assert_eq!(plan.failures[0].1.sample[1].detail, "port 31003 goes to another new task");
+    assert_eq!(plan.failures[0].1.sample[1].detail.to_string(), "port 31003 goes to another new task");
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_port_by_number_may_lie_outside_of_the_range_where_the_agent_allows_it() {
     let plan_of_two = plan(&state, &web, 2, 1);
     assert_eq!(spread(&plan_of_two), BTreeMap::from([("b", 1)]));
     assert_eq!(plan_of_two.placements[0].host_ports, [80, 31_000]);
-    let reasons: Vec<_> = plan_of_two.failures[0].1.sample.iter().map(|it| it.detail.as_str()).collect();
+    let reasons: Vec<_> = plan_of_two.failures[0].1.sample.iter().map(|it| it.detail.to_string()).collect();
     let outside =
         "port 80 is outside of the agent's ports 31000-31004,31010-31014 (allow it with --fixed-ports 80)";
     let taken = "port 80 goes to another new task, port 31000 goes to another new task";
@@ -245,12 +245,15 @@ fn a_port_by_number_may_lie_outside_of_the_range_where_the_agent_allows_it() {
     assert_eq!(spread(&plan(&state, &others, 2, 1)), BTreeMap::from([("a", 1), ("b", 1)]));
     let again = plan(&state, &web, 1, 1).failures.remove(0).1;
     let taken = "port 80 is taken by a task of /web, port 31000 is taken by a task of /web";
-    assert_eq!(again.sample[0].detail, taken);
-    let reason = placement_failure_reason(&state, &again);
+    assert_eq!(again.sample[0].detail.to_string(), taken);
+    let reason = placement_failure_reason(&state, &again).to_string();
     assert_eq!(reason, format!("ports not available on 2 of 2 agents (b: {taken})"), "it names what can end");
     let none = add_app(&mut state, app("/any", definitions(&[90])));
     let outside = plan(&state, &none, 1, 1).failures.remove(0).1;
-    assert!(outside.sample[1].detail.contains("31000-31004,31010-31014,80-89,443 "), "{outside:?}");
+    assert!(
+        outside.sample[1].detail.to_string().contains("31000-31004,31010-31014,80-89,443 "),
+        "{outside:?}"
+    );
 }
 
 #[test]
@@ -271,7 +274,10 @@ fn one_port_for_tcp_and_udp_is_one_port() {
     let twice =
         add_app(&mut state, app_with("/twice", json!([mapping(31_004, "udp"), mapping(31_004, "udp")])));
     let failure = plan(&state, &twice, 1, 1).failures.remove(0).1;
-    assert_eq!(failure.sample[0].detail, "the app asks for port 31004 twice with the same protocol");
+    assert_eq!(
+        failure.sample[0].detail.to_string(),
+        "the app asks for port 31004 twice with the same protocol"
+    );
 }
 
 /// Compares the agents that accept the first task, for one constraint each.
@@ -526,8 +532,11 @@ fn a_placement_failure_counts_first_reasons_and_explains_all() {
     assert_eq!((failure.placed, failure.rejects.processed, failure.at), (2, 3, NOW));
     assert_eq!(failure.rejects.declined, [0, 1, 0, 0, 2, 0, 0, 0, 0, 0]);
     assert_eq!(failure.sample[0].reasons, [Reason::InsufficientCpus, Reason::InsufficientMemory]);
-    assert_eq!(failure.sample[0].detail, "needs 3.5 cpus, 0.5 free; needs 600 MiB memory, 400 free");
-    assert_eq!(failure.sample[1].detail, "constraint rack IS r1 against r2");
+    assert_eq!(
+        failure.sample[0].detail.to_string(),
+        "needs 3.5 cpus, 0.5 free; needs 600 MiB memory, 400 free"
+    );
+    assert_eq!(failure.sample[1].detail.to_string(), "constraint rack IS r1 against r2");
 
     let mut waiting = QueueReport::new(Timestamp::from_millis(1));
     waiting.add_failure(&failure);
@@ -548,7 +557,10 @@ fn tasks_without_resources_stop_at_the_maximum_per_agent() {
     assert_eq!(spread(&plan), BTreeMap::from([("a", 2), ("b", 3)]));
     let failure = &plan.failures[0].1;
     assert_eq!(failure.rejects.declined[Reason::AgentMaintenance as usize], 2);
-    assert_eq!(failure.sample[0].detail, "the agent has its maximum of 3 tasks (--max-tasks-per-agent)");
+    assert_eq!(
+        failure.sample[0].detail.to_string(),
+        "the agent has its maximum of 3 tasks (--max-tasks-per-agent)"
+    );
     // Masters may be configured with different limits, so `apply` has none.
     let agent = state.agents.values().next().unwrap().clone();
     (0..9).for_each(|_| drop(add_task(&mut state, &app, &agent.id, &[])));
@@ -611,7 +623,7 @@ fn nothing_is_placed_where_it_could_not_start_and_the_reason_says_why() {
     let (agents, failure) = planned(container, &[("a", silent()), ("b", without_docker()), ("c", full)]);
     let failure = failure.expect("no agent takes it");
     assert_eq!((agents.as_str(), failure.rejects.declined[Reason::AgentMaintenance as usize]), ("", 3));
-    let details: Vec<_> = failure.sample.iter().map(|unfit| unfit.detail.as_str()).collect();
+    let details: Vec<_> = failure.sample.iter().map(|unfit| unfit.detail.to_string()).collect();
     assert_eq!(
         details,
         [
@@ -647,7 +659,7 @@ fn each_reason_has_an_example_also_in_a_large_cluster() {
     let expected = "constraint not met on 190 of 200 agents (h000: constraint hostname LIKE h15. against h000; needs \
                     4.5 cpus, the agent has 4.0), not enough cpus on 10 of 200 agents (h150: needs 4.5 cpus, the agent \
                     has 4.0)";
-    assert_eq!(placement_failure_reason(&state, &failure), expected);
+    assert_eq!(placement_failure_reason(&state, &failure).to_string(), expected);
 }
 
 #[test]
@@ -672,13 +684,17 @@ fn an_app_that_waits_for_one_cpu_is_told_what_the_default_is() {
     for (path, indexed) in [("/x", false), ("/y", true)] {
         let app = add_app(&mut state, app(path, json!({"cpus": 1, "indexed": indexed})));
         let failure = plan(&state, &app, 1, 1).failures.remove(0).1;
-        assert_eq!(failure.sample[0].detail, "asks for 1 CPU (the default of `cpus`), 0.5 free");
+        assert_eq!(failure.sample[0].detail.to_string(), "asks for 1 CPU (the default of `cpus`), 0.5 free");
     }
     let runs = [TaskDemand { app: Arc::new(app("/run", json!({"cpus": 1}))), count: 1 }];
     let demands = Demands { runs: &runs, ..Demands::default() };
     let options = plan_options(PlacementPolicy::default(), 1);
     let plans = place_all(&mut AgentIndex::default(), &state, demands, options);
-    assert_eq!(plans.runs.failures[0].1.sample[0].detail, "needs 1.0 cpus, 0.5 free", "jobs always name it");
+    assert_eq!(
+        plans.runs.failures[0].1.sample[0].detail.to_string(),
+        "needs 1.0 cpus, 0.5 free",
+        "jobs always name it"
+    );
 }
 
 #[test]
@@ -836,7 +852,7 @@ fn a_missing_runtime_says_so() {
         {"image": "x", "forcePullImage": false, "privileged": false}, "volumes": []}});
     let app = add_app(&mut state, app("/x", image));
     let failure = plan(&state, &app, 1, 1).failures.remove(0).1;
-    assert_eq!(failure.sample[0].detail, "no Docker on this agent: no daemon");
+    assert_eq!(failure.sample[0].detail.to_string(), "no Docker on this agent: no daemon");
 }
 
 #[test]

@@ -1,0 +1,82 @@
+//! Finds the problems of masters.
+
+use state::State;
+
+use super::{Problem, ProblemCause, ProblemKind, Severity};
+use crate::measured::master_status::{self, MasterRole, MasterStatus};
+use crate::reasons::ProblemReason;
+
+/// Returns the problems of all masters. `masters` is empty if their statuses are not known.
+pub(super) fn problems(state: &State, masters: &[MasterStatus]) -> impl Iterator<Item = Problem> {
+    let found = masters.iter().filter_map(unreachable).chain(masters.iter().flat_map(disk_problems));
+    found.chain(proxy_problems(masters)).chain(without_keys(state)).chain(older_masters(state))
+}
+
+fn problem(severity: Severity, name: String, cause: ProblemCause, reason: ProblemReason) -> Problem {
+    Problem::new(severity, ProblemKind::Master, name, cause, reason)
+}
+
+/// Returns the problem of a master that has known no leader for a while.
+pub fn no_leader(master: &str) -> Problem {
+    problem(Severity::Critical, master.to_owned(), ProblemCause::NoLeader, ProblemReason::NoLeader)
+}
+
+/// Whether the leader does not reach a master that takes part.
+fn is_unreachable(master: &MasterStatus) -> bool {
+    master.reachable == Some(false) && master.role != MasterRole::Outside
+}
+
+fn unreachable(master: &MasterStatus) -> Option<Problem> {
+    // A master whose disk hangs does not answer either.
+    let disk = master.commit_time.and_then(master_status::slowness);
+    let reason =
+        master.no_answer().map_or(ProblemReason::MasterUnreachable { disk }, ProblemReason::MasterRefuses);
+    is_unreachable(master)
+        .then(|| problem(Severity::Critical, master.name(), ProblemCause::MasterUnreachable, reason))
+}
+
+/// Returns the masters that cannot pass requests on to the leader.
+fn proxy_problems(masters: &[MasterStatus]) -> impl Iterator<Item = Problem> {
+    let leader = masters.iter().find(|master| master.leader).and_then(|master| master.info.as_ref());
+    masters.iter().filter(|master| master.cannot_proxy).filter_map(move |master| {
+        let reason = ProblemReason::CannotProxy(leader?.http.clone());
+        Some(problem(Severity::Critical, master.name(), ProblemCause::CannotProxy, reason))
+    })
+}
+
+/// Returns the problems of a master whose disk is nearly full or slow.
+fn disk_problems(master: &MasterStatus) -> impl Iterator<Item = Problem> {
+    let full = master.disk.as_ref().and_then(master_status::shortage).map(|disk| {
+        problem(Severity::Critical, master.name(), ProblemCause::Disk, ProblemReason::MasterDiskFull { disk })
+    });
+    let slow = master.commit_time.filter(|_| !is_unreachable(master)).and_then(master_status::slowness);
+    let slow = slow.map(|disk| match master.leader {
+        true => ProblemReason::LeaderDiskSlow { disk },
+        false => ProblemReason::FollowerDiskSlow { disk },
+    });
+    full.into_iter()
+        .chain(slow.map(|reason| problem(Severity::Warning, master.name(), ProblemCause::SlowDisk, reason)))
+}
+
+/// Returns the masters that have proved no key although the cluster has a CA. They were there before it.
+fn without_keys(state: &State) -> impl Iterator<Item = Problem> {
+    let trust = &state.trust;
+    let masters = state.masters.values().filter(move |_| trust.authority.is_some());
+    masters.filter(move |master| !trust.master_keys.contains_key(&master.id)).map(|master| {
+        let name = master.info.name.clone();
+        problem(Severity::Warning, name, ProblemCause::MasterWithoutKeys, ProblemReason::MasterWithoutKeys)
+    })
+}
+
+/// Returns the masters that read an older feature level than others, because an upgrade is not finished. The cluster
+/// stays at the lowest level, also for a master that is gone.
+fn older_masters(state: &State) -> impl Iterator<Item = Problem> {
+    let cluster = state.feature_level();
+    let newest = state.masters.values().map(|master| master.info.feature_level()).max();
+    state.masters.values().filter_map(move |master| {
+        let (reads, newest) = (master.info.feature_level(), newest?);
+        let reason = ProblemReason::OlderMaster { id: master.id, reads, cluster, newest };
+        (reads < newest)
+            .then(|| problem(Severity::Notice, master.info.name.clone(), ProblemCause::OlderMaster, reason))
+    })
+}

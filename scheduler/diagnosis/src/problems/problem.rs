@@ -1,0 +1,199 @@
+//! What a problem is: how bad, what it is about, and its cause.
+
+use serde::Serialize;
+use spec::time::Timestamp;
+
+use crate::reasons::ProblemReason;
+
+/// How bad a problem is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// An app does not serve at all, or a machine is lost or can neither start nor end tasks.
+    Critical,
+    /// Something runs with less than it should, or needs a decision.
+    Warning,
+    /// Nothing has to be done.
+    Notice,
+}
+
+/// What a problem is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ProblemKind {
+    /// A master.
+    Master,
+    /// An agent or its machine.
+    Agent,
+    /// The deployment of an app.
+    Deployment,
+    /// An app.
+    App,
+    /// A job.
+    Job,
+    /// What people and programs may do.
+    Access,
+}
+
+/// What is wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemCause {
+    /// This master knows no leader.
+    NoLeader,
+    /// The leader does not reach a master.
+    MasterUnreachable,
+    /// A master does not reach the REST API of the leader.
+    CannotProxy,
+    /// A master has no keys although the cluster has a CA.
+    MasterWithoutKeys,
+    /// A master reads an older feature level than others.
+    OlderMaster,
+    /// So few agents answer that the leader assumes that it is cut off.
+    CutOff,
+    /// Agents have not connected to a new leader yet.
+    AgentsAwaited,
+    /// An agent sends nothing.
+    AgentSilent,
+    /// An agent was declared lost.
+    AgentLost,
+    /// Docker does not work on a machine.
+    Docker,
+    /// A disk of a machine is nearly full or slow, or that of a master nearly full.
+    Disk,
+    /// The disk of a machine does not answer or cannot be written, so that its agent can neither start nor end tasks.
+    SilentDisk,
+    /// The disk of a master takes long for each commit.
+    SlowDisk,
+    /// The memory of a machine is nearly exhausted.
+    Memory,
+    /// A machine can start no more processes.
+    Processes,
+    /// Tasks on a machine do not resolve names of the cluster.
+    Dns,
+    /// Tasks on a machine run without CPU and memory limits.
+    Limits,
+    /// An agent is cordoned or drained.
+    Scheduling,
+    /// A deployment goes on only if a person decides.
+    Decision,
+    /// An app does not run as it is defined, or fails again and again.
+    App,
+    /// The last run of a job has failed.
+    Job,
+    /// Scheduled starts of a job did not happen.
+    SkippedStarts,
+    /// Clients need no access token.
+    NoTokens,
+    /// The cluster has a CA, and accepts connections without TLS.
+    OptionalTls,
+    /// Apps may do everything on the machines.
+    NoPolicy,
+}
+
+impl ProblemCause {
+    /// Describes the cause for the log of the master.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::NoLeader => "no leader is known, so changes are refused",
+            Self::MasterUnreachable => "master is unreachable",
+            Self::CannotProxy => "master does not reach the REST API of the leader",
+            Self::MasterWithoutKeys => "master has no keys of the cluster",
+            Self::OlderMaster => "master is of an older feature level",
+            Self::CutOff => "hardly any agent answers",
+            Self::AgentsAwaited => "the leader waits for agents",
+            Self::AgentSilent => "agent does not answer",
+            Self::AgentLost => "agent is lost",
+            Self::Docker => "Docker does not work",
+            Self::Disk => "disk is nearly full or slow",
+            Self::SilentDisk => "disk cannot be written",
+            Self::SlowDisk => "disk is slow",
+            Self::Memory => "memory is nearly exhausted",
+            Self::Processes => "no more processes can be started",
+            Self::Dns => "tasks do not see names of the cluster",
+            Self::Limits => "tasks run without CPU and memory limits",
+            Self::Scheduling => "agent gets no new tasks",
+            Self::Decision => "release is stopped",
+            Self::App => "app does not run as it should",
+            Self::Job => "job has failed",
+            Self::SkippedStarts => "job has skipped scheduled starts",
+            Self::NoTokens => "clients need no access token",
+            Self::OptionalTls => "connections without TLS are accepted",
+            Self::NoPolicy => "apps may do everything on the machines",
+        }
+    }
+}
+
+/// Something that is not well.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Problem {
+    /// How bad it is.
+    pub severity: Severity,
+    /// Whether it is not known if there is a problem ([`SilentTasks::may_serve`]). The severity is that of an app which does not
+    /// serve, so that programs see it.
+    #[serde(rename = "unknown", skip_serializing_if = "std::ops::Not::not")]
+    pub is_unknown: bool,
+    /// What it is about.
+    pub kind: ProblemKind,
+    /// The name of the master or the host, or the id of the app or the job.
+    pub name: String,
+    /// Why it is so.
+    #[serde(serialize_with = "as_text")]
+    pub reason: ProblemReason,
+    /// Time since which it is so, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
+    /// The command that says more. It changes nothing: what does is named in the reason, with what it does.
+    pub command: String,
+    /// What is wrong.
+    #[serde(skip)]
+    pub cause: ProblemCause,
+    /// The machine where it was seen.
+    #[serde(skip)]
+    pub host: Option<String>,
+    /// The id of the agent; several agents may have one host name. Empty for everything else.
+    #[serde(skip)]
+    pub agent: String,
+}
+
+impl Problem {
+    /// Returns a problem without a known beginning.
+    pub(super) fn new(
+        severity: Severity,
+        kind: ProblemKind,
+        name: String,
+        cause: ProblemCause,
+        reason: ProblemReason,
+    ) -> Self {
+        let command = match (cause, kind) {
+            (ProblemCause::CutOff | ProblemCause::AgentsAwaited | ProblemCause::OptionalTls, _)
+            | (_, ProblemKind::Agent) => "clusterctl agents".to_owned(),
+            (_, ProblemKind::Master) => "clusterctl masters".to_owned(),
+            (_, ProblemKind::App | ProblemKind::Deployment) => format!("clusterctl status {name}"),
+            (_, ProblemKind::Job) => format!("clusterctl runs {name}"),
+            (ProblemCause::NoTokens, _) => "clusterctl token list".to_owned(),
+            (_, ProblemKind::Access) => "clusterctl policy show /".to_owned(),
+        };
+        Self {
+            severity,
+            is_unknown: false,
+            kind,
+            name,
+            reason,
+            since: None,
+            command,
+            cause,
+            host: None,
+            agent: String::new(),
+        }
+    }
+
+    /// Returns the app that the problem is about.
+    pub fn app(&self) -> Option<&str> {
+        matches!(self.kind, ProblemKind::App | ProblemKind::Deployment).then_some(self.name.as_str())
+    }
+}
+
+fn as_text<S: serde::Serializer>(reason: &ProblemReason, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(reason)
+}

@@ -1,0 +1,52 @@
+//! The commands in reasons and advice for which the web UI has a page.
+
+use spec::ids::AgentId;
+use state::{Agent, State};
+
+/// A command that a person may run.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SuggestedCommand {
+    #[error("clusterctl agents off {}", .0.name)]
+    Off(NamedAgent),
+    #[error("clusterctl agents drain {}", .0.name)]
+    Drain(NamedAgent),
+    #[error("clusterctl agents resume {}", .0.name)]
+    Resume(NamedAgent),
+    #[error("clusterctl agents remove {}", .0.name)]
+    Remove(NamedAgent),
+    #[error("clusterctl agents remove {} --wipe", .0.name)]
+    Wipe(NamedAgent),
+    #[error("clusterctl run job.json")]
+    RunJob,
+}
+
+impl SuggestedCommand {
+    /// Returns the agent that the command changes.
+    pub fn agent(&self) -> Option<&AgentId> {
+        match self {
+            Self::Off(it) | Self::Drain(it) | Self::Resume(it) | Self::Remove(it) | Self::Wipe(it) => {
+                Some(&it.id)
+            }
+            Self::RunJob => None,
+        }
+    }
+}
+
+/// An agent with its name for command lines ([`Agent::name_in_commands`]).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedAgent {
+    id: AgentId,
+    name: String,
+}
+
+impl NamedAgent {
+    pub(crate) fn new(id: &AgentId, name: &str) -> Self {
+        Self { id: id.clone(), name: name.to_owned() }
+    }
+
+    /// Looks at all agents to find the name.
+    pub(crate) fn of(state: &State, agent: &Agent) -> Self {
+        let same_host = state.agents.values().filter(|other| other.info.hostname == agent.info.hostname);
+        Self::new(&agent.id, agent.name_in_commands(&Agent::shared_hosts(same_host)))
+    }
+}

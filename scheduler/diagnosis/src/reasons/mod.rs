@@ -1,0 +1,26 @@
+//! Reasons and advice as data. Each variant has its words beside it, and pages, the REST API and the log turn it into text last.
+
+// The text of a variant says what it is.
+#![allow(missing_docs)]
+
+mod advice;
+mod command;
+mod problem;
+mod wait;
+
+use std::fmt::Display;
+
+pub use advice::{Advice, CancelAdvice};
+pub use command::{NamedAgent, SuggestedCommand};
+pub use problem::{AbsentAgents, ProblemReason, SkipReason};
+pub use wait::{AgentProblem, FailureReason, OutdatedReason, PortHint, RunWait, StayReason, WaitReason};
+
+/// Returns an optional part of a sentence with what stands before it.
+fn after(start: &str, part: &Option<impl Display>) -> String {
+    part.as_ref().map_or_else(String::new, |part| format!("{start}{part}"))
+}
+
+/// Returns a part of a sentence if it applies.
+fn only_if(applies: bool, part: &str) -> &str {
+    if applies { part } else { "" }
+}

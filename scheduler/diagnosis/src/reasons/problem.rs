@@ -1,0 +1,211 @@
+//! Why a master, an agent, an app, a job or the access to the cluster has a problem.
+
+use spec::ids::{JobId, MasterId, Owner, RunId};
+use state::FeatureLevel;
+use state::feasibility::CapacityShortfall;
+
+use super::{Advice, RunWait, StayReason, SuggestedCommand, WaitReason, after, only_if};
+
+/// The reason of a problem. `report`, `disk` and `failure` are the words of an agent or of a master about its machine.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum ProblemReason {
+    #[error("a majority of the masters has to run and to reach each other")]
+    NoLeader,
+    #[error("the leader does not reach this master{}", after("; ", .disk))]
+    MasterUnreachable { disk: Option<String> },
+    #[error("{0}")]
+    MasterRefuses(&'static str),
+    #[error(
+        "it does not reach the REST API of the leader at {0}, so its clients get errors; to do: open that port to all masters"
+    )]
+    CannotProxy(String),
+    #[error("{disk}. The master ends when the disk is full")]
+    MasterDiskFull { disk: String },
+    #[error("{disk}. Every change waits for it while this master leads")]
+    LeaderDiskSlow { disk: String },
+    #[error("{disk}. Changes wait for it while others are away, or have slow disks too")]
+    FollowerDiskSlow { disk: String },
+    #[error(
+        "it has no keys of the cluster yet: while it leads, new tasks get no secrets, and no machine can join. Restart it with \
+         --tls prefer and a token of `clusterctl token create master`"
+    )]
+    MasterWithoutKeys,
+    #[error(
+        "it reads feature level {reads}: the cluster stays at level {cluster} until all masters read {newest}. Upgrade it; \
+         `clusterctl masters remove {id}` forgets it if it is gone for good"
+    )]
+    OlderMaster { id: MasterId, reads: FeatureLevel, cluster: FeatureLevel, newest: FeatureLevel },
+    #[error(
+        "hardly any agent answers it, so its network may have failed: no agent is declared lost, and their tasks stay in DNS and \
+         are not replaced. That ends when agents answer again. If a machine is really off, `clusterctl agents off AGENT` has its \
+         tasks started elsewhere"
+    )]
+    CutOff,
+    #[error("it has just begun to lead, and waits for {awaited} of {all} agents")]
+    AgentsAwaited { awaited: usize, all: usize },
+
+    #[error("the leader refuses a connection with its id: {0}")]
+    AgentRefused(String),
+    #[error("it has not answered for {0} s; to do: look at the machine and its network")]
+    AgentSilent(u64),
+    #[error("it is gone; `{0}` forgets it")]
+    AgentGone(SuggestedCommand),
+    #[error(
+        "it is lost: unless its machine is off, look at it, since its tasks may still run there. Others take their places where \
+         agents have room. If it never comes back, `{0}` forgets it"
+    )]
+    AgentLost(SuggestedCommand),
+    #[error("it is lost, with 1 task; if its machine is off, `{0}` starts it elsewhere if it can move")]
+    LostWithTask(SuggestedCommand),
+    #[error("it is lost, with {1} tasks; if its machine is off, `{0}` starts those elsewhere that can move")]
+    LostWithTasks(SuggestedCommand, usize),
+    #[error(
+        "it is lost, with data of persistent volumes: start it again with its data directory. If it never comes back, `{0}` \
+         forgets it and the data"
+    )]
+    LostWithData(SuggestedCommand),
+    #[error(
+        "it was revoked, with data of persistent volumes: copy what you need from its disk. Then `{0}` forgets it and the data"
+    )]
+    RevokedWithData(SuggestedCommand),
+    #[error("{reason}. Before it stopped answering it reported: {report}")]
+    AfterShortage { reason: Box<Self>, report: String },
+    #[error("{report}{}", after("; to do: ", .advice))]
+    Machine { report: String, advice: Option<Advice> },
+    #[error(
+        "{report}. Tasks can neither start nor end there; `{command}` starts those elsewhere that can move, and the others go on"
+    )]
+    SilentDisk { report: String, command: SuggestedCommand },
+    /// `tasks_left` is known while the agent is drained.
+    #[error("{}; `{command}` ends that", closed_text(*.tasks_left))]
+    Closed { tasks_left: Option<usize>, command: SuggestedCommand },
+    #[error("{} and does not answer; once it is back, `{command}` gives it tasks again", closed_text(*.tasks_left))]
+    ClosedAndSilent { tasks_left: Option<usize>, command: SuggestedCommand },
+    #[error("{reason}; {owner} stays: {stays}")]
+    TaskStays { reason: Box<Self>, owner: Owner, stays: StayReason },
+
+    #[error("{0}")]
+    Wait(Box<WaitReason>),
+    #[error("{serving} of {wanted} tasks serve: {reason}")]
+    Serving { serving: usize, wanted: u32, reason: Box<Self> },
+    #[error("{agents}, with {tasks} of the app's tasks{}", only_if(*.may_serve, ", which may serve"))]
+    OnAbsentAgents { agents: AbsentAgents, tasks: usize, may_serve: bool },
+    #[error("the last one failed on {host}: {failure}")]
+    LastFailed { host: String, failure: String },
+    #[error(
+        "{serving} of {wanted} tasks serve now; its tasks have failed again and again, the last one on {host}: {failure}"
+    )]
+    Unstable { serving: usize, wanted: u32, host: String, failure: String },
+    #[error("one has used up its memory again and again, and {0} of its processes were killed; to do: {1}")]
+    MemoryKills(u32, Advice),
+    #[error("its secret {0} does not exist, so no new task can start; to do: `clusterctl secret put {0}`")]
+    MissingSecret(String),
+
+    #[error("{0}")]
+    Skipped(SkipReason),
+    #[error("its last run has failed: {failure}")]
+    RunFailed { failure: String },
+    #[error("a run is started again after a failure: {failure}")]
+    RunRetried { failure: String },
+    /// `missing` is the number of instances that wait, if others have started.
+    #[error("{} to be started: {wait}", waiting_text(*.missing))]
+    RunUnplaced { missing: Option<u32>, wait: RunWait },
+    #[error("run {run} waits: {wait}")]
+    RunStuck { run: RunId, wait: RunWait },
+    #[error("run {0} cannot start: it {1}")]
+    RunTooLarge(RunId, CapacityShortfall),
+
+    #[error(
+        "any client that reaches it may change everything, since requests need no access token; `clusterctl token require` \
+         changes that"
+    )]
+    NoTokens,
+    #[error(
+        "the leader accepts connections without TLS, so any machine that reaches it can join as an agent and get secrets; \
+         restart all masters with `--tls require` when `clusterctl agents` shows a certificate for each agent"
+    )]
+    OptionalTls,
+    #[error(
+        "apps in groups without a policy may use root, privileged containers and all files of the machines; `clusterctl policy \
+         set / --strict` changes that"
+    )]
+    NoPolicy,
+}
+
+impl ProblemReason {
+    /// Returns the commands in it for which the web UI has a page.
+    pub fn commands(&self) -> Vec<&SuggestedCommand> {
+        match self {
+            Self::AgentGone(command)
+            | Self::AgentLost(command)
+            | Self::LostWithTask(command)
+            | Self::LostWithTasks(command, _)
+            | Self::LostWithData(command)
+            | Self::RevokedWithData(command)
+            | Self::SilentDisk { command, .. }
+            | Self::Closed { command, .. }
+            | Self::ClosedAndSilent { command, .. }
+            | Self::RunUnplaced { wait: RunWait::DataLost { wipe: command, .. }, .. }
+            | Self::RunStuck { wait: RunWait::UntilStopped { off: command, .. }, .. } => vec![command],
+            Self::AfterShortage { reason, .. }
+            | Self::TaskStays { reason, .. }
+            | Self::Serving { reason, .. } => reason.commands(),
+            Self::Wait(reason) => reason.commands(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn closed_text(tasks_left: Option<usize>) -> String {
+    match tasks_left {
+        None => "it is cordoned".to_owned(),
+        Some(0) => "it is drained".to_owned(),
+        Some(count) => format!("it is being drained, with {count} task{} left", only_if(count > 1, "s")),
+    }
+}
+
+fn waiting_text(missing: Option<u32>) -> String {
+    match missing {
+        None => "a run waits".to_owned(),
+        Some(1) => "an instance of a run waits".to_owned(),
+        Some(count) => format!("{count} instances of a run wait"),
+    }
+}
+
+/// The agents with tasks of an app that the leader does not reach.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AbsentAgents {
+    #[error("agent {0} does not answer")]
+    Silent(String),
+    #[error("{0} and other agents do not answer")]
+    SeveralSilent(String),
+    #[error("agent {0} is lost")]
+    Lost(String),
+    #[error("agents are lost or do not answer")]
+    Several,
+}
+
+/// Why the latest starts of a job were skipped and, while they matter, what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SkipReason {
+    #[error(
+        "{} skipped because run {run} is still active{}; to do: if it hangs, `clusterctl stop {run}` stops it, and \
+         `maxRunSeconds` limits later runs",
+        starts_text(*.starts),
+        only_if(*.is_forbidden, " (FORBID)")
+    )]
+    RunIsActive { starts: u64, run: RunId, is_forbidden: bool },
+    #[error("{} skipped while run {run} was active", starts_text(*.starts))]
+    RunWasActive { starts: u64, run: RunId },
+    /// With the job if no run has made up for them.
+    #[error(
+        "{} missed because the cluster had no leader within `startingDeadlineSeconds`{}",
+        starts_text(*.starts),
+        .job.as_ref().map_or_else(String::new, |job| format!("; to do: `clusterctl jobs --start {job}` runs it now"))
+    )]
+    NoLeader { starts: u64, job: Option<JobId> },
+}
+
+fn starts_text(count: u64) -> String {
+    if count == 1 { "1 scheduled start was".to_owned() } else { format!("{count} scheduled starts were") }
+}

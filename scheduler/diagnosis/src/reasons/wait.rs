@@ -1,0 +1,379 @@
+//! Why an app, a deployment, a task or a run waits.
+
+use std::sync::Arc;
+
+use planner::placement::PlacementReason;
+use spec::fault::CheckFault;
+use spec::ids::{AppId, DeploymentId, GroupId, Owner, RunId, TaskId};
+use spec::time::Timestamp;
+use state::feasibility::CapacityShortfall;
+use state::{KillReason, RefusalReason, short_task};
+
+use super::{Advice, SuggestedCommand, after, only_if};
+
+/// Why an app or one of its tasks is not as it should be. `failure`, `progress` and `cause` are the words of an agent.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum WaitReason {
+    #[error("{0}; {1}")]
+    WithAgent(Box<Self>, AgentProblem),
+    #[error("{0}; to do: {1}")]
+    WithAdvice(Box<Self>, Advice),
+    #[error("a task of an older definition: {0}")]
+    OfOldTask(Box<Self>),
+    #[error("{0}")]
+    Outdated(OutdatedReason),
+
+    #[error("a new task failed on {}: {failure}", .failure.host)]
+    NewTaskFailed { failure: FailureReason },
+    #[error("{failed}; the app does not go back by itself: {}", refusal_text(.refusal))]
+    NoRevert { failed: Box<Self>, refusal: Box<RefusalReason> },
+    #[error("its deployment is stopped, since {app} has failed: {failure}")]
+    OtherAppFailed { app: AppId, failure: String },
+    #[error("1 canary runs well and waits for its promotion")]
+    CanaryProven,
+    #[error("{0} canaries run well and wait for their promotion")]
+    CanariesProven(u32),
+    #[error(
+        "{0} has to run first, since each step of a deployment waits for all apps of the one before: {1}"
+    )]
+    AfterStep(AppId, Box<Self>),
+    #[error("other apps of its deployment start first")]
+    AfterOthers,
+    #[error("{app} has to run first{}", after(": ", .reason))]
+    Dependency { app: AppId, reason: Option<Box<Self>> },
+    #[error("the old task goes on: {0}")]
+    NoSuccessor(PlacementReason),
+    #[error("the old task stays until {host} has pulled image {image}")]
+    PrePull { host: String, image: String },
+    #[error("the old task stays until {agents} agents have pulled image {image}")]
+    PrePulls { agents: usize, image: String },
+
+    #[error("{failure}")]
+    Failed { failure: String },
+    #[error("the last task failed on {}: {failure}", .failure.host)]
+    LastTaskFailed { failure: FailureReason },
+    #[error("{0}; the next one counts as serving when it has run well for {1} s")]
+    NextIsWatched(Box<Self>, u64),
+    #[error("the next launch is delayed after a failure: {0}")]
+    DelayedAfter(FailureReason),
+    #[error("the next launch is delayed after a failure: a task has ended")]
+    Delayed,
+    #[error("started again{}: {failure}", only_if(*.is_own_fault, " after a failure"))]
+    Restarted { is_own_fault: bool, failure: String },
+    #[error("it has used up its memory ({mem} MiB): {kills} of its processes were killed")]
+    MemoryKills { mem: f64, kills: u32 },
+
+    #[error("the task is about to be placed")]
+    AboutToBePlaced,
+    #[error("no agent is connected; `clusterctl agent --help` says how to run one")]
+    NoAgents,
+    #[error("no agent is connected; `clusterctl agents` shows why")]
+    AllAgentsLost,
+    #[error("{reason}{}", after("; the app ", .shortfall))]
+    Unplaced { reason: PlacementReason, shortfall: Option<CapacityShortfall> },
+    #[error(
+        "agent {host} could take the task, but is {}{}",
+        if *.is_draining { "drained" } else { "cordoned" },
+        after("; ", .others)
+    )]
+    AgentClosed { host: String, is_draining: bool, others: Option<Box<Self>> },
+    #[error("{0}; the app's own old tasks have the room, and stay until new ones are healthy")]
+    OldTasksHaveRoom(Box<Self>),
+    #[error("port {0} is taken by the app's own old task, which stays until a new one is healthy")]
+    OldTaskHasPort(u16),
+    #[error("port {0} is taken by another task of the same app on each agent that fits")]
+    SameAppHasPort(u16),
+
+    #[error("the task waits until other instances of its run are up")]
+    AwaitsInstances,
+    #[error("the task has not started yet{}", after(": ", .progress))]
+    NotStarted { progress: Option<String> },
+    #[error("{reason}; the last task failed on {}: {failure}", .failure.host)]
+    AfterFailedPull { reason: Box<Self>, failure: FailureReason },
+    #[error("the task has not passed the HEALTHCHECK of its image yet{}", after(": ", .cause))]
+    ImageCheck { cause: Option<String>, fault: Option<CheckFault> },
+    #[error("the health checks of the task have no result yet; the first one begins {0} s after its start")]
+    NoHealthResult(u32),
+    /// The CLI of 0.3.0 tests the beginning of this text.
+    #[error("the task is not healthy: {cause}{}{}", refused_text(*.fault, *.names_port), grace_text(*.grace))]
+    Unhealthy { cause: String, fault: Option<CheckFault>, names_port: bool, grace: Option<(u64, u32)> },
+    #[error("the task is not ready{}", after(": its readiness check got status ", .status))]
+    NotReady { status: Option<u16> },
+    #[error("the new task has to stay healthy and ready for {0} s before the deployment goes on")]
+    Watched(u64),
+    #[error("the canary runs beside the old tasks until it is promoted")]
+    Canary,
+    #[error("the task is being ended{}", after(" ", &.0.map(KillReason::text)))]
+    Ending(Option<KillReason>),
+
+    #[error("the task is on agent {host}, which is not responding{}", only_if(*.has_others, " (nor are others)"))]
+    OnSilentAgent { host: String, has_others: bool },
+    #[error("agent {host} is lost, and the task waits for its data there")]
+    DataLost { host: String },
+    #[error("the agent of the task is lost{}", after("; another one takes its place at ", .replaced_at))]
+    Lost { replaced_at: Option<Timestamp> },
+    #[error(
+        "the agent of the task is lost; another one takes its place when the agent has surely ended it (`stopAfterSeconds`)"
+    )]
+    LostUntilStopped,
+    #[error(
+        "the agent of the task is lost; no other one takes its place before its machine is back, or `{0}` says that it is off"
+    )]
+    LostUntilOff(SuggestedCommand),
+    #[error("the agent of the task is lost; no other task gets its index before it is expunged")]
+    IndexUntilExpunged,
+    #[error(
+        "the agent of the task is lost; no other task gets its index before its machine is back, or `{0}` says that it is off"
+    )]
+    IndexUntilOff(SuggestedCommand),
+
+    #[error("its agent is drained, and the task moves once another one can take it")]
+    Moves,
+    #[error("its agent is drained: the task moves once another one can take it, or is ended at {0}")]
+    MovesOrEnds(Timestamp),
+    #[error("its agent is drained, and the task stays with its data")]
+    StaysWithData,
+    #[error("its agent is drained: the task is ended at {0}, since it cannot leave its data")]
+    EndsWithData(Timestamp),
+    #[error("the task stays on a drained agent: {0}")]
+    Stays(StayReason),
+    #[error("the drain of agent {host} ends the task at {at}, without a replacement: {reason}")]
+    DrainEnds { host: String, at: Timestamp, reason: StayReason },
+}
+
+impl WaitReason {
+    pub(crate) fn with_agent(self, problem: Option<AgentProblem>) -> Self {
+        problem.into_iter().fold(self, |reason, problem| Self::WithAgent(reason.into(), problem))
+    }
+
+    pub(crate) fn with_advice(self, advice: Option<Advice>) -> Self {
+        advice.into_iter().fold(self, |reason, advice| Self::WithAdvice(reason.into(), advice))
+    }
+
+    /// Whether a health check has failed, and not only has no result yet.
+    pub fn is_failed_check(&self) -> bool {
+        match self {
+            Self::WithAgent(reason, _) => reason.is_failed_check(),
+            reason => matches!(reason, Self::Unhealthy { .. }),
+        }
+    }
+
+    /// Returns how the health check has failed, if that may be a fault of the check.
+    pub(crate) fn check_fault(&self) -> Option<CheckFault> {
+        if let Self::Unhealthy { fault, .. } | Self::ImageCheck { fault, .. } = self { *fault } else { None }
+    }
+
+    /// Returns what keeps the agent from doing what the task waits for.
+    pub fn agent_problem(&self) -> Option<&AgentProblem> {
+        if let Self::WithAgent(_, problem) = self { Some(problem) } else { None }
+    }
+
+    /// Returns the commands in it for which the web UI has a page.
+    pub fn commands(&self) -> Vec<&SuggestedCommand> {
+        match self {
+            Self::LostUntilOff(command) | Self::IndexUntilOff(command) => vec![command],
+            Self::WithAdvice(reason, advice) => [reason.commands(), advice.commands()].concat(),
+            Self::WithAgent(reason, _)
+            | Self::OfOldTask(reason)
+            | Self::AfterStep(_, reason)
+            | Self::Dependency { reason: Some(reason), .. } => reason.commands(),
+            Self::Stays(StayReason::AgentLost(command))
+            | Self::DrainEnds { reason: StayReason::AgentLost(command), .. } => vec![command],
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn refusal_text(refusal: &RefusalReason) -> String {
+    match refusal {
+        RefusalReason::Invalid(violations) => {
+            violations.list.iter().map(|violation| &*violation.message).collect::<Vec<_>>().join("; ")
+        }
+        other => other.to_string(),
+    }
+}
+
+/// A check of a wrong port fails in the same way as one of an app that takes long to start.
+fn refused_text(fault: Option<CheckFault>, names_port: bool) -> &'static str {
+    match fault {
+        Some(CheckFault::Refused) if names_port => {
+            ": the app does not listen there, or not yet. To ask the port that the task was given, remove `port` from the \
+             health check"
+        }
+        Some(CheckFault::Refused) => ": the app does not listen there, or not yet",
+        _ => "",
+    }
+}
+
+/// Says when the failures of a health check end the task, while they do not count yet.
+fn grace_text(grace: Option<(u64, u32)>) -> String {
+    grace.map_or_else(String::new, |(seconds, grace)| {
+        format!("; if this lasts, the task is ended about {seconds} s after its start (`gracePeriodSeconds` is {grace})")
+    })
+}
+
+/// What keeps an agent from starting or ending a task.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AgentProblem {
+    #[error("agent {host} does not answer")]
+    Silent { host: String },
+    #[error("agent {host} reports: {report}")]
+    Machine { host: String, report: String },
+}
+
+/// Why a task runs an older definition.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OutdatedReason {
+    #[error("the task runs an older definition until deployment {0} has ended")]
+    AfterDeployment(DeploymentId),
+    #[error(
+        "the task runs an older definition until deployment {id} has ended, which changes {first}{} first{}",
+        only_if(*.has_others, " and others"),
+        only_if(*.is_stopped, "; a failure has stopped it")
+    )]
+    AfterChange { id: DeploymentId, first: AppId, has_others: bool, is_stopped: bool },
+    #[error("the task runs an older definition until the canaries are promoted")]
+    Canaries,
+    #[error("the task is being replaced by a new one")]
+    BeingReplaced,
+    #[error("the task runs an older definition, since the deployment is stopped")]
+    Stopped,
+    #[error("the task runs an older definition until the deployment comes to this app")]
+    LaterStep,
+    #[error(
+        "the task runs an older definition; the current one has failed, and the next task would start with it"
+    )]
+    CurrentFailed,
+    #[error(
+        "the task runs an older definition; no deployment replaces it, and the next task would start with the current one"
+    )]
+    NoDeployment,
+    #[error("the task runs an older definition; deploying the app again replaces it")]
+    OtherChange,
+}
+
+/// Why a task has failed, in the words of its agent, and what the masters know about its port.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{message}{}", after("", .hint))]
+pub struct FailureReason {
+    pub host: String,
+    pub message: String,
+    pub hint: Option<PortHint>,
+}
+
+/// Who has the port or probably has the address on which a task could not listen, and what a person has to do.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum PortHint {
+    #[error(
+        ", which is Gantry itself: {0} is the port of its REST API. Let the app ask for another one, or start `clusterctl dev` \
+         (or that master) with another `--http`"
+    )]
+    Master(u16),
+    #[error(
+        ", probably by the app's own old task {}, which stays until a new one is healthy. {LISTEN}, or {end_first}",
+        short_task(.task)
+    )]
+    OldTask { task: TaskId, end_first: Box<Advice> },
+    #[error(", probably by task {} of the same app. {LISTEN}, or add an agent, or ask for fewer instances", short_task(.0))]
+    SameApp(TaskId),
+    #[error(". {LISTEN}, or end the program that has the address: `ss -ltunp` on {host} names it")]
+    Program { host: String },
+    #[error(
+        ": its agent keeps the port for the app's own task {}. {LISTEN}, or ask for the port with {}, and {end_first}",
+        short_task(.task),
+        port_definition(Some(*.port))
+    )]
+    KeptForApp { task: TaskId, port: u16, end_first: Box<Advice> },
+    #[error(
+        ": its agent keeps the port for a task of {owner}. {LISTEN}, or ask for the port on another machine with {}",
+        port_definition(Some(*.port))
+    )]
+    KeptForOther { owner: Owner, port: u16 },
+    #[error(
+        ": its agent keeps the port for tasks to which it is assigned. {LISTEN}, or ask for the port with {}",
+        port_definition(*.0)
+    )]
+    Kept(Option<u16>),
+}
+
+const LISTEN: &str = "Let its program listen on $PORT0";
+
+fn port_definition(port: Option<u16>) -> String {
+    let port = port.map_or_else(|| "...".to_owned(), |port| port.to_string());
+    format!("`\"portDefinitions\": [{{\"port\": {port}}}], \"requirePorts\": true`")
+}
+
+/// Why a task of a drained agent has not moved.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum StayReason {
+    #[error("persistent volumes are on this agent")]
+    Volumes,
+    #[error("the agent is lost; if its machine is off, `{0}` starts the task elsewhere")]
+    AgentLost(SuggestedCommand),
+    #[error("it belongs to a run, which may end here")]
+    Run,
+    #[error("its canaries have to be promoted first: `clusterctl promote {0}`")]
+    Canaries(AppId),
+    #[error("deployment {0} has to end first")]
+    Deployment(DeploymentId),
+    #[error("{0}")]
+    NoSuccessor(PlacementReason),
+    #[error("no agent takes its replacement: {0}")]
+    Unplaced(PlacementReason),
+    #[error("no agent takes its replacement: no other agent is connected")]
+    NoOtherAgent,
+    #[error("a new task has failed on {host}: {failure}")]
+    NewTaskFailed { host: String, failure: String },
+    #[error("it has to end before the next one starts, and cannot end now: {0}")]
+    CannotEnd(AgentProblem),
+    #[error(
+        "it waits for agent {host}, which has another task of the app and has not answered since {since}, at most until that \
+         agent is declared lost (`--agent-timeout`)"
+    )]
+    SilentAgent { host: String, since: Timestamp },
+}
+
+/// Why a run of a job does not go on.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum RunWait {
+    #[error("{reason}{}", after("; it ", .shortfall))]
+    Unplaced { reason: Arc<PlacementReason>, shortfall: Option<CapacityShortfall> },
+    #[error("it {0}. Ask for less, or add agents")]
+    TooLarge(CapacityShortfall),
+    #[error(
+        "{reason}; agent {host} is lost, with data of the job: start it again. If it never comes back, `{wipe}` forgets it and \
+         the data"
+    )]
+    DataLost { reason: Arc<PlacementReason>, host: String, wipe: SuggestedCommand },
+    #[error(
+        "the limits of the group {0} leave no room for another run. An administrator raises them with `clusterctl policy set {0}`"
+    )]
+    OverLimit(GroupId),
+    #[error("the next attempt begins at {at}, after a failure: {failure}")]
+    Retry { at: Timestamp, failure: String },
+    #[error("agent {host} has not answered for {seconds} s, with {} of the run", tasks_text(*.tasks))]
+    AgentSilent { host: String, seconds: u64, tasks: usize },
+    #[error("agent {host} is lost, with {} of the run", tasks_text(*.tasks))]
+    AgentLost { host: String, tasks: usize },
+    #[error(
+        "{lost}; {} when the agent has surely ended what ran there (`stopAfterSeconds`), or at once after `{off}`, if that \
+         machine is off",
+        if *.is_ending { "the next run of the job can begin" } else { "the run goes on" }
+    )]
+    UntilStopped { lost: Box<Self>, is_ending: bool, off: SuggestedCommand },
+    #[error(
+        "{lost}; the run fails if the agent is not back by {at}, and `clusterctl stop {run}` ends it now"
+    )]
+    UntilExpunged { lost: Box<Self>, at: Timestamp, run: RunId },
+}
+
+impl RunWait {
+    /// Whether agents were declined for too few CPUs or too little memory.
+    pub fn lacks_cpus_or_memory(&self) -> bool {
+        matches!(self, Self::Unplaced { reason, .. } | Self::DataLost { reason, .. } if reason.lacks_cpus_or_memory())
+    }
+}
+
+fn tasks_text(count: usize) -> String {
+    if count == 1 { "a task".to_owned() } else { format!("{count} tasks") }
+}
