@@ -12,9 +12,8 @@ use crate::root;
 const FILE_LINES_MAX: usize = 900;
 /// Type names that two files may define: both sides of a connection, or what a test has in place of the other. Any other
 /// name with two meanings needs a qualifying word.
-const COUNTERPARTS: [&str; 15] = [
+const COUNTERPARTS: [&str; 14] = [
     "Envelope",
-    "EventStream",
     "Fixture",
     "Frames",
     "FuzzTarget",
