@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use api::{CallerInfo, JobInfo, JobQueue, RunDetails, RunTaskInfo, ScheduleInfo};
+use api::{CallerInfo, JobInfo, JobQueue, QueuedRun, RunDetails, RunTaskInfo, ScheduleInfo};
 use client::{MasterClient, Method, StatusCode};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
@@ -416,9 +416,8 @@ fn is_unread(error: &anyhow::Error) -> bool {
 }
 
 /// Names the options of a command that waits since no agent has as much left as it asks for.
-fn room_hint(is_command: bool, reason: &str) -> &'static str {
-    let is_too_much = ["not enough cpus", "not enough memory"].iter().any(|text| reason.contains(text));
-    if is_command && is_too_much { "; `--cpus` and `--mem` let it ask for less" } else { "" }
+fn room_hint(is_command: bool, run: &QueuedRun) -> &'static str {
+    if is_command && run.asks_too_much() { "; `--cpus` and `--mem` let it ask for less" } else { "" }
 }
 
 /// Waits until a task of a run has started, and prints why none has yet: no agent takes it, or its image is pulled.
@@ -431,8 +430,10 @@ async fn wait_for_start(master: &MasterClient, is_command: bool, run: &RunId) ->
             return Ok(());
         }
         let reason = if tasks.is_empty() {
-            let wait = waits(master).await?.into_iter().find(|(waiting, _)| *waiting == id);
-            wait.map(|(_, reason)| format!("{id} waits: {reason}{}", room_hint(is_command, &reason)))
+            let wait = queued_runs(master).await?.find(|(waiting, _)| *waiting == id);
+            wait.and_then(|(_, run)| {
+                Some(format!("{id} waits: {}{}", run.reason.as_ref()?, room_hint(is_command, &run)))
+            })
         } else {
             let mut launches = tasks.iter().filter_map(|task| task.message.as_deref());
             launches.next().map(|progress| format!("{id}: {}", without_counts(progress)))
@@ -598,11 +599,14 @@ fn task_lines(tasks: &[RunTaskInfo], wait: Option<&str>, now: Timestamp) -> Vec<
 
 /// Returns the runs that wait for an agent, with the reason.
 pub async fn waits(master: &MasterClient) -> anyhow::Result<Vec<(String, String)>> {
+    Ok(queued_runs(master).await?.filter_map(|(id, run)| Some((id, run.reason?))).collect())
+}
+
+async fn queued_runs(master: &MasterClient) -> anyhow::Result<impl Iterator<Item = (String, QueuedRun)>> {
     let queue: Vec<JobQueue> = master.get("/v1/queue").await?;
-    let runs = queue.into_iter().flat_map(|JobQueue { job_id, runs }| {
-        runs.into_iter().filter_map(move |run| Some((format!("{job_id}/{}", run.run_id), run.reason?)))
-    });
-    Ok(runs.collect())
+    Ok(queue.into_iter().flat_map(|JobQueue { job_id, runs }| {
+        runs.into_iter().map(move |run| (format!("{job_id}/{}", run.run_id), run))
+    }))
 }
 
 /// Stops a run, or the active run of a job.
@@ -675,9 +679,12 @@ mod tests {
     #[test]
     fn a_command_that_finds_no_room_is_told_how_to_ask_for_less() {
         let reason = "not enough cpus on the only agent (n1: needs 1.0 cpus, 0.84 free)";
-        assert!(room_hint(true, reason).contains("--cpus"));
+        assert!(room_hint(true, &typed!({"reason": reason})).contains("--cpus"));
+        assert!(
+            room_hint(true, &typed!({"reason": "other words", "lacksResources": true})).contains("--cpus")
+        );
         for (is_command, reason) in [(false, reason), (true, "no agent is connected")] {
-            assert_eq!(room_hint(is_command, reason), "", "{reason}");
+            assert_eq!(room_hint(is_command, &typed!({"reason": reason})), "", "{reason}");
         }
     }
 

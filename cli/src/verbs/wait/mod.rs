@@ -474,6 +474,14 @@ impl DeploymentStatus {
         told.or_else(|| waits().find_map(|wait| wait.progress.clone()))
     }
 
+    /// Returns what keeps an agent from ending the tasks of an app that is removed, and what a person has to do.
+    pub fn removal_reason(&self, app: &str) -> Option<String> {
+        let wait = self.waits.iter().find(|wait| wait.app == app && wait.cause == "end")?;
+        let advice = wait.advice.as_ref().map(|advice| format!("to do: {advice}"));
+        let parts = wait.obstacle_to_end().map(str::to_owned).into_iter().chain(advice);
+        parts.reduce(|obstacle, advice| format!("{obstacle}; {advice}"))
+    }
+
     /// Returns whether tasks find no room now. Other tasks may make room, or an agent may join, so the wait goes on.
     pub fn lacks_room(&self) -> bool {
         self.waits.iter().any(|wait| wait.cause == "placement")
@@ -481,8 +489,7 @@ impl DeploymentStatus {
 
     /// Returns whether a health check has failed. The task may still be starting, so the wait goes on.
     pub fn fails_health_checks(&self) -> bool {
-        let is_failing = |wait: &WaitInfo| wait.reason.starts_with("the task is not healthy");
-        self.waits.iter().any(|wait| wait.cause == "health" && is_failing(wait))
+        self.waits.iter().any(WaitInfo::has_failed_check)
     }
 
     /// Returns whether the masters have reverted the change after a failure.

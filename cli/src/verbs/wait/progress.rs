@@ -70,7 +70,10 @@ impl ProgressBars {
         let suspended = status.apps.iter().filter(|(_, app)| is_suspended(app));
         self.suspended = suspended.map(|(id, _)| id.clone()).collect();
         for (id, app) in &status.apps {
-            let waits = status.wait_reason(id).or_else(|| proof_reason(app.as_ref()?));
+            let waits = match app {
+                Some(app) => status.wait_reason(id).or_else(|| proof_reason(app)),
+                None => status.removal_reason(id),
+            };
             let waits =
                 waits.as_deref().map(|reason| if self.terminal { reason } else { without_counts(reason) });
             let line = status_line(app.as_ref(), waits);
@@ -183,11 +186,9 @@ pub fn has_healthy_tasks(app: &ListedApp) -> bool {
 /// Formats the state of one app: `2/5 running, 1 staged, 2 healthy; waits: not enough cpus on the only agent`.
 fn status_line(app: Option<&ListedApp>, waits: Option<&str>) -> String {
     let Some(app) = app else {
-        // The first part of the reason says that they are being ended, and the rest what keeps an agent from it.
-        let cause = waits.and_then(|waits| waits.split_once("; "));
-        return cause.map_or_else(
+        return waits.map_or_else(
             || "ending its tasks".to_owned(),
-            |(_, cause)| format!("ending its tasks; waits: {cause}"),
+            |cause| format!("ending its tasks; waits: {cause}"),
         );
     };
     let mut line = format!("{}/{} running", app.tasks_running.unwrap_or(0), app.definition.instances);
@@ -319,8 +320,8 @@ mod tests {
     fn a_removal_says_what_keeps_an_agent_from_ending_the_tasks() {
         let reason = "the task is being ended; agent a1 reports: Docker does not answer within 5 s";
         let cause = "agent a1 reports: Docker does not answer within 5 s";
-        assert_eq!(status_line(None, Some(reason)), format!("ending its tasks; waits: {cause}"));
-        assert_eq!(status_line(None, Some("the task is being ended")), "ending its tasks");
+        assert_eq!(status_line(None, Some(cause)), format!("ending its tasks; waits: {cause}"));
+        assert_eq!(status_line(None, None), "ending its tasks");
         let wait = |app: &str| value!({"app": app, "reason": reason, "since": "2026-01-01T00:00:00.000Z"});
         let deployments = ["/other", "/rm"].map(|app| value!({"waits": [wait(app)]}));
         let now = "2026-01-01T00:00:40.000Z".parse().unwrap();

@@ -432,3 +432,14 @@ fn an_app_that_no_agent_can_run_ends_the_wait() {
     let mut unlimited = DeploymentWatch { failures_max: 0, ..watch(&change) };
     assert_eq!(unlimited.evaluate(listed("infeasible", true), Instant::now()), None, "one may be started");
 }
+
+#[test]
+fn what_holds_up_a_removal_is_read_from_its_key_or_from_the_text_of_older_masters() {
+    let told =
+        |wait: WaitInfo| DeploymentStatus { waits: vec![wait], ..look(app(1, 1, V2)) }.removal_reason("/a");
+    let (ending, silent) = ("the task is being ended", "agent n1 does not answer");
+    let by_key = told(typed!({"app": "/a", "cause": "end", "reason": "other words", "agentProblem": silent}));
+    let by_text = told(typed!({"app": "/a", "cause": "end", "reason": format!("{ending}; {silent}")}));
+    assert_eq!([by_key.as_deref(), by_text.as_deref()], [Some(silent); 2]);
+    assert_eq!(told(typed!({"app": "/a", "cause": "end", "reason": ending})), None);
+}

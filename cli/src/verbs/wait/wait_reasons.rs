@@ -81,7 +81,8 @@ fn reason_lines(id: &str, waits: &[WaitInfo], failure: Option<&FailureInfo>, tol
     // The result says why the release has stopped. Its other tasks are no cause.
     let is_stop_told = waits.iter().any(|wait| wait.cause == "failure" && told.contains(&wait.reason));
     // That a failed task is being ended is no cause, unless an agent says what keeps it from that.
-    let is_cause = |wait: &&WaitInfo| failure.is_none() || wait.cause != "end" || wait.reason.contains("; ");
+    let is_cause =
+        |wait: &&WaitInfo| failure.is_none() || wait.cause != "end" || wait.obstacle_to_end().is_some();
     let causes: Vec<&WaitInfo> = waits.iter().filter(|_| !is_stop_told).filter(is_cause).collect();
     // What is wrong with tasks of an older definition may be corrected, and the deployment replaces them.
     let is_current = |wait: &&WaitInfo| wait.cause != "oldTask";
