@@ -434,7 +434,7 @@ fn an_app_that_no_agent_can_run_ends_the_wait() {
 }
 
 #[test]
-fn what_holds_up_a_removal_is_read_from_its_key_or_from_the_text_of_older_masters() {
+fn the_obstacle_to_a_removal_is_read_from_its_key_or_from_the_text_of_older_masters() {
     let told =
         |wait: WaitInfo| DeploymentStatus { waits: vec![wait], ..look(app(1, 1, V2)) }.removal_reason("/a");
     let (ending, silent) = ("the task is being ended", "agent n1 does not answer");
