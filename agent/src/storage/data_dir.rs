@@ -355,6 +355,33 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn the_identity_and_the_checkpoints_of_each_release_are_read() {
+        let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures/releases");
+        let releases = fs::read_dir(releases).unwrap().map(|entry| entry.unwrap().path().join("agent"));
+        let assert_has_file = |read: serde_json::Value, file: &Path| {
+            let stored: serde_json::Map<_, _> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+            stored.iter().for_each(|(key, value)| assert_eq!(&read[key], value, "{key} of {file:?}"));
+        };
+        for fixture in releases.filter(|path| path.is_dir()) {
+            let dir = tempfile::tempdir().unwrap();
+            fs::create_dir(dir.path().join("tasks")).unwrap();
+            let tasks = fs::read_dir(fixture.join("tasks")).unwrap();
+            let tasks: Vec<_> =
+                tasks.map(|file| Path::new("tasks").join(file.unwrap().file_name())).collect();
+            for name in tasks.iter().map(PathBuf::as_path).chain([Path::new("identity.json")]) {
+                fs::copy(fixture.join(name), dir.path().join(name)).unwrap();
+            }
+            let (disk, identity) = DataDir::open(dir.path(), false).unwrap();
+            assert_has_file(serde_json::json!(identity), &fixture.join("identity.json"));
+            let checkpoints = disk.checkpoints().unwrap();
+            assert_eq!(checkpoints.len(), tasks.len());
+            for checkpoint in checkpoints {
+                assert_has_file(serde_json::json!(checkpoint), &checkpoint_path(&fixture, &checkpoint.task));
+            }
+        }
+    }
+
+    #[test]
     fn the_identity_is_saved_and_the_directory_is_locked() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, mut identity) = DataDir::open(dir.path(), true).unwrap();

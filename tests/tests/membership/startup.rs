@@ -9,6 +9,7 @@ use harness::free_address;
 use scheduler::master::{Master, MasterSetup, MasterStart};
 use scheduler::master_context::{MasterRole, MasterStatus};
 use scheduler::state::{Command, FeatureLevel, MasterInfo};
+use serde_json::Value;
 use spec::ids::AgentId;
 use tokio::net::UdpSocket;
 
@@ -71,11 +72,9 @@ async fn a_master_starts_with_the_disk_of_a_release_for_a_single_master() {
     masters.stop().await;
 }
 
-/// The fixture was written by version 0.2.0, with tasks on two simulated agents.
-#[tokio::test]
-async fn a_master_starts_with_the_disk_of_version_0_2() {
+/// Returns a copy of a master's data directory among the fixtures.
+fn copy_of(fixture: &Path) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures/master-0.2.0");
     for file in std::fs::read_dir(fixture).unwrap() {
         let file = file.unwrap();
         std::fs::copy(file.path(), dir.path().join(file.file_name())).unwrap();
@@ -83,6 +82,47 @@ async fn a_master_starts_with_the_disk_of_version_0_2() {
     // The fixture lacks the zeros at the end of the preallocated segment.
     let log = std::fs::File::options().write(true).open(dir.path().join("raft-00000001.log")).unwrap();
     log.set_len(1 << 20).unwrap();
+    dir
+}
+
+/// Asserts that `answer` is what was `recorded`, apart from keys that were added since.
+fn assert_has(answer: &Value, recorded: &Value, place: &str) {
+    match (answer, recorded) {
+        (Value::Object(_), Value::Object(fields)) => {
+            fields.iter().for_each(|(key, value)| assert_has(&answer[key], value, &format!("{place}.{key}")));
+        }
+        (Value::Array(items), Value::Array(recorded)) if items.len() == recorded.len() => {
+            items.iter().zip(recorded).for_each(|(item, recorded)| assert_has(item, recorded, place));
+        }
+        _ => assert_eq!(answer, recorded, "{place}"),
+    }
+}
+
+#[tokio::test]
+async fn a_master_with_the_disk_of_a_release_answers_as_that_release_did() {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures/releases");
+    let releases = std::fs::read_dir(releases).unwrap().map(|entry| entry.unwrap().path());
+    for release in releases.filter(|path| path.is_dir()) {
+        let mut masters = TestMasters::of(1);
+        masters.start(0, copy_of(&release.join("master")), MasterStart::Existing).await;
+        poll_until("the master announces its feature level", || {
+            let state = masters[0].cluster().state();
+            state.masters.values().any(|master| master.info.feature_level() == FeatureLevel::NEWEST)
+        })
+        .await;
+        for line in std::fs::read_to_string(release.join("answers.jsonl")).unwrap().lines() {
+            let (path, recorded): (String, Value) = serde_json::from_str(line).unwrap();
+            let answer = request(masters[0].cluster().options.http, "GET", &path).await.json();
+            assert_has(&answer, &recorded, &format!("{} {path} ", release.display()));
+        }
+        masters.stop().await;
+    }
+}
+
+/// The fixture was written by version 0.2.0, with tasks on two simulated agents.
+#[tokio::test]
+async fn a_master_starts_with_the_disk_of_version_0_2() {
+    let dir = copy_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../scheduler/fixtures/master-0.2.0"));
     let mut masters = TestMasters::of(1);
     masters.start(0, dir, MasterStart::Existing).await;
     poll_until("the master announces its feature level", || {
