@@ -240,16 +240,6 @@ fn version_4_is_said_and_read_as_ever() {
     agree("master-v4.bin", &master_v4());
 }
 
-/// Returns the messages that version 5 encodes as tagged fields.
-fn agent_v5() -> Vec<AgentMessage> {
-    let AgentMessage::Reports(reports) = agent_v1().swap_remove(1) else { panic!("the second has reports") };
-    vec![AgentMessage::Hello(Box::new(hello(5))), AgentMessage::Reports(reports)]
-}
-
-fn master_v5() -> Vec<MasterMessage> {
-    vec![MasterMessage::Welcome(welcome(5)), master_v1().swap_remove(2)]
-}
-
 /// Returns length-delimited frames, as on the wire.
 fn framed(messages: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let length = |bytes: &Vec<u8>| u32::try_from(bytes.len()).unwrap().to_be_bytes();
@@ -271,13 +261,8 @@ fn agree_in_version(protocol: u16, name: &str, agent: &[AgentMessage], master: &
     assert_eq!(fixture(&format!("master-{name}.bin"), &written), written);
 }
 
-#[test]
-fn version_5_is_said_and_read_as_ever() {
-    agree_in_version(5, "v5", &agent_v5(), &master_v5());
-}
-
-/// Returns the messages that version 6 added or encodes as tagged fields, and its hello and welcome.
-fn agent_v6() -> Vec<AgentMessage> {
+/// Returns the messages of version 8 about conditions, exits and streams.
+fn agent_streams() -> Vec<AgentMessage> {
     let failed = |error| AgentMessage::StreamFailed { stream: 7, error };
     let exited = |code, out_of_memory| TaskReport {
         exit: Some(TaskExit { code, out_of_memory }),
@@ -293,7 +278,7 @@ fn agent_v6() -> Vec<AgentMessage> {
         processes: None,
     };
     vec![
-        AgentMessage::Hello(Box::new(hello(6))),
+        agent_v1().swap_remove(1),
         AgentMessage::Conditions(conditions),
         AgentMessage::Conditions(MachineConditions::default()),
         AgentMessage::Reports(vec![exited(Some(137), true), exited(None, false)]),
@@ -305,7 +290,7 @@ fn agent_v6() -> Vec<AgentMessage> {
     ]
 }
 
-fn master_v6() -> Vec<MasterMessage> {
+fn master_streams() -> Vec<MasterMessage> {
     let command = vec!["ls".to_owned(), "-l".to_owned()];
     let (terminal, plain) = (Some(TerminalSize { width: 80, height: 24 }), None);
     let open = |terminal, has_input| {
@@ -317,7 +302,7 @@ fn master_v6() -> Vec<MasterMessage> {
             has_input,
         })
     };
-    let mut messages = vec![MasterMessage::Welcome(welcome(6)), open(terminal, true), open(plain, false)];
+    let mut messages = vec![master_v1().swap_remove(2), open(terminal, true), open(plain, false)];
     messages.push(MasterMessage::Input { stream: 7, data: b"\0line\n\xff".to_vec() });
     messages.extend(master_v1().into_iter().filter(|message| matches!(message, MasterMessage::OpenLog(_))));
     messages.push(MasterMessage::OpenLog(OpenLog {
@@ -330,24 +315,19 @@ fn master_v6() -> Vec<MasterMessage> {
     messages
 }
 
-#[test]
-fn version_6_is_said_and_read_as_ever() {
-    agree_in_version(6, "v6", &agent_v6(), &master_v6());
-}
-
-/// Returns the messages that version 7 added or encodes with further fields, and its hello and welcome.
-fn agent_v7() -> Vec<AgentMessage> {
-    let Hello { info, .. } = hello(7);
+/// Returns the messages of version 8 about roles, volumes and usage, and its hello and welcome.
+fn agent_volumes() -> Vec<AgentMessage> {
+    let Hello { info, .. } = hello(8);
     let info = AgentInfo { role: "slave_public".to_owned(), ..info };
     let volumes = vec![VolumeKey::of_instance(&task().instance)];
     vec![
-        AgentMessage::Hello(Box::new(Hello { info, ..hello(7) })),
+        AgentMessage::Hello(Box::new(Hello { info, ..hello(8) })),
         AgentMessage::Reports(vec![TaskReport { memory_kills: 3, ..report(TaskState::Running) }]),
         AgentMessage::VolumesRemoved(volumes),
     ]
 }
 
-fn master_v7() -> Vec<MasterMessage> {
+fn master_volumes() -> Vec<MasterMessage> {
     let role = "worker".into();
     let identity = InstanceIdentity { role, index: 2, count: 4, rank: 4, size: 6, attempt: 3 };
     let notice = Notice { signal: NoticeSignal::Sigusr1, seconds: 30 };
@@ -363,7 +343,7 @@ fn master_v7() -> Vec<MasterMessage> {
     };
     let volumes = vec![VolumeKey::of_instance(&task().instance)];
     vec![
-        MasterMessage::Welcome(welcome(7)),
+        MasterMessage::Welcome(welcome(8)),
         MasterMessage::Assignments(wanted),
         MasterMessage::RemoveVolumes(volumes),
         MasterMessage::OpenUsage { stream: 7, tasks: vec![task()] },
@@ -384,7 +364,7 @@ fn assigned(assignment: RunTask) -> MasterMessage {
 
 /// Returns messages that name devices.
 fn with_devices() -> (Vec<AgentMessage>, Vec<MasterMessage>) {
-    let mut hello = hello(7);
+    let mut hello = hello(8);
     let (kind, id, model) = ("gpu".to_owned(), "GPU-1".into(), "NVIDIA T4".to_owned());
     hello.info.devices = vec![Device { kind, id, model }];
     let assignment = RunTask { devices: vec!["GPU-1".into()], ..RunTask::new(task(), 0, vec![]) };
@@ -392,10 +372,10 @@ fn with_devices() -> (Vec<AgentMessage>, Vec<MasterMessage>) {
 }
 
 #[test]
-fn version_7_is_said_and_read_as_ever() {
-    agree_in_version(7, "v7", &agent_v7(), &master_v7());
+fn version_8_is_said_and_read_as_ever() {
     let (agent, master) = with_devices();
-    agree_in_version(7, "v7-devices", &agent, &master);
+    let agent = [agent_streams(), agent_volumes(), agent].concat();
+    agree_in_version(8, "v8", &agent, &[master_streams(), master_volumes(), master].concat());
 }
 
 /// Earlier agents ignore the field, so such tasks are not placed there.
@@ -427,7 +407,7 @@ fn a_request_for_a_log_names_the_text_that_is_searched() {
 #[test]
 fn version_8_names_the_group_of_masters() {
     let raft_group = Some(Uuid::from_u128(8));
-    for protocol in [5, 7, 8] {
+    for protocol in [4, 8] {
         let expected = raft_group.filter(|_| protocol >= 8);
         let hello = Hello { raft_group, ..hello(protocol) };
         let written = AgentMessage::Hello(Box::new(hello.clone())).encode(protocol).unwrap();
@@ -455,15 +435,6 @@ fn version_8_has_pre_pulls() {
     }
 }
 
-/// Agents of version 6 kill a task without notice.
-#[test]
-fn an_agent_of_version_6_gets_kills_as_fixed_structures() {
-    let message = master_v7().swap_remove(1);
-    let read: MasterMessage = MasterMessage::decode(&message.encode(6).unwrap(), 6).unwrap();
-    let MasterMessage::Assignments(read) = read else { panic!("it is an assignment") };
-    assert_eq!(read.to_kill, [KILL_GRACE_MILLIS, 0].map(|grace_millis| KillTask::new(task(), grace_millis)));
-}
-
 #[test]
 fn older_versions_are_spoken_to_agents_of_these_versions() {
     for message in [agent_v1(), agent_v2(), agent_v3(), agent_v4()].concat() {
@@ -480,7 +451,20 @@ fn older_versions_are_spoken_to_agents_of_these_versions() {
 
 #[test]
 fn a_master_of_version_4_learns_which_version_an_agent_speaks() {
-    let opening = agent_v5()[0].encode(5).unwrap();
+    let opening = AgentMessage::Hello(Box::new(hello(8))).encode(8).unwrap();
     let Ok(AgentMessage::Hello(read)) = postcard::from_bytes(&opening) else { panic!("it is not read") };
-    assert_eq!((read.protocol, read.cluster_id, read.tasks.len()), (5, hello(5).cluster_id, 0));
+    assert_eq!((read.protocol, read.cluster_id, read.tasks.len()), (8, hello(8).cluster_id, 0));
+}
+
+/// A master has to read that much to refuse it.
+#[test]
+fn the_hello_of_a_development_build_names_its_version() {
+    let mut opening = AgentMessage::Hello(Box::new(hello(8))).encode(8).unwrap();
+    for protocol in 5..8 {
+        opening[1] = protocol;
+        let Ok(AgentMessage::Hello(read)) = AgentMessage::decode(&opening, VERSION) else {
+            panic!("it is not read")
+        };
+        assert_eq!(read.protocol, u16::from(protocol));
+    }
 }

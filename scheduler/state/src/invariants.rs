@@ -32,7 +32,7 @@ pub fn broken_invariants(state: &State) -> Vec<String> {
     check_agents(state, &mut found);
     state.volumes.iter().for_each(|(key, claim)| check_claim(state, key, claim, &mut found));
     state.apps.iter().for_each(|(id, entry)| check_app(state, id, entry, &mut found));
-    let has_groups = state.feature_level().has_groups();
+    let has_groups = state.feature_level().since_0_3();
     state.groups.iter().for_each(|(id, group)| check_group(state, id, group, has_groups, &mut found));
     check_root_changes(state, &mut found);
     check_service_ports(state, &mut found);

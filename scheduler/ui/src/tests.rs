@@ -244,13 +244,9 @@ fn an_editor_begins_with_what_a_person_would_write() {
 }
 
 #[test]
-fn an_edited_job_is_compared_once_all_masters_can_do_that() {
-    let (mut state, _) = hostile_state();
+fn an_edited_job_is_compared() {
+    let (state, _) = hostile_state();
     assert!(page(&state, "/ui/edit-job/report").contains("data-edited=\"report\" data-tag="));
-    let mut master = state::testing::master_fixture::entry(1, "m1");
-    master.info.version = "0.3.0+level.6".to_owned();
-    state.masters.insert(master.id, master.into());
-    assert!(!page(&state, "/ui/edit-job/report").contains("data-tag="));
 }
 
 /// `clusterctl` refuses a host name that several agents have.

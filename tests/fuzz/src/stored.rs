@@ -9,22 +9,8 @@ use uuid::Uuid;
 use crate::cluster;
 
 /// The feature levels in whose formats masters write.
-const LEVELS: [FeatureLevel; 14] = [
-    FeatureLevel::SEVERAL_MASTERS,
-    FeatureLevel::STORED_APPS,
-    FeatureLevel::TAGGED_RECORDS,
-    FeatureLevel::RELEASES,
-    FeatureLevel::GROUPS,
-    FeatureLevel::LEVEL_7,
-    FeatureLevel::LEVEL_8,
-    FeatureLevel::LEVEL_9,
-    FeatureLevel::LEVEL_10,
-    FeatureLevel::LEVEL_11,
-    FeatureLevel::LEVEL_12,
-    FeatureLevel::LEVEL_13,
-    FeatureLevel::LEVEL_14,
-    FeatureLevel::LEVEL_15,
-];
+const LEVELS: [FeatureLevel; 3] =
+    [FeatureLevel::SEVERAL_MASTERS, FeatureLevel::STORED_APPS, FeatureLevel::LEVEL_15];
 
 /// Reads the payload as a frame of the log and as a log entry.
 pub(crate) fn log(payload: &[u8]) {
@@ -48,10 +34,9 @@ pub(crate) fn log(payload: &[u8]) {
 fn is_written_whole(batch: &CommandEntry, level: FeatureLevel) -> bool {
     let is_known = |command: &Command| match command {
         _ if command.feature_level() > level => false,
-        Command::Report { reports, .. } => reports.iter().all(|report| {
-            (report.exit.is_none() || level >= FeatureLevel::RELEASES)
-                && (report.memory_kills == 0 || level >= FeatureLevel::GROUPS)
-        }),
+        Command::Report { reports, .. } => reports
+            .iter()
+            .all(|report| level.since_0_3() || report.exit.is_none() && report.memory_kills == 0),
         _ => true,
     };
     batch.commands.iter().all(is_known)

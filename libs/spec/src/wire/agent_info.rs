@@ -65,14 +65,14 @@ pub struct AgentInfo {
     /// Further ports that tasks get if their app asks for them by number. Ranges like those of `ports`.
     #[serde(skip)]
     pub fixed_ports: Vec<(u16, u16)>,
-    /// The role that its resources are reserved for; empty if they are for all apps. Since version 7.
+    /// The role that its resources are reserved for; empty if they are for all apps. Since version 8.
     #[serde(skip)]
     pub role: String,
     /// The key of the certificate with which the agent has connected. The leader sets it; what an agent sends is
     /// ignored. Several simulated agents of one process have the same.
     #[serde(skip)]
     pub key: Option<KeyId>,
-    /// Its devices: GPUs, which `capacity` counts as well, and others. Earlier versions only count GPUs. Since version 7.
+    /// Its devices: GPUs, which `capacity` counts as well, and others. Earlier versions only count GPUs. Since version 8.
     #[serde(skip)]
     pub devices: Vec<Device>,
 }

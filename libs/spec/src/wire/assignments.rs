@@ -42,13 +42,13 @@ pub struct RunTask {
     /// Allocated host ports, in the order of the app's declared ports that get one.
     pub host_ports: Vec<u16>,
     /// What the task may do, if anything is forbidden or secret. Only sent of tasks that are about to be launched. Since
-    /// version 7.
+    /// version 8.
     #[serde(skip)]
     pub rights: Option<Box<TaskRights>>,
-    /// Which instance of a job with roles, or of an indexed app, the task is. Since version 7.
+    /// Which instance of a job with roles, or of an indexed app, the task is. Since version 8.
     #[serde(skip)]
     pub identity: Option<Arc<InstanceIdentity>>,
-    /// The devices of the agent that the task has for itself. Since version 7.
+    /// The devices of the agent that the task has for itself. Since version 8.
     #[serde(skip)]
     pub devices: Vec<DeviceId>,
     /// The persistent volumes of a job's instance. Those of an app's follow from the id of the task. Since version 8.
@@ -109,7 +109,7 @@ pub struct KillTask {
     pub task: TaskId,
     /// Time between SIGTERM and SIGKILL.
     pub grace_millis: u64,
-    /// What the task gets before SIGTERM, because its end is planned. Since version 7.
+    /// What the task gets before SIGTERM, because its end is planned. Since version 8.
     #[serde(skip)]
     pub notice: Option<Notice>,
     /// Why the task is killed, as it follows the word "killed" in the message about its end; empty if the leader does not know it.

@@ -1,25 +1,14 @@
-//! Encodes messages as the contents of frames. Up to version 4 of the protocol records are fixed structures,
-//! as serde writes them; since version 5 they are [tagged fields](crate::primitives::tagged), of which each side ignores
-//! those that it does not know. Requests for streams are tagged fields since version 6, and kills since version 7.
-//! Since version 8 the group of masters follows a hello and a welcome; earlier readers ignore these bytes.
-//! Everything else is the same in all versions.
+//! Encodes messages as the contents of frames. Up to version 4 of the protocol records are fixed structures, as serde writes them.
+//! Since version 8 they are [tagged fields](crate::primitives::tagged), of which each side ignores those that it does not know,
+//! and the group of masters follows a hello and a welcome. Everything else is the same in all versions.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{AgentMessage, Assignments, Hello, MasterMessage, OpenExec, OpenLog, Welcome};
+use super::{AgentMessage, Assignments, Hello, MasterMessage, OpenExec, OpenLog, VERSION_0_3, Welcome};
 use crate::primitives::tagged::{
     Error, UnknownFields, put, put_record, put_records, take, take_record, take_records,
 };
-
-/// The first version with tagged fields.
-const TAGGED_SINCE: u16 = 5;
-/// The first version in which [`OpenLog`] has tagged fields.
-const TAGGED_REQUESTS_SINCE: u16 = 6;
-/// The first version in which [`KillTask`](super::KillTask) has tagged fields.
-const TAGGED_KILLS_SINCE: u16 = 7;
-/// The first version in which a hello and a welcome end with the group of masters.
-const GROUP_SINCE: u16 = 8;
 
 /// Enum indexes of the messages that contain records.
 const HELLO: u32 = 0;
@@ -32,7 +21,7 @@ const OPEN_EXEC: u32 = 10;
 
 /// Written where masters up to version 4 expect [`Hello::info`] and [`Hello::tasks`]: an agent without a name
 /// and without tasks. So they can read the hello of a newer agent, and answer that they have to be upgraded
-/// first.
+/// first. The hello of an agent of versions 5 to 7 is read in the same way, to refuse it.
 const FOR_OLD_MASTERS: [u8; 17] = [0; 17];
 
 impl AgentMessage {
@@ -40,8 +29,8 @@ impl AgentMessage {
     pub fn encode(&self, protocol: u16) -> Result<Vec<u8>, Error> {
         let mut out = Vec::new();
         match self {
-            Self::Hello(hello) if hello.protocol >= TAGGED_SINCE => hello.put(&mut out)?,
-            Self::Reports(reports) if protocol >= TAGGED_SINCE => {
+            Self::Hello(hello) if hello.protocol >= VERSION_0_3 => hello.put(&mut out)?,
+            Self::Reports(reports) if protocol >= VERSION_0_3 => {
                 put(&REPORTS, &mut out)?;
                 put_records(reports, &mut out)?;
             }
@@ -58,10 +47,10 @@ impl AgentMessage {
     pub fn decode(frame: &[u8], protocol: u16) -> Result<Self, Error> {
         let mut rest = frame;
         match take(&mut rest)? {
-            HELLO if take::<u16>(&mut &*rest)? >= TAGGED_SINCE => {
+            HELLO if take::<u16>(&mut &*rest)? >= VERSION_0_3 => {
                 Hello::take(rest).map(|hello| Self::Hello(Box::new(hello)))
             }
-            REPORTS if protocol >= TAGGED_SINCE => {
+            REPORTS if protocol >= VERSION_0_3 => {
                 take_records(&mut rest, UnknownFields::Ignore).map(Self::Reports)
             }
             CONDITIONS => take_record(&mut rest, UnknownFields::Ignore).map(Self::Conditions),
@@ -76,7 +65,7 @@ impl Hello {
         put(&(HELLO, protocol, agent_id, cluster_id, fence, FOR_OLD_MASTERS), out)?;
         put_record(info, out)?;
         put_records(tasks, out)?;
-        if *protocol >= GROUP_SINCE { put(raft_group, out) } else { Ok(()) }
+        put(raft_group, out)
     }
 
     fn take(mut rest: &[u8]) -> Result<Self, Error> {
@@ -91,7 +80,7 @@ impl Hello {
 
 /// Reads the group at the end of a message.
 fn take_group(protocol: u16, mut rest: &[u8]) -> Result<Option<Uuid>, Error> {
-    if protocol < GROUP_SINCE || rest.is_empty() { Ok(None) } else { take(&mut rest) }
+    if protocol < VERSION_0_3 || rest.is_empty() { Ok(None) } else { take(&mut rest) }
 }
 
 impl<D> MasterMessage<D> {
@@ -102,21 +91,18 @@ impl<D> MasterMessage<D> {
     {
         let mut out = Vec::new();
         match self {
-            Self::Welcome(welcome) if protocol >= GROUP_SINCE => {
+            Self::Welcome(welcome) if protocol >= VERSION_0_3 => {
                 put(self, &mut out)?;
                 put(&welcome.raft_group, &mut out)?;
             }
             Self::Assignments(Assignments { fence, complete, apps, to_run, to_kill })
-                if protocol >= TAGGED_SINCE =>
+                if protocol >= VERSION_0_3 =>
             {
                 put(&(ASSIGNMENTS, fence, complete, apps), &mut out)?;
-                match protocol >= TAGGED_KILLS_SINCE {
-                    true => put_records(to_kill, &mut out)?,
-                    false => put(to_kill, &mut out)?,
-                }
+                put_records(to_kill, &mut out)?;
                 put_records(to_run, &mut out)?;
             }
-            Self::OpenLog(request) if protocol >= TAGGED_REQUESTS_SINCE => {
+            Self::OpenLog(request) if protocol >= VERSION_0_3 => {
                 put(&OPEN_LOG, &mut out)?;
                 put_record(request, &mut out)?;
             }
@@ -140,16 +126,13 @@ impl<D> MasterMessage<D> {
                 let welcome: Welcome = take(&mut rest)?;
                 Ok(Self::Welcome(Welcome { raft_group: take_group(protocol, rest)?, ..welcome }))
             }
-            ASSIGNMENTS if protocol >= TAGGED_SINCE => {
+            ASSIGNMENTS if protocol >= VERSION_0_3 => {
                 let (fence, complete, apps) = take(&mut rest)?;
-                let to_kill = match protocol >= TAGGED_KILLS_SINCE {
-                    true => take_records(&mut rest, UnknownFields::Ignore)?,
-                    false => take(&mut rest)?,
-                };
+                let to_kill = take_records(&mut rest, UnknownFields::Ignore)?;
                 let to_run = take_records(&mut rest, UnknownFields::Ignore)?;
                 Ok(Self::Assignments(Assignments { fence, complete, apps, to_run, to_kill }))
             }
-            OPEN_LOG if protocol >= TAGGED_REQUESTS_SINCE => {
+            OPEN_LOG if protocol >= VERSION_0_3 => {
                 take_record::<OpenLog>(&mut rest, UnknownFields::Ignore).map(Self::OpenLog)
             }
             OPEN_EXEC => take_record::<OpenExec>(&mut rest, UnknownFields::Ignore).map(Self::OpenExec),

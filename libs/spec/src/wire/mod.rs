@@ -24,15 +24,9 @@
 //! * Version 3 added [`AgentMessage::MissingDefinitions`]: the complete set contains no definitions of tasks
 //!   that the agent has listed in its hello.
 //! * Version 4 added [`AgentMessage::UsageChanges`], and agents send half as often.
-//! * Version 5 encodes [`AgentInfo`], [`TaskReport`] and [`RunTask`] as tagged fields.
-//! * Version 6 added [`AgentMessage::Conditions`], [`MasterMessage::OpenExec`], [`MasterMessage::Input`],
-//!   [`AgentMessage::MoreInput`] and [`AgentMessage::StreamFailed`], and encodes [`OpenLog`] as tagged fields.
-//!   Its task reports contain the [`TaskExit`].
-//! * Version 7 added [`MasterMessage::RemoveVolumes`], [`AgentMessage::VolumesRemoved`] and
-//!   [`MasterMessage::OpenUsage`], encodes [`KillTask`] as tagged fields, and added [`KillTask::notice`],
-//!   [`RunTask::identity`], [`RunTask::rights`], [`RunTask::devices`], [`AgentInfo::role`], [`AgentInfo::devices`]
-//!   and [`TaskReport::memory_kills`].
-//! * Version 8 added [`RunTask::volumes`], [`MasterMessage::PrePull`], [`Hello::raft_group`] and [`Welcome::raft_group`].
+//! * Versions 5 to 7 were those of development builds, and are refused.
+//! * Version 8 encodes records as tagged fields, and added conditions, exec sessions, persistent volumes, devices, rights, histories
+//!   of usage and pre-pulls.
 //! * Version 9 added [`RunTask::image`] and [`TaskReport::image`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
@@ -66,6 +60,10 @@ pub use rights::{TaskRights, TaskSecret};
 
 /// Version of this protocol.
 pub const VERSION: u16 = 9;
+/// Version that release 0.3 speaks.
+pub const VERSION_0_3: u16 = 8;
+/// Version that release 0.2 speaks.
+pub const VERSION_0_2: u16 = 4;
 /// Oldest version of an agent that masters accept.
 pub const VERSION_MIN: u16 = 1;
 /// First bytes of a connection, so that other protocols are detected before anything is decoded.
@@ -101,7 +99,7 @@ pub enum AgentMessage {
     StreamEnd {
         /// Number of the task stream.
         stream: u64,
-        /// The reason why a log could not be read. Since version 6 agents send
+        /// The reason why a log could not be read. Since version 8 agents send
         /// [`AgentMessage::StreamFailed`] instead.
         error: Option<String>,
     },
@@ -116,17 +114,17 @@ pub enum AgentMessage {
     /// connection. Since version 4.
     UsageChanges(Usage),
     /// What keeps new tasks away from the agent. Sent after the welcome if there is anything, and when it
-    /// changes. Since version 6.
+    /// changes. Since version 8.
     Conditions(MachineConditions),
     /// Allows the leader to send this many more messages of a client to its exec session, because the agent
-    /// has handled as many. Since version 6.
+    /// has handled as many. Since version 8.
     MoreInput {
         /// Number of the task stream.
         stream: u64,
         /// Number of additional messages.
         parts: u32,
     },
-    /// The end of a task stream that could not be opened, or is incomplete. Since version 6.
+    /// The end of a task stream that could not be opened, or is incomplete. Since version 8.
     StreamFailed {
         /// Number of the task stream.
         stream: u64,
@@ -134,7 +132,7 @@ pub enum AgentMessage {
         error: StreamError,
     },
     /// These persistent volumes are not on the agent any more. Answers [`MasterMessage::RemoveVolumes`]. Since version
-    /// 7.
+    /// 8.
     VolumesRemoved(Vec<VolumeKey>),
 }
 
@@ -225,19 +223,19 @@ pub enum MasterMessage<D = JsonApp> {
         /// The term that the answer refers to: answers with a lower term are outdated.
         term: u64,
     },
-    /// Starts an exec session. Since version 6.
+    /// Starts an exec session. Since version 8.
     OpenExec(OpenExec),
-    /// A message of the client of an exec session. Since version 6.
+    /// A message of the client of an exec session. Since version 8.
     Input {
         /// Number of the task stream.
         stream: u64,
         /// An encoded [`ExecMessage`](crate::wire::exec::ExecMessage).
         data: Vec<u8>,
     },
-    /// Persistent volumes to delete. Repeated until the agent answers. Since version 7.
+    /// Persistent volumes to delete. Repeated until the agent answers. Since version 8.
     RemoveVolumes(Vec<VolumeKey>),
     /// Requests what tasks have used within the last hour. The agent sends one
-    /// [part](crate::streams::usage_history::TaskUsageHistory) for each task that it has measured. Since version 7.
+    /// [part](crate::streams::usage_history::TaskUsageHistory) for each task that it has measured. Since version 8.
     OpenUsage {
         /// Number of the task stream.
         stream: u64,

@@ -31,11 +31,11 @@ pub struct TaskReport {
     /// Not set by agents of this release: the leader decides to kill unhealthy tasks and knows the reason.
     /// Kept for the format.
     pub unhealthy_kill: bool,
-    /// How the task exited, if it was started and its runtime knows. Since version 6.
+    /// How the task exited, if it was started and its runtime knows. Since version 8.
     #[serde(skip)]
     pub exit: Option<TaskExit>,
     /// How often the kernel has killed a process of the task until now because the task used up its memory. Since
-    /// version 7.
+    /// version 8.
     #[serde(skip)]
     pub memory_kills: u32,
     /// The image of the container, once it has started. Since version 9.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::TaskRights;
-use super::VERSION_MIN;
+use super::{VERSION_0_3, VERSION_MIN};
 use crate::app::JsonApp;
 use crate::ids::TaskId;
 use crate::primitives::time::Timestamp;
@@ -88,7 +88,7 @@ impl OpenLog {
             return 9;
         }
         let is_plain = self.since.is_none() && !self.has_times && !self.has_positions && self.after.is_none();
-        if is_plain { VERSION_MIN } else { 6 }
+        if is_plain { VERSION_MIN } else { VERSION_0_3 }
     }
 }
 

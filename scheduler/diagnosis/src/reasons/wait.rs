@@ -314,8 +314,6 @@ pub enum StayReason {
     Run,
     #[error("its canaries have to be promoted first: `clusterctl promote {0}`")]
     Canaries(AppId),
-    #[error("deployment {0} has to end first")]
-    Deployment(DeploymentId),
     #[error("{0}")]
     NoSuccessor(PlacementReason),
     #[error("no agent takes its replacement: {0}")]

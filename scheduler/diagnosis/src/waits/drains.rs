@@ -97,16 +97,11 @@ fn obstacle(state: &State, task: &Task, reports: &QueueReports) -> Option<StayRe
     let Some(app) = task.id.app() else {
         return Some(StayReason::Run);
     };
-    match state.phase(app) {
-        AppPhase::Changing(_, deployment)
-            if deployment.has_canaries(app) && !moves_beside_canaries(state, app) =>
-        {
-            return Some(StayReason::Canaries(app.clone()));
-        }
-        AppPhase::Paused(deployment) if !state.feature_level().migrates_during_stops() => {
-            return Some(StayReason::Deployment(deployment.id));
-        }
-        _ => {}
+    if let AppPhase::Changing(_, deployment) = state.phase(app)
+        && deployment.has_canaries(app)
+        && !moves_beside_canaries(state, app)
+    {
+        return Some(StayReason::Canaries(app.clone()));
     }
     let report = reports.get(app);
     if let Some(obstacle) = report.and_then(|report| report.pre_pull.as_ref()?.obstacle.clone()) {
@@ -209,8 +204,7 @@ fn moves_beside_canaries(state: &State, app: &AppId) -> bool {
     state.app(app).is_some_and(|entry| {
         let staying = entry.task_summary.outdated - entry.task_summary.migrating_outdated;
         let is_replaced = staying >= state.effective_definition(entry).instances;
-        state.feature_level().migrates_during_stops()
-            && (is_replaced || state.allowed_placements(entry).count > 0)
+        is_replaced || state.allowed_placements(entry).count > 0
     })
 }
 

@@ -5,8 +5,10 @@
 
 use spec::app::check_role;
 use spec::devices::check_devices;
-use spec::protocol::{AgentInfo, Fence, FenceCheck, Hello, VERSION, VERSION_MIN, check_attributes};
-use state::feasibility::{OLD_PROTOCOL, RUNS_SINCE, speaks};
+use spec::protocol::{
+    AgentInfo, Fence, FenceCheck, Hello, VERSION, VERSION_0_2, VERSION_0_3, VERSION_MIN, check_attributes,
+};
+use state::feasibility::{OLD_PROTOCOL, speaks};
 use state::{FeatureLevel, State};
 use uuid::Uuid;
 
@@ -39,6 +41,12 @@ pub fn admission_error(
         return refused(format!(
             "the agent speaks protocol {}, this master {VERSION_MIN} to {VERSION}: upgrade the older of the two, \
              masters first",
+            hello.protocol
+        ));
+    }
+    if (VERSION_0_2 + 1..VERSION_0_3).contains(&hello.protocol) {
+        return refused(format!(
+            "the agent speaks protocol {} of a development build before 0.3.0: upgrade it to 0.3.0 or later, which keeps its tasks",
             hello.protocol
         ));
     }
@@ -93,28 +101,23 @@ fn later_epoch_advice(obeyed: Fence) -> String {
 
 /// Adds the protocol of an agent to its version if the protocol is older than that of this master and `speaks` cannot tell that
 /// from the version. Placement knows only the version, and an agent that is sent a message which it cannot read loses its session
-/// each time. Masters of earlier levels believe of every agent with such an addition that it knows no runs, so at these levels
-/// only agents that know no runs get it.
-pub fn add_older_protocol(hello: &mut Hello, level: FeatureLevel) {
-    let expected = if level.names_older_protocols() { VERSION } else { RUNS_SINCE };
-    if hello.protocol < expected && speaks(&hello.info.version, expected) {
+/// each time.
+pub fn add_older_protocol(hello: &mut Hello) {
+    if hello.protocol < VERSION && speaks(&hello.info.version, VERSION) {
         hello.info.version.push_str(&format!("{OLD_PROTOCOL}{}", hello.protocol));
     }
 }
 
-/// Removes from an agent's description what masters of `level` could not read in the log. If there was anything, or if
-/// [`add_older_protocol`] could not add the protocol, returns the level at which the agent has to register again.
+/// Removes from an agent's description what masters of `level` could not read in the log. If there was anything, returns the level
+/// at which the agent has to register again.
 pub fn limit_to_level(hello: &mut Hello, level: FeatureLevel) -> Option<FeatureLevel> {
-    let info = &mut hello.info;
-    let has_ports = !level.has_fixed_ports() && !std::mem::take(&mut info.fixed_ports).is_empty();
-    let is_older = !level.has_roles_of_agents();
-    let has_role = is_older && !std::mem::take(&mut info.role).is_empty();
-    let has_devices = is_older && !std::mem::take(&mut info.devices).is_empty();
-    let has_key = is_older && info.key.take().is_some();
-    let lacks_protocol = !level.names_older_protocols() && (RUNS_SINCE..VERSION).contains(&hello.protocol);
-    let awaits_groups = has_role || has_devices || has_key || lacks_protocol;
-    let awaited = [(has_ports, FeatureLevel::RELEASES), (awaits_groups, FeatureLevel::GROUPS)];
-    awaited.into_iter().find_map(|(is_limited, level)| is_limited.then_some(level))
+    if level.since_0_3() {
+        return None;
+    }
+    let AgentInfo { fixed_ports, role, devices, key, .. } = &mut hello.info;
+    let is_limited = !fixed_ports.is_empty() || !role.is_empty() || !devices.is_empty() || key.is_some();
+    (*fixed_ports, *role, *devices, *key) = Default::default();
+    is_limited.then_some(FeatureLevel::LEVEL_15)
 }
 
 /// Returns why an agent may not use its id, if it has proved another key than the one that is known for this id; or why it is not
@@ -169,7 +172,7 @@ fn ports_error(ports: &[(u16, u16)]) -> Option<String> {
 mod tests {
     use spec::devices::{Device, GPU};
     use state::Command;
-    use state::feasibility::{JOB_VOLUMES_SINCE, ROLES_SINCE};
+    use state::feasibility::{JOB_VOLUMES_SINCE, ROLES_SINCE, RUNS_SINCE};
     use state::testing::fixture;
 
     use super::*;
@@ -197,36 +200,26 @@ mod tests {
     fn an_agent_of_this_cluster_is_admitted() {
         assert_eq!(hello(|_| {}), None);
         assert_eq!(hello(|hello| hello.cluster_id = None), None);
-        assert_eq!(hello(|hello| hello.protocol = VERSION_MIN), None);
+        for protocol in [VERSION_MIN, VERSION_0_2, VERSION_0_3] {
+            assert_eq!(hello(|hello| hello.protocol = protocol), None);
+        }
     }
 
     #[test]
-    fn an_agent_that_cannot_read_runs_has_a_version_that_says_so() {
-        let (releases, groups) = (FeatureLevel::RELEASES, FeatureLevel::GROUPS);
-        for (protocol, level, version, expected) in [
-            (VERSION, groups, "0.3.0", "0.3.0"),
-            (7, groups, "0.3.0", "0.3.0+protocol.7"),
-            (7, releases, "0.3.0", "0.3.0"),
-            (6, groups, "0.3.0", "0.3.0+protocol.6"),
-            (6, releases, "0.3.0", "0.3.0"),
-            (5, groups, "0.3.0", "0.3.0+protocol.5"),
-            (5, releases, "0.3.0", "0.3.0+protocol.5"),
-            (4, groups, "0.2.0", "0.2.0"),
+    fn the_version_of_an_agent_says_which_tasks_it_can_run() {
+        for (protocol, version, expected) in [
+            (VERSION, "0.4.0", "0.4.0"),
+            (VERSION_0_3, "0.3.0", "0.3.0+protocol.8"),
+            (VERSION_0_2, "0.2.0", "0.2.0"),
         ] {
             let mut hello = hello_of(protocol, version);
             for _ in 0..2 {
-                add_older_protocol(&mut hello, level);
+                add_older_protocol(&mut hello);
                 assert_eq!(hello.info.version, expected);
             }
-            assert_eq!(speaks(expected, RUNS_SINCE), protocol >= RUNS_SINCE);
-            assert_eq!(
-                speaks(expected, ROLES_SINCE),
-                protocol >= ROLES_SINCE || level == releases && protocol == 6
-            );
-            assert_eq!(
-                speaks(expected, JOB_VOLUMES_SINCE),
-                protocol >= JOB_VOLUMES_SINCE || level == releases && protocol >= RUNS_SINCE
-            );
+            for required in [RUNS_SINCE, ROLES_SINCE, JOB_VOLUMES_SINCE] {
+                assert_eq!(speaks(expected, required), protocol >= VERSION_0_3);
+            }
         }
     }
 
@@ -235,7 +228,7 @@ mod tests {
     fn placement_knows_which_protocol_an_agent_speaks() {
         for spoken in VERSION_MIN..=VERSION {
             let mut hello = hello_of(spoken, "0.3.0");
-            add_older_protocol(&mut hello, FeatureLevel::NEWEST);
+            add_older_protocol(&mut hello);
             for required in VERSION_MIN..=VERSION {
                 let version = &hello.info.version;
                 assert_eq!(
@@ -254,25 +247,10 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_of_an_earlier_protocol_registers_again_when_masters_read_it_from_the_version() {
-        for (protocol, level, awaited) in [
-            (7, FeatureLevel::RELEASES, Some(FeatureLevel::GROUPS)),
-            (7, FeatureLevel::GROUPS, None),
-            (6, FeatureLevel::RELEASES, Some(FeatureLevel::GROUPS)),
-            (6, FeatureLevel::GROUPS, None),
-            (VERSION, FeatureLevel::RELEASES, None),
-            (5, FeatureLevel::RELEASES, None),
-        ] {
-            assert_eq!(limit_to_level(&mut hello_of(protocol, "0.3.0"), level), awaited, "{protocol}");
-        }
-    }
-
-    #[test]
     fn fields_that_older_masters_do_not_read_stay_out_of_the_log() {
         for (level, ports, role, expected) in [
-            (FeatureLevel::TAGGED_RECORDS, 0, "", Some(FeatureLevel::RELEASES)),
-            (FeatureLevel::RELEASES, 1, "", Some(FeatureLevel::GROUPS)),
-            (FeatureLevel::GROUPS, 1, "public", None),
+            (FeatureLevel::STORED_APPS, 0, "", Some(FeatureLevel::LEVEL_15)),
+            (FeatureLevel::LEVEL_15, 1, "public", None),
         ] {
             let mut hello = hello_of(VERSION, "0.3.0");
             (hello.info.fixed_ports, hello.info.role) = (vec![(80, 80)], "public".to_owned());
@@ -280,7 +258,7 @@ mod tests {
             let awaited = limit_to_level(&mut hello, level);
             let info = hello.info;
             assert_eq!((awaited, info.fixed_ports.len(), info.role.as_str()), (expected, ports, role));
-            assert_eq!(info.devices.len(), usize::from(level == FeatureLevel::GROUPS));
+            assert_eq!(info.devices.len(), usize::from(level.since_0_3()));
             let command = Command::RegisterAgent { id: None, info };
             assert!(command.feature_level() <= level);
         }
@@ -344,7 +322,9 @@ mod tests {
     #[test]
     fn an_invalid_hello_is_refused_with_its_reason() {
         type HelloChange = fn(&mut Hello);
-        let cases: [(HelloChange, &str); 17] = [
+        let cases: [(HelloChange, &str); 19] = [
+            (|hello| hello.protocol = 5, "upgrade it to 0.3.0"),
+            (|hello| hello.protocol = 7, "upgrade it to 0.3.0"),
             (|hello| hello.protocol = VERSION + 1, "upgrade"),
             (|hello| hello.protocol = VERSION_MIN - 1, "upgrade"),
             (|hello| hello.cluster_id = Some(Uuid::from_u128(2)), "--data-dir"),

@@ -301,7 +301,7 @@ impl FailureDetector {
         now: Duration,
         allowance: usize,
     ) -> (Vec<AgentId>, Vec<AgentId>) {
-        if !state.feature_level().withdraws_names() {
+        if !state.feature_level().since_0_3() {
             return (Vec::new(), Vec::new());
         }
         self.withdrawn.expire(now);

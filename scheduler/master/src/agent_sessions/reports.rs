@@ -63,7 +63,7 @@ fn misplaced_tasks(state: &State, agent: &AgentId, named: &BTreeSet<&TaskId>) ->
             && state.claim_of(task).is_none_or(|claim| !claim.has_data)
             && state.requirements_of(&task.app).unmet(view, &counts).next().is_some()
     };
-    let may_take_back = state.feature_level().takes_back_unconfirmed_tasks();
+    let may_take_back = state.feature_level().since_0_3();
     let misplaced = state.tasks_on(agent).filter(|task| may_take_back && is_misplaced(task));
     misplaced.map(|task| task.id.clone()).collect()
 }

@@ -19,7 +19,7 @@ use mutants::Mutant;
 use spec::ids::{AgentId, TaskId};
 use spec::protocol::{
     AGENT_HEARTBEAT_MILLIS, AgentMessage, Assignments, Fence, Hello, LEADER_HEARTBEAT_MILLIS,
-    MachineConditions, MasterMessage, SESSION_TIMEOUT_MILLIS, TaskReport, Welcome,
+    MachineConditions, MasterMessage, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_0_3, Welcome,
 };
 use spec::volumes::VolumeKey;
 use state::{Command, FeatureLevel, MasterInfo, Outcome, Presence, RefusalReason, State};
@@ -31,8 +31,6 @@ use super::{assignments, master_addresses, reports, rights};
 use crate::context::{CommandError, Leadership};
 use crate::transport::frames::SMALL_FRAME_BYTES;
 
-/// The first protocol version in which agents delete persistent volumes.
-const VOLUMES_SINCE: u16 = 7;
 /// Maximum number of volumes in one message.
 const VOLUMES_MAX: usize = 1_000;
 /// Interval between two calls of [`AgentSession::on_tick`].
@@ -387,7 +385,7 @@ impl AgentSession {
     fn register(&mut self, master: &MasterView<'_>) {
         let SessionStage::Admitting(hello) = &mut self.stage else { return };
         let level = master.state.feature_level();
-        admission::add_older_protocol(hello, level);
+        admission::add_older_protocol(hello);
         self.awaited_level = admission::limit_to_level(hello, level);
         let known = hello.agent_id.as_ref().and_then(|id| master.state.agents.get(id));
         // While a cluster is changed over to TLS, an agent may reach a master that has no keys yet.
@@ -705,8 +703,7 @@ impl AgentSession {
     /// Returns the persistent volumes that the agent has to delete. They take the place of heartbeats, so that the
     /// agent is asked until it answers.
     fn next_removal(&self, state: &State) -> Option<MasterMessage> {
-        let agent =
-            self.agent.as_ref().filter(|_| self.is_established() && self.protocol >= VOLUMES_SINCE)?;
+        let agent = self.agent.as_ref().filter(|_| self.is_established() && self.protocol >= VERSION_0_3)?;
         let volumes = state.released_volumes.get(agent)?.iter().take(VOLUMES_MAX);
         Some(MasterMessage::RemoveVolumes(volumes.cloned().collect()))
     }

@@ -8,7 +8,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use spec::limits::SMALL_BODY_BYTES_MAX;
-use spec::protocol::{INPUT_WINDOW, MasterMessage, OpenExec, OpenLog, PrePull, STREAM_WINDOW, StreamError};
+use spec::protocol::{
+    INPUT_WINDOW, MasterMessage, OpenExec, OpenLog, PrePull, STREAM_WINDOW, StreamError, VERSION_0_3,
+};
 use system::connection_limits::{ConnectionSlot, UnreadBytes};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -18,12 +20,6 @@ use crate::context::{StreamPart, StreamSource, TaskStreamRequest};
 
 /// Number of parts requested at once. Few, larger requests leave room for the other messages to the agent.
 const WINDOW_UPDATE_PARTS: u32 = STREAM_WINDOW / 4;
-/// First version of the agent protocol with exec sessions.
-const EXEC_SINCE: u16 = 6;
-/// First version of the agent protocol with histories of usage.
-const USAGE_SINCE: u16 = 7;
-/// First version of the agent protocol with pre-pulls.
-const PRE_PULL_SINCE: u16 = 8;
 
 const SESSION_ENDED: &str = "the session of the task's agent has ended; try again";
 
@@ -97,9 +93,7 @@ pub(super) fn open(connection: Arc<Connection>, request: TaskStreamRequest) {
     let TaskStreamRequest { agent, source, parts: reader, unread, answer } = request;
     let needed = match &source {
         StreamSource::Log(request) => request.version(),
-        StreamSource::Exec(..) => EXEC_SINCE,
-        StreamSource::Usage(_) => USAGE_SINCE,
-        StreamSource::PrePull(_) => PRE_PULL_SINCE,
+        StreamSource::Exec(..) | StreamSource::Usage(_) | StreamSource::PrePull(_) => VERSION_0_3,
     };
     if connection.update(|session| session.protocol()) < needed {
         let reason = format!("agent {agent} is of an older release that cannot do this: upgrade it");

@@ -248,7 +248,7 @@ impl RaftStateMachine for RecoveryMachine {
     fn apply(&mut self, index: u64, entry: &[u8]) -> Result<(), String> {
         let entry = CommandEntry::decode(entry).map_err(|error| error.to_string())?;
         self.state.apply(index, entry);
-        Ok(())
+        self.state.check_released_levels().map_err(|error| error.to_string())
     }
 
     fn after_apply(&mut self) {}
@@ -274,6 +274,40 @@ mod tests {
     use state::testing::master_fixture::entry;
 
     use super::*;
+
+    /// Each release has applied its log by itself before it wrote the backup, so both must hold the same state.
+    #[test]
+    fn the_log_of_each_release_leads_to_the_state_of_its_backup() {
+        let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/releases");
+        let releases = fs::read_dir(releases).unwrap().map(|entry| entry.unwrap().path());
+        let releases: Vec<_> = releases.filter(|path| path.is_dir()).collect();
+        assert!(releases.len() >= 3, "{releases:?}");
+        for release in releases {
+            let file = fs::read(release.join("backup.gantry")).unwrap();
+            let open = || backup::BackupReader::open(&file[..]).unwrap();
+            let saved = open().into_state().unwrap();
+            assert_eq!(state::broken_invariants(&saved), [""; 0]);
+            let written: Vec<u8> = backup::write(open().header(), saved.snapshot()).flatten().collect();
+            assert!(written == file, "{release:?}: the release reads what this version writes for it");
+
+            let dir = tempfile::tempdir().unwrap();
+            for file in fs::read_dir(release.join("master")).unwrap().map(Result::unwrap) {
+                fs::copy(file.path(), dir.path().join(file.file_name())).unwrap();
+            }
+            // The fixture lacks the zeros at the end of the preallocated segment.
+            let log = fs::File::options().write(true).open(dir.path().join("raft-00000001.log")).unwrap();
+            log.set_len(1 << 20).unwrap();
+            let written = Arc::default();
+            let machine = RecoveryMachine {
+                state: State::default(),
+                name: "m1".to_owned(),
+                written: Arc::clone(&written),
+            };
+            consensus::recover(dir.path(), "m1", |last| first_term(last, 0), machine).unwrap();
+            let replayed = backup::without_keys(&written.lock().unwrap().0);
+            assert_eq!(replayed, backup::recovered_state(saved, "m1"), "{release:?}");
+        }
+    }
 
     #[test]
     fn restore_and_recover_begin_an_epoch_not_below_the_requested_one() {

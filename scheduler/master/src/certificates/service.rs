@@ -158,8 +158,8 @@ pub async fn create_authority(cluster: &MasterContext, by: Option<&Requester>) -
     cluster.read_barrier().await?;
     let state = cluster.state();
     let level = state.feature_level();
-    if !level.has_access_control() {
-        return Err(CommandError::Upgrading { needed: FeatureLevel::GROUPS, level }.into());
+    if !level.since_0_3() {
+        return Err(CommandError::Upgrading { needed: FeatureLevel::LEVEL_15, level }.into());
     }
     let unrecorded = cluster.tls.identity().filter(|_| state.trust.authority.is_none());
     if let Some(identity) = unrecorded {

@@ -112,6 +112,9 @@ impl RaftStateMachine for StateMachine {
     fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Vec<Outcome>, String> {
         let entry = self.decoded.take(index, entry).map_err(|error| error.to_string())?;
         let (outcomes, applied) = self.state.apply(index, entry);
+        if applied.events.contains(&Event::MastersChanged) {
+            self.state.check_released_levels().map_err(|error| error.to_string())?;
+        }
         if self.leadership.leading {
             self.dropped.record(&applied);
         }
@@ -220,6 +223,17 @@ mod tests {
         entry[0] = 255;
         let refused = machine.check_entry(1, &entry).unwrap_err();
         assert!(refused.contains("format 255") && refused.contains("upgrade this master"), "{refused}");
+    }
+
+    #[test]
+    fn a_log_with_a_master_of_a_development_build_is_refused() {
+        let info = state::MasterInfo { version: "0.3.0+level.4".to_owned(), ..master_fixture::info("m2") };
+        let commands = vec![Command::SetMaster { id: MasterId(2), info }];
+        let entry = CommandEntry { at: spec::time::Timestamp::default(), seed: 0, commands };
+        let (cluster, _receivers) = MasterContext::new(options());
+        let refused =
+            StateMachine::new(cluster).apply(1, &entry.encode(state::FeatureLevel::STORED_APPS)).unwrap_err();
+        assert!(refused.contains("to 0.3.0 first"), "{refused}");
     }
 
     #[test]

@@ -93,7 +93,7 @@ pub(super) fn replace_unconfirmed(view: &AppView<'_>, actions: &mut AppActions) 
         .iter()
         .filter(|task| task.is_unconfirmed() && is_lost(task) && can_start_elsewhere(task));
     let unconfirmed: Vec<_> = unconfirmed.map(|task| (task.id.clone(), KillReason::Unconfirmed)).collect();
-    if !unconfirmed.is_empty() && view.state.feature_level().takes_back_unconfirmed_tasks() {
+    if !unconfirmed.is_empty() && view.state.feature_level().since_0_3() {
         actions.restart.extend(unconfirmed);
     }
 }

@@ -25,7 +25,7 @@ fn delay_millis(app: &App, settings: &ControlSettings) -> u64 {
 /// Ends the tasks whose delay is over, and delays the end of others.
 pub(super) fn delay_kills(view: &AppView<'_>, actions: &mut AppActions) {
     end_due(view, actions);
-    let Some(entry) = view.entry.filter(|_| view.state.feature_level().delays_kills()) else {
+    let Some(entry) = view.entry.filter(|_| view.state.feature_level().since_0_3()) else {
         return;
     };
     let is_serving = |id: &TaskId| view.state.tasks.get(id).is_some_and(|task| task.is_serving());

@@ -71,8 +71,8 @@ fn end_superseded_canaries(view: &AppView<'_>, actions: &mut AppActions) -> bool
 /// changes. The same one may be deployed again after a person has cancelled its release without going back. What was wrong may be
 /// mended, such as the image, so the deployment begins without the delay, and does not stop for these failures.
 pub(super) fn has_earlier_delay(view: &AppView<'_>, deployment: &Deployment) -> bool {
-    // Delays of earlier levels do not have the time.
-    let has_time = view.state.feature_level().counts_joint_failures_once();
+    // Delays of 0.2 do not have the time.
+    let has_time = view.state.feature_level().since_0_3();
     let delay = view.entry.and_then(|entry| entry.delay).filter(|_| has_time);
     delay.is_some_and(|delay| delay.grown_at < deployment.version)
 }
@@ -80,12 +80,11 @@ pub(super) fn has_earlier_delay(view: &AppView<'_>, deployment: &Deployment) -> 
 /// Returns the command that stops the release of an app if a new task has failed after its watch. `apply` itself stops a
 /// release only for tasks that are still watched, so tasks that live a little longer would replace every good one. `None` for
 /// commands that end with status 0 after their watch, since they are started again, for tasks that fail on one agent only, for a
-/// deployment that goes back, and when the release is over. Masters know the command since releases also stop for missing images.
+/// deployment that goes back, and when the release is over.
 pub(super) fn late_failure(view: &AppView<'_>, app: &App, deployment: &Deployment) -> Option<Command> {
     let is_watched = deployment.release(view.id).is_some()
         && deployment.reverts.is_none()
-        && app.upgrade_strategy.release.watches_tasks()
-        && view.state.feature_level().stops_for_missing_images();
+        && app.upgrade_strategy.release.watches_tasks();
     // A stop ends the launch delay. So a release that is tried again does not stop for the earlier failure.
     let entry = view.entry.filter(|entry| is_watched && entry.delay.is_some())?;
     let last = entry.failures.last().filter(|failure| entry.is_of_current_config(failure))?;

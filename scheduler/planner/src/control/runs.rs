@@ -318,7 +318,7 @@ fn examine_job(state: &State, id: &JobId, now: Timestamp) -> RunActions {
     let earliest = Timestamp::from_millis(now.millis().saturating_sub(deadline_millis));
     let due = schedule.latest_run(planned_until.max(earliest), now);
     let missed_until = due.map_or(now, |at| Timestamp::from_millis(at.millis().saturating_sub(1)));
-    if state.feature_level().counts_skipped_starts()
+    if state.feature_level().since_0_4()
         && let Some(starts) = missed_starts(schedule, planned_until, missed_until)
     {
         return RunActions::propose(JobCommand::Miss { job: id.clone(), starts });

@@ -178,7 +178,7 @@ fn truncated(reason: &impl ToString) -> String {
 /// image. Tasks of drained agents also stay until their successors fit on other agents. At earlier feature levels no task is
 /// kept, since the masters could not stop the deployment if the image cannot be pulled.
 pub(super) fn hold_kills(view: &AppView<'_>, actions: &mut AppActions) {
-    let entry = view.entry.filter(|_| view.state.feature_level().stops_for_missing_images());
+    let entry = view.entry.filter(|_| view.state.feature_level().since_0_3());
     let Some(entry) = entry.filter(|_| !actions.decommission.is_empty()) else { return };
     let app = view.state.allowed_placements(entry).definition;
     let has_image = app.runtime() == RuntimeKind::Docker;

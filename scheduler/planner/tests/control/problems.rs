@@ -825,16 +825,16 @@ fn older_masters_are_named_until_all_read_the_same_level() {
         }
         found(&cluster, false)
     };
-    assert!(named_at([6, 6, 6]).is_empty());
-    let problems = named_at([7, 5, 6]);
+    assert!(named_at([15, 15, 15]).is_empty());
+    let problems = named_at([16, 3, 15]);
     let names: Vec<&str> = problems.iter().map(|problem| problem.name.as_str()).collect();
     assert_eq!(names, ["m2", "m3"]);
-    for (problem, reads) in problems.iter().zip([5, 6]) {
+    for (problem, reads) in problems.iter().zip([3, 15]) {
         // The leader logs no notices, and no alert goes by them.
         assert_eq!(problem.severity, Severity::Notice);
         let reason =
-            format!("reads feature level {reads}: the cluster stays at level 5 until all masters read 7");
+            format!("reads feature level {reads}: the cluster stays at level 3 until all masters read 16");
         assert!(problem.reason.to_string().contains(&reason), "{}", problem.reason);
     }
-    assert!(named_at([7, 7, 7]).is_empty());
+    assert!(named_at([16, 16, 16]).is_empty());
 }

@@ -24,7 +24,7 @@ impl RefusalRecorder {
     /// send requests to the leader.
     pub fn record(self: &Arc<Self>, master: &Arc<MasterContext>, request: &ApiRequest, reason: String) {
         let state = master.state();
-        if !master.current_leadership().leading || !state.feature_level().has_access_control() {
+        if !master.current_leadership().leading || !state.feature_level().since_0_3() {
             return;
         }
         let name =

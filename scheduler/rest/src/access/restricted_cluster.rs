@@ -221,7 +221,7 @@ impl RestrictedCluster {
     pub fn requested(&self, command: Command) -> Command {
         match &self.requester {
             _ if matches!(command, Command::FromClient(_)) => command,
-            Some(by) if self.master.state().feature_level().has_access_control() => {
+            Some(by) if self.master.state().feature_level().since_0_3() => {
                 command.requested_by(Requester::clone(by))
             }
             _ => command,
@@ -231,7 +231,7 @@ impl RestrictedCluster {
     /// Records in the audit log a change that is no command, before it is made: afterwards another master may lead. So the
     /// entry does not tell the outcome. A failure does not prevent the change.
     pub async fn record_change(&self) {
-        let by = self.requester.as_ref().filter(|_| self.master.state().feature_level().has_access_control());
+        let by = self.requester.as_ref().filter(|_| self.master.state().feature_level().since_0_3());
         let Some(by) = by else { return };
         let entry = AuditEntry::new(Requester::clone(by), None);
         let command = AccessCommand::Record { changes: vec![entry], refusals: Vec::new() };

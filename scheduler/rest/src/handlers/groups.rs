@@ -269,7 +269,7 @@ pub(crate) async fn remove(api: &ApiContext, request: &ApiRequest, path: &str) -
             return Err(missing());
         }
         let if_match = etag::expected_version(request, state, group.as_str())?;
-        if state.feature_level().has_groups() {
+        if state.feature_level().since_0_3() {
             let groups = Some((group.clone(), GroupRequest::Remove { group: group.clone() }));
             return Ok((AppChanges { groups, if_match, ..AppChanges::default() }, ()));
         }
@@ -310,7 +310,7 @@ mod tests {
     async fn masters_that_compare_no_versions_remove_no_group_with_if_match() {
         let master = TestMaster::new(0).await;
         master.post("/v2/apps", json!({"id": "/g/x", "cmd": "true", "instances": 0})).await.expect(201);
-        let info = MasterInfo { version: "0.3.0+level.5".to_owned(), ..master_fixture::info("m2") };
+        let info = MasterInfo { version: "0.2.0".to_owned(), ..master_fixture::info("m2") };
         master.propose(Command::AddMaster { info, ticket: Uuid::from_u128(1) }).await;
         let (cluster, mut receivers) = MasterContext::new(options());
         cluster.publish(State::clone(&master.cluster.state()), []);
@@ -321,6 +321,6 @@ mod tests {
             _ = remove(&api, &request, "/g") => panic!("the command has no outcome yet"),
             proposed = receivers.commands.recv() => proposed.unwrap().command,
         };
-        assert_eq!(command.feature_level(), FeatureLevel::GROUPS, "the leader refuses it below that level");
+        assert_eq!(command.feature_level(), FeatureLevel::LEVEL_15, "the leader refuses it below that level");
     }
 }

@@ -214,7 +214,7 @@ fn parse_job(
             job_shortfall(&state, &job).map(|shortfall| Violation::new("/run", shortfall.to_string())),
         );
     }
-    Ok((state.with_job_defaults(job), warned))
+    Ok((job.with_stop_time(), warned))
 }
 
 async fn execute(api: &ApiContext, command: JobCommand) -> ApiResult<()> {
@@ -389,7 +389,7 @@ fn list_runs(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
 
 async fn start(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let (job, level) = (job_id(id)?, api.cluster.unrestricted().state().feature_level());
-    let command = Command::Job(match request.query.flag("attach", false) && level.has_attached_runs() {
+    let command = Command::Job(match request.query.flag("attach", false) && level.since_0_4() {
         true => JobCommand::StartAttached { job },
         false => JobCommand::Start { job, planned_for: None },
     });

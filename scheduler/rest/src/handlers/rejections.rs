@@ -136,7 +136,7 @@ impl TrialApply<'_> {
     }
 
     fn save_job(&mut self, document: &Value, is_strict: bool) -> ApiResult<()> {
-        let job = self.state.with_job_defaults(job::create(document)?);
+        let job = job::create(document)?.with_stop_time();
         Violations::check(if is_strict { job::unknown_fields(document) } else { Vec::new() })?;
         jobs::check_dependents(self.api, &job)?;
         self.state = applied(&self.state, job_command(self.api, &self.state, job))?;

@@ -126,10 +126,10 @@ async fn both_cas_are_shown_until_the_masters_have_certificates_of_the_new_one()
 #[tokio::test]
 async fn no_keys_are_created_while_a_master_is_older() {
     let master = TestMaster::new(0).await;
-    let info = MasterInfo { version: "0.3.0+level.5".to_owned(), ..master_fixture::info("m2") };
+    let info = MasterInfo { version: "0.2.0".to_owned(), ..master_fixture::info("m2") };
     master.propose(Command::AddMaster { info, ticket: Uuid::from_u128(1) }).await;
     let refused = master.post("/v1/ca", json!(null)).await.expect(409);
-    assert!(refused["message"].as_str().unwrap().contains("feature level 6"), "{refused}");
+    assert!(refused["message"].as_str().unwrap().contains("feature level 15"), "{refused}");
     assert!(master.cluster.tls.identity().is_none());
 }
 

@@ -13,7 +13,7 @@ use crate::model::{
 
 impl ApplyContext<'_> {
     pub(super) fn apply_access_command(&mut self, command: AccessCommand) -> Result<Outcome, RefusalReason> {
-        let (now, level) = (self.state.now, self.state.feature_level());
+        let now = self.state.now;
         let access = &mut self.state.access;
         match command {
             AccessCommand::AddToken { name, token } => self.add_token(name, token)?,
@@ -34,10 +34,10 @@ impl ApplyContext<'_> {
             AccessCommand::Record { changes, refusals } => {
                 let audit = &mut access.audit;
                 for entry in changes {
-                    audit.push_change(AuditEntry { at: now, ..entry }, level);
+                    audit.push_change(AuditEntry { at: now, ..entry });
                 }
                 for entry in refusals {
-                    audit.push_refusal(AuditEntry { at: now, ..entry }, level);
+                    audit.push_refusal(AuditEntry { at: now, ..entry });
                 }
             }
         }

@@ -70,9 +70,7 @@ impl ApplyContext<'_> {
             return Err(TrustRefusal::Revoked.into());
         }
         // Many agents may have been admitted at once, before one of them was registered.
-        if self.state.feature_level().limits_agents_of_keys() {
-            self.state.check_agents_of_key(id, info)?;
-        }
+        self.state.check_agents_of_key(id, info)?;
         let known = id.and_then(|id| self.state.agents.get(id)).cloned();
         let agent = match known {
             Some(known) => {
@@ -142,8 +140,7 @@ impl ApplyContext<'_> {
 
     /// Takes the tasks of agents out of the DNS names that they share, or puts them back.
     pub(super) fn withdraw_names(&mut self, agents: &[AgentId], withdrawn: bool) -> Outcome {
-        let has_time = withdrawn && self.state.feature_level().keeps_time_of_withdrawal();
-        let at = if has_time { self.state.now } else { spec::Timestamp::default() };
+        let at = if withdrawn { self.state.now } else { spec::Timestamp::default() };
         for id in agents {
             let is_changed =
                 |agent: &Agent| agent.presence == Presence::NotLost && agent.names_withdrawn != withdrawn;

@@ -1,7 +1,7 @@
 //! Updates the launch delay of an app after failures, starts and resets (marathon.md section 5.5). No timer
 //! clears an expired delay: readers compare it with the time.
 //!
-//! Masters of earlier feature levels have other rules ([`DelayRules`]). While there is such a master, all follow its rules.
+//! Masters of 0.2 have other rules ([`DelayRules`]). While there is such a master, all follow its rules.
 
 use spec::app::App;
 use spec::ids::AppId;
@@ -68,11 +68,7 @@ impl ApplyContext<'_> {
     }
 
     fn delay_rules(&self) -> DelayRules {
-        match self.state.feature_level() {
-            level if level.counts_joint_failures_once() => DelayRules::Current,
-            level if level.delays_launches_as_documented() => DelayRules::EveryFailure,
-            _ => DelayRules::BeforeReleases,
-        }
+        if self.state.feature_level().since_0_3() { DelayRules::Current } else { DelayRules::BeforeReleases }
     }
 }
 
@@ -80,10 +76,9 @@ impl ApplyContext<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DelayRules {
     Current,
-    /// Every failure makes the delay longer, also of tasks that fail together.
-    EveryFailure,
-    /// Every failure makes the delay longer. Its maximum counts from the failure and not from the end of the delay, so that a
-    /// delay which has reached it starts over. There is no shortest delay, and none after failed health checks.
+    /// Every failure makes the delay longer, also of tasks that fail together. Its maximum counts from the failure and not from the
+    /// end of the delay, so that a delay which has reached it starts over. There is no shortest delay, and none after failed health
+    /// checks.
     BeforeReleases,
 }
 
@@ -130,7 +125,7 @@ impl DelayRules {
     /// next failure starts with the shortest one.
     fn unexpired(self, app: &App, delay: LaunchDelay, now: Timestamp) -> Option<LaunchDelay> {
         let is_unexpired = match self {
-            Self::Current | Self::EveryFailure => delay.is_unexpired(app, now),
+            Self::Current => delay.is_unexpired(app, now),
             Self::BeforeReleases => now.millis_since(delay.since) <= max_millis(app),
         };
         is_unexpired.then_some(delay)

@@ -15,7 +15,7 @@ use spec::{Resources, Violation, Violations};
 use super::ApplyContext;
 use super::deploy::PreparedDeploy;
 use crate::model::definition_changes::ChangeKind;
-use crate::model::group_use::{Counting, Use, use_of_app, use_of_instances};
+use crate::model::group_use::{Use, use_of_app, use_of_instances};
 use crate::model::{
     AccessCommand, AccessRefusal, AuditEntry, ClientCommand, Command, Deploy, Deployment, GroupCommand,
     JobCommand, Outcome, RefusalReason, Requester, Run, State, definitions_of, secret_group,
@@ -35,16 +35,12 @@ impl ApplyContext<'_> {
         let by = std::mem::replace(&mut self.requester, outer);
         let refusal = match &outcome {
             Outcome::Refused(refusal) if refusal.needs_new_attempt() => return outcome,
-            Outcome::Refused(refusal) if self.state.feature_level().hides_addresses_in_audit_log() => {
-                Some(message_without_values(&refusal.to_string()))
-            }
-            Outcome::Refused(refusal) => Some(refusal.to_string()),
+            Outcome::Refused(refusal) => Some(message_without_values(&refusal.to_string())),
             _ => None,
         };
         if let Some(by) = by {
             let entry = AuditEntry { at: self.state.now, subjects, ..AuditEntry::new(by, refusal) };
-            let level = self.state.feature_level();
-            self.state.access.audit.push_change(entry, level);
+            self.state.access.audit.push_change(entry);
         }
         outcome
     }
@@ -63,14 +59,14 @@ impl ApplyContext<'_> {
 
     /// Returns the group that the client's token is for: the root if no client has asked for the change.
     pub(super) fn token_group(&self) -> GroupId {
-        self.state.token_group(self.requester.as_ref())
+        self.requester.as_ref().map_or_else(GroupId::root, |by| by.group.clone())
     }
 
     /// Returns the group that has to leave a share of common limits to others: that of the client's token. `None` if the client
     /// may use them up.
     pub(super) fn sharing_group(&self) -> Option<GroupId> {
         let group = self.token_group();
-        (!group.is_root() && self.state.feature_level().keeps_shares_for_others()).then_some(group)
+        (!group.is_root()).then_some(group)
     }
 
     /// Checks what a command names. What a deployment changes besides that is checked once it is prepared.
@@ -123,9 +119,6 @@ impl ApplyContext<'_> {
     /// Refuses new dependencies on jobs that the client's token is not for: clients of their group could not remove these jobs
     /// any more, and the answer would tell whether they exist.
     fn check_new_dependencies(&self, job: &Job) -> Result<(), RefusalReason> {
-        if !self.state.feature_level().judges_dependencies_of_jobs() {
-            return Ok(());
-        }
         let before = self.state.job(&job.id);
         let is_new = |dependency: &&JobDependency| {
             before.is_none_or(|entry| !entry.job.dependencies.contains(dependency))
@@ -206,12 +199,9 @@ fn group_around(deployment: &Deployment) -> GroupId {
 }
 
 /// Returns what one run of a job uses. Its definitions are not built, since a change may count thousands of jobs.
-fn use_of_run(job: &Job, counting: Counting) -> Use {
+fn use_of_run(job: &Job) -> Use {
     let run = &job.run;
-    let with_volumes = |each: Resources, volumes: &[Volume]| match counting >= Counting::WithVolumes {
-        true => each.plus(&resources_of_volumes(volumes)),
-        false => each,
-    };
+    let with_volumes = |each: Resources, volumes: &[Volume]| each.plus(&resources_of_volumes(volumes));
     if job.roles.is_empty() {
         let each = Resources::from_document(run.cpus, run.mem, run.disk, run.gpus);
         return use_of_instances(1, &with_volumes(each, &run.volumes));
@@ -238,12 +228,6 @@ fn larger(one: Use, other: Use) -> Use {
 }
 
 impl State {
-    /// Returns the group that the token of a client is for: the root if there is no client.
-    pub(super) fn token_group(&self, requester: Option<&Requester>) -> GroupId {
-        let by = requester.filter(|_| self.feature_level().has_groups_of_tokens());
-        by.map_or_else(GroupId::root, |by| by.group.clone())
-    }
-
     /// Refuses new apps that would share their DNS name with an app outside of `token_group`: clients of that one would
     /// get their tasks as well.
     fn check_names(&self, prepared: &PreparedDeploy, token_group: &GroupId) -> Result<(), RefusalReason> {
@@ -269,13 +253,10 @@ impl State {
         reverted: &Deployment,
         requester: Option<&Requester>,
     ) -> Result<(), RefusalReason> {
-        if !self.feature_level().judges_names_after_reverts() {
+        if !self.feature_level().since_0_3() {
             return Ok(());
         }
-        let group = match requester {
-            Some(_) => self.token_group(requester),
-            None => group_around(reverted),
-        };
+        let group = requester.map_or_else(|| group_around(reverted), |by| by.group.clone());
         self.check_names(prepared, &group)
     }
 
@@ -295,11 +276,11 @@ impl State {
         let mut found: Vec<Violation> =
             judged.flat_map(|changed| self.violations(&changed.app, changed.app.id.as_str())).collect();
         let changed = prepared.changed.iter().map(|changed| {
-            let before = changed.original().map(|app| self.use_of(app)).unwrap_or_default();
-            (changed.app.id.as_str(), self.use_of(&changed.app), before)
+            let before = changed.original().map(|app| use_of_app(app)).unwrap_or_default();
+            (changed.app.id.as_str(), use_of_app(&changed.app), before)
         });
         let removed = prepared.removed.iter().filter_map(|id| self.app(id));
-        let removed = removed.map(|entry| (entry.app.id.as_str(), Use::default(), self.use_of(&entry.app)));
+        let removed = removed.map(|entry| (entry.app.id.as_str(), Use::default(), use_of_app(&entry.app)));
         let exceeded = self.exceeded_limits(&changed.chain(removed).collect::<Vec<_>>(), Some(prepared));
         found.extend(exceeded.into_iter().map(|(_, violation)| violation));
         refuse(found)
@@ -310,42 +291,22 @@ impl State {
         if self.access.policies.is_empty() {
             return Policy::default();
         }
-        self.access.policy_in(&match self.feature_level().judges_ids_of_groups() {
-            true => GroupId::with_path_of(app),
-            false => GroupId::of_app(app),
-        })
-    }
-
-    /// Returns whether the app or the job at `path` counts in the limits of a group.
-    fn counts_in(&self, group: &GroupId, path: &str) -> bool {
-        group.contains(path) && (group.as_str() != path || self.feature_level().judges_ids_of_groups())
-    }
-
-    fn counting(&self) -> Counting {
-        Counting::at_level(self.feature_level())
-    }
-
-    /// Returns what all instances of an app use.
-    fn use_of(&self, app: &App) -> Use {
-        use_of_app(app, self.counting())
+        self.access.policy_in(&GroupId::with_path_of(app))
     }
 
     /// Returns what a definition uses that its policy forbids, or that does not exist. `path` is that of its app or job.
     pub fn violations(&self, definition: &App, path: &str) -> Vec<Violation> {
         let policy = self.policy_of(&definition.id);
         let mut found = policy.violations(definition);
-        if self.feature_level().judges_containers() {
+        if self.feature_level().since_0_3() {
             found.extend(policy.raised_limits(definition));
             found.extend(policy.joined_containers(definition));
             found.extend(policy.taken_names(definition));
-        }
-        if self.feature_level().judges_mounts_and_log_files() {
             found.extend(policy.changed_mounts(definition));
             found.extend(policy.many_log_files(definition));
         }
         // A task without `disk` may fill the disk of its machine, so it would exceed any limit.
-        if self.feature_level().requires_disk_under_limits()
-            && definition.resources().disk_mib == 0
+        if definition.resources().disk_mib == 0
             && let Some(group) = self.group_that_limits_disk(path)
         {
             let message = format!(
@@ -384,7 +345,7 @@ impl State {
     /// Returns the outermost group around the app or job at `path` that has a limit for the disk.
     pub(super) fn group_that_limits_disk(&self, path: &str) -> Option<&GroupId> {
         let limited = self.access.policies.iter().filter(|(_, policy)| policy.limits.disk.is_some());
-        limited.map(|(group, _)| group).find(|group| self.counts_in(group, path))
+        limited.map(|(group, _)| group).find(|group| group.contains(path))
     }
 
     /// Returns the group whose limit one more run of a job would exceed, with the limit in words. `run` is the definition of
@@ -397,7 +358,7 @@ impl State {
         let (path, after, before) =
             (job.id.path(), self.use_of_job(job, Some(run)), self.use_of_job(job, None));
         // The only run of a job begins in any case, also if it has an earlier definition that uses more.
-        if after == larger(before, use_of_run(run, self.counting())) {
+        if after == larger(before, use_of_run(run)) {
             return None;
         }
         let exceeded = self.exceeded_limits(&[(path.as_str(), after, before)], None).into_iter().next();
@@ -426,7 +387,7 @@ impl State {
         for (group, policy) in
             self.access.policies.iter().filter(|(_, policy)| policy.limits != GroupLimits::default())
         {
-            let inside = change.iter().filter(|(path, ..)| self.counts_in(group, path));
+            let inside = change.iter().filter(|(path, ..)| group.contains(path));
             let (after, before): (Vec<Use>, Vec<Use>) =
                 inside.map(|(_, after, before)| (*after, *before)).unzip();
             let (after, before) = (total(after), total(before));
@@ -455,10 +416,7 @@ impl State {
     /// release is complete, and the leader may go back at any time, so other apps do not get what these tasks use. Of
     /// deployments that `prepared` cancels only the remainders count.
     fn kept_for_reverts(&self, group: &GroupId, prepared: Option<&PreparedDeploy>) -> Use {
-        if !self.feature_level().counts_reverts() {
-            return Use::default();
-        }
-        let is_inside = |app: &AppId| self.counts_in(group, app.as_str());
+        let is_inside = |app: &AppId| group.contains(app.as_str());
         let is_cancelled =
             |id: &DeploymentId| prepared.is_some_and(|prepared| prepared.conflicts.binary_search(id).is_ok());
         let staying = self.deployments.values().filter(|deployment| !is_cancelled(&deployment.id));
@@ -469,9 +427,9 @@ impl State {
             let apps = deployment.originals.iter().filter(|(app, _)| is_inside(app));
             let (before, now): (Vec<Use>, Vec<Use>) = apps
                 .map(|(app, original)| {
-                    let before = self.definition_after_failure(deployment, app, original.as_ref());
-                    let now = self.app(app).map(|entry| self.use_of(&entry.app));
-                    (before.map(|app| self.use_of(app)).unwrap_or_default(), now.unwrap_or_default())
+                    let before = self.definition_before(deployment, app, original.as_ref());
+                    let now = self.app(app).map(|entry| use_of_app(&entry.app));
+                    (before.map(|app| use_of_app(app)).unwrap_or_default(), now.unwrap_or_default())
                 })
                 .unzip();
             let (before, now) = (total(before), total(now));
@@ -479,19 +437,10 @@ impl State {
         }))
     }
 
-    /// Returns what a job uses, with the `next` run.
-    fn use_of_job(&self, job: &Job, next: Option<&Job>) -> Use {
-        self.count_job(job, next, self.counting())
-    }
-
     /// Returns what a job uses: its active runs and the `next` one, but not less than one run of its definition, so that it can
     /// always start one. Runs that wait for a limit do not count.
-    pub(crate) fn count_job(&self, job: &Job, next: Option<&Job>, counting: Counting) -> Use {
-        let use_of_run = |run: &Job| use_of_run(run, counting);
+    pub(crate) fn use_of_job(&self, job: &Job, next: Option<&Job>) -> Use {
         let one_run = use_of_run(job);
-        if counting == Counting::Reserved {
-            return one_run;
-        }
         let active = self.runs_of(&job.id).filter(|run| run.is_limited()).map(|run| &*run.job);
         // Runs with roles have tasks one after the other.
         let (gangs, others): (Vec<&Job>, Vec<&Job>) =
@@ -503,14 +452,11 @@ impl State {
     /// Returns what all apps and jobs of a group use.
     fn use_in(&self, group: &GroupId) -> Use {
         let sums = self.group_use.get(group.as_str()).copied().unwrap_or_default();
-        let (level, path) = (self.feature_level(), group.as_str());
-        if !self.counts_in(group, path) {
-            return sums.at_level(level);
-        }
+        let path = group.as_str();
         // The sums leave these out, since each app and each job would need an entry.
-        let app = self.app_by_path(path).map(|entry| self.use_of(&entry.app));
+        let app = self.app_by_path(path).map(|entry| use_of_app(&entry.app));
         let job = self.job_use.get_key_value(path[1..].replace('/', ".").as_str());
-        let job = job.filter(|(id, _)| id.path() == path).map(|(_, used)| used.at_level(level));
-        total([sums.at_level(level)].into_iter().chain(app).chain(job))
+        let job = job.filter(|(id, _)| id.path() == path).map(|(_, used)| used.total());
+        total([sums.total()].into_iter().chain(app).chain(job))
     }
 }

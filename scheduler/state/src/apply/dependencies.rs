@@ -99,7 +99,7 @@ impl<'a> DependencyGraph<'a> {
     /// empty if the apps need no order. Refuses a cycle, and apps that depend on too many others.
     pub(super) fn heights(&self) -> Result<BTreeMap<&'a str, usize>, RefusalReason> {
         let (put, changed) = (&self.target.put, self.changed_groups());
-        let is_limited = self.target.state.feature_level().limits_followed_dependencies();
+        let is_limited = self.target.state.feature_level().since_0_3();
         if is_limited && changed.is_empty() && put.len() == 1 && !self.target.has_new_dependency {
             return Ok(BTreeMap::new());
         }

@@ -95,7 +95,8 @@ impl ApplyContext<'_> {
             // The change was proposed twice.
             return Ok(Outcome::Deployed { id: same.id, version: same.version });
         }
-        let limits_all = !self.state.feature_level().limits_deployments_of_new_apps();
+        // Masters of 0.2 also refuse changes that create no app, and count deployments that a failure has stopped.
+        let limits_all = !self.state.feature_level().since_0_3();
         if limits_all && self.state.deployments.len() >= DEPLOYMENTS_MAX {
             return Err(RefusalReason::TooManyDeployments(DEPLOYMENTS_MAX));
         }
@@ -160,12 +161,12 @@ impl ApplyContext<'_> {
         }
         let level = self.state.feature_level();
         if let Some(stable) = changed.stable_version {
-            entry.set_stable(stable, level);
+            entry.set_stable(stable);
         }
         if changed.is_stable_partial {
             entry.partial = changed.stable_version;
         }
-        if level.keeps_recovered_versions() && self.state.has_recovered(&entry, self.state.now) {
+        if level.since_0_3() && self.state.has_recovered(&entry, self.state.now) {
             entry.recovered.push(entry.app.version);
         }
         let delayed = changed.kind != ChangeKind::Scaled && entry.delay.take().is_some();
@@ -192,7 +193,7 @@ impl ApplyContext<'_> {
         let (created, definition) =
             (changed.kind == ChangeKind::Created, entry.versions.kept_version_of(app));
         self.state.apps.insert(app.id.clone(), Arc::new(entry));
-        if level.resizes_resident_apps() && resident::is_resized(changed) {
+        if level.since_0_4() && resident::is_resized(changed) {
             self.resize_claims(app);
         }
         self.emit(Event::AppPut { id: app.id.clone(), definition, created, bytes: app.memory_bytes() });
@@ -244,7 +245,7 @@ impl ApplyContext<'_> {
 
     /// Returns how many versions of an app are kept with its new definition.
     fn versions_kept(&self, entry: &AppEntry) -> usize {
-        if !self.state.feature_level().limits_bytes_of_versions() {
+        if !self.state.feature_level().since_0_3() {
             return VERSIONS_MAX;
         }
         (VERSIONS_BYTES_MAX / entry.definition_bytes.max(1)).clamp(1, VERSIONS_MAX)
@@ -331,7 +332,7 @@ impl State {
     /// command is left to `apply`.
     pub fn check_without_resizing(&self, command: &Command) -> Result<(), RefusalReason> {
         let is_affected = |deploy: &Cow<'_, Deploy>| {
-            self.feature_level().resizes_resident_apps()
+            self.feature_level().since_0_4()
                 && deploy.put.iter().any(|put| put.app.0.has_persistent_volumes())
                 && check_expectations(self, deploy).is_ok()
         };
@@ -358,7 +359,11 @@ impl State {
 
     /// Resolves the change of groups that `command` makes, in the name of the client that has asked for it.
     fn resolve_for(&self, command: &Command, change: &GroupDeploy) -> Result<ResolvedDeploy, RefusalReason> {
-        groups::resolve(self, change.clone(), &self.token_group(command.requester()))
+        groups::resolve(
+            self,
+            change.clone(),
+            &command.requester().map_or_else(GroupId::root, |by| by.group.clone()),
+        )
     }
 }
 
@@ -381,7 +386,7 @@ pub(super) fn prepare_deploy(
     let groups = groups::complete(&target, &changed, &deploy.remove, groups, version)?;
     let heights = DependencyGraph::new(&target, &groups).heights()?;
     let steps = deployment_steps(&changed, &deploy.remove, &heights);
-    let (is_revert, may_resize) = (reverts.is_some(), state.feature_level().resizes_resident_apps());
+    let (is_revert, may_resize) = (reverts.is_some(), state.feature_level().since_0_4());
     resident::check(state, &changed, ResidentChange { force: deploy.force, is_revert, may_resize })?;
     external_volumes::check(&target, &changed, token_group)?;
     let conflicts = conflicts(state, &steps);
@@ -390,7 +395,7 @@ pub(super) fn prepare_deploy(
     }
     let remainders = deployments::remainders(state, &conflicts, &steps);
     let originals = originals(state, &changed, &deploy.remove);
-    let has_groups = state.feature_level().has_groups();
+    let has_groups = state.feature_level().since_0_3();
     let group_originals =
         if has_groups { groups::originals(state, &groups) } else { GroupOriginals::default() };
     deploy.kill.retain(|task| state.tasks.contains_key(task));
@@ -424,7 +429,7 @@ fn changed_apps(
     let restarted = deploy.restart.iter().filter_map(|id| state.app(id));
     let mut changed: Vec<ChangedApp> =
         put.chain(restarted.map(|entry| ChangedApp::restart(entry, version))).collect();
-    if state.feature_level().has_releases() {
+    if state.feature_level().since_0_3() {
         for changed in &mut changed {
             let Some(entry) = &changed.before else { continue };
             let holder = state.deployment_of(&entry.app.id).filter(|holder| Some(holder.id) != reverts);
@@ -513,7 +518,7 @@ impl ChangedApp {
             None => compare(Arc::make_mut(&mut app), &entry.app),
         };
         let restores = match kind {
-            _ if !state.feature_level().pins_images() => None,
+            _ if !state.feature_level().since_0_4() => None,
             ChangeKind::RolledBack(config_version) => Some(config_version),
             ChangeKind::Upgraded => named,
             _ => None,
@@ -577,9 +582,6 @@ fn check_put(state: &State, put: &PutApp) -> Result<(), RefusalReason> {
     let id = &put.app.0.id;
     match (put.expect, state.app(id)) {
         (Expect::Absent, Some(_)) => Err(RefusalReason::AppExists(id.clone())),
-        (Expect::Version(_), None) if !state.feature_level().computes_again_after_removals() => {
-            Err(RefusalReason::NoApp(id.clone()))
-        }
         // An app that was removed meanwhile may have to be created instead: that is decided when it is computed again.
         (Expect::Version(version), entry) if entry.is_none_or(|entry| entry.app.version != version) => {
             Err(RefusalReason::Changed(id.clone()))
@@ -617,10 +619,6 @@ pub(super) fn check_ids<'a>(
             (None, Some(below)) => (id.as_str(), &below.id),
             (None, None) => continue,
         };
-        // The audit log has the refusal, and all masters must agree.
-        if !target.state.feature_level().names_apps_of_refused_ids() {
-            return Err(same_identifier());
-        }
         let hint = format!("`{app}` is an app, so `{other}` cannot be below it");
         let list = [SAME_IDENTIFIER, hint.as_str()].map(|message| Violation::new("/", message));
         return Err(RefusalReason::Invalid(Violations::invalid(list.into())));

@@ -83,12 +83,12 @@ impl ApplyContext<'_> {
 
     fn end_current_step(&mut self, deployment: &Arc<Deployment>) {
         let level = self.state.feature_level();
-        let actions = deployment.current_actions().iter().filter(|_| level.has_releases());
+        let actions = deployment.current_actions().iter().filter(|_| level.since_0_3());
         for action in actions.filter(|action| action.kind != ActionKind::StartApplication) {
             let entry = self.state.app(&action.app);
             let is_stable = entry.is_some_and(|entry| self.state.is_stable_after_step(entry, deployment));
             if let Some(entry) = self.entry_mut(&action.app).filter(|_| is_stable) {
-                entry.set_stable(entry.app.version, level);
+                entry.set_stable(entry.app.version);
             }
         }
         self.emit(Event::StepDone { deployment: deployment.clone() });
@@ -149,8 +149,7 @@ impl ApplyContext<'_> {
         by: DeploymentId,
     ) -> Result<Outcome, RefusalReason> {
         let found = self.state.deployments.get(id).ok_or(RefusalReason::NoDeployment(*id))?;
-        let goes_on = self.state.feature_level().reverts_to_working_definitions();
-        if goes_on && found.reverts.is_some() && !found.is_stopped() {
+        if found.reverts.is_some() && !found.is_stopped() {
             return Ok(Outcome::Deployed { id: found.id, version: found.version });
         }
         let reverted = Reverted { id: *id, failure: found.failure.clone() };
@@ -161,10 +160,10 @@ impl ApplyContext<'_> {
         self.state.check_revert(&prepared, found, self.requester.as_ref())?;
         // The policy may have changed since the originals were accepted, and other apps may use what was left of the limits.
         // When the leader itself reverts after a failure, that is not refused: the limits count what a release goes back to.
-        if self.requester.is_some() && self.state.feature_level().judges_reverts() {
+        if self.requester.is_some() {
             self.state.check_policies(&prepared)?;
         }
-        if self.state.feature_level().has_releases() {
+        if self.state.feature_level().since_0_3() {
             prepared.deployment.reverts = Some(Arc::new(reverted));
         }
         self.cancel(id, Some(by), None);
@@ -184,7 +183,7 @@ pub(super) fn remainders(
     cancelled: &[DeploymentId],
     steps: &[DeploymentStep],
 ) -> BTreeMap<DeploymentId, Deployment> {
-    if cancelled.is_empty() || !state.feature_level().continues_cancelled_deployments() {
+    if cancelled.is_empty() || !state.feature_level().since_0_3() {
         return BTreeMap::new();
     }
     let changed: BTreeSet<&AppId> =
@@ -231,7 +230,7 @@ pub(super) fn reversal(state: &State, reverted: &Deployment, id: DeploymentId) -
             None => {}
         }
     }
-    let reverts = Some(reverted.id).filter(|_| state.feature_level().reverts_to_working_definitions());
+    let reverts = Some(reverted.id).filter(|_| state.feature_level().since_0_3());
     let mut change = ResolvedDeploy { event_group: GroupId::root(), reverts, ..ResolvedDeploy::from(deploy) };
     change.restore(reverted.groups.iter().cloned());
     change

@@ -24,7 +24,7 @@ pub(super) fn check(
     changed: &[ChangedApp],
     token_group: &GroupId,
 ) -> Result<(), RefusalReason> {
-    if !target.state.feature_level().checks_external_volumes() {
+    if !target.state.feature_level().since_0_3() {
         return Ok(());
     }
     let mut added: Vec<(&str, &AppId)> = Vec::new();

@@ -204,7 +204,7 @@ impl ApplyContext<'_> {
             self.start_roles(id);
             return self.end_if_idle(id);
         }
-        let (attempt, is_dropped) = (self.attempt_of(task, ending), self.is_dropped(ending));
+        let (attempt, is_dropped) = (self.attempt_of(task, ending), ending.state == TaskState::Dropped);
         let mut is_placed_anew = false;
         let changed = self.change_run(id, |run| {
             run.info.add_attempt(attempt.clone());
@@ -215,7 +215,7 @@ impl ApplyContext<'_> {
         } else if is_placed_anew {
             // The others have not seen it, and go on.
             changed.into_iter().for_each(|run| self.emit(Event::RunChanged { run }));
-        } else if self.is_ended_by_agent(&run, task, ending) {
+        } else if Self::is_ended_by_agent(&run, task, ending) {
             self.restart_instance(id, rank);
         } else if ending.state != TaskState::Finished {
             self.fail_instance(id, attempt);
@@ -228,11 +228,10 @@ impl ApplyContext<'_> {
 
     /// Whether an agent without a leader has ended the task (`stopAfterSeconds`), which is no failure if the run may start it
     /// again.
-    pub(super) fn is_ended_by_agent(&self, run: &Run, task: &Task, ending: &Ending) -> bool {
+    pub(super) fn is_ended_by_agent(run: &Run, task: &Task, ending: &Ending) -> bool {
         ending.state == TaskState::Killed
             && task.goal == Goal::Running
             && run.job.run.restart.policy == RestartPolicy::OnFailure
-            && self.state.feature_level().has_stop_times()
     }
 
     /// Starts an instance again that has ended without a failure, and all others unless the scope is that instance.
@@ -319,7 +318,7 @@ impl ApplyContext<'_> {
     pub(super) fn evict_gang(&mut self, id: &RunId) {
         let lacks_place = |run: &&Arc<Run>| run.needs_all_places() && self.state.missing_instances(run) > 0;
         let Some(run) = self.state.runs.get(id).filter(lacks_place) else { return };
-        if run.may_start_over() || !self.state.feature_level().keeps_started_instances() {
+        if run.may_start_over() {
             self.change_run(id, Run::record_eviction);
             return self.restart_instances(id, Goal::Decommissioned, KillReason::Evicted);
         }

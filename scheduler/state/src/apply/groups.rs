@@ -36,7 +36,7 @@ pub(super) struct ResolvedDeploy {
     /// The apply set that the change defines: its name, and the apps and groups in it.
     pub(super) apply_set: Option<(Arc<str>, Vec<Arc<str>>)>,
     /// The deployment that the change reverts. It does not go on, also if an app has the restored definition already and tasks
-    /// of other definitions are left. `None` at feature levels that do not replace these (`reverts_to_working_definitions`).
+    /// of other definitions are left. `None` while a master is of 0.2, which does not replace these.
     pub(super) reverts: Option<DeploymentId>,
 }
 
@@ -247,16 +247,15 @@ pub(super) fn complete(
     version: Timestamp,
 ) -> Result<GroupEdits, RefusalReason> {
     let state = target.state;
-    let keeps_empty = state.feature_level().has_groups();
+    let keeps_empty = state.feature_level().since_0_3();
     for app in changed.iter().filter(|changed| changed.kind == ChangeKind::Created).map(|one| &one.app.id) {
         make_room(state, app, &mut groups);
     }
-    if state.feature_level().prefers_existing_apps_to_groups() {
-        let is_put = |path: &str| target.put_app(path).is_some();
-        groups.retain(|id, group| {
-            group.is_none() || !(is_put(id.as_str()) || groups_around(id.as_str()).any(is_put))
-        });
-    }
+    // An empty group of a document gives way to an app of the document with its id, also if the app exists.
+    let is_put = |path: &str| target.put_app(path).is_some();
+    groups.retain(|id, group| {
+        group.is_none() || !(is_put(id.as_str()) || groups_around(id.as_str()).any(is_put))
+    });
     if !keeps_empty {
         let emptied = removed.iter().flat_map(|app| groups_around(app.as_str()));
         groups.extend(emptied.filter_map(|path| Some((GroupId::parse(path).ok()?, None))));

@@ -134,9 +134,8 @@ impl ApplyContext<'_> {
     fn remove_job(&mut self, id: &JobId, stops_runs: bool) -> Result<(), JobRefusal> {
         self.job(id)?;
         if let Some(children) = self.state.dependents.get(id) {
-            let (group, names_all) =
-                (self.token_group(), !self.state.feature_level().judges_dependencies_of_jobs());
-            let is_visible = |child: &&JobId| names_all || group.contains(&child.path());
+            let group = self.token_group();
+            let is_visible = |child: &&JobId| group.contains(&child.path());
             let children: Vec<JobId> = children.iter().filter(is_visible).cloned().collect();
             let job = id.clone();
             return Err(match children.is_empty() {
@@ -169,8 +168,7 @@ impl ApplyContext<'_> {
     /// Stores another definition of a job. A schedule with other times is followed from now on; with the same times, a run
     /// that is due and has not begun still begins.
     fn replace_job(&mut self, entry: &JobEntry, job: Arc<Job>) {
-        let has_same_times = entry.job.schedules == job.schedules
-            || self.state.feature_level().compares_times_of_schedules() && times(&entry.job) == times(&job);
+        let has_same_times = entry.job.schedules == job.schedules || times(&entry.job) == times(&job);
         let planned_until = if has_same_times { entry.planned_until } else { self.state.now };
         self.put_job(JobEntry { job, planned_until, ..entry.clone() });
     }
@@ -217,8 +215,7 @@ impl ApplyContext<'_> {
     /// Checks that no job on which this one depends since the change depends on it. There was no cycle before, so only
     /// new dependencies are followed, and not more than [`DEPENDENCIES_FOLLOWED_MAX`].
     fn check_no_new_cycle(&self, job: &Job, before: &Job) -> Result<(), JobRefusal> {
-        let is_limited = self.state.feature_level().limits_followed_dependencies();
-        let mut left = if is_limited { DEPENDENCIES_FOLLOWED_MAX } else { usize::MAX };
+        let mut left = DEPENDENCIES_FOLLOWED_MAX;
         let mut seen: BTreeSet<&JobId> =
             before.dependencies.iter().map(|dependency| &dependency.id).collect();
         let new = job.dependencies.iter().map(|dependency| &dependency.id);

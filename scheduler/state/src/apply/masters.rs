@@ -13,7 +13,7 @@ use crate::model::{Access, Event, MasterEntry, MasterInfo, Outcome, RefusalReaso
 impl ApplyContext<'_> {
     pub(super) fn add_master(&mut self, info: &MasterInfo, ticket: Uuid) -> Result<Outcome, RefusalReason> {
         // While no master has announced itself, the level is unknown.
-        if !self.state.masters.is_empty() && self.state.feature_level().refuses_older_masters() {
+        if !self.state.masters.is_empty() && self.state.feature_level().since_0_3() {
             self.state.check_level_of(info)?;
         }
         let known = self.state.masters.values().find(|master| master.ticket == ticket && !ticket.is_nil());
@@ -38,7 +38,7 @@ impl ApplyContext<'_> {
         }
         // A master that was started with an old program cannot follow the log any more. Its record would have the
         // others leave out of their snapshots what older masters do not know.
-        let would_lose_groups = self.state.feature_level().has_groups() && !info.feature_level().has_groups();
+        let would_lose_groups = self.state.feature_level().since_0_3() && !info.feature_level().since_0_3();
         if known.is_some() && would_lose_groups {
             return Outcome::Done;
         }
@@ -55,10 +55,10 @@ impl ApplyContext<'_> {
     }
 
     fn put_master(&mut self, entry: MasterEntry) {
-        let had_groups = self.state.feature_level().has_groups();
+        let had_groups = self.state.feature_level().since_0_3();
         self.state.last_master = self.state.last_master.max(entry.id.0);
         self.state.masters.insert(entry.id, Arc::new(entry));
-        if had_groups && !self.state.feature_level().has_groups() {
+        if had_groups && !self.state.feature_level().since_0_3() {
             // A master of that level has no other groups, no keys and no rights, and its snapshots lack them.
             self.state.derive_groups();
             (self.state.trust, self.state.access) = (Arc::default(), Access::default());

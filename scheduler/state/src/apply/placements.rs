@@ -89,8 +89,7 @@ impl ApplyContext<'_> {
             return Err(None);
         }
         let key = (&placement.app, app.version);
-        let requirements =
-            shared.requirements.entry(key).or_insert_with(|| self.state.checked_requirements_of(&app));
+        let requirements = shared.requirements.entry(key).or_insert_with(|| self.state.requirements_of(&app));
         let claim = claims.and_then(|claims| claims.idle_on(&agent.id));
         if claim.is_none() && claims.is_some_and(|claims| claims.new_max == 0) {
             // All instances without a task wait for other agents.
@@ -154,7 +153,7 @@ impl ApplyContext<'_> {
             };
             TaskId { instance: instance(pending.uuid), incarnation: pending.incarnation }
         };
-        if self.state.feature_level().counts_restarts()
+        if self.state.feature_level().since_0_3()
             && let Some(entry) = self.entry_mut(&app.id)
         {
             entry.restarts = entry.restarts.saturating_add(1);

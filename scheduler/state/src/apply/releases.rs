@@ -21,20 +21,17 @@ impl State {
     /// replaced, if its new tasks are watched or it has canaries. An app without a stable definition has nothing to go back to, so
     /// its change is a first start.
     pub(super) fn releases_of(&self, deployment: &Deployment) -> Arc<[Release]> {
-        let level = self.feature_level();
-        if !level.has_releases() {
+        if !self.feature_level().since_0_3() {
             return Arc::default();
         }
-        let has_stable =
-            |entry: &AppEntry| entry.stable_version.is_some() || !level.watches_only_beside_stable();
-        let counts_starting = level.watches_beside_starting_tasks() && deployment.reverts.is_none();
+        let counts_starting = deployment.reverts.is_none();
         let is_replaced = |entry: &AppEntry| {
             self.has_serving_outdated(entry) || counts_starting && self.has_starting_outdated(entry)
         };
         let restarts = deployment.actions().filter(|action| action.kind == ActionKind::RestartApplication);
         let entries = restarts.filter_map(|action| self.app(&action.app));
         let mut releases: Vec<Release> = entries
-            .filter(|entry| has_stable(entry) && is_replaced(entry))
+            .filter(|entry| entry.stable_version.is_some() && is_replaced(entry))
             .map(|entry| Release {
                 app: entry.app.id.clone(),
                 has_canaries: deployment.reverts.is_none()
@@ -102,11 +99,11 @@ impl State {
 impl ApplyContext<'_> {
     /// Corrects whether the current version of an app is stable, before the end of this task is recorded as a failure.
     pub(super) fn review_stable(&mut self, task: &Task, ended_at: Timestamp) {
-        let (verdict, level) = (self.state.verdict_after_failure(task, ended_at), self.state.feature_level());
+        let verdict = self.state.verdict_after_failure(task, ended_at);
         match (verdict, self.entry_of(&task.id)) {
             (Some(VersionVerdict::Failed), Some(entry)) => entry.withdraw_stable(),
             (Some(VersionVerdict::Working), Some(entry)) if !entry.has_stable_config() => {
-                entry.set_stable(entry.app.version, level);
+                entry.set_stable(entry.app.version);
             }
             _ => {}
         }
@@ -189,10 +186,6 @@ impl ApplyContext<'_> {
     /// Ends the releases of the apps of these tasks for which only the end of old tasks is outstanding. That may take long, for
     /// example while Docker hangs, and new tasks that fail meanwhile say nothing against the release.
     pub(super) fn end_releases(&mut self, tasks: &[TaskId]) {
-        let level = self.state.feature_level();
-        if !level.ends_releases_before_old_tasks() {
-            return;
-        }
         let apps: BTreeSet<&AppId> = tasks.iter().filter_map(TaskId::app).collect();
         for app in apps {
             let is_over = self.state.has_only_ending_tasks_left(app);
@@ -201,7 +194,7 @@ impl ApplyContext<'_> {
             let deployment = Deployment { releases: shared(releases), ..Deployment::clone(deployment) };
             self.state.put_deployment(Arc::new(deployment));
             if let Some(entry) = self.entry_mut(app) {
-                entry.set_stable(entry.app.version, level);
+                entry.set_stable(entry.app.version);
             }
         }
     }

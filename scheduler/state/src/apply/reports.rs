@@ -37,7 +37,7 @@ impl ApplyContext<'_> {
 
     fn apply_report(&mut self, agent: &AgentId, presence: Presence, report: &TaskReport) {
         let (now, level) = (self.state.now, self.state.feature_level());
-        let image = report.image.as_deref().filter(|image| level.pins_images() && image.hashes.is_valid());
+        let image = report.image.as_deref().filter(|image| level.since_0_4() && image.hashes.is_valid());
         let stable_passes = image.is_some() && self.state.stable_passes_image_check(&report.task);
         // Nearly all reports change their task, and searching it twice among a million takes long.
         let task = self.state.tasks.get_mut(&report.task);
@@ -123,18 +123,18 @@ fn update_reported_task(
     stable_passes: bool,
 ) {
     let was_serving = task.is_serving();
-    let keeps_results = level.keeps_check_results();
+    let keeps_results = level.since_0_3();
     if !keeps_results {
         task.health = MostlyEmpty::default();
         task.readiness = MostlyEmpty::default();
     }
     update_from_report(task, report, now);
-    let has_progress = !report.message.is_empty() && level.keeps_launch_progress();
+    let has_progress = !report.message.is_empty() && level.since_0_3();
     let is_starting = has_progress && task.condition < Condition::Running;
     let progress = if is_starting { truncated(&report.message) } else { String::new() };
     task.progress = progress.as_str().into();
     let health = report.image.as_ref().and_then(|image| image.health.as_ref());
-    if let Some(health) = health.filter(|_| level.pins_images() && task.app.heeds_image_check()) {
+    if let Some(health) = health.filter(|_| level.since_0_4() && task.app.heeds_image_check()) {
         update_image_check(task, health, stable_passes);
     }
     let has_results = keeps_results && !(task.health.is_empty() && task.readiness.is_empty());
@@ -203,14 +203,14 @@ fn valid_readiness(task: &Task, reports: &[ReadinessReport]) -> MostlyEmpty<[Rea
 fn ending(task: &Task, report: &TaskReport, now: Timestamp, level: FeatureLevel) -> Ending {
     // The agent's clock may be wrong. No task has ended before it was started, or later than now.
     let started_at = task.started_at.unwrap_or(task.staged_at);
-    let at = if level.bounds_times_of_ends() { report.at.max(started_at) } else { report.at };
+    let at = if level.since_0_3() { report.at.max(started_at) } else { report.at };
     Ending {
         state: report.state,
         message: truncated(&report.message),
         at: at.min(now),
         unhealthy: report.unhealthy_kill,
         exit: report.exit,
-        // Agents before protocol 7 only say whether the task ended by it.
+        // Development builds of agents before 0.3.0 only say whether the task ended by it.
         memory_kills: report.memory_kills.max(report.exit.map_or(0, |exit| u32::from(exit.out_of_memory))),
     }
 }

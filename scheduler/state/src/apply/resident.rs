@@ -94,7 +94,7 @@ pub(super) fn is_resized(changed: &ChangedApp) -> bool {
 /// be corrected. Marathon refuses that, too.
 fn has_never_started(state: &State, changed: &ChangedApp) -> bool {
     let id = &changed.app.id;
-    state.feature_level().frees_unplaced_apps()
+    state.feature_level().since_0_3()
         && changed.stable_version.is_none()
         && state.tasks_of(id).next().is_none()
         && state.volume_claims(id).next().is_none()
@@ -103,8 +103,7 @@ fn has_never_started(state: &State, changed: &ChangedApp) -> bool {
 /// Whether an app may change `disk`: its group requires that field, so the app must be able to add and to correct it. A revert
 /// takes back only what was allowed.
 fn may_change_disk(state: &State, app: &App, is_revert: bool) -> bool {
-    state.feature_level().lets_resident_apps_change_disk()
-        && (is_revert || state.group_that_limits_disk(app.id.as_str()).is_some())
+    is_revert || state.group_that_limits_disk(app.id.as_str()).is_some()
 }
 
 /// What one change of an app may do, although others may not.

@@ -55,8 +55,7 @@ impl ApplyContext<'_> {
         entry.planned_until = planned_for;
         self.emit(Event::JobChanged { id: id.clone() });
         // Runs of a removed job with the same id may still end.
-        let counts_all = !self.state.feature_level().separates_removed_jobs();
-        let is_own = |run: &Arc<Run>| counts_all || run.stop != Some(StopReason::JobRemoved);
+        let is_own = |run: &Arc<Run>| run.stop != Some(StopReason::JobRemoved);
         let is_forbidden = policy == ConcurrencyPolicy::Forbid && self.state.runs_of(id).any(is_own);
         if !is_forbidden
             && self.state.runs_of(id).count() < JOB_RUNS_MAX
@@ -79,7 +78,7 @@ impl ApplyContext<'_> {
     }
 
     fn skip_starts(&mut self, id: &JobId, starts: MissedStarts, blocked_by: Option<RunId>) {
-        if self.state.feature_level().counts_skipped_starts()
+        if self.state.feature_level().since_0_4()
             && let Some(entry) = self.state.jobs.get_mut(id)
         {
             Arc::make_mut(entry).skip(starts, blocked_by);
@@ -191,7 +190,7 @@ impl ApplyContext<'_> {
         let Some(run) = self.state.runs.get(run).filter(is_waiting) else { return Err(None) };
         let agent = self.state.agents.get(agent).ok_or(Some(Reason::AgentMaintenance))?;
         let definition = run.job.definition(&run.info.id);
-        let requirements = self.state.checked_requirements_of(&definition).for_run();
+        let requirements = self.state.requirements_of(&definition).for_run();
         let allocated = Allocated::Given { ports: host_ports, devices };
         requirements.check(agent.view(), &AppTaskCounts::default(), allocated).map_err(Some)?;
         Ok((Arc::new(definition), agent.id.clone()))
@@ -225,7 +224,7 @@ impl ApplyContext<'_> {
 
     /// Stops a run: its tasks are ended, or it ends at once if it has none.
     pub(super) fn stop_run(&mut self, id: &RunId, reason: StopReason) -> Result<(), JobRefusal> {
-        let is_late = reason == StopReason::NotStarted && self.state.feature_level().explains_missed_starts();
+        let is_late = reason == StopReason::NotStarted;
         let run = self.state.runs.get(id).filter(|_| is_late);
         let waited_for = run.and_then(|run| self.state.run_before(run)).map(|before| before.info.id.clone());
         let over_limit = run.and_then(|run| self.state.group_without_room(run));
@@ -247,18 +246,13 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Whether a task was never started, through no fault of its own.
-    pub(super) fn is_dropped(&self, ending: &Ending) -> bool {
-        ending.state == TaskState::Dropped && self.state.feature_level().restarts_dropped_tasks()
-    }
-
     /// Returns the agent's message, after the reason of the masters if they have ended the task to start it again: they do
     /// so if it does not start, or when its agent is drained.
-    fn ending_message(&self, task: &Task, ending: &Ending) -> String {
+    fn ending_message(task: &Task, ending: &Ending) -> String {
         let is_killed = matches!(ending.state, TaskState::Killed | TaskState::Dropped);
         let is_replaced = task.goal == Goal::Restarting && is_killed;
         let reason = match task.started_at {
-            _ if !is_replaced || !self.state.feature_level().explains_restarts() => None,
+            _ if !is_replaced => None,
             _ if task.is_migrating => Some("Its agent was drained"),
             None => Some("It did not start in time"),
             Some(_) => None,
@@ -284,7 +278,7 @@ impl ApplyContext<'_> {
             ended_at: ending.at,
             state: ending.state,
             exit_code: ending.exit.and_then(|exit| exit.code),
-            message: self.ending_message(task, ending),
+            message: Self::ending_message(task, ending),
             rank: identity.map_or(0, |identity| identity.rank),
             instance: identity.map(InstanceIdentity::name).unwrap_or_default(),
         })
@@ -297,9 +291,9 @@ impl ApplyContext<'_> {
         if let Some(identity) = &task.identity {
             return self.end_instance(id, identity, task, ending);
         }
-        let is_ended_by_agent = self.state.feature_level().repeats_attempts_ended_by_agents()
-            && self.state.runs.get(id).is_some_and(|run| self.is_ended_by_agent(run, task, ending));
-        let is_no_failure = is_ended_by_agent || self.is_dropped(ending);
+        let is_ended_by_agent =
+            self.state.runs.get(id).is_some_and(|run| Self::is_ended_by_agent(run, task, ending));
+        let is_no_failure = is_ended_by_agent || ending.state == TaskState::Dropped;
         let (now, attempt) = (self.state.now, self.attempt_of(task, ending));
         let run = self.change_run(id, |run| {
             run.info.add_attempt(attempt);
@@ -321,15 +315,13 @@ impl ApplyContext<'_> {
     pub(super) fn end_run(&mut self, run: &Run) {
         self.state.runs.remove(&run.info.id);
         self.state.index_job_use(&run.info.id.job);
-        let outcome = run.outcome(self.state.feature_level());
+        let outcome = run.outcome();
         let ended = Arc::new(EndedRun { info: run.info.clone(), ended_at: self.state.now, outcome });
         self.emit(Event::RunEnded { run: ended.clone() });
         let job = &run.info.id.job;
         if run.stop == Some(StopReason::JobRemoved) {
             // A new job with the same id may have waited for this end.
-            if self.state.feature_level().separates_removed_jobs() {
-                self.start_dependents(job);
-            }
+            self.start_dependents(job);
             return;
         }
         if let (Some(planned_for), Some(earlier)) = (run.info.planned_for, &run.info.waited_for) {

@@ -28,7 +28,7 @@ pub(super) fn assign(
     if !apps.iter().any(|app| wants_ports(app)) {
         return Ok(apps);
     }
-    let may_lack_ports = state.feature_level().accepts_apps_without_service_ports();
+    let may_lack_ports = state.feature_level().since_0_3();
     let named = apps.iter().flat_map(|app| service_ports(app)).collect();
     let mut free = free_ports(state, range, named);
     for app in apps.iter_mut().filter(|app| wants_ports(app)) {

@@ -244,7 +244,7 @@ impl ApplyContext<'_> {
 
     /// Records until when a task had served that is gone now, if that was after earlier failures of its app.
     fn record_service(&mut self, task: &Task, end: Timestamp) {
-        if self.state.feature_level().separates_outages()
+        if self.state.feature_level().since_0_3()
             && let Some(entry) = self.entry_of(&task.id)
             && let Some(delay) = entry.delay
             && let Some(served_until) = task.served_until(delay.begun_at.max(entry.served_until), end)
@@ -313,14 +313,13 @@ impl ApplyContext<'_> {
     /// Adds a failure to its app.
     fn record_failure(&mut self, task: &Task, failure: &Arc<TaskFailure>) {
         self.unpin_failed_image(task);
-        let level = self.state.feature_level();
-        let (keeps_list, counts_kinds) = (level.keeps_failures(), level.counts_failures_by_kind());
+        let keeps_list = self.state.feature_level().since_0_3();
         if !keeps_list && !failure.is_shown_by_marathon() {
             return;
         }
         if let Some(entry) = self.entry_of(&failure.task) {
             entry.add_failure(failure.clone(), if keeps_list { FAILURES_MAX } else { 1 });
-            if counts_kinds {
+            if keeps_list {
                 entry.failure_counts.add(FailureKind::of(failure, task.started_at.is_some()));
             } else {
                 entry.memory_kills += u32::from(failure.cause == FailureCause::Memory);
@@ -332,7 +331,7 @@ impl ApplyContext<'_> {
     pub(super) fn count_memory_kills(&mut self, task: &Task, kills: u32) {
         let more = kills.saturating_sub(task.memory_kills);
         if more > 0
-            && self.state.feature_level().counts_memory_kills()
+            && self.state.feature_level().since_0_3()
             && let Some(entry) = self.entry_of(&task.id)
         {
             entry.memory_kills = entry.memory_kills.saturating_add(more);

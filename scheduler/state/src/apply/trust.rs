@@ -20,7 +20,7 @@ impl ApplyContext<'_> {
                     self.trust_mut().authority = Some(authority);
                     // A master that was thrown out could use its own token again. And other tokens name the old CA, so new
                     // nodes would show them to it.
-                    if replaces.is_some() && self.state.feature_level().ends_tokens_with_their_ca() {
+                    if replaces.is_some() {
                         self.trust_mut().tokens.clear();
                     }
                 } else if current != Some(authority.key) {
@@ -73,9 +73,7 @@ impl ApplyContext<'_> {
         revoked.insert(key, now.plus_seconds(CERTIFICATE_SECONDS));
         for agent in has(key) {
             self.mark_agent_lost(&agent.id)?;
-            if self.state.feature_level().forgets_revoked_agents()
-                && self.state.owners_of_data_on(&agent.id).is_empty()
-            {
+            if self.state.owners_of_data_on(&agent.id).is_empty() {
                 let _refused_while_it_has_tasks = self.forget_agent(&agent.id);
             }
         }

@@ -78,9 +78,9 @@ impl ApplyContext<'_> {
         if claim.job_key.is_some() {
             // The task reserves the rest itself. A job may change the sizes from run to run.
             claim.reserved = all.minus(&task.app.resources());
-        } else if self.state.feature_level().resizes_resident_apps() {
+        } else if self.state.feature_level().since_0_4() {
             claim.reserved = claim.reserved.zip(&all, u64::max);
-        } else if self.state.feature_level().lets_resident_apps_change_disk() {
+        } else {
             claim.reserved.disk_mib = all.disk_mib;
         }
         self.state.insert_claim(claim);
@@ -114,13 +114,11 @@ impl ApplyContext<'_> {
     pub(super) fn leave_volumes(&mut self, task: &Task, has_exited: bool) {
         let Some(claim) = self.state.claim_of(task).filter(|claim| claim.task == task.id) else { return };
         let (key, now) = (claim.key(), self.state.now);
-        let has_exited = has_exited && self.state.feature_level().keeps_data_of_short_tasks();
         let has_data = claim.has_data || task.started_at.is_some() || has_exited;
         if claim.is_released || !has_data || mutants::is_enabled(Mutant::ForgetVolumes) {
             return self.release_volumes(&key);
         }
-        let entry =
-            self.state.app_of(&task.id).filter(|_| self.state.feature_level().resizes_resident_apps());
+        let entry = self.state.app_of(&task.id).filter(|_| self.state.feature_level().since_0_4());
         let wanted = entry.map_or(claim.reserved, |entry| entry.app.resources_with_volumes());
         let reserved = claim.reserved.zip(&wanted, u64::min);
         let left = VolumeClaim { has_data: true, used_at: now, reserved, ..VolumeClaim::clone(claim) };

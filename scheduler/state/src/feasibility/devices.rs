@@ -1,6 +1,6 @@
 //! The devices that a task requires, and whether an agent can provide them.
 //!
-//! GPUs are also counted as a resource, so that placement finds agents by their number. Agents before protocol 7 do not say
+//! GPUs are also counted as a resource, so that placement finds agents by their number. Agents before 0.3 do not say
 //! which GPUs they have: their tasks see all of them, and get none in particular.
 
 use std::collections::BTreeSet;

@@ -259,14 +259,15 @@ impl Requirement {
     }
 }
 
-/// The first version of the protocol in which agents know tasks that a run owns.
+/// The first version of the protocol in which agents know tasks that a run owns. Agents of versions 5 to 7 are refused, but masters
+/// of 0.3.0 have registered them, and `apply` must judge placements on them as these masters did.
 pub const RUNS_SINCE: u16 = 6;
 /// The first version of the protocol in which agents tell tasks which instance they are: of a job with roles, or of an
 /// indexed app.
 pub const ROLES_SINCE: u16 = 7;
 /// The first version of the protocol in which agents are told which persistent volumes the instance of a job has.
 pub const JOB_VOLUMES_SINCE: u16 = 8;
-/// Separates the version of an agent from its protocol, as in `0.3.0+protocol.6`. The leader adds the protocol if it is older
+/// Separates the version of an agent from its protocol, as in `0.3.0+protocol.8`. The leader adds the protocol if it is older
 /// than its own (`agent_sessions::admission`).
 pub const OLD_PROTOCOL: &str = "+protocol.";
 

@@ -1,5 +1,5 @@
 //! Encodes a [`CommandEntry`] as a log entry: the number of its format, then each command as `postcard`
-//! writes it. Old formats stay readable, and an entry gets a format that all masters read. Below [`FeatureLevel::RELEASES`] an
+//! writes it. Old formats stay readable, and an entry gets a format that all masters read. Below [`FeatureLevel::LEVEL_15`] an
 //! entry has the lowest format that can express it. From then on its format is the level of the cluster: `apply` follows other
 //! rules at each level, and a program that does not know these rules must not read the entry. The formats are the
 //! [`FeatureLevel`]s.
@@ -12,7 +12,9 @@ use spec::protocol::TaskReport;
 use spec::tagged::{Error, UnknownFields, put, put_record, put_records, take, take_record, take_records};
 use spec::time::Timestamp;
 
-use crate::model::{ClientCommand, Command, CommandEntry, Deploy, Expect, FeatureLevel, Requester};
+use crate::model::{
+    ClientCommand, Command, CommandEntry, Deploy, Expect, FeatureLevel, Requester, UnreleasedLevel,
+};
 
 /// Upper bound for the bytes of an entry besides its commands.
 pub const ENTRY_OVERHEAD_BYTES: usize = 64;
@@ -33,6 +35,9 @@ pub enum CommandEntryError {
     /// The entry was written by a newer version.
     #[error("log entry has format {0}, this version knows up to {newest}: upgrade this master", newest = FeatureLevel::NEWEST)]
     Format(u8),
+    /// The entry was written by a development build.
+    #[error(transparent)]
+    Unreleased(#[from] UnreleasedLevel),
     /// The bytes are not those of a valid entry.
     #[error("log entry is damaged: {0}")]
     Damaged(String),
@@ -66,7 +71,7 @@ impl Savepoint {
 impl EncodedCommands {
     /// Creates an empty list, to be read by masters of `level`.
     pub fn new(level: FeatureLevel) -> Self {
-        let format = if level.marks_entries() { level } else { FeatureLevel::ONE_MASTER };
+        let format = if level.since_0_3() { level } else { FeatureLevel::ONE_MASTER };
         Self { level, bytes: Vec::new(), count: 0, format }
     }
 
@@ -106,22 +111,15 @@ impl EncodedCommands {
 
 /// Returns the lowest format that can express `command` as it is written for masters of `level`.
 fn format_of(command: &Command, level: FeatureLevel) -> FeatureLevel {
-    let format = match command {
-        Command::Deploy(deploy) if !deploy.put.is_empty() => FeatureLevel::STORED_APPS,
-        Command::Place(_) | Command::RegisterAgent { .. } | Command::Report { .. } => {
-            FeatureLevel::TAGGED_RECORDS
-        }
-        _ => FeatureLevel::ONE_MASTER,
-    };
-    let written = if format <= level { format } else { FeatureLevel::ONE_MASTER };
-    written.max(command.feature_level())
+    let is_packed = level.since_0_2() && matches!(command, Command::Deploy(deploy) if !deploy.put.is_empty());
+    command.feature_level().max(if is_packed { FeatureLevel::STORED_APPS } else { FeatureLevel::ONE_MASTER })
 }
 
 /// Appends a command: its number, then its fields in order.
 fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> Result<(), Error> {
-    let tagged = level.has_tagged_records();
+    let tagged = level.since_0_3();
     match command {
-        Command::Deploy(deploy) if !level.packs_definitions() => put(&in_json(deploy), out),
+        Command::Deploy(deploy) if !level.since_0_2() => put(&in_json(deploy), out),
         Command::Place(placements) if tagged => {
             put(&PLACE, out)?;
             put_records(placements, out)
@@ -132,33 +130,17 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
         }
         Command::Report { agent, complete, reports } if tagged => {
             put(&(REPORT, agent, complete), out)?;
-            if reports.iter().all(|report| is_readable(report, level)) {
+            if level.since_0_4() || reports.iter().all(|report| report.image.is_none()) {
                 return put_records(reports, out);
             }
-            put_records(&reports.iter().map(|report| readable_part(report, level)).collect::<Vec<_>>(), out)
+            let readable = reports.iter().map(|report| TaskReport { image: None, ..report.clone() });
+            put_records(&readable.collect::<Vec<_>>(), out)
         }
         Command::FromClient(request) => {
             put(&(FROM_CLIENT, &request.by), out)?;
             encode_command(&request.command, level, out)
         }
         _ => put(command, out),
-    }
-}
-
-/// Whether masters of this level read the whole report.
-fn is_readable(report: &TaskReport, level: FeatureLevel) -> bool {
-    (report.exit.is_none() || level.reports_exits())
-        && (report.memory_kills == 0 || level.counts_memory_kills())
-        && (report.image.is_none() || level.pins_images())
-}
-
-/// Returns the report without the fields that masters of this level do not read.
-fn readable_part(report: &TaskReport, level: FeatureLevel) -> TaskReport {
-    TaskReport {
-        exit: report.exit.filter(|_| level.reports_exits()),
-        memory_kills: if level.counts_memory_kills() { report.memory_kills } else { 0 },
-        image: report.image.clone().filter(|_| level.pins_images()),
-        ..report.clone()
     }
 }
 
@@ -178,7 +160,7 @@ fn decode_command(rest: &mut &[u8], format: FeatureLevel) -> Result<Command, Err
 }
 
 fn decode_plain_command(rest: &mut &[u8], format: FeatureLevel) -> Result<Command, Error> {
-    if !format.has_tagged_records() {
+    if !format.since_0_3() {
         return take(rest);
     }
     let start = *rest;
@@ -224,7 +206,8 @@ impl CommandEntry {
         let Some((&number, mut rest)) = bytes.split_first() else {
             return Err(damaged(&"the entry is empty"));
         };
-        let format = FeatureLevel::from_number(number.into()).ok_or(CommandEntryError::Format(number))?;
+        let format =
+            FeatureLevel::from_number(number.into()).ok_or(CommandEntryError::Format(number))?.released()?;
         let entry = Self::take(&mut rest, format).map_err(|error| damaged(&error))?;
         if rest.is_empty() {
             Ok(entry)

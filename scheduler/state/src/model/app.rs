@@ -28,23 +28,21 @@ pub struct AppEntry {
     /// changes before its first deployment is complete, no definition was fully deployed yet. Then the stable definition is the
     /// latest one of which a task has served for long enough, if there is any.
     pub stable_version: Option<Timestamp>,
-    /// The versions that were the stable one before, as far as they are kept, the oldest first. Empty at feature levels that
-    /// do not have them (`keeps_earlier_stable`).
+    /// The versions that were the stable one before, as far as they are kept, the oldest first.
     pub earlier_stable: Vec<Timestamp>,
     /// The versions whose tasks had failed again and again, but served again when another version replaced theirs: these
-    /// versions are not bad. Empty at feature levels that do not have them (`keeps_recovered_versions`).
+    /// versions are not bad.
     pub recovered: Vec<Timestamp>,
     /// A version that became the stable one although it never had all its tasks: a change replaced the first deployment of the
     /// app before that was complete. This version counts as stable only until another one is, and its definition may no longer
-    /// be kept. `None` at feature levels that do not have it (`keeps_partial_versions`).
+    /// be kept.
     pub partial: Option<Timestamp>,
     /// What the tasks of the kept configurations have taken from outside their definitions.
     pub inputs: Vec<TaskInputs>,
     /// Delay before the next launch, after failures.
     pub delay: Option<LaunchDelay>,
     /// Time at which a task ended that had served after the failures which have led to `delay`: what is wrong since then is
-    /// another outage ([`State::outage_since`](super::State::outage_since)). 0 at feature levels that do not have it
-    /// (`separates_outages`).
+    /// another outage ([`State::outage_since`](super::State::outage_since)). 0 while a master is of 0.2.
     pub served_until: Timestamp,
     /// Instances whose task has ended while they were still wanted; their next task keeps the instance id.
     pub pending_restarts: Vector<PendingRestart>,
@@ -136,10 +134,9 @@ pub struct LaunchDelay {
     pub millis: u64,
     /// Start of the delay: the failure, or the latest start of a task after it.
     pub since: Timestamp,
-    /// Time of the failure that has last made the delay longer; 0 at feature levels that do not have this time
-    /// (`counts_joint_failures_once`).
+    /// Time of the failure that has last made the delay longer; 0 while a master is of 0.2.
     pub grown_at: Timestamp,
-    /// Time of the first of the failures in a row that have led to the delay; 0 at the same feature levels.
+    /// Time of the first of the failures in a row that have led to the delay; 0 while a master is of 0.2.
     pub begun_at: Timestamp,
 }
 

@@ -11,7 +11,7 @@ use spec::limits::{AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX};
 use spec::tagged::{UnknownFields, put_record, take, whole_record};
 use spec::time::Timestamp;
 
-use super::{FeatureLevel, Requester};
+use super::Requester;
 
 /// Longest reason that the audit log keeps, in characters.
 const REASON_CHARS_MAX: usize = 500;
@@ -76,19 +76,19 @@ impl AuditLog {
         entries
     }
 
-    /// Adds a change that was made or refused, under the next number, as masters of this feature level do.
-    pub(crate) fn push_change(&mut self, entry: AuditEntry, level: FeatureLevel) {
-        if entry.refusal.is_some() && level.shares_audit_log() {
-            return self.push_refusal(entry, level);
+    /// Adds a change that was made or refused, under the next number.
+    pub(crate) fn push_change(&mut self, entry: AuditEntry) {
+        if entry.refusal.is_some() {
+            return self.push_refusal(entry);
         }
         let number = self.last_number() + 1;
-        self.changes.push(&AuditEntry { number, ..entry }, AUDIT_CHANGES_MAX, level);
+        self.changes.push(&AuditEntry { number, ..entry }, AUDIT_CHANGES_MAX);
     }
 
     /// Adds a request that was refused before it became a change, under the next number.
-    pub(crate) fn push_refusal(&mut self, entry: AuditEntry, level: FeatureLevel) {
+    pub(crate) fn push_refusal(&mut self, entry: AuditEntry) {
         let number = self.last_number() + 1;
-        self.refusals.push(&AuditEntry { number, ..entry }, AUDIT_REFUSALS_MAX, level);
+        self.refusals.push(&AuditEntry { number, ..entry }, AUDIT_REFUSALS_MAX);
     }
 }
 
@@ -110,11 +110,11 @@ impl EntriesByClient {
 
     /// Adds an entry. If there are `max` already, the oldest one is dropped before, or the oldest one of the same client if that
     /// has half of them.
-    pub(crate) fn push(&mut self, entry: &AuditEntry, max: usize, level: FeatureLevel) {
+    pub(crate) fn push(&mut self, entry: &AuditEntry, max: usize) {
         let client = &entry.by.name;
         while self.len >= max {
             let own = self.clients.get(client).map_or(0, |entries| entries.len);
-            if level.shares_audit_log() && own >= max / 2 {
+            if own >= max / 2 {
                 self.drop_oldest(client);
                 continue;
             }
@@ -275,18 +275,14 @@ mod tests {
     }
 
     #[test]
-    fn a_client_leaves_half_of_the_entries_to_others_once_all_masters_know_that() {
-        for (level, expected) in
-            [(FeatureLevel::LEVEL_11, [17, 18, 19, 20]), (FeatureLevel::LEVEL_12, [2, 3, 19, 20])]
-        {
-            let mut entries = EntriesByClient::default();
-            for number in 1..=20 {
-                let mut entry = entry(number);
-                entry.by.name = if number <= 3 { "ann".into() } else { "eve".into() };
-                entries.push(&entry, 4, level);
-            }
-            let kept: Vec<u64> = entries.after(0).iter().map(|entry| entry.number).collect();
-            assert_eq!((kept, entries.len()), (expected.to_vec(), 4));
+    fn a_client_leaves_half_of_the_entries_to_others() {
+        let mut entries = EntriesByClient::default();
+        for number in 1..=20 {
+            let mut entry = entry(number);
+            entry.by.name = if number <= 3 { "ann".into() } else { "eve".into() };
+            entries.push(&entry, 4);
         }
+        let kept: Vec<u64> = entries.after(0).iter().map(|entry| entry.number).collect();
+        assert_eq!((kept, entries.len()), (vec![2, 3, 19, 20], 4));
     }
 }

@@ -166,7 +166,7 @@ impl Deploy {
 }
 
 /// The range from which service ports are assigned, as by default in Marathon (`--local_port_min`, `--local_port_max`). `apply`
-/// uses it for reverts, so another one needs a rule in `feature_level.rs`.
+/// uses it for reverts, so another one needs a new feature level.
 pub const SERVICE_PORTS: (u16, u16) = (10_000, 20_000);
 
 /// A new definition, and the version that it replaces.

@@ -12,7 +12,7 @@ use crate::model::{AppEntry, State};
 /// does not restart them. If there are several (a restart changes only the version), it is the one that `app`
 /// names, as in a revert, or else the latest.
 pub(crate) fn running_config_version(state: &State, entry: &AppEntry, app: &App) -> Option<Timestamp> {
-    if entry.task_summary.outdated == 0 || !state.feature_level().keeps_returning_tasks() {
+    if entry.task_summary.outdated == 0 || !state.feature_level().since_0_3() {
         return None;
     }
     let outdated = state.tasks_of(&entry.app.id).filter(|task| task.is_wanted_but_outdated(&entry.app));

@@ -53,7 +53,7 @@ pub enum FailureCause {
 }
 
 impl FailureCause {
-    /// Returns the cause of a failure from before [`super::FeatureLevel::RELEASES`], which was not recorded.
+    /// Returns the cause of a failure that masters of 0.2 have stored without it.
     pub(crate) fn of_state(state: TaskState) -> Self {
         if state == TaskState::Killed { Self::Unhealthy } else { Self::Ended }
     }

@@ -317,7 +317,7 @@ impl State {
         if !run.gang.as_ref().is_some_and(is_over) || self.tasks_of_run(&run.info.id).any(is_left) {
             return None;
         }
-        let outcome = run.outcome(self.feature_level());
+        let outcome = run.outcome();
         let result = EndedRun { info: run.info.clone(), ended_at: run.info.created_at, outcome };
         let ended_at = result.decisive_attempt().map_or(result.ended_at, |attempt| attempt.ended_at);
         Some(EndedRun { ended_at, ..result })

@@ -187,7 +187,7 @@ impl State {
 
     /// Keeps what a change has replaced, definitions of `bytes` in all, and drops the oldest changes beyond the limits.
     pub(crate) fn push_root_change(&mut self, apps: Originals, groups: GroupOriginals, bytes: u64) {
-        if !self.feature_level().has_groups() {
+        if !self.feature_level().since_0_3() {
             return;
         }
         let before = self.root_version;

@@ -6,7 +6,7 @@ use spec::app::App;
 use spec::ids::JobId;
 use spec::policy::UNLIMITED;
 
-use super::{FeatureLevel, State, groups_around};
+use super::{State, groups_around};
 
 /// A number of tasks, and what they reserve.
 pub(crate) type Use = (u64, Resources);
@@ -17,64 +17,31 @@ pub(crate) fn use_of_instances(instances: u32, each: &Resources) -> Use {
     (instances, each.zip(&Resources::default(), |one, _| one.saturating_mul(instances)))
 }
 
-/// What masters count in the limits of groups. Each way includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Counting {
-    /// What tasks reserve, and one run of each job.
-    Reserved,
-    /// The memory that `resourceLimits` lets tasks use, and all active runs.
-    ActualUse,
-    /// The size of persistent volumes.
-    WithVolumes,
-}
-
-impl Counting {
-    const ALL: [Self; 3] = [Self::Reserved, Self::ActualUse, Self::WithVolumes];
-
-    /// Returns how masters of a feature level count.
-    pub(crate) fn at_level(level: FeatureLevel) -> Self {
-        match (level.counts_actual_use(), level.counts_persistent_volumes()) {
-            (_, true) => Self::WithVolumes,
-            (true, false) => Self::ActualUse,
-            (false, false) => Self::Reserved,
-        }
-    }
-}
-
-/// Returns what all instances of an app use.
-pub(crate) fn use_of_app(app: &App, counting: Counting) -> Use {
-    let mut each =
-        if counting >= Counting::WithVolumes { app.resources_with_volumes() } else { app.resources() };
-    let has_limit = app.resource_limits.as_ref().is_some_and(|limits| limits.mem.is_some());
-    if has_limit && counting >= Counting::ActualUse {
+/// Returns what all instances of an app use, with their persistent volumes and the memory that `resourceLimits` allows them.
+pub(crate) fn use_of_app(app: &App) -> Use {
+    let mut each = app.resources_with_volumes();
+    if app.resource_limits.as_ref().is_some_and(|limits| limits.mem.is_some()) {
         let limit = app.memory_limit().map_or(UNLIMITED, |mib| mib.ceil() as u64);
         each.mem_mib = each.mem_mib.max(limit);
     }
     use_of_instances(app.instances, &each)
 }
 
-/// What the apps and jobs of a group use together, or one of them alone: tasks, CPU, memory, disk and GPUs. It is counted in
-/// each way of `Counting`, since the feature level may change. Sums are exact, because what an
-/// app has used is subtracted again, and one app alone may use as much as a `u64` holds.
+/// What the apps and jobs of a group use together, or one of them alone: tasks, CPU, memory, disk and GPUs. Sums are exact,
+/// because what an app has used is subtracted again, and one app alone may use as much as a `u64` holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct GroupUse([[u128; 5]; Counting::ALL.len()]);
+pub struct GroupUse([u128; 5]);
 
 impl GroupUse {
-    fn of(count: impl FnMut(Counting) -> Use) -> Self {
-        Self(Counting::ALL.map(count).map(|(tasks, Resources { cpus_milli, mem_mib, disk_mib, gpus })| {
-            [tasks, cpus_milli, mem_mib, disk_mib, gpus].map(u128::from)
-        }))
+    fn of(used: Use) -> Self {
+        let (tasks, Resources { cpus_milli, mem_mib, disk_mib, gpus }) = used;
+        Self([tasks, cpus_milli, mem_mib, disk_mib, gpus].map(u128::from))
     }
 
-    fn of_app(app: &App) -> Self {
-        Self::of(|counting| use_of_app(app, counting))
-    }
-
-    /// Returns the sums as masters of a feature level count them.
-    pub(crate) fn at_level(&self, level: FeatureLevel) -> Use {
-        let sums = self.0[Counting::at_level(level) as usize];
+    /// Returns the sums, each at most `u64::MAX`.
+    pub(crate) fn total(&self) -> Use {
         let [tasks, cpus_milli, mem_mib, disk_mib, gpus] =
-            sums.map(|sum| u64::try_from(sum).unwrap_or(u64::MAX));
+            self.0.map(|sum| u64::try_from(sum).unwrap_or(u64::MAX));
         (tasks, Resources { cpus_milli, mem_mib, disk_mib, gpus })
     }
 }
@@ -90,7 +57,7 @@ impl State {
         {
             return;
         }
-        let [was, is] = [before, after].map(|app| app.map(GroupUse::of_app).unwrap_or_default());
+        let [was, is] = [before, after].map(|app| app.map(use_of_app).map(GroupUse::of).unwrap_or_default());
         if let Some(app) = after.or(before) {
             self.change_use(app.id.as_str(), &was, &is);
         }
@@ -98,10 +65,7 @@ impl State {
 
     /// Updates the sums of the groups around a job after the job or its runs have changed.
     pub(crate) fn index_job_use(&mut self, id: &JobId) {
-        let is = self
-            .jobs
-            .get(id)
-            .map(|entry| GroupUse::of(|counting| self.count_job(&entry.job, None, counting)));
+        let is = self.jobs.get(id).map(|entry| GroupUse::of(self.use_of_job(&entry.job, None)));
         let was = match is {
             Some(is) => self.job_use.insert(id.clone(), is),
             None => self.job_use.remove(id),
@@ -116,8 +80,7 @@ impl State {
         }
         for group in groups_around(path).chain(["/"]) {
             let GroupUse(sums) = self.group_use.get(group).copied().unwrap_or_default();
-            let changed = |n: usize, m: usize| (sums[n][m] + is.0[n][m]).saturating_sub(was.0[n][m]);
-            let sums = GroupUse(std::array::from_fn(|n| std::array::from_fn(|m| changed(n, m))));
+            let sums = GroupUse(std::array::from_fn(|n| (sums[n] + is.0[n]).saturating_sub(was.0[n])));
             if sums == GroupUse::default() {
                 self.group_use.remove(group);
             } else {

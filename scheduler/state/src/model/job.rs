@@ -20,7 +20,7 @@ use spec::time::Timestamp;
 use uuid::Uuid;
 
 use super::instance_ids::nth_instance;
-use super::{FeatureLevel, Gang, MissedStarts};
+use super::{Gang, MissedStarts};
 
 /// Maximum number of tasks that may be dropped before they are started, for each instance of a run. Agents try for some time
 /// before they drop a task, and the next task starts on another agent if it can.
@@ -53,7 +53,7 @@ spec::tagged_fields!(JobEntry {
     6 skipped = SkippedStarts::default();
 });
 
-/// The scheduled starts of a job that did not happen. Empty at feature levels that do not have them (`counts_skipped_starts`).
+/// The scheduled starts of a job that did not happen. Empty while a master is of 0.3.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SkippedStarts {
     /// Their number since the job was created.
@@ -401,15 +401,14 @@ impl Run {
     }
 
     /// Returns how the run has ended, once nothing is left to decide.
-    pub(crate) fn outcome(&self, level: FeatureLevel) -> RunOutcome {
+    pub(crate) fn outcome(&self) -> RunOutcome {
         let has_finished = || self.info.attempts.last().is_some_and(|last| last.state == TaskState::Finished);
         // The run may have been stopped when it had ended by itself, or when its end was decided and only some instances were
         // left.
-        let is_decided = self.stop.is_none() || level.keeps_decided_ends();
         match &self.gang {
             Some(gang) if gang.is_complete(&self.job) => RunOutcome::Succeeded,
-            Some(gang) if gang.has_failed && is_decided => RunOutcome::Failed,
-            None if is_decided && has_finished() => RunOutcome::Succeeded,
+            Some(gang) if gang.has_failed => RunOutcome::Failed,
+            None if has_finished() => RunOutcome::Succeeded,
             _ => self.stop.map_or(RunOutcome::Failed, RunOutcome::Stopped),
         }
     }

@@ -23,7 +23,7 @@ pub struct MasterInfo {
     pub rpc: SocketAddr,
     /// Address of the DNS server.
     pub dns: SocketAddr,
-    /// Version of the program with the [`FeatureLevel`] that it reads: `0.3.0+level.4`.
+    /// Version of the program with the [`FeatureLevel`] that it reads: `0.3.0+level.15`.
     pub version: String,
 }
 

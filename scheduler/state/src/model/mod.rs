@@ -58,7 +58,7 @@ pub use counters::UnsettledTasks;
 pub use deployment::*;
 pub use event::*;
 pub use failure::*;
-pub use feature_level::FeatureLevel;
+pub use feature_level::{FeatureLevel, UnreleasedLevel};
 pub use gang::*;
 pub use group::*;
 pub use group_command::*;

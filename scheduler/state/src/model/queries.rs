@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use spec::app::App;
 use spec::ids::{AgentId, AppId, InstanceId, JobId, MasterId, Owner, RunId, TaskId};
-use spec::job::Job;
 use spec::resources::Resources;
 use spec::time::Timestamp;
 use uuid::Uuid;
@@ -168,23 +167,12 @@ impl State {
         if needs_newer { requirements.for_newer_agents() } else { requirements }
     }
 
-    /// Returns what `apply` checks before it places a task of `app`.
-    pub(crate) fn checked_requirements_of(&self, app: &App) -> Requirements {
-        if self.feature_level().checks_protocols_of_agents() {
-            self.requirements_of(app)
-        } else {
-            self.requirements_of_any_protocol(app)
-        }
-    }
-
     /// Like [`Self::requirements_of`], whether or not the agent knows persistent volumes and secrets.
     fn requirements_of_any_protocol(&self, app: &App) -> Requirements {
         let mut requirements = Requirements::of(app);
-        let level = self.feature_level();
-        if !level.shares_ports_between_protocols() {
+        if !self.feature_level().since_0_3() {
+            // Masters of 0.2 see a port for TCP and UDP twice, and only count GPUs.
             requirements.ports.forbid_shared_ports();
-        }
-        if !level.assigns_devices() {
             requirements.devices = DeviceRequirements::default();
         }
         if self.claims_volumes(app) {
@@ -234,12 +222,6 @@ impl State {
     pub fn requirements_of_instance(&self, definition: &App) -> Requirements {
         let requirements = self.requirements_of(definition).for_instance();
         if self.claims_volumes(definition) { requirements.for_job_volumes() } else { requirements }
-    }
-
-    /// Returns a job as it is saved: with `stopAfterSeconds` if it needs that and does not name it. Masters of earlier levels
-    /// refuse jobs with this time.
-    pub fn with_job_defaults(&self, job: Job) -> Job {
-        if self.feature_level().has_stop_times() { job.with_stop_time() } else { job }
     }
 
     /// Returns the job, unless it does not exist.

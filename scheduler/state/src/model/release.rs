@@ -190,9 +190,7 @@ impl State {
             deployment.release(&app.id).is_some() && deployment.kill.is_empty()
         };
         let Some(deployment) = self.deployment_of(&app.id).filter(is_release) else { return app.instances };
-        let can_keep = !app.has_persistent_volumes()
-            && entry.differs_from_stable()
-            && self.feature_level().keeps_surplus_tasks();
+        let can_keep = !app.has_persistent_volumes() && entry.differs_from_stable();
         let Some(stable) = entry.stable_definition().filter(|_| can_keep) else { return app.instances };
         let most = max_capacity(app);
         let with_room = if deployment.has_canaries(&app.id) {
@@ -256,9 +254,9 @@ impl State {
         allowed
     }
 
-    /// Returns the counts that limit the placements of an app. At earlier levels surplus tasks count like others.
+    /// Returns the counts that limit the placements of an app. For masters of 0.2 surplus tasks count like others.
     pub(crate) fn counted_tasks(&self, entry: &AppEntry) -> TaskSummary {
-        let starts_beside = self.feature_level().starts_beside_surplus_tasks();
+        let starts_beside = self.feature_level().since_0_3();
         let surplus = if starts_beside { entry.task_summary.surplus } else { 0 };
         TaskSummary { surplus, ..entry.task_summary }
     }
@@ -273,15 +271,12 @@ impl State {
         let has_canaries = self.deployment_of(&app.id).is_some_and(|one| one.has_canaries(&app.id));
         let effective = self.effective_definition(entry);
         let wanted = effective.instances;
-        let level = self.feature_level();
-        let is_migrating = summary.migrating > 0 && level.migrates_during_stops();
-        let ending = if level.starts_beside_ending_tasks() { summary.ending } else { 0 };
         let count = if has_canaries {
             // Canaries run beside the old tasks, and take the place of none.
             wanted.saturating_sub(summary.outdated)
-        } else if is_migrating || ending > 0 {
+        } else if summary.migrating > 0 || summary.ending > 0 {
             let room = max_capacity(&effective).saturating_sub(summary.total);
-            wanted.saturating_sub(summary.total - summary.migrating - ending).min(room)
+            wanted.saturating_sub(summary.total - summary.migrating - summary.ending).min(room)
         } else {
             wanted.saturating_sub(summary.total)
         };
@@ -289,7 +284,7 @@ impl State {
             return AllowedPlacements { definition, count };
         }
         let canaries = canary_count(app).saturating_sub(summary.current).min(summary.max_placements(app));
-        if canaries > 0 || !is_migrating {
+        if canaries > 0 || summary.migrating == 0 {
             return current(canaries);
         }
         // Canaries may wait for their promotion for days, and old tasks move meanwhile.
@@ -313,9 +308,6 @@ impl State {
     /// - The tasks have persistent volumes, so they cannot start elsewhere.
     /// - There are as many failures as an app keeps, so no other agent seems to take the task.
     pub fn tolerates_failures(&self, entry: &AppEntry) -> bool {
-        if !self.feature_level().tolerates_failures_on_one_agent() {
-            return false;
-        }
         let app = &entry.app;
         let is_counted =
             |failure: &&Arc<TaskFailure>| failure.is_own_fault() && entry.is_of_current_config(failure);

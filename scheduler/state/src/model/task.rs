@@ -18,7 +18,7 @@ use spec::volumes::VolumeKey;
 use super::MostlyEmpty;
 
 /// Maximum size of a text in the report of a task. Longer ones are truncated, since they are kept in the state and sent to
-/// clients. `apply` uses this limit and the next one, so another value needs a rule in `feature_level.rs`.
+/// clients. `apply` uses this limit and the next one, so another value needs a new feature level.
 pub const REPORT_TEXT_BYTES_MAX: usize = 4096;
 /// Maximum number of addresses in the report of a task. Further ones are ignored.
 pub const REPORT_ADDRESSES_MAX: usize = 16;
@@ -66,8 +66,8 @@ pub struct Task {
     pub staged_at: Timestamp,
     /// Time at which the task was first reported running.
     pub started_at: Option<Timestamp>,
-    /// For a task with health or readiness checks: the time at which it last began to serve ([`Task::has_served`]). `None` at
-    /// feature levels that do not keep it (`keeps_check_results`).
+    /// For a task with health or readiness checks: the time at which it last began to serve ([`Task::has_served`]). `None`
+    /// while a master is of 0.2.
     pub checks_passed_at: Option<Timestamp>,
     /// Time at which `condition` last changed.
     pub condition_since: Timestamp,

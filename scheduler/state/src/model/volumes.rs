@@ -69,7 +69,7 @@ impl VolumeClaim {
 impl State {
     /// Whether new tasks of the app claim volumes.
     pub fn claims_volumes(&self, app: &App) -> bool {
-        app.has_persistent_volumes() && self.feature_level().has_volume_claims()
+        app.has_persistent_volumes() && self.feature_level().since_0_3()
     }
 
     /// Returns all claims of an app.
@@ -166,11 +166,8 @@ impl State {
         let more = requirements.amounts.resources.minus(&claim.reserved);
         let needed = match claim.job_key {
             Some(_) => more,
-            None if self.feature_level().resizes_resident_apps() => more,
-            None if self.feature_level().lets_resident_apps_change_disk() => {
-                Resources { disk_mib: more.disk_mib, ..Resources::default() }
-            }
-            None => Resources::default(),
+            None if self.feature_level().since_0_4() => more,
+            None => Resources { disk_mib: more.disk_mib, ..Resources::default() },
         };
         requirements.clone().with_data_on(&claim.agent, hostname, needed)
     }

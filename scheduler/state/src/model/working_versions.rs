@@ -26,8 +26,7 @@ use spec::time::Timestamp;
 
 use super::definition_changes::{running_config_version, tasks_can_stay};
 use super::{
-    AppEntry, AppPhase, Deployment, FeatureLevel, Goal, KeptVersion, REPEATED_FAILURES_MIN, State, Task,
-    TaskFailure,
+    AppEntry, AppPhase, Deployment, Goal, KeptVersion, REPEATED_FAILURES_MIN, State, Task, TaskFailure,
 };
 
 /// Time without a failure after which an app is not in a crash loop any more, in milliseconds.
@@ -105,28 +104,10 @@ impl State {
         &'s self,
         reverted: &'s Deployment,
     ) -> impl Iterator<Item = (&'s AppId, Option<&'s Arc<App>>)> {
-        reverted.originals.iter().map(move |(app, original)| {
-            let original = original.as_ref();
-            let before = match reverted.is_stopped() {
-                true => self.definition_after_failure(reverted, app, original),
-                false => self.definition_before(reverted, app, original),
-            };
-            (app, before)
-        })
-    }
-
-    /// Returns the definition that an app gets back when this deployment is reverted after a failure; `None` if the app did not
-    /// exist.
-    pub(crate) fn definition_after_failure<'s>(
-        &'s self,
-        reverted: &Deployment,
-        app: &AppId,
-        original: Option<&'s KeptVersion>,
-    ) -> Option<&'s Arc<App>> {
-        match self.feature_level().judges_definitions_after_failures() {
-            true => self.definition_before(reverted, app, original),
-            false => self.stable_before(reverted, app, original),
-        }
+        reverted
+            .originals
+            .iter()
+            .map(move |(app, original)| (app, self.definition_before(reverted, app, original.as_ref())))
     }
 
     /// Returns the definition of an app that was the stable one before this deployment, or else the original one; `None` if the
@@ -137,10 +118,9 @@ impl State {
         app: &AppId,
         original: Option<&'s KeptVersion>,
     ) -> Option<&'s Arc<App>> {
-        let finds_earlier = self.feature_level().reverts_complete_steps_to_stable();
         let stable = self.app(app).and_then(|entry| {
             // If the step of the app was complete, its new definition is the stable one now.
-            let earlier = entry.earlier_stable.iter().filter(|_| finds_earlier);
+            let earlier = entry.earlier_stable.iter();
             let before =
                 earlier.chain(&entry.stable_version).rfind(|version| **version < reverted.version)?;
             entry.definition_at(*before)
@@ -166,13 +146,13 @@ impl State {
     /// Returns the definition that an app gets back when this deployment is reverted; `None` if the app did not exist. That is
     /// the original definition. If the original has failed or was never fully deployed, it is the last definition before that
     /// has worked, if there is any.
-    fn definition_before<'s>(
+    pub(crate) fn definition_before<'s>(
         &'s self,
         reverted: &Deployment,
         app: &AppId,
         original: Option<&'s KeptVersion>,
     ) -> Option<&'s Arc<App>> {
-        let judges = self.feature_level().reverts_to_working_definitions();
+        let judges = self.feature_level().since_0_3();
         let unchanged = original.map(KeptVersion::app);
         let Some((entry, replaced)) = self.app(app).zip(unchanged).filter(|_| judges) else {
             return unchanged;
@@ -218,8 +198,7 @@ impl State {
     /// the tasks of a crash loop run for a moment each time, which completes the step. After a release it is stable in any
     /// case, since the tasks were watched, and a stable configuration stays stable with another number of instances.
     pub(crate) fn is_stable_after_step(&self, entry: &AppEntry, deployment: &Deployment) -> bool {
-        !self.feature_level().judges_stable_by_service()
-            || deployment.release(&entry.app.id).is_some()
+        deployment.release(&entry.app.id).is_some()
             || entry.has_stable_config()
             || !entry.has_failed()
             || self.has_served(&entry.app, self.now)
@@ -232,12 +211,11 @@ impl State {
     /// task that fails has served for that long. It has failed if this is its first task that fails, and no task has served for
     /// that long.
     pub(crate) fn verdict_after_failure(&self, task: &Task, ended_at: Timestamp) -> Option<VersionVerdict> {
-        let level = self.feature_level();
-        let entry = self.app_of(&task.id).filter(|_| level.judges_stable_by_service())?;
+        let entry = self.app_of(&task.id).filter(|_| self.feature_level().since_0_3())?;
         if task.is_outdated(&entry.app) || !matches!(self.phase(&entry.app.id), AppPhase::Maintained) {
             return None;
         }
-        if task.has_served(if level.counts_service_until_end() { ended_at } else { self.now }) {
+        if task.has_served(ended_at) {
             return Some(VersionVerdict::Working);
         }
         // Instances of an earlier configuration are started again by this one, too. Those are not restarts of its own tasks if
@@ -252,36 +230,29 @@ impl State {
     /// that one, also after its deployment was cancelled or replaced.
     ///
     /// An app may have no stable version yet, because its first deployment was not complete, because its tasks have failed
-    /// since, or from an earlier feature level. Then it is the latest version of which a task has served for as long as new
+    /// since, or from masters of 0.2. Then it is the latest version of which a task has served for as long as new
     /// tasks are watched: others may never have worked. An app that wants no tasks keeps its current definition, unless it has
     /// failed or is still deployed for the first time.
     pub(crate) fn stable_when_replaced(&self, entry: &AppEntry) -> Option<Timestamp> {
-        let (app, level) = (&entry.app, self.feature_level());
-        let by_service = level.judges_stable_by_service();
+        let app = &entry.app;
         let is_other = entry.stable_version != Some(app.version);
-        if is_other && by_service && self.is_fully_deployed(entry, self.now) {
+        if is_other && self.is_fully_deployed(entry, self.now) {
             return Some(app.version);
         }
         if entry.stable_version.is_some() {
             return entry.stable_version;
         }
-        let is_first = level.judges_first_definitions() && self.deployment_of(&app.id).is_some();
-        // At earlier levels a cancelled deployment counts only if no task had found a place.
-        let is_cancelled = app.instances > 0 && (level.judges_cancelled_definitions() || !entry.has_tasks());
-        let is_judged = is_first || by_service && (is_cancelled || entry.has_failed());
+        let is_judged = app.instances > 0 || self.deployment_of(&app.id).is_some() || entry.has_failed();
         if !is_judged {
             return Some(app.version);
         }
-        let has_worked =
-            |task: &&Arc<Task>| if by_service { task.has_served(self.now) } else { task.is_serving() };
-        self.tasks_of(&app.id).filter(has_worked).map(|task| task.app.version).max()
+        self.tasks_of(&app.id).filter(|task| task.has_served(self.now)).map(|task| task.app.version).max()
     }
 
     /// Whether a change replaces the first deployment of an app before all its tasks have served. The version that
     /// [`Self::stable_when_replaced`] returns then is a partial one.
     pub(crate) fn is_partial_when_replaced(&self, entry: &AppEntry) -> bool {
-        self.feature_level().keeps_partial_versions()
-            && entry.stable_version.is_none()
+        entry.stable_version.is_none()
             && self.deployment_of(&entry.app.id).is_some()
             && !self.is_fully_deployed(entry, self.now)
     }
@@ -292,10 +263,7 @@ impl State {
     /// Whether the current definition has replaced all others at `now`: as many tasks as wanted have served by it for as long as
     /// new ones are watched, and no other task is wanted.
     pub fn is_fully_deployed(&self, entry: &AppEntry, now: Timestamp) -> bool {
-        let judges_restarting = self.feature_level().judges_restarting_tasks();
-        let is_wanted = |task: &&Arc<Task>| {
-            task.goal == Goal::Running || judges_restarting && task.goal == Goal::Restarting
-        };
+        let is_wanted = |task: &&Arc<Task>| matches!(task.goal, Goal::Running | Goal::Restarting);
         let is_served = |task: &Arc<Task>| !task.is_outdated(&entry.app) && task.has_served(now);
         entry.app.instances > 0
             && entry.task_summary.current >= entry.app.instances
@@ -342,9 +310,9 @@ impl AppEntry {
     }
 
     /// Makes this version the stable one.
-    pub(crate) fn set_stable(&mut self, version: Timestamp, level: FeatureLevel) {
+    pub(crate) fn set_stable(&mut self, version: Timestamp) {
         let before = self.stable_version.replace(version);
-        if let Some(before) = before.filter(|before| *before != version && level.keeps_earlier_stable()) {
+        if let Some(before) = before.filter(|before| *before != version) {
             self.earlier_stable.push(before);
         }
     }

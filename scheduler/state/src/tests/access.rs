@@ -92,12 +92,7 @@ pub(super) fn every_access_command() -> (Vec<Command>, State) {
     let requested = Command::FromClient(Box::new(ClientCommand { by: requester("/"), command }));
     let commands: Vec<Command> = changes.into_iter().map(Command::Access).chain([requested]).collect();
     let mut test = TestState::new(0);
-    // The fixture was written before level 12, when refused changes were kept among the others.
-    let mut older = crate::testing::master_fixture::entry(1, "m1");
-    older.info.version = "0.3.0+level.11".to_owned();
-    test.state.masters.insert(older.id, older.clone().into());
     commands.iter().for_each(|command| drop(test.run(command.clone())));
-    test.state.masters.remove(&older.id);
     (commands, test.state)
 }
 
@@ -181,12 +176,12 @@ fn a_token_gets_no_requests_of_another_group_by_its_dns_name() {
 /// The other group gets the name while the tasks of a deleted app end.
 #[test]
 fn a_revert_brings_no_app_back_into_the_dns_name_of_another_group() {
-    // Masters of level 11 bring it back, and all must agree. The leader reverts without a client.
+    // Masters of 0.2 bring it back, and all must agree. The leader reverts without a client.
     for (master, by, is_refused) in [
         (None, Some("/eu"), true),
         (None, None, true),
         (None, Some("/"), false),
-        (Some("0.3.0+level.11"), Some("/eu"), false),
+        (Some("0.2.0"), None, false),
     ] {
         let (mut test, _) = TestState::with_running(app("/eu/shop/pay", json!({"instances": 1})));
         test.add_master(master);
@@ -317,68 +312,56 @@ fn all_apps_of_a_group_share_its_limits() {
 /// A token for the group `/shop` may create the app `/shop` and the job `shop`.
 #[test]
 fn an_app_or_a_job_with_the_id_of_a_group_has_its_policy_and_counts_in_its_limits() {
-    // Masters of level 14 accept them, and all must agree.
-    for (master, is_judged) in [(None, true), (Some("0.3.0+level.14"), false)] {
-        let mut test = TestState::new(0);
-        test.add_master(master);
-        test.set_policy("/shop", Policy::strict(), GroupLimits { tasks: Some(2), ..GroupLimits::default() });
-        let deploy = |test: &mut TestState, fields| {
-            let refused = refused_fields(test.deploy(vec![app("/shop", fields)]));
-            test.complete_all();
-            !refused.is_empty()
-        };
-        let create = |test: &mut TestState, id| {
-            let job = job(id, json!({}), json!({}));
-            !refused_fields(test.run(Command::Job(JobCommand::Create { job }))).is_empty()
-        };
-        assert_eq!(deploy(&mut test, json!({"instances": 1, "user": "root"})), is_judged);
-        assert_eq!(deploy(&mut test, json!({"instances": 3})), is_judged);
-        assert!(!deploy(&mut test, json!({"instances": 1})));
-        assert!(!create(&mut test, "shop"));
-        assert_eq!(create(&mut test, "shop.other"), is_judged, "the app and the job have a task each");
-    }
+    let mut test = TestState::new(0);
+    test.set_policy("/shop", Policy::strict(), GroupLimits { tasks: Some(2), ..GroupLimits::default() });
+    let deploy = |test: &mut TestState, fields| {
+        let refused = refused_fields(test.deploy(vec![app("/shop", fields)]));
+        test.complete_all();
+        !refused.is_empty()
+    };
+    let create = |test: &mut TestState, id| {
+        let job = job(id, json!({}), json!({}));
+        !refused_fields(test.run(Command::Job(JobCommand::Create { job }))).is_empty()
+    };
+    assert!(deploy(&mut test, json!({"instances": 1, "user": "root"})));
+    assert!(deploy(&mut test, json!({"instances": 3})));
+    assert!(!deploy(&mut test, json!({"instances": 1})));
+    assert!(!create(&mut test, "shop"));
+    assert!(create(&mut test, "shop.other"), "the app and the job have a task each");
 }
 
 #[test]
 fn persistent_volumes_count_in_the_limit_for_the_disk() {
-    // Masters of level 14 leave them out, and all must agree.
-    for (master, refused) in [(None, &["/"][..]), (Some("0.3.0+level.14"), &[])] {
-        let mut test = TestState::new(0);
-        test.add_master(master);
-        test.set_policy("/", Policy::default(), GroupLimits { disk: Some(25.0), ..GroupLimits::default() });
-        // Each instance has 1 MiB and a volume of 10.
-        let db = |instances: u32| vec![resident(json!({"disk": 1, "instances": instances}))];
-        test.settle(db(2));
-        let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
-        let roles = json!({"roles": [{"name": "worker"}]});
-        let job = job("train", roles, json!({"disk": 1, "volumes": [volume]}));
-        assert_eq!(refused_fields(test.run(Command::Job(JobCommand::Create { job }))), refused, "{master:?}");
-        assert_eq!(refused_fields(test.deploy(db(3))), refused, "{master:?}");
-    }
+    let mut test = TestState::new(0);
+    test.set_policy("/", Policy::default(), GroupLimits { disk: Some(25.0), ..GroupLimits::default() });
+    // Each instance has 1 MiB and a volume of 10.
+    let db = |instances: u32| vec![resident(json!({"disk": 1, "instances": instances}))];
+    test.settle(db(2));
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
+    let roles = json!({"roles": [{"name": "worker"}]});
+    let job = job("train", roles, json!({"disk": 1, "volumes": [volume]}));
+    assert_eq!(refused_fields(test.run(Command::Job(JobCommand::Create { job }))), ["/"]);
+    assert_eq!(refused_fields(test.deploy(db(3))), ["/"]);
 }
 
 /// Without it they may fill the disk, and counted as 0.
 #[test]
 fn apps_and_jobs_name_their_disk_where_a_group_limits_it() {
     let limits = GroupLimits { disk: Some(10.0), ..GroupLimits::default() };
-    // Masters of level 11 accept them, and all must agree.
-    for (master, refused) in [(None, vec!["/disk"]), (Some("0.3.0+level.11"), vec![])] {
-        let mut test = TestState::new(0);
-        test.add_master(master);
-        test.settle(vec![app("/shop/old", json!({"instances": 2}))]);
-        test.set_policy("/shop", Policy::default(), limits);
-        let job = job("shop.a", json!({}), json!({}));
-        assert_eq!(refused_fields(test.run(Command::Job(JobCommand::Create { job }))), refused, "{master:?}");
-        for (path, fields, refused) in [
-            ("/shop/new", json!({}), refused),
-            ("/shop/new", json!({"disk": 2}), vec![]),
-            ("/shop/old", json!({"instances": 1}), vec![]),
-            ("/db", json!({}), vec![]),
-        ] {
-            let found = refused_fields(test.deploy(vec![app(path, fields)]));
-            assert_eq!(found, refused, "{path} {master:?}");
-            test.complete_all();
-        }
+    let mut test = TestState::new(0);
+    test.settle(vec![app("/shop/old", json!({"instances": 2}))]);
+    test.set_policy("/shop", Policy::default(), limits);
+    let job = job("shop.a", json!({}), json!({}));
+    assert_eq!(refused_fields(test.run(Command::Job(JobCommand::Create { job }))), ["/disk"]);
+    for (path, fields, refused) in [
+        ("/shop/new", json!({}), vec!["/disk"]),
+        ("/shop/new", json!({"disk": 2}), vec![]),
+        ("/shop/old", json!({"instances": 1}), vec![]),
+        ("/db", json!({}), vec![]),
+    ] {
+        let found = refused_fields(test.deploy(vec![app(path, fields)]));
+        assert_eq!(found, refused, "{path}");
+        test.complete_all();
     }
 }
 
@@ -386,25 +369,19 @@ fn apps_and_jobs_name_their_disk_where_a_group_limits_it() {
 fn an_app_with_persistent_volumes_changes_its_disk_where_a_group_limits_it() {
     let with_disk = |disk: u32| vec![resident(json!({"disk": disk, "cmd": format!("run {disk}")}))];
     let fixed = ["/app(0)/disk"];
-    // Masters of level 13 refuse it, and all must agree. From level 16 on no limit is needed.
-    for (master, refused) in [(Some("0.3.0+level.15"), &[][..]), (Some("0.3.0+level.13"), &fixed)] {
-        let mut test = TestState::new(1);
-        test.add_master(master);
-        test.settle(with_disk(0));
-        assert_eq!(refused_fields(test.deploy(with_disk(2))), fixed, "as in Marathon without a limit");
-        test.set_policy("/", Policy::default(), GroupLimits { disk: Some(100.0), ..GroupLimits::default() });
-        assert_eq!(refused_fields(test.deploy(with_disk(2))), refused, "{master:?}");
-        let Some(id) = test.state.deployments.keys().next().copied() else { continue };
-        test.run(Command::RevertDeployment { id, deployment: deployment(50) });
-        assert_eq!(test.entry("/db").app.resources().disk_mib, 0, "a release that fails goes back");
-        test.complete_all();
-        test.settle(with_disk(2));
-        assert_eq!(
-            refused_fields(test.deploy(with_disk(3))),
-            [""; 0],
-            "a size that is too small is corrected"
-        );
-    }
+    let mut test = TestState::new(1);
+    // From level 16 on no limit is needed.
+    test.add_master(Some("0.3.0+level.15"));
+    test.settle(with_disk(0));
+    assert_eq!(refused_fields(test.deploy(with_disk(2))), fixed, "as in Marathon without a limit");
+    test.set_policy("/", Policy::default(), GroupLimits { disk: Some(100.0), ..GroupLimits::default() });
+    assert_eq!(refused_fields(test.deploy(with_disk(2))), [""; 0]);
+    let id = *test.state.deployments.keys().next().unwrap();
+    test.run(Command::RevertDeployment { id, deployment: deployment(50) });
+    assert_eq!(test.entry("/db").app.resources().disk_mib, 0, "a release that fails goes back");
+    test.complete_all();
+    test.settle(with_disk(2));
+    assert_eq!(refused_fields(test.deploy(with_disk(3))), [""; 0], "a size that is too small is corrected");
 }
 
 #[test]
@@ -470,31 +447,26 @@ fn a_forced_change_does_not_get_what_the_release_of_another_app_goes_back_to() {
 }
 
 #[test]
-fn memory_counts_as_far_as_tasks_may_use_it_once_all_masters_know_that() {
+fn memory_counts_as_far_as_tasks_may_use_it() {
     let docker = json!({"image": "i", "forcePullImage": false, "privileged": false,
         "parameters": [{"key": "memory", "value": "1g"}]});
-    for (level, is_judged) in [(FeatureLevel::GROUPS, false), (FeatureLevel::LEVEL_7, true)] {
-        let mut test = TestState::new(0);
-        let mut master = crate::testing::master_fixture::entry(1, "m1");
-        master.info.version = format!("0.3.0+level.{level}");
-        test.state.masters.insert(master.id, master.into());
-        let limits = GroupLimits { mem: Some(512.0), ..GroupLimits::default() };
-        test.set_policy("/shop", Policy::strict(), limits);
-        for (fields, path) in [
-            (json!({"resourceLimits": {"mem": "unlimited"}}), "/"),
-            (json!({"resourceLimits": {"mem": 1024}}), "/"),
-            (
-                json!({"container": {"type": "DOCKER", "volumes": [], "docker": docker}}),
-                "/container/docker/parameters",
-            ),
-        ] {
-            let refused = refused_fields(test.deploy(vec![app("/shop/a", fields.clone())]));
-            assert_eq!(refused, if is_judged { vec![path] } else { Vec::new() }, "{level} {fields}");
-            test.complete_all();
-        }
-        let accepted = app("/shop/a", json!({"resourceLimits": {"mem": 128}}));
-        assert_eq!(refused_fields(test.deploy(vec![accepted])), [""; 0]);
+    let mut test = TestState::new(0);
+    let limits = GroupLimits { mem: Some(512.0), ..GroupLimits::default() };
+    test.set_policy("/shop", Policy::strict(), limits);
+    for (fields, path) in [
+        (json!({"resourceLimits": {"mem": "unlimited"}}), "/"),
+        (json!({"resourceLimits": {"mem": 1024}}), "/"),
+        (
+            json!({"container": {"type": "DOCKER", "volumes": [], "docker": docker}}),
+            "/container/docker/parameters",
+        ),
+    ] {
+        let refused = refused_fields(test.deploy(vec![app("/shop/a", fields.clone())]));
+        assert_eq!(refused, [path], "{fields}");
+        test.complete_all();
     }
+    let accepted = app("/shop/a", json!({"resourceLimits": {"mem": 128}}));
+    assert_eq!(refused_fields(test.deploy(vec![accepted])), [""; 0]);
 }
 
 #[test]
@@ -519,30 +491,23 @@ fn a_run_of_each_job_counts_in_the_groups_around_it() {
 }
 
 #[test]
-fn all_active_runs_count_once_all_masters_know_that() {
+fn all_active_runs_count() {
     let limits = GroupLimits { tasks: Some(3), ..GroupLimits::default() };
-    for (level, runs_max) in [(None, 3), (Some("0.3.0+level.6"), 5)] {
-        let mut test = TestState::with_jobs([job("shop.a", json!({}), json!({}))]);
-        test.add_master(level);
-        test.set_policy("/shop", Policy::default(), limits);
-        let start = JobCommand::Start { job: job_id("shop.a"), planned_for: None };
-        let outcomes = (0..5).map(|_| test.run_job(start.clone()));
-        let started = outcomes.filter(|outcome| matches!(outcome, Outcome::RunStarted { .. })).count();
-        assert_eq!(started, runs_max, "{level:?}");
-        let refused = refused_fields(test.deploy(vec![app("/shop/web", json!({"instances": 1}))]));
-        assert_eq!(refused.is_empty(), level.is_some(), "{level:?}: {refused:?}");
-        if level.is_none() {
-            let refusal = test.refused(start.clone()).to_string();
-            for part in
-                ["4 tasks, and the limit is 3", "clusterctl policy set /shop", "when others have ended"]
-            {
-                assert!(refusal.contains(part), "{refusal}");
-            }
-            let run = test.state.runs.keys().next().unwrap().clone();
-            test.run_job(JobCommand::Stop { run, reason: StopReason::Requested });
-            assert!(matches!(test.run_job(start), Outcome::RunStarted { .. }));
-        }
+    let mut test = TestState::with_jobs([job("shop.a", json!({}), json!({}))]);
+    test.set_policy("/shop", Policy::default(), limits);
+    let start = JobCommand::Start { job: job_id("shop.a"), planned_for: None };
+    let outcomes = (0..5).map(|_| test.run_job(start.clone()));
+    let started = outcomes.filter(|outcome| matches!(outcome, Outcome::RunStarted { .. })).count();
+    assert_eq!(started, 3);
+    let refused = refused_fields(test.deploy(vec![app("/shop/web", json!({"instances": 1}))]));
+    assert!(!refused.is_empty());
+    let refusal = test.refused(start.clone()).to_string();
+    for part in ["4 tasks, and the limit is 3", "clusterctl policy set /shop", "when others have ended"] {
+        assert!(refusal.contains(part), "{refusal}");
     }
+    let run = test.state.runs.keys().next().unwrap().clone();
+    test.run_job(JobCommand::Stop { run, reason: StopReason::Requested });
+    assert!(matches!(test.run_job(start), Outcome::RunStarted { .. }));
 }
 
 #[test]
@@ -572,7 +537,7 @@ fn the_sums_of_a_group_follow_its_jobs_and_their_runs() {
     let used = |test: &TestState| {
         assert_eq!(broken_invariants(&test.state), [""; 0]);
         assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
-        test.state.group_use.get("/shop").map_or(0, |sums| sums.at_level(FeatureLevel::NEWEST).0)
+        test.state.group_use.get("/shop").map_or(0, |sums| sums.total().0)
     };
     assert_eq!(used(&test), 1, "it can always start one run");
     let [first, _, waiting] = [1_020_000, 1_080_000, 1_140_000].map(|at| {
@@ -595,18 +560,15 @@ fn the_sums_of_a_group_follow_its_jobs_and_their_runs() {
 #[test]
 fn a_token_makes_no_job_depend_on_one_of_another_group() {
     let after = |id: &str, on: &str| job(id, json!({"dependencies": [{"id": on}]}), json!({}));
-    for (level, is_refused) in [(None, true), (Some("0.3.0+level.10"), false)] {
-        let mut test = TestState::with_jobs([job("db.a", json!({}), json!({})), after("shop.b", "db.a")]);
-        test.add_master(level);
-        let create = Command::Job(JobCommand::Create { job: after("shop.c", "db.a") });
-        assert_eq!(is_forbidden(&test.requested("/shop", create)), is_refused, "{level:?}");
-        let job = after("shop.b", "db.a");
-        let update = Command::Job(JobCommand::Update { job, keeps_schedules: true });
-        assert_eq!(test.requested("/shop", update), Outcome::Done, "an administrator has allowed it");
-        let remove = Command::Job(JobCommand::Remove { job: job_id("db.a"), stops_runs: true });
-        let refusal = format!("{:?}", test.requested("/db", remove));
-        assert!(refusal.contains("Dependents") && refusal.contains("shop.b") != is_refused, "{refusal}");
-    }
+    let mut test = TestState::with_jobs([job("db.a", json!({}), json!({})), after("shop.b", "db.a")]);
+    let create = Command::Job(JobCommand::Create { job: after("shop.c", "db.a") });
+    assert!(is_forbidden(&test.requested("/shop", create)));
+    let job = after("shop.b", "db.a");
+    let update = Command::Job(JobCommand::Update { job, keeps_schedules: true });
+    assert_eq!(test.requested("/shop", update), Outcome::Done, "an administrator has allowed it");
+    let remove = Command::Job(JobCommand::Remove { job: job_id("db.a"), stops_runs: true });
+    let refusal = format!("{:?}", test.requested("/db", remove));
+    assert!(refusal.contains("Dependents") && !refusal.contains("shop.b"), "{refusal}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use spec::ids::GroupId;
 
 use super::external_volumes::using;
 use super::*;
-use crate::model::group_use::{Counting, use_of_app};
+use crate::model::group_use::use_of_app;
 
 /// Returns ids of which many share their DNS name: it has dashes in place of dots and slashes, and lacks long runs of dashes.
 fn any_id() -> impl Strategy<Value = String> {
@@ -39,8 +39,8 @@ fn found_among_all<'a>(state: &'a State, apps: &'a [AppId]) -> Vec<(String, &'a 
 }
 
 /// Adds up what the apps of a group use.
-fn sum_of_all(state: &State, group: &str, level: FeatureLevel) -> (u64, Resources) {
-    let uses = state.apps_below(group).map(|entry| use_of_app(&entry.app, Counting::at_level(level)));
+fn sum_of_all(state: &State, group: &str) -> (u64, Resources) {
+    let uses = state.apps_below(group).map(|entry| use_of_app(&entry.app));
     uses.fold(Default::default(), |(tasks, used): (u64, Resources), (more_tasks, more)| {
         (tasks.saturating_add(more_tasks), used.plus(&more))
     })
@@ -65,10 +65,8 @@ proptest! {
             prop_assert_eq!(broken_invariants(state), [""; 0]);
             prop_assert_eq!(state.apps_with_one_name(changed), found_among_all(state, changed));
             for group in state.groups.keys().map(GroupId::as_str).chain(["/"]) {
-                for level in [FeatureLevel::GROUPS, FeatureLevel::LEVEL_7, FeatureLevel::LEVEL_15] {
-                    let sums = state.group_use.get(group).map(|sums| sums.at_level(level));
-                    prop_assert_eq!(sums.unwrap_or_default(), sum_of_all(state, group, level));
-                }
+                let sums = state.group_use.get(group).map(GroupUse::total);
+                prop_assert_eq!(sums.unwrap_or_default(), sum_of_all(state, group));
             }
         }
         let all: Vec<AppId> = changes.into_iter().map(|(app, _)| app.id).collect();

@@ -152,9 +152,9 @@ fn a_change_follows_a_limited_number_of_dependencies() {
         };
         assert!(violations.to_string().contains("more than 100000 dependencies"), "{violations}");
     }
-    // Masters of level 5 follow all of them, and all masters must agree.
+    // Masters of 0.2 follow all of them, and all masters must agree.
     let mut entry = master_fixture::entry(1, "m1");
-    entry.info.version = "0.3.0+level.5".to_owned();
+    entry.info.version = "0.2.0".to_owned();
     test.state.masters.insert(entry.id, entry.into());
     assert!(accepted(test.deploy(vec![App::clone(&top), dependent("/new", [])])));
 }

@@ -138,11 +138,6 @@ fn a_deploy_with_an_outdated_expectation_is_refused() {
         if list { &mut deploy.remove } else { &mut deploy.restart }.push(id("/none"));
         assert_eq!(refusal(test.run(Command::Deploy(deploy))), RefusalReason::NoApp(id("/none")));
     }
-    let mut older = crate::testing::master_fixture::entry(1, "m1");
-    older.info.version = "0.3.0+level.6".to_owned();
-    test.state.masters.insert(older.id, older.into());
-    let refused = refusal(test.run(put(&absent, 0, old)));
-    assert_eq!(refused, RefusalReason::NoApp(id("/new")), "older masters have it in their audit log");
     assert!(test.events.is_empty() && test.state.app(&id("/new")).is_none(), "all or nothing");
 }
 
@@ -215,8 +210,7 @@ fn a_new_app_may_take_the_place_of_a_running_deployment() {
 #[test]
 fn the_limit_of_deployments_refuses_every_change_while_masters_are_old() {
     let mut test = with_deployments_max();
-    let info =
-        MasterInfo { version: "0.3.0+level.4".to_owned(), ..crate::testing::master_fixture::info("m1") };
+    let info = MasterInfo { version: "0.2.0".to_owned(), ..crate::testing::master_fixture::info("m1") };
     test.run(Command::SetMaster { id: MasterId(1), info });
     let forced = Deploy { force: true, ..test.change(vec![app("/a0", json!({"instances": 9}))]) };
     assert_eq!(refusal(test.run(Command::Deploy(forced))), RefusalReason::TooManyDeployments(100));
@@ -243,10 +237,6 @@ fn apps_and_groups_share_no_ids() {
         ..test.change(vec![app("/shop", json!({}))])
     };
     assert!(matches!(test.run(Command::Deploy(moved)), Outcome::Deployed { .. }));
-    // Masters of level 11 record another text in the audit log, and all must agree.
-    test.add_master(Some("0.3.0+level.11"));
-    let refused = refusal(test.deploy(vec![app("/shop/web", json!({}))])).to_string();
-    assert!(refused.ends_with(message), "{refused}");
 }
 
 #[test]
@@ -340,8 +330,7 @@ fn an_app_gets_no_service_port_when_all_are_in_use() {
 #[test]
 fn an_app_without_a_service_port_is_refused_while_masters_are_old() {
     let mut test = TestState::new(0);
-    let info =
-        MasterInfo { version: "0.3.0+level.4".to_owned(), ..crate::testing::master_fixture::info("m1") };
+    let info = MasterInfo { version: "0.2.0".to_owned(), ..crate::testing::master_fixture::info("m1") };
     test.run(Command::SetMaster { id: MasterId(1), info });
     let deploy =
         Deploy { service_ports: (65_534, 65_535), ..test.change(vec![with_ports("/a", &[0, 0, 0])]) };

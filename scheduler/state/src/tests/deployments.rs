@@ -170,11 +170,11 @@ fn the_other_apps_of_a_cancelled_deployment_go_on_when_the_forced_change_has_end
     assert!(test.state.deployments.is_empty());
 }
 
-/// Masters of level 9 leave the old tasks to the new definition, and all must agree.
+/// Masters of 0.2 leave the old tasks to the new definition, and all must agree.
 #[test]
 fn the_other_apps_of_a_cancelled_deployment_stay_as_they_are_while_a_master_is_older() {
     let mut test = with_apps(&["/a", "/b"]);
-    test.add_master(Some("0.3.0+level.9"));
+    test.add_master(Some("0.2.0"));
     test.deploy(changed(&["/a", "/b"], "new"));
     let forced = force(&mut test, changed(&["/a"], "correction"));
     assert!(test.state.deployments.keys().eq([&forced]));

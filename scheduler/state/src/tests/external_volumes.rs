@@ -27,11 +27,11 @@ fn errors(outcome: Outcome) -> Vec<String> {
     }
 }
 
-/// Returns a cluster in which masters of level 6 have accepted two apps with the volume `old`.
+/// Returns a cluster in which masters of 0.2 have accepted two apps with the volume `old`.
 fn with_old_apps() -> TestState {
     let mut test = TestState::new(0);
     let mut master = crate::testing::master_fixture::entry(1, "m1");
-    master.info.version = "0.3.0+level.6".to_owned();
+    master.info.version = "0.2.0".to_owned();
     test.state.masters.insert(master.id, master.into());
     test.settle(vec![using("/a", "old", false)]);
     test.settle(vec![using("/b", "old", false)]);

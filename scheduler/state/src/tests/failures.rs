@@ -47,8 +47,8 @@ fn the_newest_failures_are_kept_with_their_cause() {
 /// Otherwise new failures seem old where the clock of the agent is behind, and repeated ones are not noticed.
 #[test]
 fn a_task_has_not_failed_before_it_was_placed_or_started() {
-    // Masters of level 11 take the time of the report, and all must agree.
-    for (master, expected) in [(None, [1_000_000, 1_002_000]), (Some("0.3.0+level.11"), [3, 3])] {
+    // Masters of 0.2 take the time of the report and keep one failure, and all must agree.
+    for (master, expected) in [(None, vec![1_000_000, 1_002_000]), (Some("0.2.0"), vec![3])] {
         let mut test = with_web();
         test.add_master(master);
         for is_started in [false, true] {
@@ -67,8 +67,8 @@ fn a_task_has_not_failed_before_it_was_placed_or_started() {
 
 #[test]
 fn an_outage_begins_after_a_task_has_served() {
-    // Masters of level 11 do not keep until when, and all must agree.
-    for (master, expected) in [(None, 1_012_000), (Some("0.3.0+level.11"), 1_006_000)] {
+    // Masters of 0.2 do not keep the times of outages, and all must agree.
+    for (master, expected) in [(None, Some(1_012_000)), (Some("0.2.0"), None)] {
         let mut test = with_web();
         test.add_master(master);
         for _ in 0..2 {
@@ -78,7 +78,7 @@ fn an_outage_begins_after_a_task_has_served() {
             test.report_state(&task, TaskState::Failed);
         }
         let down_since = test.state.down_since(test.entry("/web"), Timestamp::from_millis(test.at));
-        assert_eq!(down_since.map(Timestamp::millis), Some(expected), "{master:?}");
+        assert_eq!(down_since.map(Timestamp::millis), expected, "{master:?}");
         assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()), Ok(test.state));
     }
 }
@@ -143,9 +143,9 @@ fn masters_of_earlier_levels_get_no_counts_of_memory_kills() {
         |report| Command::Report { agent: AgentId::new("a"), complete: false, reports: vec![report] };
     let entry = |report| CommandEntry { at: test.state.now, seed: 0, commands: vec![command(report)] };
     let read = |level| CommandEntry::decode(&entry(report.clone()).encode(level)).unwrap();
-    assert_eq!(read(FeatureLevel::GROUPS), entry(report.clone()));
+    assert_eq!(read(FeatureLevel::LEVEL_15), entry(report.clone()));
     let without = TaskReport { memory_kills: 0, ..report.clone() };
-    assert_eq!(read(FeatureLevel::RELEASES), entry(without));
+    assert_eq!(read(FeatureLevel::STORED_APPS), entry(without));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_running_task_has_no_progress() {
 fn older_masters_keep_the_failure_that_marathon_shows() {
     let mut test = TestState::new(1);
     let mut master = crate::testing::master_fixture::entry(1, "m");
-    master.info.version = "0.3.0+level.4".to_owned();
+    master.info.version = "0.2.0".to_owned();
     test.state.masters.insert(master.id, master.into());
     test.settle(vec![app("/web", json!({"instances": 1}))]);
     end(&mut test, TaskState::Failed, None);
@@ -199,9 +199,9 @@ fn how_a_task_exited_is_written_for_masters_that_read_it() {
         CommandEntry { at: Timestamp::from_millis(test.at), seed: 1, commands: vec![command] }
     };
     let (with, without) = (batch(memory()), batch(None));
-    let levels = [FeatureLevel::STORED_APPS, FeatureLevel::TAGGED_RECORDS, FeatureLevel::RELEASES];
-    assert_eq!(levels.map(|level| with.encode(level)[0]), [1, 4, 5]);
-    assert_eq!(levels.map(|level| without.encode(level)[0]), [1, 4, 5]);
+    let levels = [FeatureLevel::STORED_APPS, FeatureLevel::LEVEL_15];
+    assert_eq!(levels.map(|level| with.encode(level)[0]), [1, 15]);
+    assert_eq!(levels.map(|level| without.encode(level)[0]), [1, 15]);
     let read = levels.map(|level| CommandEntry::decode(&with.encode(level)));
-    assert_eq!(read, [Ok(without.clone()), Ok(without), Ok(with)]);
+    assert_eq!(read, [Ok(without), Ok(with)]);
 }

@@ -164,31 +164,47 @@ fn a_log_entry_of_format_3_is_read() {
     assert!(bytes.len() < batch.encode(FeatureLevel::SEVERAL_MASTERS).len() * 2 / 3);
 }
 
-#[test]
-fn a_log_entry_of_format_4_is_read() {
-    let batch = every_command();
-    let bytes = fixture("batch-v4.bin", || batch.encode(FeatureLevel::TAGGED_RECORDS));
-    assert_eq!(bytes[0], 4);
-    assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
-    assert_eq!(batch.encode(FeatureLevel::TAGGED_RECORDS), bytes, "tags and defaults stay what they are");
+/// Checks that the fixture with this name is read as these commands, and that they are written in the same way.
+fn check_entry_15(name: &str, batch: &CommandEntry) {
+    let bytes = fixture(&format!("batch-v15-{name}.bin"), || batch.encode(FeatureLevel::LEVEL_15));
+    assert_eq!(bytes[0], 15);
+    assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(batch));
+    assert_eq!(batch.encode(FeatureLevel::LEVEL_15), bytes, "tags and defaults stay what they are");
+}
+
+/// Checks that masters of 0.2 get none of these commands, and that the fixtures with this name are read.
+pub(super) fn check_format_15(name: &str, commands: Vec<Command>, state: &State) {
+    assert!(commands.iter().all(|command| command.feature_level() == FeatureLevel::LEVEL_15));
+    check_entry_15(name, &CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands });
+    check_snapshot_15(name, state);
+}
+
+/// Checks that the fixture with this name is read as this state, and that it is written in the same way.
+fn check_snapshot_15(name: &str, state: &State) {
+    let snapshot = || state.snapshot_in(FeatureLevel::LEVEL_15).next().expect("it is not empty");
+    let chunk = fixture(&format!("state-v15-{name}.snapshot"), snapshot);
+    assert_eq!(State::restore([&chunk]).as_ref(), Ok(state));
+    assert_eq!(snapshot(), chunk);
 }
 
 #[test]
-fn ports_that_an_agent_allows_by_number_are_of_format_5() {
+fn a_log_entry_of_format_15_is_read() {
+    check_entry_15("apps", &every_command());
+}
+
+#[test]
+fn ports_that_an_agent_allows_by_number_are_of_format_15() {
     let info = AgentInfo { fixed_ports: vec![(80, 80), (443, 443)], ..info(4000) };
     let commands = vec![Command::RegisterAgent { id: None, info }];
     let batch = CommandEntry { at: Timestamp::from_millis(1_577_836_800_123), seed: 7, commands };
-    let bytes = fixture("agent-ports-v5.bin", || batch.encode(FeatureLevel::RELEASES));
-    assert_eq!(bytes[0], 5);
-    assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
-    assert_eq!(batch.encode(FeatureLevel::RELEASES), bytes, "tags and defaults stay what they are");
+    check_entry_15("ports", &batch);
     let mut state = State::default();
     state.apply(1, batch);
     assert_eq!(State::restore(state.snapshot().collect::<Vec<_>>()), Ok(state));
 }
 
 #[test]
-fn a_log_entry_of_format_5_is_read() {
+fn releases_are_of_format_15() {
     let extended = json!({"taskKillDelaySeconds": 3, "upgradeStrategy": {"maximumOverCapacity": 1,
         "minimumHealthCapacity": 1, "autoRevert": true, "canary": 2, "canarySeconds": 60, "minHealthySeconds": 9}});
     let put = PutApp { app: StoredApp(Arc::new(app("/web", extended))), expect: Expect::Absent };
@@ -202,106 +218,80 @@ fn a_log_entry_of_format_5_is_read() {
         Command::RetryDeployment { id: deployment(1) },
         Command::PromoteCanaries { app: id("/web") },
     ];
-    let newer = commands.iter().all(|command| command.feature_level() == FeatureLevel::RELEASES);
+    let newer = commands.iter().all(|command| command.feature_level() == FeatureLevel::LEVEL_15);
     assert!(newer, "older masters do not read these");
-    for (name, commands) in
-        [("batch-v5-extensions.bin", &commands[..1]), ("batch-v5-releases.bin", &commands[1..])]
-    {
+    for (name, commands) in [("extensions", &commands[..1]), ("releases", &commands[1..])] {
         let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: commands.to_vec() };
-        let bytes = fixture(name, || batch.encode(FeatureLevel::RELEASES));
-        assert_eq!(bytes[0], 5);
-        assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
-        assert_eq!(batch.encode(FeatureLevel::RELEASES), bytes, "tags and defaults stay what they are");
+        check_entry_15(name, &batch);
     }
 }
 
 #[test]
-fn delayed_kills_are_of_format_5() {
+fn delayed_kills_are_of_format_15() {
     let mut state = full();
     let running = state.tasks.values().find(|task| task.condition == Condition::Running);
     let task = running.expect("a task runs").id.clone();
     let commands = vec![Command::DelayKill { tasks: vec![task.clone()] }];
     let batch = CommandEntry { at: state.now, seed: 1, commands };
-    let entry = batch.encode(FeatureLevel::RELEASES);
-    assert_eq!((entry[0], CommandEntry::decode(&entry).as_ref()), (5, Ok(&batch)));
+    let entry = batch.encode(FeatureLevel::LEVEL_15);
+    assert_eq!((entry[0], CommandEntry::decode(&entry).as_ref()), (15, Ok(&batch)));
     state.apply(state.index + 1, batch);
     assert!(state.tasks[&task].kill_delayed);
     assert_eq!(State::restore(state.snapshot().collect::<Vec<_>>()), Ok(state));
 }
 
 #[test]
-fn jobs_are_of_format_5() {
-    let (entries, state) = super::jobs::every_job_command();
-    let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: entries };
-    let bytes = fixture("batch-v5-jobs.bin", || batch.encode(FeatureLevel::RELEASES));
-    assert_eq!(bytes[0], 5);
-    assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
-    assert_eq!(batch.encode(FeatureLevel::RELEASES), bytes, "tags and defaults stay what they are");
-    let chunk = fixture("state-v5-jobs.snapshot", || state.snapshot().next().expect("it is not empty"));
-    assert_eq!(State::restore([&chunk]).as_ref(), Ok(&state));
-    assert_eq!(state.snapshot_in(FeatureLevel::RELEASES).next().unwrap(), chunk);
-}
-
-/// Checks that masters of earlier versions get none of these commands, and that the fixtures with this name are read.
-fn check_format_6(name: &str, commands: Vec<Command>, state: &State) {
-    assert!(commands.iter().all(|command| command.feature_level() == FeatureLevel::GROUPS));
-    let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands };
-    let bytes = fixture(&format!("batch-v6-{name}.bin"), || batch.encode(FeatureLevel::GROUPS));
-    assert_eq!(bytes[0], 6);
-    assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
-    assert_eq!(batch.encode(FeatureLevel::GROUPS), bytes, "tags and defaults stay what they are");
-    let name = format!("state-v6-{name}.snapshot");
-    let snapshot = || state.snapshot_in(FeatureLevel::GROUPS).next().expect("it is not empty");
-    let chunk = fixture(&name, snapshot);
-    assert_eq!(State::restore([&chunk]).as_ref(), Ok(state));
-    assert_eq!(snapshot(), chunk);
+fn jobs_are_of_format_15() {
+    let (commands, state) = super::jobs::every_job_command();
+    check_entry_15("jobs", &CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands });
+    check_snapshot_15("jobs", &state);
 }
 
 #[test]
-fn jobs_with_roles_are_of_format_6() {
+fn jobs_with_roles_are_of_format_15() {
     let (commands, state) = super::gangs::every_gang_command();
-    check_format_6("gangs", commands, &state);
+    check_format_15("gangs", commands, &state);
 }
 
 #[test]
-fn devices_are_of_format_6() {
+fn devices_are_of_format_15() {
     let (commands, state) = super::devices::every_device_command();
-    check_format_6("devices", commands, &state);
+    check_format_15("devices", commands, &state);
 }
 
 #[test]
-fn tokens_policies_secrets_and_the_audit_log_are_of_format_6() {
+fn tokens_policies_secrets_and_the_audit_log_are_of_format_15() {
     let (commands, state) = super::access::every_access_command();
-    check_format_6("access", commands, &state);
+    check_format_15("access", commands, &state);
 }
 
 #[test]
-fn roles_of_agents_and_claims_of_volumes_are_of_format_6() {
+fn roles_of_agents_and_claims_of_volumes_are_of_format_15() {
     let (state, key) = super::volumes::with_claims();
     let agent = state.agents.keys().next().unwrap().clone();
     let commands = vec![
         Command::RegisterAgent { id: None, info: AgentInfo { role: "public".to_owned(), ..info(4000) } },
         Command::ForgetVolumes { agent, volumes: vec![key] },
     ];
-    check_format_6("volumes", commands, &state);
+    check_format_15("volumes", commands, &state);
 }
 
 #[test]
-fn the_end_of_unconfirmed_tasks_is_of_format_7() {
+fn the_end_of_unconfirmed_tasks_is_of_format_15() {
     let kill = Command::KillTasks { tasks: Vec::new(), wipe: false, reason: KillReason::Unconfirmed };
-    assert_eq!(kill.feature_level(), FeatureLevel::LEVEL_7, "older masters do not read it");
+    assert_eq!(kill.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
     let group = spec::ids::GroupId::root();
     let by = Requester { name: "ann".into(), group, address: None, request: String::new() };
     let requested = Command::FromClient(Box::new(ClientCommand { by, command: kill.clone() }));
-    assert_eq!(requested.feature_level(), FeatureLevel::LEVEL_7, "nor if a client has asked for it");
+    assert_eq!(requested.feature_level(), FeatureLevel::LEVEL_15, "nor if a client has asked for it");
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: vec![kill] };
-    let entry = batch.encode(FeatureLevel::LEVEL_7);
-    assert_eq!(entry, [7, 9, 1, 1, 4, 0, 0, 11], "the numbers of commands and reasons stay what they are");
+    let entry = batch.encode(FeatureLevel::LEVEL_15);
+    assert_eq!(entry, [15, 9, 1, 1, 4, 0, 0, 11], "the numbers of commands and reasons stay what they are");
     assert_eq!(CommandEntry::decode(&entry).as_ref(), Ok(&batch));
 }
 
 #[test]
-fn changes_of_jobs_that_must_not_have_changed_are_of_format_7() {
+fn changes_of_jobs_that_must_not_have_changed_are_of_format_15() {
     let (commands, _) = super::jobs::every_job_command();
     let changes = commands.into_iter().filter_map(|command| match command {
         Command::Job(change) => Some(change),
@@ -310,14 +300,14 @@ fn changes_of_jobs_that_must_not_have_changed_are_of_format_7() {
     let expected = crate::testing::fixture::job("nightly", json!({}), json!({}));
     let commands = changes.map(|change| Command::ChangeJob { expected: expected.clone(), change }).collect();
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands };
-    assert!(batch.commands.iter().all(|command| command.feature_level() == FeatureLevel::LEVEL_7));
-    let entry = batch.encode(FeatureLevel::LEVEL_7);
-    assert_eq!((entry[0], entry[4]), (7, 30), "the number of the command stays what it is");
+    assert!(batch.commands.iter().all(|command| command.feature_level() == FeatureLevel::LEVEL_15));
+    let entry = batch.encode(FeatureLevel::LEVEL_15);
+    assert_eq!((entry[0], entry[4]), (15, 30), "the number of the command stays what it is");
     assert_eq!(CommandEntry::decode(&entry), Ok(batch));
 }
 
 #[test]
-fn tasks_that_end_without_a_leader_are_of_format_7() {
+fn tasks_that_end_without_a_leader_are_of_format_15() {
     let strategy = json!({"inactiveAfterSeconds": 0, "expungeAfterSeconds": 0, "stopAfterSeconds": 60});
     let app = app("/web", json!({ "unreachableStrategy": strategy }));
     let put = PutApp { app: StoredApp(Arc::new(app)), expect: Expect::Absent };
@@ -333,38 +323,38 @@ fn tasks_that_end_without_a_leader_are_of_format_7() {
         Command::Job(JobCommand::Create { job }),
     ];
     for command in &commands {
-        assert_eq!(command.feature_level(), FeatureLevel::LEVEL_7, "older masters do not read {command:?}");
+        assert_eq!(command.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read {command:?}");
     }
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands };
-    let entry = batch.encode(FeatureLevel::LEVEL_7);
-    assert_eq!((entry[0], CommandEntry::decode(&entry)), (7, Ok(batch)));
+    let entry = batch.encode(FeatureLevel::LEVEL_15);
+    assert_eq!((entry[0], CommandEntry::decode(&entry)), (15, Ok(batch)));
 }
 
 #[test]
-fn releases_that_cannot_start_are_of_format_7() {
+fn releases_that_cannot_start_are_of_format_15() {
     let (app, at) = (id("/web"), Timestamp::from_millis(9));
     let agent = AgentId::new("x");
     let failure = Command::FailRelease { app, version: at, agent, message: "no such image".to_owned() };
-    assert_eq!(failure.feature_level(), FeatureLevel::LEVEL_7, "older masters do not read it");
+    assert_eq!(failure.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
     let batch = CommandEntry { at, seed: 1, commands: vec![failure] };
-    let entry = batch.encode(FeatureLevel::LEVEL_7);
+    let entry = batch.encode(FeatureLevel::LEVEL_15);
     assert_eq!(
-        entry, b"\x07\x09\x01\x01\x1f\x04/web\x09\x01x\x0dno such image",
+        entry, b"\x0f\x09\x01\x01\x1f\x04/web\x09\x01x\x0dno such image",
         "the format stays what it is"
     );
     assert_eq!(CommandEntry::decode(&entry), Ok(batch));
 }
 
 #[test]
-fn policies_that_list_networks_are_of_format_13() {
+fn policies_that_list_networks_are_of_format_15() {
     let networks = Some(vec!["backend".to_owned()]);
     let policy = spec::policy::Policy { networks, ..Default::default() };
     let (group, policy) = (spec::ids::GroupId::root(), Some(GroupPolicy { policy, ..Default::default() }));
     let change = Command::Access(AccessCommand::SetPolicy { group, policy });
-    assert_eq!(change.feature_level(), FeatureLevel::LEVEL_13, "older masters do not read it");
+    assert_eq!(change.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: vec![change] };
-    let entry = batch.encode(FeatureLevel::LEVEL_13);
-    assert_eq!(entry[0], 13);
+    let entry = batch.encode(FeatureLevel::LEVEL_15);
+    assert_eq!(entry[0], 15);
     assert!(entry.ends_with(b"\x08\x01\x01\x07backend"), "the format stays what it is: {entry:?}");
     assert_eq!(CommandEntry::decode(&entry), Ok(batch));
 }
@@ -376,7 +366,7 @@ fn a_field_that_is_not_known_is_refused() {
     let (app, agent) = (id("/a"), AgentId::new("x"));
     let placement = Placement { app, version: at, agent, host_ports: vec![9], devices: Vec::new() };
     let batch = CommandEntry { at, seed: 0, commands: vec![Command::Place(vec![placement])] };
-    let mut bytes = batch.encode(FeatureLevel::TAGGED_RECORDS);
+    let mut bytes = batch.encode(FeatureLevel::LEVEL_15);
     // The last field: tag, length, value.
     let last = bytes.len() - 3;
     assert_eq!(bytes[last..], [4, 1, 9]);
@@ -395,21 +385,21 @@ fn an_entry_has_a_format_that_all_masters_read() {
     let definition = Command::Deploy(deploy);
     let placement = Command::Place(Vec::new());
     for (commands, formats) in [
-        (vec![], [1, 1, 1]),
-        (vec![removal.clone()], [1, 1, 1]),
-        (vec![definition.clone(), removal.clone()], [1, 3, 3]),
-        (vec![definition.clone(), of_masters.clone()], [2, 3, 3]),
-        (vec![of_masters.clone(), removal], [2, 2, 2]),
-        (vec![placement.clone()], [1, 1, 4]),
-        (vec![of_masters, placement, definition.clone()], [2, 3, 4]),
+        (vec![], [1, 1]),
+        (vec![removal.clone()], [1, 1]),
+        (vec![definition.clone(), removal.clone()], [1, 3]),
+        (vec![definition.clone(), of_masters.clone()], [2, 3]),
+        (vec![of_masters.clone(), removal], [2, 2]),
+        (vec![placement.clone()], [1, 1]),
+        (vec![of_masters, placement, definition.clone()], [2, 3]),
     ] {
         let batch = CommandEntry { at: Timestamp::default(), seed: 0, commands };
-        let levels = [FeatureLevel::SEVERAL_MASTERS, FeatureLevel::STORED_APPS, FeatureLevel::TAGGED_RECORDS];
+        let levels = [FeatureLevel::SEVERAL_MASTERS, FeatureLevel::STORED_APPS];
         assert_eq!(levels.map(|level| batch.encode(level)[0]), formats, "{batch:?}");
     }
     // Masters of earlier levels would apply the same commands by other rules.
     let batch = CommandEntry { at: Timestamp::default(), seed: 0, commands: Vec::new() };
-    assert_eq!(batch.encode(FeatureLevel::RELEASES)[0], 5);
+    assert_eq!(batch.encode(FeatureLevel::LEVEL_15)[0], 15);
     // Commands that were rolled back do not affect the format.
     let mut encoded = EncodedCommands::new(FeatureLevel::STORED_APPS);
     let before = encoded.savepoint();
@@ -425,12 +415,11 @@ fn of_version(version: &str) -> State {
 }
 
 #[test]
-fn snapshots_of_formats_2_to_5_are_read() {
+fn snapshots_of_formats_2_3_and_15_are_read() {
     for (version, name, format) in [
         ("0.1.0", "state-v2.snapshot", 2),
         ("0.2.0", "state-v3.snapshot", 3),
-        ("0.3.0+level.4", "state-v4.snapshot", 4),
-        ("0.3.0+level.5", "state-v5-releases.snapshot", 5),
+        ("0.3.0+level.15", "state-v15-releases.snapshot", 15),
     ] {
         let state = of_version(version);
         let chunk = fixture(name, || state.snapshot().next().expect("it is not empty"));
@@ -466,4 +455,23 @@ fn a_snapshot_of_format_1_is_read() {
         (change.steps.len(), change.current_step, change.originals.len(), change.kill.len()),
         (3, 0, 3, 1)
     );
+}
+
+#[test]
+fn entries_snapshots_and_masters_of_development_builds_are_refused() {
+    let says_what_to_do =
+        |error: &dyn ToString| error.to_string().contains("upgrade all masters to 0.3.0 first");
+    for level in 4..15 {
+        let mut entry = every_command().encode(FeatureLevel::LEVEL_15);
+        let mut chunk = full().snapshot().next().expect("it is not empty");
+        (entry[0], chunk[4]) = (level, level);
+        assert!(says_what_to_do(&CommandEntry::decode(&entry).unwrap_err()));
+        assert!(says_what_to_do(&State::restore([chunk]).unwrap_err()));
+        // Beside a master of 0.2.0 such a build has written that one's format.
+        let mut state = of_version("0.2.0");
+        let mut master = crate::testing::master_fixture::entry(3, "m3");
+        master.info.version = format!("0.3.0+level.{level}");
+        state.masters.insert(master.id, master.into());
+        assert!(says_what_to_do(&State::restore(state.snapshot()).unwrap_err()));
+    }
 }

@@ -291,18 +291,15 @@ fn a_run_that_lacks_a_place_gives_up_the_others() {
 
 #[test]
 fn a_run_whose_instances_must_not_start_again_keeps_those_that_have_started() {
-    for (level, goal) in [(None, Goal::Running), (Some("0.3.0+level.10"), Goal::Decommissioned)] {
-        let (mut test, run) = TestState::with_gang(json!({}));
-        test.add_master(level);
-        let places = test.places(&run);
-        test.place_gang(&run, places);
-        let agent = test.instances(&run)["worker-0"].agent.clone();
-        test.run(Command::MarkAgentLost { id: agent });
-        test.run_job(JobCommand::EvictGang { run: run.clone() });
-        let left: Vec<_> = test.instances(&run).into_iter().map(|(name, task)| (name, task.goal)).collect();
-        assert_eq!(left, [("server-0".to_owned(), goal)], "{level:?}");
-        assert_eq!(broken_invariants(&test.state), [""; 0]);
-    }
+    let (mut test, run) = TestState::with_gang(json!({}));
+    let places = test.places(&run);
+    test.place_gang(&run, places);
+    let agent = test.instances(&run)["worker-0"].agent.clone();
+    test.run(Command::MarkAgentLost { id: agent });
+    test.run_job(JobCommand::EvictGang { run: run.clone() });
+    let left: Vec<_> = test.instances(&run).into_iter().map(|(name, task)| (name, task.goal)).collect();
+    assert_eq!(left, [("server-0".to_owned(), Goal::Running)]);
+    assert_eq!(broken_invariants(&test.state), [""; 0]);
 }
 
 #[test]

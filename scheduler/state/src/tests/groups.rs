@@ -113,8 +113,6 @@ fn an_app_takes_the_place_of_an_empty_group_and_of_no_other() {
     assert_eq!(taken, "An app with the path /b/x already exists.");
     let taken = test.refuse(vec![], GroupRequest::Create(vec![whole("/b")]));
     assert_eq!(taken, "Group /b is already created. Use PUT to change this group.");
-    test.add_master(Some("0.3.0+level.10"));
-    assert!(test.refuse(vec![small("/b/x")], both()).contains(same), "that master refuses it");
 }
 
 #[test]
@@ -298,7 +296,7 @@ fn older_masters_have_the_groups_that_the_ids_of_apps_imply() {
     let mut test = TestState::new(0);
     test.accept(vec![small("/g/x")], GroupRequest::Put(vec![depending("/g", &["/z"]), whole("/empty")]));
     let master = spec::ids::MasterId(1);
-    test.run(Command::SetMaster { id: master, info: info("0.3.0+level.5") });
+    test.run(Command::SetMaster { id: master, info: info("0.2.0") });
     assert_eq!(test.tree().0, ["/g"]);
     assert_eq!(broken_invariants(&test.state), [""; 0]);
     test.settle(vec![small("/g/h/y")]);
@@ -313,7 +311,7 @@ fn older_masters_have_the_groups_that_the_ids_of_apps_imply() {
 }
 
 #[test]
-fn groups_are_of_format_6() {
+fn groups_are_of_format_15() {
     let mut test = TestState::new(0);
     test.accept(vec![small("/g/x")], GroupRequest::Create(vec![depending("/g", &["/z"])]));
     let version = test.state.root_version;
@@ -334,11 +332,6 @@ fn groups_are_of_format_6() {
     });
     let enforce = Command::Group(GroupCommand::EnforceRole { group: group("/g"), enforce_role: true });
     let commands = changes.into_iter().chain([enforce]).collect();
-    let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands };
-    let bytes = super::formats::fixture("batch-v6-groups.bin", || batch.encode(FeatureLevel::GROUPS));
-    assert_eq!(bytes[0], 6);
-    assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
-    assert_eq!(batch.encode(FeatureLevel::GROUPS), bytes, "tags and defaults stay what they are");
     test.request(
         vec![small("/g/x"), small("/h/y")],
         GroupRequest::Apply {
@@ -347,10 +340,7 @@ fn groups_are_of_format_6() {
             groups: vec![depending("/h", &["/g"])],
         },
     );
-    let chunk = || test.state.snapshot_in(FeatureLevel::GROUPS).next().expect("it is not empty");
-    let stored = super::formats::fixture("state-v6-groups.snapshot", chunk);
-    assert_eq!(State::restore([&stored]).as_ref(), Ok(&test.state));
-    assert_eq!(chunk(), stored);
+    super::formats::check_format_15("groups", commands, &test.state);
 }
 
 /// Returns the apps and groups without their versions, and without the enforced role, whose changes have none.

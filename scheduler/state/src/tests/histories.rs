@@ -60,8 +60,8 @@ pub(super) fn check_replicas(
         let levels = [
             FeatureLevel::SEVERAL_MASTERS,
             FeatureLevel::STORED_APPS,
-            FeatureLevel::TAGGED_RECORDS,
-            FeatureLevel::RELEASES,
+            FeatureLevel::LEVEL_15,
+            FeatureLevel::NEWEST,
         ];
         let read = CommandEntry::decode(&batch.encode(levels[n % levels.len()])).unwrap();
         prop_assert_eq!(&read, batch);

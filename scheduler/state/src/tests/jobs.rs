@@ -99,15 +99,10 @@ pub(super) fn every_job_command() -> (Vec<Command>, State) {
 }
 
 #[test]
-fn a_job_gets_a_time_without_a_leader_once_all_masters_know_that() {
-    let restart = json!({"restart": {"policy": "ON_FAILURE"}});
-    let train = job("train", json!({"roles": [{"name": "worker"}]}), restart);
-    let mut test = TestState::new(0);
-    let seconds =
-        |test: &TestState| test.state.with_job_defaults(Job::clone(&train)).run.restart.stop_after_seconds;
-    assert_eq!(seconds(&test), Some(300));
-    test.add_master(Some("0.3.0+level.6"));
-    assert_eq!(seconds(&test), None);
+fn a_job_with_roles_that_restarts_gets_a_time_without_a_leader() {
+    let train =
+        job("train", json!({"roles": [{"name": "worker"}]}), json!({"restart": {"policy": "ON_FAILURE"}}));
+    assert_eq!(Job::clone(&train).with_stop_time().run.restart.stop_after_seconds, Some(300));
 }
 
 #[test]
@@ -183,51 +178,40 @@ fn a_stopped_run_ends_with_its_task_and_is_not_retried() {
 
 #[test]
 fn a_run_that_has_ended_by_itself_before_it_could_be_stopped_has_succeeded() {
-    for (level, outcome) in
-        [(None, RunOutcome::Succeeded), (Some("0.3.0+level.6"), RunOutcome::Stopped(StopReason::TooLong))]
-    {
-        let mut test = TestState::with_jobs([job("a", json!({}), json!({}))]);
-        test.add_master(level);
-        let run = test.start("a");
-        let task = test.place_run(&run);
-        test.report_state(&task, TaskState::Running);
-        test.run_job(JobCommand::Stop { run, reason: StopReason::TooLong });
-        // An agent that was told to end it says `Killed`, whatever the exit code is.
-        test.report_state(&task, TaskState::Finished);
-        assert_eq!(test.outcomes("a"), [outcome], "{level:?}");
-    }
+    let mut test = TestState::with_jobs([job("a", json!({}), json!({}))]);
+    let run = test.start("a");
+    let task = test.place_run(&run);
+    test.report_state(&task, TaskState::Running);
+    test.run_job(JobCommand::Stop { run, reason: StopReason::TooLong });
+    // An agent that was told to end it says `Killed`, whatever the exit code is.
+    test.report_state(&task, TaskState::Finished);
+    assert_eq!(test.outcomes("a"), [RunOutcome::Succeeded]);
 }
 
 /// Docker did not answer, for example.
 #[test]
 fn a_run_whose_task_was_dropped_before_it_was_started_has_not_failed() {
-    for (level, drops) in [(None, 10), (Some("0.3.0+level.6"), 0)] {
-        let mut test = TestState::with_jobs([job("a", json!({}), json!({}))]);
-        test.add_master(level);
-        let run = test.start("a");
-        for _ in 0..drops {
-            let task = test.place_run(&run);
-            test.report_state(&task, TaskState::Dropped);
-            test.advance(1_000);
-            assert_eq!(test.state.runs[&run].retry_at.map(Timestamp::millis), Some(test.at));
-        }
+    let mut test = TestState::with_jobs([job("a", json!({}), json!({}))]);
+    let run = test.start("a");
+    for _ in 0..10 {
         let task = test.place_run(&run);
         test.report_state(&task, TaskState::Dropped);
-        assert_eq!(test.outcomes("a"), [RunOutcome::Failed], "there is an end to it: {level:?}");
+        test.advance(1_000);
+        assert_eq!(test.state.runs[&run].retry_at.map(Timestamp::millis), Some(test.at));
     }
+    let task = test.place_run(&run);
+    test.report_state(&task, TaskState::Dropped);
+    assert_eq!(test.outcomes("a"), [RunOutcome::Failed], "there is an end to it");
 }
 
 /// With `stopAfterSeconds` it ends the task when all masters are away for so long.
 #[test]
 fn a_run_whose_task_was_ended_by_an_agent_without_a_leader_has_not_failed() {
     let run = json!({"restart": {"policy": "ON_FAILURE", "attempts": 0, "stopAfterSeconds": 60}});
-    for (level, outcomes) in [(None, vec![]), (Some("0.3.0+level.10"), vec![RunOutcome::Failed])] {
-        let mut test = TestState::with_jobs([job("a", json!({}), run.clone())]);
-        test.add_master(level);
-        let started = test.start("a");
-        test.attempt(&started, TaskState::Killed);
-        assert_eq!(test.outcomes("a"), outcomes, "{level:?}");
-    }
+    let mut test = TestState::with_jobs([job("a", json!({}), run)]);
+    let started = test.start("a");
+    test.attempt(&started, TaskState::Killed);
+    assert_eq!(test.outcomes("a"), []);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Fixtures of each feature level from 7 on: the log of a small cluster whose masters read that level, and a snapshot of the
+//! Fixtures of each feature level from 15 on: the log of a small cluster whose masters read that level, and a snapshot of the
 //! state that the log leads to. The test fails if `apply` treats an old entry in another way, if a field changes its meaning, or
 //! if a level has no fixtures: `WRITE_FIXTURES=1` writes them.
 
@@ -23,12 +23,10 @@ fn history(level: FeatureLevel) -> TestState {
     }
     change_apps(&mut test);
     run_jobs(&mut test);
-    if level >= FeatureLevel::LEVEL_13 {
-        let policy = Policy { networks: Some(vec!["backend".to_owned()]), ..Policy::default() };
-        let policy = Some(GroupPolicy { policy, ..GroupPolicy::default() });
-        let group = GroupId::parse("/backend").unwrap();
-        test.run(Command::Access(AccessCommand::SetPolicy { group, policy }));
-    }
+    let policy = Policy { networks: Some(vec!["backend".to_owned()]), ..Policy::default() };
+    let policy = Some(GroupPolicy { policy, ..GroupPolicy::default() });
+    let group = GroupId::parse("/backend").unwrap();
+    test.run(Command::Access(AccessCommand::SetPolicy { group, policy }));
     if level >= FeatureLevel::LEVEL_16 {
         use_release_0_4(&mut test);
     }
@@ -134,7 +132,7 @@ fn run_jobs(test: &mut TestState) {
     test.requested("/", Command::ResetDelay { app: id("/none") });
 }
 
-/// Checks that the state has a value in each field that masters keep at this level and not at level 6. A snapshot leaves out
+/// Checks that the state has a value in the fields that are seldom set, as far as masters keep them at this level. A snapshot leaves out
 /// fields that have their default.
 fn check_added_fields(state: &State, level: FeatureLevel) {
     let (web, part) = (&state.apps[&id("/web")], &state.apps[&id("/part")]);
@@ -153,28 +151,28 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
         ("dropped", runs().any(|run| run.dropped > 0), true),
         ("waited_for", ended_runs.any(|run| run.info.waited_for.is_some()), true),
         ("over_limit", runs().any(|run| run.over_limit.is_some()), true),
-        ("recovered", !web.recovered.is_empty(), level.keeps_recovered_versions()),
-        ("after", has_waiting, level.continues_cancelled_deployments()),
-        ("partial", part.partial.is_some(), level.keeps_partial_versions()),
-        ("served_until", is_set(web.served_until), level.separates_outages()),
-        ("a refused change among refusals", state.access.audit.refusals.len() == 1, level.shares_audit_log()),
-        ("networks", policies.any(|one| one.policy.networks.is_some()), level >= FeatureLevel::LEVEL_13),
-        ("inputs", state.apps.values().any(|entry| !entry.inputs.is_empty()), level.pins_images()),
+        ("recovered", !web.recovered.is_empty(), true),
+        ("after", has_waiting, true),
+        ("partial", part.partial.is_some(), true),
+        ("served_until", is_set(web.served_until), true),
+        ("a refused change among refusals", state.access.audit.refusals.len() == 1, true),
+        ("networks", policies.any(|one| one.policy.networks.is_some()), true),
+        ("inputs", state.apps.values().any(|entry| !entry.inputs.is_empty()), level.since_0_4()),
         (
             "image_check",
             state.tasks.values().any(|task| task.image_check == ImageCheck::Awaited),
-            level.pins_images(),
+            level.since_0_4(),
         ),
-        ("images", state.runs.values().any(|run| !run.images.is_empty()), level.pins_images()),
-        ("skipped", state.jobs.values().any(|entry| entry.skipped.count > 0), level.counts_skipped_starts()),
+        ("images", state.runs.values().any(|run| !run.images.is_empty()), level.since_0_4()),
+        ("skipped", state.jobs.values().any(|entry| entry.skipped.count > 0), level.since_0_4()),
     ] {
         assert_eq!(is_filled, is_known, "{field} at level {level}");
     }
 }
 
 #[test]
-fn the_log_and_the_snapshot_of_each_level_since_7_lead_to_the_same_state() {
-    for number in FeatureLevel::LEVEL_7.number()..=FeatureLevel::NEWEST.number() {
+fn the_log_and_the_snapshot_of_each_level_since_15_lead_to_the_same_state() {
+    for number in FeatureLevel::LEVEL_15.number()..=FeatureLevel::NEWEST.number() {
         let level = FeatureLevel::from_number(number.into()).expect("this version reads it");
         let TestState { state, log, .. } = history(level);
         check_added_fields(&state, level);

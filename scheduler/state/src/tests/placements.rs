@@ -40,23 +40,20 @@ fn outdated_placements_are_dropped_with_a_reason() {
     assert_eq!(test.tasks("/web").len(), 1, "no more than instances");
 }
 
-/// The version of an agent may have changed since the plan. Masters of level 6 do not look at it, and all must agree.
+/// The version of an agent may have changed since the plan.
 #[test]
 fn tasks_with_volumes_or_secrets_get_no_place_on_older_agents() {
     let secret = json!({"s": {"source": "key"}});
-    for (level, agent, is_placed) in
-        [(7, "0.3.0", true), (7, "0.3.0+protocol.6", false), (6, "0.3.0+protocol.6", true)]
-    {
+    for (agent, is_placed) in [("0.3.0", true), ("0.3.0+protocol.6", false), ("0.2.0", false)] {
         let mut test = TestState::new(0);
         let info = AgentInfo { version: agent.to_owned(), ..info_with_disk() };
         test.run(Command::RegisterAgent { id: None, info });
-        test.add_master(Some(&format!("0.3.0+level.{level}")));
         let record = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
         test.state.access.secrets.insert("key".into(), Arc::new(record));
         test.settle(vec![resident(json!({})), app("/web", json!({ "secrets": secret }))]);
         for (path, port) in [("/db", 31_000), ("/web", 31_001)] {
             let count = test.place(path, 0, &[port]).len();
-            assert_eq!(count, usize::from(is_placed), "{path} {level} {agent}: {:?}", test.events);
+            assert_eq!(count, usize::from(is_placed), "{path} {agent}: {:?}", test.events);
         }
         let fields = json!({"secrets": secret, "env": {"KEY": {"secret": "s"}}});
         let job = crate::testing::fixture::job("nightly", json!({}), fields);
@@ -65,7 +62,7 @@ fn tasks_with_volumes_or_secrets_get_no_place_on_older_agents() {
         let placement = RunPlacement { run: run.clone(), agent, host_ports: vec![], devices: vec![] };
         test.run_job(JobCommand::Place(vec![placement]));
         let count = test.state.tasks_of_run(&run).count();
-        assert_eq!(count, usize::from(is_placed), "run {level}: {:?}", test.events);
+        assert_eq!(count, usize::from(is_placed), "run: {:?}", test.events);
     }
 }
 
@@ -137,10 +134,8 @@ fn a_task_that_is_being_ended_keeps_its_place_until_it_has_ended() {
 /// Docker may hang on their machine.
 #[test]
 fn a_missing_task_starts_beside_surplus_ones_if_there_may_be_more_than_instances() {
-    // Masters of level 12 wait for the end of the surplus, and all must agree.
-    for (master, minimum, is_placed) in
-        [(Some("0.3.0+level.12"), 1.0, false), (None, 1.0, true), (None, 0.5, false)]
-    {
+    // Masters of 0.2 wait for the end of the surplus, and all must agree.
+    for (master, minimum, is_placed) in [(Some("0.2.0"), 1.0, false), (None, 1.0, true), (None, 0.5, false)] {
         let strategy = json!({"maximumOverCapacity": 0, "minimumHealthCapacity": minimum});
         let with = |instances: u32| app("/web", json!({"instances": instances, "upgradeStrategy": strategy}));
         let (mut test, tasks) = TestState::with_running(with(4));
@@ -191,11 +186,11 @@ fn with_port_for(protocols: &[&str]) -> App {
 #[test]
 fn one_port_for_tcp_and_udp_is_reserved_once() {
     for (protocols, version, placed) in [
-        (&["tcp", "udp"][..], "0.3.0+level.5", true),
+        (&["tcp", "udp"][..], "0.3.0+level.15", true),
         // Older masters see the same port twice, and all must reach the same state.
-        (&["tcp", "udp"], "0.3.0+level.4", false),
-        (&["tcp", "tcp"], "0.3.0+level.5", false),
-        (&["udp,tcp", "udp"], "0.3.0+level.5", false),
+        (&["tcp", "udp"], "0.2.0", false),
+        (&["tcp", "tcp"], "0.3.0+level.15", false),
+        (&["udp,tcp", "udp"], "0.3.0+level.15", false),
     ] {
         let mut test = TestState::new(1);
         test.settle(vec![with_port_for(protocols)]);

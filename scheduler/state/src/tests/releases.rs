@@ -54,21 +54,17 @@ fn a_task_that_ends_early_by_itself_stops_the_release() {
 #[test]
 fn a_release_goes_on_if_new_tasks_fail_on_one_agent_and_are_available_on_another_one() {
     let strategy = json!({"maximumOverCapacity": 1, "minimumHealthCapacity": 1});
-    // Masters of level 12 stop it, and all must agree.
-    for (master, served_millis, stops) in
-        [(Some("0.3.0+level.12"), 5_000, true), (None, 4_999, true), (None, 5_000, false)]
-    {
+    for (served_millis, stops) in [(4_999, true), (5_000, false)] {
         let (mut test, good) = upgrade(json!({"upgradeStrategy": strategy}));
-        test.add_master(master);
         test.report_state(&good, TaskState::Running);
         test.advance(served_millis);
         test.run(Command::EndWatch { tasks: vec![good] });
         let before = test.tasks("/web");
         let bad = test.place("/web", 0, &[31_050]).into_iter().find(|task| !before.contains(task));
         test.report_state(&bad.expect("a new task"), TaskState::Failed);
-        assert_eq!(is_stopped(&test), stops, "{master:?} {served_millis}");
+        assert_eq!(is_stopped(&test), stops, "{served_millis}");
         // The control loop asks this when tasks fail after their watch.
-        assert_eq!(test.state.tolerates_failures(test.entry("/web")), !stops, "{master:?} {served_millis}");
+        assert_eq!(test.state.tolerates_failures(test.entry("/web")), !stops, "{served_millis}");
     }
 }
 
@@ -166,18 +162,12 @@ fn a_new_task_without_checks_is_watched_anew_when_its_agent_is_back_though_it_ha
     assert_eq!(test.task(&task).watched_until(), Some(test.state.now.plus_millis(5_000)));
 }
 
-/// Masters of level 6 would drop the placement, and all must agree.
 #[test]
 fn a_release_with_fewer_tasks_starts_one_beside_as_many_old_ones_as_it_may_have() {
     let (mut test, _) = TestState::with_running(app("/web", json!({"instances": 4})));
     let strategy = json!({"maximumOverCapacity": 1, "minimumHealthCapacity": 1});
     test.deploy(vec![app("/web", json!({"instances": 2, "cmd": "new", "upgradeStrategy": strategy}))]);
-    let allowed = |test: &TestState| test.state.allowed_placements(test.entry("/web")).count;
-    assert_eq!(allowed(&test), 1);
-    let mut old = master_fixture::entry(1, "m1");
-    old.info.version = "0.3.0+level.6".to_owned();
-    test.state.masters.insert(old.id, old.into());
-    assert_eq!(allowed(&test), 0);
+    assert_eq!(test.state.allowed_placements(test.entry("/web")).count, 1);
 }
 
 #[test]
@@ -228,16 +218,6 @@ fn a_definition_that_was_not_fully_deployed_is_stable_only_if_its_tasks_serve() 
     test.advance(5_000);
     force(&mut test, "third");
     assert_eq!(test.entry("/web").stable_version, Some(second), "clients may use the task");
-
-    // Masters of level 5 keep the first definition, and all masters must agree.
-    let mut test = TestState::new(1);
-    let mut old = master_fixture::entry(1, "m1");
-    old.info.version = "0.3.0+level.5".to_owned();
-    test.state.masters.insert(old.id, old.into());
-    test.deploy(vec![app("/web", json!({"instances": 2}))]);
-    let first = test.entry("/web").app.version;
-    force(&mut test, "second");
-    assert_eq!(test.entry("/web").stable_version, Some(first));
 }
 
 /// Its deployment was cancelled, or another one took its place, before the last old task had ended.
@@ -262,29 +242,25 @@ fn a_definition_by_which_all_tasks_have_served_is_stable_without_its_deployment(
 /// Docker may hang on their machine.
 #[test]
 fn old_tasks_that_take_long_to_end_hold_up_neither_a_release_nor_the_tasks_that_it_lacks() {
-    // Masters of level 11 wait for their end, and all must agree.
-    for (master, waits) in [(Some("0.3.0+level.11"), true), (None, false)] {
-        for is_good in [true, false] {
-            let (mut test, old) = TestState::with_running(web("good"));
-            test.add_master(master);
-            test.deploy(vec![web("next")]);
-            let new = test.place("/web", 1, &[31_000]).into_iter().find(|task| !old.contains(task));
-            let new = new.expect("a new task");
-            if is_good {
-                test.report_state(&new, TaskState::Running);
-                test.advance(5_000);
-                test.run(Command::EndWatch { tasks: vec![new.clone()] });
-            }
-            test.run(Command::Decommission { tasks: old, reason: KillReason::Outdated });
-            test.report_state(&new, TaskState::Failed);
-            assert_eq!(is_stopped(&test), !is_good);
-            let (entry, deployment) = (test.entry("/web"), test.state.deployments.values().next().unwrap());
-            assert_eq!(deployment.releases.is_empty(), is_good && !waits, "{master:?}");
-            assert_eq!(entry.stable_version == Some(entry.app.version), is_good && !waits, "{master:?}");
-            let allowed = test.state.allowed_placements(entry).count;
-            assert_eq!(allowed, u32::from(is_good || !waits), "{master:?} {is_good}");
-            assert_eq!(broken_invariants(&test.state), [""; 0]);
+    for is_good in [true, false] {
+        let (mut test, old) = TestState::with_running(web("good"));
+        test.deploy(vec![web("next")]);
+        let new = test.place("/web", 1, &[31_000]).into_iter().find(|task| !old.contains(task));
+        let new = new.expect("a new task");
+        if is_good {
+            test.report_state(&new, TaskState::Running);
+            test.advance(5_000);
+            test.run(Command::EndWatch { tasks: vec![new.clone()] });
         }
+        test.run(Command::Decommission { tasks: old, reason: KillReason::Outdated });
+        test.report_state(&new, TaskState::Failed);
+        assert_eq!(is_stopped(&test), !is_good);
+        let (entry, deployment) = (test.entry("/web"), test.state.deployments.values().next().unwrap());
+        assert_eq!(deployment.releases.is_empty(), is_good);
+        assert_eq!(entry.stable_version == Some(entry.app.version), is_good);
+        let allowed = test.state.allowed_placements(entry).count;
+        assert_eq!(allowed, 1, "{is_good}");
+        assert_eq!(broken_invariants(&test.state), [""; 0]);
     }
 }
 
@@ -421,54 +397,39 @@ fn a_definition_whose_tasks_end_at_once_is_nothing_to_go_back_to() {
 /// Their agent was cut off, and reports their ends when it is back.
 #[test]
 fn tasks_whose_end_is_reported_late_have_not_served_meanwhile() {
-    // Masters of level 7 count the time until the report, and all masters must agree.
-    for (version, is_stable) in [("0.3.0+level.7".to_owned(), true), (MasterInfo::own_version(), false)] {
-        let mut test = TestState::new(1);
-        let mut master = master_fixture::entry(1, "m1");
-        master.info.version = version;
-        test.state.masters.insert(master.id, master.into());
-        test.settle(vec![web("crashes")]);
-        run_and_fail(&mut test, 31_000, 2_000);
-        assert_eq!(test.entry("/web").stable_version, None);
-        let task = test.place("/web", 0, &[31_001]).remove(0);
-        test.report_state(&task, TaskState::Running);
-        test.advance(2_000);
-        let ended = test.task_report(&task, test.task(&task).seq + 1, TaskState::Failed);
-        test.advance(18_000);
-        test.report(ended);
-        assert_eq!(test.entry("/web").stable_version.is_some(), is_stable);
-    }
+    let mut test = TestState::new(1);
+    test.settle(vec![web("crashes")]);
+    run_and_fail(&mut test, 31_000, 2_000);
+    assert_eq!(test.entry("/web").stable_version, None);
+    let task = test.place("/web", 0, &[31_001]).remove(0);
+    test.report_state(&task, TaskState::Running);
+    test.advance(2_000);
+    let ended = test.task_report(&task, test.task(&task).seq + 1, TaskState::Failed);
+    test.advance(18_000);
+    test.report(ended);
+    assert_eq!(test.entry("/web").stable_version, None);
 }
 
 /// Apps with volumes end the old task first. The new one is unhealthy, and its agent takes long to end it.
 #[test]
 fn a_definition_that_is_replaced_while_its_only_task_is_being_ended_is_not_stable() {
-    // Masters of level 8 record it, and all must agree.
-    for (master, is_stable) in [(Some("0.3.0+level.8"), true), (None, false)] {
-        let mut test = TestState::new(1);
-        test.add_master(master);
-        test.settle(vec![web("good")]);
-        let good = test.entry("/web").app.version;
-        test.deploy(vec![web("broken")]);
-        let broken = test.entry("/web").app.version;
-        let tasks = test.place("/web", 0, &[31_000]);
-        test.report_state(&tasks[0], TaskState::Running);
-        test.run(Command::KillTasks { tasks, wipe: false, reason: KillReason::Unhealthy });
-        let forced = Deploy { force: true, ..test.change(vec![web("correction")]) };
-        test.run(Command::Deploy(forced));
-        assert_eq!(test.entry("/web").stable_version, Some(if is_stable { broken } else { good }));
-    }
+    let mut test = TestState::new(1);
+    test.settle(vec![web("good")]);
+    let good = test.entry("/web").app.version;
+    test.deploy(vec![web("broken")]);
+    let tasks = test.place("/web", 0, &[31_000]);
+    test.report_state(&tasks[0], TaskState::Running);
+    test.run(Command::KillTasks { tasks, wipe: false, reason: KillReason::Unhealthy });
+    let forced = Deploy { force: true, ..test.change(vec![web("correction")]) };
+    test.run(Command::Deploy(forced));
+    assert_eq!(test.entry("/web").stable_version, Some(good));
 }
 
 /// A person cancels it, for example, because no task becomes healthy.
 #[test]
 fn a_definition_whose_first_deployment_was_cancelled_is_stable_only_if_a_task_has_served() {
-    // Masters of level 8 record it as soon as a task has a place, and all must agree.
-    for (master, served_millis, is_stable) in
-        [(Some("0.3.0+level.8"), 0, true), (None, 4_999, false), (None, 5_000, true)]
-    {
+    for (served_millis, is_stable) in [(4_999, false), (5_000, true)] {
         let mut test = TestState::new(1);
-        test.add_master(master);
         let first = test.change(vec![app("/web", json!({"instances": 2}))]);
         test.run(Command::Deploy(first.clone()));
         let version = test.entry("/web").app.version;
@@ -484,50 +445,42 @@ fn a_definition_whose_first_deployment_was_cancelled_is_stable_only_if_a_task_ha
 /// The agents had no room for the other one.
 #[test]
 fn a_definition_that_never_had_all_its_tasks_is_stable_only_until_the_next_one_is() {
-    // Masters of level 10 go back to it later, too, and all must agree.
-    for (master, is_kept) in [(Some("0.3.0+level.10"), true), (None, false)] {
-        let mut test = TestState::new(1);
-        test.add_master(master);
-        test.deploy(vec![app("/web", json!({"instances": 2}))]);
-        let partial = test.entry("/web").app.version;
-        let task = test.place("/web", 0, &[31_000]).remove(0);
-        test.report_state(&task, TaskState::Running);
-        test.advance(5_000);
-        let smaller = app("/web", json!({"instances": 2, "cmd": "smaller"}));
-        let forced = Deploy { force: true, ..test.change(vec![smaller]) };
-        test.run(Command::Deploy(forced));
-        assert_eq!(test.entry("/web").stable_version, Some(partial), "clients may use the task");
-        assert_eq!(test.rollback_target(), Some(partial));
-        assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
-        test.complete_all();
-        assert_eq!(test.rollback_target(), is_kept.then_some(partial));
-        assert_eq!(test.entry("/web").was_stable(partial), is_kept);
-        assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
-        assert_eq!(broken_invariants(&test.state), [""; 0]);
-    }
+    let mut test = TestState::new(1);
+    test.deploy(vec![app("/web", json!({"instances": 2}))]);
+    let partial = test.entry("/web").app.version;
+    let task = test.place("/web", 0, &[31_000]).remove(0);
+    test.report_state(&task, TaskState::Running);
+    test.advance(5_000);
+    let smaller = app("/web", json!({"instances": 2, "cmd": "smaller"}));
+    let forced = Deploy { force: true, ..test.change(vec![smaller]) };
+    test.run(Command::Deploy(forced));
+    assert_eq!(test.entry("/web").stable_version, Some(partial), "clients may use the task");
+    assert_eq!(test.rollback_target(), Some(partial));
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
+    test.complete_all();
+    assert_eq!(test.rollback_target(), None);
+    assert!(!test.entry("/web").was_stable(partial));
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(&test.state));
+    assert_eq!(broken_invariants(&test.state), [""; 0]);
 }
 
 /// The deployment has replaced a definition that did not work.
 #[test]
 fn an_app_whose_step_was_complete_goes_back_to_its_stable_definition_after_a_failure() {
-    // Masters of level 8 restore the one that was replaced, and all must agree.
-    for (master, restored) in [(Some("0.3.0+level.8"), "broken"), (None, "good")] {
-        let (mut test, old) = TestState::with_running(app("/web", json!({"instances": 2})));
-        test.add_master(master);
-        let db = |command: &str| app("/db", json!({"instances": 1, "cmd": command}));
-        test.settle(vec![db("good")]);
-        test.deploy(vec![db("broken")]);
-        let depending = app("/web", json!({"instances": 2, "cmd": "new", "dependencies": ["/db"]}));
-        let forced = Deploy { force: true, ..test.change(vec![db("correction"), depending]) };
-        test.run(Command::Deploy(forced.clone()));
-        test.run(Command::CompleteStep { id: forced.id, step: 0 });
-        let new = test.place("/web", 1, &[31_000]).into_iter().find(|task| !old.contains(task));
-        test.report_state(&new.expect("a new task"), TaskState::Failed);
-        assert!(is_stopped(&test));
-        test.run(Command::RevertDeployment { id: forced.id, deployment: deployment(50) });
-        assert_eq!(test.entry("/db").app.cmd.as_deref(), Some(restored));
-        assert_eq!(broken_invariants(&test.state), [""; 0]);
-    }
+    let (mut test, old) = TestState::with_running(app("/web", json!({"instances": 2})));
+    let db = |command: &str| app("/db", json!({"instances": 1, "cmd": command}));
+    test.settle(vec![db("good")]);
+    test.deploy(vec![db("broken")]);
+    let depending = app("/web", json!({"instances": 2, "cmd": "new", "dependencies": ["/db"]}));
+    let forced = Deploy { force: true, ..test.change(vec![db("correction"), depending]) };
+    test.run(Command::Deploy(forced.clone()));
+    test.run(Command::CompleteStep { id: forced.id, step: 0 });
+    let new = test.place("/web", 1, &[31_000]).into_iter().find(|task| !old.contains(task));
+    test.report_state(&new.expect("a new task"), TaskState::Failed);
+    assert!(is_stopped(&test));
+    test.run(Command::RevertDeployment { id: forced.id, deployment: deployment(50) });
+    assert_eq!(test.entry("/db").app.cmd.as_deref(), Some("good"));
+    assert_eq!(broken_invariants(&test.state), [""; 0]);
 }
 
 /// Tasks of the definition before may still fail then.
@@ -580,24 +533,17 @@ fn only_kept_versions_count_as_stable_before() {
 /// The tasks of a crash loop serve for a moment each time.
 #[test]
 fn a_task_that_has_just_begun_to_serve_makes_no_first_definition_stable() {
-    // Masters of level 6 count it, and all masters must agree.
-    for (version, is_stable) in [("0.3.0+level.6".to_owned(), true), (MasterInfo::own_version(), false)] {
-        let mut test = TestState::new(1);
-        let mut master = master_fixture::entry(1, "m1");
-        master.info.version = version;
-        test.state.masters.insert(master.id, master.into());
-        test.deploy(vec![app("/web", json!({"instances": 2}))]);
-        let first = test.entry("/web").app.version;
-        let task = test.place("/web", 0, &[31_000]).remove(0);
-        test.report_state(&task, TaskState::Running);
-        test.advance(4_999);
-        let changed = app("/web", json!({"instances": 2, "cmd": "second"}));
-        let forced = Deploy { force: true, ..test.change(vec![changed]) };
-        test.run(Command::Deploy(forced));
-        assert_eq!(test.entry("/web").stable_version, is_stable.then_some(first));
-        let deployment = test.state.deployments.values().next().expect("it is running");
-        assert_eq!(deployment.releases.len(), usize::from(is_stable), "otherwise it is a first start");
-    }
+    let mut test = TestState::new(1);
+    test.deploy(vec![app("/web", json!({"instances": 2}))]);
+    let task = test.place("/web", 0, &[31_000]).remove(0);
+    test.report_state(&task, TaskState::Running);
+    test.advance(4_999);
+    let changed = app("/web", json!({"instances": 2, "cmd": "second"}));
+    let forced = Deploy { force: true, ..test.change(vec![changed]) };
+    test.run(Command::Deploy(forced));
+    assert_eq!(test.entry("/web").stable_version, None);
+    let deployment = test.state.deployments.values().next().expect("it is running");
+    assert!(deployment.releases.is_empty(), "it is a first start");
 }
 
 /// Each task of such a crash loop runs for long before it serves.
@@ -652,7 +598,7 @@ fn constraints_count_the_tasks_that_a_stopped_release_gets_back() {
 #[test]
 fn nothing_is_watched_while_a_master_is_older() {
     let mut test = TestState::new(2);
-    let info = MasterInfo { version: "0.3.0+level.4".to_owned(), ..master_fixture::info("m1") };
+    let info = MasterInfo { version: "0.2.0".to_owned(), ..master_fixture::info("m1") };
     test.run(Command::AddMaster { info, ticket: Uuid::from_u128(1) });
     test.run_app(app("/web", json!({"instances": 2})));
     begin_upgrade(&mut test, json!({}));

@@ -122,7 +122,7 @@ fn a_delay_stays_at_its_maximum_until_that_time_has_passed_after_it() {
     // While there is a master that does not know this rule, the earlier one applies.
     let mut test = TestState::new(1);
     let mut master = crate::testing::master_fixture::entry(1, "m");
-    master.info.version = "0.3.0+level.4".to_owned();
+    master.info.version = "0.2.0".to_owned();
     test.state.masters.insert(master.id, master.into());
     test.settle(web());
     assert_eq!(delays(&mut test, 5, 1000), [10, 20, 40, 10, 20]);
@@ -148,7 +148,7 @@ fn an_app_without_back_off_starts_again_once_a_second() {
 #[test]
 fn tasks_that_fail_together_delay_the_next_launch_like_one() {
     for (version, delays) in
-        [("0.3.0+level.6".to_owned(), [40_000, 80_000]), (MasterInfo::own_version(), [10_000, 20_000])]
+        [("0.2.0".to_owned(), [40_000, 80_000]), (MasterInfo::own_version(), [10_000, 20_000])]
     {
         let mut test = TestState::new(1);
         let mut master = crate::testing::master_fixture::entry(1, "m");
@@ -241,8 +241,8 @@ fn a_check_without_a_new_result_keeps_its_last_one() {
         "/web",
         json!({"instances": 1, "healthChecks": [check.clone(), check], "readinessChecks": [readiness]}),
     );
-    // Masters of level 6 take such a report as it is, and all masters must agree.
-    for (version, keeps) in [("0.3.0+level.6".to_owned(), false), (MasterInfo::own_version(), true)] {
+    // Masters of 0.2 take such a report as it is, and all masters must agree.
+    for (version, keeps) in [("0.2.0".to_owned(), false), (MasterInfo::own_version(), true)] {
         let mut test = TestState::new(1);
         let mut master = crate::testing::master_fixture::entry(1, "m");
         master.info.version = version;

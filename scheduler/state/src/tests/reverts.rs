@@ -47,17 +47,13 @@ fn is_stopped(test: &TestState) -> bool {
 
 #[test]
 fn a_cancelled_correction_leads_to_the_definition_that_worked_and_not_to_the_failed_one() {
-    // Masters of level 9 restore the failed one, and all must agree.
-    for (master, restored) in [(Some("0.3.0+level.9"), "broken"), (None, "good")] {
-        let (mut test, _) = TestState::with_running(web("good"));
-        test.add_master(master);
-        test.deploy(vec![web("broken")]);
-        start(&mut test, TaskState::Failed);
-        assert!(is_stopped(&test));
-        let correction = force(&mut test, vec![web("correction")]);
-        revert(&mut test, correction, 50);
-        assert_eq!(definition(&test, "/web"), (restored.to_owned(), 1));
-    }
+    let (mut test, _) = TestState::with_running(web("good"));
+    test.deploy(vec![web("broken")]);
+    start(&mut test, TaskState::Failed);
+    assert!(is_stopped(&test));
+    let correction = force(&mut test, vec![web("correction")]);
+    revert(&mut test, correction, 50);
+    assert_eq!(definition(&test, "/web"), ("good".to_owned(), 1));
 }
 
 /// Returns a state in which `/web` has a good version before one whose tasks fail again and again.
@@ -86,19 +82,15 @@ fn a_cancelled_deployment_leads_to_a_crash_loop_only_while_that_serves() {
 /// Another app of the deployment has stopped it.
 #[test]
 fn a_failed_deployment_does_not_lead_to_a_crash_loop() {
-    // Masters of level 10 go back to the crash loop, and all must agree.
-    for (master, restored) in [(Some("0.3.0+level.10"), "crashes"), (None, "good")] {
-        let mut test = crash_loop();
-        test.add_master(master);
-        let db = |command: &str| app("/db", json!({"instances": 1, "cmd": command}));
-        let old = test.run_app(db("good"));
-        let change = force(&mut test, vec![web("correction"), db("broken")]);
-        let new = test.place("/db", 1, &[31_100]).into_iter().find(|task| !old.contains(task));
-        test.report_state(&new.expect("a new task"), TaskState::Failed);
-        assert!(is_stopped(&test));
-        revert(&mut test, change, 50);
-        assert_eq!(["/db", "/web"].map(|path| definition(&test, path).0), ["good", restored]);
-    }
+    let mut test = crash_loop();
+    let db = |command: &str| app("/db", json!({"instances": 1, "cmd": command}));
+    let old = test.run_app(db("good"));
+    let change = force(&mut test, vec![web("correction"), db("broken")]);
+    let new = test.place("/db", 1, &[31_100]).into_iter().find(|task| !old.contains(task));
+    test.report_state(&new.expect("a new task"), TaskState::Failed);
+    assert!(is_stopped(&test));
+    revert(&mut test, change, 50);
+    assert_eq!(["/db", "/web"].map(|path| definition(&test, path).0), ["good", "good"]);
 }
 
 #[test]
@@ -112,17 +104,13 @@ fn a_cancelled_scaling_changes_only_the_number_of_instances() {
 /// The new tasks were still starting when the next change came.
 #[test]
 fn an_app_keeps_the_instances_that_it_was_scaled_to_when_the_next_change_has_failed() {
-    // Masters of level 10 go back to the number from before, and all must agree.
-    for (master, instances) in [(Some("0.3.0+level.10"), 1), (None, 3)] {
-        let (mut test, _) = TestState::with_running(web("good"));
-        test.add_master(master);
-        test.deploy(vec![App { instances: 3, ..web("good") }]);
-        let broken = force(&mut test, vec![App { instances: 3, ..web("broken") }]);
-        start(&mut test, TaskState::Failed);
-        assert!(is_stopped(&test));
-        revert(&mut test, broken, 50);
-        assert_eq!(definition(&test, "/web"), ("good".to_owned(), instances));
-    }
+    let (mut test, _) = TestState::with_running(web("good"));
+    test.deploy(vec![App { instances: 3, ..web("good") }]);
+    let broken = force(&mut test, vec![App { instances: 3, ..web("broken") }]);
+    start(&mut test, TaskState::Failed);
+    assert!(is_stopped(&test));
+    revert(&mut test, broken, 50);
+    assert_eq!(definition(&test, "/web"), ("good".to_owned(), 3));
 }
 
 /// To go back to an earlier definition would start its tasks again.
@@ -161,8 +149,8 @@ fn an_app_that_has_never_worked_gets_the_definition_before_back() {
 /// The step of the first app was complete, so that its new definition is stable.
 #[test]
 fn a_deployment_that_goes_back_goes_on_when_it_is_cancelled_too() {
-    // Masters of level 9 bring back what was cancelled first, and all must agree.
-    for (master, restored) in [(Some("0.3.0+level.9"), "second"), (None, "good")] {
+    // Masters of 0.2 bring back what was cancelled first, and all must agree.
+    for (master, restored) in [(Some("0.2.0"), "second"), (None, "good")] {
         let both = |command: &str| {
             let depending = json!({"instances": 1, "cmd": command, "dependencies": ["/db"]});
             vec![app("/db", json!({"instances": 1, "cmd": command})), app("/web", depending)]
@@ -204,12 +192,8 @@ fn replace(test: &mut TestState, command: &str) {
 
 #[test]
 fn a_correction_is_watched_while_the_tasks_of_the_stable_definition_are_starting_again() {
-    // Masters of level 9 watch nothing then, and all must agree.
-    for (master, has_crashed, is_watched) in
-        [(Some("0.3.0+level.9"), false, false), (None, false, true), (None, true, false)]
-    {
+    for (has_crashed, is_watched) in [(false, true), (true, false)] {
         let (mut test, _) = TestState::with_running(web("good"));
-        test.add_master(master);
         replace(&mut test, "broken");
         start(&mut test, TaskState::Failed);
         assert!(is_stopped(&test));
@@ -221,7 +205,7 @@ fn a_correction_is_watched_while_the_tasks_of_the_stable_definition_are_starting
         }
         force(&mut test, vec![web("correction")]);
         start(&mut test, TaskState::Failed);
-        assert_eq!(is_stopped(&test), is_watched, "{master:?} {has_crashed}");
+        assert_eq!(is_stopped(&test), is_watched, "{has_crashed}");
     }
 }
 
@@ -238,16 +222,11 @@ fn a_correction_is_watched_if_it_replaces_the_watched_task_of_a_release() {
 
 #[test]
 fn a_rollback_returns_to_a_version_that_had_recovered_when_it_was_replaced() {
-    // Masters of level 9 do not keep that. The tasks of a slow crash loop serve for a while, too.
-    for (master, run_millis, served_millis, has_recovered) in [
-        (None, 2_000, 4_999, false),
-        (None, 2_000, 5_000, true),
-        (None, 20_000, 19_999, false),
-        (None, 20_000, 20_000, true),
-        (Some("0.3.0+level.9"), 2_000, 5_000, false),
-    ] {
+    // The tasks of a slow crash loop serve for a while, too.
+    for (run_millis, served_millis, has_recovered) in
+        [(2_000, 4_999, false), (2_000, 5_000, true), (20_000, 19_999, false), (20_000, 20_000, true)]
+    {
         let mut test = TestState::new(1);
-        test.add_master(master);
         let versions = ["first", "second"].map(|command| {
             test.settle(vec![web(command)]);
             test.entry("/web").app.version

@@ -3,7 +3,7 @@
 use identity::{AuthorityRecord, JoinToken, NodeRole};
 use spec::ids::{KeyId, MasterId};
 
-use super::formats::fixture;
+use super::formats::check_format_15;
 use super::*;
 
 const CA: KeyId = KeyId([0xca; 16]);
@@ -62,18 +62,14 @@ fn a_ca_is_replaced_only_by_name() {
 
 #[test]
 fn tokens_end_with_their_ca() {
-    // Masters of level 14 keep them, and all must agree.
-    for (master, is_kept) in [(None, false), (Some("0.3.0+level.14"), true)] {
-        let mut test = TestState::new(0);
-        test.add_master(master);
-        test.run(set_authority(CA, None));
-        let [used, unused] = [0, 1].map(|_| test.add_token(NodeRole::Master, true));
-        test.run(Command::Trust(TrustCommand::UseToken { id: used.id.clone(), key: key(1) }));
-        assert_eq!(test.check_token(&used, NodeRole::Master, 1), Ok(()), "the answer may have been lost");
-        test.run(set_authority(key(9), Some(CA)));
-        assert_eq!(test.check_token(&used, NodeRole::Master, 1).is_ok(), is_kept, "{master:?}");
-        assert_eq!(test.check_token(&unused, NodeRole::Master, 2).is_ok(), is_kept, "{master:?}");
-    }
+    let mut test = TestState::new(0);
+    test.run(set_authority(CA, None));
+    let [used, unused] = [0, 1].map(|_| test.add_token(NodeRole::Master, true));
+    test.run(Command::Trust(TrustCommand::UseToken { id: used.id.clone(), key: key(1) }));
+    assert_eq!(test.check_token(&used, NodeRole::Master, 1), Ok(()), "the answer may have been lost");
+    test.run(set_authority(key(9), Some(CA)));
+    assert!(test.check_token(&used, NodeRole::Master, 1).is_err());
+    assert!(test.check_token(&unused, NodeRole::Master, 2).is_err());
 }
 
 #[test]
@@ -148,15 +144,15 @@ fn a_master_keeps_its_key_until_it_is_removed() {
 #[test]
 fn an_old_program_of_a_master_does_not_remove_the_ca() {
     let mut test = TestState::new(0);
-    let of_level = |level: &str| MasterInfo {
-        version: format!("0.3.0+level.{level}"),
+    let of_version = |version: &str| MasterInfo {
+        version: version.to_owned(),
         ..crate::testing::master_fixture::info("m1")
     };
-    test.run(Command::SetMaster { id: MasterId(1), info: of_level("6") });
+    test.run(Command::SetMaster { id: MasterId(1), info: of_version("0.3.0+level.15") });
     test.run(set_authority(CA, None));
     let before = test.state.trust.clone();
-    test.run(Command::SetMaster { id: MasterId(1), info: of_level("5") });
-    assert_eq!((&test.state.trust, test.state.feature_level()), (&before, FeatureLevel::GROUPS));
+    test.run(Command::SetMaster { id: MasterId(1), info: of_version("0.2.0") });
+    assert_eq!((&test.state.trust, test.state.feature_level()), (&before, FeatureLevel::LEVEL_15));
 }
 
 /// The first master may announce itself after the CA was created.
@@ -165,7 +161,7 @@ fn masters_of_an_earlier_release_have_no_ca_and_no_policies() {
     let mut test = TestState::new(0);
     test.run(set_authority(CA, None));
     test.state.access = Access::strict();
-    let version = "0.3.0+level.5".to_owned();
+    let version = "0.2.0".to_owned();
     let info = MasterInfo { version, ..crate::testing::master_fixture::info("m1") };
     test.run(Command::SetMaster { id: MasterId(1), info });
     assert_eq!((&test.state.trust, &test.state.access), (&Arc::default(), &Access::default()));
@@ -196,59 +192,53 @@ fn a_revoked_agent_cannot_register_again() {
 
 #[test]
 fn a_revoked_agent_is_lost_while_it_has_tasks_and_then_forgotten() {
-    // Masters of level 11 keep all of them, and all must agree.
-    for (master, expected) in [(None, [1, 0]), (Some("0.3.0+level.11"), [3, 3])] {
-        let mut test = TestState::new(0);
-        test.add_master(master);
-        for _ in 0..3 {
-            test.run(Command::RegisterAgent { id: None, info: keyed(1) });
-        }
-        let (tasks, agent) = (test.run_app(app("/web", json!({}))), test.agent(0));
-        let revoke = Command::Trust(TrustCommand::RevokeAgent { agent: agent.clone() });
-        test.run(revoke.clone());
-        assert_eq!(test.state.agents[&agent].presence, Presence::Lost);
-        let lost = test.state.agents.len();
-        test.run(Command::Expunge { tasks });
-        test.run(revoke);
-        assert_eq!([lost, test.state.agents.len()], expected);
-        assert_eq!(broken_invariants(&test.state), [""; 0]);
+    let mut test = TestState::new(0);
+    for _ in 0..3 {
+        test.run(Command::RegisterAgent { id: None, info: keyed(1) });
     }
+    let (tasks, agent) = (test.run_app(app("/web", json!({}))), test.agent(0));
+    let revoke = Command::Trust(TrustCommand::RevokeAgent { agent: agent.clone() });
+    test.run(revoke.clone());
+    assert_eq!(test.state.agents[&agent].presence, Presence::Lost);
+    let lost = test.state.agents.len();
+    test.run(Command::Expunge { tasks });
+    test.run(revoke);
+    assert_eq!([lost, test.state.agents.len()], [1, 0]);
+    assert_eq!(broken_invariants(&test.state), [""; 0]);
 }
 
 #[test]
 fn agents_with_one_key_register_a_limited_number_of_bytes() {
-    // Masters of level 11 accept all of them, and all must agree. Each has a little more than 1 MiB.
-    for (master, expected) in [(None, 15), (Some("0.3.0+level.11"), 20)] {
-        let mut test = TestState::new(0);
-        test.add_master(master);
-        let register = |id: Option<AgentId>, key: u8, attributes: usize| {
-            let attributes = (0..attributes).map(|n| (n.to_string(), "x".repeat(1 << 16))).collect();
-            Command::RegisterAgent { id, info: AgentInfo { attributes, ..keyed(key) } }
-        };
-        let mut is_registered = |command| matches!(test.run(command), Outcome::Registered { .. });
-        assert_eq!((0..20).filter(|_| is_registered(register(None, 1, 16))).count(), expected);
-        assert!(is_registered(register(None, 2, 16)), "it has another key");
-        let known = Some(test.agent(0));
-        let outcomes = [16, 64].map(|attributes| test.run(register(known.clone(), 1, attributes)));
-        let is_refused = outcomes.map(|outcome| matches!(outcome, Outcome::Refused(_)));
-        assert_eq!(is_refused, [false, master.is_none()], "a known agent may not grow");
-    }
+    let mut test = TestState::new(0);
+    // Each has a little more than 1 MiB.
+    let register = |id: Option<AgentId>, key: u8, attributes: usize| {
+        let attributes = (0..attributes).map(|n| (n.to_string(), "x".repeat(1 << 16))).collect();
+        Command::RegisterAgent { id, info: AgentInfo { attributes, ..keyed(key) } }
+    };
+    let mut is_registered = |command| matches!(test.run(command), Outcome::Registered { .. });
+    assert_eq!((0..20).filter(|_| is_registered(register(None, 1, 16))).count(), 15);
+    assert!(is_registered(register(None, 2, 16)), "it has another key");
+    let known = Some(test.agent(0));
+    let outcomes = [16, 64].map(|attributes| test.run(register(known.clone(), 1, attributes)));
+    let is_refused = outcomes.map(|outcome| matches!(outcome, Outcome::Refused(_)));
+    assert_eq!(is_refused, [false, true], "a known agent may not grow");
 }
 
 /// A key is refused for as long as one of its certificates may be valid.
 #[test]
 fn a_revoked_key_is_forgotten_with_its_certificates() {
     let mut test = TestState::new(0);
-    // Since level 12 agents without tasks are forgotten at once.
-    test.add_master(Some("0.3.0+level.11"));
     for n in [1, 2, 3] {
         test.run(Command::RegisterAgent { id: None, info: keyed(n) });
     }
     let agents = [0, 1, 2].map(|n| test.agent(n));
+    // Agents without tasks are forgotten when they are revoked.
+    test.settle(vec![app("/web", json!({}))]);
+    test.place("/web", 1, &[31_000]);
+    test.place("/web", 2, &[31_000]);
     let revoke = |agent: &AgentId| Command::Trust(TrustCommand::RevokeAgent { agent: agent.clone() });
     test.run(revoke(&agents[0]));
     test.run(revoke(&agents[1]));
-    test.run(Command::ForgetAgent { id: agents[0].clone() });
     test.advance(1000 * identity::authority::CERTIFICATE_SECONDS - 1);
     test.run(revoke(&agents[2]));
     assert!(test.state.trust.revoked_keys.contains_key(&key(1)));
@@ -286,7 +276,7 @@ fn every_trust_command() -> (Vec<Command>, State) {
         id: MasterId(1),
         ticket: Uuid::from_u128(1),
         info: MasterInfo {
-            version: "0.5.0+level.6".to_owned(),
+            version: "0.3.0+level.15".to_owned(),
             ..crate::testing::master_fixture::info("m1")
         },
     };
@@ -300,14 +290,7 @@ fn every_trust_command() -> (Vec<Command>, State) {
 }
 
 #[test]
-fn keys_are_of_format_6() {
+fn keys_are_of_format_15() {
     let (commands, state) = every_trust_command();
-    let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands };
-    let bytes = fixture("batch-v6-trust.bin", || batch.encode(FeatureLevel::GROUPS));
-    assert_eq!(bytes[0], 6);
-    assert_eq!(CommandEntry::decode(&bytes).as_ref(), Ok(&batch));
-    assert_eq!(batch.encode(FeatureLevel::GROUPS), bytes, "tags and defaults stay what they are");
-    let chunk = fixture("state-v6-trust.snapshot", || state.snapshot().next().expect("it is not empty"));
-    assert_eq!(State::restore([&chunk]).as_ref(), Ok(&state));
-    assert_eq!(state.snapshot().next().unwrap(), chunk);
+    check_format_15("trust", commands, &state);
 }

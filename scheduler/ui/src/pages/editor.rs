@@ -26,7 +26,7 @@ struct Editor {
     title: String,
     /// `app` or `job`. The script sends the document where these are taken.
     kind: &'static str,
-    /// The app or job that is edited, and the tag of its present definition if masters can compare it. The script replaces
+    /// The app or job that is edited, and the tag of its present definition. The script replaces
     /// neither another definition nor another app or job unasked.
     edited: Option<(String, Option<String>)>,
     document: Value,
@@ -105,11 +105,8 @@ pub(super) fn job_page(context: &PageContext<'_>, id: Option<&str>) -> Page {
             let entry = JobId::parse(name).ok().and_then(|id| context.state.job(&id).map(Arc::clone));
             let Some(entry) = entry else { return Page::missing(&format!("The job {name}")) };
             let id = entry.job.id.to_string();
-            // Masters of earlier levels cannot compare jobs, and all changes with a tag would be refused.
-            let has_tag = context.state.feature_level().compares_jobs();
-            let edited = Some((id.clone(), has_tag.then(|| job_tag(&entry.job))));
-            let read =
-                |document: &Value| Some(context.state.with_job_defaults(spec::job::create(document).ok()?));
+            let edited = Some((id.clone(), Some(job_tag(&entry.job))));
+            let read = |document: &Value| Some(spec::job::create(document).ok()?.with_stop_time());
             (format!("Edit {id}"), edited, shortened(context.principal.visible_job(&entry.job), read))
         }
     };

@@ -53,9 +53,10 @@ pub fn info(id: u64, name_number: u64, version: &str) -> MasterInfo {
 /// Returns the version that a master runs from the start of a run until it restarts. In every second run
 /// these are older versions, so that the masters are upgraded one by one.
 pub fn first_version(seed: u64, id: u64) -> String {
-    match (seed % 2, id % 2) {
-        (0, _) => MasterInfo::own_version(),
-        (_, 0) => "0.1.0".to_owned(),
+    match (seed % 4, id % 2) {
+        (0 | 2, _) => MasterInfo::own_version(),
+        (1, 0) => "0.1.0".to_owned(),
+        (3, 1) => "0.3.0+level.15".to_owned(),
         _ => "0.2.0".to_owned(),
     }
 }

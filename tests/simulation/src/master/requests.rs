@@ -112,7 +112,7 @@ impl MasterProcess {
 /// Returns the command in the name of the client, if all masters know such commands. Some tokens of a client are only for the
 /// client's own group, or for a part of it.
 fn requested(state: &State, request: &SimRequest, command: Command) -> Command {
-    if !state.feature_level().has_access_control() {
+    if !state.feature_level().since_0_3() {
         return command;
     }
     let group = match request.number % 8 {
@@ -200,7 +200,7 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
 
 /// Returns the command for a change of a group. Masters of earlier versions know no groups: there the apps are removed.
 fn plan_group(state: &State, group: &GroupId, action: &GroupAction, mut deploy: Deploy) -> Option<Command> {
-    if !state.feature_level().has_groups() {
+    if !state.feature_level().since_0_3() {
         deploy.remove.extend(state.apps_below(group.as_str()).map(|entry| entry.app.id.clone()));
         let removes = matches!(action, GroupAction::Remove) && !deploy.remove.is_empty();
         return removes.then_some(Command::Deploy(deploy));

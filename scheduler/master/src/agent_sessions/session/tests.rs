@@ -325,7 +325,7 @@ fn a_follower_redirects_agents_of_newer_protocol_versions() {
 fn an_agent_registers_again_when_the_last_master_can_read_its_description() {
     let mut master = TestLeader::new();
     let older = state::testing::master_fixture::info("m2");
-    let older = MasterInfo { version: "0.3.0+level.4".to_owned(), ..older };
+    let older = MasterInfo { version: "0.2.0".to_owned(), ..older };
     let set_master = |state: &mut State, info: MasterInfo| {
         let entry = MasterEntry { info, ..state::testing::master_fixture::entry(2, "m2") };
         state.masters.insert(entry.id, Arc::new(entry));

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use consensus::{MemberProgress, RaftMembers, RaftStatus};
 use spec::ids::MasterId;
-use state::testing::master_fixture::{entry, info};
+use state::testing::master_fixture::entry;
+pub(crate) use state::testing::master_fixture::info;
 use state::{MasterInfo, State};
 use system::disk_space::DiskSpace;
 

@@ -81,7 +81,9 @@ fn info_updates<'a>(view: &'a MembershipView<'_>) -> impl Iterator<Item = Member
     let level = view.state.feature_level();
     let is_news = move |(id, info): &(u64, &MasterInfo)| {
         let is_changed = |entry: &MasterEntry| entry.info != **info && info.feature_level() >= level;
-        view.is_member(*id) && view.entry(*id).is_none_or(is_changed)
+        view.is_member(*id)
+            && info.feature_level().released().is_ok()
+            && view.entry(*id).is_none_or(is_changed)
     };
     std::iter::once(own).chain(heard).filter(is_news).map(|(id, info)| {
         MembershipAction::Propose(Box::new(Command::SetMaster { id: MasterId(id), info: info.clone() }))
@@ -209,8 +211,11 @@ mod tests {
     fn an_old_program_does_not_lower_the_feature_level() {
         let mut group = MembershipFixture::new(&[1, 2], &[]);
         let of_level = |level: u8| MasterInfo { version: format!("1+level.{level}"), ..info("m2") };
-        group.heard.insert(2, of_level(1));
-        assert_eq!(planned(&group), vec![]);
+        // No release had level 9.
+        for level in [1, 9] {
+            group.heard.insert(2, of_level(level));
+            assert_eq!(planned(&group), vec![]);
+        }
         group.heard.insert(2, of_level(3));
         let set = Command::SetMaster { id: MasterId(2), info: of_level(3) };
         assert_eq!(planned(&group), vec![MembershipAction::Propose(Box::new(set))]);

@@ -14,6 +14,7 @@ use super::view::MembershipView;
 /// Checks whether a master may join. A master that got an id before gets the same one again, unless it has
 /// had a log since: a member must never forget its votes.
 pub fn may_join(view: &MembershipView<'_>, info: &MasterInfo, ticket: Uuid) -> Result<(), String> {
+    info.feature_level().released().map_err(|refusal| refusal.to_string())?;
     view.state.check_level_of(info).map_err(|refusal| refusal.to_string())?;
     for entry in view.state.masters.values() {
         let id = entry.id.0;
@@ -140,6 +141,14 @@ mod tests {
 
     use super::*;
     use crate::quorum::membership::fixture::{MembershipFixture, joiner};
+
+    #[test]
+    fn a_development_build_may_not_join_also_beside_older_masters() {
+        let info = MasterInfo { version: "0.3.0+level.14".to_owned(), ..joiner("m9") };
+        let refused =
+            MembershipFixture::new(&[1], &[]).view(|view| may_join(view, &info, Uuid::from_u128(99)));
+        assert!(refused.unwrap_err().contains("to 0.3.0 first"));
+    }
 
     #[test]
     fn only_a_new_or_unreachable_name_may_join() {

@@ -29,7 +29,7 @@ pub struct MembershipView<'a> {
     pub of_other_cluster: &'a BTreeSet<u64>,
     /// The space that the disks of the masters have left, as far as it is known.
     pub disks: &'a BTreeMap<MasterId, DiskSpace>,
-    /// How long the disks of the masters take for a commit, as far as it is known. Masters before feature level 7 do not say
+    /// How long the disks of the masters take for a commit, as far as it is known. Masters before 0.3 do not say
     /// it.
     pub commit_times: &'a BTreeMap<MasterId, Duration>,
 }

@@ -64,7 +64,7 @@ pub enum PeerRequest {
     /// Get [`PeerReply::Leaving`] if the receiver has sent [`PeerRequest::Leave`], else
     /// [`PeerReply::Welcome`]. Masters before 0.3 close the connection.
     ConfirmLeave,
-    /// Get [`PeerReply::Disk`]. Masters before feature level 7 close the connection.
+    /// Get [`PeerReply::Disk`]. Masters before 0.3 close the connection.
     Disk,
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use spec::ids::GroupId;
 
-use crate::model::{Access, AccessTokenRecord, AuditEntry, FeatureLevel, GroupPolicy, SecretRecord};
+use crate::model::{Access, AccessTokenRecord, AuditEntry, GroupPolicy, SecretRecord};
 
 /// One record. The header comes first; none is written if there is nothing.
 #[derive(Serialize, Deserialize)]
@@ -49,8 +49,8 @@ pub(super) fn restore(access: &mut Access, record: AccessRecord) -> Option<u64> 
         AccessRecord::Token(name, token) => drop(access.tokens.insert(name, token)),
         AccessRecord::Policy(group, policy) => drop(access.policies.insert(group, policy)),
         AccessRecord::Secret(name, secret) => drop(access.secrets.insert(name, secret)),
-        AccessRecord::Change(entry) => access.audit.changes.push(&entry, usize::MAX, FeatureLevel::NEWEST),
-        AccessRecord::Refusal(entry) => access.audit.refusals.push(&entry, usize::MAX, FeatureLevel::NEWEST),
+        AccessRecord::Change(entry) => access.audit.changes.push(&entry, usize::MAX),
+        AccessRecord::Refusal(entry) => access.audit.refusals.push(&entry, usize::MAX),
     }
     None
 }

@@ -70,7 +70,7 @@ fn decode_chunk(number: usize, chunk: &[u8]) -> Result<(FeatureLevel, &[u8]), Sn
     let rest = chunk.strip_prefix(&MAGIC).ok_or(SnapshotError::Foreign)?;
     let (format, _) = rest.split_first_chunk().ok_or(SnapshotError::Damaged(number))?;
     let format = u16::from_le_bytes(*format);
-    let format = FeatureLevel::from_number(format).ok_or(SnapshotError::Format(format))?;
+    let format = FeatureLevel::from_number(format).ok_or(SnapshotError::Format(format))?.released()?;
     let (checked, crc) = chunk.split_last_chunk().ok_or(SnapshotError::Damaged(number))?;
     let payload = checked.get(HEADER_BYTES..).ok_or(SnapshotError::Damaged(number))?;
     let is_number_right = checked[HEADER_BYTES - 4..HEADER_BYTES] == (number as u32).to_le_bytes();
@@ -86,7 +86,10 @@ pub fn records_to_chunks(records: &[u8]) -> Vec<Vec<u8>> {
 
 /// Returns the stream of records that the chunks contain.
 pub fn chunks_to_records(chunks: &[Vec<u8>]) -> Result<Vec<u8>, SnapshotError> {
-    let payloads = chunks.iter().enumerate().map(|(number, chunk)| Ok(decode_chunk(number, chunk)?.1));
+    let payloads = chunks
+        .iter()
+        .enumerate()
+        .map(|(number, chunk)| decode_chunk(number, chunk).map(|(_, payload)| payload));
     Ok(payloads.collect::<Result<Vec<_>, _>>()?.concat())
 }
 

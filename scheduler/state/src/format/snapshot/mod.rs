@@ -10,7 +10,7 @@ mod restore;
 pub use chunks::{CHUNK_BYTES_MAX, ChunkEncoder};
 pub use chunks::{chunks_to_records, records_to_chunks};
 
-use crate::model::{FeatureLevel, State};
+use crate::model::{FeatureLevel, State, UnreleasedLevel};
 
 /// The reason why a snapshot cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +21,9 @@ pub enum SnapshotError {
     /// The snapshot was written by a newer version.
     #[error("snapshot has format {0}, which this version does not know: upgrade this master")]
     Format(u16),
+    /// The snapshot was written by a development build, or one of its masters is of such a build.
+    #[error(transparent)]
+    Unreleased(#[from] UnreleasedLevel),
     /// A chunk has a wrong checksum or a wrong number.
     #[error("chunk {0} of the snapshot is damaged")]
     Damaged(usize),

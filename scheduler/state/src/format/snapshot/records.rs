@@ -41,11 +41,10 @@ pub(super) enum SnapshotRecord {
     /// Written after that if there are any jobs or runs: how many records of each kind follow before the tasks.
     JobHeader(JobHeader),
     Job(Arc<JobEntry>),
-    /// A run with its definition, up to format [`FeatureLevel::RELEASES`].
-    Run(Arc<Run>),
-    /// A run in later formats.
-    SharedRun(RunRecord),
-    /// Written after the headers from [`FeatureLevel::GROUPS`] on.
+    /// Keeps the numbers of the records after it.
+    Unused(NoRecord),
+    Run(RunRecord),
+    /// Written after the headers from [`FeatureLevel::LEVEL_15`] on.
     Groups(GroupsRecord),
     /// Written after the apps, as many as the groups' record says.
     RootChange(RootChangeRecord),
@@ -56,6 +55,10 @@ pub(super) enum SnapshotRecord {
     /// Written after that if there are any access tokens, policies, secrets or entries of the audit log.
     Access(AccessRecord),
 }
+
+/// A record that no release has written, and that cannot be read.
+#[derive(Serialize, Deserialize)]
+pub(super) enum NoRecord {}
 
 /// Numbers of the records whose encoding differs from that of serde.
 const AGENT: u32 = 1;
@@ -70,18 +73,18 @@ impl SnapshotRecord {
     pub(super) fn encode(&self, format: FeatureLevel) -> Vec<u8> {
         let mut out = Vec::with_capacity(RECORD_BYTES_TYPICAL);
         let written = match self {
-            Self::Agent(AgentRecord { id, info, presence, since, more }) if format.has_tagged_records() => {
+            Self::Agent(AgentRecord { id, info, presence, since, more }) if format.since_0_3() => {
                 put(&(AGENT, id, presence, since), &mut out)
                     .and_then(|()| info.put_fields(&mut out))
                     .and_then(|()| more.put_fields(&mut out))
             }
-            Self::Task(task) if format.has_tagged_records() => {
+            Self::Task(task) if format.since_0_3() => {
                 put(&TASK, &mut out).and_then(|()| task.put_fields(&mut out))
             }
-            Self::App(app) if format.has_tagged_apps() => {
+            Self::App(app) if format.since_0_3() => {
                 put(&APP, &mut out).and_then(|()| app.put_fields(&mut out))
             }
-            Self::Deployment(deployment) if format.has_tagged_apps() => {
+            Self::Deployment(deployment) if format.since_0_3() => {
                 put(&DEPLOYMENT, &mut out).and_then(|()| deployment.put_fields(&mut out))
             }
             _ => put(self, &mut out),
@@ -92,8 +95,7 @@ impl SnapshotRecord {
 
     /// Decodes a record, and returns the bytes after it.
     pub(super) fn decode(bytes: &[u8], format: FeatureLevel) -> Result<(Self, &[u8]), Error> {
-        let (tagged, mut rest) = (format.has_tagged_records(), bytes);
-        let has_tagged_apps = format.has_tagged_apps();
+        let (tagged, mut rest) = (format.since_0_3(), bytes);
         match take(&mut rest)? {
             AGENT if tagged => {
                 let (id, presence, since) = take(&mut rest)?;
@@ -102,10 +104,8 @@ impl SnapshotRecord {
                 Ok((Self::Agent(AgentRecord { id, info, presence, since, more }), rest))
             }
             TASK if tagged => Ok((Self::Task(TaskRecord::take_fields(&mut rest)?), rest)),
-            APP if has_tagged_apps => Ok((Self::App(AppRecord::take_fields(&mut rest)?), rest)),
-            DEPLOYMENT if has_tagged_apps => {
-                Ok((Self::Deployment(DeploymentRecord::take_fields(&mut rest)?), rest))
-            }
+            APP if tagged => Ok((Self::App(AppRecord::take_fields(&mut rest)?), rest)),
+            DEPLOYMENT if tagged => Ok((Self::Deployment(DeploymentRecord::take_fields(&mut rest)?), rest)),
             _ => postcard::take_from_bytes(bytes),
         }
     }
@@ -212,7 +212,7 @@ pub(super) struct AppRecord {
     pub(super) versions: Vec<Definition>,
     pub(super) delay: Option<(u64, Timestamp)>,
     pub(super) pending_restarts: Vec<(Uuid, u32)>,
-    /// Only in formats before [`FeatureLevel::RELEASES`]; later ones have `failures`.
+    /// Only in formats before [`FeatureLevel::LEVEL_15`]; later ones have `failures`.
     pub(super) last_failure: Option<LastFailureRecord>,
     #[serde(skip)]
     pub(super) stable: Option<Timestamp>,
@@ -428,7 +428,7 @@ pub(super) enum Definition {
 
 impl Definition {
     fn of(app: &Arc<App>, format: FeatureLevel) -> Self {
-        if format.packs_definitions() {
+        if format.since_0_2() {
             Self::Packed(StoredApp(app.clone()))
         } else {
             Self::Json(JsonApp(app.clone()))
@@ -437,7 +437,7 @@ impl Definition {
 
     fn of_kept(definition: &KeptDefinition, format: FeatureLevel) -> Self {
         match definition {
-            KeptDefinition::Packed(packed) if format.packs_definitions() => Self::Kept(packed.clone()),
+            KeptDefinition::Packed(packed) if format.since_0_2() => Self::Kept(packed.clone()),
             KeptDefinition::Packed(packed) => Self::of(&packed.unpack(), format),
             KeptDefinition::Whole(app) => Self::of(app, format),
         }
@@ -475,24 +475,20 @@ pub(super) fn snapshot_records(
     let State { agents, apps, root_changes, jobs, runs, tasks, deployments, .. } = state.clone();
     let (kept, kept_too) = (apps.clone(), apps.clone());
     let header = std::iter::once(SnapshotRecord::Header(SnapshotHeader::of(state)));
-    let agents =
-        agents.into_iter().map(move |(_, agent)| SnapshotRecord::Agent(AgentRecord::of(&agent, format)));
+    let agents = agents.into_iter().map(|(_, agent)| SnapshotRecord::Agent(AgentRecord::of(&agent)));
     let apps = apps.into_iter().map(move |(_, entry)| SnapshotRecord::App(AppRecord::of(&entry, format)));
-    let (has_groups, has_access) = (format.has_groups(), format.has_access_control());
-    let groups = has_groups.then(|| SnapshotRecord::Groups(GroupsRecord::of(state)));
-    let root_changes = root_changes.into_iter().filter(move |_| has_groups);
+    let since_0_3 = format.since_0_3();
+    let groups = since_0_3.then(|| SnapshotRecord::Groups(GroupsRecord::of(state)));
+    let root_changes = root_changes.into_iter().filter(move |_| since_0_3);
     let root_changes = root_changes
         .map(move |one| SnapshotRecord::RootChange(RootChangeRecord::of(&one, &kept_too, format)));
     let job_header = JobHeader { jobs: jobs.len() as u64, runs: runs.len() as u64 };
     let job_header = Some(job_header).filter(|header| *header != JobHeader::default());
     let (definitions, mut previous) = (jobs.clone(), None::<Arc<Run>>);
     let runs = runs.into_iter().map(move |(_, run)| {
-        if !format.shares_definitions_of_runs() {
-            return SnapshotRecord::Run(run);
-        }
         let record = RunRecord::of(&run, previous.as_deref(), &definitions);
         previous = Some(run);
-        SnapshotRecord::SharedRun(record)
+        SnapshotRecord::Run(record)
     });
     let jobs = jobs.into_iter().map(|(_, job)| SnapshotRecord::Job(job)).chain(runs);
     let tasks = tasks.into_iter().map(move |(_, task)| SnapshotRecord::Task(TaskRecord::of(&task, format)));
@@ -500,8 +496,8 @@ pub(super) fn snapshot_records(
     let deployments = deployments
         .map(move |(_, one)| SnapshotRecord::Deployment(DeploymentRecord::of(&one, &kept, format)));
     let masters = std::iter::once(SnapshotRecord::Masters(MastersRecord::of(state)));
-    let trust = Some(state.trust.clone()).filter(|trust| has_access && **trust != TrustStore::default());
-    let access = Some(state.access.clone()).filter(|_| has_access).into_iter().flat_map(access_records);
+    let trust = Some(state.trust.clone()).filter(|trust| since_0_3 && **trust != TrustStore::default());
+    let access = Some(state.access.clone()).filter(|_| since_0_3).into_iter().flat_map(access_records);
     let headers = header.chain(masters).chain(trust.map(SnapshotRecord::Trust));
     let headers = headers.chain(access.map(SnapshotRecord::Access));
     let headers = headers.chain(job_header.map(SnapshotRecord::JobHeader)).chain(groups);
@@ -590,7 +586,7 @@ fn original_records(
 }
 
 impl AgentRecord {
-    fn of(agent: &Agent, format: FeatureLevel) -> Self {
+    fn of(agent: &Agent) -> Self {
         let Agent {
             id,
             info,
@@ -609,20 +605,15 @@ impl AgentRecord {
             names_withdrawn: *names_withdrawn,
             scheduling: *scheduling,
             scheduling_since: *scheduling_since,
-            names_withdrawn_at: if format.keeps_time_of_withdrawal() {
-                *names_withdrawn_at
-            } else {
-                Timestamp::default()
-            },
+            names_withdrawn_at: *names_withdrawn_at,
         };
-        let more = if format.keeps_status_of_agents() { more } else { MoreOfAgent::default() };
         Self { id: id.clone(), info: info.clone(), presence: *presence, since: *since, more }
     }
 }
 
 impl AppRecord {
     fn of(entry: &AppEntry, format: FeatureLevel) -> Self {
-        let has_list = format.keeps_failures();
+        let has_list = format.since_0_3();
         let last_failure = entry.last_failure().filter(|_| !has_list);
         let failures = entry.failures.iter().filter(|_| has_list);
         let (newest, earlier) = entry.versions.kept();
@@ -641,23 +632,15 @@ impl AppRecord {
             stable: entry.stable_version,
             failures: failures.map(|failure| FailureRecord::of(failure)).collect(),
             memory_kills: entry.memory_kills,
-            failure_counts: if format.counts_failures_by_kind() {
-                entry.failure_counts.to_vec()
-            } else {
-                Vec::new()
-            },
-            restarts: if format.counts_restarts() { entry.restarts } else { 0 },
+            failure_counts: entry.failure_counts.to_vec(),
+            restarts: entry.restarts,
             delay_grown_at: entry.delay.map_or_else(Timestamp::default, |delay| delay.grown_at),
-            earlier_stable: if format.keeps_earlier_stable() {
-                entry.earlier_stable.clone()
-            } else {
-                Vec::new()
-            },
+            earlier_stable: entry.earlier_stable.clone(),
             delay_begun_at: entry.delay.map_or_else(Timestamp::default, |delay| delay.begun_at),
-            recovered: if format.keeps_recovered_versions() { entry.recovered.clone() } else { Vec::new() },
-            partial: entry.partial.filter(|_| format.keeps_partial_versions()),
-            inputs: if format.pins_images() { entry.inputs.clone() } else { Vec::new() },
-            served_until: if format.separates_outages() { entry.served_until } else { Timestamp::default() },
+            recovered: entry.recovered.clone(),
+            partial: entry.partial,
+            inputs: if format.since_0_4() { entry.inputs.clone() } else { Vec::new() },
+            served_until: entry.served_until,
         }
     }
 }
@@ -702,15 +685,15 @@ impl TaskRecord {
             readiness: task.readiness.to_vec(),
             seq: task.seq,
             watched_since: task.watched_since,
-            kill_delayed: task.kill_delayed && format.delays_kills(),
-            progress: if format.keeps_launch_progress() { task.progress.to_string() } else { String::new() },
+            kill_delayed: task.kill_delayed,
+            progress: task.progress.to_string(),
             instance: task.identity.as_ref().map(|identity| (identity.rank, identity.attempt)),
             waits_to_start: task.waits_to_start,
             notice: task.notice,
-            memory_kills: if format.counts_memory_kills() { task.memory_kills } else { 0 },
+            memory_kills: task.memory_kills,
             devices: task.devices.to_vec(),
-            image_check: if format.pins_images() { task.image_check } else { ImageCheck::NotAwaited },
-            checks_passed_at: task.checks_passed_at.filter(|_| format.keeps_check_results()),
+            image_check: if format.since_0_4() { task.image_check } else { ImageCheck::NotAwaited },
+            checks_passed_at: task.checks_passed_at,
         }
     }
 }
@@ -759,11 +742,7 @@ impl DeploymentRecord {
                 .as_ref()
                 .map(|reverted| (reverted.id, reverted.failure.as_deref().map(FailureRecord::of))),
             groups: group_records(&deployment.groups),
-            after: if format.continues_cancelled_deployments() {
-                deployment.after.to_vec()
-            } else {
-                Vec::new()
-            },
+            after: deployment.after.to_vec(),
         }
     }
 }

@@ -80,13 +80,14 @@ impl StateRestorer {
         reserve_volumes(&mut state)?;
         let with_runs: BTreeSet<JobId> = state.runs.keys().map(|run| run.job.clone()).collect();
         with_runs.iter().for_each(|job| state.index_job_use(job));
-        if !format.has_groups() {
+        if !format.since_0_3() {
             state.derive_groups();
         } else if root_changes != Some(state.root_changes.len() as u64) {
             return Err(SnapshotError::Truncated);
         }
+        state.check_released_levels()?;
         // The state would lose fields when it is written again.
-        if format.adds_fields_to_snapshots() && state.feature_level() < format {
+        if format.since_0_3() && state.feature_level() < format {
             return Err(inconsistent("one of its masters does not read its format"));
         }
         Ok(state)
@@ -168,15 +169,8 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
             state.apps.insert(entry.app.id.clone(), Arc::new(entry));
         }
         SnapshotRecord::Job(job) => state.insert_job(job),
-        SnapshotRecord::Run(mut run) => {
-            // Most runs have the definition that the job still has, and share its memory.
-            let job = state.jobs.get(&run.info.id.job).map(|entry| &entry.job);
-            if let Some(job) = job.filter(|job| **job == run.job) {
-                Arc::make_mut(&mut run).job = job.clone();
-            }
-            state.runs.insert(run.info.id.clone(), run);
-        }
-        SnapshotRecord::SharedRun(record) => {
+        SnapshotRecord::Unused(never) => match never {},
+        SnapshotRecord::Run(record) => {
             let run = run(state, record)?;
             state.runs.insert(run.info.id.clone(), Arc::new(run));
         }
