@@ -100,8 +100,6 @@ fn forbid_null(field: &mut Map<String, Value>) {
         && let [Value::Object(only), null] = &forms[..]
         && null["type"] == "null"
     {
-        let only = only.clone();
-        field.shift_remove("anyOf");
-        field.extend(only);
+        *field = only.clone().into_iter().chain(field.clone()).filter(|(key, _)| key != "anyOf").collect();
     }
 }

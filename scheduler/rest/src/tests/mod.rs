@@ -2,6 +2,7 @@
 //! a task that applies commands in order, and sends requests to it.
 
 mod access;
+mod api_types;
 mod apps;
 mod clients;
 mod cluster;
