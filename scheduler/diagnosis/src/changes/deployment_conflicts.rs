@@ -19,7 +19,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde::Serialize;
 use spec::ids::{AppId, DeploymentId};
 use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
@@ -33,13 +32,11 @@ use crate::waits::{QueueReports, Wait, WaitCause, deployment_waits};
 const STARTING_MILLIS: u64 = 10_000;
 
 /// A deployment that locks apps of a change, as clients are told of it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockHolder {
     /// The deployment.
     pub id: DeploymentId,
     /// Whether the change may replace it without being forced by a person.
-    #[serde(rename = "replaceable")]
     pub is_replaceable: bool,
     /// The apps that the deployment changes and the change does not name, as far as they still exist.
     pub other_apps: Vec<AppId>,
