@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use spec::fault::TaskFault;
 use spec::ids::TaskId;
 use spec::log_frame::{LogFrame, PART_BYTES_MAX};
 use spec::protocol::{LogFile, OpenLog, StreamError};
@@ -175,7 +176,7 @@ pub(super) async fn with_logged_cause(runtime: &dyn Runtime, task: &TaskId, exit
         return exit;
     }
     match timeout(CAUSE_TIMEOUT, message_with_cause(runtime, task, &exit_message(&exit))).await {
-        Ok(Some(message)) => Exit { message, ..exit },
+        Ok(Some((fault, message))) => Exit { message, fault: Some(fault), ..exit },
         _ => exit,
     }
 }
@@ -196,15 +197,19 @@ fn lacks_cause(exit: &Exit) -> bool {
 }
 
 /// Returns the message about the end of a task with the reason why it could not listen; `None` if its last lines do not say that.
-async fn message_with_cause(runtime: &dyn Runtime, task: &TaskId, message: &str) -> Option<String> {
+async fn message_with_cause(
+    runtime: &dyn Runtime,
+    task: &TaskId,
+    message: &str,
+) -> Option<(TaskFault, String)> {
     let reserved = cgroup::reserved_ports();
     for file in LogFile::ALL {
         let request = OpenLog { tail_lines: Some(CAUSE_LINES), ..OpenLog::new(task.clone(), file) };
         let Ok(parts) = runtime.log(&request).await else { continue };
         let lines: Vec<u8> = last_lines(parts, CAUSE_BYTES_MAX).await.0.into_iter().flatten().collect();
         let lines = String::from_utf8_lossy(&lines);
-        if let Some((_, message)) = logged_cause::find(message, &lines, &reserved) {
-            return Some(message);
+        if let Some(found) = logged_cause::find(message, &lines, &reserved) {
+            return Some(found);
         }
     }
     None

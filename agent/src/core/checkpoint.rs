@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::devices::DeviceId;
+use spec::fault::TaskFault;
 use spec::ids::TaskId;
 use spec::image::ImagePin;
 use spec::protocol::{Fence, HealthReport, InstanceIdentity, ReadinessReport, TaskExit, TaskState};
@@ -50,6 +51,9 @@ pub struct TaskCheckpoint {
     /// How the task exited, if it has. Checkpoints of version 0.2 have none.
     #[serde(default)]
     pub exit: Option<TaskExit>,
+    /// Why it has failed, if that is known. Checkpoints before version 0.4 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<TaskFault>,
     /// Whether the task is killed when its sandbox takes more than the `disk` of its app. False for tasks that version 0.2 has
     /// started, so that an upgrade of the agent ends no task.
     #[serde(default)]
@@ -108,7 +112,7 @@ impl Core {
             task.app = checkpoint.app;
             task.host_ports = checkpoint.host_ports.into();
             task.kill_grace_millis = checkpoint.kill_grace_millis;
-            task.report.exit = checkpoint.exit;
+            (task.report.exit, task.report.fault) = (checkpoint.exit, checkpoint.fault);
             task.has_disk_limit = checkpoint.has_disk_limit;
             (task.has_rights, task.image) = (checkpoint.has_rights, checkpoint.image);
             (task.identity, task.term_at) = (checkpoint.identity, checkpoint.term_at);

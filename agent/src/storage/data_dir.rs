@@ -478,6 +478,7 @@ pub(crate) mod tests {
             kill_grace_millis: Some(5),
             stage: TaskStage::Accepted,
             exit: None,
+            fault: None,
             has_disk_limit: true,
             has_rights: false,
             identity: None,

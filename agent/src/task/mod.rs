@@ -20,6 +20,7 @@ use futures_util::{Stream, StreamExt};
 use spec::app::App;
 use spec::devices::DeviceId;
 use spec::exec::TerminalSize;
+use spec::fault::TaskFault;
 use spec::ids::{AgentId, TaskId};
 use spec::image::{ImageHealth, ImagePin, TaskImage};
 use spec::image_pull::PullFailure;
@@ -132,6 +133,8 @@ pub struct Exit {
     pub engine_stopped: bool,
     /// What the other fields do not say, for users. Usually empty: `core::task::exit_outcome` describes those.
     pub message: String,
+    /// Why it has failed, if its log says so.
+    pub fault: Option<TaskFault>,
     /// The time of the exit, if known.
     pub at: Option<Timestamp>,
 }
@@ -205,6 +208,15 @@ impl RuntimeError {
     /// much space for what it fetches.
     pub(crate) fn is_fault_of_disk(&self, is_fetched: bool) -> bool {
         matches!(self, Self::ReadOnly(_)) || is_fetched && self.is_lack_of_space()
+    }
+
+    /// Returns the cause of a failed launch that masters have advice for.
+    pub(crate) fn fault(&self) -> Option<TaskFault> {
+        match self {
+            Self::Pull { failure, .. } => Some(TaskFault::Pull(*failure)),
+            Self::PortTaken(port) => Some(TaskFault::PortTaken(*port)),
+            _ => None,
+        }
     }
 
     /// Whether a launch has failed because a disk is full.

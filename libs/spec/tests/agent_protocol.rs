@@ -77,6 +77,7 @@ fn report(state: TaskState) -> TaskReport {
         exit: None,
         memory_kills: 0,
         image: None,
+        fault: None,
     }
 }
 

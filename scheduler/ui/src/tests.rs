@@ -102,6 +102,7 @@ fn hostile_state() -> (State, TaskId) {
         version: Timestamp::default(),
         cause: FailureCause::Ended,
         exit_code: Some(1),
+        reported_fault: None,
     };
     change_entry(&mut state, "/shop/web", |entry| {
         entry.failures = [Arc::new(failure)].into();
@@ -443,6 +444,7 @@ fn a_version_whose_release_has_failed_is_marked_after_the_app_has_gone_back() {
             version: broken,
             cause: FailureCause::Ended,
             exit_code: Some(127),
+            reported_fault: None,
         })]
         .into();
     });
@@ -510,6 +512,7 @@ fn the_page_of_a_drained_agent_says_that_a_replacement_has_failed() {
                 version: web.version,
                 cause: FailureCause::Ended,
                 exit_code: None,
+                reported_fault: None,
             })]
             .into();
         });
@@ -670,6 +673,7 @@ fn an_app_that_fails_again_and_again_is_not_shown_as_running() {
             version,
             cause: FailureCause::Ended,
             exit_code: Some(1),
+            reported_fault: None,
         })
     };
     for (count, is_failing) in [(2, false), (3, true)] {
@@ -701,6 +705,7 @@ fn tasks_that_failed_together_do_not_fail_again_and_again() {
                 version: web.version,
                 cause: FailureCause::Ended,
                 exit_code: None,
+                reported_fault: None,
             })
         };
         change_entry(&mut state, "/web", |entry| {

@@ -23,6 +23,7 @@ impl LocalTask {
                 Some(message) if !self.is_kill_requested() => (TaskState::Failed, message.into()),
                 _ => exit_outcome(exit, self.is_kill_requested().then_some(&*self.kill_reason)),
             };
+            self.report.fault = exit.fault.filter(|_| state == TaskState::Failed);
             self.report.exit = Some(TaskExit { code: exit.code, out_of_memory: exit.out_of_memory });
             self.end(state, &message, exit.at.unwrap_or(cx.now), cx);
         }
@@ -55,7 +56,7 @@ impl LocalTask {
             cx.effects.push(Effect::StopChecks(self.id().clone()));
         }
         let (state, message) = if self.has_lost_id {
-            self.report.exit = None;
+            (self.report.exit, self.report.fault) = (None, None);
             (self.unstarted_state(), ID_TAKEN_MESSAGE)
         } else {
             (state, message)

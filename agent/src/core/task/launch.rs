@@ -153,7 +153,10 @@ impl LocalTask {
             (Phase::Launching, RuntimeError::Unsupported(reason)) => {
                 self.end(TaskState::Error, reason, cx.now, cx);
             }
-            (Phase::Launching, error) => self.end(TaskState::Failed, &error.to_string(), cx.now, cx),
+            (Phase::Launching, error) => {
+                self.report.fault = error.fault();
+                self.end(TaskState::Failed, &error.to_string(), cx.now, cx);
+            }
             _ => {}
         }
     }

@@ -345,6 +345,7 @@ impl LocalTask {
             kill_grace_millis: self.kill_grace_millis,
             stage,
             exit: self.report.exit,
+            fault: self.report.fault,
             has_disk_limit: self.has_disk_limit,
             has_rights: self.has_rights,
             identity: self.identity.clone(),

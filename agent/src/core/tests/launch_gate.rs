@@ -199,6 +199,7 @@ fn a_launch_still_waits_after_an_agent_restart() {
         kill_grace_millis,
         stage,
         exit: None,
+        fault: None,
         has_disk_limit: true,
         has_rights: false,
         identity: None,

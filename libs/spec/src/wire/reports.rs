@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::TaskId;
 use crate::primitives::time::Timestamp;
 use crate::tagged_fields;
+use crate::task::fault::TaskFault;
 use crate::task::image::TaskImage;
 
 /// The state of one task as its agent sees it.
@@ -41,6 +42,9 @@ pub struct TaskReport {
     /// The image of the container, once it has started. Since version 9.
     #[serde(skip)]
     pub image: Option<Box<TaskImage>>,
+    /// Why the task has failed, if the agent knows. Since version 9.
+    #[serde(skip)]
+    pub fault: Option<TaskFault>,
 }
 
 impl TaskReport {
@@ -59,6 +63,7 @@ impl TaskReport {
             exit: None,
             memory_kills: 0,
             image: None,
+            fault: None,
         }
     }
 }
@@ -76,6 +81,7 @@ tagged_fields!(TaskReport {
     10 exit = None;
     11 memory_kills = 0;
     12 image = None;
+    13 fault = None;
 });
 
 /// How the main process of a task exited.

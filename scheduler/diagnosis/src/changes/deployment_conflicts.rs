@@ -229,6 +229,7 @@ mod tests {
             version: Timestamp::from_millis(2_000),
             cause: FailureCause::Ended,
             exit_code: Some(1),
+            reported_fault: None,
         })
     }
 

@@ -1,13 +1,11 @@
 //! What a problem is: how bad, what it is about, and its cause.
 
-use serde::Serialize;
 use spec::time::Timestamp;
 
 use crate::reasons::ProblemReason;
 
 /// How bad a problem is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// An app does not serve at all, or a machine is lost or can neither start nor end tasks.
     Critical,
@@ -18,8 +16,7 @@ pub enum Severity {
 }
 
 /// What a problem is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
     /// A master.
     Master,
@@ -124,35 +121,28 @@ impl ProblemCause {
 }
 
 /// Something that is not well.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
     /// How bad it is.
     pub severity: Severity,
     /// Whether it is not known if there is a problem ([`SilentTasks::may_serve`]). The severity is that of an app which does not
     /// serve, so that programs see it.
-    #[serde(rename = "unknown", skip_serializing_if = "std::ops::Not::not")]
     pub is_unknown: bool,
     /// What it is about.
     pub kind: ProblemKind,
     /// The name of the master or the host, or the id of the app or the job.
     pub name: String,
     /// Why it is so.
-    #[serde(serialize_with = "as_text")]
     pub reason: ProblemReason,
     /// Time since which it is so, if that is known.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
     /// The command that says more. It changes nothing: what does is named in the reason, with what it does.
     pub command: String,
     /// What is wrong.
-    #[serde(skip)]
     pub cause: ProblemCause,
     /// The machine where it was seen.
-    #[serde(skip)]
     pub host: Option<String>,
     /// The id of the agent; several agents may have one host name. Empty for everything else.
-    #[serde(skip)]
     pub agent: String,
 }
 
@@ -192,8 +182,4 @@ impl Problem {
     pub fn app(&self) -> Option<&str> {
         matches!(self.kind, ProblemKind::App | ProblemKind::Deployment).then_some(self.name.as_str())
     }
-}
-
-fn as_text<S: serde::Serializer>(reason: &ProblemReason, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(reason)
 }

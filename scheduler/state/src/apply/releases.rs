@@ -159,6 +159,7 @@ impl ApplyContext<'_> {
             version,
             cause: FailureCause::Ended,
             exit_code: None,
+            reported_fault: None,
         });
         if let Some(entry) = self.entry_mut(app) {
             entry.add_failure(failure.clone(), FAILURES_MAX);

@@ -210,6 +210,7 @@ fn ending(task: &Task, report: &TaskReport, now: Timestamp, level: FeatureLevel)
         at: at.min(now),
         unhealthy: report.unhealthy_kill,
         exit: report.exit,
+        fault: report.fault.filter(|_| level.since_0_4()),
         // Development builds of agents before 0.3.0 only say whether the task ended by it.
         memory_kills: report.memory_kills.max(report.exit.map_or(0, |exit| u32::from(exit.out_of_memory))),
     }

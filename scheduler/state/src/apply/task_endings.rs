@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mutants::Mutant;
+use spec::fault::TaskFault;
 use spec::ids::{AppId, JobId, TaskId};
 use spec::limits::FAILURES_MAX;
 use spec::protocol::{TaskExit, TaskState};
@@ -162,6 +163,8 @@ pub(super) struct Ending {
     pub(super) unhealthy: bool,
     /// How the task exited, if it was started and its agent knows.
     pub(super) exit: Option<TaskExit>,
+    /// Why it has failed, if its agent knows.
+    pub(super) fault: Option<TaskFault>,
     /// How often a process of the task was killed for its memory, from its start to its end.
     pub(super) memory_kills: u32,
 }
@@ -169,7 +172,15 @@ pub(super) struct Ending {
 impl Ending {
     /// Returns an end that the masters have concluded, without a report of the agent.
     pub(super) fn new(state: TaskState, message: &str, at: Timestamp) -> Self {
-        Self { state, message: message.to_owned(), at, unhealthy: false, exit: None, memory_kills: 0 }
+        Self {
+            state,
+            message: message.to_owned(),
+            at,
+            unhealthy: false,
+            exit: None,
+            fault: None,
+            memory_kills: 0,
+        }
     }
 
     /// Returns the end of a task that has waited for its start. Its agent does not know it.
@@ -269,6 +280,7 @@ impl ApplyContext<'_> {
             state: ending.state,
             at: ending.at,
             exit_code: ending.exit.and_then(|exit| exit.code),
+            reported_fault: ending.fault,
             ..self.failure_of(task, cause, ending.message.clone())
         });
         // Other ends say nothing of the new definition.
@@ -351,6 +363,7 @@ impl ApplyContext<'_> {
             version: task.app.version,
             cause,
             exit_code: None,
+            reported_fault: None,
         }
     }
 

@@ -130,10 +130,13 @@ fn encode_command(command: &Command, level: FeatureLevel, out: &mut Vec<u8>) -> 
         }
         Command::Report { agent, complete, reports } if tagged => {
             put(&(REPORT, agent, complete), out)?;
-            if level.since_0_4() || reports.iter().all(|report| report.image.is_none()) {
+            if level.since_0_4()
+                || reports.iter().all(|report| report.image.is_none() && report.fault.is_none())
+            {
                 return put_records(reports, out);
             }
-            let readable = reports.iter().map(|report| TaskReport { image: None, ..report.clone() });
+            let readable =
+                reports.iter().map(|report| TaskReport { image: None, fault: None, ..report.clone() });
             put_records(&readable.collect::<Vec<_>>(), out)
         }
         Command::FromClient(request) => {

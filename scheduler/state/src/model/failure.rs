@@ -37,6 +37,8 @@ pub struct TaskFailure {
     pub cause: FailureCause,
     /// The exit status, if the task was started and its agent knows it.
     pub exit_code: Option<i32>,
+    /// The cause that its agent has reported, since level 16. [`Self::fault`] also knows that of older failures.
+    pub reported_fault: Option<TaskFault>,
 }
 
 /// What ended a task.
@@ -163,7 +165,7 @@ impl TaskFailure {
 impl TaskFailure {
     /// Returns what its agent knew about the cause.
     pub fn fault(&self) -> Option<TaskFault> {
-        agent_text::task_fault(&self.message)
+        self.reported_fault.or_else(|| agent_text::task_fault(&self.message))
     }
 
     /// Returns why the image of the task was not pulled, if that has made it fail.

@@ -1,5 +1,6 @@
 //! Tests of the failures that the state keeps of each app.
 
+use spec::fault::TaskFault;
 use spec::limits::FAILURES_MAX;
 use spec::protocol::TaskExit;
 
@@ -204,4 +205,15 @@ fn how_a_task_exited_is_written_for_masters_that_read_it() {
     assert_eq!(levels.map(|level| without.encode(level)[0]), [1, 15]);
     let read = levels.map(|level| CommandEntry::decode(&with.encode(level)));
     assert_eq!(read, [Ok(without), Ok(with)]);
+}
+
+#[test]
+fn a_failure_keeps_the_fault_that_its_agent_has_reported() {
+    let mut test = with_web();
+    end(&mut test, TaskState::Failed, None);
+    let (task, fault) = (test.place("/web", 0, &[31_000]).remove(0), Some(TaskFault::PortTaken(80)));
+    test.report(TaskReport { fault, ..test.task_report(&task, 1, TaskState::Failed) });
+    let faults: Vec<_> = test.entry("/web").failures.iter().map(|failure| failure.fault()).collect();
+    assert_eq!(faults, [None, fault]);
+    assert_eq!(State::restore(test.state.snapshot().collect::<Vec<_>>().iter()).as_ref(), Ok(&test.state));
 }

@@ -95,6 +95,7 @@ fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
         exit: None,
         memory_kills: 0,
         image: None,
+        fault: None,
     };
     [Staging, Starting, Running, Killing, Finished, Failed, Killed, Error, Gone, Dropped].map(report).to_vec()
 }

@@ -48,6 +48,7 @@ fn failure(task: &TaskId, app: &App, at: u64) -> Arc<TaskFailure> {
         version: app.version,
         cause: FailureCause::Ended,
         exit_code: Some(1),
+        reported_fault: None,
     })
 }
 

@@ -10,6 +10,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use spec::app::{App, JsonApp, PackedApp, StoredApp};
 use spec::devices::DeviceId;
+use spec::fault::TaskFault;
 use spec::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, MasterId, RunId, TaskId};
 use spec::image::ImagePin;
 use spec::job::{Job, Notice};
@@ -218,6 +219,9 @@ pub(super) struct AppRecord {
     pub(super) stable: Option<Timestamp>,
     #[serde(skip)]
     pub(super) failures: Vec<FailureRecord>,
+    /// For each of these its reported fault; empty if none has one.
+    #[serde(skip)]
+    pub(super) faults: Vec<Option<TaskFault>>,
     #[serde(skip)]
     pub(super) memory_kills: u32,
     /// By [`crate::model::FailureKind`]; empty if there are none.
@@ -260,6 +264,7 @@ spec::tagged_fields!(AppRecord {
     26 partial = None;
     27 served_until = Timestamp::default();
     28 inputs = Vec::new();
+    29 faults = Vec::new();
 });
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -391,6 +396,9 @@ pub(super) struct DeploymentRecord {
     pub(super) groups: Vec<(GroupId, Option<Group>)>,
     #[serde(skip)]
     pub(super) after: Vec<DeploymentId>,
+    /// The reported faults of `failure` and of that in `reverts`.
+    #[serde(skip)]
+    pub(super) faults: [Option<TaskFault>; 2],
 }
 
 spec::tagged_fields!(DeploymentRecord {
@@ -405,6 +413,7 @@ spec::tagged_fields!(DeploymentRecord {
     9 reverts = None;
     10 groups = Vec::new();
     11 after = Vec::new();
+    12 faults = [None; 2];
 });
 
 /// The definition of an app before a deployment.
@@ -616,6 +625,7 @@ impl AppRecord {
         let has_list = format.since_0_3();
         let last_failure = entry.last_failure().filter(|_| !has_list);
         let failures = entry.failures.iter().filter(|_| has_list);
+        let has_faults = entry.failures.iter().any(|failure| failure.reported_fault.is_some());
         let (newest, earlier) = entry.versions.kept();
         let earlier = earlier.map(|definition| Definition::of_kept(definition, format));
         Self {
@@ -630,6 +640,7 @@ impl AppRecord {
                 .collect(),
             last_failure: last_failure.map(|failure| LastFailureRecord::of(failure)),
             stable: entry.stable_version,
+            faults: failures.clone().filter(|_| has_faults).map(|failure| failure.reported_fault).collect(),
             failures: failures.map(|failure| FailureRecord::of(failure)).collect(),
             memory_kills: entry.memory_kills,
             failure_counts: entry.failure_counts.to_vec(),
@@ -662,7 +673,7 @@ impl From<LastFailureRecord> for FailureRecord {
 
 impl FailureRecord {
     fn of(failure: &TaskFailure) -> Self {
-        let TaskFailure { task, host, agent, message, state, at, version, cause, exit_code } =
+        let TaskFailure { task, host, agent, message, state, at, version, cause, exit_code, .. } =
             failure.clone();
         Self { task, host, agent, message, state, at, version, cause, exit_code }
     }
@@ -743,6 +754,11 @@ impl DeploymentRecord {
                 .map(|reverted| (reverted.id, reverted.failure.as_deref().map(FailureRecord::of))),
             groups: group_records(&deployment.groups),
             after: deployment.after.to_vec(),
+            faults: [
+                deployment.failure.as_ref(),
+                deployment.reverts.as_ref().and_then(|it| it.failure.as_ref()),
+            ]
+            .map(|failure| failure?.reported_fault),
         }
     }
 }

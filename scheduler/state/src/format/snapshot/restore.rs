@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use spec::app::App;
+use spec::fault::TaskFault;
 use spec::ids::{AppId, GroupId, InstanceId, JobId, Owner, TaskId};
 use spec::protocol::InstanceIdentity;
 use spec::time::Timestamp;
@@ -220,6 +221,7 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
     }
     let versions =
         Versions::new(versions).ok_or_else(|| inconsistent("versions of an app are out of order"))?;
+    let mut faults = record.faults.into_iter();
     let last_failure = record.last_failure.map(FailureRecord::from).into_iter();
     Ok(AppEntry {
         versions,
@@ -241,7 +243,10 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
             .into_iter()
             .map(|(uuid, incarnation)| PendingRestart { uuid, incarnation })
             .collect(),
-        failures: last_failure.chain(record.failures).map(|one| Arc::new(failure(one))).collect(),
+        failures: last_failure
+            .chain(record.failures)
+            .map(|one| failure(one, faults.next().flatten()))
+            .collect(),
         memory_kills: record.memory_kills,
         failure_counts: record.failure_counts.into(),
         restarts: record.restarts,
@@ -249,9 +254,9 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
     })
 }
 
-fn failure(record: FailureRecord) -> TaskFailure {
+fn failure(record: FailureRecord, reported_fault: Option<TaskFault>) -> Arc<TaskFailure> {
     let FailureRecord { task, host, agent, message, state, at, version, cause, exit_code } = record;
-    TaskFailure { task, host, agent, message, state, at, version, cause, exit_code }
+    Arc::new(TaskFailure { task, host, agent, message, state, at, version, cause, exit_code, reported_fault })
 }
 
 /// Restores a task with the app and agent ids that the state already holds, so that a million tasks share
@@ -364,9 +369,12 @@ fn deployment(state: &State, record: DeploymentRecord) -> Result<Deployment, Sna
         groups: group_originals(record.groups),
         kill: record.kill.into(),
         releases: record.releases.into(),
-        failure: record.failure.map(|failure| Arc::new(self::failure(failure))),
+        failure: record.failure.map(|failure| self::failure(failure, record.faults[0])),
         reverts: record.reverts.map(|(id, failure)| {
-            Arc::new(Reverted { id, failure: failure.map(|failure| Arc::new(self::failure(failure))) })
+            Arc::new(Reverted {
+                id,
+                failure: failure.map(|failure| self::failure(failure, record.faults[1])),
+            })
         }),
         after: record.after.into(),
     })
