@@ -665,12 +665,17 @@ mod tests {
             ErrorKind::UnknownArgument,
             ErrorKind::InvalidSubcommand,
         ];
-        let folders = ["src/client", "src/daemon", "src/install", "../scheduler/src", "../agent/src"];
-        let mut paths = folders.map(|folder| Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).to_vec();
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let own =
+            ["cli/src/verbs", "cli/src/daemon", "cli/src/connection.rs", "libs/client/src", "agent/src"];
+        let mut paths = own.map(|path| root.join(path)).to_vec();
+        let layers =
+            fs::read_dir(root.join("scheduler")).unwrap().map(|layer| layer.unwrap().path().join("src"));
+        paths.extend(layers.chain([root.join("scheduler/src")]).filter(|path| path.is_dir()));
         let mut count = 0;
         while let Some(path) = paths.pop() {
             // Masters store the refusals of `state`. While they differ in version, all have to store the same texts.
-            if path.ends_with("scheduler/src/state") || path.file_stem().is_some_and(|name| name == "tests") {
+            if path.ends_with("scheduler/state/src") || path.file_stem().is_some_and(|name| name == "tests") {
                 continue;
             }
             if path.is_dir() {

@@ -15,8 +15,6 @@ mod jobs;
 mod listing;
 mod logs;
 mod tasks;
-#[cfg(test)]
-mod testing;
 mod wait;
 
 use std::process::ExitCode;
@@ -187,6 +185,9 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
     }
     Ok(ExitCode::SUCCESS)
 }
+
+#[cfg(test)]
+mod testing;
 
 #[cfg(test)]
 mod tests {

@@ -167,7 +167,6 @@ fn app_lines(status: &AppStatus, log: &[String], now: Timestamp) -> Vec<String> 
         true => GREEN,
         false => YELLOW,
     };
-
     let unknown = unknown_tasks(status.tasks_silent);
     let tasks = match is_down {
         true => format!("0 of {instances} tasks serve, {running} running{unknown}"),
@@ -202,7 +201,6 @@ fn app_lines(status: &AppStatus, log: &[String], now: Timestamp) -> Vec<String> 
     if !status.failures.is_empty() {
         section(failure_lines(status, log, now));
     }
-
     section(version_lines(&versions[..versions.len().min(VERSIONS_SHOWN)], now));
     let list = format!("in `clusterctl versions {app}`");
     lines.extend(left_out(versions.len().saturating_sub(VERSIONS_SHOWN), &list));
@@ -345,7 +343,7 @@ fn failure_lines(status: &AppStatus, log: &[String], now: Timestamp) -> Vec<Stri
         Some(line) => vec![line],
         None => rows.lines(&[0, 3], ""),
     };
-    if let Some(count) = Some(status.memory_kills).filter(|count| *count > 0) {
+    if let count @ 1.. = status.memory_kills {
         let (were, their) = if count == 1 { ("process was", "its") } else { ("processes were", "their") };
         let text = format!("{count} {were} killed because {their} task had used up its memory (`mem`)");
         lines.push(paint(YELLOW, &text));
@@ -364,11 +362,8 @@ fn version_lines(versions: &[VersionStatus], now: Timestamp) -> Vec<String> {
             (version.failed, "failed"),
             (is_unproven, "not fully deployed yet"),
         ];
-        let state = flags
-            .into_iter()
-            .filter_map(|(is_set, flag)| is_set.then_some(flag))
-            .collect::<Vec<_>>()
-            .join(", ");
+        let flags: Vec<&str> = flags.iter().filter(|flag| flag.0).map(|flag| flag.1).collect();
+        let state = flags.join(", ");
         rows.add_row([
             version.version.to_string(),
             age(version.version, now),
@@ -411,7 +406,7 @@ mod tests {
             "volumes": [{"taskId": "t1", "host": "n2", "state": "idle", "since": at, "size": 100,
                 "containerPaths": ["data", "log"]}],
             "memoryKills": 2, "restarts": 4,
-            "versions": [{"version": at, "current": true, "tasks": 1, "instances": 2, "changes": ["cmd"],
+            "versions": [{"version": at, "current": true, "stable": true, "tasks": 1, "instances": 2, "changes": ["cmd"],
                 "runs": "web:2"}]});
         let now = "2020-01-01T00:00:42.000Z".parse().unwrap();
         let lines = plain(&app_lines(&status, &["stderr: no config".to_owned()], now));
@@ -423,7 +418,7 @@ mod tests {
             "  devices: GPU-1, GPU-2\nstarted again after failures, since the configuration last changed: 4",
             "t1          data,log  100  n2    idle",
             "  exit 3\n  stderr: no config\n2 processes were killed",
-            "42s    1/2  current\n  changed: cmd; runs: web:2",
+            "42s    1/2  current, stable\n  changed: cmd; runs: web:2",
         ] {
             assert!(lines.contains(part), "{part:?} is missing in\n{lines}");
         }

@@ -103,7 +103,6 @@ impl EventReader {
     /// event stream.
     async fn read(&mut self, mut chunks: BodyStream) -> anyhow::Result<String> {
         (self.pending, self.pending_id) = (Vec::new(), None);
-
         loop {
             let chunk = match tokio::time::timeout(SILENCE_MAX, chunks.next()).await {
                 Err(_) => return Ok(format!("no data for {} s", SILENCE_MAX.as_secs())),

@@ -371,11 +371,11 @@ impl RunPrinter<'_> {
     /// Prints what a response contains. Returns whether that was the end of the output.
     async fn print_stream(
         &self,
-        response: BodyStream,
+        mut chunks: BodyStream,
         output: &mut TaskOutput<'_>,
         progress: &SpoolProgress,
     ) -> anyhow::Result<bool> {
-        let (mut chunks, mut frames) = (response, LogFrameReader::default());
+        let mut frames = LogFrameReader::default();
         while let Ok(Some(Ok(chunk))) = timeout(HEARTBEAT, chunks.next()).await {
             frames.push(&chunk);
             while let Some(frame) = frames.next_frame()? {

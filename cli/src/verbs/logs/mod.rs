@@ -344,11 +344,7 @@ impl<'a> LogPrinter<'a> {
                 self.silent.borrow_mut().extend(next.map(|task| task.id.clone()));
             }
             if found.is_empty() {
-                let id = if self.is_group.get() {
-                    &app.definition.id
-                } else {
-                    &format!("/{}", id.trim_matches('/'))
-                };
+                let id = Some(&app.definition.id).filter(|id| !id.is_empty()).unwrap_or(id);
                 found.extend(last_ended_task(self.master, id, app).await);
             }
             tasks.extend(found);
@@ -629,7 +625,6 @@ impl<'a> LogPrinter<'a> {
         path.push_str(&wanted_lines(self.args.since.as_deref(), tail, log.after, elapsed));
         let times = if log.order.is_some() && !self.args.timestamps { "&timestamps=true" } else { "" };
         let framed = self.master.stream(&format!("{path}{times}&positions=true&gaps=true"), "*/*").await;
-
         match framed {
             Err(error) if error.has_status(StatusCode::CONFLICT) => {
                 Ok((self.master.stream(&path, "*/*").await?, false))
@@ -641,13 +636,13 @@ impl<'a> LogPrinter<'a> {
     /// Prints the complete lines of a stream. Returns whether it has ended with the log, and was not cut off.
     async fn print_stream(
         &self,
-        answer: BodyStream,
+        mut chunks: BodyStream,
         is_framed: bool,
         task: &LogTask,
         log: &mut PrintedLog<'_>,
     ) -> anyhow::Result<bool> {
         let silence_max = if log.order.is_some() { SILENCE_MAX } else { Duration::MAX };
-        let (mut chunks, mut frames) = (answer, LogFrameReader::default());
+        let mut frames = LogFrameReader::default();
         // The beginning of a part that was split. It would be sent again after a break, so it waits for the rest.
         let mut unfinished = Vec::new();
         loop {

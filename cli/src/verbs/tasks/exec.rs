@@ -72,17 +72,17 @@ async fn find_task(master: &MasterClient, id: &str) -> anyhow::Result<String> {
         Some(run) => {
             let RunDetails { tasks, .. } = master.get(&run_path(&run)).await?;
             let running = tasks.into_iter().filter(|task| task.status == "TASK_RUNNING");
-            (running.map(|task| task.id).collect(), "run", "runs")
+            (running.map(|task| task.id).collect(), "run", format!("`clusterctl runs {id}`"))
         }
         None => {
             let TaskList { mut tasks } = get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?;
             tasks.sort_by_key(|task| task.agent_silent_seconds.is_some());
             let running = tasks.into_iter().filter(|task| task.state == "TASK_RUNNING");
-            (running.map(|task| task.id).collect(), "app", "tasks")
+            (running.map(|task| task.id).collect(), "app", format!("`clusterctl tasks {id}`"))
         }
     };
     let Some(task) = running.first() else {
-        bail!("{kind} {id} has no running task; `clusterctl {listing} {id}` lists its tasks");
+        bail!("{kind} {id} has no running task; {listing} lists its tasks");
     };
     if running.len() > 1 {
         terminal::print_error(&format!("{task} is one of {} tasks of {id}", running.len()));

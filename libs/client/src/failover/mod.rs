@@ -407,11 +407,11 @@ impl MasterClient {
         if self.responsive.get() == Some(master) {
             return (master, Ok(()));
         }
-        let answer = match self.attempt(master, &ClientRequest::get("/ping", "*/*"), true, &whole_body).await
-        {
+        let ping = ClientRequest::get("/ping", "*/*");
+        let answer = match self.attempt(master, &ping, true, &async |_: Response<Incoming>| Ok(())).await {
             // An error response also shows that the master is alive.
-            Ok(_) | Err(FailedRequest { error: ClientError::Refused(_), .. }) => Ok(()),
-            Err(failed) => Err(failed),
+            Err(FailedRequest { error: ClientError::Refused(_), .. }) => Ok(()),
+            answer => answer,
         };
         (master, answer)
     }
