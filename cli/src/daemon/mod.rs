@@ -56,7 +56,7 @@ pub fn block_on(
     code
 }
 
-/// Rewrites the targets of 0.3.0, in which the layers of the scheduler were modules of one crate.
+/// Rewrites the targets of 0.3.0, in which the layers of the scheduler were modules of one crate, and the agent had fewer folders.
 fn with_current_targets(filter: &str) -> String {
     filter
         .replace("gantry_scheduler::consensus", "gantry_scheduler_consensus")
@@ -65,6 +65,11 @@ fn with_current_targets(filter: &str) -> String {
         .replace("gantry_scheduler::certificates", "gantry_scheduler_master::certificates")
         .replace("gantry_scheduler::membership", "gantry_scheduler_master::quorum::membership")
         .replace("gantry_scheduler::peers", "gantry_scheduler_master::quorum::peers")
+        .replace("gantry_agent::runtime::", "gantry_agent::runtimes::")
+        .replace("gantry_agent::checks", "gantry_agent::probes")
+        .replace("gantry_agent::certificates", "gantry_agent::connection::certificates")
+        .replace("gantry_agent::data_dir", "gantry_agent::storage::data_dir")
+        .replace("gantry_agent::volumes", "gantry_agent::storage::volumes")
 }
 
 /// Time without an answer after which a disk hangs, as for a master that runs.

@@ -60,9 +60,9 @@ impl AppsByName {
 }
 
 /// Returns the DNS name that all tasks of an app share: `api-shop` for `/shop/api`. Apps that differ in it have no other
-/// name in common, either ([`dns::names`]).
+/// name in common, either ([`spec::dns::names`]).
 fn dns_name(app: &AppId) -> String {
-    dns::names::host_names(app).next().unwrap_or_default()
+    spec::dns::names::host_names(app).next().unwrap_or_default()
 }
 
 impl State {

@@ -8,8 +8,8 @@ use diagnosis::app_address::{address_notes, address_of, assumed_port, shared_nam
 use diagnosis::waits::{
     app_waits, awaits_silent_agent, input_warnings, present_cause_first, task_reason, with_machine_problem,
 };
-use dns::ZoneSettings;
 use spec::app::{App, misleading_parts};
+use spec::dns::ZoneSettings;
 use spec::ids::{AgentId, AppId, GroupId, TaskId};
 use spec::time::Timestamp;
 use state::{
