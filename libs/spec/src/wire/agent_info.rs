@@ -45,7 +45,7 @@ tagged_fields!(MachineConditions {
 });
 
 /// The resources and properties of an agent. It can get new [tagged fields](crate::primitives::tagged), like
-/// [`TaskReport`](super::TaskReport) and [`RunTask`].
+/// [`TaskReport`](super::TaskReport) and [`RunTask`](super::RunTask).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentInfo {
     /// Name shown as `host` of its tasks; the value of `--ip` by default.

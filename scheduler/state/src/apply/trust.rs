@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use identity::authority::CERTIFICATE_SECONDS;
+use keys::authority::CERTIFICATE_SECONDS;
 use spec::ids::AgentId;
 use spec::limits::JOIN_TOKENS_MAX;
 

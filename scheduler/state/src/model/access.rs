@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use identity::TokenHash;
 use imbl::OrdMap;
+use keys::TokenHash;
 use serde::{Deserialize, Serialize};
 use spec::ids::GroupId;
 use spec::policy::{GroupLimits, Policy};

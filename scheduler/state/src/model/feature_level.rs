@@ -152,7 +152,7 @@ impl Command {
             Command::AddMaster { .. } | Command::SetMaster { .. } | Command::RemoveMaster { .. } => {
                 FeatureLevel::SEVERAL_MASTERS
             }
-            Command::Deploy(deploy) if sets_image_check(deploy) => FeatureLevel::LEVEL_16,
+            Command::Deploy(deploy) if sets_new_field(deploy) => FeatureLevel::LEVEL_16,
             Command::Deploy(deploy) => added_in_0_3(deploy.put.iter().any(|put| put.app.0.has_extensions())),
             Command::Place(placements) => added_in_0_3(placements.iter().any(|one| !one.devices.is_empty())),
             Command::RegisterAgent { info, .. } => added_in_0_3(
@@ -165,7 +165,7 @@ impl Command {
                 added_in_0_3(matches!(reason, KillReason::Drained | KillReason::Unconfirmed))
             }
             Command::Decommission { reason, .. } => added_in_0_3(*reason == KillReason::Drained),
-            Command::Group(GroupCommand::Deploy(change)) if sets_image_check(&change.deploy) => {
+            Command::Group(GroupCommand::Deploy(change)) if sets_new_field(&change.deploy) => {
                 FeatureLevel::LEVEL_16
             }
             Command::Job(JobCommand::StartAttached { .. } | JobCommand::Miss { .. }) => {
@@ -189,9 +189,10 @@ impl Command {
     }
 }
 
-/// Whether one of the apps has `imageHealthCheck`, which masters of 0.3 would lose.
-fn sets_image_check(deploy: &Deploy) -> bool {
-    deploy.put.iter().any(|put| put.app.0.upgrade_strategy.release.image_health_check.is_some())
+/// Whether one of the apps has `imageHealthCheck` or a newer field, which masters of 0.3 would lose.
+fn sets_new_field(deploy: &Deploy) -> bool {
+    let mut apps = deploy.put.iter().map(|put| &put.app.0);
+    apps.any(|app| app.upgrade_strategy.release.image_health_check.is_some() || app.has_fields_after_0_3())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use identity::{AuthorityRecord, JoinToken, NodeRole};
+use keys::{AuthorityRecord, JoinToken, NodeRole};
 use serde::{Deserialize, Serialize};
 use spec::ids::{AgentId, KeyId, MasterId};
 use spec::limits::{AGENTS_PER_KEY_BYTES_MAX, AGENTS_PER_KEY_MAX};

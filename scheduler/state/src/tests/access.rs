@@ -1,6 +1,6 @@
 //! Tests of access tokens, policies, secrets and the audit log.
 
-use identity::{AccessToken, TokenHash};
+use keys::{AccessToken, TokenHash};
 use spec::app::group::GroupDefinition;
 use spec::ids::GroupId;
 use spec::limits::{ACCESS_TOKENS_MAX, AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX, SECRETS_MAX};

@@ -29,7 +29,7 @@ fn any_app() -> impl Strategy<Value = App> {
 
 /// Returns what [`State::apps_with_one_name`] does, from a search of all apps.
 fn found_among_all<'a>(state: &'a State, apps: &'a [AppId]) -> Vec<(String, &'a AppId, &'a AppId)> {
-    let name = |app: &AppId| dns::names::host_names(app).next().unwrap();
+    let name = |app: &AppId| spec::dns::names::host_names(app).next().unwrap();
     let others = state.apps.values().filter(|entry| !entry.is_removed).map(|entry| &entry.app.id);
     let shared = others.filter_map(|other| {
         let app = apps.iter().rev().find(|app| name(app) == name(other))?;

@@ -1,6 +1,6 @@
 //! Tests of the CA, the join tokens and the keys of masters and agents.
 
-use identity::{AuthorityRecord, JoinToken, NodeRole};
+use keys::{AuthorityRecord, JoinToken, NodeRole};
 use spec::ids::{KeyId, MasterId};
 
 use super::formats::check_format_15;
@@ -239,7 +239,7 @@ fn a_revoked_key_is_forgotten_with_its_certificates() {
     let revoke = |agent: &AgentId| Command::Trust(TrustCommand::RevokeAgent { agent: agent.clone() });
     test.run(revoke(&agents[0]));
     test.run(revoke(&agents[1]));
-    test.advance(1000 * identity::authority::CERTIFICATE_SECONDS - 1);
+    test.advance(1000 * keys::authority::CERTIFICATE_SECONDS - 1);
     test.run(revoke(&agents[2]));
     assert!(test.state.trust.revoked_keys.contains_key(&key(1)));
     test.advance(1);
