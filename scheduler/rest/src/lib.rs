@@ -2,11 +2,9 @@
 //! Gantry's own routes, such as `/v2/agents`, `/v1/logs` and `/v1/status`. It reads the published state and turns
 //! requests into commands; it makes no decisions about the cluster.
 //!
-//! `server` accepts connections, `browser_security` refuses cross-site writes and unknown host names, and `routes`
-//! parses the path. `access` finds out who the client is and what it may do. `leader_routing` decides which master
-//! answers and sends the request through `leader_proxy` if that is the leader. `routes::dispatch` calls the handler,
-//! which responds with a type from `json` or with an `ApiError`. Changes of apps go through `changes::deploy`. Handlers
-//! that take long wait for a free slot (`fair_queue`).
+//! `transport` accepts connections. `routes` has the table of all operations, and `pipeline` takes each request through the same
+//! steps, as its entry there says: guard, authorization, the choice of the master that answers, admission, and the handler. A
+//! handler responds with a type from `json` or with an `ApiError`. Changes of apps go through `handlers::changes::deploy`.
 //!
 //! A response has `Retry-After` exactly when nothing was changed and the same request may be sent again.
 //!
@@ -22,6 +20,7 @@ mod leader;
 mod mesos_dns;
 mod openapi;
 mod pages;
+mod pipeline;
 mod requests;
 mod responses;
 mod routes;
@@ -37,16 +36,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::transport::server;
 
-pub use access::refusal;
 pub use json::event::EVENT_TYPES;
 pub use mesos_dns::serve as serve_mesos_dns;
 pub use responses::query::LabelSelector;
+pub use routes::refusal;
 pub use transport::request_handler::RequestHandler;
 
 /// Returns the routes without a server, for tests and for embedding. Event streams end when their connection
 /// does.
 pub fn router(cluster: Arc<MasterContext>) -> RequestHandler {
-    routes::router(context::ApiContext::new(cluster, CancellationToken::new()))
+    pipeline::router(context::ApiContext::new(cluster, CancellationToken::new()))
 }
 
 /// Serves the API on `listener`, and on `socket` for this machine, until `shutdown`. Then open streams end at
@@ -57,7 +56,7 @@ pub async fn serve(
     cluster: Arc<MasterContext>,
     shutdown: CancellationToken,
 ) -> std::io::Result<()> {
-    let routes = routes::router(context::ApiContext::new(cluster.clone(), shutdown.clone()));
+    let routes = pipeline::router(context::ApiContext::new(cluster.clone(), shutdown.clone()));
     let local = async {
         if let Some(socket) = socket {
             server::serve_local(socket, routes.clone(), shutdown.clone()).await;

@@ -57,19 +57,21 @@ impl UiRoute {
     /// Parses the segments after `/ui`, already decoded.
     pub fn parse(segments: &[&str]) -> Self {
         match *segments {
-            ["measured", ref page @ ..] => Self::Measured(PageRoute::parse(page)),
+            ["measured", ref page @ ..] => Self::Measured(PageRoute::parse(&page.join("/"))),
             ["usage"] => Self::Usage,
             ["changes"] => Self::Changes,
             ["log-stream"] => Self::LogStream,
             ["definition"] => Self::Definition,
             ["assets", _, name] => Self::Asset(name.to_owned()),
-            _ => Self::Page(PageRoute::parse(segments)),
+            _ => Self::Page(PageRoute::parse(&segments.join("/"))),
         }
     }
 }
 
 impl PageRoute {
-    fn parse(segments: &[&str]) -> Self {
+    /// Parses the path after `/ui`, already decoded.
+    pub fn parse(path: &str) -> Self {
+        let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
         let text = |segment: &str| segment.to_owned();
         let app = |segments: &[&str]| format!("/{}", segments.join("/"));
         match *segments {

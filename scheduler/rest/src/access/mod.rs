@@ -1,10 +1,10 @@
-//! Decides who may send a request. `authenticate` finds out who the client is, `rules` says what each route needs, and
+//! Decides who may send a request. `authenticate` finds out who the client is, `rules` whether it has a permission, and
 //! `restricted_cluster` shows handlers only what the client may see, and changes the cluster in the client's name.
 //!
 //! The master that answers a request checks the rights of its client. A master that proxies a request to the leader passes on
 //! the client's token, and says whether the client is a process on its own machine, which needs no token.
 
-pub(crate) mod browser_security;
+pub(crate) mod allowed_hosts;
 mod refusals;
 pub(crate) mod restricted_cluster;
 mod rules;
@@ -12,82 +12,15 @@ mod visible_states;
 
 pub(super) use refusals::RefusalRecorder;
 pub(super) use restricted_cluster::RestrictedCluster;
-pub(super) use rules::authorize;
-pub use rules::refusal;
+pub(super) use rules::{Right, RoutePermission, Subject};
 
-use axum::http::{HeaderMap, HeaderName, header};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use identity::{AccessToken, TokenHash};
-use master::context::caller::CertifiedKey;
-use spec::ids::MasterId;
 use spec::time::Timestamp;
 use state::{AccessTokenRecord, State};
 use views::request::principal::{Principal, WITHOUT_TOKEN};
 
-use crate::leader::leader_routing::MARATHON_VIA;
-use crate::requests::request::ApiRequest;
-
-/// Header with which a master says that the client of a proxied request is a process of its machine. It only counts if the
-/// sender has proved that it is a master.
-pub(super) const LOCAL_CLIENT: HeaderName = HeaderName::from_static("x-gantry-local-client");
-
-/// What the connection of a client proves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ClientProof {
-    /// Nothing, and others may read along.
-    Plain,
-    /// Nothing. Only this master can read what the client sends.
-    Encrypted,
-    /// The client was the master with this number when it connected. [`Self::is_master`] says whether it still is.
-    Master(MasterId, CertifiedKey),
-    /// The client is a process on this machine that may use the keys of this master anyway.
-    Trusted,
-}
-
-impl ClientProof {
-    /// Whether the client has connected with TLS.
-    pub fn has_tls(self) -> bool {
-        matches!(self, Self::Encrypted | Self::Master(..))
-    }
-
-    /// Whether the client is a master of the cluster now. A connection may last for longer than a master or its proof.
-    pub fn is_master(self, state: &State) -> bool {
-        let Self::Master(id, certified) = self else { return false };
-        let authority = state.trust.authority.as_ref().map(|authority| authority.key);
-        state.masters.contains_key(&id) && certified.proves_master(id, &state.trust, authority)
-    }
-}
-
-/// How a person without a token creates one. Without TLS the leader cannot know that a request which another master proxies
-/// has come through a socket, so only its own socket helps.
-const HOW_TO_CREATE: &str = "On the machine of the leading master, `clusterctl --master unix:SOCKET token \
-                             create admin` creates one, with the path of its --socket. Masters without TLS \
-                             have a socket only if they are started with that option";
-
-/// Why a client is not known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum AuthenticationError {
-    #[error("This cluster requires TLS: use https://")]
-    NoTls,
-    #[error(
-        "This cluster requires an access token: `clusterctl login` saves yours, and browsers take it as the password, with any \
-         name. {}",
-        HOW_TO_CREATE
-    )]
-    NoToken,
-    #[error(
-        "This access token is not known, was revoked or has expired. `clusterctl login --forget` and `unset \
-         CLUSTERCTL_TOKEN` remove it. {}",
-        HOW_TO_CREATE
-    )]
-    InvalidToken,
-    #[error(
-        "The header Authorization has none of the forms that are known here: `Bearer TOKEN`, `token=TOKEN`, or HTTP basic \
-         authentication with the token as the password"
-    )]
-    UnknownForm,
-}
+use crate::requests::credentials::AuthenticationError;
+use crate::requests::request::{ApiRequest, LOCAL_CLIENT, MARATHON_VIA};
+use crate::transport::client_proof::ClientProof;
 
 /// Finds out who has sent a request. Where tokens are not required, each client without one is an administrator. A client with a
 /// token that is not valid is refused there, too: its user would not notice otherwise.
@@ -124,39 +57,17 @@ pub(super) fn authenticate(
     }
 }
 
-/// Returns the hash of the access token in the headers of a request; `None` if they have no credentials. The form `token=` is
-/// that of DC/OS, whose clients know no other. Clients that know no password send the token as the name of the user.
-pub(super) fn token_hash(headers: &HeaderMap) -> Option<Result<TokenHash, AuthenticationError>> {
-    let text = headers.get(header::AUTHORIZATION)?.to_str().unwrap_or_default().trim();
-    let after = |scheme: &str| {
-        let (start, value) = text.split_at_checked(scheme.len())?;
-        start.eq_ignore_ascii_case(scheme).then_some(value)
-    };
-    let token = if let Some(value) = after("bearer ").or_else(|| after("token=")) {
-        value.parse().ok()
-    } else if let Some(value) = after("basic ") {
-        password(value)
-    } else {
-        return Some(Err(AuthenticationError::UnknownForm));
-    };
-    Some(token.map(|token| token.hash()).ok_or(AuthenticationError::InvalidToken))
-}
-
-/// Returns the token in the credentials of HTTP basic authentication.
-fn password(credentials: &str) -> Option<AccessToken> {
-    let decoded = STANDARD.decode(credentials.trim()).ok()?;
-    let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
-    if password.is_empty() { user } else { password }.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use axum::body::Body;
-    use axum::http::{Method, Request};
-    use identity::AuthorityRecord;
-    use spec::ids::{GroupId, KeyId};
+    use axum::http::{HeaderName, Method, Request};
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    use identity::{AccessToken, AuthorityRecord};
+    use master::context::caller::CertifiedKey;
+    use spec::ids::{GroupId, KeyId, MasterId};
     use state::AccessRole;
     use state::testing::master_fixture;
 

@@ -1,4 +1,4 @@
-//! What each route needs. The match on [`Route`] is complete, so a route without a rule does not compile. Pure.
+//! The permissions that routes need, and whether a client has them. Pure.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -6,191 +6,99 @@ use std::borrow::Cow;
 
 use spec::ids::{TaskId, canonical_path};
 use state::AccessRole;
-use state::AccessRole::{Admin, Deploy, Operate, View};
 use views::request::principal::Principal;
 
-use super::AuthenticationError;
-use crate::handlers::access_routes::AccessRoute;
-use crate::handlers::jobs::JobRoute;
-use crate::handlers::trust::TrustRoute;
+use crate::requests::credentials::AuthenticationError;
 use crate::responses::error::{ApiError, ApiResult};
-use crate::routes::Route;
 
 /// What a request is about.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Subject {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
     /// The whole cluster. Only tokens for the root may do that.
     Cluster,
     /// Whatever the token is for: its holder sees and changes nothing else.
     Visible,
-    /// The app, job or group with this path.
-    Path(String),
+    /// The app or group whose id is in the path.
+    Path,
+    /// The job whose id is in the path.
+    Job,
+    /// The owner of the task whose id is in the path. A task may have ended long ago, so only its id says what it belongs to.
+    Task,
 }
 
-/// Returns the role that a request needs, and what it is about; `None` if it needs neither.
-fn requirement(route: &Route, reads: bool) -> Option<(AccessRole, Subject)> {
-    let (role, subject) = match route {
-        Route::Ping => return None,
-        Route::Root
-        | Route::Ui(_)
-        | Route::Docs(_)
-        | Route::OpenApi
-        | Route::Help
-        | Route::Config
-        | Route::Logging
-        | Route::Plugins
-        | Route::Capabilities
-        | Route::Pods
-        | Route::Unknown
-        | Route::Info
-        | Route::Events
-        | Route::Apps
-        | Route::AppsBelow(_)
-        | Route::Plan
-        | Route::PlanApply
-        | Route::Apply
-        | Route::Tasks
-        | Route::TasksBelow(_)
-        | Route::TasksDelete
-        | Route::TasksByShortId(_)
-        | Route::Deployments
-        | Route::Deployment(_)
-        | Route::DeploymentRetry(_)
-        | Route::Queue
-        | Route::GroupApps(_)
-        | Route::GroupVersions(_)
-        | Route::GroupVersion { .. }
-        | Route::Status => (Deploy, Subject::Visible),
-        Route::App(path)
-        | Route::AppRestart(path)
-        | Route::AppTasks(path)
-        | Route::AppTask { app: path, .. }
-        | Route::AppVersions(path)
-        | Route::AppVersion { app: path, .. }
-        | Route::AppStatus(path)
-        | Route::QueueDelay(path) => (Deploy, of_path(path)),
-        Route::Logs(task) | Route::Exec(task) => (Deploy, of_task(task)),
-        // In the groups around its own group, a token sees only what is in its own.
-        Route::Group(path) => (Deploy, if reads { Subject::Visible } else { of_path(path) }),
-        Route::Agents | Route::Agent(_) | Route::Masters | Route::Master(_) | Route::Leader if reads => {
-            (View, Subject::Visible)
+/// The lowest role that may send a request, and what its token has to be for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Right(pub AccessRole, pub Subject);
+
+/// Who may send requests to a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RoutePermission {
+    /// Also clients that are not known.
+    Anyone,
+    Needs {
+        read: Right,
+        change: Right,
+    },
+}
+
+impl RoutePermission {
+    /// Returns what a client lacks for a request with this id in its path; `None` if it lacks nothing.
+    pub fn missing_right(self, principal: &Principal, reads: bool, id: &str) -> Option<String> {
+        let Self::Needs { read, change } = self else { return None };
+        let Right(role, subject) = if reads { read } else { change };
+        let Principal { role: own, token_group: group, .. } = principal;
+        if *own < role {
+            return Some(format!("has the role {}, and this needs the role {}", own.name(), role.name()));
         }
-        Route::Agents
-        | Route::Agent(_)
-        | Route::AgentScheduling { .. }
-        | Route::AgentOff(_)
-        | Route::Masters
-        | Route::Master(_)
-        | Route::Leader => (Operate, Subject::Cluster),
-        // Metrics have the names of all apps.
-        Route::Metrics => (View, Subject::Cluster),
-        Route::Backup => return Some((Operate, Subject::Cluster)),
-        Route::Jobs(route) => (Deploy, of_job(route)),
-        Route::Trust(TrustRoute::Authority) if reads => (View, Subject::Visible),
-        Route::Trust(_) => return Some((Admin, Subject::Cluster)),
-        Route::Access(route) => return Some(of_access(route, reads)),
-    };
-    Some((if reads { View } else { role }, subject))
-}
-
-fn of_path(path: &str) -> Subject {
-    Subject::Path(canonical_path(path).map_or_else(|_| path.to_owned(), Cow::into_owned))
-}
-
-/// A task may have ended long ago, so only its id says what it belongs to.
-fn of_task(task: &str) -> Subject {
-    task.parse().map_or(Subject::Visible, |task: TaskId| Subject::Path(task.instance.owner.path()))
-}
-
-fn of_job(route: &JobRoute) -> Subject {
-    match route {
-        JobRoute::Jobs
-        | JobRoute::ScheduledJobs
-        | JobRoute::Queue
-        | JobRoute::Info
-        | JobRoute::Leader
-        | JobRoute::Plan
-        | JobRoute::Unknown => Subject::Visible,
-        JobRoute::Job(job)
-        | JobRoute::Schedules(job)
-        | JobRoute::Schedule { job, .. }
-        | JobRoute::Runs(job)
-        | JobRoute::Run { job, .. }
-        | JobRoute::StopRun { job, .. }
-        | JobRoute::ScheduledJob(job) => of_path(&job.replace('.', "/")),
+        let canonical = |path: &str| canonical_path(path).map_or_else(|_| path.to_owned(), Cow::into_owned);
+        let about = match subject {
+            Subject::Visible => None,
+            Subject::Cluster => (!group.is_root()).then(|| "the whole cluster".to_owned()),
+            Subject::Path => Some(canonical(id)),
+            Subject::Job => Some(canonical(&id.replace('.', "/"))),
+            Subject::Task => id.parse().ok().map(|task: TaskId| task.instance.owner.path()),
+        };
+        let about = about.filter(|path| subject == Subject::Cluster || !group.contains(path))?;
+        Some(format!("is for the group {group}, and this is about {about}"))
     }
-}
 
-fn of_access(route: &AccessRoute, reads: bool) -> (AccessRole, Subject) {
-    match route {
-        AccessRoute::Tokens | AccessRoute::Token(_) | AccessRoute::TokensRequired => {
-            (Admin, Subject::Cluster)
+    /// Refuses a request that its client may not send. `administrators` are the names of the tokens whose holders can help.
+    pub fn check(
+        self,
+        principal: &Result<Principal, AuthenticationError>,
+        reads: bool,
+        id: &str,
+        administrators: impl FnOnce() -> Vec<String>,
+    ) -> ApiResult<()> {
+        if self == Self::Anyone {
+            return Ok(());
         }
-        AccessRoute::Policy(_) if reads => (View, Subject::Visible),
-        AccessRoute::Policy(_) => (Admin, Subject::Cluster),
-        AccessRoute::Secrets | AccessRoute::Secret(_) => (Deploy, Subject::Visible),
-        AccessRoute::Audit => (Operate, Subject::Cluster),
-        AccessRoute::Principal => (View, Subject::Visible),
+        let principal = principal.as_ref().map_err(|error| match error {
+            AuthenticationError::NoTls => ApiError::forbidden(error.to_string()),
+            _ => ApiError::unauthenticated(error.to_string()),
+        })?;
+        let Some(missing) = self.missing_right(principal, reads, id) else { return Ok(()) };
+        let names = administrators().join(", ");
+        let helper = if names.is_empty() {
+            "An administrator".to_owned()
+        } else {
+            format!("An administrator ({names})")
+        };
+        Err(ApiError::forbidden(format!(
+            "The access token '{}' {missing}. {helper} can create another one with `clusterctl token create ROLE`",
+            principal.name
+        )))
     }
-}
-
-/// Returns what is missing for a request that needs this role and is about that; `None` if nothing is.
-fn missing_right(principal: &Principal, role: AccessRole, subject: &Subject) -> Option<String> {
-    let Principal { role: own, token_group: group, .. } = principal;
-    Some(match subject {
-        _ if *own < role => {
-            format!("has the role {}, and this needs the role {}", own.name(), role.name())
-        }
-        Subject::Cluster if !group.is_root() => {
-            format!("is for the group {group}, and this is about the whole cluster")
-        }
-        Subject::Path(path) if !group.contains(path) => {
-            format!("is for the group {group}, and this is about {path}")
-        }
-        _ => return None,
-    })
-}
-
-/// Returns why the client may not send a request to this address; `None` if it may.
-pub fn refusal(principal: &Principal, method: &str, url: &str) -> Option<String> {
-    let route = Route::of_request(method, url.split('?').next().unwrap_or_default());
-    // `GET /v1/exec` runs a command.
-    let reads = method == "GET" && !matches!(route, Route::Exec(_));
-    let (role, subject) = requirement(&route, reads)?;
-    let missing = missing_right(principal, role, &subject)?;
-    Some(format!("your access token {missing}"))
-}
-
-/// Refuses a request that its client may not send. `administrators` are the names of the tokens whose holders can help.
-pub(crate) fn authorize(
-    principal: &Result<Principal, AuthenticationError>,
-    route: &Route,
-    reads: bool,
-    administrators: impl FnOnce() -> Vec<String>,
-) -> ApiResult<()> {
-    let Some((role, subject)) = requirement(route, reads) else { return Ok(()) };
-    let principal = principal.as_ref().map_err(|error| match error {
-        AuthenticationError::NoTls => ApiError::forbidden(error.to_string()),
-        _ => ApiError::unauthenticated(error.to_string()),
-    })?;
-    let Some(missing) = missing_right(principal, role, &subject) else { return Ok(()) };
-    let names = administrators().join(", ");
-    let helper =
-        if names.is_empty() { "An administrator".to_owned() } else { format!("An administrator ({names})") };
-    Err(ApiError::forbidden(format!(
-        "The access token '{}' {missing}. {helper} can create another one with `clusterctl token create ROLE`",
-        principal.name
-    )))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use identity::TokenHash;
     use spec::ids::GroupId;
+    use state::AccessRole::{Admin, Deploy, Operate, View};
 
     use super::*;
+    use crate::routes::{RouteMatch, table};
 
     /// What the paths below are about besides `/shop/web`.
     const CLUSTER: &str = "the cluster";
@@ -202,6 +110,12 @@ mod tests {
     const ROUTES: &[(&str, AccessRole, AccessRole, &str, &str)] = &[
         ("/", View, Deploy, VISIBLE, VISIBLE),
         ("/ui/apps", View, Deploy, VISIBLE, VISIBLE),
+        ("/ui/measured/apps", View, Deploy, VISIBLE, VISIBLE),
+        ("/ui/usage", View, Deploy, VISIBLE, VISIBLE),
+        ("/ui/changes", View, Deploy, VISIBLE, VISIBLE),
+        ("/ui/log-stream", View, Deploy, VISIBLE, VISIBLE),
+        ("/ui/definition", View, Deploy, VISIBLE, VISIBLE),
+        ("/ui/assets/1/ui.css", View, Deploy, VISIBLE, VISIBLE),
         ("/docs/apps", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/openapi.json", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/plan/job", View, Deploy, VISIBLE, VISIBLE),
@@ -227,7 +141,8 @@ mod tests {
         ("/v2/deployments/1", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/deployments/1/retry", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/queue", View, Deploy, VISIBLE, VISIBLE),
-        ("/v2/groups/shop/apps", View, Deploy, VISIBLE, VISIBLE),
+        ("/v2/groups", View, Deploy, VISIBLE, CLUSTER),
+        ("/v2/groups/shop/web/apps", View, Deploy, VISIBLE, APP),
         ("/v2/groups/shop/versions", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/groups/shop/versions/1", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/logs/none", View, Deploy, VISIBLE, VISIBLE),
@@ -245,6 +160,8 @@ mod tests {
         ("/v2/groups/shop/web", View, Deploy, VISIBLE, APP),
         ("/v2/agents", View, Operate, VISIBLE, CLUSTER),
         ("/v2/agents/a", View, Operate, VISIBLE, CLUSTER),
+        ("/v2/agents/a/cordon", View, Operate, CLUSTER, CLUSTER),
+        ("/v2/agents/a/resume", View, Operate, CLUSTER, CLUSTER),
         ("/v2/agents/a/drain", View, Operate, CLUSTER, CLUSTER),
         ("/v2/agents/a/off", View, Operate, CLUSTER, CLUSTER),
         ("/v2/masters", View, Operate, VISIBLE, CLUSTER),
@@ -281,16 +198,20 @@ mod tests {
         ("/v1/whoami", View, View, VISIBLE, VISIBLE),
     ];
 
-    fn is_allowed(role: AccessRole, group: &str, route: &Route, reads: bool) -> bool {
+    fn check(principal: &Result<Principal, AuthenticationError>, path: &str, reads: bool) -> ApiResult<()> {
+        let target = RouteMatch::of(if reads { "GET" } else { "PUT" }, path);
+        target.route.permission.check(principal, reads, &target.id, || vec!["eve".to_owned()])
+    }
+
+    fn is_allowed(role: AccessRole, group: &str, path: &str, reads: bool) -> bool {
         let token_group = GroupId::parse(group).unwrap();
         let ann = Principal { name: "ann".into(), token_hash: Some(TokenHash([0; 32])), role, token_group };
-        authorize(&Ok(ann), route, reads, Vec::new).is_ok()
+        check(&Ok(ann), path, reads).is_ok()
     }
 
     #[test]
     fn every_route_is_refused_without_a_token_with_a_lower_role_and_for_another_group() {
         for (path, read, change, read_subject, change_subject) in ROUTES {
-            let route = Route::parse(path);
             for (reads, role, subject) in [(true, *read, *read_subject), (false, *change, *change_subject)] {
                 for missing in [
                     AuthenticationError::NoToken,
@@ -298,10 +219,10 @@ mod tests {
                     AuthenticationError::UnknownForm,
                     AuthenticationError::NoTls,
                 ] {
-                    assert!(authorize(&Err(missing), &route, reads, Vec::new).is_err(), "{path} {missing:?}");
+                    assert!(check(&Err(missing), path, reads).is_err(), "{path} {missing:?}");
                 }
                 for own in AccessRole::ALL {
-                    assert_eq!(is_allowed(own, "/", &route, reads), own >= role, "{path} {reads} {own:?}");
+                    assert_eq!(is_allowed(own, "/", path, reads), own >= role, "{path} {reads} {own:?}");
                 }
                 for (group, is_enough) in [
                     ("/shop", subject != CLUSTER),
@@ -309,46 +230,18 @@ mod tests {
                     ("/sho", subject == VISIBLE),
                     ("/db", subject == VISIBLE),
                 ] {
-                    assert_eq!(is_allowed(Admin, group, &route, reads), is_enough, "{path} {reads} {group}");
+                    assert_eq!(is_allowed(Admin, group, path, reads), is_enough, "{path} {reads} {group}");
                 }
             }
         }
-        assert!(authorize(&Err(AuthenticationError::NoTls), &Route::Ping, true, Vec::new).is_ok());
-    }
-
-    /// Returns the names of the variants of an enum in a source file.
-    fn variants(source: &str, name: &str) -> BTreeSet<String> {
-        let start = source.find(&format!("enum {name} {{")).expect("the enum is there");
-        let body = source[start..].split("\n}").next().unwrap_or_default();
-        let variants = body.lines().filter_map(|line| line.strip_prefix("    "));
-        let names = variants.filter(|line| line.starts_with(|first: char| first.is_ascii_uppercase()));
-        names.map(|line| first_word(line).to_owned()).collect()
-    }
-
-    fn first_word(text: &str) -> &str {
-        text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default()
+        assert!(check(&Err(AuthenticationError::NoTls), "/ping", true).is_ok());
     }
 
     #[test]
     fn the_table_above_has_every_route() {
-        let mut missing: BTreeSet<(&str, String)> = BTreeSet::new();
-        for (outer, name, source) in [
-            ("", "Route", include_str!("../routes/mod.rs")),
-            ("Jobs(", "JobRoute", include_str!("../handlers/jobs.rs")),
-            ("Trust(", "TrustRoute", include_str!("../handlers/trust.rs")),
-            ("Access(", "AccessRoute", include_str!("../handlers/access_routes.rs")),
-        ] {
-            missing.extend(variants(source, name).into_iter().map(|variant| (outer, variant)));
-        }
-        for (path, ..) in ROUTES.iter().chain(&[("/ping", View, View, VISIBLE, VISIBLE)]) {
-            let route = format!("{:?}", Route::parse(path));
-            let inner = route.split_once('(').map_or("", |(outer, _)| outer);
-            missing.retain(|(outer, name)| match outer.strip_suffix('(') {
-                None => first_word(&route) != name,
-                Some(outer) => inner != outer || first_word(&route[outer.len() + 1..]) != name,
-            });
-        }
-        assert!(missing.is_empty(), "{missing:?}");
+        let listed: Vec<_> = ROUTES.iter().map(|(path, ..)| RouteMatch::of("GET", path).route.path).collect();
+        let paths = table::ROUTES.iter().map(|route| route.path);
+        assert_eq!(paths.filter(|path| !listed.contains(path)).collect::<Vec<_>>(), ["/ping"]);
     }
 
     #[test]
@@ -356,15 +249,11 @@ mod tests {
         let token_group = GroupId::parse("/shop").unwrap();
         let ann =
             Principal { name: "ann".into(), token_hash: Some(TokenHash([0; 32])), role: View, token_group };
-        let refused = |route: &Route, reads| {
-            let error = authorize(&Ok(ann.clone()), route, reads, || vec!["eve".to_owned()]);
-            format!("{:?}", error.unwrap_err())
-        };
-        for (route, reads, parts) in [
-            (Route::Apps, false, ["'ann'", "role view", "role deploy", "(eve)"]),
-            (Route::App("/db".to_owned()), true, ["'ann'", "/shop", "/db", "(eve)"]),
+        for (path, reads, parts) in [
+            ("/v2/apps", false, ["'ann'", "role view", "role deploy", "(eve)"]),
+            ("/v2/apps/db", true, ["'ann'", "/shop", "/db", "(eve)"]),
         ] {
-            let text = refused(&route, reads);
+            let text = format!("{:?}", check(&Ok(ann.clone()), path, reads).unwrap_err());
             assert!(parts.iter().all(|part| text.contains(part)), "{text}");
         }
     }

@@ -27,14 +27,11 @@ use spec::limits::{
 };
 use state::State;
 use system::connection_limits::{ConnectionLimits, ConnectionSlot, Limiter, UnreadBytes, WorkGuard};
-use ui::UiRoute;
 
-use crate::access::ClientProof;
-use crate::leader::leader_proxy::FORWARDED_FOR;
-use crate::leader::leader_routing::MARATHON_VIA;
-use crate::requests::request::ApiRequest;
+use crate::requests::cost::Cost;
+use crate::requests::request::{ApiRequest, FORWARDED_FOR, MARATHON_VIA};
 use crate::responses::error::{ApiError, ApiResult};
-use crate::routes::Route;
+use crate::transport::client_proof::ClientProof;
 use crate::transport::server::CLIENT_PATIENCE;
 
 /// Searches of agents for the log of a task that the masters have forgotten. Each asks up to 200 agents for up to 5 seconds.
@@ -82,10 +79,9 @@ impl Default for ClientLimits {
 impl ClientLimits {
     /// Counts a request for a stream; returns `None` for any other request.
     pub fn admit_stream(&self, request: &ApiRequest, state: &State) -> ApiResult<Option<ClientPermit>> {
-        let (limiter, what) = match request.route {
-            Route::Events => (&self.events, "event streams"),
-            Route::Logs(_) | Route::Ui(UiRoute::LogStream) => (&self.logs, "logs"),
-            Route::Ui(UiRoute::Changes) => (&self.events, "event streams"),
+        let (limiter, what) = match request.cost {
+            Cost::EventStream => (&self.events, "event streams"),
+            Cost::LogStream => (&self.logs, "logs"),
             _ => return Ok(None),
         };
         let permit = admit(limiter, what, request, state, 1)?;
@@ -281,7 +277,7 @@ mod tests {
         let (limits, state) = (ClientLimits::default(), State::default());
         let request = |method: &str, path: &str| {
             let request = Request::builder().method(method).uri(path).body(Body::empty());
-            ApiRequest::new(request.unwrap()).0
+            crate::routes::parse(request.unwrap()).0
         };
         let (read, change) = (request("GET", "/v2/apps/a/tasks"), request("DELETE", "/v2/apps/a/tasks"));
         let plans = [request("POST", "/v1/plan"), request("PUT", "/v2/groups/a?dryRun=true")];

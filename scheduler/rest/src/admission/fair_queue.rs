@@ -183,7 +183,7 @@ impl FairQueue {
         client: &QueueClient,
         mut deadline: Option<Instant>,
         takes_long: bool,
-        mut work: Pin<Box<impl Future<Output = T>>>,
+        mut work: Pin<Box<impl Future<Output = T> + ?Sized>>,
     ) -> Option<T> {
         loop {
             let needs_turn = takes_long || self.has_used_much(client);

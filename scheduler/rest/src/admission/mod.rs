@@ -2,3 +2,4 @@
 
 pub(crate) mod client_limits;
 pub(crate) mod fair_queue;
+pub(crate) mod large_changes;

@@ -20,7 +20,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OnceCell, watch};
 use views::request::embed::FieldSet;
 
-use crate::handlers::metrics::MetricCounters;
+use crate::context::counters::MetricCounters;
 use crate::json::event::{self, EventFormat, SseEvent};
 
 /// Number of events of a log entry that are converted at once. An entry can have thousands, and a stream whose client does

@@ -1,5 +1,6 @@
 //! What request handlers work with: the cluster, the event buffer, the metric counters and the limits.
 
+pub(crate) mod counters;
 pub(crate) mod event_buffer;
 
 use std::ops::Deref;
@@ -17,17 +18,18 @@ use views::json::cluster_status::Exposure;
 use views::lookup::StateContext;
 use views::request::principal::Principal;
 
-use crate::access::browser_security::AllowedHosts;
-use crate::access::{self, ClientProof, RefusalRecorder, RestrictedCluster};
+use crate::access::allowed_hosts::AllowedHosts;
+use crate::access::{RefusalRecorder, RestrictedCluster};
 use crate::admission::client_limits::ClientLimits;
 use crate::admission::fair_queue::{FairQueue, FairQueueLimits};
+use crate::context::counters::MetricCounters;
 use crate::context::event_buffer::EventBuffer;
-use crate::handlers::metrics::MetricCounters;
 use crate::leader::leader_proxy::LeaderProxy;
-use crate::leader::leader_routing::LeaderWatch;
+use crate::leader::leader_watch::LeaderWatch;
 use crate::requests::request::ApiRequest;
 use crate::responses::compression::Compressor;
 use crate::responses::error::{ApiError, ApiResult};
+use crate::transport::client_proof::ClientProof;
 
 /// Time for the leader to confirm with a majority that it still leads. Without a majority it fails much
 /// earlier.
@@ -153,37 +155,6 @@ impl ApiContext {
     /// Returns the context of a client that sees this of the cluster.
     pub fn with_cluster(&self, cluster: RestrictedCluster) -> Self {
         Self { cluster, shared: self.shared.clone() }
-    }
-
-    /// Refuses a request whose client is no longer what it was when the request began. A request may have waited for a leader or
-    /// for its body, and a master that has just started knows neither tokens nor that they are required.
-    pub fn check_principal(&self, request: &ApiRequest) -> ApiResult<()> {
-        let master = self.cluster.unrestricted();
-        if access::authenticate(request, &master.state(), master.tls.is_required(), now())
-            != request.principal
-        {
-            return Err(ApiError::try_later("The rights of this client have changed; try again"));
-        }
-        Ok(())
-    }
-
-    /// Refuses a request that its client may not send. Otherwise returns the context for its handler, with the client's rights.
-    pub fn authorize(self: &Arc<Self>, request: &ApiRequest) -> ApiResult<Arc<Self>> {
-        self.check_principal(request)?;
-        let administrators =
-            || self.cluster.state().access.administrators(now()).map(ToString::to_string).collect();
-        if let Err(refusal) =
-            access::authorize(&request.principal, &request.route, request.is_read(), administrators)
-        {
-            self.refusals.record(self.cluster.unrestricted(), request, refusal.text());
-            return Err(refusal);
-        }
-        Ok(match &request.principal {
-            Ok(principal) if !principal.token_group.is_root() || !request.is_read() => {
-                Arc::new(self.with_cluster(self.cluster.of(principal, request)))
-            }
-            _ => self.clone(),
-        })
     }
 
     /// Returns a future that resolves when a stream has to end: this master stops, the access token of the client was

@@ -16,7 +16,6 @@ use crate::requests::paging::{self, RequestedPage};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::{json_stream, response};
-use crate::routes::SchedulingVerb;
 
 /// `GET /v2/agents`. `embed=tasks` adds the tasks of each agent with their measured resource use.
 pub(crate) fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
@@ -43,27 +42,26 @@ fn details(state: &State, agent: &Agent, measured: &MeasuredAgents, with_tasks: 
     AgentDetails { tasks, ..agent_details(state, agent, measured) }
 }
 
-/// `POST /v2/agents/{id}/cordon`, `/drain` and `/resume`. With `deadline`, in seconds, tasks that a drained
-/// agent still has after that time are ended.
+/// `POST /v2/agents/{id}/cordon`, `/drain` and `/resume`.
 pub(crate) async fn schedule(
     api: &ApiContext,
     request: &ApiRequest,
     id: &str,
-    verb: SchedulingVerb,
+    change: SchedulingChange,
 ) -> ApiResult {
-    let change = match verb {
-        SchedulingVerb::Cordon => SchedulingChange::Cordon,
-        SchedulingVerb::Resume => SchedulingChange::Resume,
-        SchedulingVerb::Drain => SchedulingChange::Drain { timeout_millis: drain_timeout(request)? },
-    };
     let (agent, before) = (AgentId::new(id), api.cluster.state());
-    let warnings = match verb {
-        SchedulingVerb::Cordon => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Cordon),
-        SchedulingVerb::Drain => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Stop),
-        SchedulingVerb::Resume => Vec::new(),
+    let warnings = match change {
+        SchedulingChange::Cordon => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Cordon),
+        SchedulingChange::Drain { .. } => removal_warnings::of_agent(&before, &agent, AgentWithdrawal::Stop),
+        SchedulingChange::Resume => Vec::new(),
     };
     changes::execute(api, Command::SetScheduling { agent, change }).await?;
     Ok(response::with_warnings(get(api, request, id)?, &warnings))
+}
+
+/// With `deadline`, in seconds, tasks that the agent still has after that time are ended.
+pub(crate) async fn drain(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    schedule(api, request, id, SchedulingChange::Drain { timeout_millis: drain_timeout(request)? }).await
 }
 
 fn drain_timeout(request: &ApiRequest) -> ApiResult<Option<u64>> {

@@ -544,7 +544,7 @@ fn no_app(path: &str) -> ApiError {
 }
 
 fn with_app_location(api: &ApiContext, request: &ApiRequest, response: Response, id: &str) -> Response {
-    response::with_location(response, request, &api.cluster.options().advertised_http, id)
+    changes::with_location(response, request, &api.cluster.options().advertised_http, id)
 }
 
 /// Sends an `api_post_event` with the stored definition after a change, if there are event streams. It has its version and

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use axum::http::header;
 use axum::response::Response;
 use diagnosis::changes::deployment_conflicts::{LockHolder, LockedChange};
 use diagnosis::changes::removal_warnings;
@@ -27,8 +28,9 @@ use views::json::change_plan::{PlanRefusal, TriedChange};
 use views::lookup::{dependents, missing_dependencies};
 
 use crate::context::ApiContext;
+use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
-use crate::responses::response::{AcceptedDeployment, RemovedByChange, with_warning};
+use crate::responses::response::{self, AcceptedDeployment, RemovedByChange, with_warning};
 
 /// Time for a change to be computed, committed and applied; after that the outcome of a proposed one is unknown.
 /// It is shorter than `leader_proxy::READ_TIMEOUT`, so that this master, and not the one that proxies the
@@ -341,6 +343,19 @@ pub(crate) async fn execute(api: &ApiContext, command: Command) -> ApiResult<()>
         | Outcome::MasterAdded { .. }
         | Outcome::RunStarted { .. } => Ok(()),
     }
+}
+
+/// Adds `Location`: the id appended to the address that the client used, without a path
+/// (marathon.md section 0).
+pub(crate) fn with_location(
+    response: Response,
+    request: &ApiRequest,
+    own_address: &str,
+    id: &str,
+) -> Response {
+    let scheme = if request.client.proof.has_tls() { "https" } else { "http" };
+    let host = request.host().unwrap_or(own_address);
+    response::with_header(response, header::LOCATION, &format!("{scheme}://{host}{id}"))
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use crate::context::ApiContext;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
-use crate::routes::Route;
 
 /// What pages may load: files of this master, and neither scripts nor styles within the page. The search is a form.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -15,14 +14,9 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'sel
 /// Pictures have their styles within them.
 const PICTURE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 
-/// Returns what a request searches for in the documentation, if it does. That takes longer than a page.
-pub(crate) fn searched_text(request: &ApiRequest) -> Option<&str> {
-    request.query.get("q").filter(|_| matches!(request.route, Route::Docs(_)))
-}
-
 /// Sends a file.
 pub(crate) fn show(api: &ApiContext, request: &ApiRequest, path: &str) -> ApiResult {
-    let file = (api.cluster.options().docs)(path, searched_text(request).unwrap_or_default());
+    let file = (api.cluster.options().docs)(path, request.query.get("q").unwrap_or_default());
     let file =
         file.ok_or_else(|| ApiError::not_found(format!("There is no page '/docs/{path}': see /docs")))?;
     let policy = if file.content_type.starts_with("image/") { PICTURE_POLICY } else { PAGE_POLICY };
@@ -55,9 +49,9 @@ mod tests {
     fn get(target: &str) -> ApiResult {
         let options = MasterOptions { docs: two_pages, ..crate::tests::options() };
         let api = ApiContext::new(MasterContext::new(options).0, CancellationToken::new());
-        let (request, _) = ApiRequest::new(Request::builder().uri(target).body(Body::empty()).unwrap());
-        let Route::Docs(path) = &request.route else { panic!("{target}") };
-        show(&api, &request, path)
+        let (request, target, _) =
+            crate::routes::parse(Request::builder().uri(target).body(Body::empty()).unwrap());
+        show(&api, &request, &target.id)
     }
 
     #[tokio::test]

@@ -176,7 +176,7 @@ pub(crate) async fn create(api: &ApiContext, request: &ApiRequest, body: &Bytes,
     let (accepted, ()) = changes::deploy_validated(api, force, group.is_large, compute).await?;
     let created = response::deployment(StatusCode::CREATED, accepted);
     let own_address = &api.cluster.options().advertised_http;
-    let created = response::with_location(created, request, own_address, group.target.as_str());
+    let created = changes::with_location(created, request, own_address, group.target.as_str());
     Ok(response::with_warned_fields(created, &group.warned))
 }
 

@@ -29,7 +29,7 @@ use views::request::embed::{FieldSet, JobEmbed};
 
 use crate::context::ApiContext;
 use crate::handlers::changes::{self, PROPOSE_TIMEOUT};
-use crate::handlers::{masters, rejections};
+use crate::handlers::rejections;
 use crate::json::info::MARATHON_VERSION;
 use crate::requests::etag;
 use crate::requests::paging::{self, RequestedPage};
@@ -37,117 +37,81 @@ use crate::requests::request::{self, ApiRequest};
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::{json_stream, response};
 
-/// What a path of Metronome's API names; `Plan` is ours. Ids are not validated.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum JobRoute {
-    Jobs,
-    Job(String),
-    Schedules(String),
-    Schedule { job: String, schedule: String },
-    Runs(String),
-    Run { job: String, run: String },
-    StopRun { job: String, run: String },
-    ScheduledJobs,
-    ScheduledJob(String),
-    Queue,
-    Info,
-    Leader,
-    Plan,
-    Unknown,
+/// `PUT /v1/jobs/{id}`.
+pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, body: &Bytes, id: &str) -> ApiResult {
+    let id = job_id(id)?;
+    let (job, unknown) = read_update(api, request, body, &id, job::create)?;
+    let job = Job { id, ..job };
+    // A parameter of ours: in Metronome, schedules are changed by requests of their own.
+    let updated = update(api, request, job, !request.query.flag("replaceSchedules", false)).await?;
+    Ok(response::with_warned_fields(updated, &unknown))
 }
 
-impl JobRoute {
-    /// Parses the segments of a path, without those of DC/OS.
-    pub fn parse(segments: &[&str]) -> Self {
-        let text = |segment: &str| segment.to_owned();
-        match *segments {
-            ["v1", "jobs"] => Self::Jobs,
-            ["v1", "jobs", job] => Self::Job(text(job)),
-            ["v1", "jobs", job, "schedules"] => Self::Schedules(text(job)),
-            ["v1", "jobs", job, "schedules", schedule] => {
-                Self::Schedule { job: text(job), schedule: text(schedule) }
-            }
-            ["v1", "jobs", job, "runs"] => Self::Runs(text(job)),
-            ["v1", "jobs", job, "runs", run] => Self::Run { job: text(job), run: text(run) },
-            ["v1", "jobs", job, "runs", run, "actions", "stop"] => {
-                Self::StopRun { job: text(job), run: text(run) }
-            }
-            ["v0", "scheduled-jobs"] => Self::ScheduledJobs,
-            ["v0", "scheduled-jobs", job] => Self::ScheduledJob(text(job)),
-            ["v1", "queue"] => Self::Queue,
-            ["info"] => Self::Info,
-            ["leader"] => Self::Leader,
-            _ => Self::Unknown,
-        }
-    }
-}
-
-/// Calls the handler of a request. As in Metronome, a route that does not have the method is unknown.
-pub(crate) async fn dispatch(
+/// `PUT /v0/scheduled-jobs/{id}`.
+pub(crate) async fn put_scheduled(
     api: &ApiContext,
-    method: &str,
     request: &ApiRequest,
-    route: &JobRoute,
     body: &Bytes,
+    id: &str,
 ) -> ApiResult {
-    match (method, route) {
-        ("GET", JobRoute::Jobs) => list(api, request),
-        ("POST", JobRoute::Jobs) => create(api, request, body, job::create).await,
-        ("POST", JobRoute::ScheduledJobs) => create(api, request, body, job::create_v0).await,
-        ("GET", JobRoute::Job(id)) => get(api, request, id),
-        ("PUT", JobRoute::Job(id)) => {
-            let id = job_id(id)?;
-            let (job, unknown) = read_update(api, request, body, &id, job::create)?;
-            let job = Job { id, ..job };
-            // A parameter of ours: in Metronome, schedules are changed by requests of their own.
-            let updated = update(api, request, job, !request.query.flag("replaceSchedules", false)).await?;
-            Ok(response::with_warned_fields(updated, &unknown))
-        }
-        ("PUT", JobRoute::ScheduledJob(id)) => {
-            let id = job_id(id)?;
-            let (job, unknown) = read_update(api, request, body, &id, job::create_v0)?;
-            let updated = update(api, request, Job { id, ..job }, false).await?;
-            Ok(response::with_warned_fields(updated, &unknown))
-        }
-        ("DELETE", JobRoute::Job(id)) => remove(api, request, id).await,
-        ("GET", JobRoute::Schedules(id)) => {
-            Ok(response::ok(&schedules(&find(&api.cluster.state(), &job_id(id)?)?.job, now())))
-        }
-        ("POST", JobRoute::Schedules(id)) => {
-            let (job, schedule) = (job_id(id)?, read(request, body, job::create_schedule)?);
-            let response = response::json(StatusCode::CREATED, &schedule_info(&schedule, now()));
-            change(api, request, JobCommand::AddSchedule { job: job.clone(), schedule }, &job)
-                .await
-                .map(|()| response)
-        }
-        ("GET", JobRoute::Schedule { job, schedule }) => get_schedule(api, job, schedule),
-        ("PUT", JobRoute::Schedule { job, schedule }) => {
-            let document = read(request, body, job::create_schedule)?;
-            let (job, schedule) = (job_id(job)?, Schedule { id: schedule.clone(), ..document });
-            let response = response::ok(&schedule_info(&schedule, now()));
-            change(api, request, JobCommand::SetSchedule { job: job.clone(), schedule }, &job)
-                .await
-                .map(|()| response)
-        }
-        ("DELETE", JobRoute::Schedule { job, schedule }) => {
-            let job = job_id(job)?;
-            let command = JobCommand::RemoveSchedule { job: job.clone(), schedule: schedule.clone() };
-            change(api, request, command, &job).await?;
-            Ok(response::plain(StatusCode::OK, ""))
-        }
-        ("GET", JobRoute::Runs(id)) => list_runs(api, request, id),
-        ("POST", JobRoute::Runs(id)) => start(api, request, id).await,
-        ("GET", JobRoute::Run { job, run }) => {
-            let id = run_id(&job_id(job)?, run)?;
-            Ok(response::ok(&run_details(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
-        }
-        ("POST", JobRoute::StopRun { job, run }) => stop(api, request, run_id(&job_id(job)?, run)?).await,
-        ("GET", JobRoute::Queue) => Ok(queue(api, request)),
-        ("GET", JobRoute::Info) => Ok(response::ok(&info())),
-        ("GET", JobRoute::Leader) => masters::leader(api),
-        ("POST", JobRoute::Plan) => plan(api, request, body),
-        _ => Err(ApiError::unknown_job_route(&request.path)),
-    }
+    let id = job_id(id)?;
+    let (job, unknown) = read_update(api, request, body, &id, job::create_v0)?;
+    let updated = update(api, request, Job { id, ..job }, false).await?;
+    Ok(response::with_warned_fields(updated, &unknown))
+}
+
+/// `GET /v1/jobs/{id}/schedules`.
+pub(crate) fn list_schedules(api: &ApiContext, id: &str) -> ApiResult {
+    Ok(response::ok(&schedules(&find(&api.cluster.state(), &job_id(id)?)?.job, now())))
+}
+
+/// `POST /v1/jobs/{id}/schedules`.
+pub(crate) async fn add_schedule(
+    api: &ApiContext,
+    request: &ApiRequest,
+    body: &Bytes,
+    id: &str,
+) -> ApiResult {
+    let (job, schedule) = (job_id(id)?, read(request, body, job::create_schedule)?);
+    let response = response::json(StatusCode::CREATED, &schedule_info(&schedule, now()));
+    change(api, request, JobCommand::AddSchedule { job: job.clone(), schedule }, &job)
+        .await
+        .map(|()| response)
+}
+
+/// `PUT /v1/jobs/{job}/schedules/{schedule}`.
+pub(crate) async fn put_schedule(
+    api: &ApiContext,
+    request: &ApiRequest,
+    body: &Bytes,
+    job: &str,
+    schedule: &str,
+) -> ApiResult {
+    let document = read(request, body, job::create_schedule)?;
+    let (job, schedule) = (job_id(job)?, Schedule { id: schedule.to_owned(), ..document });
+    let response = response::ok(&schedule_info(&schedule, now()));
+    change(api, request, JobCommand::SetSchedule { job: job.clone(), schedule }, &job)
+        .await
+        .map(|()| response)
+}
+
+/// `DELETE /v1/jobs/{job}/schedules/{schedule}`.
+pub(crate) async fn remove_schedule(
+    api: &ApiContext,
+    request: &ApiRequest,
+    job: &str,
+    schedule: &str,
+) -> ApiResult {
+    let job = job_id(job)?;
+    let command = JobCommand::RemoveSchedule { job: job.clone(), schedule: schedule.to_owned() };
+    change(api, request, command, &job).await?;
+    Ok(response::plain(StatusCode::OK, ""))
+}
+
+/// `GET /v1/jobs/{job}/runs/{run}`.
+pub(crate) fn get_run(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
+    let id = run_id(&job_id(job)?, run)?;
+    Ok(response::ok(&run_details(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
 }
 
 fn job_id(text: &str) -> ApiResult<JobId> {
@@ -251,7 +215,7 @@ async fn change(api: &ApiContext, request: &ApiRequest, change: JobCommand, job:
     changes::execute(api, command).await
 }
 
-fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+pub(crate) fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let (state, now, embed) =
         (api.cluster.state(), now(), JobEmbed::of(&request.query, false).map_err(ApiError::bad_request)?);
     let page = RequestedPage::of(request, |text| JobId::parse(text).ok())?;
@@ -260,7 +224,7 @@ fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     Ok(paging::with_next_page(json_stream::respond(json_stream::list(jobs)), request, last))
 }
 
-fn get(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+pub(crate) fn get(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let (state, embed) =
         (api.cluster.state(), JobEmbed::of(&request.query, true).map_err(ApiError::bad_request)?);
     let entry = find(&state, &job_id(id)?)?;
@@ -274,7 +238,7 @@ fn respond(api: &ApiContext, request: &ApiRequest, status: StatusCode, id: &JobI
     Ok(etag::with_job_etag(response::json(status, &job_info(&state, entry, embed, now())), &entry.job))
 }
 
-async fn create(
+pub(crate) async fn create(
     api: &ApiContext,
     request: &ApiRequest,
     body: &Bytes,
@@ -319,7 +283,7 @@ fn unused_volumes(state: &State, job: &Job) -> Vec<Violation> {
 
 /// Gantry's own `POST /v1/plan/job`: checks a job, and says what creating it, or changing the job with this id, would
 /// change.
-fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
+pub(crate) fn plan(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
     let document = parse_json(request, body)?;
     let read = parse_job(api, request, &document, job::create);
     let (job, mut warned) = read.map_err(|error| error.with_hints(&document))?;
@@ -346,7 +310,7 @@ fn exceeds_all_agents(state: &State, job: &Job) -> bool {
     }
 }
 
-async fn remove(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+pub(crate) async fn remove(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let (id, stops_runs) = (job_id(id)?, request.query.flag("stopCurrentJobRuns", false));
     if let Some(removed) = removed_job(api, request, &id).filter(|_| stops_runs) {
         return Ok(removed);
@@ -373,21 +337,21 @@ fn removed_job(api: &ApiContext, request: &ApiRequest, id: &JobId) -> Option<Res
     Some(response::ok(&job_info(&state, &removed, embed, now())))
 }
 
-fn get_schedule(api: &ApiContext, job: &str, schedule: &str) -> ApiResult {
+pub(crate) fn get_schedule(api: &ApiContext, job: &str, schedule: &str) -> ApiResult {
     let state = api.cluster.state();
     let found = find(&state, &job_id(job)?)?.job.schedules.iter().find(|other| other.id == schedule);
     let found = found.ok_or_else(|| JobRefusal::NoSchedule(schedule.to_owned()))?;
     Ok(response::ok(&schedule_info(found, now())))
 }
 
-fn list_runs(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+pub(crate) fn list_runs(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let (state, id, fields) = (api.cluster.state(), job_id(id)?, FieldSet::of(&request.query));
     find(&state, &id)?;
     let runs = state.runs_of(&id).map(|run| active_run(&state, run, fields));
     Ok(response::ok(&runs.collect::<Vec<_>>()))
 }
 
-async fn start(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let (job, level) = (job_id(id)?, api.cluster.unrestricted().state().feature_level());
     let command = Command::Job(match request.query.flag("attach", false) && level.since_0_4() {
         true => JobCommand::StartAttached { job },
@@ -419,7 +383,8 @@ fn run_details(state: &State, id: &RunId, fields: FieldSet) -> ApiResult<RunDeta
 }
 
 /// Stops a run, and responds when it has ended. A run that takes longer is shown as it is.
-async fn stop(api: &ApiContext, request: &ApiRequest, id: RunId) -> ApiResult {
+pub(crate) async fn stop(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
+    let id = run_id(&job_id(job)?, run)?;
     let deadline = Instant::now() + PROPOSE_TIMEOUT;
     let mut applied = api.cluster.unrestricted().subscribe();
     execute(api, JobCommand::Stop { run: id.clone(), reason: StopReason::Requested }).await?;
@@ -436,7 +401,7 @@ async fn stop(api: &ApiContext, request: &ApiRequest, id: RunId) -> ApiResult {
 
 /// Returns the runs that wait for an agent, by job. With our own fields these are also runs that have started and wait for
 /// one that is lost or does not answer.
-fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
+pub(crate) fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
     let (state, waiting_runs) = (api.cluster.state(), api.cluster.waiting_runs());
     let (agents, fields) = (api.cluster.observed_conditions(), FieldSet::of(&request.query));
     let waits = RunWaits::of(&state, &waiting_runs, &agents);
@@ -462,7 +427,7 @@ fn queue(api: &ApiContext, request: &ApiRequest) -> Response {
 /// The release of Metronome that this API is compatible with.
 const METRONOME_VERSION: &str = "0.6.61";
 
-fn info() -> JobsInfo {
+pub(crate) fn info() -> JobsInfo {
     JobsInfo {
         version: METRONOME_VERSION.to_owned(),
         lib_version: MARATHON_VERSION.to_owned(),

@@ -1,6 +1,5 @@
 //! The handlers of the routes. They read the published state and turn requests into commands.
 
-pub(crate) mod access_routes;
 pub(crate) mod agents;
 pub(crate) mod apply_set;
 pub(crate) mod apps;
@@ -16,6 +15,7 @@ pub(crate) mod masters;
 pub(crate) mod metrics;
 pub(crate) mod queue;
 pub(crate) mod rejections;
+pub(crate) mod rights;
 pub(crate) mod status;
 pub(crate) mod tasks;
 pub(crate) mod trust;

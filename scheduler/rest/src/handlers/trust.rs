@@ -20,76 +20,37 @@ const TOKEN_SECONDS: u64 = 24 * 3600;
 /// Longest time for which a token can be valid: a year.
 const TOKEN_SECONDS_MAX: u64 = 365 * 24 * 3600;
 
-/// A resource of this file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum TrustRoute {
-    /// `/v1/ca`.
-    Authority,
-    /// `/v1/ca/rotate`.
-    Rotation,
-    /// `/v1/join-tokens`.
-    Tokens,
-    /// `/v1/join-tokens/{id}`.
-    Token(String),
-    /// `/v2/agents/{id}/revoke`.
-    Revocation(String),
+/// `POST /v1/ca`.
+pub(crate) async fn create_authority(api: &ApiContext) -> ApiResult {
+    // Two requests at the same time would propose the same CA, and the second one is to be refused.
+    let _creating = api.access_changes.lock().await;
+    let creating = certificates::create_authority(api.cluster.unrestricted(), api.cluster.requester());
+    changes::with_timeout(creating).await?;
+    authority(api)
 }
 
-impl TrustRoute {
-    /// Returns the methods that the resource has, for the header `Allow`.
-    pub fn methods(&self) -> &'static str {
-        match self {
-            Self::Authority | Self::Tokens => "GET, HEAD, POST",
-            Self::Rotation | Self::Revocation(_) => "POST",
-            Self::Token(_) => "DELETE",
-        }
-    }
+/// `POST /v1/ca/rotate`.
+pub(crate) async fn rotate_authority(api: &ApiContext) -> ApiResult {
+    let replacing = certificates::rotate_authority(api.cluster.unrestricted(), api.cluster.requester());
+    changes::with_timeout(replacing).await?;
+    authority(api)
 }
 
-/// Calls the handler of a request.
-pub(crate) async fn dispatch(
-    api: &ApiContext,
-    method: &str,
-    request: &ApiRequest,
-    route: &TrustRoute,
-) -> ApiResult {
-    match (method, route) {
-        ("GET", TrustRoute::Authority) => authority(api),
-        ("POST", TrustRoute::Authority) => {
-            // Two requests at the same time would propose the same CA, and the second one is to be refused.
-            let _creating = api.access_changes.lock().await;
-            let creating =
-                certificates::create_authority(api.cluster.unrestricted(), api.cluster.requester());
-            changes::with_timeout(creating).await?;
-            authority(api)
-        }
-        ("POST", TrustRoute::Rotation) => {
-            let replacing =
-                certificates::rotate_authority(api.cluster.unrestricted(), api.cluster.requester());
-            changes::with_timeout(replacing).await?;
-            authority(api)
-        }
-        ("GET", TrustRoute::Tokens) => Ok(tokens(api)),
-        ("POST", TrustRoute::Tokens) => create_token(api, request).await,
-        ("DELETE", TrustRoute::Token(id)) => execute(api, TrustCommand::RemoveToken { id: id.clone() }).await,
-        ("POST", TrustRoute::Revocation(id)) => {
-            let agent = AgentId::new(id.as_str());
-            let warnings =
-                removal_warnings::of_agent(&api.cluster.state(), &agent, AgentWithdrawal::Revocation);
-            Ok(response::with_warnings(execute(api, TrustCommand::RevokeAgent { agent }).await?, &warnings))
-        }
-        _ => Err(ApiError::method_not_allowed(request.route.methods())),
-    }
+/// `POST /v2/agents/{id}/revoke`.
+pub(crate) async fn revoke(api: &ApiContext, id: &str) -> ApiResult {
+    let agent = AgentId::new(id);
+    let warnings = removal_warnings::of_agent(&api.cluster.state(), &agent, AgentWithdrawal::Revocation);
+    Ok(response::with_warnings(execute(api, TrustCommand::RevokeAgent { agent }).await?, &warnings))
 }
 
-async fn execute(api: &ApiContext, command: TrustCommand) -> ApiResult {
+pub(crate) async fn execute(api: &ApiContext, command: TrustCommand) -> ApiResult {
     changes::execute(api, Command::Trust(command)).await?;
     Ok(response::plain(StatusCode::NO_CONTENT, ""))
 }
 
 /// Returns the certificate of the CA, and the id of its key, by which people and tokens know it. While masters still have
 /// certificates of the CA before it, clients need the certificate of that CA, too.
-fn authority(api: &ApiContext) -> ApiResult {
+pub(crate) fn authority(api: &ApiContext) -> ApiResult {
     let state = api.cluster.state();
     let authority = state.trust.authority.as_ref();
     let authority = authority.ok_or_else(|| ApiError::not_found(TrustRefusal::NoAuthority.to_string()))?;
@@ -103,7 +64,7 @@ fn authority(api: &ApiContext) -> ApiResult {
 }
 
 /// Returns all tokens without their secrets.
-fn tokens(api: &ApiContext) -> Response {
+pub(crate) fn tokens(api: &ApiContext) -> Response {
     let state = api.cluster.state();
     let tokens = state.trust.tokens.iter().map(|(id, token)| JoinTokenInfo {
         id: id.to_string(),
@@ -117,7 +78,7 @@ fn tokens(api: &ApiContext) -> Response {
 
 /// Creates a token. `role` is `master` or `agent`, `seconds` the time for which it is valid. A token for masters is for one
 /// master only, since it gives away the cluster key.
-async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+pub(crate) async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let role = request.query.get("role").unwrap_or_default();
     let role: NodeRole = role.parse().map_err(ApiError::unprocessable)?;
     let seconds = match request.query.get("seconds") {

@@ -30,18 +30,14 @@ use spec::limits::{FORWARDED_MAX, HTTP_HEADER_SECONDS_MAX};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tower::{Service, ServiceExt};
-use ui::UiRoute;
 use views::request::embed::FieldSet;
 
-use crate::access::{ClientProof, LOCAL_CLIENT};
-use crate::leader::leader_routing::{self, LeaderWatch, MARATHON_VIA};
-use crate::requests::request::ApiRequest;
-use crate::responses::error::{ApiError, ApiResult};
-use crate::routes::Route;
+use crate::leader::leader_watch::LeaderWatch;
+use crate::requests::cost::Cost;
+use crate::requests::request::{ApiRequest, FORWARDED_FOR, LOCAL_CLIENT, MARATHON_VIA};
+use crate::responses::error::{ApiError, ApiResult, NOT_LEADING};
+use crate::transport::client_proof::ClientProof;
 
-/// Header of a 503 between masters: the master that was asked does not lead, and the sender has to find the
-/// leader again.
-pub(crate) const NOT_LEADING: HeaderName = HeaderName::from_static("x-gantry-not-leading");
 /// Time to connect to the leader, as Marathon's `--leader_proxy_connection_timeout`.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the head of the response, and then for each part of its body, as Marathon's
@@ -56,8 +52,6 @@ const IDLE_CONNECTIONS_MAX: usize = 64;
 /// a request must not be sent at that moment.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(HTTP_HEADER_SECONDS_MAX - 5);
 
-/// Header with the addresses that a request was sent from, beginning with its client.
-pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// Headers that concern a single connection (RFC 9110, section 7.6.1), in addition to those that `Connection`
 /// names.
 const HOP_BY_HOP: [&str; 8] = [
@@ -74,16 +68,16 @@ const HOP_BY_HOP: [&str; 8] = [
 /// not needed, and this master has already compared `Origin` with the `Host` that the client used.
 const REPLACED_HEADERS: [&str; 4] = ["host", "content-length", "expect", "origin"];
 
-/// Why the leader did not respond.
+/// Why an attempt to answer a request has failed.
 #[derive(Debug)]
-pub(crate) enum ProxyError {
-    /// The leader has not received the request.
+pub(crate) enum AttemptFailure {
+    /// The request had no effect; another master may lead in a moment.
     NotApplied(ApiError),
     /// The leader received this read and closed the connection or did not respond. The read may be what
     /// crashed it.
     ReadFailed(ApiError),
-    /// The leader may have made the change.
-    OutcomeUnknown(ApiError),
+    /// The request is not repeated, for example because the leader may have made the change.
+    Final(ApiError),
 }
 
 /// A leader to which requests can be sent.
@@ -118,7 +112,7 @@ impl LeaderProxy {
             .pool_idle_timeout(IDLE_TIMEOUT);
         // An address that is not valid in a header cannot be reached either, so no request can come back to
         // it.
-        let via = HeaderValue::try_from(leader_routing::via_value(&cluster.options.advertised_http))
+        let via = HeaderValue::try_from(via_value(&cluster.options.advertised_http))
             .unwrap_or(HeaderValue::from_static("1.1 gantry"));
         let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
         Self { client: builder.build(connector), slots, via, cluster: cluster.clone() }
@@ -132,30 +126,30 @@ impl LeaderProxy {
         request: &ApiRequest,
         body: Bytes,
         KnownLeader { http, leadership }: KnownLeader<'_>,
-    ) -> Result<Response, ProxyError> {
+    ) -> Result<Response, AttemptFailure> {
         // Marathon's clients get Marathon's text, after an attempt.
         if self.cluster.leader_probes.has_failed(leadership) && FieldSet::of(&request.query).is_extended() {
-            return Err(ProxyError::NotApplied(ApiError::try_later(format!(
+            return Err(AttemptFailure::NotApplied(ApiError::try_later(format!(
                 "this master does not reach the REST API of the leader at {http}: open that port to all masters, or ask the \
                  leader itself"
             ))));
         }
         let slot = Arc::clone(&self.slots).try_acquire_owned();
         let slot = slot.map_err(|_| {
-            ProxyError::NotApplied(ApiError::try_later(
+            AttemptFailure::NotApplied(ApiError::try_later(
                 "this master proxies too many requests to the leader; try again",
             ))
         })?;
-        let proxied = self.proxied(request, body, http).map_err(ProxyError::NotApplied)?;
+        let proxied = self.proxied(request, body, http).map_err(AttemptFailure::NotApplied)?;
         let mut response = self.response_head(watch, proxied, request.is_read(), leadership).await?;
         if response.headers().contains_key(NOT_LEADING) {
-            return Err(ProxyError::NotApplied(ApiError::no_leader()));
+            return Err(AttemptFailure::NotApplied(ApiError::no_leader()));
         }
         remove_hop_headers(response.headers_mut());
         self.add_via(response.headers_mut());
         let (head, incoming) = response.into_parts();
-        let timeout = match request.route {
-            Route::Logs(_) | Route::Events | Route::Ui(UiRoute::LogStream) => {
+        let timeout = match request.cost {
+            Cost::EventStream | Cost::LogStream => {
                 BodyTimeout::LeaderChange(watch.watch_leadership(), leadership.clone())
             }
             _ => BodyTimeout::Idle(READ_TIMEOUT),
@@ -171,7 +165,7 @@ impl LeaderProxy {
         for name in REPLACED_HEADERS {
             headers.remove(name);
         }
-        if matches!(request.route, Route::Exec(_)) {
+        if request.cost == Cost::Session {
             headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
             headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
         }
@@ -206,14 +200,14 @@ impl LeaderProxy {
         mut request: Request<Full<Bytes>>,
         reads: bool,
         leadership: &Leadership,
-    ) -> Result<hyper::Response<Incoming>, ProxyError> {
+    ) -> Result<hyper::Response<Incoming>, AttemptFailure> {
         let (mut connection, mut leadership_changes) =
             (capture_connection(&mut request), watch.watch_leadership());
         let was_sent = |connection: &mut CaptureConnection| connection.connection_metadata().is_some();
         let fail = |failure: ApiError, was_sent: bool| match (was_sent, reads) {
-            (true, true) => ProxyError::ReadFailed(failure.retryable()),
-            (true, false) => ProxyError::OutcomeUnknown(failure.outcome_unknown()),
-            (false, _) => ProxyError::NotApplied(failure.retryable()),
+            (true, true) => AttemptFailure::ReadFailed(failure.retryable()),
+            (true, false) => AttemptFailure::Final(failure.outcome_unknown()),
+            (false, _) => AttemptFailure::NotApplied(failure.retryable()),
         };
         let mut response = std::pin::pin!(self.client.request(request));
         let result = tokio::select! {
@@ -374,4 +368,9 @@ impl ProxiedBody {
             }
         }
     }
+}
+
+/// Returns the value that this master adds to the `Via` headers of requests that it proxies.
+pub(crate) fn via_value(advertised_http: &str) -> String {
+    format!("1.1 {advertised_http}")
 }

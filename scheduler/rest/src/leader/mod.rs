@@ -1,4 +1,4 @@
-//! Decides which master answers a request, and sends it to the leader.
+//! Knows who leads, and sends requests there.
 
 pub(crate) mod leader_proxy;
-pub(crate) mod leader_routing;
+pub(crate) mod leader_watch;

@@ -36,7 +36,7 @@ use views::lookup;
 
 use self::name_answers::{NameAnswers, NameQuestion, NoAnswer};
 use self::name_lists::NameLists;
-use crate::access::browser_security::AllowedHosts;
+use crate::access::allowed_hosts::AllowedHosts;
 use crate::admission::client_limits::ClientLimits;
 use crate::admission::fair_queue::{FairQueue, FairQueueLimits, WorkKind};
 use crate::requests::request::ApiRequest;

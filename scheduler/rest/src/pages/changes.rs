@@ -43,7 +43,7 @@ struct ChangeStream {
 }
 
 /// Opens the stream.
-pub(super) fn stream(api: &ApiContext, request: &ApiRequest) -> Response {
+pub(crate) fn stream(api: &ApiContext, request: &ApiRequest) -> Response {
     let last = request.headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let last: Option<u64> =
         last.or_else(|| request.query.get("since")).and_then(|index| index.trim().parse().ok());

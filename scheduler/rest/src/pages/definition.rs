@@ -10,7 +10,7 @@ use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
 
 /// `POST /ui/definition` with `{"text": ...}`: responds with the strict JSON of the text, or with 422 and the line of its error.
-pub(super) fn read(request: &ApiRequest, body: &Bytes) -> ApiResult {
+pub(crate) fn read(request: &ApiRequest, body: &Bytes) -> ApiResult {
     let json = request::parse_json(&request.headers, body)?;
     let text = json["text"].as_str().ok_or_else(|| ApiError::bad_request("`text` has to be a string"))?;
     let read = || -> Result<_, SourceError> {

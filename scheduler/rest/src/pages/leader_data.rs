@@ -87,7 +87,7 @@ async fn shown_masters(api: &ApiContext, route: &PageRoute) -> Option<Vec<Master
 }
 
 /// `GET /ui/measured/PAGE`: sends another master what it needs for a page, as far as the client of the page may see it.
-pub(super) async fn send(api: &ApiContext, request: &ApiRequest, route: &PageRoute) -> Response {
+pub(crate) async fn send(api: &ApiContext, request: &ApiRequest, route: &PageRoute) -> Response {
     let (data, state) = (LeaderData::read(api, route).await, api.cluster.state());
     let agents = ui::agents_with_shown_tasks(&state, route, &request.query);
     let app = if let PageRoute::App(path) = route { Some(path.as_str()) } else { None };

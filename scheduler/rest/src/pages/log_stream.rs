@@ -129,7 +129,7 @@ impl LogSelection {
 }
 
 /// Opens the stream.
-pub(super) async fn stream(api: &Arc<ApiContext>, request: &ApiRequest) -> ApiResult {
+pub(crate) async fn stream(api: &Arc<ApiContext>, request: &ApiRequest) -> ApiResult {
     let state = api.cluster.state();
     let unread = api.client_limits.unread_bytes(request, &state);
     let subject = match request.query.get("task") {

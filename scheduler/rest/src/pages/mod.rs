@@ -5,69 +5,43 @@
 //! leader knows why tasks wait and what they use, so other masters ask it for that (`leader_data`). Logs and charts come
 //! through the leader, which has the sessions of the agents.
 
-mod changes;
-mod definition;
-mod leader_data;
-mod log_stream;
-mod usage;
+pub(crate) mod changes;
+pub(crate) mod definition;
+pub(crate) mod leader_data;
+pub(crate) mod log_stream;
+pub(crate) mod usage;
 
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use bytes::Bytes;
 use diagnosis::problems::SilentTasks;
 use system::clock::now;
-use ui::{PageContext, PageRoute, ShownOptions, StateFreshness, UiRoute};
+use ui::{PageContext, PageRoute, ShownOptions, StateFreshness};
+use views::request::principal::Principal;
 
 use crate::context::ApiContext;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
-use crate::routes::Route;
 use leader_data::LeaderData;
 
 /// Number of log entries that the pages of events and tasks look through.
 const ENTRIES_READ: usize = 1_000;
-
-/// Calls the handler of a route below `/ui`.
-pub(super) async fn dispatch(
-    api: &Arc<ApiContext>,
-    method: &str,
-    request: &ApiRequest,
-    route: &UiRoute,
-    body: &Bytes,
-) -> ApiResult {
-    if method != if *route == UiRoute::Definition { "POST" } else { "GET" } {
-        return Err(ApiError::method_not_allowed(request.route.methods()));
-    }
-    match route {
-        UiRoute::Page(route) => Ok(page(api, request, route).await),
-        UiRoute::Measured(route) => Ok(leader_data::send(api, request, route).await),
-        UiRoute::Usage => usage::charts(api, request).await,
-        UiRoute::Changes => Ok(changes::stream(api, request)),
-        UiRoute::LogStream => log_stream::stream(api, request).await,
-        UiRoute::Definition => definition::read(request, body),
-        UiRoute::Asset(name) => asset(name),
-    }
-}
 
 /// `GET /`: leads to the first page, as in Marathon.
 pub(super) fn redirect() -> Response {
     response::with_header(response::plain(StatusCode::FOUND, ""), header::LOCATION, "/ui/")
 }
 
-/// Returns the page that a request asks for, if it asks for one. A master that does not know the cluster yet shows what it has
-/// while there is no leader.
-pub(super) fn asked_page(request: &ApiRequest) -> Option<&PageRoute> {
-    match &request.route {
-        Route::Ui(UiRoute::Page(route)) if request.is_read() => Some(route),
-        _ => None,
-    }
-}
-
-/// Makes a page from this master's copy of the state, or returns that of a leader whose release sends only whole pages.
-pub(super) async fn page(api: &ApiContext, request: &ApiRequest, route: &PageRoute) -> Response {
+/// Makes a page from this master's copy of the state, or returns that of a leader whose release sends only whole pages. `refusal`
+/// says which actions the client lacks the permission for.
+pub(super) async fn page(
+    api: &ApiContext,
+    request: &ApiRequest,
+    route: &PageRoute,
+    refusal: fn(&Principal, &str, &str) -> Option<String>,
+) -> Response {
     let principal = match &request.principal {
         Ok(principal) => principal,
         Err(error) => return ApiError::unauthenticated(error.to_string()).into_response(),
@@ -111,7 +85,7 @@ pub(super) async fn page(api: &ApiContext, request: &ApiRequest, route: &PageRou
         },
         features: api.state_context(&state).features,
         freshness,
-        principal: ui::Viewer { principal, refusal: crate::access::refusal },
+        principal: ui::Viewer { principal, refusal },
         query: &request.query,
         now: now(),
     };
@@ -124,16 +98,15 @@ fn html_response(status: StatusCode, html: String) -> Response {
     response::with_header(response::plain(status, html), header::CONTENT_TYPE, "text/html; charset=utf-8")
 }
 
-fn asset(name: &str) -> ApiResult {
+pub(crate) fn asset(name: &str) -> ApiResult {
     let (kind, text) =
         ui::asset(name).ok_or_else(|| ApiError::not_found(format!("There is no file {name}")))?;
     Ok(response::with_header(response::plain(StatusCode::OK, text), header::CONTENT_TYPE, kind))
 }
 
 /// Adds the headers that keep a page from loading or sending anything elsewhere. The master that the browser asked sets
-/// them, because the policy names its address.
-pub(super) fn add_page_headers(request: &ApiRequest, response: &mut Response) {
-    let Route::Ui(route) = &request.route else { return };
+/// them, because the policy names its address. `file` is the name in the path, if it has one.
+pub(super) fn add_page_headers(request: &ApiRequest, file: &str, response: &mut Response) {
     let is_found = response.status() == StatusCode::OK;
     let headers = response.headers_mut();
     if let Ok(policy) = HeaderValue::from_str(&content_policy(request.host().unwrap_or_default())) {
@@ -142,7 +115,7 @@ pub(super) fn add_page_headers(request: &ApiRequest, response: &mut Response) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     // The address of a file changes with its content. During an upgrade, another master may have other files.
-    if matches!(route, UiRoute::Asset(name) if is_found && request.path == ui::asset_url(name)) {
+    if is_found && request.path == ui::asset_url(file) {
         keep_forever(headers);
     }
 }

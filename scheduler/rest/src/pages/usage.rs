@@ -26,7 +26,7 @@ const TASKS_DRAWN: usize = 20;
 const AGENTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the charts, as a part of a page.
-pub(super) async fn charts(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+pub(crate) async fn charts(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let (by_agent, limits, left_out) = asked_tasks(api, request)?;
     let answers = by_agent.into_iter().map(|(agent, tasks)| histories(api, agent, tasks));
     let histories: Vec<TaskUsageHistory> = join_all(answers).await.into_iter().flatten().collect();

@@ -14,11 +14,9 @@ use spec::time::Timestamp;
 use state::{Expect, GroupRefusal, PutApp, RefusalReason, State};
 use views::documents::definitions::{entity_tag, job_tag};
 
-use crate::handlers::jobs::JobRoute;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
-use crate::routes::Route;
 
 /// Adds the tag of an app or a group to the response that shows it.
 pub(crate) fn with_etag(response: Response, state: &State, path: &str) -> Response {
@@ -31,42 +29,6 @@ pub(crate) fn with_etag(response: Response, state: &State, path: &str) -> Respon
 /// Adds the tag of a job to the response that shows it.
 pub(crate) fn with_job_etag(response: Response, job: &Job) -> Response {
     response::with_header(response, header::ETAG, &job_tag(job))
-}
-
-/// Refuses a change with `If-Match` whose handler compares no versions, and one with `If-None-Match: *` whose handler changes
-/// also what exists. Without an error the client would take its change for one of what it has read, or for something new.
-pub(crate) fn check_is_compared(request: &ApiRequest) -> ApiResult<()> {
-    // No `POST` replaces what exists.
-    let can_create_only = matches!(
-        (request.method.as_str(), &request.route),
-        ("GET" | "HEAD" | "POST", _)
-            | (_, Route::Unknown)
-            | ("PUT", Route::Apps | Route::App(_) | Route::Group(_))
-    );
-    if !can_create_only && creates_only(request) {
-        let message = "This request also changes what exists: leave out If-None-Match, which only a PUT of apps or of a \
-                       group can have";
-        return Err(ApiError::unprocessable(message));
-    }
-    let is_compared = match (request.method.as_str(), &request.route) {
-        ("GET" | "HEAD", _) | (_, Route::Unknown | Route::AppRestart(_) | Route::Group(_)) => true,
-        (method, Route::App(_)) => method != "POST",
-        (_, Route::Jobs(route)) => matches!(
-            route,
-            JobRoute::Job(_)
-                | JobRoute::ScheduledJob(_)
-                | JobRoute::Schedules(_)
-                | JobRoute::Schedule { .. }
-                | JobRoute::Unknown
-        ),
-        _ => false,
-    };
-    if is_compared || !request.headers.contains_key(header::IF_MATCH) {
-        return Ok(());
-    }
-    let message =
-        "This request compares no versions: leave out If-Match, or change one app, group or job at a time";
-    Err(ApiError::unprocessable(message))
 }
 
 /// Returns the version that the app or group must still have when a change is applied; `None` if the request has no
@@ -109,7 +71,8 @@ pub(crate) fn creates_only_group(request: &ApiRequest, state: &State, group: &Gr
     Ok(creates_only)
 }
 
-fn creates_only(request: &ApiRequest) -> bool {
+/// Returns whether a request has `If-None-Match: *`.
+pub(crate) fn creates_only(request: &ApiRequest) -> bool {
     request.headers.get_all(header::IF_NONE_MATCH).iter().any(|value| value == "*")
 }
 

@@ -1,4 +1,4 @@
-//! Parses requests: method, route, query parameters and JSON body.
+//! Parses requests: method, path, query parameters and JSON body.
 //!
 //! A body takes at most [`BODY_BYTES_MAX`] of memory.
 
@@ -7,23 +7,30 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{HeaderMap, HeaderName, Method, header};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
 use identity::TokenHash;
 use serde_json::Value;
 use spec::document_hints::syntax_error;
-use spec::limits::{BODY_BYTES_MAX, BODY_SECONDS_MAX, HTTP_PARAMETERS_MAX};
-use ui::UiRoute;
+use spec::limits::{BODY_BYTES_MAX, BODY_SECONDS_MAX};
 use views::request::principal::Principal;
 use views::request::query_params::QueryParams;
 
-use crate::access::{AuthenticationError, token_hash};
-use crate::handlers::jobs::JobRoute;
+use crate::requests::cost::Cost;
+use crate::requests::credentials::{AuthenticationError, token_hash};
 use crate::responses::error::{ApiError, ApiResult};
-use crate::routes::Route;
 use crate::transport::server::ClientConnection;
+
+/// Header to which masters add themselves when they proxy a request; the name is Marathon's. `Via` holds the
+/// same for other proxies.
+pub(crate) const MARATHON_VIA: &str = "x-marathon-via";
+/// Header with the addresses that a request was sent from, beginning with its client.
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+/// Header with which a master says that the client of a proxied request is a process of its machine. It only counts if the
+/// sender has proved that it is a master.
+pub(crate) const LOCAL_CLIENT: HeaderName = HeaderName::from_static("x-gantry-local-client");
 
 /// A request as handlers see it, without its body.
 #[derive(Debug)]
@@ -33,8 +40,8 @@ pub(crate) struct ApiRequest {
     pub path: String,
     /// The path and the query as the client sent them.
     pub target: String,
-    /// The resource that the path names.
-    pub route: Route,
+    /// The cost of its operation; `Measured` for a request that was not looked up in the table of routes.
+    pub cost: Cost,
     pub query: QueryParams,
     /// `host:port` of a request target in absolute form (`GET http://host:port/path`).
     authority: Option<Authority>,
@@ -57,7 +64,7 @@ impl ApiRequest {
         query.hides_values = true;
         let request = Self {
             path: parts.uri.path().to_owned(),
-            route: Route::of_request(parts.method.as_str(), parts.uri.path()),
+            cost: Cost::Measured,
             target: parts.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned(),
             query,
             authority: parts.uri.authority().cloned(),
@@ -80,17 +87,12 @@ impl ApiRequest {
     /// Returns whether the request only reads. Requests that do more may not come from another site, and are not repeated when
     /// their outcome is unknown. `GET /v1/exec` runs a command.
     pub fn is_read(&self) -> bool {
-        matches!(self.method, Method::GET | Method::HEAD) && !matches!(self.route, Route::Exec(_))
+        matches!(self.method, Method::GET | Method::HEAD) && self.cost != Cost::Session
     }
 
     /// Returns whether the request reads, or only says what a change would do.
     pub fn changes_nothing(&self) -> bool {
-        self.is_read()
-            || matches!(
-                self.route,
-                Route::Plan | Route::PlanApply | Route::Jobs(JobRoute::Plan) | Route::Ui(UiRoute::Definition)
-            )
-            || self.query.flag("dryRun", false)
+        self.is_read() || self.cost == Cost::Plan || self.query.flag("dryRun", false)
     }
 
     /// Returns whether the client takes JSON. A client that does not say what it takes does.
@@ -241,24 +243,17 @@ fn contains<const LENGTH: usize>(document: &[u8], text: &[u8; LENGTH]) -> bool {
     document.windows(LENGTH).any(|part| part == text)
 }
 
-/// Refuses a query of very many parameters, which would take much memory while the body of its request is awaited.
-pub(crate) fn check_query_size(query: &QueryParams) -> ApiResult<()> {
-    if query.iter().count() <= HTTP_PARAMETERS_MAX {
-        return Ok(());
-    }
-    Err(ApiError::bad_request(format!("a query can have at most {HTTP_PARAMETERS_MAX} parameters")))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access;
+    use crate::routes::RouteMatch;
 
     #[test]
     fn a_request_has_no_rights_until_its_client_is_known() {
         let (mut request, _) = ApiRequest::new(Request::new(Body::empty()));
         let is_refused = |request: &ApiRequest| {
-            access::authorize(&request.principal, &Route::Apps, true, Vec::new).is_err()
+            let permission = RouteMatch::of("GET", "/v2/apps").route.permission;
+            permission.check(&request.principal, true, "/", Vec::new).is_err()
         };
         assert!(is_refused(&request) && request.query.hides_values);
         request.set_principal(Ok(Principal::local()));

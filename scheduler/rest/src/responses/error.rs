@@ -16,7 +16,6 @@ use spec::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
 use state::{AccessRefusal, GroupRefusal, JobRefusal, RefusalReason, SharedLimit, TrustRefusal};
 use views::request::embed::FieldSet;
 
-use crate::leader::leader_proxy::NOT_LEADING;
 use crate::responses::response;
 
 /// A response with an error status.
@@ -33,7 +32,7 @@ pub(crate) struct ApiError {
     /// Nothing was done now, for a reason that a leader does not remove.
     try_later: bool,
     /// The methods that the resource has, for a 405.
-    allowed_methods: &'static str,
+    allowed_methods: Box<str>,
     /// The deployments that lock apps of a refused change. The body has their ids, as in Marathon.
     lock_holders: Box<[LockHolder]>,
 }
@@ -48,6 +47,9 @@ const AGENT_MISSING: HeaderName = HeaderName::from_static("x-gantry-agent-missin
 /// Header of a 503 whose reason is not that a leader is missing, but that there is too much to do, for example. `clusterctl` then
 /// does not say that it waits for a leader.
 pub(crate) const TRY_LATER: HeaderName = HeaderName::from_static("x-gantry-try-later");
+/// Header of a 503 between masters: the master that was asked does not lead, and the sender has to find the
+/// leader again.
+pub(crate) const NOT_LEADING: HeaderName = HeaderName::from_static("x-gantry-not-leading");
 
 const LOCKED: &str = "App is locked by one or more deployments. Override with the option '?force=true'. \
                       View details at '/v2/deployments/<DEPLOYMENT_ID>'.";
@@ -61,7 +63,7 @@ impl ApiError {
             not_leader: false,
             lacks_agent: false,
             try_later: false,
-            allowed_methods: "",
+            allowed_methods: Box::default(),
             lock_holders: Box::default(),
         }
     }
@@ -172,14 +174,17 @@ impl ApiError {
     }
 
     /// 405 for a resource that has only these methods.
-    pub fn method_not_allowed(allowed_methods: &'static str) -> Self {
-        Self { allowed_methods, ..Self::message(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed") }
+    pub fn method_not_allowed(methods: String) -> Self {
+        Self {
+            allowed_methods: methods.into(),
+            ..Self::message(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
+        }
     }
 
     /// 405 of the event stream, which Marathon's servlet words differently.
     pub fn not_event_stream() -> Self {
         let message = "HTTP method GET is not supported by this URL";
-        Self { allowed_methods: "GET, HEAD", ..Self::message(StatusCode::METHOD_NOT_ALLOWED, message) }
+        Self { allowed_methods: "GET, HEAD".into(), ..Self::message(StatusCode::METHOD_NOT_ALLOWED, message) }
     }
 
     /// 404 for a path that the API does not have. Marathon returns 500, and its Go client takes a master that
@@ -350,11 +355,6 @@ impl ApiError {
         self.body.message.clone()
     }
 
-    /// Returns whether the client may not do what it asks for.
-    pub fn is_access_refusal(&self) -> bool {
-        matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
-    }
-
     /// Returns whether nothing was changed because this master does not lead.
     pub fn is_not_leader(&self) -> bool {
         self.not_leader
@@ -375,7 +375,7 @@ impl ApiError {
             response = response::with_header(response, header::WWW_AUTHENTICATE, "Basic realm=\"Gantry\"");
         }
         if !self.allowed_methods.is_empty() {
-            response = response::with_header(response, header::ALLOW, self.allowed_methods);
+            response = response::with_header(response, header::ALLOW, &self.allowed_methods);
         }
         if self.lacks_agent {
             response = response::with_header(response, AGENT_MISSING, "true");

@@ -1,4 +1,4 @@
-//! Builds responses. `browser_security` adds the headers that every response has.
+//! Builds responses. `pipeline::headers` adds the headers that every response has.
 
 use api::{DeploymentResult, ErrorBody};
 use axum::body::Body;
@@ -12,8 +12,6 @@ use state::{Command, State};
 use views::documents::warnings::{WARNINGS_MAX, warning_text};
 use views::json::change_plan::TriedChange;
 use views::request::embed::FieldSet;
-
-use crate::requests::request::ApiRequest;
 
 /// A change that the state has accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,19 +106,6 @@ fn with_removal(response: Response, RemovedByChange { apps, tasks }: RemovedByCh
 /// The answer to a dry run.
 pub(crate) fn dry_run(tried: TriedChange, removal: RemovedByChange, fields: FieldSet) -> Response {
     with_removal(ok(&tried.into_dry_run(fields)), removal)
-}
-
-/// Adds `Location`: the id appended to the address that the client used, without a path
-/// (marathon.md section 0).
-pub(crate) fn with_location(
-    response: Response,
-    request: &ApiRequest,
-    own_address: &str,
-    id: &str,
-) -> Response {
-    let scheme = if request.client.proof.has_tls() { "https" } else { "http" };
-    let host = request.host().unwrap_or(own_address);
-    with_header(response, header::LOCATION, &format!("{scheme}://{host}{id}"))
 }
 
 /// Adds a `Warning` with the code 299, as the API server of Kubernetes does. Characters that a header cannot

@@ -25,8 +25,8 @@ use tower::ServiceExt;
 use super::events::Events;
 use super::memory::freed_with;
 use super::{TestMaster, TestResponse, follows, leads, others_wait, soon};
-use crate::access::ClientProof;
 use crate::handlers::logs;
+use crate::transport::client_proof::ClientProof;
 use crate::transport::server::ClientConnection;
 
 /// A value that no client may see.

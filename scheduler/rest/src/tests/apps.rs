@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use spec::protocol::TaskState;
 
 use super::TestMaster;
-use crate::access::ClientProof;
+use crate::transport::client_proof::ClientProof;
 use crate::transport::server::ClientConnection;
 
 fn ids(list: &Value) -> Vec<&str> {

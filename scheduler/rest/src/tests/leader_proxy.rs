@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::{TestMaster, follows, leads, others_wait, soon};
-use crate::access::ClientProof;
+use crate::transport::client_proof::ClientProof;
 use crate::transport::server::ClientConnection;
 
 /// Starts a leader and a follower that reaches it. Only the leader has an app `/there`.

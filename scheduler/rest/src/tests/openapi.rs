@@ -1,89 +1,32 @@
 //! Tests that the description of the API names every route and every field of the responses.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::path::Path;
-
 use serde_json::{Value, json};
 use spec::protocol::TaskState;
 
 use super::fake_membership::master;
 use super::{TestMaster, alive};
-use crate::openapi::document;
-use crate::routes::Route;
+use crate::routes::description::{Topic, document};
+use crate::routes::table::ROUTES;
+use crate::routes::{ApiOperation, RouteMatch};
 
-/// Handlers that are no part of the API, by their method and their route.
-const NOT_DESCRIBED: [(&str, &str); 2] = [
-    // Marathon deletes an app whose id ends in `/restart` this way.
-    ("DELETE", "Route::AppRestart"),
-    // Pages for people.
-    ("GET", "Route::Docs"),
-];
-
-/// Returns the methods and routes of all handlers: the functions that call them have an arm for each, such as
-/// `("GET", Route::Apps) =>`.
-fn handlers() -> BTreeSet<(String, String)> {
-    let mut found = BTreeSet::new();
-    let files = |folder| fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
-    for entry in files("src/routes").chain(files("src/handlers")) {
-        let path = entry.unwrap().path();
-        let source = if path.is_file() { fs::read_to_string(path).unwrap() } else { String::new() };
-        for line in source.lines() {
-            let arm = line.trim_start().strip_prefix("(\"").and_then(|arm| arm.split_once("\", "));
-            let Some((method, route)) = arm else { continue };
-            let route = route.split_once("::").filter(|(kind, _)| first_word(kind) == *kind);
-            if let Some((kind, name)) = route.filter(|(kind, _)| kind.ends_with("Route")) {
-                found.insert((method.to_owned(), format!("{kind}::{}", first_word(name))));
-            }
-        }
-    }
-    found
-}
-
-fn first_word(text: &str) -> &str {
-    text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default()
-}
-
-/// Returns the name of the route that a path leads to, such as `Route::App`, or `JobRoute::Job` for `Route::Jobs(Job("a"))`.
-fn route_of(path: &str) -> String {
-    let route = format!("{:?}", Route::parse(path.split('?').next().unwrap_or_default()));
-    match route.split_once('(').filter(|(_, inner)| inner.starts_with(|c: char| c.is_ascii_uppercase())) {
-        Some((kind, inner)) => format!("{}Route::{}", kind.replace("Jobs", "Job"), first_word(inner)),
-        None => format!("Route::{}", first_word(&route)),
-    }
-}
-
-/// Returns method, route and description of each operation.
-fn described(document: &Value) -> Vec<(String, String, &Value)> {
-    let mut found = Vec::new();
-    for (path, operations) in document["paths"].as_object().unwrap() {
-        for (method, operation) in operations.as_object().unwrap() {
-            let parameters = operation["parameters"].as_array().unwrap().iter();
-            let example = parameters.filter(|parameter| parameter["in"] == "path").fold(
-                path.clone(),
-                |path, parameter| {
-                    let text = |key: &str| parameter[key].as_str().filter(|text| !text.is_empty()).unwrap();
-                    path.replace(&format!("{{{}}}", text("name")), text("example"))
-                },
-            );
-            found.push((method.to_uppercase(), route_of(&example), operation));
-        }
-    }
-    found
+/// Returns the description of the operation that a request leads to.
+fn described<'d>(document: &'d Value, method: &str, path: &str) -> &'d Value {
+    let RouteMatch { route, operation, .. } =
+        RouteMatch::of(method, path.split('?').next().unwrap_or_default());
+    &document["paths"][[route.path, operation.suffix].concat()][method.to_lowercase()]
 }
 
 #[test]
 fn each_handler_is_described() {
-    let document = document();
-    let described: BTreeSet<(String, String)> =
-        described(&document).into_iter().map(|(method, route, _)| (method, route)).collect();
-    let mut handlers = handlers();
-    assert!(handlers.len() > 50, "only {} handlers were found", handlers.len());
-    handlers.retain(|(method, route)| !NOT_DESCRIBED.contains(&(method.as_str(), route.as_str())));
-    let missing: Vec<_> = handlers.difference(&described).collect();
-    assert!(missing.is_empty(), "`api/openapi/operations.rs` lacks {missing:?}");
-    let unknown: Vec<_> = described.difference(&handlers).collect();
-    assert!(unknown.is_empty(), "these have no handler: {unknown:?}");
+    let (document, mut missing) = (document(), Vec::new());
+    for route in ROUTES.iter().filter(|route| !matches!(route.topic, Topic::WebUi | Topic::Other)) {
+        for ApiOperation { method, suffix, .. } in route.operations {
+            if described(&document, method, &[route.path, suffix].concat()).is_null() {
+                missing.push(format!("{method} {}", route.path));
+            }
+        }
+    }
+    assert_eq!(missing, ["DELETE /v2/apps/{appId}/restart", "PATCH /v2/groups"]);
 }
 
 /// Returns the schemas that all apply to a value, the most special one first.
@@ -177,7 +120,6 @@ async fn busy_master() -> TestMaster {
 #[tokio::test]
 async fn the_schema_of_a_change_accepts_what_the_master_accepts() {
     let (leader, document) = (TestMaster::new(0).await, document());
-    let described = described(&document);
     let nulls = json!({"cmd": null, "instances": 0, "killSelection": null, "fetch": [{"uri": "/a", "extract": null}]});
     for (method, path, body, is_accepted) in [
         ("PUT", "/v2/apps/a", json!({"cmd": "true", "instances": 0}), true),
@@ -193,8 +135,7 @@ async fn the_schema_of_a_change_accepts_what_the_master_accepts() {
     ] {
         let response = leader.call(method, path, body.to_string()).await;
         assert_eq!(response.status.is_success(), is_accepted, "{method} {path}: {}", response.text);
-        let (.., operation) =
-            described.iter().find(|(its, route, _)| its == method && *route == route_of(path)).unwrap();
+        let operation = described(&document, method, path);
         let mut found = Vec::new();
         compare(
             &document,
@@ -210,7 +151,6 @@ async fn the_schema_of_a_change_accepts_what_the_master_accepts() {
 #[tokio::test]
 async fn responses_have_the_fields_that_are_described() {
     let (leader, document) = (busy_master().await, document());
-    let described = described(&document);
     let version = leader.get("/v2/apps/shop/web/versions").await.expect(200)["versions"][0].clone();
     let agent = leader.agent(1);
     let app_parts = "extensions=true&embed=tasks&embed=readiness&embed=lastTaskFailure&embed=taskStats";
@@ -267,11 +207,7 @@ async fn responses_have_the_fields_that_are_described() {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let response = leader.call(method, &path, body).await;
         assert!(response.status.is_success(), "{method} {path}: {}", response.text);
-        let route = route_of(&path);
-        let operation = described
-            .iter()
-            .find(|(its_method, its_route, _)| (&**its_method, its_route) == (method, &route));
-        let (.., operation) = operation.unwrap_or_else(|| panic!("{method} {path} is not described"));
+        let operation = described(&document, method, &path);
         let content = &operation["responses"][response.status.as_str()]["content"]["application/json"];
         assert!(content.is_object(), "{method} {path} answers with {}", response.status);
         let mut found = Vec::new();

@@ -23,8 +23,8 @@ use super::events::{open, stream};
 use super::{TestMaster, others_wait, soon, stopped_clock};
 use crate::admission::fair_queue::{QueueClient, WorkKind};
 use crate::context::{ApiContext, request_queue_limits};
+use crate::pipeline;
 use crate::requests::request::SMALL_BYTES_MAX;
-use crate::routes;
 use crate::transport::server::{self, ClientConnection};
 
 async fn serve(master: &TestMaster) -> (SocketAddr, CancellationToken, JoinHandle<std::io::Result<()>>) {
@@ -287,7 +287,7 @@ async fn pages_plans_and_large_documents_wait_for_slots_and_short_requests_do_no
     for _ in 0..request_queue_limits().at_once {
         held.push(api.fair_queue.acquire(&other, WorkKind::Request).await.unwrap());
     }
-    let master = TestMaster { routes: routes::router(api), ..master };
+    let master = TestMaster { routes: pipeline::router(api), ..master };
     master.get("/v2/apps/a").await.expect(200);
     let pattern = json!({"constraints": [["rack", "LIKE", "r1"]]}).to_string();
     for (method, path, body) in [
@@ -307,7 +307,7 @@ async fn pages_plans_and_large_documents_wait_for_slots_and_short_requests_do_no
 async fn few_large_documents_are_decoded_at_once_and_smaller_ones_do_not_wait() {
     let master = TestMaster::new(0).await;
     let api = ApiContext::new(master.cluster.clone(), CancellationToken::new());
-    let master = TestMaster { routes: routes::router(api.clone()), ..master };
+    let master = TestMaster { routes: pipeline::router(api.clone()), ..master };
     let unfinished = |bytes: usize| format!("{:bytes$}", "{");
     for (bytes, at_once, fewer_bytes) in [
         (SMALL_BYTES_MAX + 1, LARGE_DOCUMENTS_MAX, SMALL_BYTES_MAX),

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::poll;
 use identity::{JoinToken, NodeRole};
 use master::certificates;
@@ -15,8 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 use super::{TestMaster, soon};
-use crate::handlers::trust::dispatch;
-use crate::routes::Route;
+use crate::routes::{HandlerCall, RouteMatch};
 
 #[tokio::test]
 async fn a_ca_and_its_tokens_are_created_listed_and_removed() {
@@ -72,8 +72,9 @@ async fn the_state_refuses_a_client_that_may_not_change_the_ca_or_join_tokens() 
     let master = TestMaster::new(0).await;
     let refusal = async |path: &str| {
         let (api, request) = master.without_route_rules("POST", path);
-        let Route::Trust(route) = &request.route else { panic!("{path} is another route") };
-        dispatch(&api, "POST", &request, route).await.expect_err(path).text()
+        let (api, body) = (&Arc::new(api), &Bytes::new());
+        let call = HandlerCall { api, request: &request, body, id: "/", item: "" };
+        (RouteMatch::of("POST", &request.path).operation.handler)(call).await.expect_err(path).text()
     };
     let refused = refusal("/v1/ca").await;
     assert!(refused.contains("'ann' is for the group /shop"), "{refused}");

@@ -28,7 +28,8 @@ use super::fake_membership::master;
 use super::leader_proxy::served;
 use super::{TestMaster, accept, alive, follows, others_wait, soon, stopped_clock};
 use crate::access::restricted_cluster::measured_agents;
-use crate::routes::Route;
+use crate::routes::RouteMatch;
+use crate::routes::table::UNKNOWN;
 
 /// An action as a page offers it.
 #[derive(Debug)]
@@ -133,7 +134,11 @@ async fn each_link_and_each_action_of_a_page_has_a_route() {
         let page = leader.get(address).await;
         assert_eq!(page.status, 200, "{address}");
         for action in actions(&page.text) {
-            assert_ne!(Route::parse(action.url.split('?').next().unwrap()), Route::Unknown, "{action:?}");
+            assert_ne!(
+                RouteMatch::of("GET", action.url.split('?').next().unwrap()).route.path,
+                UNKNOWN.path,
+                "{action:?}"
+            );
             count += 1;
         }
         for link in page.text.split("href=\"").skip(1).map(|link| link.split('"').next().unwrap()) {

@@ -30,8 +30,8 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::access::ClientProof;
 use crate::responses::error::TRY_LATER;
+use crate::transport::client_proof::ClientProof;
 use crate::transport::request_handler::RequestHandler;
 
 /// Time for requests in progress to finish after a shutdown has begun.

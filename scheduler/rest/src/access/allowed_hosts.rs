@@ -1,11 +1,4 @@
-//! Refuses requests that a web page of another site causes a browser to send, and adds the headers that every
-//! response has (marathon.md section 0).
-//!
-//! Cross-site writes: the API listens on loopback by default, where a browser on the same machine reaches it, so a page of
-//! any site could send a POST, or open a WebSocket and run a command. Browsers add `Origin` to such requests, and one that
-//! differs from `Host` is refused. On a connection with TLS its scheme has to be `https` as well: an attacker who can change
-//! the traffic can put a page into `http://` of the same name. Without TLS here, a proxy may have ended it, so both schemes
-//! are allowed. Other programs send no `Origin`.
+//! Refuses requests for a host name that is not one of the cluster.
 //!
 //! DNS rebinding: the host name of a web page can be made to resolve to this master's address. The browser
 //! then takes the API for a part of that site and allows reads as well. Such a request still has the page's
@@ -18,15 +11,12 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
-use axum::response::Response;
 use dns::names::{MASTER_NAMES, NAME_BYTES_MAX};
+use master::context::MasterContext;
 use master::context::options::MACHINE_NAME;
-use master::context::{Leadership, MasterContext};
 
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
-use crate::routes::Route;
 
 /// Number of refused names that are remembered, so that each is logged once. Further names are not logged.
 const LOGGED_NAMES_MAX: usize = 64;
@@ -40,11 +30,6 @@ pub(crate) struct AllowedHosts {
 impl AllowedHosts {
     /// Refuses the request with 421 unless every host that it names is allowed.
     pub fn check(&self, request: &ApiRequest, cluster: &MasterContext) -> ApiResult<()> {
-        if request.route == Route::Ping
-            || request.route == Route::Metrics && !is_from_browser(&request.headers)
-        {
-            return Ok(());
-        }
         let Some(refused) = request.hosts().find(|host| !host.is_empty() && !is_allowed(host, cluster))
         else {
             return Ok(());
@@ -62,12 +47,6 @@ impl AllowedHosts {
             tracing::warn!(host = name, %client, "request refused: unknown host name (see --allowed-host)");
         }
     }
-}
-
-/// Returns whether a browser has sent the request. Browsers add `Accept-Language` to every request, and a page can change
-/// it but not remove it (Fetch standard, "HTTP-network-or-cache fetch").
-fn is_from_browser(headers: &HeaderMap) -> bool {
-    headers.contains_key(header::ACCEPT_LANGUAGE) || headers.contains_key(header::ORIGIN)
 }
 
 /// Returns whether `host` (`name` or `name:port`) is an IP address or a name of this cluster.
@@ -108,60 +87,6 @@ fn is_dns_name_of_master(name: &str, domain: &str) -> bool {
         Some(number) => number.bytes().all(|digit| digit.is_ascii_digit()),
         None => MASTER_NAMES.contains(&label),
     })
-}
-
-/// Refuses a request that changes something or runs a command, and was sent by a page of another site.
-pub(crate) fn check_origin(request: &ApiRequest) -> ApiResult<()> {
-    let headers = &request.headers;
-    if request.is_read() || request.method == Method::OPTIONS {
-        return Ok(());
-    }
-    let Some(origin) = headers.get(header::ORIGIN) else {
-        return Ok(());
-    };
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let origin = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-    let has_tls = request.client.proof.has_tls();
-    let is_own = origin.zip(host).is_some_and(|((scheme, site), host)| {
-        site.eq_ignore_ascii_case(host) && (!has_tls || scheme.eq_ignore_ascii_case("https"))
-    });
-    if is_own { Ok(()) } else { Err(ApiError::cross_site()) }
-}
-
-/// Removes the header that has a browser ask for a password, if a script of a page has sent one that is not valid. The browser
-/// would ask at each request of the script. The page says itself that the access token is not valid, and leads to the question.
-/// A request without credentials gets the header, since with it the browser sends those that it has.
-pub(crate) fn remove_challenge(request: &ApiRequest, response: &mut Response) {
-    if response.status() != StatusCode::UNAUTHORIZED {
-        return;
-    }
-    let headers = &request.headers;
-    let mut accepted = headers.get_all(header::ACCEPT).iter().filter_map(|kinds| kinds.to_str().ok());
-    let is_script = is_from_browser(headers) && !accepted.any(|kinds| kinds.contains("text/html"));
-    if is_script && headers.contains_key(header::AUTHORIZATION) {
-        response.headers_mut().remove(header::WWW_AUTHENTICATE);
-    }
-}
-
-/// Adds the headers that Marathon sets on every response; some of them only if this master leads.
-pub(crate) fn add_common_headers(
-    response: &mut Response,
-    leadership: &Leadership,
-    own_url: Option<&HeaderValue>,
-) {
-    let headers = response.headers_mut();
-    let no_store = HeaderValue::from_static("no-cache, no-store, must-revalidate");
-    headers.insert(header::CACHE_CONTROL, no_store);
-    headers.insert(header::PRAGMA, HeaderValue::from_static("no-cache"));
-    headers.insert(header::EXPIRES, HeaderValue::from_static("0"));
-    if !leadership.leading {
-        return;
-    }
-    if let Some(leader) = own_url {
-        headers.insert(HeaderName::from_static("x-marathon-leader"), leader.clone());
-    }
-    headers.insert(header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY"));
-    headers.insert(header::X_XSS_PROTECTION, HeaderValue::from_static("1; mode=block"));
 }
 
 #[cfg(test)]
@@ -245,63 +170,5 @@ mod tests {
     #[test]
     fn an_asterisk_allows_every_name() {
         assert!(is_allowed("evil.example", &cluster(&["*"])));
-    }
-}
-
-#[cfg(test)]
-mod guard_tests {
-    use axum::body::Body;
-    use axum::http::Request;
-
-    use super::*;
-    use crate::access::ClientProof;
-
-    fn allowed(method: &Method, path: &str, origin: Option<&'static str>) -> bool {
-        allowed_on(ClientProof::Plain, method, path, origin)
-    }
-
-    fn allowed_on(proof: ClientProof, method: &Method, path: &str, origin: Option<&'static str>) -> bool {
-        let request = Request::builder().method(method).uri(path).header(header::HOST, "127.0.0.1:8080");
-        let request =
-            origin.into_iter().fold(request, |request, origin| request.header(header::ORIGIN, origin));
-        let (mut request, _) = ApiRequest::new(request.body(Body::empty()).unwrap());
-        request.client.proof = proof;
-        check_origin(&request).is_ok()
-    }
-
-    #[test]
-    fn a_page_without_tls_is_another_site_than_the_api_with_tls() {
-        let exec = "/v1/exec/web.instance-1?command=ls";
-        for (method, path) in [(Method::POST, "/v2/apps"), (Method::GET, exec)] {
-            for (proof, is_http_allowed) in [
-                (ClientProof::Encrypted, false),
-                // A proxy may have ended TLS.
-                (ClientProof::Plain, true),
-                (ClientProof::Trusted, true),
-            ] {
-                let from = |origin| allowed_on(proof, &method, path, Some(origin));
-                assert_eq!(from("http://127.0.0.1:8080"), is_http_allowed, "{proof:?} {method}");
-                assert!(from("https://127.0.0.1:8080"), "{proof:?} {method}");
-            }
-        }
-    }
-
-    #[test]
-    fn writes_and_commands_from_other_sites_are_refused() {
-        let (apps, exec) = ("/v2/apps", "/v1/exec/web.instance-1?command=ls");
-        assert!(allowed(&Method::GET, apps, Some("http://evil.example")));
-        for (method, path) in [
-            (Method::POST, apps),
-            (Method::PUT, apps),
-            (Method::PATCH, apps),
-            (Method::DELETE, apps),
-            (Method::GET, exec),
-        ] {
-            assert!(allowed(&method, path, None));
-            assert!(allowed(&method, path, Some("http://127.0.0.1:8080")));
-            for origin in ["http://evil.example", "http://127.0.0.1:9090", "null"] {
-                assert!(!allowed(&method, path, Some(origin)), "{method} {path} {origin}");
-            }
-        }
     }
 }

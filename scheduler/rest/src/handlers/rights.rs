@@ -30,97 +30,34 @@ const NAME_BYTES_MAX: usize = 64;
 /// Entries of the audit log that are shown unless the request says how many.
 const AUDIT_TAIL: u64 = 100;
 
-/// A resource of this file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AccessRoute {
-    /// `/v1/tokens`.
-    Tokens,
-    /// `/v1/tokens/{name}`.
-    Token(String),
-    /// `/v1/tokens-required`.
-    TokensRequired,
-    /// `/v1/policies/{group}`.
-    Policy(String),
-    /// `/v1/secrets`.
-    Secrets,
-    /// `/v1/secrets/{name}`.
-    Secret(String),
-    /// `/v1/audit`.
-    Audit,
-    /// `/v1/whoami`.
-    Principal,
-}
-
-impl AccessRoute {
-    /// Parses the segments after `/v1`.
-    pub fn parse(segments: &[&str]) -> Option<Self> {
-        Some(match segments {
-            ["tokens"] => Self::Tokens,
-            ["tokens", name] => Self::Token((*name).to_owned()),
-            ["tokens-required"] => Self::TokensRequired,
-            ["policies", group @ ..] => Self::Policy(format!("/{}", group.join("/"))),
-            ["secrets"] => Self::Secrets,
-            ["secrets", name @ ..] => Self::Secret(name.join("/")),
-            ["audit"] => Self::Audit,
-            ["whoami"] => Self::Principal,
-            _ => return None,
-        })
-    }
-
-    /// Returns the methods that the resource has, for the header `Allow`.
-    pub fn methods(&self) -> &'static str {
-        match self {
-            Self::Tokens => "GET, HEAD, POST",
-            Self::Token(_) => "DELETE",
-            Self::TokensRequired | Self::Secret(_) => "PUT, DELETE",
-            Self::Policy(_) => "GET, HEAD, PATCH, DELETE",
-            Self::Secrets | Self::Audit | Self::Principal => "GET, HEAD",
-        }
-    }
-}
-
-/// Calls the handler of a request.
-pub(crate) async fn dispatch(
+/// Changes the policy of a group, which follows from the one that is there. Only the leader changes policies, one after the
+/// other, so no change is lost.
+pub(crate) async fn change_policy(
     api: &ApiContext,
-    method: &str,
     request: &ApiRequest,
     body: &Bytes,
-    route: &AccessRoute,
+    group: &str,
 ) -> ApiResult {
-    // A changed policy follows from the one that is there. Only the leader changes policies, one after the other, so no change
-    // is lost.
-    let _changing = match route {
-        AccessRoute::Policy(_) if method != "GET" => Some(api.access_changes.lock().await),
-        _ => None,
-    };
-    let command = match (method, route) {
-        ("GET", AccessRoute::Tokens) => return Ok(tokens(api)),
-        ("POST", AccessRoute::Tokens) => return create_token(api, request).await,
-        ("DELETE", AccessRoute::Token(name)) => AccessCommand::RemoveToken { name: name.as_str().into() },
-        ("PUT", AccessRoute::TokensRequired) => AccessCommand::RequireTokens { required: true },
-        ("DELETE", AccessRoute::TokensRequired) => AccessCommand::RequireTokens { required: false },
-        ("GET", AccessRoute::Policy(group)) => return policies(api, &group_id(group)?),
-        ("PATCH", AccessRoute::Policy(group)) => {
-            let (group, change) = (group_id(group)?, request::parse_json(&request.headers, body)?);
-            let state = api.cluster.state();
-            let before = state.access.policies.get(&group).cloned();
-            let mut before = before.as_deref().cloned().unwrap_or_default();
-            if request.query.flag("strict", false) {
-                before.policy = Policy::strict().within(&before.policy);
-            }
-            let policy = Some(policy::changed(&before, &state.access.policy_in(&group), &change)?);
-            AccessCommand::SetPolicy { group, policy }
-        }
-        ("DELETE", AccessRoute::Policy(group)) => {
-            AccessCommand::SetPolicy { group: group_id(group)?, policy: None }
-        }
-        ("GET", AccessRoute::Secrets) => return Ok(secrets(api)),
-        ("PUT", AccessRoute::Secret(name)) => put_secret(api, name, body)?,
-        ("DELETE", AccessRoute::Secret(name)) => AccessCommand::RemoveSecret { name: name.as_str().into() },
-        ("GET", AccessRoute::Audit) => return audit(api, request),
-        ("GET", AccessRoute::Principal) => return Ok(principal(request)),
-        _ => return Err(ApiError::method_not_allowed(route.methods())),
-    };
+    let _changing = api.access_changes.lock().await;
+    let (group, change) = (group_id(group)?, request::parse_json(&request.headers, body)?);
+    let state = api.cluster.state();
+    let before = state.access.policies.get(&group).cloned();
+    let mut before = before.as_deref().cloned().unwrap_or_default();
+    if request.query.flag("strict", false) {
+        before.policy = Policy::strict().within(&before.policy);
+    }
+    let policy = Some(policy::changed(&before, &state.access.policy_in(&group), &change)?);
+    execute(api, AccessCommand::SetPolicy { group, policy }).await
+}
+
+/// Removes the policy of a group.
+pub(crate) async fn remove_policy(api: &ApiContext, group: &str) -> ApiResult {
+    let _changing = api.access_changes.lock().await;
+    execute(api, AccessCommand::SetPolicy { group: group_id(group)?, policy: None }).await
+}
+
+/// Proposes a command, and warns of what uses the secret or the policy that it removes.
+pub(crate) async fn execute(api: &ApiContext, command: AccessCommand) -> ApiResult {
     let before = api.cluster.unrestricted().state();
     changes::execute(api, Command::Access(command.clone())).await?;
     let warnings = match &command {
@@ -138,7 +75,7 @@ fn group_id(path: &str) -> ApiResult<GroupId> {
 }
 
 /// Returns all access tokens without their secrets, and whether clients need one.
-fn tokens(api: &ApiContext) -> Response {
+pub(crate) fn tokens(api: &ApiContext) -> Response {
     let state = api.cluster.state();
     let tokens = state.access.tokens.iter().map(|(name, token)| AccessTokenInfo {
         holder: caller(name, token.role, &token.group),
@@ -155,7 +92,7 @@ fn caller(name: &str, role: AccessRole, group: &GroupId) -> CallerInfo {
 
 /// Creates an access token. `role` is one of [`AccessRole`], `group` the group that it is for, and `name` what others know it
 /// by. It is valid for `seconds`, or until it is revoked.
-async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+pub(crate) async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let role = request.query.get("role").unwrap_or_default();
     let role: AccessRole = role.parse().map_err(ApiError::unprocessable)?;
     let group = group_id(request.query.get("group").unwrap_or("/"))?;
@@ -182,7 +119,8 @@ async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
 }
 
 /// Returns what applies in a group, and the policies of all groups around it and in it.
-fn policies(api: &ApiContext, group: &GroupId) -> ApiResult {
+pub(crate) fn policies(api: &ApiContext, group: &str) -> ApiResult {
+    let group = &group_id(group)?;
     let state = api.cluster.state();
     let concerns = |other: &GroupId| other.contains(group.as_str()) || group.contains(other.as_str());
     let policies = state.access.policies.iter().filter(|(other, _)| concerns(other));
@@ -192,7 +130,7 @@ fn policies(api: &ApiContext, group: &GroupId) -> ApiResult {
     Ok(response::ok(&Policies { group: group.to_string(), effective, policies }))
 }
 
-fn secrets(api: &ApiContext) -> Response {
+pub(crate) fn secrets(api: &ApiContext) -> Response {
     let state = api.cluster.state();
     let secrets = state.access.secrets.iter();
     let secrets =
@@ -201,7 +139,7 @@ fn secrets(api: &ApiContext) -> Response {
 }
 
 /// Encrypts the value of a secret, which is the body of the request as it is.
-fn put_secret(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult<AccessCommand> {
+pub(crate) async fn put_secret(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult {
     if value.is_empty() || value.len() > SECRET_BYTES_MAX {
         let message = format!(
             "The value of a secret has 1 to {SECRET_BYTES_MAX} bytes, and this one has {}",
@@ -222,16 +160,16 @@ fn put_secret(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult<AccessCo
     };
     let sealed = key.seal(&secret_purpose(name), value);
     let secret = SecretRecord { sealed, changed_at: Timestamp::default() };
-    Ok(AccessCommand::PutSecret { name: name.into(), secret })
+    execute(api, AccessCommand::PutSecret { name: name.into(), secret }).await
 }
 
-fn principal(request: &ApiRequest) -> Response {
+pub(crate) fn principal(request: &ApiRequest) -> Response {
     let client = request.principal.as_ref().ok();
     response::ok(&client.map(|client| caller(&client.name, client.role, &client.token_group)))
 }
 
 /// Returns entries of the audit log: those after the number `after`, or the last `tail`.
-fn audit(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+pub(crate) fn audit(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let number = |key: &str| {
         let number = request.query.get(key).map(|text| text.parse::<u64>());
         number.transpose().map_err(|_| ApiError::unprocessable(format!("{key} must be a number")))

@@ -1,0 +1,218 @@
+//! `GET /v2/openapi.json`: describes the routes for people and programs. Tests compare it with what masters answer.
+
+use std::sync::LazyLock;
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use spec::field::{self, Field};
+
+use super::ApiOperation;
+use super::matching::PathParameter;
+use super::table::ROUTES;
+use crate::openapi::{self, schema_named};
+use crate::responses::response;
+
+/// What all operations have in common.
+const DESCRIPTION: &str = "\
+The REST API has the paths, documents and errors of Marathon, and for jobs those of Metronome. Every master answers: one that \
+does not lead sends the request on to the leader. What is read contains every change that was acknowledged before.
+
+Bodies are JSON and have at most 1 MiB. A change of apps answers with the id of its deployment, which goes on after the answer. \
+Apps, groups and jobs have an `ETag`. A change with `If-Match` is refused if it has changed.";
+
+/// What a route is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum Topic {
+    Apps,
+    Tasks,
+    Deployments,
+    Groups,
+    Jobs,
+    Status,
+    Agents,
+    Masters,
+    Certificates,
+    Rights,
+    /// The pages and what they load. Their responses have headers for browsers.
+    WebUi,
+    Other,
+}
+
+/// The topics that are a part of the API, in the order of `docs/api.md`.
+const TOPICS: &[(Topic, &str)] = &[
+    (Topic::Apps, "Programs that keep running."),
+    (Topic::Tasks, "What runs on the agents."),
+    (Topic::Deployments, "Changes of apps that are in progress."),
+    (Topic::Groups, "Apps below a common path."),
+    (Topic::Jobs, "Work that ends, once or by a schedule."),
+    (Topic::Status, "How the cluster is doing, and why."),
+    (Topic::Agents, "The machines that run tasks."),
+    (Topic::Masters, "The machines that decide."),
+    (Topic::Certificates, "Which machines may join the cluster, and how they prove who they are."),
+    (Topic::Rights, "What people and programs may do, and what apps may use."),
+];
+
+/// What the document says of an operation.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OperationDescription {
+    is_listed: bool,
+    summary: &'static str,
+    query: &'static [Field],
+    /// The schema of the body; `Bytes` stands for a body that is not JSON.
+    body: Option<&'static str>,
+    status: u16,
+    /// Whether the status is 201 instead if the object is new.
+    may_create: bool,
+    content: Content,
+}
+
+/// What a successful response contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Content {
+    Nothing,
+    /// JSON with this schema; `Name[]` is a list, and `Time` stands for a time.
+    Json(&'static str),
+    /// Something else, of this type.
+    Other(&'static str),
+}
+
+impl ApiOperation {
+    /// Sets the query parameters.
+    pub(super) const fn query(mut self, query: &'static [Field]) -> Self {
+        self.description.query = query;
+        self
+    }
+
+    /// Sets the schema of the body.
+    pub(super) const fn takes(mut self, schema: &'static str) -> Self {
+        self.description.body = Some(schema);
+        self
+    }
+
+    /// Sets the schema of the response.
+    pub(super) const fn returns(mut self, schema: &'static str) -> Self {
+        self.description.content = Content::Json(schema);
+        self
+    }
+
+    /// Sets the type of a response that is no JSON.
+    pub(super) const fn sends(mut self, content_type: &'static str) -> Self {
+        self.description.content = Content::Other(content_type);
+        self
+    }
+
+    /// Sets the status of the response, if it is not 200.
+    pub(super) const fn with_status(mut self, status: u16) -> Self {
+        self.description.status = status;
+        self
+    }
+
+    pub(super) const fn may_create(mut self) -> Self {
+        self.description.may_create = true;
+        self
+    }
+
+    /// Leaves the operation out of the document.
+    pub(super) const fn unlisted(mut self) -> Self {
+        self.description.is_listed = false;
+        self
+    }
+}
+
+impl OperationDescription {
+    pub const fn new(summary: &'static str) -> Self {
+        let content = Content::Nothing;
+        Self { is_listed: true, summary, query: &[], body: None, status: 200, may_create: false, content }
+    }
+
+    fn json(&self, path: &str) -> Value {
+        let path = path.split('/').filter_map(PathParameter::named);
+        let path = path.map(|PathParameter(name, _, meaning, example)| {
+            let schema = json!({"type": "string"});
+            json!({"name": name, "in": "path", "required": true, "description": meaning, "example": example, "schema": schema})
+        });
+        let mut schemas = field::json_schema(self.query);
+        let query = self.query.iter().map(|Field(name, ..)| {
+            let name = name.trim_end_matches("[]");
+            let mut schema = schemas["properties"][name].take();
+            let description = schema["description"].take();
+            if let Some(keywords) = schema.as_object_mut() {
+                keywords.remove("description");
+            }
+            json!({"name": name, "in": "query", "description": description, "schema": schema})
+        });
+        let mut operation = json!({
+            "summary": self.summary,
+            "parameters": path.chain(query).collect::<Vec<_>>(),
+            "responses": {self.status.to_string(): self.response(self.status), "default": {"$ref": "#/components/responses/Error"}},
+        });
+        if self.may_create {
+            operation["responses"]["201"] = self.response(201);
+        }
+        if let Some(schema) = self.body {
+            let content = match schema {
+                "Bytes" => json!({"application/octet-stream": {}}),
+                _ => json!({"application/json": {"schema": schema_named(schema)}}),
+            };
+            operation["requestBody"] = json!({"required": true, "content": content});
+        }
+        operation
+    }
+
+    fn response(&self, status: u16) -> Value {
+        let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
+        let mut response = json!({"description": reason.unwrap_or_default()});
+        match self.content {
+            Content::Nothing => {}
+            Content::Json(schema) => {
+                response["content"] = json!({"application/json": {"schema": schema_named(schema)}});
+            }
+            Content::Other(kind) => response["content"] = json!({kind: {}}),
+        }
+        response
+    }
+}
+
+/// Builds the OpenAPI document.
+pub(crate) fn document() -> Value {
+    let mut paths = Map::new();
+    for (topic, _) in TOPICS {
+        for route in ROUTES.iter().filter(|route| route.topic == *topic) {
+            for operation in route.operations.iter().filter(|operation| operation.description.is_listed) {
+                let mut described = operation.description.json(route.path);
+                described["tags"] = json!([topic]);
+                let path = paths.entry([route.path, operation.suffix].concat()).or_insert_with(|| json!({}));
+                path[operation.method.to_ascii_lowercase()] = described;
+            }
+        }
+    }
+    let tags = TOPICS.iter().map(|(topic, meaning)| json!({"name": topic, "description": meaning}));
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Gantry",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": DESCRIPTION,
+            "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+        },
+        "servers": [{"url": "/"}],
+        "tags": tags.collect::<Vec<_>>(),
+        "paths": paths,
+        "components": {
+            "schemas": openapi::schemas(),
+            "responses": {"Error": {
+                "description": "The request was refused or failed, and the message says why. With `Retry-After` nothing was \
+                                changed, and the same request may be sent again.",
+                "content": {"application/json": {"schema": field::reference("Error")}},
+            }},
+        },
+    })
+}
+
+/// `GET /v2/openapi.json`.
+pub(super) fn show() -> Response {
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(document);
+    response::ok(&*DOCUMENT)
+}

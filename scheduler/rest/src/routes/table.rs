@@ -1,0 +1,685 @@
+//! The table of all routes and their operations.
+
+use spec::field::Field;
+use spec::field::FieldKind::{Choice, Flag, Integer, Text};
+use spec::job;
+use state::AccessRole::{Admin, Deploy, Operate, View};
+use state::{AccessCommand, AccessRole, SchedulingChange, TrustCommand};
+use ui::PageRoute;
+
+use super::Consistency::{Barrier, Leader, LeaderBarrier, Local, Log, OwnCopy, Redirected};
+use super::Precondition::{DryRun, IfMatch, IfNoneMatch};
+use super::description::Topic::{
+    Agents, Apps, Certificates, Deployments, Groups, Jobs, Masters, Other, Rights, Status, Tasks, WebUi,
+};
+use super::matching::PathParameter;
+use super::matching::Segments::{Absolute, One, Relative};
+use super::{ANY_METHOD, HostCheck, Route, change, description, read, refusal};
+use crate::access::RoutePermission::{Anyone, Needs};
+use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
+use crate::access::{Right, RoutePermission, Subject};
+use crate::handlers::{
+    agents, apply_set, apps, deployments, docs, events, exec, groups, jobs, logs, masters, metrics, queue,
+    rejections, rights, status, tasks, trust,
+};
+use crate::pages;
+use crate::requests::cost::Cost::{
+    Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Waiting,
+};
+use crate::responses::error::ApiError;
+use crate::responses::response;
+
+const VISIBLE: RoutePermission = Needs { read: Right(View, Visible), change: Right(Deploy, Visible) };
+const OF_APP: RoutePermission = Needs { read: Right(View, Path), change: Right(Deploy, Path) };
+const OF_TASK: RoutePermission = Needs { read: Right(View, Task), change: Right(Deploy, Task) };
+const OF_JOB: RoutePermission = Needs { read: Right(View, Job), change: Right(Deploy, Job) };
+/// In the groups around its own group, a token sees only what is in its own.
+const OF_GROUP: RoutePermission = Needs { read: Right(View, Visible), change: Right(Deploy, Path) };
+const OF_MACHINES: RoutePermission = Needs { read: Right(View, Visible), change: Right(Operate, Cluster) };
+const OF_SCHEDULING: RoutePermission = Needs { read: Right(View, Cluster), change: Right(Operate, Cluster) };
+const OF_SETTINGS: RoutePermission = Needs { read: Right(View, Visible), change: Right(Admin, Cluster) };
+const ADMINISTRATORS: RoutePermission = always(Admin, Cluster);
+
+const fn always(role: AccessRole, subject: Subject) -> RoutePermission {
+    Needs { read: Right(role, subject), change: Right(role, subject) }
+}
+
+const FORCE: Field = Field("force", Flag, "Cancels other deployments of the same apps.");
+const PARTIAL: Field =
+    Field("partialUpdate", Flag, "With `false` the document replaces the whole definition.");
+const OF_STABLE: Field = Field(
+    "stable",
+    Flag,
+    "While a failure has stopped a release of the app, changes the definition that serves, and goes back to it.",
+);
+const KEEP_INSTANCES: Field =
+    Field("keepInstances", Flag, "Apps keep their number of instances if their documents name none.");
+const KEEP_INSTANCES_OF_APP: Field = Field(
+    "keepInstances",
+    Flag,
+    "The app keeps its number of instances if the document names none, and the smaller capacities of its \
+     `upgradeStrategy` if it goes back to a `version`, unless nothing else differs.",
+);
+const STRICT: Field = Field("strict", Flag, "Refuses documents with unknown fields.");
+const EXTENSIONS: Field = Field("extensions", Flag, "Shows fields that Marathon and Metronome do not have.");
+const JOB_EXTENSIONS: Field = Field(
+    "extensions",
+    Flag,
+    "Shows fields that Metronome does not have. Without it the job keeps those that the document does not name.",
+);
+const STALE: Field = Field("stale", Flag, "Reads the copy of the master that is asked, which may be behind.");
+const SCALE: Field = Field("scale", Flag, "Lowers the number of instances instead of starting replacements.");
+const WIPE: Field = Field("wipe", Flag, "Removes the instances with their data.");
+const HOST: Field = Field("host", Text, "Only tasks on this host.");
+const LIMIT: Field =
+    Field("limit", Integer, "Ends the list after so many items. The header `Link` leads to the next ones.");
+const CURSOR: Field = Field("cursor", Text, "Continues a list: the header `Link` of the page before has it.");
+const DRY_RUN: Field = Field("dryRun", Flag, "Says what would happen, and changes nothing.");
+const EMBED_APP: Field = Field(
+    "embed[]",
+    Choice(&["tasks", "counts", "deployments", "readiness", "lastTaskFailure", "taskStats", "failures"]),
+    "Further parts of each app.",
+);
+const EMBED_GROUP: Field = Field(
+    "embed[]",
+    Choice(&["group.groups", "group.apps", "apps.tasks", "apps.counts"]),
+    "Only these parts.",
+);
+const EMBED_JOB: Field = Field(
+    "embed[]",
+    Choice(&["activeRuns", "history", "historySummary", "schedules"]),
+    "Further parts of each job.",
+);
+const EMBED_TASKS: Field =
+    Field("embed[]", Choice(&["tasks"]), "Adds the tasks of each agent with their use.");
+
+/// The roles of access tokens.
+const ROLES: &[&str] = &["view", "deploy", "operate", "admin"];
+
+/// The parameters that paths may have.
+#[rustfmt::skip]
+pub(super) const PATH_PARAMETERS: &[PathParameter] = &[
+    PathParameter("appId", Absolute(1), "The id of an app. Slashes may stand as they are.", "shop/web"),
+    PathParameter("group", Absolute(0), "The path of a group. Slashes may stand as they are.", "shop"),
+    PathParameter("taskId", One, "The id of a task.", "shop_web.instance-0f4a3c5e-8d5c-11f0-a3d4-0242ac110002._app.1"),
+    PathParameter("shortId", One, "The beginning of an instance's UUID.", "0f4a3c5e"),
+    PathParameter("version", One, "The version of an app or a group.", "2020-01-01T00:00:00.000Z"),
+    PathParameter("deploymentId", One, "The id of a deployment.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002"),
+    PathParameter("agentId", One, "The id of an agent.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002-S1"),
+    PathParameter("masterId", One, "The id or the name of a master.", "m2"),
+    PathParameter("tokenId", One, "The id of a join token.", "1a2b3c4d"),
+    PathParameter("tokenName", One, "The name of an access token.", "ann"),
+    PathParameter("secretName", Relative(1), "The name of a secret. Slashes may stand as they are.", "shop/DB_PASSWORD"),
+    PathParameter("jobId", One, "The id of a job.", "prod.report"),
+    PathParameter("scheduleId", One, "The id of a schedule.", "nightly"),
+    PathParameter("runId", One, "The id of a run.", "20200101120000ab1c2"),
+    PathParameter("file", One, "The name of a file.", "ui.css"),
+    PathParameter("rest", Relative(0), "The rest of the path.", "a/b"),
+];
+
+/// The route of paths that no other one has.
+#[rustfmt::skip]
+pub(crate) static UNKNOWN: Route = Route::new(Other, "/{rest}", VISIBLE, &[
+    change(ANY_METHOD, Local, Constant, &[IfMatch, IfNoneMatch, DryRun], "Says that there is no such route.",
+        |_| Box::pin(async { Err(ApiError::unknown_route()) })),
+]);
+
+/// All routes. The first one whose path matches is taken, but paths that end with any number of segments come last.
+#[rustfmt::skip]
+pub(crate) static ROUTES: &[Route] = &[
+    Route::new(Apps, "/v2/apps", VISIBLE, &[
+        read(Barrier, Measured, "Lists apps.", |call| Box::pin(async move { apps::list(call.api, call.request) }))
+            .returns("AppList").query(&[
+                Field("id", Text, "Only apps whose id contains this text."),
+                Field("ids", Text, "Only apps with these ids, such as `/shop/web,/shop/db`."),
+                Field("cmd", Text, "Only apps whose command contains this text."),
+                Field("label", Text, "Only apps whose labels match, such as `tier==web,env in (prod, test)`."),
+                EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE,
+            ]),
+        change("POST", Log, Measured, &[], "Creates an app.", |call| Box::pin(apps::create(call.api, call.request, call.body)))
+            .query(&[FORCE, STRICT, EXTENSIONS]).takes("App").returns("AppInfo").with_status(201),
+        change("PUT", Log, Measured, &[IfNoneMatch], "Creates or changes several apps with one deployment.",
+            |call| Box::pin(apps::put_many(call.api, call.request, call.body)))
+            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES]).takes("NamedAppUpdate[]").returns("DeploymentResult"),
+        change("PATCH", Log, Measured, &[], "Changes several apps, which must exist, with one deployment.",
+            |call| Box::pin(apps::patch_many(call.api, call.request, call.body)))
+            .query(&[FORCE, STRICT]).takes("NamedAppUpdate[]").returns("DeploymentResult"),
+    ]),
+    Route::new(Apps, "/v2/apps/{appId}", OF_APP, &[
+        read(Barrier, Measured, "Shows an app.",
+            |call| Box::pin(async move { apps::get(call.api, call.request, call.id) }))
+            .query(&[EMBED_APP, EXTENSIONS, STALE]).returns("OneApp"),
+        change("PUT", Log, Measured, &[IfMatch, IfNoneMatch],
+            "Changes an app or creates it. With only a `version` it goes back to that one.",
+            |call| Box::pin(apps::put(call.api, call.request, call.body, call.id)))
+            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES_OF_APP]).takes("AppUpdate").may_create()
+            .returns("DeploymentResult"),
+        change("PATCH", Log, Measured, &[IfMatch], "Changes an app, which must exist.",
+            |call| Box::pin(apps::patch(call.api, call.request, call.body, call.id)))
+            .query(&[FORCE, STRICT, OF_STABLE]).takes("AppUpdate").returns("DeploymentResult"),
+        change("DELETE", Log, Measured, &[IfMatch], "Removes an app and ends its tasks.",
+            |call| Box::pin(apps::remove(call.api, call.request, call.id))).returns("DeploymentResult")
+            .query(&[Field("force", Flag, "With `false` the app is kept while a deployment changes it.")]),
+        change("POST", Log, Measured, &[], "Lets the canaries of an app replace its old tasks.",
+            |call| Box::pin(apps::promote(call.api, call.id))).with_suffix("/promote").returns("DeploymentResult"),
+    ]),
+    Route::new(Apps, "/v2/apps/{group}/*", VISIBLE, &[
+        read(Barrier, Measured, "Lists the apps of a group with their tasks.",
+            |call| Box::pin(async move { apps::list_below(call.api, call.request, call.id) }))
+            .query(&[EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE]).returns("AppsBelow"),
+    ]),
+    Route::new(Apps, "/v2/apps/{appId}/restart", OF_APP, &[
+        change("POST", Log, Measured, &[IfMatch], "Replaces all tasks of an app.",
+            |call| Box::pin(apps::restart(call.api, call.request, call.id)))
+            .query(&[FORCE]).returns("DeploymentResult"),
+        change("DELETE", Log, Measured, &[IfMatch], "Removes an app whose id ends in `/restart`, as in Marathon.",
+            |call| Box::pin(async move { apps::remove(call.api, call.request, &format!("{}/restart", call.id)).await }))
+            .unlisted(),
+    ]),
+    // Scripts that ask for the plain text which Marathon had until 1.9 would take JSON for a list of addresses.
+    Route::new(Tasks, "/v2/tasks", VISIBLE, &[
+        read(Barrier, Measured, "Lists the tasks of all apps.",
+            |call| Box::pin(async move { tasks::list(call.api, call.request) }))
+            .returns("TaskList").query(&[
+                Field("status", Choice(&["running", "staging"]), "Only tasks that run, or that are being started."),
+                EXTENSIONS, LIMIT, CURSOR, STALE,
+            ]),
+    ]).json_only(),
+    Route::new(Tasks, "/v2/tasks/delete", VISIBLE, &[
+        change("POST", Barrier, Measured, &[], "Ends these tasks.",
+            |call| Box::pin(tasks::kill_many(call.api, call.request, call.body)))
+            .query(&[SCALE, WIPE, FORCE, EXTENSIONS]).takes("TaskIds").returns("KilledTasks"),
+    ]).json_only(),
+    Route::new(Tasks, "/v2/apps/{group}/*/tasks", VISIBLE, &[
+        read(Barrier, Measured, "Lists the tasks of the apps of a group.",
+            |call| Box::pin(async move { tasks::list_below(call.api, call.request, call.id) }))
+            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns("TaskList"),
+    ]).json_only(),
+    Route::new(Tasks, "/v2/apps/{appId}/tasks", OF_APP, &[
+        read(Barrier, Measured, "Lists the tasks of an app.",
+            |call| Box::pin(async move { tasks::list_of_app(call.api, call.request, call.id) }))
+            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns("TaskList"),
+        change("DELETE", Barrier, Measured, &[], "Ends the tasks of an app.",
+            |call| Box::pin(tasks::kill_of_app(call.api, call.request, call.id)))
+            .query(&[HOST, SCALE, WIPE, FORCE, EXTENSIONS]).returns("KilledTasks"),
+    ]).json_only(),
+    Route::new(Tasks, "/v2/apps/{appId}/tasks/{taskId}", OF_APP, &[
+        change("DELETE", Barrier, Measured, &[], "Ends a task.",
+            |call| Box::pin(tasks::kill_one(call.api, call.request, call.id, call.item)))
+            .query(&[SCALE, WIPE, FORCE, EXTENSIONS]).returns("KilledTasks"),
+    ]).json_only(),
+    Route::new(Tasks, "/v1/tasks/{shortId}", VISIBLE, &[
+        read(Barrier, Measured, "Finds the tasks whose instance ids begin with this text.",
+            |call| Box::pin(async move { Ok(tasks::find(call.api, call.id)) })).query(&[STALE]).returns("FoundTasks"),
+    ]).json_only(),
+    Route::new(Tasks, "/v1/logs/{taskId}", OF_TASK, &[
+        read(LeaderBarrier, LogStream, "Sends what a task has written.",
+            |call| Box::pin(logs::stream(call.api, call.request, call.id)))
+            .sends("text/plain").query(&[
+                Field("file", Choice(&["stdout", "stderr"]), "Which output."),
+                Field("tail", Integer, "Only so many lines from the end."),
+                Field("follow", Flag, "Goes on with new lines."),
+                Field("since", Text, "Only lines after this time, or of so many last seconds."),
+                Field("timestamps", Flag, "Begins each line with its time."),
+                Field("positions", Flag, "Sends frames with positions in the log, as `clusterctl` reads them."),
+                Field("after", Text, "Continues after the frame with this position."),
+                Field("gaps", Flag, "With `positions`: sends a frame where rotation has dropped output."),
+                Field("spool", Flag, "Sends the spooled output of an attached run, and frees what is before `after`."),
+                Field("agent", Text, "The id of the agent, for a task that the masters have forgotten."),
+            ]),
+    ]),
+    Route::new(Tasks, "/v1/exec/{taskId}", OF_TASK, &[
+        read(LeaderBarrier, Session, "Runs a command in a task. The answer is a WebSocket.",
+            |call| Box::pin(exec::open(call.api, call.request, call.id)))
+            .with_status(101).query(&[
+                Field("command[]", Text, "The program, and each of its arguments."),
+                Field("stdin", Flag, "Whether there will be input."),
+                Field("tty", Flag, "Gives the command a terminal."),
+                Field("width", Integer, "The width of the terminal in characters."),
+                Field("height", Integer, "Its height in lines."),
+            ]),
+    ]),
+    // These come after the tasks: `/v2/apps/a/versions/tasks` are those of the app `/a/versions`.
+    Route::new(Apps, "/v2/apps/{appId}/versions", OF_APP, &[
+        read(Barrier, Measured, "Lists the versions of an app, the newest first.",
+            |call| Box::pin(async move { apps::versions(call.api, call.id) })).query(&[STALE]).returns("Versions"),
+    ]),
+    Route::new(Apps, "/v2/apps/{appId}/versions/{version}", OF_APP, &[
+        read(Barrier, Measured, "Shows a version of an app.",
+            |call| Box::pin(async move { apps::version(call.api, call.request, call.id, call.item) }))
+            .query(&[EXTENSIONS, STALE]).returns("App"),
+    ]),
+    Route::new(Apps, "/v1/plan", VISIBLE, &[
+        change("POST", Barrier, Plan, &[DryRun], "Says what `PUT /v2/apps` would do with the same body, and changes nothing.",
+            |call| Box::pin(async move { apps::plan(call.api, call.request, call.body) }))
+            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES]).takes("AppUpdates").returns("ChangePlan"),
+    ]),
+    Route::new(Deployments, "/v2/deployments", VISIBLE, &[
+        read(Barrier, Measured, "Lists running deployments.",
+            |call| Box::pin(async move { deployments::list(call.api, call.request) }))
+            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns("Deployment[]"),
+    ]),
+    Route::new(Deployments, "/v2/deployments/{deploymentId}", VISIBLE, &[
+        change("DELETE", Log, Measured, &[], "Cancels a deployment and restores earlier definitions.",
+            |call| Box::pin(deployments::cancel(call.api, call.request, call.id))).returns("DeploymentResult")
+            .query(&[Field("force", Flag, "Leaves the apps as they are, and answers with 202.")]),
+    ]),
+    Route::new(Deployments, "/v2/deployments/{deploymentId}/retry", VISIBLE, &[
+        change("POST", Log, Measured, &[], "Continues a deployment that a failure has stopped.",
+            |call| Box::pin(deployments::retry(call.api, call.id))).returns("DeploymentResult"),
+    ]),
+    Route::new(Deployments, "/v2/queue", VISIBLE, &[
+        read(Barrier, Measured, "Lists apps whose tasks wait to be started, with the reasons.",
+            |call| Box::pin(async move { queue::list(call.api, call.request) }))
+            .returns("Queue").query(&[
+                Field("embed[]", Choice(&["lastUnusedOffers", "lastUnusedOffers.detail"]), "Adds agents that do not fit."),
+                EXTENSIONS, LIMIT, CURSOR, STALE,
+            ]),
+    ]),
+    Route::new(Deployments, "/v2/queue/{appId}/delay", OF_APP, &[
+        change("DELETE", Barrier, Measured, &[], "Ends the pause after failures of an app.",
+            |call| Box::pin(queue::reset_delay(call.api, call.id))).with_status(204),
+    ]),
+    Route::new(Groups, "/v2/groups", OF_GROUP, &[
+        read(Barrier, Measured, "Shows all groups with their apps.",
+            |call| Box::pin(async move { groups::get(call.api, call.request, call.id) }))
+            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns("Group"),
+        change("POST", Log, Long, &[IfMatch], "Creates a group with the apps and groups in it.",
+            |call| Box::pin(groups::create(call.api, call.request, call.body, call.id)))
+            .query(&[FORCE, STRICT]).takes("GroupDocument").returns("DeploymentResult").with_status(201),
+        change("PUT", Log, Long, &[IfMatch, IfNoneMatch, DryRun],
+            "Changes groups from the root on. What the document does not list is removed.",
+            |call| Box::pin(groups::put(call.api, call.request, call.body, call.id)))
+            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, EXTENSIONS]).takes("GroupDocument")
+            .returns("DeploymentResult"),
+        change("PATCH", Log, Long, &[IfMatch], "Does for the root what it does for other groups.",
+            |call| Box::pin(groups::patch(call.api, call.request, call.body, call.id))).unlisted(),
+        change("DELETE", Log, Long, &[IfMatch], "Removes all apps and groups.",
+            |call| Box::pin(groups::remove(call.api, call.request, call.id)))
+            .query(&[FORCE]).returns("DeploymentResult"),
+    ]),
+    Route::new(Groups, "/v2/groups/{group}", OF_GROUP, &[
+        read(Barrier, Measured, "Shows a group with its apps.",
+            |call| Box::pin(async move { groups::get(call.api, call.request, call.id) }))
+            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns("Group"),
+        change("POST", Log, Long, &[IfMatch], "Creates a group in this one, or this one.",
+            |call| Box::pin(groups::create(call.api, call.request, call.body, call.id)))
+            .query(&[FORCE, STRICT]).takes("GroupDocument").returns("DeploymentResult").with_status(201),
+        change("PUT", Log, Long, &[IfMatch, IfNoneMatch, DryRun],
+            "Changes a group or creates it, scales it, or goes back to a version.",
+            |call| Box::pin(groups::put(call.api, call.request, call.body, call.id)))
+            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, EXTENSIONS]).takes("GroupDocument")
+            .returns("DeploymentResult"),
+        change("PATCH", Log, Long, &[IfMatch], "Says whether the apps in a group at the top must have its name as their role.",
+            |call| Box::pin(groups::patch(call.api, call.request, call.body, call.id))).takes("GroupRole"),
+        change("DELETE", Log, Long, &[IfMatch], "Removes a group with everything in it.",
+            |call| Box::pin(groups::remove(call.api, call.request, call.id)))
+            .query(&[FORCE]).returns("DeploymentResult"),
+        read(Barrier, Measured, "Lists the apps of a group.",
+            |call| Box::pin(async move { groups::apps(call.api, call.request, call.id) }))
+            .with_suffix("/apps").query(&[EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE]).returns("AppInfo[]"),
+    ]),
+    Route::new(Groups, "/v2/groups/{group}/versions", VISIBLE, &[
+        read(Barrier, Measured, "Lists the versions of a group, the newest first.",
+            |call| Box::pin(async move { groups::versions(call.api, call.id) })).query(&[STALE]).returns("Time[]"),
+    ]),
+    Route::new(Groups, "/v2/groups/{group}/versions/{version}", VISIBLE, &[
+        read(Barrier, Measured, "Shows a group as it was in a version.",
+            |call| Box::pin(async move { groups::version(call.api, call.request, call.id, call.item) }))
+            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns("Group"),
+    ]),
+    Route::new(Groups, "/v1/apply", VISIBLE, &[
+        change("PUT", Barrier, Measured, &[DryRun],
+            "Makes the apps and groups of an array what their documents say, and leaves others as they are.",
+            |call| Box::pin(apply_set::put(call.api, call.request, call.body)))
+            .takes("AppOrGroup[]").returns("DeploymentResult").query(&[
+                Field("name", Text, "Must be given. Requests with the same name belong together."),
+                Field("prune", Flag, "Removes what earlier requests of this name have made and this one lacks."),
+                FORCE, STRICT, DRY_RUN, KEEP_INSTANCES,
+            ]),
+    ]),
+    Route::new(Groups, "/v1/plan/apply", VISIBLE, &[
+        change("POST", Barrier, Plan, &[DryRun],
+            "Lists up to 20 definitions that would be rejected, and changes nothing. The apps and \
+             groups for `PUT /v1/apply` come first, then jobs in the order in which they would be \
+             saved.",
+            |call| Box::pin(async move { rejections::list(call.api, call.request, call.body) }))
+            .takes("Definition[]").returns("Rejections").query(&[
+                Field("name", Text, "As for `PUT /v1/apply`."),
+                Field("prune", Flag, "As for `PUT /v1/apply`."),
+                STRICT, KEEP_INSTANCES,
+            ]),
+    ]),
+    Route::new(Jobs, "/v1/jobs", VISIBLE, &[
+        read(Barrier, Measured, "Lists jobs.", |call| Box::pin(async move { jobs::list(call.api, call.request) }))
+            .query(&[EMBED_JOB, EXTENSIONS, LIMIT, CURSOR, STALE]).returns("JobInfo[]"),
+        change("POST", Barrier, Measured, &[], "Creates a job.",
+            |call| Box::pin(jobs::create(call.api, call.request, call.body, job::create)))
+            .query(&[STRICT, EXTENSIONS]).takes("Job").returns("JobInfo").with_status(201),
+    ]).of_metronome().also_at(&["/service/metronome/v1/jobs"]),
+    Route::new(Jobs, "/v1/jobs/{jobId}", OF_JOB, &[
+        read(Barrier, Measured, "Shows a job.",
+            |call| Box::pin(async move { jobs::get(call.api, call.request, call.id) }))
+            .query(&[EMBED_JOB, EXTENSIONS, STALE]).returns("JobInfo"),
+        change("PUT", Barrier, Measured, &[IfMatch], "Changes a job. Its schedules stay.",
+            |call| Box::pin(jobs::put(call.api, call.request, call.body, call.id)))
+            .takes("Job").returns("JobInfo").query(&[
+                Field("replaceSchedules", Flag, "Takes the schedules of the document, too."),
+                STRICT, JOB_EXTENSIONS,
+            ]),
+        change("DELETE", Barrier, Measured, &[IfMatch], "Removes a job.",
+            |call| Box::pin(jobs::remove(call.api, call.request, call.id)))
+            .returns("JobInfo").query(&[
+                Field("stopCurrentJobRuns", Flag, "Stops its runs; without it a job with active runs is kept."),
+                EXTENSIONS,
+            ]),
+    ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}"]),
+    Route::new(Jobs, "/v1/jobs/{jobId}/schedules", OF_JOB, &[
+        read(Barrier, Measured, "Lists the schedules of a job.",
+            |call| Box::pin(async move { jobs::list_schedules(call.api, call.id) }))
+            .query(&[STALE]).returns("ScheduleInfo[]"),
+        change("POST", Barrier, Measured, &[IfMatch], "Adds a schedule to a job.",
+            |call| Box::pin(jobs::add_schedule(call.api, call.request, call.body, call.id)))
+            .takes("Schedule").returns("ScheduleInfo").with_status(201),
+    ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/schedules"]),
+    Route::new(Jobs, "/v1/jobs/{jobId}/schedules/{scheduleId}", OF_JOB, &[
+        read(Barrier, Measured, "Shows a schedule.",
+            |call| Box::pin(async move { jobs::get_schedule(call.api, call.id, call.item) }))
+            .query(&[STALE]).returns("ScheduleInfo"),
+        change("PUT", Barrier, Measured, &[IfMatch], "Changes a schedule.",
+            |call| Box::pin(jobs::put_schedule(call.api, call.request, call.body, call.id, call.item)))
+            .takes("Schedule").returns("ScheduleInfo"),
+        change("DELETE", Barrier, Measured, &[IfMatch], "Removes a schedule.",
+            |call| Box::pin(jobs::remove_schedule(call.api, call.request, call.id, call.item))),
+    ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/schedules/{scheduleId}"]),
+    Route::new(Jobs, "/v1/jobs/{jobId}/runs", OF_JOB, &[
+        read(Barrier, Measured, "Lists the active runs of a job.",
+            |call| Box::pin(async move { jobs::list_runs(call.api, call.request, call.id) }))
+            .query(&[EXTENSIONS, STALE]).returns("Run[]"),
+        change("POST", Barrier, Measured, &[], "Starts a run.", |call| Box::pin(jobs::start(call.api, call.request, call.id)))
+            .returns("Run").with_status(201).query(&[
+                Field("attach", Flag, "Its tasks spool their output for the client, and wait while the spool is full."),
+                EXTENSIONS,
+            ]),
+    ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs"]),
+    Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}", OF_JOB, &[
+        read(Barrier, Measured, "Shows a run, also one that has ended.",
+            |call| Box::pin(async move { jobs::get_run(call.api, call.request, call.id, call.item) }))
+            .query(&[EXTENSIONS, STALE]).returns("Run"),
+    ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs/{runId}"]),
+    Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/actions/stop", OF_JOB, &[
+        change("POST", Barrier, Waiting, &[], "Stops a run.",
+            |call| Box::pin(jobs::stop(call.api, call.request, call.id, call.item)))
+            .query(&[EXTENSIONS]).returns("Run"),
+    ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs/{runId}/actions/stop"]),
+    Route::new(Jobs, "/v1/plan/job", VISIBLE, &[
+        change("POST", Barrier, Plan, &[DryRun], "Says what a job document would change, and changes nothing.",
+            |call| Box::pin(async move { jobs::plan(call.api, call.request, call.body) }))
+            .query(&[STRICT]).takes("Job").returns("JobPlan"),
+    ]).of_metronome(),
+    Route::new(Jobs, "/v1/queue", VISIBLE, &[
+        read(Barrier, Measured, "Lists runs that wait for an agent.",
+            |call| Box::pin(async move { Ok(jobs::queue(call.api, call.request)) }))
+            .query(&[EXTENSIONS, STALE]).returns("WaitingRuns[]"),
+    ]).of_metronome().also_at(&["/service/metronome/v1/queue"]),
+    Route::new(Jobs, "/v0/scheduled-jobs", VISIBLE, &[
+        change("POST", Barrier, Measured, &[], "Creates a job with its schedules.",
+            |call| Box::pin(jobs::create(call.api, call.request, call.body, job::create_v0)))
+            .query(&[STRICT, EXTENSIONS]).takes("Job").returns("JobInfo").with_status(201),
+    ]).of_metronome().also_at(&["/service/metronome/v0/scheduled-jobs"]),
+    Route::new(Jobs, "/v0/scheduled-jobs/{jobId}", OF_JOB, &[
+        change("PUT", Barrier, Measured, &[IfMatch], "Changes a job with its schedules.",
+            |call| Box::pin(jobs::put_scheduled(call.api, call.request, call.body, call.id)))
+            .query(&[STRICT, JOB_EXTENSIONS]).takes("Job").returns("JobInfo"),
+    ]).of_metronome().also_at(&["/service/metronome/v0/scheduled-jobs/{jobId}"]),
+    Route::new(Jobs, "/service/metronome/info", VISIBLE, &[
+        read(Local, Constant, "Shows the release of Metronome that the API of jobs is compatible with.",
+            |_| Box::pin(async move { Ok(response::ok(&jobs::info())) })).returns("JobsInfo"),
+    ]).of_metronome().also_at(&["/info"]),
+    Route::new(Jobs, "/service/metronome/leader", VISIBLE, &[
+        read(Barrier, Measured, "Shows the address of the leader.",
+            |call| Box::pin(async move { masters::leader(call.api) })).returns("Leader"),
+    ]).of_metronome().also_at(&["/leader"]),
+    Route::new(Status, "/v1/status", VISIBLE, &[
+        read(Barrier, Measured, "Says what is not well in the cluster, the worst first.",
+            |call| Box::pin(async move { Ok(status::cluster(call.api).await) }))
+            .query(&[STALE]).returns("ClusterStatus"),
+    ]),
+    Route::new(Status, "/v1/status/{appId}", OF_APP, &[
+        read(Barrier, Measured, "Says how an app is doing, and why.",
+            |call| Box::pin(async move { status::app(call.api, call.id) })).query(&[STALE]).returns("AppStatus"),
+    ]),
+    Route::new(Status, "/v2/events", VISIBLE, &[
+        read(Redirected, EventStream, "Sends events as they happen. The request needs `Accept: text/event-stream`.",
+            |call| Box::pin(async move { events::stream(call.api, call.request) }))
+            .sends("text/event-stream").query(&[
+                Field("event_type[]", Text, "Only events of these types."),
+                Field("plan-format", Choice(&["light"]), "Leaves the apps out of deployments."),
+                Field("ids", Flag, "Adds ids. A client that sends the last one as `Last-Event-ID` misses nothing."),
+                EXTENSIONS,
+            ]),
+    ]),
+    // Metrics have the names of all apps. Programs that collect them may use any host name.
+    Route::new(Status, "/metrics", always(View, Cluster), &[
+        read(Local, Constant, "Shows the metrics of the master that is asked.",
+            |call| Box::pin(async move { Ok(metrics::show(call.api, call.request).await) })).sends("text/plain"),
+    ]).checks_hosts_of(HostCheck::Browsers)
+        .also_at(&["/metrics/prometheus", "/v1/metrics", "/service/metronome/v1/metrics"]),
+    Route::new(Status, "/ping", Anyone, &[
+        read(Local, Constant, "Answers `pong`.",
+            |call| Box::pin(async move { Ok(masters::ping(call.request)) })).sends("text/plain"),
+    ]).checks_hosts_of(HostCheck::Nobody).also_at(&["/service/metronome/ping"]),
+    Route::new(Status, "/help", VISIBLE, &[
+        read(Local, Constant, "Lists the addresses of the API.",
+            |_| Box::pin(async move { Ok(masters::help()) })).sends("text/plain"),
+    ]),
+    Route::new(Agents, "/v2/agents", OF_MACHINES, &[
+        read(Barrier, Measured, "Lists agents.", |call| Box::pin(async move { agents::list(call.api, call.request) }))
+            .query(&[EMBED_TASKS, LIMIT, CURSOR, STALE]).returns("AgentList"),
+    ]),
+    Route::new(Agents, "/v2/agents/{agentId}", OF_MACHINES, &[
+        read(Barrier, Measured, "Shows an agent.",
+            |call| Box::pin(async move { agents::get(call.api, call.request, call.id) }))
+            .query(&[EMBED_TASKS, STALE]).returns("OneAgent"),
+        change("DELETE", Barrier, Measured, &[], "Forgets an agent that does not come back. Its tasks are replaced.",
+            |call| Box::pin(agents::forget(call.api, call.request, call.id))).with_status(204)
+            .query(&[Field("wipe", Flag, "Forgets it also if apps or jobs have data in persistent volumes there.")]),
+    ]),
+    Route::new(Agents, "/v2/agents/{agentId}/cordon", OF_SCHEDULING, &[
+        change("POST", Log, Measured, &[], "Places no new tasks on an agent.",
+            |call| Box::pin(agents::schedule(call.api, call.request, call.id, SchedulingChange::Cordon)))
+            .returns("OneAgent"),
+    ]),
+    Route::new(Agents, "/v2/agents/{agentId}/drain", OF_SCHEDULING, &[
+        change("POST", Log, Measured, &[], "Moves the tasks of an agent to others.",
+            |call| Box::pin(agents::drain(call.api, call.request, call.id))).returns("OneAgent")
+            .query(&[Field("deadline", Integer, "Seconds after which tasks that are still there are ended.")]),
+    ]),
+    Route::new(Agents, "/v2/agents/{agentId}/resume", OF_SCHEDULING, &[
+        change("POST", Log, Measured, &[], "Places tasks on an agent again.",
+            |call| Box::pin(agents::schedule(call.api, call.request, call.id, SchedulingChange::Resume)))
+            .returns("OneAgent"),
+    ]),
+    Route::new(Agents, "/v2/agents/{agentId}/off", OF_SCHEDULING, &[
+        change("POST", Barrier, Measured, &[], "Replaces the tasks of an agent at once, because its machine is off.",
+            |call| Box::pin(agents::give_up_tasks(call.api, call.request, call.id))).returns("OneAgent"),
+    ]),
+    Route::new(Agents, "/v2/agents/{agentId}/revoke", ADMINISTRATORS, &[
+        change("POST", Barrier, Measured, &[], "Refuses the certificate of an agent, and replaces its tasks.",
+            |call| Box::pin(trust::revoke(call.api, call.id))).with_status(204),
+    ]),
+    Route::new(Masters, "/v2/masters", OF_MACHINES, &[
+        read(Barrier, Measured, "Lists masters.",
+            |call| Box::pin(masters::list(call.api))).query(&[STALE]).returns("MasterList"),
+    ]),
+    Route::new(Masters, "/v2/masters/{masterId}", OF_MACHINES, &[
+        change("DELETE", Barrier, Measured, &[], "Removes a master from the cluster.",
+            |call| Box::pin(masters::remove(call.api, call.id))).returns("Message"),
+    ]),
+    Route::new(Masters, "/v2/leader", OF_MACHINES, &[
+        read(Local, Constant, "Shows the address of the leader.",
+            |call| Box::pin(async move { masters::leader(call.api) })).returns("Leader"),
+        change("DELETE", Leader, Measured, &[], "Lets another master lead.",
+            |call| Box::pin(masters::abdicate(call.api, call.request)))
+            .returns("Message").query(&[Field("to", Text, "The id or the name of the next leader.")]),
+    ]),
+    Route::new(Masters, "/v2/info", VISIBLE, &[
+        read(Local, Constant, "Shows the version and the settings of the master that is asked.",
+            |call| Box::pin(async move { Ok(masters::info(call.api)) })).returns("Info"),
+    ]),
+    Route::new(Masters, "/config", VISIBLE, &[
+        read(Local, Constant, "Shows the options of the master that is asked, under Marathon's names.",
+            |call| Box::pin(async move { Ok(masters::config(call.api)) })).returns("Config"),
+    ]),
+    Route::new(Masters, "/logging", VISIBLE, &[
+        read(Local, Constant, "Shows how much the master that is asked writes to its log.",
+            |_| Box::pin(async move { Ok(masters::log_levels()) })).returns("LogLevels"),
+    ]),
+    Route::new(Masters, "/v2/plugins", VISIBLE, &[
+        read(Local, Constant, "Lists plugins, of which there are none.",
+            |_| Box::pin(async move { Ok(masters::plugins()) })).returns("Plugins"),
+    ]),
+    Route::new(Masters, "/capabilities", VISIBLE, &[
+        read(Local, Constant, "Tells the command line of DC/OS that there are jobs.",
+            |_| Box::pin(async move { Ok(masters::capabilities()) })).sends("application/vnd.dcos.capabilities+json"),
+    ]),
+    Route::new(Masters, "/v2/backup", always(Operate, Cluster), &[
+        read(Barrier, Measured, "Sends the state of the cluster as a backup file.",
+            |call| Box::pin(async move { Ok(masters::stream_backup(call.api)) }))
+            .query(&[STALE]).sends("application/octet-stream"),
+    ]),
+    Route::new(Masters, "/v2/openapi.json", VISIBLE, &[
+        read(Local, Constant, "Describes this API in the format of OpenAPI.",
+            |_| Box::pin(async move { Ok(description::show()) })).returns("OpenApi"),
+    ]),
+    Route::new(Certificates, "/v1/ca", OF_SETTINGS, &[
+        read(Barrier, Measured, "Shows the CA of the cluster, which certifies masters and agents.",
+            |call| Box::pin(async move { trust::authority(call.api) })).query(&[STALE]).returns("Authority"),
+        change("POST", Barrier, Measured, &[], "Creates the CA of a cluster that has none.",
+            |call| Box::pin(trust::create_authority(call.api))).returns("Authority"),
+    ]),
+    Route::new(Certificates, "/v1/ca/rotate", ADMINISTRATORS, &[
+        change("POST", Barrier, Measured, &[], "Replaces the CA. Masters and agents get new certificates by themselves.",
+            |call| Box::pin(trust::rotate_authority(call.api))).returns("Authority"),
+    ]),
+    Route::new(Certificates, "/v1/join-tokens", ADMINISTRATORS, &[
+        read(Barrier, Measured, "Lists the tokens with which machines join, without their secrets.",
+            |call| Box::pin(async move { Ok(trust::tokens(call.api)) })).query(&[STALE]).returns("JoinTokenList"),
+        change("POST", Barrier, Measured, &[], "Creates a token, and shows it this once.",
+            |call| Box::pin(trust::create_token(call.api, call.request)))
+            .returns("NewJoinToken").with_status(201).query(&[
+                Field("role", Choice(&["master", "agent"]), "Who may join with it. Must be given."),
+                Field("seconds", Integer, "The time for which it is valid; a day without it."),
+            ]),
+    ]),
+    Route::new(Certificates, "/v1/join-tokens/{tokenId}", ADMINISTRATORS, &[
+        change("DELETE", Barrier, Measured, &[], "Ends a token. Machines that have joined with it stay.",
+            |call| Box::pin(trust::execute(call.api, TrustCommand::RemoveToken { id: call.id.into() })))
+            .with_status(204),
+    ]),
+    Route::new(Rights, "/v1/whoami", always(View, Visible), &[
+        read(Barrier, Measured, "Shows what the access token of this request is for.",
+            |call| Box::pin(async move { Ok(rights::principal(call.request)) })).returns("Caller"),
+    ]),
+    Route::new(Rights, "/v1/tokens", ADMINISTRATORS, &[
+        read(Barrier, Measured, "Lists the access tokens of people and programs, without their secrets.",
+            |call| Box::pin(async move { Ok(rights::tokens(call.api)) })).query(&[STALE]).returns("AccessTokenList"),
+        change("POST", Barrier, Measured, &[], "Creates an access token, and shows it this once.",
+            |call| Box::pin(rights::create_token(call.api, call.request)))
+            .returns("NewAccessToken").with_status(201).query(&[
+                Field("role", Choice(ROLES), "What its holder may do. Must be given."),
+                Field("name", Text, "The name of its holder; the role and some digits without it."),
+                Field("group", Text, "The group that its holder sees and changes; `/` without it."),
+                Field("seconds", Integer, "The time for which it is valid; for ever without it."),
+            ]),
+    ]),
+    Route::new(Rights, "/v1/tokens/{tokenName}", ADMINISTRATORS, &[
+        change("DELETE", Barrier, Measured, &[], "Ends an access token.",
+            |call| Box::pin(rights::execute(call.api, AccessCommand::RemoveToken { name: call.id.into() })))
+            .with_status(204),
+    ]),
+    Route::new(Rights, "/v1/tokens-required", ADMINISTRATORS, &[
+        change("PUT", Barrier, Measured, &[], "Refuses requests without an access token.",
+            |call| Box::pin(rights::execute(call.api, AccessCommand::RequireTokens { required: true })))
+            .with_status(204),
+        change("DELETE", Barrier, Measured, &[], "Accepts them again, where the masters do not require TLS.",
+            |call| Box::pin(rights::execute(call.api, AccessCommand::RequireTokens { required: false })))
+            .with_status(204),
+    ]),
+    Route::new(Rights, "/v1/policies/{group}", OF_SETTINGS, &[
+        read(Barrier, Measured, "Shows what the apps and jobs of a group may use.",
+            |call| Box::pin(async move { rights::policies(call.api, call.id) })).query(&[STALE]).returns("Policies"),
+        change("PATCH", Barrier, Measured, &[],
+            "Changes the policy of a group. A field that is `null` is removed. `{\"add\": [...]}` in \
+             place of a list adds to the one that applies in the group.",
+            |call| Box::pin(rights::change_policy(call.api, call.request, call.body, call.id)))
+            .takes("PolicyUpdate").with_status(204)
+            .query(&[Field("strict", Flag, "Begins with the policy of a new cluster.")]),
+        change("DELETE", Barrier, Measured, &[], "Removes the policy of a group. Those of the groups around it apply then.",
+            |call| Box::pin(rights::remove_policy(call.api, call.id))).with_status(204),
+    ]),
+    Route::new(Rights, "/v1/secrets", always(Deploy, Visible), &[
+        read(Barrier, Measured, "Lists the names of secrets. Their values are never shown.",
+            |call| Box::pin(async move { Ok(rights::secrets(call.api)) })).query(&[STALE]).returns("SecretList"),
+    ]),
+    Route::new(Rights, "/v1/secrets/{secretName}", always(Deploy, Visible), &[
+        change("PUT", Barrier, Measured, &[], "Saves a secret. The body is its value, as it is.",
+            |call| Box::pin(rights::put_secret(call.api, call.id, call.body))).takes("Bytes").with_status(204),
+        change("DELETE", Barrier, Measured, &[], "Removes a secret.",
+            |call| Box::pin(rights::execute(call.api, AccessCommand::RemoveSecret { name: call.id.into() })))
+            .with_status(204),
+    ]),
+    Route::new(Rights, "/v1/audit", always(Operate, Cluster), &[
+        read(Barrier, Measured, "Shows who has changed what, and which requests were refused.",
+            |call| Box::pin(async move { rights::audit(call.api, call.request) }))
+            .returns("AuditLog").query(&[
+                Field("after", Integer, "Only entries after the one with this number."),
+                Field("tail", Integer, "So many of the last entries; 100 without it."),
+                STALE,
+            ]),
+    ]),
+    Route::new(WebUi, "/ui/measured/{rest}", VISIBLE, &[
+        read(Leader, Measured, "Sends what only the leader knows of a page, for the master that makes it.",
+            |call| Box::pin(async move { Ok(pages::leader_data::send(call.api, call.request, &PageRoute::parse(call.id)).await) })),
+    ]),
+    Route::new(WebUi, "/ui/{rest}", VISIBLE, &[
+        read(OwnCopy, Long, "Shows a page.",
+            |call| Box::pin(async move { Ok(pages::page(call.api, call.request, &PageRoute::parse(call.id), refusal).await) })),
+    ]),
+    Route::new(WebUi, "/ui/usage", VISIBLE, &[
+        read(Leader, Measured, "Shows the charts of an app or a task.",
+            |call| Box::pin(pages::usage::charts(call.api, call.request))),
+    ]),
+    Route::new(WebUi, "/ui/changes", VISIBLE, &[
+        read(Local, EventStream, "Says what changes in the cluster.",
+            |call| Box::pin(async move { Ok(pages::changes::stream(call.api, call.request)) })),
+    ]),
+    Route::new(WebUi, "/ui/log-stream", VISIBLE, &[
+        read(Leader, LogStream, "Sends the logs of all tasks of an app, or of one task.",
+            |call| Box::pin(pages::log_stream::stream(call.api, call.request))),
+    ]),
+    Route::new(WebUi, "/ui/definition", VISIBLE, &[
+        change("POST", Leader, Plan, &[], "Converts what was typed into an editor to strict JSON.",
+            |call| Box::pin(async move { pages::definition::read(call.request, call.body) })),
+    ]),
+    Route::new(WebUi, "/ui/assets/{version}/{file}", VISIBLE, &[
+        read(Local, Constant, "Sends the style sheet, a script or the icon.",
+            |call| Box::pin(async move { pages::asset(call.item) })),
+    ]),
+    Route::new(Other, "/", VISIBLE, &[
+        read(Local, Constant, "Leads to the first page, as in Marathon.",
+            |_| Box::pin(async move { Ok(pages::redirect()) })),
+    ]),
+    Route::new(Other, "/docs/{rest}", VISIBLE, &[
+        read(Local, Search, "Shows or searches the documentation.",
+            |call| Box::pin(async move { docs::show(call.api, call.request, call.id) })),
+    ]),
+    Route::new(Other, "/v2/pods/{rest}", VISIBLE, &[
+        change(ANY_METHOD, Local, Constant, &[DryRun], "Says that there are no pods.",
+            |_| Box::pin(async move { Err(ApiError::not_found("Pods are not supported")) })),
+    ]),
+    Route::new(Other, "/service/metronome/{rest}", VISIBLE, &[
+        change(ANY_METHOD, Local, Constant, &[IfMatch, DryRun], "Says that Metronome has no such route.",
+            |call| Box::pin(async move { Err(ApiError::unknown_job_route(&call.request.path)) })),
+    ]).also_at(&["/v1/jobs/{rest}", "/v1/queue/{rest}", "/v0/scheduled-jobs/{rest}"]),
+];
