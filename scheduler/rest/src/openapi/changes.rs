@@ -1,7 +1,38 @@
 //! The schemas of requests that change a part of an object, derived from the schema of the whole.
 
+use std::borrow::Cow;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 use spec::field::reference;
+
+/// Declares types by which routes refer to the schemas of [`add_to`].
+macro_rules! stand_ins {
+    ($($type:ident = $name:literal),* $(,)?) => {$(
+        pub(crate) enum $type {}
+
+        impl JsonSchema for $type {
+            fn schema_name() -> Cow<'static, str> {
+                $name.into()
+            }
+
+            /// `add_to` replaces it.
+            fn json_schema(_: &mut SchemaGenerator) -> Schema {
+                Schema::default()
+            }
+        }
+    )*};
+}
+
+stand_ins! {
+    AppPatch = "AppUpdate",
+    NamedAppPatch = "NamedAppUpdate",
+    AppPatches = "AppUpdates",
+    AppOrGroup = "AppOrGroup",
+    AnyDefinition = "Definition",
+    PolicyPatch = "PolicyUpdate",
+    OpenApiDocument = "OpenApi",
+}
 
 /// Adds them to the other schemas.
 pub(super) fn add_to(schemas: &mut Map<String, Value>) {

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use spec::field::{self, Field};
@@ -11,7 +12,7 @@ use spec::field::{self, Field};
 use super::ApiOperation;
 use super::matching::PathParameter;
 use super::table::ROUTES;
-use crate::openapi::{self, schema_named};
+use crate::openapi;
 use crate::responses::response;
 
 /// What all operations have in common.
@@ -60,22 +61,31 @@ pub(super) struct OperationDescription {
     is_listed: bool,
     summary: &'static str,
     query: &'static [Field],
-    /// The schema of the body; `Bytes` stands for a body that is not JSON.
-    body: Option<&'static str>,
+    body: Content,
     status: u16,
     /// Whether the status is 201 instead if the object is new.
     may_create: bool,
     content: Content,
 }
 
-/// What a successful response contains.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a request or a successful response contains.
+#[derive(Clone, Copy, Debug)]
 enum Content {
     Nothing,
-    /// JSON with this schema; `Name[]` is a list, and `Time` stands for a time.
-    Json(&'static str),
+    /// JSON with this schema.
+    Json(fn(&mut SchemaGenerator) -> Schema),
     /// Something else, of this type.
     Other(&'static str),
+}
+
+impl Content {
+    fn json(self, generator: &mut SchemaGenerator) -> Option<Value> {
+        match self {
+            Self::Nothing => None,
+            Self::Json(schema) => Some(json!({"application/json": {"schema": schema(generator)}})),
+            Self::Other(kind) => Some(json!({kind: {}})),
+        }
+    }
 }
 
 impl ApiOperation {
@@ -85,15 +95,21 @@ impl ApiOperation {
         self
     }
 
-    /// Sets the schema of the body.
-    pub(super) const fn takes(mut self, schema: &'static str) -> Self {
-        self.description.body = Some(schema);
+    /// Sets the type of the body.
+    pub(super) const fn takes<T: JsonSchema + ?Sized>(mut self) -> Self {
+        self.description.body = Content::Json(SchemaGenerator::subschema_for::<T>);
         self
     }
 
-    /// Sets the schema of the response.
-    pub(super) const fn returns(mut self, schema: &'static str) -> Self {
-        self.description.content = Content::Json(schema);
+    /// Says that the body is no JSON.
+    pub(super) const fn takes_bytes(mut self) -> Self {
+        self.description.body = Content::Other("application/octet-stream");
+        self
+    }
+
+    /// Sets the type of the response.
+    pub(super) const fn returns<T: JsonSchema + ?Sized>(mut self) -> Self {
+        self.description.content = Content::Json(SchemaGenerator::subschema_for::<T>);
         self
     }
 
@@ -124,10 +140,10 @@ impl ApiOperation {
 impl OperationDescription {
     pub const fn new(summary: &'static str) -> Self {
         let content = Content::Nothing;
-        Self { is_listed: true, summary, query: &[], body: None, status: 200, may_create: false, content }
+        Self { is_listed: true, summary, query: &[], body: content, status: 200, may_create: false, content }
     }
 
-    fn json(&self, path: &str) -> Value {
+    fn json(&self, path: &str, generator: &mut SchemaGenerator) -> Value {
         let path = path.split('/').filter_map(PathParameter::named);
         let path = path.map(|PathParameter(name, _, meaning, example)| {
             let schema = json!({"type": "string"});
@@ -146,30 +162,22 @@ impl OperationDescription {
         let mut operation = json!({
             "summary": self.summary,
             "parameters": path.chain(query).collect::<Vec<_>>(),
-            "responses": {self.status.to_string(): self.response(self.status), "default": {"$ref": "#/components/responses/Error"}},
+            "responses": {self.status.to_string(): self.response(self.status, generator), "default": {"$ref": "#/components/responses/Error"}},
         });
         if self.may_create {
-            operation["responses"]["201"] = self.response(201);
+            operation["responses"]["201"] = self.response(201, generator);
         }
-        if let Some(schema) = self.body {
-            let content = match schema {
-                "Bytes" => json!({"application/octet-stream": {}}),
-                _ => json!({"application/json": {"schema": schema_named(schema)}}),
-            };
+        if let Some(content) = self.body.json(generator) {
             operation["requestBody"] = json!({"required": true, "content": content});
         }
         operation
     }
 
-    fn response(&self, status: u16) -> Value {
+    fn response(&self, status: u16, generator: &mut SchemaGenerator) -> Value {
         let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
         let mut response = json!({"description": reason.unwrap_or_default()});
-        match self.content {
-            Content::Nothing => {}
-            Content::Json(schema) => {
-                response["content"] = json!({"application/json": {"schema": schema_named(schema)}});
-            }
-            Content::Other(kind) => response["content"] = json!({kind: {}}),
+        if let Some(content) = self.content.json(generator) {
+            response["content"] = content;
         }
         response
     }
@@ -177,11 +185,12 @@ impl OperationDescription {
 
 /// Builds the OpenAPI document.
 pub(crate) fn document() -> Value {
-    let mut paths = Map::new();
+    let (mut paths, mut generator) = (Map::new(), openapi::generator());
+    let error = generator.subschema_for::<api::ErrorBody>();
     for (topic, _) in TOPICS {
         for route in ROUTES.iter().filter(|route| route.topic == *topic) {
             for operation in route.operations.iter().filter(|operation| operation.description.is_listed) {
-                let mut described = operation.description.json(route.path);
+                let mut described = operation.description.json(route.path, &mut generator);
                 described["tags"] = json!([topic]);
                 let path = paths.entry([route.path, operation.suffix].concat()).or_insert_with(|| json!({}));
                 path[operation.method.to_ascii_lowercase()] = described;
@@ -201,11 +210,11 @@ pub(crate) fn document() -> Value {
         "tags": tags.collect::<Vec<_>>(),
         "paths": paths,
         "components": {
-            "schemas": openapi::schemas(),
+            "schemas": openapi::schemas(generator),
             "responses": {"Error": {
                 "description": "The request was refused or failed, and the message says why. With `Retry-After` nothing was \
                                 changed, and the same request may be sent again.",
-                "content": {"application/json": {"schema": field::reference("Error")}},
+                "content": {"application/json": {"schema": error}},
             }},
         },
     })

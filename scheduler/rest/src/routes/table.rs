@@ -22,12 +22,12 @@ use crate::handlers::{
     agents, apply_set, apps, deployments, docs, events, exec, groups, jobs, logs, masters, metrics, queue,
     rejections, rights, status, tasks, trust,
 };
-use crate::pages;
 use crate::requests::cost::Cost::{
     Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Waiting,
 };
 use crate::responses::error::ApiError;
 use crate::responses::response;
+use crate::{openapi, pages};
 
 const VISIBLE: RoutePermission = Needs { read: Right(View, Visible), change: Right(Deploy, Visible) };
 const OF_APP: RoutePermission = Needs { read: Right(View, Path), change: Right(Deploy, Path) };
@@ -93,9 +93,6 @@ const EMBED_JOB: Field = Field(
 const EMBED_TASKS: Field =
     Field("embed[]", Choice(&["tasks"]), "Adds the tasks of each agent with their use.");
 
-/// The roles of access tokens.
-const ROLES: &[&str] = &["view", "deploy", "operate", "admin"];
-
 /// The parameters that paths may have.
 #[rustfmt::skip]
 pub(super) const PATH_PARAMETERS: &[PathParameter] = &[
@@ -129,7 +126,7 @@ pub(crate) static UNKNOWN: Route = Route::new(Other, "/{rest}", VISIBLE, &[
 pub(crate) static ROUTES: &[Route] = &[
     Route::new(Apps, "/v2/apps", VISIBLE, &[
         read(Barrier, Measured, "Lists apps.", |call| Box::pin(async move { apps::list(call.api, call.request) }))
-            .returns("AppList").query(&[
+            .returns::<api::AppList>().query(&[
                 Field("id", Text, "Only apps whose id contains this text."),
                 Field("ids", Text, "Only apps with these ids, such as `/shop/web,/shop/db`."),
                 Field("cmd", Text, "Only apps whose command contains this text."),
@@ -137,41 +134,41 @@ pub(crate) static ROUTES: &[Route] = &[
                 EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE,
             ]),
         change("POST", Log, Measured, &[], "Creates an app.", |call| Box::pin(apps::create(call.api, call.request, call.body)))
-            .query(&[FORCE, STRICT, EXTENSIONS]).takes("App").returns("AppInfo").with_status(201),
+            .query(&[FORCE, STRICT, EXTENSIONS]).takes::<spec::App>().returns::<api::AppInfo>().with_status(201),
         change("PUT", Log, Measured, &[IfNoneMatch], "Creates or changes several apps with one deployment.",
             |call| Box::pin(apps::put_many(call.api, call.request, call.body)))
-            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES]).takes("NamedAppUpdate[]").returns("DeploymentResult"),
+            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES]).takes::<[openapi::NamedAppPatch]>().returns::<api::DeploymentResult>(),
         change("PATCH", Log, Measured, &[], "Changes several apps, which must exist, with one deployment.",
             |call| Box::pin(apps::patch_many(call.api, call.request, call.body)))
-            .query(&[FORCE, STRICT]).takes("NamedAppUpdate[]").returns("DeploymentResult"),
+            .query(&[FORCE, STRICT]).takes::<[openapi::NamedAppPatch]>().returns::<api::DeploymentResult>(),
     ]),
     Route::new(Apps, "/v2/apps/{appId}", OF_APP, &[
         read(Barrier, Measured, "Shows an app.",
             |call| Box::pin(async move { apps::get(call.api, call.request, call.id) }))
-            .query(&[EMBED_APP, EXTENSIONS, STALE]).returns("OneApp"),
+            .query(&[EMBED_APP, EXTENSIONS, STALE]).returns::<api::OneApp>(),
         change("PUT", Log, Measured, &[IfMatch, IfNoneMatch],
             "Changes an app or creates it. With only a `version` it goes back to that one.",
             |call| Box::pin(apps::put(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES_OF_APP]).takes("AppUpdate").may_create()
-            .returns("DeploymentResult"),
+            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES_OF_APP]).takes::<openapi::AppPatch>().may_create()
+            .returns::<api::DeploymentResult>(),
         change("PATCH", Log, Measured, &[IfMatch], "Changes an app, which must exist.",
             |call| Box::pin(apps::patch(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, STRICT, OF_STABLE]).takes("AppUpdate").returns("DeploymentResult"),
+            .query(&[FORCE, STRICT, OF_STABLE]).takes::<openapi::AppPatch>().returns::<api::DeploymentResult>(),
         change("DELETE", Log, Measured, &[IfMatch], "Removes an app and ends its tasks.",
-            |call| Box::pin(apps::remove(call.api, call.request, call.id))).returns("DeploymentResult")
+            |call| Box::pin(apps::remove(call.api, call.request, call.id))).returns::<api::DeploymentResult>()
             .query(&[Field("force", Flag, "With `false` the app is kept while a deployment changes it.")]),
         change("POST", Log, Measured, &[], "Lets the canaries of an app replace its old tasks.",
-            |call| Box::pin(apps::promote(call.api, call.id))).with_suffix("/promote").returns("DeploymentResult"),
+            |call| Box::pin(apps::promote(call.api, call.id))).with_suffix("/promote").returns::<api::DeploymentResult>(),
     ]),
     Route::new(Apps, "/v2/apps/{group}/*", VISIBLE, &[
         read(Barrier, Measured, "Lists the apps of a group with their tasks.",
             |call| Box::pin(async move { apps::list_below(call.api, call.request, call.id) }))
-            .query(&[EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE]).returns("AppsBelow"),
+            .query(&[EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE]).returns::<api::AppsBelow>(),
     ]),
     Route::new(Apps, "/v2/apps/{appId}/restart", OF_APP, &[
         change("POST", Log, Measured, &[IfMatch], "Replaces all tasks of an app.",
             |call| Box::pin(apps::restart(call.api, call.request, call.id)))
-            .query(&[FORCE]).returns("DeploymentResult"),
+            .query(&[FORCE]).returns::<api::DeploymentResult>(),
         change("DELETE", Log, Measured, &[IfMatch], "Removes an app whose id ends in `/restart`, as in Marathon.",
             |call| Box::pin(async move { apps::remove(call.api, call.request, &format!("{}/restart", call.id)).await }))
             .unlisted(),
@@ -180,7 +177,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Tasks, "/v2/tasks", VISIBLE, &[
         read(Barrier, Measured, "Lists the tasks of all apps.",
             |call| Box::pin(async move { tasks::list(call.api, call.request) }))
-            .returns("TaskList").query(&[
+            .returns::<api::TaskList>().query(&[
                 Field("status", Choice(&["running", "staging"]), "Only tasks that run, or that are being started."),
                 EXTENSIONS, LIMIT, CURSOR, STALE,
             ]),
@@ -188,29 +185,29 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Tasks, "/v2/tasks/delete", VISIBLE, &[
         change("POST", Barrier, Measured, &[], "Ends these tasks.",
             |call| Box::pin(tasks::kill_many(call.api, call.request, call.body)))
-            .query(&[SCALE, WIPE, FORCE, EXTENSIONS]).takes("TaskIds").returns("KilledTasks"),
+            .query(&[SCALE, WIPE, FORCE, EXTENSIONS]).takes::<api::TaskIds>().returns::<api::KilledTasks>(),
     ]).json_only(),
     Route::new(Tasks, "/v2/apps/{group}/*/tasks", VISIBLE, &[
         read(Barrier, Measured, "Lists the tasks of the apps of a group.",
             |call| Box::pin(async move { tasks::list_below(call.api, call.request, call.id) }))
-            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns("TaskList"),
+            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns::<api::TaskList>(),
     ]).json_only(),
     Route::new(Tasks, "/v2/apps/{appId}/tasks", OF_APP, &[
         read(Barrier, Measured, "Lists the tasks of an app.",
             |call| Box::pin(async move { tasks::list_of_app(call.api, call.request, call.id) }))
-            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns("TaskList"),
+            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns::<api::TaskList>(),
         change("DELETE", Barrier, Measured, &[], "Ends the tasks of an app.",
             |call| Box::pin(tasks::kill_of_app(call.api, call.request, call.id)))
-            .query(&[HOST, SCALE, WIPE, FORCE, EXTENSIONS]).returns("KilledTasks"),
+            .query(&[HOST, SCALE, WIPE, FORCE, EXTENSIONS]).returns::<api::KilledTasks>(),
     ]).json_only(),
     Route::new(Tasks, "/v2/apps/{appId}/tasks/{taskId}", OF_APP, &[
         change("DELETE", Barrier, Measured, &[], "Ends a task.",
             |call| Box::pin(tasks::kill_one(call.api, call.request, call.id, call.item)))
-            .query(&[SCALE, WIPE, FORCE, EXTENSIONS]).returns("KilledTasks"),
+            .query(&[SCALE, WIPE, FORCE, EXTENSIONS]).returns::<api::KilledTasks>(),
     ]).json_only(),
     Route::new(Tasks, "/v1/tasks/{shortId}", VISIBLE, &[
         read(Barrier, Measured, "Finds the tasks whose instance ids begin with this text.",
-            |call| Box::pin(async move { Ok(tasks::find(call.api, call.id)) })).query(&[STALE]).returns("FoundTasks"),
+            |call| Box::pin(async move { Ok(tasks::find(call.api, call.id)) })).query(&[STALE]).returns::<api::FoundTasks>(),
     ]).json_only(),
     Route::new(Tasks, "/v1/logs/{taskId}", OF_TASK, &[
         read(LeaderBarrier, LogStream, "Sends what a task has written.",
@@ -242,36 +239,36 @@ pub(crate) static ROUTES: &[Route] = &[
     // These come after the tasks: `/v2/apps/a/versions/tasks` are those of the app `/a/versions`.
     Route::new(Apps, "/v2/apps/{appId}/versions", OF_APP, &[
         read(Barrier, Measured, "Lists the versions of an app, the newest first.",
-            |call| Box::pin(async move { apps::versions(call.api, call.id) })).query(&[STALE]).returns("Versions"),
+            |call| Box::pin(async move { apps::versions(call.api, call.id) })).query(&[STALE]).returns::<api::VersionList>(),
     ]),
     Route::new(Apps, "/v2/apps/{appId}/versions/{version}", OF_APP, &[
         read(Barrier, Measured, "Shows a version of an app.",
             |call| Box::pin(async move { apps::version(call.api, call.request, call.id, call.item) }))
-            .query(&[EXTENSIONS, STALE]).returns("App"),
+            .query(&[EXTENSIONS, STALE]).returns::<spec::App>(),
     ]),
     Route::new(Apps, "/v1/plan", VISIBLE, &[
         change("POST", Barrier, Plan, &[DryRun], "Says what `PUT /v2/apps` would do with the same body, and changes nothing.",
             |call| Box::pin(async move { apps::plan(call.api, call.request, call.body) }))
-            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES]).takes("AppUpdates").returns("ChangePlan"),
+            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES]).takes::<openapi::AppPatches>().returns::<api::ChangePlan>(),
     ]),
     Route::new(Deployments, "/v2/deployments", VISIBLE, &[
         read(Barrier, Measured, "Lists running deployments.",
             |call| Box::pin(async move { deployments::list(call.api, call.request) }))
-            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns("Deployment[]"),
+            .query(&[EXTENSIONS, LIMIT, CURSOR, STALE]).returns::<[api::DeploymentInfo]>(),
     ]),
     Route::new(Deployments, "/v2/deployments/{deploymentId}", VISIBLE, &[
         change("DELETE", Log, Measured, &[], "Cancels a deployment and restores earlier definitions.",
-            |call| Box::pin(deployments::cancel(call.api, call.request, call.id))).returns("DeploymentResult")
+            |call| Box::pin(deployments::cancel(call.api, call.request, call.id))).returns::<api::DeploymentResult>()
             .query(&[Field("force", Flag, "Leaves the apps as they are, and answers with 202.")]),
     ]),
     Route::new(Deployments, "/v2/deployments/{deploymentId}/retry", VISIBLE, &[
         change("POST", Log, Measured, &[], "Continues a deployment that a failure has stopped.",
-            |call| Box::pin(deployments::retry(call.api, call.id))).returns("DeploymentResult"),
+            |call| Box::pin(deployments::retry(call.api, call.id))).returns::<api::DeploymentResult>(),
     ]),
     Route::new(Deployments, "/v2/queue", VISIBLE, &[
         read(Barrier, Measured, "Lists apps whose tasks wait to be started, with the reasons.",
             |call| Box::pin(async move { queue::list(call.api, call.request) }))
-            .returns("Queue").query(&[
+            .returns::<api::QueueList>().query(&[
                 Field("embed[]", Choice(&["lastUnusedOffers", "lastUnusedOffers.detail"]), "Adds agents that do not fit."),
                 EXTENSIONS, LIMIT, CURSOR, STALE,
             ]),
@@ -283,56 +280,56 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Groups, "/v2/groups", OF_GROUP, &[
         read(Barrier, Measured, "Shows all groups with their apps.",
             |call| Box::pin(async move { groups::get(call.api, call.request, call.id) }))
-            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns("Group"),
+            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns::<api::GroupInfo>(),
         change("POST", Log, Long, &[IfMatch], "Creates a group with the apps and groups in it.",
             |call| Box::pin(groups::create(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, STRICT]).takes("GroupDocument").returns("DeploymentResult").with_status(201),
+            .query(&[FORCE, STRICT]).takes::<api::GroupChange>().returns::<api::DeploymentResult>().with_status(201),
         change("PUT", Log, Long, &[IfMatch, IfNoneMatch, DryRun],
             "Changes groups from the root on. What the document does not list is removed.",
             |call| Box::pin(groups::put(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, EXTENSIONS]).takes("GroupDocument")
-            .returns("DeploymentResult"),
+            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, EXTENSIONS]).takes::<api::GroupChange>()
+            .returns::<api::DeploymentResult>(),
         change("PATCH", Log, Long, &[IfMatch], "Does for the root what it does for other groups.",
             |call| Box::pin(groups::patch(call.api, call.request, call.body, call.id))).unlisted(),
         change("DELETE", Log, Long, &[IfMatch], "Removes all apps and groups.",
             |call| Box::pin(groups::remove(call.api, call.request, call.id)))
-            .query(&[FORCE]).returns("DeploymentResult"),
+            .query(&[FORCE]).returns::<api::DeploymentResult>(),
     ]),
     Route::new(Groups, "/v2/groups/{group}", OF_GROUP, &[
         read(Barrier, Measured, "Shows a group with its apps.",
             |call| Box::pin(async move { groups::get(call.api, call.request, call.id) }))
-            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns("Group"),
+            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns::<api::GroupInfo>(),
         change("POST", Log, Long, &[IfMatch], "Creates a group in this one, or this one.",
             |call| Box::pin(groups::create(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, STRICT]).takes("GroupDocument").returns("DeploymentResult").with_status(201),
+            .query(&[FORCE, STRICT]).takes::<api::GroupChange>().returns::<api::DeploymentResult>().with_status(201),
         change("PUT", Log, Long, &[IfMatch, IfNoneMatch, DryRun],
             "Changes a group or creates it, scales it, or goes back to a version.",
             |call| Box::pin(groups::put(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, EXTENSIONS]).takes("GroupDocument")
-            .returns("DeploymentResult"),
+            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, EXTENSIONS]).takes::<api::GroupChange>()
+            .returns::<api::DeploymentResult>(),
         change("PATCH", Log, Long, &[IfMatch], "Says whether the apps in a group at the top must have its name as their role.",
-            |call| Box::pin(groups::patch(call.api, call.request, call.body, call.id))).takes("GroupRole"),
+            |call| Box::pin(groups::patch(call.api, call.request, call.body, call.id))).takes::<api::GroupRole>(),
         change("DELETE", Log, Long, &[IfMatch], "Removes a group with everything in it.",
             |call| Box::pin(groups::remove(call.api, call.request, call.id)))
-            .query(&[FORCE]).returns("DeploymentResult"),
+            .query(&[FORCE]).returns::<api::DeploymentResult>(),
         read(Barrier, Measured, "Lists the apps of a group.",
             |call| Box::pin(async move { groups::apps(call.api, call.request, call.id) }))
-            .with_suffix("/apps").query(&[EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE]).returns("AppInfo[]"),
+            .with_suffix("/apps").query(&[EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE]).returns::<[api::AppInfo]>(),
     ]),
     Route::new(Groups, "/v2/groups/{group}/versions", VISIBLE, &[
         read(Barrier, Measured, "Lists the versions of a group, the newest first.",
-            |call| Box::pin(async move { groups::versions(call.api, call.id) })).query(&[STALE]).returns("Time[]"),
+            |call| Box::pin(async move { groups::versions(call.api, call.id) })).query(&[STALE]).returns::<[spec::Timestamp]>(),
     ]),
     Route::new(Groups, "/v2/groups/{group}/versions/{version}", VISIBLE, &[
         read(Barrier, Measured, "Shows a group as it was in a version.",
             |call| Box::pin(async move { groups::version(call.api, call.request, call.id, call.item) }))
-            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns("Group"),
+            .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns::<api::GroupInfo>(),
     ]),
     Route::new(Groups, "/v1/apply", VISIBLE, &[
         change("PUT", Barrier, Measured, &[DryRun],
             "Makes the apps and groups of an array what their documents say, and leaves others as they are.",
             |call| Box::pin(apply_set::put(call.api, call.request, call.body)))
-            .takes("AppOrGroup[]").returns("DeploymentResult").query(&[
+            .takes::<[openapi::AppOrGroup]>().returns::<api::DeploymentResult>().query(&[
                 Field("name", Text, "Must be given. Requests with the same name belong together."),
                 Field("prune", Flag, "Removes what earlier requests of this name have made and this one lacks."),
                 FORCE, STRICT, DRY_RUN, KEEP_INSTANCES,
@@ -344,7 +341,7 @@ pub(crate) static ROUTES: &[Route] = &[
              groups for `PUT /v1/apply` come first, then jobs in the order in which they would be \
              saved.",
             |call| Box::pin(async move { rejections::list(call.api, call.request, call.body) }))
-            .takes("Definition[]").returns("Rejections").query(&[
+            .takes::<[openapi::AnyDefinition]>().returns::<api::Rejections>().query(&[
                 Field("name", Text, "As for `PUT /v1/apply`."),
                 Field("prune", Flag, "As for `PUT /v1/apply`."),
                 STRICT, KEEP_INSTANCES,
@@ -352,24 +349,24 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     Route::new(Jobs, "/v1/jobs", VISIBLE, &[
         read(Barrier, Measured, "Lists jobs.", |call| Box::pin(async move { jobs::list(call.api, call.request) }))
-            .query(&[EMBED_JOB, EXTENSIONS, LIMIT, CURSOR, STALE]).returns("JobInfo[]"),
+            .query(&[EMBED_JOB, EXTENSIONS, LIMIT, CURSOR, STALE]).returns::<[api::JobInfo]>(),
         change("POST", Barrier, Measured, &[], "Creates a job.",
             |call| Box::pin(jobs::create(call.api, call.request, call.body, job::create)))
-            .query(&[STRICT, EXTENSIONS]).takes("Job").returns("JobInfo").with_status(201),
+            .query(&[STRICT, EXTENSIONS]).takes::<spec::Job>().returns::<api::JobInfo>().with_status(201),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs"]),
     Route::new(Jobs, "/v1/jobs/{jobId}", OF_JOB, &[
         read(Barrier, Measured, "Shows a job.",
             |call| Box::pin(async move { jobs::get(call.api, call.request, call.id) }))
-            .query(&[EMBED_JOB, EXTENSIONS, STALE]).returns("JobInfo"),
+            .query(&[EMBED_JOB, EXTENSIONS, STALE]).returns::<api::JobInfo>(),
         change("PUT", Barrier, Measured, &[IfMatch], "Changes a job. Its schedules stay.",
             |call| Box::pin(jobs::put(call.api, call.request, call.body, call.id)))
-            .takes("Job").returns("JobInfo").query(&[
+            .takes::<spec::Job>().returns::<api::JobInfo>().query(&[
                 Field("replaceSchedules", Flag, "Takes the schedules of the document, too."),
                 STRICT, JOB_EXTENSIONS,
             ]),
         change("DELETE", Barrier, Measured, &[IfMatch], "Removes a job.",
             |call| Box::pin(jobs::remove(call.api, call.request, call.id)))
-            .returns("JobInfo").query(&[
+            .returns::<api::JobInfo>().query(&[
                 Field("stopCurrentJobRuns", Flag, "Stops its runs; without it a job with active runs is kept."),
                 EXTENSIONS,
             ]),
@@ -377,27 +374,27 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Jobs, "/v1/jobs/{jobId}/schedules", OF_JOB, &[
         read(Barrier, Measured, "Lists the schedules of a job.",
             |call| Box::pin(async move { jobs::list_schedules(call.api, call.id) }))
-            .query(&[STALE]).returns("ScheduleInfo[]"),
+            .query(&[STALE]).returns::<[api::ScheduleInfo]>(),
         change("POST", Barrier, Measured, &[IfMatch], "Adds a schedule to a job.",
             |call| Box::pin(jobs::add_schedule(call.api, call.request, call.body, call.id)))
-            .takes("Schedule").returns("ScheduleInfo").with_status(201),
+            .takes::<job::Schedule>().returns::<api::ScheduleInfo>().with_status(201),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/schedules"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/schedules/{scheduleId}", OF_JOB, &[
         read(Barrier, Measured, "Shows a schedule.",
             |call| Box::pin(async move { jobs::get_schedule(call.api, call.id, call.item) }))
-            .query(&[STALE]).returns("ScheduleInfo"),
+            .query(&[STALE]).returns::<api::ScheduleInfo>(),
         change("PUT", Barrier, Measured, &[IfMatch], "Changes a schedule.",
             |call| Box::pin(jobs::put_schedule(call.api, call.request, call.body, call.id, call.item)))
-            .takes("Schedule").returns("ScheduleInfo"),
+            .takes::<job::Schedule>().returns::<api::ScheduleInfo>(),
         change("DELETE", Barrier, Measured, &[IfMatch], "Removes a schedule.",
             |call| Box::pin(jobs::remove_schedule(call.api, call.request, call.id, call.item))),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/schedules/{scheduleId}"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs", OF_JOB, &[
         read(Barrier, Measured, "Lists the active runs of a job.",
             |call| Box::pin(async move { jobs::list_runs(call.api, call.request, call.id) }))
-            .query(&[EXTENSIONS, STALE]).returns("Run[]"),
+            .query(&[EXTENSIONS, STALE]).returns::<[api::RunDetails]>(),
         change("POST", Barrier, Measured, &[], "Starts a run.", |call| Box::pin(jobs::start(call.api, call.request, call.id)))
-            .returns("Run").with_status(201).query(&[
+            .returns::<api::RunDetails>().with_status(201).query(&[
                 Field("attach", Flag, "Its tasks spool their output for the client, and wait while the spool is full."),
                 EXTENSIONS,
             ]),
@@ -405,49 +402,49 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}", OF_JOB, &[
         read(Barrier, Measured, "Shows a run, also one that has ended.",
             |call| Box::pin(async move { jobs::get_run(call.api, call.request, call.id, call.item) }))
-            .query(&[EXTENSIONS, STALE]).returns("Run"),
+            .query(&[EXTENSIONS, STALE]).returns::<api::RunDetails>(),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs/{runId}"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/actions/stop", OF_JOB, &[
         change("POST", Barrier, Waiting, &[], "Stops a run.",
             |call| Box::pin(jobs::stop(call.api, call.request, call.id, call.item)))
-            .query(&[EXTENSIONS]).returns("Run"),
+            .query(&[EXTENSIONS]).returns::<api::RunDetails>(),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs/{runId}/actions/stop"]),
     Route::new(Jobs, "/v1/plan/job", VISIBLE, &[
         change("POST", Barrier, Plan, &[DryRun], "Says what a job document would change, and changes nothing.",
             |call| Box::pin(async move { jobs::plan(call.api, call.request, call.body) }))
-            .query(&[STRICT]).takes("Job").returns("JobPlan"),
+            .query(&[STRICT]).takes::<spec::Job>().returns::<api::JobPlan>(),
     ]).of_metronome(),
     Route::new(Jobs, "/v1/queue", VISIBLE, &[
         read(Barrier, Measured, "Lists runs that wait for an agent.",
             |call| Box::pin(async move { Ok(jobs::queue(call.api, call.request)) }))
-            .query(&[EXTENSIONS, STALE]).returns("WaitingRuns[]"),
+            .query(&[EXTENSIONS, STALE]).returns::<[api::JobQueue]>(),
     ]).of_metronome().also_at(&["/service/metronome/v1/queue"]),
     Route::new(Jobs, "/v0/scheduled-jobs", VISIBLE, &[
         change("POST", Barrier, Measured, &[], "Creates a job with its schedules.",
             |call| Box::pin(jobs::create(call.api, call.request, call.body, job::create_v0)))
-            .query(&[STRICT, EXTENSIONS]).takes("Job").returns("JobInfo").with_status(201),
+            .query(&[STRICT, EXTENSIONS]).takes::<spec::Job>().returns::<api::JobInfo>().with_status(201),
     ]).of_metronome().also_at(&["/service/metronome/v0/scheduled-jobs"]),
     Route::new(Jobs, "/v0/scheduled-jobs/{jobId}", OF_JOB, &[
         change("PUT", Barrier, Measured, &[IfMatch], "Changes a job with its schedules.",
             |call| Box::pin(jobs::put_scheduled(call.api, call.request, call.body, call.id)))
-            .query(&[STRICT, JOB_EXTENSIONS]).takes("Job").returns("JobInfo"),
+            .query(&[STRICT, JOB_EXTENSIONS]).takes::<spec::Job>().returns::<api::JobInfo>(),
     ]).of_metronome().also_at(&["/service/metronome/v0/scheduled-jobs/{jobId}"]),
     Route::new(Jobs, "/service/metronome/info", VISIBLE, &[
         read(Local, Constant, "Shows the release of Metronome that the API of jobs is compatible with.",
-            |_| Box::pin(async move { Ok(response::ok(&jobs::info())) })).returns("JobsInfo"),
+            |_| Box::pin(async move { Ok(response::ok(&jobs::info())) })).returns::<api::JobsInfo>(),
     ]).of_metronome().also_at(&["/info"]),
     Route::new(Jobs, "/service/metronome/leader", VISIBLE, &[
         read(Barrier, Measured, "Shows the address of the leader.",
-            |call| Box::pin(async move { masters::leader(call.api) })).returns("Leader"),
+            |call| Box::pin(async move { masters::leader(call.api) })).returns::<api::LeaderInfo>(),
     ]).of_metronome().also_at(&["/leader"]),
     Route::new(Status, "/v1/status", VISIBLE, &[
         read(Barrier, Measured, "Says what is not well in the cluster, the worst first.",
             |call| Box::pin(async move { Ok(status::cluster(call.api).await) }))
-            .query(&[STALE]).returns("ClusterStatus"),
+            .query(&[STALE]).returns::<api::ClusterStatus>(),
     ]),
     Route::new(Status, "/v1/status/{appId}", OF_APP, &[
         read(Barrier, Measured, "Says how an app is doing, and why.",
-            |call| Box::pin(async move { status::app(call.api, call.id) })).query(&[STALE]).returns("AppStatus"),
+            |call| Box::pin(async move { status::app(call.api, call.id) })).query(&[STALE]).returns::<api::AppStatus>(),
     ]),
     Route::new(Status, "/v2/events", VISIBLE, &[
         read(Redirected, EventStream, "Sends events as they happen. The request needs `Accept: text/event-stream`.",
@@ -475,12 +472,12 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     Route::new(Agents, "/v2/agents", OF_MACHINES, &[
         read(Barrier, Measured, "Lists agents.", |call| Box::pin(async move { agents::list(call.api, call.request) }))
-            .query(&[EMBED_TASKS, LIMIT, CURSOR, STALE]).returns("AgentList"),
+            .query(&[EMBED_TASKS, LIMIT, CURSOR, STALE]).returns::<api::AgentList>(),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}", OF_MACHINES, &[
         read(Barrier, Measured, "Shows an agent.",
             |call| Box::pin(async move { agents::get(call.api, call.request, call.id) }))
-            .query(&[EMBED_TASKS, STALE]).returns("OneAgent"),
+            .query(&[EMBED_TASKS, STALE]).returns::<api::OneAgent>(),
         change("DELETE", Barrier, Measured, &[], "Forgets an agent that does not come back. Its tasks are replaced.",
             |call| Box::pin(agents::forget(call.api, call.request, call.id))).with_status(204)
             .query(&[Field("wipe", Flag, "Forgets it also if apps or jobs have data in persistent volumes there.")]),
@@ -488,21 +485,21 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Agents, "/v2/agents/{agentId}/cordon", OF_SCHEDULING, &[
         change("POST", Log, Measured, &[], "Places no new tasks on an agent.",
             |call| Box::pin(agents::schedule(call.api, call.request, call.id, SchedulingChange::Cordon)))
-            .returns("OneAgent"),
+            .returns::<api::OneAgent>(),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/drain", OF_SCHEDULING, &[
         change("POST", Log, Measured, &[], "Moves the tasks of an agent to others.",
-            |call| Box::pin(agents::drain(call.api, call.request, call.id))).returns("OneAgent")
+            |call| Box::pin(agents::drain(call.api, call.request, call.id))).returns::<api::OneAgent>()
             .query(&[Field("deadline", Integer, "Seconds after which tasks that are still there are ended.")]),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/resume", OF_SCHEDULING, &[
         change("POST", Log, Measured, &[], "Places tasks on an agent again.",
             |call| Box::pin(agents::schedule(call.api, call.request, call.id, SchedulingChange::Resume)))
-            .returns("OneAgent"),
+            .returns::<api::OneAgent>(),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/off", OF_SCHEDULING, &[
         change("POST", Barrier, Measured, &[], "Replaces the tasks of an agent at once, because its machine is off.",
-            |call| Box::pin(agents::give_up_tasks(call.api, call.request, call.id))).returns("OneAgent"),
+            |call| Box::pin(agents::give_up_tasks(call.api, call.request, call.id))).returns::<api::OneAgent>(),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/revoke", ADMINISTRATORS, &[
         change("POST", Barrier, Measured, &[], "Refuses the certificate of an agent, and replaces its tasks.",
@@ -510,34 +507,34 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     Route::new(Masters, "/v2/masters", OF_MACHINES, &[
         read(Barrier, Measured, "Lists masters.",
-            |call| Box::pin(masters::list(call.api))).query(&[STALE]).returns("MasterList"),
+            |call| Box::pin(masters::list(call.api))).query(&[STALE]).returns::<api::MasterList>(),
     ]),
     Route::new(Masters, "/v2/masters/{masterId}", OF_MACHINES, &[
         change("DELETE", Barrier, Measured, &[], "Removes a master from the cluster.",
-            |call| Box::pin(masters::remove(call.api, call.id))).returns("Message"),
+            |call| Box::pin(masters::remove(call.api, call.id))).returns::<api::Confirmation>(),
     ]),
     Route::new(Masters, "/v2/leader", OF_MACHINES, &[
         read(Local, Constant, "Shows the address of the leader.",
-            |call| Box::pin(async move { masters::leader(call.api) })).returns("Leader"),
+            |call| Box::pin(async move { masters::leader(call.api) })).returns::<api::LeaderInfo>(),
         change("DELETE", Leader, Measured, &[], "Lets another master lead.",
             |call| Box::pin(masters::abdicate(call.api, call.request)))
-            .returns("Message").query(&[Field("to", Text, "The id or the name of the next leader.")]),
+            .returns::<api::Confirmation>().query(&[Field("to", Text, "The id or the name of the next leader.")]),
     ]),
     Route::new(Masters, "/v2/info", VISIBLE, &[
         read(Local, Constant, "Shows the version and the settings of the master that is asked.",
-            |call| Box::pin(async move { Ok(masters::info(call.api)) })).returns("Info"),
+            |call| Box::pin(async move { Ok(masters::info(call.api)) })).returns::<api::ServerInfo>(),
     ]),
     Route::new(Masters, "/config", VISIBLE, &[
         read(Local, Constant, "Shows the options of the master that is asked, under Marathon's names.",
-            |call| Box::pin(async move { Ok(masters::config(call.api)) })).returns("Config"),
+            |call| Box::pin(async move { Ok(masters::config(call.api)) })).returns::<api::ServerConfig>(),
     ]),
     Route::new(Masters, "/logging", VISIBLE, &[
         read(Local, Constant, "Shows how much the master that is asked writes to its log.",
-            |_| Box::pin(async move { Ok(masters::log_levels()) })).returns("LogLevels"),
+            |_| Box::pin(async move { Ok(masters::log_levels()) })).returns::<api::LogLevels>(),
     ]),
     Route::new(Masters, "/v2/plugins", VISIBLE, &[
         read(Local, Constant, "Lists plugins, of which there are none.",
-            |_| Box::pin(async move { Ok(masters::plugins()) })).returns("Plugins"),
+            |_| Box::pin(async move { Ok(masters::plugins()) })).returns::<api::Plugins>(),
     ]),
     Route::new(Masters, "/capabilities", VISIBLE, &[
         read(Local, Constant, "Tells the command line of DC/OS that there are jobs.",
@@ -550,24 +547,24 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     Route::new(Masters, "/v2/openapi.json", VISIBLE, &[
         read(Local, Constant, "Describes this API in the format of OpenAPI.",
-            |_| Box::pin(async move { Ok(description::show()) })).returns("OpenApi"),
+            |_| Box::pin(async move { Ok(description::show()) })).returns::<openapi::OpenApiDocument>(),
     ]),
     Route::new(Certificates, "/v1/ca", OF_SETTINGS, &[
         read(Barrier, Measured, "Shows the CA of the cluster, which certifies masters and agents.",
-            |call| Box::pin(async move { trust::authority(call.api) })).query(&[STALE]).returns("Authority"),
+            |call| Box::pin(async move { trust::authority(call.api) })).query(&[STALE]).returns::<api::AuthorityInfo>(),
         change("POST", Barrier, Measured, &[], "Creates the CA of a cluster that has none.",
-            |call| Box::pin(trust::create_authority(call.api))).returns("Authority"),
+            |call| Box::pin(trust::create_authority(call.api))).returns::<api::AuthorityInfo>(),
     ]),
     Route::new(Certificates, "/v1/ca/rotate", ADMINISTRATORS, &[
         change("POST", Barrier, Measured, &[], "Replaces the CA. Masters and agents get new certificates by themselves.",
-            |call| Box::pin(trust::rotate_authority(call.api))).returns("Authority"),
+            |call| Box::pin(trust::rotate_authority(call.api))).returns::<api::AuthorityInfo>(),
     ]),
     Route::new(Certificates, "/v1/join-tokens", ADMINISTRATORS, &[
         read(Barrier, Measured, "Lists the tokens with which machines join, without their secrets.",
-            |call| Box::pin(async move { Ok(trust::tokens(call.api)) })).query(&[STALE]).returns("JoinTokenList"),
+            |call| Box::pin(async move { Ok(trust::tokens(call.api)) })).query(&[STALE]).returns::<api::JoinTokenList>(),
         change("POST", Barrier, Measured, &[], "Creates a token, and shows it this once.",
             |call| Box::pin(trust::create_token(call.api, call.request)))
-            .returns("NewJoinToken").with_status(201).query(&[
+            .returns::<api::NewJoinToken>().with_status(201).query(&[
                 Field("role", Choice(&["master", "agent"]), "Who may join with it. Must be given."),
                 Field("seconds", Integer, "The time for which it is valid; a day without it."),
             ]),
@@ -579,15 +576,15 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     Route::new(Rights, "/v1/whoami", always(View, Visible), &[
         read(Barrier, Measured, "Shows what the access token of this request is for.",
-            |call| Box::pin(async move { Ok(rights::principal(call.request)) })).returns("Caller"),
+            |call| Box::pin(async move { Ok(rights::principal(call.request)) })).returns::<api::CallerInfo>(),
     ]),
     Route::new(Rights, "/v1/tokens", ADMINISTRATORS, &[
         read(Barrier, Measured, "Lists the access tokens of people and programs, without their secrets.",
-            |call| Box::pin(async move { Ok(rights::tokens(call.api)) })).query(&[STALE]).returns("AccessTokenList"),
+            |call| Box::pin(async move { Ok(rights::tokens(call.api)) })).query(&[STALE]).returns::<api::AccessTokenList>(),
         change("POST", Barrier, Measured, &[], "Creates an access token, and shows it this once.",
             |call| Box::pin(rights::create_token(call.api, call.request)))
-            .returns("NewAccessToken").with_status(201).query(&[
-                Field("role", Choice(ROLES), "What its holder may do. Must be given."),
+            .returns::<api::NewAccessToken>().with_status(201).query(&[
+                Field("role", Choice(api::ACCESS_ROLES), "What its holder may do. Must be given."),
                 Field("name", Text, "The name of its holder; the role and some digits without it."),
                 Field("group", Text, "The group that its holder sees and changes; `/` without it."),
                 Field("seconds", Integer, "The time for which it is valid; for ever without it."),
@@ -608,23 +605,23 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     Route::new(Rights, "/v1/policies/{group}", OF_SETTINGS, &[
         read(Barrier, Measured, "Shows what the apps and jobs of a group may use.",
-            |call| Box::pin(async move { rights::policies(call.api, call.id) })).query(&[STALE]).returns("Policies"),
+            |call| Box::pin(async move { rights::policies(call.api, call.id) })).query(&[STALE]).returns::<api::Policies>(),
         change("PATCH", Barrier, Measured, &[],
             "Changes the policy of a group. A field that is `null` is removed. `{\"add\": [...]}` in \
              place of a list adds to the one that applies in the group.",
             |call| Box::pin(rights::change_policy(call.api, call.request, call.body, call.id)))
-            .takes("PolicyUpdate").with_status(204)
+            .takes::<openapi::PolicyPatch>().with_status(204)
             .query(&[Field("strict", Flag, "Begins with the policy of a new cluster.")]),
         change("DELETE", Barrier, Measured, &[], "Removes the policy of a group. Those of the groups around it apply then.",
             |call| Box::pin(rights::remove_policy(call.api, call.id))).with_status(204),
     ]),
     Route::new(Rights, "/v1/secrets", always(Deploy, Visible), &[
         read(Barrier, Measured, "Lists the names of secrets. Their values are never shown.",
-            |call| Box::pin(async move { Ok(rights::secrets(call.api)) })).query(&[STALE]).returns("SecretList"),
+            |call| Box::pin(async move { Ok(rights::secrets(call.api)) })).query(&[STALE]).returns::<api::SecretList>(),
     ]),
     Route::new(Rights, "/v1/secrets/{secretName}", always(Deploy, Visible), &[
         change("PUT", Barrier, Measured, &[], "Saves a secret. The body is its value, as it is.",
-            |call| Box::pin(rights::put_secret(call.api, call.id, call.body))).takes("Bytes").with_status(204),
+            |call| Box::pin(rights::put_secret(call.api, call.id, call.body))).takes_bytes().with_status(204),
         change("DELETE", Barrier, Measured, &[], "Removes a secret.",
             |call| Box::pin(rights::execute(call.api, AccessCommand::RemoveSecret { name: call.id.into() })))
             .with_status(204),
@@ -632,7 +629,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Rights, "/v1/audit", always(Operate, Cluster), &[
         read(Barrier, Measured, "Shows who has changed what, and which requests were refused.",
             |call| Box::pin(async move { rights::audit(call.api, call.request) }))
-            .returns("AuditLog").query(&[
+            .returns::<api::AuditPage>().query(&[
                 Field("after", Integer, "Only entries after the one with this number."),
                 Field("tail", Integer, "So many of the last entries; 100 without it."),
                 STALE,
