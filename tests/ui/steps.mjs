@@ -460,7 +460,7 @@ async function answerLogs(page, nextFrames) {
   await page.route(LOG_STREAM, (route) => route.fulfill(answer(route)));
 }
 
-/** Returns a frame: length, number of the output, and payload, as in `api/ui/log_stream.rs`. */
+/** Returns a frame: length, number of the output, and payload, as in `pages/log_stream.rs`. */
 function logFrame(number, payload) {
   const head = Buffer.alloc(6);
   head.writeUInt32BE(Buffer.byteLength(payload));

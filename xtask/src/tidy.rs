@@ -151,7 +151,7 @@ fn code_asks_for_rules_of_feature_levels_and_compares_none_with_a_constant() {
         sources.iter().filter(|(path, text)| !path.contains("tests") && comparison.is_match(text));
     none(
         &comparing.map(|(path, _)| path.clone()).collect::<Vec<_>>(),
-        "what differs between feature levels is a rule in `state/feature_level.rs`",
+        "what differs between feature levels is a gate in `model/feature_level.rs`",
     );
 }
 

@@ -27,7 +27,7 @@ use crate::security::raw;
 const MASTER: &[u8] = b"GNTM";
 const AGENT: &[u8] = &spec::protocol::MAGIC;
 
-/// The first message between masters, as `scheduler/src/peers/wire.rs` defines it.
+/// The first message between masters, as `quorum/peers/wire.rs` defines it.
 #[derive(Serialize)]
 pub enum PeerHello {
     Join { ticket: Uuid, info: MasterInfo },

@@ -45,7 +45,7 @@ async fn each_metric_has_a_help_text() {
         let Some(rest) = line.strip_prefix("# TYPE ") else { continue };
         let name = rest.split(' ').next().unwrap_or_default();
         let help = lines[number - 1].strip_prefix("# HELP ").and_then(|help| help.strip_prefix(name));
-        assert!(help.is_some_and(|help| help.len() > 1), "`api/json/metric_help.rs` lacks {name}");
+        assert!(help.is_some_and(|help| help.len() > 1), "`json/metric_help.rs` lacks {name}");
         assert!(names.insert(name), "the samples of {name} are not together");
     }
     assert!(names.contains("gantry_app_instances") && names.contains("gantry_agent_up"), "{text}");
