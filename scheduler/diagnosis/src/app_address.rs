@@ -1,7 +1,5 @@
 //! Where other tasks reach an app, as people are told: its name in DNS, the port, and the SRV record. Pure.
 
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

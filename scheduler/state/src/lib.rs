@@ -6,12 +6,12 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-pub mod agent_condition;
 mod apply;
 pub mod feasibility;
 mod format;
 mod invariants;
 mod model;
+mod observed_conditions;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -24,3 +24,9 @@ pub use format::snapshot::{CHUNK_BYTES_MAX, ChunkEncoder, SnapshotError};
 pub use format::snapshot::{chunks_to_records, records_to_chunks};
 pub use invariants::{broken_invariants, broken_invariants_after, broken_invariants_since};
 pub use model::*;
+
+/// What keeps new tasks away from agents and is not replicated.
+pub mod agent_condition {
+    pub use crate::feasibility::condition::*;
+    pub use crate::observed_conditions::*;
+}

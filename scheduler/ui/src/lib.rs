@@ -1,5 +1,5 @@
 //! The pages of the web UI at `/ui`: pure functions of the state, what the leader has measured, and the query. Each is
-//! whole HTML, so it can be read without a script and its address can be sent to others. `api::ui` serves them.
+//! whole HTML, so it can be read without a script and its address can be sent to others. `rest::pages` serves them.
 //!
 //! Filters, orders and pages of lists are parts of the query, so a browser never holds the whole cluster. The script of all
 //! pages (`ui.js`) asks for the page again when something on it has changed, and puts the differences into place; a worker
@@ -25,5 +25,5 @@ pub use pages::log_view::LOG_TASKS_MAX;
 pub use pages::{agents_with_shown_tasks, render};
 pub use parts::charts::{TaskLimits, usage_charts};
 pub use parts::layout::{Page, asset, asset_url};
-pub use route::{PageRoute, UiRoute};
+pub use route::PageRoute;
 pub use topics::Topics;

@@ -9,27 +9,7 @@ use spec::ids::{AgentId, AppId, JobId, TaskId};
 /// Characters of a path segment that are encoded.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// What a path below `/ui` names. Ids are not validated.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum UiRoute {
-    /// A page for people.
-    Page(PageRoute),
-    /// What only the leader knows of a page, for the master that makes it.
-    Measured(PageRoute),
-    /// The charts of an app or a task, a part of its page.
-    Usage,
-    /// What has changed in the cluster, as server-sent events.
-    Changes,
-    /// The logs of all tasks of an app, or of one task, in one response.
-    LogStream,
-    /// The strict JSON of what was typed into an editor.
-    Definition,
-    /// The style sheet, a script or the icon.
-    Asset(String),
-}
-
-/// A page.
+/// A page. Ids are not validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum PageRoute {
@@ -51,21 +31,6 @@ pub enum PageRoute {
     Masters,
     Events,
     Unknown,
-}
-
-impl UiRoute {
-    /// Parses the segments after `/ui`, already decoded.
-    pub fn parse(segments: &[&str]) -> Self {
-        match *segments {
-            ["measured", ref page @ ..] => Self::Measured(PageRoute::parse(&page.join("/"))),
-            ["usage"] => Self::Usage,
-            ["changes"] => Self::Changes,
-            ["log-stream"] => Self::LogStream,
-            ["definition"] => Self::Definition,
-            ["assets", _, name] => Self::Asset(name.to_owned()),
-            _ => Self::Page(PageRoute::parse(&segments.join("/"))),
-        }
-    }
 }
 
 impl PageRoute {
@@ -143,11 +108,10 @@ mod tests {
     use super::*;
 
     /// Returns the route of an address as the API parses it.
-    fn parse(url: &str) -> UiRoute {
+    fn parse(url: &str) -> PageRoute {
         let path = url.split('?').next().unwrap();
         let path = percent_encoding::percent_decode_str(path).decode_utf8().unwrap().into_owned();
-        let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
-        UiRoute::parse(&segments[1..])
+        PageRoute::parse(path.strip_prefix("/ui").unwrap())
     }
 
     #[test]
@@ -169,10 +133,7 @@ mod tests {
             (agent_url(&AgentId::new("c-S1?")), PageRoute::Agent("c-S1?".to_owned())),
             ("/ui/app".to_owned(), PageRoute::Unknown),
         ] {
-            assert_eq!(parse(&url), UiRoute::Page(page), "{url}");
+            assert_eq!(parse(&url), page, "{url}");
         }
-        assert_eq!(parse("/ui/assets/1/ui.css"), UiRoute::Asset("ui.css".to_owned()));
-        assert_eq!(parse("/ui/measured/app/a/b"), UiRoute::Measured(PageRoute::App("/a/b".to_owned())));
-        assert_eq!(parse("/ui/measured"), UiRoute::Measured(PageRoute::Overview));
     }
 }

@@ -187,7 +187,7 @@ fn pipe(spec: &ProcessSpec, file: LogFile, log: File) -> io::Result<(OutputSourc
 }
 
 /// Creates a log in the sandbox, replacing a file of an earlier launch or an artifact. The file is in append
-/// mode, so that the agent can truncate it when it is too large (`sandbox/log.rs`).
+/// mode, so that the agent can truncate it when it is too large (`sandbox::log`).
 fn output(spec: &ProcessSpec, log: LogFile) -> io::Result<File> {
     let name = log::file_name(log);
     let file = ConfinedDir::open(&spec.sandbox)?.replace(name, log::LOG_MODE).map_err(|error| {

@@ -1,8 +1,6 @@
 //! Names the apps and jobs that still use what a change takes away: a secret, a permission, an agent or another app. Such
 //! changes are accepted, and the harm often shows only at the next restart, so the client gets these warnings. Pure.
 
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -1,8 +1,6 @@
 //! The resource usage that agents report. Reports arrive from all agents every few seconds and are seldom
 //! read, so only the usage of the machine is decoded on arrival, and that of the tasks on request. Pure.
 
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
-
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;

@@ -1,8 +1,6 @@
 //! Finds what is not well in the cluster, with its reason and the command that says more. `GET /v1/status` lists the
 //! problems, and the leader logs when one begins and ends ([`ProblemLog`]). Pure.
 
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
-
 mod access;
 mod agents;
 mod apps;

@@ -9,7 +9,7 @@ use spec::time::Timestamp;
 use super::{Problem, ProblemCause, ProblemKind};
 
 /// When each of these problems has begun, or when the leader has first seen it. The leader sends this to other masters for their
-/// pages, so its form stays as it is (`api::ui::leader_data`).
+/// pages, so its form stays as it is (`rest::pages::leader_data`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProblemTimes(BTreeMap<String, Timestamp>);
 

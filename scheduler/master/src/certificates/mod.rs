@@ -1,8 +1,7 @@
 //! The certificates of the cluster: what other nodes prove with theirs, and this master's own.
 //!
-//! `caller` decides what the other side of a connection may do, and `requests` who gets keys and certificates. Both are
-//! pure: the tests run them through months. `keys` has the keys of this master, on disk and in memory, and `connections`
-//! uses them. `service` answers requests of nodes, and keeps this master's certificate and the replicated state current.
+//! `requests` decides who gets keys and certificates. It is pure: the tests run it through months. `service` answers requests
+//! of nodes, and keeps this master's certificate and the replicated state current. The keys themselves are in `context`.
 
 mod requests;
 mod service;

@@ -1,6 +1,6 @@
 //! Finds out whether this master reaches the REST API of the leader, to which it passes requests on. That is another port than
 //! the one of Raft, so a firewall can close it while elections and the log work. Each master tells the others the result with its
-//! disk report (`disk_guard`), so that the leader lists it as a problem.
+//! disk report (`disk_reports`), so that the leader lists it as a problem.
 
 use std::io;
 use std::sync::Arc;

@@ -14,9 +14,7 @@
 //! overdue and unreachable tasks, `migrate` moves tasks away from drained agents, and `place_tasks` has missing tasks placed,
 //! if possible not on the agents in `failed_agents`. `runs` does all this for jobs, and `gangs` for jobs with roles.
 //! `reservation` keeps agents for a run with roles that has waited for long. `lost_places` keeps the ports and the resources of
-//! apps that are restarted. What people are told about all this is in [`diagnosis::waits`].
-
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+//! apps that are restarted. What people are told about all this is in `diagnosis::waits`.
 
 #[doc(hidden)]
 pub mod actions;

@@ -9,8 +9,6 @@
 //! lets large plans use fewer agents, `ports` chooses host ports and `devices` devices, `plan` places the tasks,
 //! and `explain` finds the `reason` why tasks wait.
 
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
-
 mod agent_index;
 mod candidates;
 mod coarse_spread;

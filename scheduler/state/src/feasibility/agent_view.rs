@@ -9,7 +9,7 @@ use spec::protocol::AgentInfo;
 use spec::runtime::RuntimeKind;
 
 use super::Amounts;
-use crate::agent_condition::{AgentCondition, ClosedReason};
+use super::condition::{AgentCondition, ClosedReason};
 
 /// An agent as it is in the state or, during planning, with the tasks that the plan has placed on it.
 #[derive(Clone, Copy, Debug)]

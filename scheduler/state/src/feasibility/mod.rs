@@ -6,11 +6,10 @@
 //! it must have free (`Amounts`), host ports, and devices. The agent index of placement narrows its search by kind,
 //! without knowing single requirements, so a new one is added here and nowhere else.
 
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
-
 mod agent_view;
 mod amounts;
 mod capacity;
+pub(crate) mod condition;
 mod devices;
 mod host_ports;
 mod requirement;

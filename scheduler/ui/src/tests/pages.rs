@@ -106,3 +106,72 @@ fn new_apps_and_jobs_begin_in_the_group_that_the_client_may_change() {
         assert!(html.contains(&format!("&quot;id&quot;: &quot;{id}&quot;")), "{address}: {html}");
     }
 }
+
+#[test]
+fn an_address_that_names_nothing_is_not_found() {
+    let state = cluster(&[]);
+    let missing = [
+        "/ui/nowhere",
+        "/ui/app/none",
+        "/ui/task/what",
+        "/ui/job/none",
+        "/ui/agent/none",
+        "/ui/edit-app/none",
+    ];
+    for address in missing {
+        assert!(page(&state, address).contains("<h1>Not found</h1>"), "{address}");
+    }
+}
+
+#[test]
+fn the_map_of_many_machines_with_long_names_is_no_larger_than_a_page_may_be() {
+    let mut state = State::default();
+    for number in 0..2_000 {
+        let agent = add_agent(&mut state, info(&format!("{number:0>100}"), ""));
+        state.agents.get_mut(&agent).map(Arc::make_mut).unwrap().presence = Presence::Lost;
+    }
+    let map = page(&state, "/ui/map");
+    assert!(map.len() < 1_000_000 && map.contains("more: "), "it takes {} bytes", map.len());
+}
+
+#[test]
+fn the_map_offers_few_of_very_many_attributes() {
+    let mut state = State::default();
+    for agent in 0..10 {
+        let attributes = (0..100).map(|number| format!("{agent}-{number:a<1000}=x "));
+        add_agent(&mut state, info(&format!("node-{agent}"), &attributes.collect::<String>()));
+    }
+    let map = page(&state, "/ui/map");
+    assert!(map.len() < 500_000, "it takes {} bytes", map.len());
+}
+
+#[test]
+fn pages_of_a_large_cluster_are_small() {
+    let mut state = State::default();
+    let agents: Vec<AgentId> = (0..500)
+        .map(|number| {
+            add_agent(&mut state, info(&format!("node-{number:03}"), &format!("rack=r{}", number % 20)))
+        })
+        .collect();
+    for number in 0..1_000 {
+        let fields = json!({"instances": if number % 100 == 0 { 11 } else { 10 }});
+        let definition = add_app(&mut state, app(&format!("/group-{}/app-{number}", number % 10), fields));
+        for task in 0..10 {
+            add_task(&mut state, &definition, &agents[(number * 10 + task) % agents.len()], &[]);
+        }
+    }
+    let files: usize = ["ui.css", "ui.js", "changes.js", "icon.svg"]
+        .iter()
+        .map(|name| asset(name).map_or(0, |(_, text)| text.len()))
+        .sum();
+    let first = page(&state, "/ui").len() + files;
+    assert!(first < 100_000, "the first page takes {first} bytes");
+    for address in
+        ["/ui/apps", "/ui/apps?group=/group-1", "/ui/apps?q=app", "/ui/app/group-0/app-0", "/ui/agents"]
+    {
+        let bytes = page(&state, address).len();
+        assert!(bytes < 100_000, "{address} takes {bytes} bytes");
+    }
+    let map = page(&state, "/ui/map?by=rack");
+    assert!(map.len() < 1_000_000 && map.contains("rack r19"), "the map takes {} bytes", map.len());
+}

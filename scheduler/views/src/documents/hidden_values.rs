@@ -1,7 +1,11 @@
 //! Hides the values of variables from clients that may not see them.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use spec::app::{App, EnvValue, HIDDEN_VALUE, uri_without_values};
+use spec::job::Job;
+
+use super::field_change::fields;
+use crate::request::principal::Principal;
 
 /// Hides the values of variables, those that are Docker parameters included, and the secrets in addresses of `fetch`.
 pub fn without_values(mut app: App) -> App {
@@ -44,5 +48,21 @@ fn hide_values_of_run(run: &mut Value) {
         if parameter["key"] == "env" {
             parameter["value"] = HIDDEN_VALUE.into();
         }
+    }
+}
+
+impl Principal {
+    /// Returns the definition of an app as the client may see it, without its versions.
+    pub fn visible_fields(&self, app: &App) -> Value {
+        if self.sees_values() { fields(app) } else { fields(&without_values(app.clone())) }
+    }
+
+    /// Returns the definition of a job as the client may see it.
+    pub fn visible_job(&self, job: &Job) -> Value {
+        let mut shown = json!(job);
+        if !self.sees_values() {
+            hide_values(&mut shown);
+        }
+        shown
     }
 }

@@ -16,7 +16,7 @@ use state::agent_condition::ObservedConditions;
 use state::{Agent, Scheduling, State};
 
 /// What the leader has measured of agents and keeps in memory only. It sends this to other masters for their pages, so the
-/// names and types of the fields are a part of that format (`api::ui::leader_data`).
+/// names and types of the fields are a part of that format (`rest::pages::leader_data`).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeasuredAgents {

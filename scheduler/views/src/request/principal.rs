@@ -3,15 +3,9 @@
 use std::sync::Arc;
 
 use keys::TokenHash;
-use serde_json::{Value, json};
-use spec::app::App;
 use spec::ids::GroupId;
-use spec::job::Job;
 use spec::time::Timestamp;
 use state::{Access, AccessRole};
-
-use crate::documents::field_change::fields;
-use crate::documents::hidden_values::{hide_values, without_values};
 
 /// Name of clients that have proved nothing, while no access token is required.
 pub const WITHOUT_TOKEN: &str = "no token";
@@ -60,19 +54,5 @@ impl Principal {
         token.is_some_and(|token| {
             (token.hash, token.role, &token.group) == (hash, self.role, &self.token_group)
         })
-    }
-
-    /// Returns the definition of an app as the client may see it, without its versions.
-    pub fn visible_fields(&self, app: &App) -> Value {
-        if self.sees_values() { fields(app) } else { fields(&without_values(app.clone())) }
-    }
-
-    /// Returns the definition of a job as the client may see it.
-    pub fn visible_job(&self, job: &Job) -> Value {
-        let mut shown = json!(job);
-        if !self.sees_values() {
-            hide_values(&mut shown);
-        }
-        shown
     }
 }

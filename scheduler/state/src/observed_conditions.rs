@@ -15,54 +15,27 @@
 //!
 //! While the leader assumes that it is cut off ([`is_leader_cut_off`]), no agent becomes unresponsive or lost.
 
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, GroupId, Owner, RunId};
+use spec::ids::AgentId;
 use spec::protocol::MachineConditions;
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
 
+use crate::feasibility::condition::AgentCondition;
 use crate::model::{Presence, State, Task};
 
 /// The leader assumes that it is cut off when fewer than one in this many agents answer.
 const AGENTS_PER_ANSWER: usize = 10;
 
-/// The condition of one agent.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AgentCondition {
-    /// Time since which the leader has received nothing from the agent, by the clock of
-    /// [`MasterContext::elapsed`](master::context::MasterContext::elapsed). `None` while the agent has a
-    /// session and sends its heartbeats.
-    pub silent_since: Option<Duration>,
-    /// Whether the agent has no session with this leader. After an election that is so for all agents, until they have
-    /// found the new leader.
-    #[serde(rename = "is_absent")]
-    pub is_disconnected: bool,
-    /// Whether the agent has had no session for so long that tasks which it has not confirmed start on others.
-    pub is_unresponsive: bool,
-    /// What the agent has found wrong with its machine.
-    pub machine: MachineConditions,
-    /// What `machine` was when the agent had its last session with this leader; `None` while it has one.
-    #[serde(default)]
-    pub last_machine: Option<Arc<MachineConditions>>,
-    /// Why the leader has refused the last attempt of the agent to connect, if it has.
-    #[serde(default)]
-    pub refusal: Option<String>,
-    /// The run that the free room of the agent is kept for. Only known while tasks of other runs are placed.
-    #[serde(skip)]
-    pub kept_for: Option<RunId>,
-}
-
 /// The agents with a condition that keeps tasks away.
 pub type AgentConditions = BTreeMap<AgentId, Arc<AgentCondition>>;
 
 /// The conditions of all agents at one moment. The leader sends them to other masters for their pages, so the names and
-/// types of the fields are a part of that format (`api::ui::leader_data`).
+/// types of the fields are a part of that format (`rest::pages::leader_data`).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ObservedConditions {
     conditions: Arc<AgentConditions>,
@@ -187,93 +160,11 @@ pub fn is_leader_cut_off(state: &State, is_silent: impl Fn(&AgentId) -> bool) ->
 pub static NO_CONDITIONS: AgentConditions = AgentConditions::new();
 
 impl AgentCondition {
-    /// Whether the leader cannot reach the agent now. That ends when the agent answers again or is declared lost.
-    pub fn is_silent_or_disconnected(&self) -> bool {
-        self.silent_since.is_some() || self.is_disconnected
-    }
-
     /// Whether the agent answers and cannot end the task, because its disk does not answer or cannot be written or, for a
     /// container, because Docker does not work.
     pub fn cannot_end(&self, task: &Task) -> bool {
         let needs_docker = task.app.runtime() == RuntimeKind::Docker;
         let MachineConditions { docker, is_disk_silent, .. } = &self.machine;
         !self.is_silent_or_disconnected() && (*is_disk_silent || needs_docker && docker.is_some())
-    }
-
-    /// Whether tasks that the agent has not confirmed start on others: it does not respond, or cannot start them because its disk
-    /// does not answer or cannot be written.
-    pub fn loses_unconfirmed(&self) -> bool {
-        self.is_unresponsive || self.machine.is_disk_silent
-    }
-
-    /// Whether the agent takes no new tasks at all.
-    pub fn is_closed(&self) -> bool {
-        // What is wrong with Docker keeps only containers away.
-        self.reason_against(RuntimeKind::Process).is_some()
-    }
-
-    /// Returns the reason why the agent takes no new tasks that need this runtime.
-    pub fn reason_against(&self, runtime: RuntimeKind) -> Option<ClosedReason> {
-        if self.silent_since.is_some() {
-            return Some(ClosedReason::Silent);
-        }
-        if self.is_disconnected {
-            return Some(ClosedReason::Disconnected);
-        }
-        if let Some(run) = &self.kept_for {
-            return Some(ClosedReason::KeptFor(TaskHolder::of(Owner::Run(Arc::new(run.clone())))));
-        }
-        let MachineConditions { docker, disk, memory, processes, .. } = &self.machine;
-        let docker = docker.as_ref().filter(|_| runtime == RuntimeKind::Docker);
-        let report = docker.or(disk.as_ref()).or(memory.as_ref()).or(processes.as_ref())?;
-        Some(ClosedReason::Report(report.clone()))
-    }
-}
-
-/// Why an agent takes no new tasks, whatever is free.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)]
-pub enum ClosedReason {
-    #[error("the agent is lost")]
-    Lost,
-    #[error("the agent is cordoned or drained (`clusterctl agents resume AGENT`)")]
-    Cordoned,
-    #[error("the agent does not answer")]
-    Silent,
-    #[error("the agent has not connected to the present leader yet")]
-    Disconnected,
-    #[error("its room is kept for {0}, which has waited for long")]
-    KeptFor(TaskHolder),
-    #[error("it reports \"{}\"", .0.replace('"', "'"))]
-    Report(String),
-    #[error("it reports a problem of its machine")]
-    HiddenReport,
-}
-
-impl ClosedReason {
-    /// Clears what a client of this group may not see. The report of an agent may name anything.
-    pub fn hide_outside(&mut self, group: &GroupId) {
-        match self {
-            Self::KeptFor(holder) => holder.hide_outside(group),
-            Self::Report(_) if !group.is_root() => *self = Self::HiddenReport,
-            _ => {}
-        }
-    }
-}
-
-/// The app or the run whose task has what another one needs, unless the reader may not see it.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a task of {}", .0.as_ref().map_or_else(|| "another group".to_owned(), Owner::to_string))]
-pub struct TaskHolder(Option<Owner>);
-
-impl TaskHolder {
-    /// Names this app or run.
-    pub fn of(owner: impl Into<Owner>) -> Self {
-        Self(Some(owner.into()))
-    }
-
-    /// Forgets the owner if it is outside of this group.
-    pub fn hide_outside(&mut self, group: &GroupId) {
-        self.0.take_if(|owner| !group.contains(&owner.path()));
     }
 }
