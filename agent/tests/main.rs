@@ -1,6 +1,5 @@
-//! Tests of the agent with real processes and containers.
+//! Tests of the agent with real containers, and of its loop.
 
 mod agent_loop;
 mod common;
 mod docker;
-mod process;

@@ -4,6 +4,8 @@
 //! carries out the steps in its arguments instead of running tests; with [`SHIM`] set, it is the shim of a
 //! task. This is decided before `main`, when the program has only one thread, like the real shim.
 
+#![allow(dead_code, reason = "each test program uses its part")]
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -199,7 +199,7 @@ async fn the_end_of_the_stream_says_whether_an_agent_has_an_image() {
 #[tokio::test]
 async fn an_agent_of_an_older_release_is_asked_only_for_what_it_knows() {
     let (_dir, master) = master(NEVER).await;
-    let (mut agent, task) = agent_with_task(&master, Hello { protocol: 5, ..hello() }).await;
+    let (mut agent, task) = agent_with_task(&master, Hello { protocol: 4, ..hello() }).await;
     let StreamSource::Log(log) = log_of(&task) else { panic!("a log") };
     let timed_log = StreamSource::Log(OpenLog { has_times: true, ..log });
     let (usage, image) = (StreamSource::Usage(vec![task.clone()]), image_of(&master, &task));

@@ -70,8 +70,9 @@ fn a_task_has_not_failed_before_it_was_placed_or_started() {
 fn an_outage_begins_after_a_task_has_served() {
     // Masters of 0.2 do not keep the times of outages, and all must agree.
     for (master, expected) in [(None, Some(1_012_000)), (Some("0.2.0"), None)] {
-        let mut test = with_web();
+        let mut test = TestState::new(1);
         test.add_master(master);
+        test.settle(vec![app("/web", json!({"instances": 1}))]);
         for _ in 0..2 {
             let task = test.place("/web", 0, &[31_000]).remove(0);
             test.report_state(&task, TaskState::Running);
