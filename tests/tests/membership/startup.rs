@@ -94,6 +94,8 @@ fn assert_has(answer: &Value, recorded: &Value, place: &str) {
         (Value::Array(items), Value::Array(recorded)) if items.len() == recorded.len() => {
             items.iter().zip(recorded).for_each(|(item, recorded)| assert_has(item, recorded, place));
         }
+        // The recording went through jq, which writes 4.0 as 4.
+        (Value::Number(_), Value::Number(_)) => assert_eq!(answer.as_f64(), recorded.as_f64(), "{place}"),
         _ => assert_eq!(answer, recorded, "{place}"),
     }
 }
