@@ -8,10 +8,10 @@ pub mod fuzzing;
 pub mod master;
 
 pub use ::master::agent_sessions;
-pub use ::master::backup::{self, recovery};
 pub use ::master::context::options as master_options;
 pub use ::master::quorum::membership;
 pub use ::master::replication::batching;
+pub use ::master::{backup, recovery};
 pub use diagnosis::measured::usage;
 pub use diagnosis::waits;
 pub use planner::{control, placement};

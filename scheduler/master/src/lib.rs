@@ -12,6 +12,7 @@ pub mod context;
 pub mod dns_zone;
 pub mod leader;
 pub mod quorum;
+pub mod recovery;
 pub mod replication;
 pub mod rpc;
 pub mod transport;

@@ -15,7 +15,6 @@
 
 mod initial_state;
 mod reader;
-pub mod recovery;
 #[cfg(test)]
 mod tests;
 

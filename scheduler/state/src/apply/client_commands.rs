@@ -276,7 +276,7 @@ impl State {
         let mut found: Vec<Violation> =
             judged.flat_map(|changed| self.violations(&changed.app, changed.app.id.as_str())).collect();
         let changed = prepared.changed.iter().map(|changed| {
-            let before = changed.original().map(|app| use_of_app(app)).unwrap_or_default();
+            let before = changed.original().map(use_of_app).unwrap_or_default();
             (changed.app.id.as_str(), use_of_app(&changed.app), before)
         });
         let removed = prepared.removed.iter().filter_map(|id| self.app(id));

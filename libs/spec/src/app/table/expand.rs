@@ -112,6 +112,7 @@ macro_rules! app_fields {
             /// Appends the field with this tag to the binary form, unless it has its default or no row has the tag.
             pub(super) fn put_field(&self, tag: u8, usual: &Self, out: &mut Vec<u8>) -> postcard::Result<()> {
                 #[deny(unreachable_patterns, reason = "two rows have the same tag")]
+                #[allow(clippy::collapsible_match, reason = "a guard would hide that")]
                 match tag {
                     $($tag => if self.$field != usual.$field {
                         out.push(tag);
