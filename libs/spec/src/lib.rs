@@ -32,11 +32,17 @@ pub mod protocol {
     pub use crate::wire::*;
 }
 
+/// What agents say about the pull of an image.
+pub mod image_pull {
+    pub use crate::task::agent_text::without_counts;
+    pub use crate::task::image_pull::*;
+}
+
 pub use app::devices;
 pub use explain::{document_hints, error_words, field_change};
 pub use primitives::{hex, lru, random, resources, tagged, time};
 pub use streams::{log_frame, log_time, run_output, usage_history};
-pub use task::{agent_text, fault, image, image_pull, port_conflict, runtime, task_ports, volumes};
+pub use task::{agent_text, fault, image, port_conflict, runtime, task_ports, volumes};
 pub use validation::{features, field, repeated_fields, violation};
 pub use wire::exec;
 
