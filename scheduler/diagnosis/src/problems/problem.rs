@@ -125,7 +125,7 @@ impl ProblemCause {
 pub struct Problem {
     /// How bad it is.
     pub severity: Severity,
-    /// Whether it is not known if there is a problem ([`SilentTasks::may_serve`]). The severity is that of an app which does not
+    /// Whether it is not known if there is a problem (`SilentTasks::may_serve`). The severity is that of an app which does not
     /// serve, so that programs see it.
     pub is_unknown: bool,
     /// What it is about.

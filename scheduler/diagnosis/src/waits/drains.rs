@@ -157,7 +157,7 @@ pub(super) fn replacement_wait(
 }
 
 /// Returns why tasks would stay on an agent if it was drained now: for each of them its app or its run, with the reason. The drain
-/// is applied to a copy of the state and the replacements are placed there, so [`obstacle`] decides it as during a real one.
+/// is applied to a copy of the state and the replacements are placed there, so `obstacle` decides it as during a real one.
 pub fn stays_if_drained(
     state: &State,
     agent: &AgentId,

@@ -20,7 +20,7 @@ const AVAILABLE_DIVISOR: u64 = 20;
 const OWN_DIVISOR: u64 = 8;
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Measures memory, at most once in [`MEASUREMENT_INTERVAL`].
+/// Measures memory, at most once in `MEASUREMENT_INTERVAL`.
 #[derive(Debug, Default)]
 pub struct MemoryGuard(Mutex<Option<Measurement>>);
 

@@ -5,11 +5,11 @@
 //!   would serve while the image is pulled, and none at all if that fails. If an image cannot be pulled, or not within the
 //!   time in which a task must start, the deployment stops.
 //! - Tasks of drained agents, with or without an image, stay until their successors fit on other agents: their own end
-//!   frees nothing there. [`plan`] looks for free resources just before they end, and only as many end as have a successor with a
+//!   frees nothing there. `plan` looks for free resources just before they end, and only as many end as have a successor with a
 //!   place. Others do not get these resources until the successors start, for a minute at most, like those of apps that are
 //!   restarted (`lost_places`).
 //!
-//! [`hold_kills`] keeps the old tasks. [`plan`] finds the agents that would get the successors if the old tasks had ended, and
+//! `hold_kills` keeps the old tasks. `plan` finds the agents that would get the successors if the old tasks had ended, and
 //! requests the image from them. When they have it, the old tasks end, and the successors are placed there. If no agent can
 //! take a successor, agents are looked for again when one may take it, as for apps whose missing tasks wait. All of this is
 //! in the leader's memory only: a new leader asks again, and an agent that has the image answers at once.

@@ -1,10 +1,13 @@
 //! Hides the values of variables from clients that may not see them.
 
+use std::borrow::Cow;
+
 use serde_json::{Value, json};
 use spec::app::{App, EnvValue, HIDDEN_VALUE, uri_without_values};
 use spec::job::Job;
 
 use super::field_change::fields;
+use crate::request::embed::FieldSet;
 use crate::request::principal::Principal;
 
 /// Hides the values of variables, those that are Docker parameters included, and the secrets in addresses of `fetch`.
@@ -64,5 +67,13 @@ impl Principal {
             hide_values(&mut shown);
         }
         shown
+    }
+}
+
+impl FieldSet {
+    /// Returns a definition with the fields that are shown.
+    pub fn app(self, app: &App) -> Cow<'_, App> {
+        let shown = if self.is_extended() { Cow::Borrowed(app) } else { app.without_extensions() };
+        if self.hides_values() { Cow::Owned(without_values(shown.into_owned())) } else { shown }
     }
 }

@@ -1,11 +1,6 @@
 //! The parameters that select what a response shows.
 
-use std::borrow::Cow;
-
-use spec::app::App;
-
 use super::query_params::QueryParams;
-use crate::documents::hidden_values::without_values;
 
 /// The fields that a response or an event stream shows. Marathon's clients fail on keys that they do not
 /// know, so fields that Marathon does not have are shown only with `extensions=true`.
@@ -46,12 +41,6 @@ impl FieldSet {
     /// Returns the value of a field that Marathon does not have; `None` if it is not shown.
     pub fn extension<T>(self, value: impl FnOnce() -> T) -> Option<T> {
         self.is_extended().then(value)
-    }
-
-    /// Returns a definition with the fields that are shown.
-    pub fn app(self, app: &App) -> Cow<'_, App> {
-        let shown = if self.is_extended() { Cow::Borrowed(app) } else { app.without_extensions() };
-        if self.hides_values() { Cow::Owned(without_values(shown.into_owned())) } else { shown }
     }
 }
 

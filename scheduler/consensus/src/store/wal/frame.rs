@@ -82,7 +82,7 @@ pub(super) fn frame_bytes(payload: usize) -> usize {
     (FRAME_HEAD_BYTES + payload).next_multiple_of(ALIGN_BYTES)
 }
 
-/// Writes a frame into `buffer`, over its contents. [`FrameChecksum::complete_frame`] must follow.
+/// Writes a frame into `buffer`, over its contents. `FrameChecksum::complete_frame` must follow.
 pub fn encode(buffer: &mut Vec<u8>, state: &HardState, entries: &[Entry]) {
     begin_frame(buffer);
     put(buffer, state);

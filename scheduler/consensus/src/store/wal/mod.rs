@@ -1,7 +1,7 @@
 //! The write-ahead log: entries and hard states in segment files, `raft-00000001.log` and so on. A commit is
 //! one frame, written and synced at once into a file whose blocks are preallocated. [`super::LogState`]
 //! defines what a frame changes. Snapshots are elsewhere. `raft.redb` records which segments must exist
-//! ([`SegmentRange`]), so that a missing one is noticed.
+//! (`SegmentRange`), so that a missing one is noticed.
 //!
 //! A segment comes into use in steps: a file full of zeros, or an old segment, is renamed; its header is
 //! written and synced, and so is its name; `raft.redb` records the segment; then frames follow. Therefore a
