@@ -71,7 +71,7 @@ described_objects! {
     /// Something that keeps new tasks away from an agent.
     #[schemars(inline)]
     pub struct ConditionInfo {
-        /// `refused` if the leader refuses the agent, else what is not well on the machine.
+        /// `refused` if the leader refuses the agent, else the kind of problem that its machine has.
         #[schemars(extend("enum" = ["refused", "docker", "disk", "memory", "processes", "dns", "limits"]))]
         pub r#type: Keyword,
         pub message: String,

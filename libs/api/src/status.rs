@@ -5,7 +5,7 @@ use spec::Timestamp;
 use crate::{Keyword, UsageInfo, WaitInfo};
 
 described_objects! {
-    /// The size of the cluster, and what is not well in it.
+    /// The size of the cluster, and its problems.
     pub struct ClusterStatus {
         /// Masters that can be reached; absent while they cannot be asked.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -27,7 +27,7 @@ described_objects! {
         /// Absent if no agent has GPUs.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub gpus: Option<Reserved<u64>>,
-        /// What is not well, worst first.
+        /// The problems, worst first.
         pub problems: Vec<ProblemInfo>,
         /// Number of further problems.
         pub problems_left_out: usize,
@@ -49,7 +49,7 @@ described_objects! {
         pub capacity: T,
     }
 
-    /// Something that is not well.
+    /// A problem in the cluster.
     #[schemars(rename = "Problem")]
     pub struct ProblemInfo {
         #[schemars(extend("enum" = ["critical", "warning", "notice"]))]
@@ -109,7 +109,7 @@ described_objects! {
         pub task_warnings: Vec<String>,
         /// What keeps the app from running as it is defined, the most important cause first.
         pub waits: Vec<WaitInfo>,
-        /// Its tasks, those that are not well first.
+        /// Its tasks, those with problems first.
         pub tasks: Vec<TaskStatus>,
         /// Number of further tasks.
         pub tasks_left_out: usize,

@@ -438,7 +438,7 @@ pub(crate) static ROUTES: &[Route] = &[
             |call| Box::pin(async move { masters::leader(call.api) })).returns::<api::LeaderInfo>(),
     ]).of_metronome().also_at(&["/leader"]),
     Route::new(Status, "/v1/status", VISIBLE, &[
-        read(Barrier, Measured, "Says what is not well in the cluster, the worst first.",
+        read(Barrier, Measured, "Lists the problems of the cluster, the worst first.",
             |call| Box::pin(async move { Ok(status::cluster(call.api).await) }))
             .query(&[STALE]).returns::<api::ClusterStatus>(),
     ]),
