@@ -1,0 +1,52 @@
+//! The calls about the cluster's store of trees. Each can be repeated without harm.
+
+use serde::{Deserialize, Serialize};
+use spec::ids::{AgentId, TreeId, TreeKey};
+
+/// What the leader asks of an agent about one tree.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum StoreCall {
+    /// Takes the manifest in the body. Answers with the positions of the blocks that the agent lacks, if it has room for them.
+    Offer,
+    /// Takes the blocks in the body. Like every call, it counts as a use of the tree.
+    AddBlocks,
+    /// Reads the whole tree, gets what is missing or damaged from `sources`, and syncs it. Answers with the size of its files.
+    Hold {
+        /// Other agents that have the tree.
+        sources: Vec<AgentId>,
+    },
+    /// Sends a part of the tree.
+    Read(TreePart),
+}
+
+/// A part of a tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TreePart {
+    /// The manifest.
+    Manifest,
+    /// The blocks that the body of the call lists, as frames.
+    Blocks,
+}
+
+/// What an agent asks of the leader about the store.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum StoreRequest {
+    /// Answers with the [`TreeSources`] of a tree that the app or job at `path` names.
+    Find { path: String, tree: TreeId },
+    /// Relays a part of a tree from `source`.
+    Read { key: TreeKey, source: AgentId, part: TreePart },
+    /// Reports that `source` lacks a part of a tree.
+    Doubt { key: TreeKey, source: AgentId },
+    /// Answers with the keys of the trees that the agent has to keep.
+    Held,
+}
+
+/// Where a tree is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreeSources {
+    /// The tree, with the group that it belongs to.
+    pub key: TreeKey,
+    /// The agents to ask, in this order.
+    pub sources: Vec<AgentId>,
+}

@@ -1,0 +1,45 @@
+//! What the leader asks of an agent about persistent volumes.
+
+use serde::{Deserialize, Serialize};
+use spec::ids::InstanceId;
+use spec::volumes::VolumeKey;
+
+/// A call about one copy of the volumes of an instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeCall {
+    /// The copy.
+    pub directory: VolumeKey,
+    /// An instance whose tasks must have ended on the agent, and those that use the copy too. Until then the answer is
+    /// [`Unavailable`](crate::TransferError::Unavailable). The masters may have given up a task that still runs.
+    pub stopped: Option<InstanceId>,
+    /// What to do.
+    pub action: VolumeAction,
+}
+
+/// What a [`VolumeCall`] does. In one pass of a move, the answer to each of the first four is the body of the next.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeAction {
+    /// The source answers with the manifest of its files.
+    Scan,
+    /// The target answers with the list of the blocks that it lacks.
+    Compare {
+        /// A random number, so that calls of different passes are not mixed up.
+        pass: u64,
+    },
+    /// The source answers with these blocks.
+    ReadBlocks,
+    /// The target writes and syncs them.
+    WriteBlocks {
+        /// As in `Compare`.
+        pass: u64,
+        /// Whether the copy has to be exact afterwards. In earlier passes, blocks may have changed since the scan.
+        is_last: bool,
+    },
+    /// Answers with a tar archive that has a directory for each volume.
+    Pack,
+    /// Creates the copy from such an archive, and syncs it.
+    Unpack {
+        /// The names of the volumes. The archive must have exactly these.
+        names: Vec<String>,
+    },
+}
