@@ -6,7 +6,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::json;
 
 use crate::job::{self, Job, Schedule};
-use crate::{App, Timestamp, app};
+use crate::{App, Timestamp, TreeId, app};
 
 macro_rules! schema {
     ($type:ident, inline: $is_inline:literal, $schema:expr) => {
@@ -27,6 +27,7 @@ macro_rules! schema {
 }
 
 schema!(Timestamp, inline: true, json!({"type": "string", "format": "date-time"}));
+schema!(TreeId, inline: true, json!({"type": "string", "pattern": "^[0-9a-f]{64}$"}));
 schema!(App, inline: false, app::fields::json_schema());
 schema!(Job, inline: false, job::fields::json_schema());
 schema!(Schedule, inline: false, job::fields::schedule_json_schema());

@@ -5,6 +5,7 @@
 //! Metronome's (metronome.md section 3); an instance of a run is `<job>__<run>.instance-<uuid>`.
 
 mod group;
+mod tree;
 
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
@@ -18,6 +19,7 @@ use uuid::Uuid;
 use crate::primitives::hex;
 
 pub use group::GroupId;
+pub use tree::{TreeId, TreeKey};
 
 /// Why a text is not a valid id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +45,9 @@ pub enum IdError {
     /// Not the id of a key.
     #[error("'{0}' is not the id of a key: it has 32 hexadecimal digits")]
     Key(String),
+    /// Not the id of a tree.
+    #[error("'{0}' is not the id of a tree: it has 64 hexadecimal digits")]
+    Tree(String),
 }
 
 /// Whether a text is a canonical path segment (Marathon's `PathId`), apart from `.` and `..`: names of

@@ -1,0 +1,24 @@
+//! Directories, files and images as trees of hashed blocks.
+//!
+//! [`scan()`] and [`scan_tar`] turn data into a [`Tree`], and [`write_tree`] and [`write_tar`] turn it back. In between, blocks travel
+//! as frames ([`send_blocks`], [`BlockReader`]) and rest in a [`BlockStore`]. Every [`BlockSource`] checks what it returns against
+//! its hash. All of this blocks the thread.
+
+mod archive;
+mod block;
+mod frames;
+mod open;
+mod scan;
+mod store;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod write;
+
+pub use archive::{scan_tar, write_tar};
+pub use block::{BlockHash, BlockRef, BlockSource};
+pub use frames::{BLOCK_REF_BYTES, BlockReader, decode_refs, encode_refs, send_blocks};
+pub use scan::{Scan, ScanMode, scan};
+pub use store::{BlockStore, GroupBlocks, LocalTree};
+pub use tree::{FileStamp, Tree, TreeEntry, TreeEntryKind};
+pub use write::{FileOwner, WriteOptions, WrittenTree, needed_blocks, write_tree};

@@ -1,0 +1,299 @@
+//! Turns a directory or a file into a tree, and reads its blocks later.
+
+use std::collections::HashMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Read, Seek};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use ignore::gitignore::Gitignore;
+use rustix::io::Errno;
+use spec::limits::BLOCK_BYTES_MAX;
+
+use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
+use crate::open::{is_gone, look_at, look_below, look_in, naming, path_of};
+use crate::tree::{FileStamp, Tree, TreeEntry, TreeEntryKind, check_count, check_depth, check_manifest};
+
+/// File times are coarse, so a file that has changed this shortly before a scan may change again without getting another time.
+const SETTLE_SECONDS: i64 = 2;
+
+/// What a scan takes from a directory.
+#[derive(Clone, Copy, Debug)]
+pub enum ScanMode<'a> {
+    /// All files, with their permissions.
+    Plain,
+    /// The same, without `.git` and what `.gitignore` files exclude. Those above the directory count up to the repository's root.
+    WithoutIgnored,
+    /// All files, with their owners, times and hard links.
+    Exact {
+        /// An earlier exact scan of the same directory. Files that have not changed since are not read.
+        previous: Option<&'a Scan>,
+    },
+}
+
+/// A tree, and where its blocks are.
+#[derive(Debug)]
+pub struct Scan {
+    /// The tree.
+    pub tree: Tree,
+    /// The sockets, pipes and devices that were left out.
+    pub skipped: Vec<PathBuf>,
+    /// The scanned directory or file, or the spool of an archive.
+    root: File,
+    places: HashMap<BlockHash, BlockPlace>,
+    /// For each entry, what shows that it is unchanged.
+    marks: Vec<Option<ChangeMark>>,
+}
+
+/// Where a block is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BlockPlace {
+    /// The position of its file among the entries.
+    pub(crate) entry: usize,
+    pub(crate) offset: u64,
+}
+
+/// The inode of a file and the time of its last change, which no program can set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ChangeMark {
+    inode: u64,
+    ctime: (i64, i64),
+    size: u64,
+}
+
+impl Scan {
+    /// Returns a scan whose blocks are all in one file.
+    pub(crate) fn spooled(tree: Tree, spool: File, places: HashMap<BlockHash, BlockPlace>) -> Self {
+        Self { tree, skipped: Vec::new(), root: spool, places, marks: Vec::new() }
+    }
+
+    fn read(&self, place: BlockPlace, data: &mut [u8]) -> io::Result<()> {
+        let handle = look_below(&self.root, &self.tree.entries()[place.entry].path)?;
+        if !handle.metadata()?.is_file() {
+            return Err(ErrorKind::NotFound.into());
+        }
+        File::open(path_of(&handle))?.read_exact_at(data, place.offset)
+    }
+}
+
+impl BlockSource for &Scan {
+    fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
+        let Some(place) = self.places.get(&block.hash) else { return Ok(None) };
+        let mut data = vec![0; block.bytes as usize];
+        match self.read(*place, &mut data) {
+            Ok(()) => Ok(block.matches(&data).then_some(data)),
+            Err(error) if is_gone(&error) || error.kind() == ErrorKind::UnexpectedEof => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Reads a directory or a file. Follows no link below `path`, and leaves out files that vanish meanwhile.
+pub fn scan(path: &Path, mode: ScanMode) -> io::Result<Scan> {
+    let top = Path::new("");
+    let absolute = path.canonicalize().map_err(naming(path, top))?;
+    let root = look_at(&absolute).map_err(naming(path, top))?;
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    if matches!(mode, ScanMode::Exact { .. }) && root.metadata()?.is_dir() {
+        // A write to a mapped page changes the file's time only if the page was clean.
+        rustix::fs::syncfs(File::open(path_of(&root)).map_err(naming(path, top))?)?;
+    }
+    let mut scanner = DirectoryScanner {
+        root: &absolute,
+        mode,
+        settled_before: now.as_secs() as i64 - SETTLE_SECONDS,
+        ignores: if matches!(mode, ScanMode::WithoutIgnored) { ignores_above(&absolute) } else { Vec::new() },
+        entries: Vec::new(),
+        marks: Vec::new(),
+        skipped: Vec::new(),
+        linked: HashMap::new(),
+        blocks: 0,
+        buffer: Vec::with_capacity(BLOCK_BYTES_MAX),
+    };
+    scanner.add(&root, top)?;
+    let DirectoryScanner { entries, marks, skipped, .. } = scanner;
+    if entries.is_empty() {
+        return Err(invalid(format!("{} is neither a file nor a directory", path.display())));
+    }
+    let mut places = HashMap::new();
+    for (at, entry) in entries.iter().enumerate() {
+        for (block, number) in entry.blocks().zip(0_u64..) {
+            places.entry(block.hash).or_insert(BlockPlace { entry: at, offset: number * BLOCK_BYTES });
+        }
+    }
+    Ok(Scan { tree: Tree::new(entries)?, skipped, root, places, marks })
+}
+
+/// Returns the rules of the directories between a repository's root and `path`, the outermost first.
+fn ignores_above(path: &Path) -> Vec<Gitignore> {
+    let levels = path.ancestors().position(|directory| directory.join(".git").exists()).unwrap_or(0);
+    let mut rules: Vec<_> = path.ancestors().skip(1).take(levels).filter_map(ignores_in).collect();
+    rules.reverse();
+    rules
+}
+
+/// Returns the rules of a directory. Like git, it passes over lines that are no patterns.
+fn ignores_in(directory: &Path) -> Option<Gitignore> {
+    let file = directory.join(".gitignore");
+    file.is_file().then(|| Gitignore::new(file).0)
+}
+
+struct DirectoryScanner<'a> {
+    root: &'a Path,
+    mode: ScanMode<'a>,
+    settled_before: i64,
+    /// The rules of the directories around the current entry, the outermost first.
+    ignores: Vec<Gitignore>,
+    entries: Vec<TreeEntry>,
+    marks: Vec<Option<ChangeMark>>,
+    skipped: Vec<PathBuf>,
+    /// The first paths of files with several names, by device and inode.
+    linked: HashMap<(u64, u64), PathBuf>,
+    blocks: u64,
+    buffer: Vec<u8>,
+}
+
+impl DirectoryScanner<'_> {
+    fn add(&mut self, handle: &File, path: &Path) -> io::Result<()> {
+        let root = self.root;
+        let named = naming(root, path);
+        let found = handle.metadata().map_err(&named)?;
+        if self.is_ignored(path, found.is_dir()) {
+            return Ok(());
+        }
+        let Some(kind) = self.kind_of(handle, &found, path).map_err(&named)? else {
+            self.skipped.push(path.to_owned());
+            return Ok(());
+        };
+        let stamp = matches!(self.mode, ScanMode::Exact { .. }).then(|| FileStamp {
+            uid: found.uid(),
+            gid: found.gid(),
+            mtime: found.mtime(),
+            mtime_nanos: found.mtime_nsec() as u32,
+        });
+        let mode = found.mode() & if stamp.is_some() { 0o7777 } else { 0o777 };
+        self.marks.push((found.ctime() < self.settled_before).then(|| mark_of(&found)));
+        self.entries.push(TreeEntry { path: path.to_owned(), kind, mode, stamp });
+        check_count(self.entries.len()).map_err(naming(root, Path::new("")))?;
+        if found.is_dir() { self.add_children(handle, path) } else { Ok(()) }
+    }
+
+    fn add_children(&mut self, directory: &File, path: &Path) -> io::Result<()> {
+        let root = self.root;
+        let names = check_depth(path.iter().count()).and_then(|()| sorted_names(directory));
+        let names = names.map_err(naming(root, path))?;
+        let outer = self.ignores.len();
+        if matches!(self.mode, ScanMode::WithoutIgnored) {
+            self.ignores.extend(ignores_in(&root.iter().chain(path).collect::<PathBuf>()));
+        }
+        for name in names {
+            let path = path.join(&name);
+            match look_in(directory, &name) {
+                Ok(handle) => self.add(&handle, &path)?,
+                Err(error) if is_gone(&error) => {}
+                Err(error) => return Err(naming(root, &path)(error)),
+            }
+        }
+        self.ignores.truncate(outer);
+        Ok(())
+    }
+
+    fn is_ignored(&self, path: &Path, is_directory: bool) -> bool {
+        if !matches!(self.mode, ScanMode::WithoutIgnored) || path.as_os_str().is_empty() {
+            return false;
+        }
+        let whole = self.root.join(path);
+        let mut verdicts = self.ignores.iter().rev().map(|rules| rules.matched(&whole, is_directory));
+        path.file_name() == Some(OsStr::new(".git"))
+            || verdicts.find(|verdict| !verdict.is_none()).is_some_and(|verdict| verdict.is_ignore())
+    }
+
+    /// Returns `None` for what a tree cannot contain.
+    fn kind_of(&mut self, handle: &File, found: &Metadata, path: &Path) -> io::Result<Option<TreeEntryKind>> {
+        if found.is_dir() {
+            return Ok(Some(TreeEntryKind::Directory));
+        }
+        if found.is_symlink() {
+            let target = rustix::fs::readlinkat(handle, "", Vec::new())?;
+            return Ok(Some(TreeEntryKind::Symlink {
+                target: OsString::from_vec(target.into_bytes()).into(),
+            }));
+        }
+        if !found.is_file() {
+            return Ok(None);
+        }
+        if matches!(self.mode, ScanMode::Exact { .. }) && found.nlink() > 1 {
+            let first = self.linked.entry((found.dev(), found.ino())).or_insert_with(|| path.to_owned());
+            if first.as_path() != path {
+                return Ok(Some(TreeEntryKind::HardLink { target: first.clone() }));
+            }
+        }
+        self.blocks += found.len().div_ceil(BLOCK_BYTES);
+        check_manifest(self.blocks as usize * size_of::<BlockHash>())?;
+        match self.unchanged(found, path) {
+            Some(kind) => Ok(Some(kind)),
+            None => self.hash_file(File::open(path_of(handle))?, found.len()).map(Some),
+        }
+    }
+
+    /// Returns a file as the previous scan has found it, if it has not changed since.
+    fn unchanged(&self, found: &Metadata, path: &Path) -> Option<TreeEntryKind> {
+        let ScanMode::Exact { previous: Some(previous) } = self.mode else { return None };
+        let at = previous.tree.position(path)?;
+        let kind = &previous.tree.entries()[at].kind;
+        let is_same = *previous.marks.get(at)? == Some(mark_of(found));
+        (is_same && matches!(kind, TreeEntryKind::File { .. })).then(|| kind.clone())
+    }
+
+    /// Hashes up to `length` bytes: a file that grows would never end.
+    fn hash_file(&mut self, mut file: File, length: u64) -> io::Result<TreeEntryKind> {
+        let (mut size, mut blocks, mut next_data) = (0, Vec::new(), 0);
+        while size < length {
+            let wanted = (length - size).min(BLOCK_BYTES);
+            if length > BLOCK_BYTES && next_data <= size {
+                next_data = match rustix::fs::seek(&file, rustix::fs::SeekFrom::Data(size)) {
+                    Err(Errno::NXIO) => length,
+                    found => found.unwrap_or(size),
+                };
+            }
+            if next_data >= size + wanted {
+                blocks.push(BlockHash::HOLE);
+                size += wanted;
+                continue;
+            }
+            self.buffer.clear();
+            file.seek(io::SeekFrom::Start(size))?;
+            let read = (&file).take(wanted).read_to_end(&mut self.buffer)? as u64;
+            blocks.extend((read > 0).then(|| BlockHash::of(&self.buffer)));
+            size += read;
+            if read < wanted {
+                break;
+            }
+        }
+        Ok(TreeEntryKind::File { size, blocks })
+    }
+}
+
+fn mark_of(found: &Metadata) -> ChangeMark {
+    ChangeMark { inode: found.ino(), ctime: (found.ctime(), found.ctime_nsec()), size: found.len() }
+}
+
+/// Lists a directory; it is empty if it was removed.
+fn sorted_names(directory: &File) -> io::Result<Vec<OsString>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(path_of(directory))? {
+        match entry {
+            Ok(entry) => names.push(entry.file_name()),
+            Err(error) if is_gone(&error) => break,
+            Err(error) => return Err(error),
+        }
+        check_count(names.len())?;
+    }
+    names.sort_unstable();
+    // A file that is renamed meanwhile can be listed twice.
+    names.dedup();
+    Ok(names)
+}

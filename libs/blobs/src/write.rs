@@ -1,0 +1,284 @@
+//! Makes a directory or a file equal to a tree. Follows no link, so nothing is written outside of it.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::mem::discriminant;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, FallocateFlags, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
+use rustix::io::Errno;
+
+use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource};
+use crate::open::{look_at, look_below, look_in, naming, path_of};
+use crate::tree::{Tree, TreeEntry, TreeEntryKind};
+
+/// A user and a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileOwner {
+    /// The user.
+    pub uid: u32,
+    /// The group.
+    pub gid: u32,
+}
+
+/// How [`write_tree`] writes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteOptions<'a> {
+    /// What the destination contains now. Only the differences are written, in place, and what the new tree lacks is removed.
+    /// Without it the tree is added: it replaces files of the same names, and existing directories stay as they are.
+    pub previous: Option<&'a Tree>,
+    /// The owner of entries that name none.
+    pub owner: Option<FileOwner>,
+    /// Whether everything is on disk afterwards.
+    pub durable: bool,
+    /// Whether blocks that the source lacks are left out, as for the copy of a directory that is in use.
+    pub allow_missing: bool,
+}
+
+/// The result of [`write_tree`].
+#[derive(Clone, Debug)]
+pub struct WrittenTree {
+    /// What was written: the `previous` of the next call.
+    pub tree: Tree,
+    /// The number of blocks that were left out.
+    pub missing: usize,
+}
+
+/// Returns the blocks that [`write_tree`] asks its source for, in that order.
+pub fn needed_blocks(tree: &Tree, previous: Option<&Tree>) -> Vec<BlockRef> {
+    let changed = tree.entries().iter().flat_map(|entry| changed_blocks(entry, same_kind(previous, entry)));
+    changed.map(|(_, block)| block).filter(|block| block.hash != BlockHash::HOLE).collect()
+}
+
+/// Returns the entry of `tree` that has the path and the kind of `entry`.
+fn same_kind<'a>(tree: Option<&'a Tree>, entry: &TreeEntry) -> Option<&'a TreeEntry> {
+    tree?.entry(&entry.path).filter(|other| discriminant(&other.kind) == discriminant(&entry.kind))
+}
+
+/// Returns the blocks in which a file differs from what it was, with their numbers. Beyond its old end it had holes.
+fn changed_blocks(entry: &TreeEntry, old: Option<&TreeEntry>) -> Vec<(usize, BlockRef)> {
+    let mut old = old.into_iter().flat_map(TreeEntry::blocks).map(|block| block.hash);
+    let blocks = entry.blocks().enumerate();
+    blocks.filter(|(_, block)| block.hash != old.next().unwrap_or(BlockHash::HOLE)).collect()
+}
+
+/// Writes a tree to `dest`, whose parent must exist and be out of the reach of tasks. After an error `dest` is in an unknown state,
+/// which a scan can find out.
+pub fn write_tree(
+    dest: &Path,
+    tree: &Tree,
+    options: WriteOptions,
+    source: &mut impl BlockSource,
+) -> io::Result<WrittenTree> {
+    let dest = &std::path::absolute(dest)?;
+    let (Some(parent), Some(name)) = (dest.parent(), dest.file_name()) else {
+        return Err(io::Error::new(ErrorKind::InvalidInput, format!("{} has no name", dest.display())));
+    };
+    let parent = look_at(parent).map_err(naming(parent, Path::new("")))?;
+    let mut writer = TreeWriter { parent, name, open: Vec::new(), options, missing: 0 };
+    for old in options.previous.map_or([].as_slice(), Tree::entries).iter().rev() {
+        if same_kind(Some(tree), old).is_none() {
+            writer.remove(old).map_err(naming(dest, &old.path))?;
+        }
+    }
+    let (mut written, mut directories) = (tree.entries().to_vec(), Vec::new());
+    for (entry, written) in tree.entries().iter().zip(&mut written) {
+        let is_new_directory = writer.write(written, source).map_err(naming(dest, &entry.path))?;
+        let is_ours = is_new_directory || entry.stamp.is_some() || options.previous.is_some();
+        directories.extend((entry.kind == TreeEntryKind::Directory && is_ours).then_some(entry));
+    }
+    // These come last, since they may be read-only, and each new entry changes their time.
+    for entry in directories.into_iter().rev() {
+        writer.finish_directory(entry).map_err(naming(dest, &entry.path))?;
+    }
+    if options.durable {
+        rustix::fs::syncfs(File::open(path_of(&look_in(&writer.parent, name)?))?)?;
+    }
+    Ok(WrittenTree { tree: Tree::new(written)?, missing: writer.missing })
+}
+
+struct TreeWriter<'a> {
+    /// The directory that contains the root, and the root's name in it.
+    parent: File,
+    name: &'a OsStr,
+    /// The directories from the root to the latest entry, with their paths.
+    open: Vec<(PathBuf, File)>,
+    options: WriteOptions<'a>,
+    missing: usize,
+}
+
+impl<'a> TreeWriter<'a> {
+    /// Returns the directory that contains an entry, and the entry's name.
+    fn locate<'p>(&mut self, path: &'p Path) -> io::Result<(&File, &'p OsStr)>
+    where
+        'a: 'p,
+    {
+        let (Some(wanted), Some(name)) = (path.parent(), path.file_name()) else {
+            self.open.clear();
+            return Ok((&self.parent, self.name));
+        };
+        while self.open.pop_if(|(open, _)| !wanted.starts_with(open)).is_some() {}
+        for next in std::iter::once(self.name).chain(wanted).skip(self.open.len()) {
+            let (path, handle) = match self.open.last() {
+                Some((path, directory)) => (path.join(next), look_in(directory, next)?),
+                None => (PathBuf::new(), look_in(&self.parent, next)?),
+            };
+            allow_changes(&handle, true)?;
+            self.open.push((path, handle));
+        }
+        Ok((&self.open[self.open.len() - 1].1, name))
+    }
+
+    fn remove(&mut self, old: &TreeEntry) -> io::Result<()> {
+        let flags = if old.kind == TreeEntryKind::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        let (directory, name) = self.locate(&old.path)?;
+        unlink(directory, name, flags)
+    }
+
+    /// Writes an entry, and marks the blocks in it that were left out. Returns whether it has created a directory.
+    fn write(&mut self, entry: &mut TreeEntry, source: &mut impl BlockSource) -> io::Result<bool> {
+        let (options, old) = (self.options, same_kind(self.options.previous, entry));
+        let original = match &entry.kind {
+            TreeEntryKind::HardLink { target } => {
+                Some(look_below(&look_in(&self.parent, self.name)?, target)?)
+            }
+            _ if old == Some(&*entry) => return Ok(false),
+            _ => None,
+        };
+        let (directory, name) = self.locate(&entry.path)?;
+        if entry.kind == TreeEntryKind::Directory {
+            return make_directory(directory, name);
+        }
+        if let Some(original) = original {
+            unlink(directory, name, AtFlags::empty())?;
+            // The path of a handle is a link to exactly its file, which is not followed further.
+            rustix::fs::linkat(
+                rustix::fs::CWD,
+                path_of(&original),
+                directory,
+                name,
+                AtFlags::SYMLINK_FOLLOW,
+            )?;
+            return Ok(false);
+        }
+        if let TreeEntryKind::Symlink { target } = &entry.kind {
+            unlink(directory, name, AtFlags::empty())?;
+            rustix::fs::symlinkat(target, directory, name)?;
+            if let Some((user, group)) = owner_of(entry, options) {
+                rustix::fs::chownat(directory, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
+            }
+            if let Some(times) = times_of(entry) {
+                rustix::fs::utimensat(directory, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+            }
+            return Ok(false);
+        }
+        let file = if old.is_some() { reopen_file(directory, name)? } else { create_file(directory, name)? };
+        let changed = changed_blocks(entry, old);
+        if let TreeEntryKind::File { size, blocks } = &mut entry.kind {
+            file.set_len(*size)?;
+            for (number, block) in changed {
+                if write_block(&file, number as u64 * BLOCK_BYTES, block, source)? {
+                    continue;
+                }
+                if !options.allow_missing {
+                    return Err(block.missing());
+                }
+                blocks[number] = BlockHash::UNKNOWN;
+                self.missing += 1;
+            }
+        }
+        set_attributes(&file, entry, options).map(|()| false)
+    }
+
+    fn finish_directory(&mut self, entry: &TreeEntry) -> io::Result<()> {
+        let options = self.options;
+        let (directory, name) = self.locate(&entry.path)?;
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        set_attributes(
+            &File::from(rustix::fs::openat(directory, name, flags, Mode::empty())?),
+            entry,
+            options,
+        )
+    }
+}
+
+/// Checks what a handle refers to, and lets its owner change it: an agent need not be root.
+fn allow_changes(handle: &File, is_directory: bool) -> io::Result<()> {
+    let found = handle.metadata()?;
+    let rights = match is_directory {
+        true if found.is_dir() => 0o700,
+        false if found.is_file() => 0o600,
+        _ => return Err(io::Error::other("it was replaced while it was written")),
+    };
+    match found.mode() & rights == rights {
+        true => Ok(()),
+        false => fs::set_permissions(path_of(handle), Permissions::from_mode(found.mode() | rights)),
+    }
+}
+
+fn unlink(directory: &File, name: &OsStr, flags: AtFlags) -> io::Result<()> {
+    match rustix::fs::unlinkat(directory, name, flags) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns whether the directory is new.
+fn make_directory(directory: &File, name: &OsStr) -> io::Result<bool> {
+    if look_in(directory, name).and_then(|handle| handle.metadata()).is_ok_and(|found| found.is_dir()) {
+        return Ok(false);
+    }
+    unlink(directory, name, AtFlags::empty())?;
+    rustix::fs::mkdirat(directory, name, Mode::RWXU)?;
+    Ok(true)
+}
+
+fn create_file(directory: &File, name: &OsStr) -> io::Result<File> {
+    unlink(directory, name, AtFlags::empty())?;
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(directory, name, flags, Mode::RUSR | Mode::WUSR)?.into())
+}
+
+fn reopen_file(directory: &File, name: &OsStr) -> io::Result<File> {
+    let handle = look_in(directory, name)?;
+    allow_changes(&handle, false)?;
+    File::options().write(true).open(path_of(&handle))
+}
+
+/// Returns whether the source has the block.
+fn write_block(file: &File, offset: u64, block: BlockRef, source: &mut impl BlockSource) -> io::Result<bool> {
+    let data = if block.hash == BlockHash::HOLE {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        if rustix::fs::fallocate(file, flags, offset, block.bytes.into()).is_ok() {
+            return Ok(true);
+        }
+        Some(vec![0; block.bytes as usize])
+    } else {
+        source.read_block(block)?
+    };
+    data.map_or(Ok(false), |data| file.write_all_at(&data, offset).map(|()| true))
+}
+
+fn set_attributes(file: &File, entry: &TreeEntry, options: WriteOptions) -> io::Result<()> {
+    // A change of the owner clears the setuid and setgid bits, so it comes first.
+    if let Some((user, group)) = owner_of(entry, options) {
+        rustix::fs::fchown(file, Some(user), Some(group))?;
+    }
+    let bits = if entry.stamp.is_some() { 0o7777 } else { 0o777 };
+    file.set_permissions(Permissions::from_mode(entry.mode & bits))?;
+    times_of(entry).map_or(Ok(()), |times| Ok(rustix::fs::futimens(file, &times)?))
+}
+
+fn owner_of(entry: &TreeEntry, options: WriteOptions) -> Option<(Uid, Gid)> {
+    let owner = entry.stamp.map(|stamp| FileOwner { uid: stamp.uid, gid: stamp.gid }).or(options.owner)?;
+    Some((Uid::from_raw_unchecked(owner.uid), Gid::from_raw_unchecked(owner.gid)))
+}
+
+fn times_of(entry: &TreeEntry) -> Option<Timestamps> {
+    entry.stamp.map(|stamp| Timestamps {
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_modification: Timespec { tv_sec: stamp.mtime, tv_nsec: stamp.mtime_nanos.into() },
+    })
+}
