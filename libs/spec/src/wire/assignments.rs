@@ -51,7 +51,8 @@ pub struct RunTask {
     /// The devices of the agent that the task has for itself. Since version 8.
     #[serde(skip)]
     pub devices: Vec<DeviceId>,
-    /// The persistent volumes of a job's instance. Those of an app's follow from the id of the task. Since version 8.
+    /// The persistent volumes of a job's instance, or those that were moved or restored. Others follow from the id of the task.
+    /// Since version 8.
     #[serde(skip)]
     pub volumes: Option<VolumeKey>,
     /// When the masters have placed the task. Those that were restored from a backup do not know the tasks that were placed

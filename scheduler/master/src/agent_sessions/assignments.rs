@@ -90,10 +90,10 @@ pub fn definitions(state: &State, agent: &AgentId, last: Fence, tasks: &[TaskId]
     assignments
 }
 
-/// Leaves out best-effort tasks and those with several containers, for an agent of a release that knows neither. None is placed on
+/// Leaves out best-effort tasks and those with several containers or trees, for an agent of a release before them. None is placed on
 /// such an agent, but an agent may go back to an earlier release.
 pub(super) fn without_composites(mut assignments: Assignments) -> Assignments {
-    let is_composite = |app: &JsonApp| app.0.template().is_composite() || app.0.best_effort;
+    let is_composite = |app: &JsonApp| app.0.template().is_composite() || app.0.best_effort || app.0.template().has_trees();
     if !assignments.apps.iter().any(is_composite) {
         return assignments;
     }
@@ -103,7 +103,8 @@ pub(super) fn without_composites(mut assignments: Assignments) -> Assignments {
     Assignments { apps, to_run, ..assignments }
 }
 
-/// Sets [`RunTask::has_data`] of the tasks whose persistent volumes have to exist already.
+/// Sets [`RunTask::has_data`] of the tasks whose persistent volumes have to exist already, and names the copy that a move or a
+/// restore has written.
 pub(super) fn mark_tasks_with_data(state: &State, assignments: &mut Assignments) {
     if state.volumes.is_empty() {
         return;
@@ -111,6 +112,9 @@ pub(super) fn mark_tasks_with_data(state: &State, assignments: &mut Assignments)
     for assignment in &mut assignments.to_run {
         let claim = state.tasks.get(&assignment.task).and_then(|task| state.claim_of(task));
         assignment.has_data = claim.is_some_and(|claim| claim.has_data);
+        if let Some(claim) = claim.filter(|claim| claim.copies.number != 0) {
+            assignment.volumes = Some(claim.directory(claim.copies.number));
+        }
     }
 }
 

@@ -235,14 +235,16 @@ impl WorkQueue {
     }
 
     /// Has tasks that wait tried again if volumes were released: their instances can start anywhere. No event says so if only the
-    /// data was left, nor if the claim of an instance without a task has shrunk.
+    /// data was left, nor if the claim of an instance without a task has shrunk, has moved or is no longer held.
     pub(super) fn note_released_volumes(&mut self, state: &State) {
         self.has_new_agent |= !self.released_volumes.ptr_eq(&state.released_volumes);
         self.released_volumes.clone_from(&state.released_volumes);
-        self.has_freed_resources |= self.claims.diff(&state.volumes).any(|change| match change {
-            DiffItem::Update { old, new } => !old.1.reserved.fits(&new.1.reserved),
-            _ => false,
-        });
+        for change in self.claims.diff(&state.volumes) {
+            if let DiffItem::Update { old: (_, old), new: (_, new) } = change {
+                self.has_freed_resources |= !old.reserved.fits(&new.reserved);
+                self.has_new_agent |= old.agent != new.agent || old.is_held() && !new.is_held();
+            }
+        }
         self.claims.clone_from(&state.volumes);
     }
 

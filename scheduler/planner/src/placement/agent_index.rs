@@ -147,11 +147,13 @@ pub(super) struct AgentBlock {
 }
 
 impl AgentBlock {
-    /// Returns the agents that take no tasks that need this runtime, as bits: cordoned ones, and those
+    /// Returns the agents that take no tasks with these requirements, as bits: cordoned ones, and those
     /// whose condition keeps such tasks away.
-    pub(super) fn closed_to(&self, runtime: RuntimeKind) -> u64 {
-        let without_docker = if runtime == RuntimeKind::Docker { self.without_docker } else { 0 };
-        self.cordoned | self.closed | without_docker
+    pub(super) fn closed_to(&self, requirements: &Requirements) -> u64 {
+        let without_docker =
+            if requirements.runtime == RuntimeKind::Docker { self.without_docker } else { 0 };
+        let cordoned = if requirements.ignores_cordon { 0 } else { self.cordoned };
+        cordoned | self.closed | without_docker
     }
 }
 

@@ -47,7 +47,7 @@ impl<'p> EligibleAgents<'p> {
     /// bits.
     pub(super) fn eligible_in_block(&self, index: &AgentIndex, block: usize) -> u64 {
         let agents = index.block(block);
-        let open = agents.not_lost & !agents.closed_to(self.requirements.runtime);
+        let open = agents.not_lost & !agents.closed_to(self.requirements);
         self.matching_in_block(block).fold(open, |eligible, (_, met)| eligible & met)
     }
 

@@ -158,7 +158,7 @@ pub(super) fn explain_failure(
             apart_from_runtime &= if requirement.is_runtime() { u64::MAX } else { met };
         }
         failure.without_runtime += u64::from((apart_from_runtime & !remaining).count_ones());
-        let closed = index.block(number).closed_to(eligible.requirements.runtime);
+        let closed = index.block(number).closed_to(eligible.requirements);
         failure.decline(Reason::AgentMaintenance, remaining & closed);
         remaining &= !closed;
         match common_reason(eligible, index.block(number)) {

@@ -160,6 +160,37 @@ fn the_data_of_higher_numbers_is_not_used_for_a_lower_one() {
 }
 
 #[test]
+fn a_held_instance_gets_no_task_and_returns_to_its_cordoned_agent_or_goes_to_the_target() {
+    use state::{VolumeCommand, VolumeStep, VolumeTransferKind};
+    for end in [VolumeStep::End { failure: None }, VolumeStep::Switch] {
+        let (mut cluster, id) = settled(json!({"instances": 1}));
+        for agent in cluster.state.agents.clone().values() {
+            let info = spec::protocol::AgentInfo { version: "0.4.0".into(), ..(*agent.info).clone() };
+            cluster.apply(vec![Command::RegisterAgent { id: Some(agent.id.clone()), info }]);
+        }
+        let claim = cluster.state.volume_claims(&id).next().unwrap().clone();
+        let target = cluster.state.target_for_claim(&claim, |_| true).unwrap().id.clone();
+        let step = |step| Command::Volume(VolumeCommand { volume: claim.key(), id: 7, step });
+        let outcomes = cluster.apply(vec![
+            Command::SetScheduling { agent: claim.agent.clone(), change: SchedulingChange::Cordon },
+            step(VolumeStep::Begin { kind: VolumeTransferKind::Move, to: Some(target.clone()) }),
+            step(VolumeStep::Hold),
+        ]);
+        assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
+        cluster.run(MINUTE);
+        assert!(cluster.ids(&id).is_empty());
+        let reports = cluster.memory.queue_reports();
+        let waits = app_waits(&cluster.state, &cluster.state.apps[&id], &reports, cluster.now);
+        assert!(waits[0].reason.to_string().contains("for the move of its volumes"), "{waits:?}");
+
+        let expected = if end == VolumeStep::Switch { target } else { claim.agent.clone() };
+        assert_eq!(cluster.apply(vec![step(end)]), [Outcome::Done]);
+        cluster.assert_settles_within(MINUTE, &id, 1);
+        assert_eq!(places(&cluster, &id), BTreeMap::from([(claim.task.instance.uuid, expected)]));
+    }
+}
+
+#[test]
 fn an_instance_waits_for_the_agent_that_has_its_data() {
     let (mut cluster, id) = settled(json!({"instances": 1}));
     let before = places(&cluster, &id);

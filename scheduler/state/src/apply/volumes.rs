@@ -10,7 +10,7 @@ use spec::ids::{AgentId, AppId, JobId};
 use spec::volumes::VolumeKey;
 
 use super::ApplyContext;
-use crate::model::{AppEntry, Outcome, State, Task, VolumeClaim};
+use crate::model::{AppEntry, Outcome, State, Task, VolumeClaim, VolumeCopies};
 
 /// The volumes with which the placements of one command can still start tasks of an app. Finding them reads all claims of
 /// the app.
@@ -27,7 +27,13 @@ impl FreeClaims {
     pub(super) fn of(state: &State, entry: &AppEntry) -> Self {
         let new_max = state.new_claims_max(entry);
         let mut claims = Self { idle: BTreeMap::new(), idle_count: 0, new_max };
-        for claim in state.idle_claims(&entry.app.id) {
+        let mut idle = state.idle_claims(&entry.app.id);
+        if idle.iter().any(|claim| claim.is_held()) {
+            // Volumes that are left from scaling down must not stand in for the held ones.
+            idle.truncate(state.allowed_without_claims(entry).count as usize);
+            idle.retain(|claim| !claim.is_held());
+        }
+        for claim in idle {
             claims.idle.entry(claim.agent.clone()).or_default().push_back(claim.clone());
             claims.idle_count += 1;
         }
@@ -73,6 +79,7 @@ impl ApplyContext<'_> {
             is_released: false,
             index: task.identity.as_ref().map_or(0, |identity| identity.index),
             job_key: task.volumes().cloned(),
+            copies: VolumeCopies::default(),
         });
         (claim.task, claim.used_at) = (task.id.clone(), now);
         if claim.job_key.is_some() {
@@ -115,7 +122,8 @@ impl ApplyContext<'_> {
         let Some(claim) = self.state.claim_of(task).filter(|claim| claim.task == task.id) else { return };
         let (key, now) = (claim.key(), self.state.now);
         let has_data = claim.has_data || task.started_at.is_some() || has_exited;
-        if claim.is_released || !has_data || mutants::is_enabled(Mutant::ForgetVolumes) {
+        let is_needed = has_data || claim.copies.transfer.is_some();
+        if claim.is_released || !is_needed || mutants::is_enabled(Mutant::ForgetVolumes) {
             return self.release_volumes(&key);
         }
         let entry = self.state.app_of(&task.id).filter(|_| self.state.feature_level().since_0_4());
@@ -123,7 +131,7 @@ impl ApplyContext<'_> {
         // An evicted instance keeps only the room of its volumes, and waits for the rest.
         let volumes = task.app.resources_with_volumes().minus(&task.app.resources());
         let reserved = claim.reserved.zip(if task.evicted.is_some() { &volumes } else { &wanted }, u64::min);
-        let left = VolumeClaim { has_data: true, used_at: now, reserved, ..VolumeClaim::clone(claim) };
+        let left = VolumeClaim { has_data, used_at: now, reserved, ..VolumeClaim::clone(claim) };
         self.state.remove_claim(&key);
         self.state.insert_claim(left);
     }
@@ -136,7 +144,8 @@ impl ApplyContext<'_> {
                 claim.is_released = true;
             }
         } else if let Some(claim) = self.state.remove_claim(key) {
-            self.state.released_volumes.entry(claim.agent.clone()).or_default().insert(key.clone());
+            self.release_copy(&claim, &claim.current_copy());
+            claim.other_copies().for_each(|copy| self.release_copy(&claim, copy));
         }
     }
 
@@ -154,9 +163,12 @@ impl ApplyContext<'_> {
 
     /// Forgets all volumes of an agent that is forgotten itself.
     pub(super) fn forget_volumes_of(&mut self, agent: &AgentId) {
-        let of_agent = self.state.volumes.iter().filter(|(_, claim)| claim.agent == *agent);
-        let keys: Vec<VolumeKey> = of_agent.map(|(key, _)| key.clone()).collect();
-        keys.iter().for_each(|key| drop(self.state.volumes.remove(key)));
+        let has_copy = |claim: &&Arc<VolumeClaim>| {
+            claim.agent == *agent || claim.other_copies().any(|copy| copy.agent == *agent)
+        };
+        for claim in self.state.volumes.values().filter(has_copy).cloned().collect::<Vec<_>>() {
+            self.forget_copies_on(Arc::unwrap_or_clone(claim), agent);
+        }
         self.state.released_volumes.remove(agent);
     }
 

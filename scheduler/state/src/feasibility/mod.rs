@@ -28,6 +28,7 @@ pub use amounts::Amounts;
 pub use capacity::{CapacityShortfall, ResourceKind};
 pub use devices::DeviceRequirements;
 pub use host_ports::{PortProblem, PortRequirements};
+pub(crate) use requirement::VOLUME_TRANSFERS_SINCE;
 pub use requirement::{
     Feasibility, JOB_VOLUMES_SINCE, OLD_PROTOCOL, ROLES_SINCE, RUNS_SINCE, Requirement, RequirementKind,
     field_value, speaks,
@@ -110,6 +111,8 @@ pub struct Requirements {
     pub per_agent: Option<AppId>,
     /// Whether the amounts are taken from what others have reserved and leave unused.
     pub is_best_effort: bool,
+    /// Whether a cordoned or drained agent may take the task, because a transfer of its volumes has stopped the one before.
+    pub ignores_cordon: bool,
 }
 
 /// The host ports and devices that a task is to get.
@@ -140,6 +143,7 @@ impl Requirements {
             devices: DeviceRequirements::of(template),
             per_agent: template.is_per_agent().then(|| template.id().clone()),
             is_best_effort: template.is_best_effort(),
+            ignores_cordon: false,
         };
         #[cfg(debug_assertions)]
         let requirements = made_up::added_to(requirements);
@@ -198,6 +202,7 @@ impl Requirements {
         unmet: impl Iterator<Item = &'r Requirement> + 'a,
         allocated: Allocated<'a>,
     ) -> impl Iterator<Item = Reason> + 'a {
+        let agent = AgentView { is_cordoned: agent.is_cordoned && !self.ignores_cordon, ..agent };
         let away = agent.reason_against(self.runtime).map(|_| Reason::AgentMaintenance);
         let lacks_devices = move || !agent.has_devices(&self.devices, allocated);
         let lacks_ports = move || !agent.has_ports(&self.ports, allocated);
@@ -243,10 +248,12 @@ impl Requirements {
     /// count the tasks of an app.
     pub fn is_equivalent_to(&self, other: &Self) -> bool {
         // A new field has to be compared too.
-        let Self { of_agent, runtime, amounts, ports, devices, per_agent, is_best_effort } = self;
+        let Self { of_agent, runtime, amounts, ports, devices, per_agent, is_best_effort, ignores_cordon } =
+            self;
         (amounts, runtime, ports, devices) == (&other.amounts, &other.runtime, &other.ports, &other.devices)
             && *per_agent == other.per_agent
             && *is_best_effort == other.is_best_effort
+            && *ignores_cordon == other.ignores_cordon
             && of_agent.iter().all(|it| it.counted().is_none())
             && of_agent.iter().map(|it| &it.kind).eq(other.of_agent.iter().map(|it| &it.kind))
     }

@@ -22,8 +22,8 @@ use spec::resources::Resources;
 use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
 
-use super::{AppEntry, Run, State, Task};
-use crate::feasibility::Requirements;
+use super::{AppEntry, Run, State, Task, VolumeCopies};
+use crate::feasibility::{RequirementKind, Requirements};
 
 /// The volumes of one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +45,8 @@ pub struct VolumeClaim {
     /// The key of the volumes, if they are of an instance of a job. The key of an app's volumes follows from the id of the
     /// task.
     pub job_key: Option<Arc<VolumeKey>>,
+    /// What backups, restores and moves have added.
+    pub copies: VolumeCopies,
 }
 
 spec::tagged_fields!(VolumeClaim {
@@ -56,6 +58,7 @@ spec::tagged_fields!(VolumeClaim {
     6 is_released = false;
     7 index = 0;
     8 job_key = None;
+    9 copies = VolumeCopies::default();
 });
 spec::serde_as_tagged_fields!(VolumeClaim);
 
@@ -169,7 +172,12 @@ impl State {
             None if self.feature_level().since_0_4() => more,
             None => Resources { disk_mib: more.disk_mib, ..Resources::default() },
         };
-        requirements.clone().with_data_on(&claim.agent, hostname, needed)
+        let mut requirements = requirements.clone().with_data_on(&claim.agent, hostname, needed);
+        requirements.ignores_cordon = claim.copies.stopped_incarnation == Some(claim.task.incarnation);
+        if claim.is_held() {
+            requirements.of_agent.push(RequirementKind::HeldData.into());
+        }
+        requirements
     }
 
     /// Adds a claim and reserves its resources.

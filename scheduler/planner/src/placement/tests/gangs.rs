@@ -26,6 +26,7 @@ fn worker(run: Value) -> (Arc<App>, Arc<VolumeClaim>) {
         used_at: NOW,
         is_released: false,
         index: 1,
+        copies: Default::default(),
         job_key: Some(VolumeKey::of_job(&job.id, "worker-1", &task).into()),
         task,
     };

@@ -1,0 +1,182 @@
+//! Applies the steps of backups, restores and moves of volumes.
+
+use std::sync::Arc;
+
+use spec::ids::AgentId;
+use spec::limits::PREVIOUS_VOLUME_COPIES_MAX;
+
+use super::ApplyContext;
+use super::reports::truncated;
+use crate::model::{
+    Goal, KillReason, Outcome, RefusalReason, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal,
+    VolumeStep, VolumeTransfer, VolumeTransferKind,
+};
+
+impl ApplyContext<'_> {
+    pub(super) fn apply_volume_command(&mut self, command: VolumeCommand) -> Result<Outcome, RefusalReason> {
+        let VolumeCommand { volume, id, step } = command;
+        let mut claim = VolumeClaim::clone(self.state.volumes.get(&volume).ok_or(VolumeRefusal::NoVolume)?);
+        let transfer = claim.copies.transfer.clone().filter(|it| it.id == id).ok_or(VolumeRefusal::Ended);
+        match step {
+            VolumeStep::Begin { kind, to } => self.begin_transfer(claim, id, kind, to)?,
+            VolumeStep::Hold => self.hold_volumes(claim, transfer?)?,
+            VolumeStep::Switch => self.finish_transfer(claim, &transfer?)?,
+            VolumeStep::End { failure } => {
+                transfer?;
+                self.end_transfer(&mut claim, failure.as_deref());
+                self.replace_claim(claim);
+            }
+            VolumeStep::DeletePrevious => {
+                let is_healthy = self.state.tasks.get(&claim.task).is_some_and(|task| task.is_serving());
+                if is_healthy && claim.copies.number == id && claim.copies.transfer.is_none() {
+                    for copy in std::mem::take(&mut claim.copies.previous) {
+                        self.release_copy(&claim, &copy);
+                    }
+                    self.replace_claim(claim);
+                }
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn begin_transfer(
+        &mut self,
+        mut claim: VolumeClaim,
+        id: u64,
+        kind: VolumeTransferKind,
+        to: Option<AgentId>,
+    ) -> Result<(), VolumeRefusal> {
+        if let Some(other) = &claim.copies.transfer {
+            return Err(VolumeRefusal::Busy(other.kind));
+        }
+        // A repeated command must not make a copy that exists the target.
+        if id == 0 || id == claim.copies.number || claim.copies.previous.iter().any(|copy| copy.number == id)
+        {
+            return Err(VolumeRefusal::Ended);
+        }
+        let target = match kind {
+            VolumeTransferKind::Backup => None,
+            VolumeTransferKind::Revert => {
+                Some(claim.copies.previous.last().ok_or(VolumeRefusal::NoPrevious)?.clone())
+            }
+            VolumeTransferKind::Move | VolumeTransferKind::Restore => {
+                Some(VolumeCopy { agent: to.unwrap_or_else(|| claim.agent.clone()), number: id })
+            }
+        };
+        let transfer = VolumeTransfer { id, kind, began_at: self.state.now, target, is_held: false };
+        self.state.check_transfer(&claim, &transfer)?;
+        if transfer.target.is_some() {
+            self.check_no_run(&claim)?;
+        }
+        (claim.copies.transfer, claim.copies.failure) = (Some(transfer), None);
+        self.replace_claim(claim);
+        Ok(())
+    }
+
+    /// A run would count the end of its task as a failure, or start all of its instances again.
+    fn check_no_run(&self, claim: &VolumeClaim) -> Result<(), VolumeRefusal> {
+        let task = self.state.tasks.get(&claim.task).filter(|task| !task.is_unreachable());
+        if claim.job_key.is_some() && task.is_some() { Err(VolumeRefusal::UsedByRun) } else { Ok(()) }
+    }
+
+    fn hold_volumes(
+        &mut self,
+        mut claim: VolumeClaim,
+        transfer: VolumeTransfer,
+    ) -> Result<(), VolumeRefusal> {
+        self.state.check_transfer(&claim, &transfer)?;
+        self.check_no_run(&claim)?;
+        let task = claim.task.clone();
+        let is_wanted = self.state.tasks.get(&task).is_some_and(|task| task.goal == Goal::Running);
+        let is_stopped = is_wanted && claim.job_key.is_none();
+        if is_stopped {
+            claim.copies.stopped_incarnation = Some(task.incarnation);
+        }
+        claim.copies.transfer = Some(VolumeTransfer { is_held: true, ..transfer });
+        self.replace_claim(claim);
+        if is_stopped {
+            self.set_goal(&task, Goal::Restarting, KillReason::VolumesHeld);
+        }
+        Ok(())
+    }
+
+    fn finish_transfer(
+        &mut self,
+        claim: VolumeClaim,
+        transfer: &VolumeTransfer,
+    ) -> Result<(), VolumeRefusal> {
+        let target = transfer.target.clone().ok_or(VolumeRefusal::Ended)?;
+        self.state.check_transfer(&claim, transfer)?;
+        if !self.state.is_at_rest(&claim) {
+            return Err(VolumeRefusal::InUse);
+        }
+        // A task on a lost agent is given up. If the agent returns, it is told to kill the task.
+        self.expunge(std::slice::from_ref(&claim.task));
+        let claim = self.state.volumes.get(&claim.key()).cloned().ok_or(VolumeRefusal::NoVolume)?;
+        let mut claim = Arc::unwrap_or_clone(claim);
+        claim.copies.previous.push(claim.current_copy());
+        self.use_copy(&mut claim, target);
+        if claim.copies.previous.len() > PREVIOUS_VOLUME_COPIES_MAX {
+            // The oldest is the last one with which a task was healthy.
+            let dropped = claim.copies.previous.remove(1);
+            self.release_copy(&claim, &dropped);
+        }
+        claim.copies.transfer = None;
+        if transfer.kind == VolumeTransferKind::Revert {
+            // It often goes back to an agent that is being drained.
+            claim.copies.stopped_incarnation = Some(claim.task.incarnation);
+        }
+        self.replace_claim(claim);
+        Ok(())
+    }
+
+    /// Has the next task use another copy. What its agent cannot reserve now, that task waits for.
+    fn use_copy(&self, claim: &mut VolumeClaim, copy: VolumeCopy) {
+        claim.copies.previous.retain(|previous| *previous != copy);
+        if let Some(agent) = self.state.agents.get(&copy.agent).filter(|agent| agent.id != claim.agent) {
+            claim.reserved = claim.reserved.zip(&agent.free(), u64::min);
+        }
+        (claim.agent, claim.copies.number, claim.has_data) = (copy.agent, copy.number, true);
+    }
+
+    /// Takes the transfer out of a claim that is stored afterwards.
+    fn end_transfer(&mut self, claim: &mut VolumeClaim, failure: Option<&str>) {
+        let Some(transfer) = claim.copies.transfer.take() else { return };
+        claim.copies.failed_at = self.state.now;
+        claim.copies.failure =
+            failure.map(|why| truncated(&format!("The {} failed: {why}", transfer.kind.name())));
+        if let Some(target) = transfer.target.filter(|target| !claim.copies.previous.contains(target)) {
+            self.release_copy(claim, &target);
+        }
+    }
+
+    /// Has the agent of a copy delete it.
+    pub(super) fn release_copy(&mut self, claim: &VolumeClaim, copy: &VolumeCopy) {
+        self.state
+            .released_volumes
+            .entry(copy.agent.clone())
+            .or_default()
+            .insert(claim.directory(copy.number));
+    }
+
+    /// Forgets the copies of a claim that are on an agent. If tasks use one of them, they go back to a previous copy. If there is
+    /// none, the claim is removed.
+    pub(super) fn forget_copies_on(&mut self, mut claim: VolumeClaim, agent: &AgentId) {
+        if claim.agent == *agent || claim.transfer_target().is_some_and(|target| target.agent == *agent) {
+            self.end_transfer(&mut claim, Some("its agent was removed"));
+        }
+        claim.copies.previous.retain(|copy| copy.agent != *agent);
+        if claim.agent == *agent {
+            let Some(previous) = claim.copies.previous.last().cloned() else {
+                return drop(self.state.remove_claim(&claim.key()));
+            };
+            self.use_copy(&mut claim, previous);
+        }
+        self.replace_claim(claim);
+    }
+
+    fn replace_claim(&mut self, claim: VolumeClaim) {
+        self.state.remove_claim(&claim.key());
+        self.state.insert_claim(claim);
+    }
+}

@@ -1,0 +1,197 @@
+//! Tests of backups, restores and moves of volumes: whatever happens, one complete copy has the only task.
+
+use spec::limits::PREVIOUS_VOLUME_COPIES_MAX;
+use spec::volumes::VolumeKey;
+
+use super::*;
+
+/// Three agents, and an app whose task runs on the first one.
+struct Database {
+    test: TestState,
+    volume: VolumeKey,
+}
+
+impl Database {
+    fn new() -> Self {
+        let mut test = TestState::new(0);
+        for number in 0..3 {
+            let info =
+                AgentInfo { version: "0.4.0".into(), hostname: format!("n{number}"), ..info_with_disk() };
+            test.run(Command::RegisterAgent { id: None, info });
+        }
+        let volume = VolumeKey::of_instance(&test.run_app(resident(json!({"instances": 1})))[0].instance);
+        Self { test, volume }
+    }
+
+    fn claim(&self) -> &VolumeClaim {
+        &self.test.state.volumes[&self.volume]
+    }
+
+    fn step(&mut self, id: u64, step: VolumeStep) -> Result<(), VolumeRefusal> {
+        let outcome = self.test.run(Command::Volume(VolumeCommand { volume: self.volume.clone(), id, step }));
+        let state = &self.test.state;
+        assert_eq!(broken_invariants(state), Vec::<String>::new());
+        assert_eq!(State::restore(state.snapshot().collect::<Vec<_>>()).as_ref(), Ok(state));
+        match outcome {
+            Outcome::Refused(RefusalReason::Volume(refusal)) => Err(refusal),
+            Outcome::Done => Ok(()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn begin(&mut self, id: u64, kind: VolumeTransferKind, to: usize) -> Result<(), VolumeRefusal> {
+        self.step(id, VolumeStep::Begin { kind, to: Some(self.test.agent(to)) })
+    }
+
+    fn stop(&mut self, id: u64) {
+        assert_eq!(self.step(id, VolumeStep::Hold), Ok(()));
+        let task = self.claim().task.clone();
+        self.test.report_state(&task, TaskState::Killed);
+    }
+
+    fn transfer(&mut self, id: u64, kind: VolumeTransferKind, to: usize) {
+        assert_eq!(self.begin(id, kind, to), Ok(()));
+        self.stop(id);
+        assert_eq!(self.step(id, VolumeStep::Switch), Ok(()));
+    }
+
+    /// Whether a task can be placed on this agent.
+    fn starts_on(&mut self, agent: usize) -> bool {
+        !self.test.place("/db", agent, &[31_000]).is_empty()
+    }
+
+    fn released(&self, agent: usize) -> Vec<VolumeKey> {
+        self.test.state.released_volumes.get(&self.test.agent(agent)).into_iter().flatten().cloned().collect()
+    }
+
+    fn lose(&mut self, agent: usize) {
+        self.test.run(Command::MarkAgentLost { id: self.test.agent(agent) });
+    }
+}
+
+/// Restores one volume and holds it for another restore. The backup of a second one fails.
+pub(super) fn use_transfers(test: &mut TestState) {
+    test.run(Command::RegisterAgent {
+        id: None,
+        info: AgentInfo { version: "0.4.0".into(), ..info_with_disk() },
+    });
+    test.deploy(vec![App { id: id("/moved"), ..resident(json!({"instances": 2})) }]);
+    let tasks = test.place("/moved", test.state.agents.len() - 1, &[31_040, 31_041]);
+    let step = |test: &mut TestState, task: &TaskId, id, step| {
+        let command = VolumeCommand { volume: VolumeKey::of_instance(&task.instance), id, step };
+        assert_eq!(test.run(Command::Volume(command)), Outcome::Done);
+    };
+    let begin = |kind| VolumeStep::Begin { kind, to: None };
+    step(test, &tasks[0], 1, begin(VolumeTransferKind::Restore));
+    step(test, &tasks[0], 1, VolumeStep::Hold);
+    test.report_state(&tasks[0], TaskState::Killed);
+    step(test, &tasks[0], 1, VolumeStep::Switch);
+    step(test, &tasks[0], 1, VolumeStep::DeletePrevious);
+    step(test, &tasks[0], 2, begin(VolumeTransferKind::Restore));
+    step(test, &tasks[0], 2, VolumeStep::Hold);
+    step(test, &tasks[1], 3, begin(VolumeTransferKind::Backup));
+    step(test, &tasks[1], 3, VolumeStep::End { failure: Some("it was cancelled".into()) });
+}
+
+#[test]
+fn a_move_switches_only_after_the_task_has_ended_and_keeps_the_source_until_it_is_healthy() {
+    let mut db = Database::new();
+    assert_eq!(db.begin(7, VolumeTransferKind::Move, 1), Ok(()));
+    assert_eq!(db.step(7, VolumeStep::Switch), Err(VolumeRefusal::InUse));
+    assert_eq!(db.step(7, VolumeStep::Hold), Ok(()));
+    assert_eq!(db.step(7, VolumeStep::Switch), Err(VolumeRefusal::InUse));
+    db.stop(7);
+    assert!(!db.starts_on(0) && !db.starts_on(1));
+    assert_eq!(db.step(7, VolumeStep::Switch), Ok(()));
+    assert_eq!(db.step(7, VolumeStep::End { failure: None }), Err(VolumeRefusal::Ended));
+    assert_eq!(db.test.state.agents[&db.test.agent(0)].reserved, Resources::default());
+    assert!(!db.starts_on(0) && db.starts_on(1));
+
+    assert_eq!((db.step(7, VolumeStep::DeletePrevious), db.released(0)), (Ok(()), Vec::new()));
+    let task = db.claim().task.clone();
+    db.test.report_state(&task, TaskState::Running);
+    assert_eq!(db.step(7, VolumeStep::DeletePrevious), Ok(()));
+    assert_eq!((db.released(0), db.released(1)), (vec![db.volume.clone()], Vec::new()));
+}
+
+#[test]
+fn after_a_failed_move_the_task_returns_to_its_drained_agent_and_the_partial_copy_is_deleted() {
+    let mut db = Database::new();
+    let change = SchedulingChange::Drain { timeout_millis: None };
+    db.test.run(Command::SetScheduling { agent: db.test.agent(0), change });
+    assert_eq!(db.begin(7, VolumeTransferKind::Move, 1), Ok(()));
+    db.stop(7);
+    assert_eq!(db.step(7, VolumeStep::End { failure: Some("the disk is full".into()) }), Ok(()));
+    assert_eq!(db.step(7, VolumeStep::Switch), Err(VolumeRefusal::Ended));
+    assert_eq!(db.claim().copies.failure.as_deref(), Some("The move failed: the disk is full"));
+    assert_eq!((db.released(0), db.released(1)), (Vec::new(), vec![db.claim().directory(7)]));
+    assert!(!db.starts_on(1) && db.starts_on(0));
+}
+
+#[test]
+fn a_restore_gives_up_a_task_only_if_its_agent_was_lost_before() {
+    let mut db = Database::new();
+    assert_eq!(db.begin(7, VolumeTransferKind::Restore, 1), Ok(()));
+    db.test.advance(1_000);
+    db.lose(0);
+    let lost = Err(VolumeRefusal::AgentLost("n0".into()));
+    assert_eq!(db.step(7, VolumeStep::Hold), lost);
+    assert_eq!(db.step(7, VolumeStep::End { failure: None }), Ok(()));
+    assert_eq!(db.begin(8, VolumeTransferKind::Move, 1), lost);
+
+    assert_eq!(db.begin(8, VolumeTransferKind::Restore, 1), Ok(()));
+    assert_eq!((db.step(8, VolumeStep::Hold), db.step(8, VolumeStep::Switch)), (Ok(()), Ok(())));
+    assert!(db.test.tasks("/db").is_empty() && db.starts_on(1));
+}
+
+#[test]
+fn a_revert_or_the_removal_of_the_target_goes_back_to_the_source() {
+    for is_removed in [false, true] {
+        let mut db = Database::new();
+        let source = db.claim().current_copy();
+        db.transfer(7, VolumeTransferKind::Move, 1);
+        db.lose(1);
+        if is_removed {
+            assert_eq!(db.test.run(Command::ForgetAgent { id: db.test.agent(1) }), Outcome::Done);
+        } else {
+            db.transfer(8, VolumeTransferKind::Revert, 0);
+        }
+        assert_eq!((db.claim().current_copy(), db.released(0)), (source, Vec::new()));
+        assert!(db.starts_on(0));
+    }
+}
+
+#[test]
+fn repeated_restores_keep_the_last_copy_that_has_worked() {
+    let mut db = Database::new();
+    (1..=10).for_each(|id| db.transfer(id, VolumeTransferKind::Restore, 0));
+    let previous = &db.claim().copies.previous;
+    assert_eq!((previous.len(), previous[0].number), (PREVIOUS_VOLUME_COPIES_MAX, 0));
+}
+
+#[test]
+fn a_transfer_that_cannot_succeed_is_refused_before_the_task_stops() {
+    let mut db = Database::new();
+    assert_eq!(db.begin(7, VolumeTransferKind::Move, 0), Err(VolumeRefusal::AlreadyThere("n0".into())));
+    assert_eq!(db.begin(7, VolumeTransferKind::Revert, 0), Err(VolumeRefusal::NoPrevious));
+    assert_eq!(db.begin(7, VolumeTransferKind::Move, 1), Ok(()));
+    assert_eq!(
+        db.begin(8, VolumeTransferKind::Backup, 0),
+        Err(VolumeRefusal::Busy(VolumeTransferKind::Move))
+    );
+    db.test.run(Command::SetScheduling { agent: db.test.agent(1), change: SchedulingChange::Cordon });
+    assert!(matches!(db.step(7, VolumeStep::Hold), Err(VolumeRefusal::DoesNotFit { .. })));
+    assert!(db.test.task(&db.claim().task).is_serving());
+    let target = db.test.state.target_for_claim(db.claim(), |_| true);
+    assert_eq!(target.map(|agent| agent.id.clone()), Some(db.test.agent(2)));
+}
+
+#[test]
+fn a_wipe_deletes_every_copy() {
+    let mut db = Database::new();
+    db.transfer(7, VolumeTransferKind::Move, 1);
+    assert_eq!(db.begin(8, VolumeTransferKind::Move, 2), Ok(()));
+    let (tasks, copies) = (vec![db.claim().task.clone()], [0, 7, 8].map(|it| vec![db.claim().directory(it)]));
+    db.test.run(Command::KillTasks { tasks, wipe: true, reason: KillReason::Requested });
+    assert_eq!([0, 1, 2].map(|agent| db.released(agent)), copies);
+}
