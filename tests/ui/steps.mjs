@@ -812,6 +812,7 @@ async function allPages() {
     task: `/ui/task/${id}`,
     'edit-app': '/ui/edit-app/shop/web',
     routes: '/ui/routes',
+    volumes: '/ui/volumes',
     jobs: '/ui/jobs',
     job: '/ui/job/report',
     'edit-job': '/ui/edit-job/report',

@@ -3,4 +3,6 @@
 pub mod data_dir;
 pub mod hollow_identities;
 pub(crate) mod task_users;
+mod volume_archive;
+pub(crate) mod volume_calls;
 pub mod volumes;

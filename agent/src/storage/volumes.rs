@@ -1,11 +1,12 @@
 //! Persistent volumes: directories that outlive the tasks that use them. They are deleted only when the leader says so,
 //! never to make room.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
 
 use ring::digest;
 use spec::app::App;
@@ -15,6 +16,7 @@ use spec::volumes::VolumeKey;
 use system::files;
 use tokio_util::sync::CancellationToken;
 
+use super::volume_calls::CopyProgress;
 use crate::host::user::NUMBERS;
 use crate::host::user::UnixUser;
 use crate::runtimes::docker::remove_if_denied;
@@ -37,12 +39,28 @@ pub struct Volumes {
     removing: Mutex<()>,
     /// Locked while a runtime is recorded, which the containers of one task do at the same time.
     recording: Mutex<()>,
+    /// The copies that transfers have read or written lately.
+    transferred: Mutex<BTreeMap<VolumeKey, Weak<Mutex<CopyProgress>>>>,
 }
 
 impl Volumes {
     /// The volumes below a data directory. Nothing is created before there is one.
     pub fn new(data_dir: &Path) -> Self {
-        Self { root: data_dir.join(DIR), removing: Mutex::default(), recording: Mutex::default() }
+        Self {
+            root: data_dir.join(DIR),
+            removing: Mutex::default(),
+            recording: Mutex::default(),
+            transferred: Mutex::default(),
+        }
+    }
+
+    /// Returns what earlier calls of a transfer have found out about these volumes, as long as somebody keeps it.
+    pub(super) fn progress_of(&self, key: &VolumeKey) -> Arc<Mutex<CopyProgress>> {
+        let mut transferred = self.transferred.lock().unwrap_or_else(PoisonError::into_inner);
+        transferred.retain(|_, progress| progress.strong_count() > 0);
+        let progress = transferred.get(key).and_then(Weak::upgrade).unwrap_or_default();
+        transferred.insert(key.clone(), Arc::downgrade(&progress));
+        progress
     }
 
     /// The directory of all volumes with this key.
@@ -143,6 +161,13 @@ impl Volumes {
     }
 
     fn remove_one(&self, key: &VolumeKey, docker_socket: Option<&Path>) -> io::Result<()> {
+        let progress = self.progress_of(key);
+        let mut progress = match progress.try_lock() {
+            Ok(progress) => progress,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => return Err(io::Error::other("a transfer still uses them")),
+        };
+        *progress = CopyProgress::default();
         match ConfinedDir::open(&self.root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             root => {

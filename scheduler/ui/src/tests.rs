@@ -162,6 +162,7 @@ fn every_value_is_escaped() {
         "/ui/edit-job/report".to_owned(),
         "/ui/queue".to_owned(),
         "/ui/routes".to_owned(),
+        "/ui/volumes".to_owned(),
         format!("/ui/agents{query}"),
         agent,
         "/ui/map".to_owned(),
@@ -306,9 +307,15 @@ fn the_page_of_a_lost_agent_names_the_commands_for_it() {
         is_released: false,
         index: 0,
         job_key: None,
+        copies: Default::default(),
     };
     state.volumes.insert(claim.key(), Arc::new(claim));
     assert!(offers(&state, "off") && !offers(&state, "remove"));
+    let html = page(&state, "/ui/volumes");
+    assert!(
+        html.contains("href=\"/ui/app/db\"") && html.contains("lost") && !html.contains("volumes move"),
+        "{html}"
+    );
     let html = page(&state, "/ui/agent/a");
     assert!(html.contains("<code>clusterctl agents remove a --wipe</code>") && html.contains("a?wipe=true"));
     assert!(html.contains("reserved for persistent volumes of /db, also"), "{html}");

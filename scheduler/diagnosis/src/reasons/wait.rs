@@ -120,6 +120,8 @@ pub enum WaitReason {
     OnSilentAgent { host: String, has_others: bool },
     #[error("agent {host} is lost, and the task waits for its data there")]
     DataLost { host: String },
+    #[error("the task is stopped for the {} of its volumes; `clusterctl volumes` shows how far that is", .0.name())]
+    VolumesHeld(state::VolumeTransferKind),
     #[error("the agent of the task is lost{}", after("; another one takes its place at ", .replaced_at))]
     Lost { replaced_at: Option<Timestamp> },
     #[error(
@@ -337,7 +339,7 @@ fn port_definition(port: Option<u16>) -> String {
 /// Why a task of a drained agent has not moved.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum StayReason {
-    #[error("persistent volumes are on this agent")]
+    #[error("persistent volumes are on this agent (`clusterctl volumes move` moves them)")]
     Volumes,
     #[error("the agent is lost; if its machine is off, `{0}` starts the task elsewhere")]
     AgentLost(SuggestedCommand),

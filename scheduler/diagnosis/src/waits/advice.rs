@@ -127,6 +127,7 @@ pub(super) fn for_wait(
             }
             obstacle.advice(entry)
         }
+        WaitCause::Start if matches!(wait.reason, crate::reasons::WaitReason::VolumesHeld(_)) => return None,
         WaitCause::LaunchDelay | WaitCause::Start | WaitCause::Health | WaitCause::Readiness
             if last_failure().is_some() =>
         {

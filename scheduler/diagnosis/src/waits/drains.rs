@@ -88,7 +88,7 @@ fn obstacle(state: &State, task: &Task, reports: &QueueReports) -> Option<StayRe
         return None;
     }
     if !task.must_migrate() {
-        return Some(StayReason::Volumes);
+        return (!moves_with_volumes(state, task)).then_some(StayReason::Volumes);
     }
     if task.is_unreachable() {
         let agent = NamedAgent::of(state, state.agents.get(&task.agent)?);
@@ -125,6 +125,14 @@ fn obstacle(state: &State, task: &Task, reports: &QueueReports) -> Option<StayRe
         host: failure.host.clone(),
         failure: failure.reason().to_owned(),
     })
+}
+
+/// Whether the volumes of a task are on their way to another agent.
+fn moves_with_volumes(state: &State, task: &Task) -> bool {
+    state
+        .claim_of(task)
+        .and_then(|claim| claim.transfer_target())
+        .is_some_and(|target| target.agent != task.agent)
 }
 
 /// Returns why a task that leaves a drained agent has not ended yet, if the agent cannot end it now: it does not answer, or its
@@ -216,7 +224,7 @@ pub fn drain_ends_at(state: &State, task: &Task) -> Option<Timestamp> {
 
 /// Returns what becomes of a task of an app whose agent is drained.
 pub(super) fn drained_reason(state: &State, task: &Task) -> WaitReason {
-    match task.can_move() {
+    match task.can_move() || moves_with_volumes(state, task) {
         _ if task.app.per_agent => WaitReason::EndsLast,
         true => drain_ends_at(state, task).map_or(WaitReason::Moves, WaitReason::MovesOrEnds),
         false => drain_ends_at(state, task).map_or(WaitReason::StaysWithData, WaitReason::EndsWithData),

@@ -39,6 +39,8 @@ pub(super) fn missing(state: &State, entry: &AppEntry, reports: &QueueReports, n
     }
     let data = lost_data(state, id, count);
     let count = count - data.as_ref().map_or(0, |wait| wait.count);
+    let held = held_data(state, id, count);
+    let count = count - held.as_ref().map_or(0, |wait| wait.count);
     let others = (count > 0).then(|| {
         let (mut cause, mut reason, until) = pending_cause(state, entry, reports, now);
         let (report, mut advice) = (reports.get(id), None);
@@ -62,7 +64,15 @@ pub(super) fn missing(state: &State, entry: &AppEntry, reports: &QueueReports, n
         let since = report.map_or(entry.app.version, |report| report.since);
         Wait { until, count, advice, ..Wait::new(id, cause, reason, since) }
     });
-    data.into_iter().chain(others).collect()
+    data.into_iter().chain(held).chain(others).collect()
+}
+
+/// Returns the wait of missing tasks whose volumes a backup, a restore or a move holds.
+fn held_data(state: &State, app: &AppId, missing: usize) -> Option<Wait> {
+    let claims = state.idle_claims(app);
+    let held: Vec<_> = claims.iter().take(missing).filter(|claim| claim.is_held()).collect();
+    let (kind, since) = (held.first()?.copies.transfer.as_ref()?.kind, held.first()?.used_at);
+    Some(Wait { count: held.len(), ..Wait::new(app, WaitCause::Start, WaitReason::VolumesHeld(kind), since) })
 }
 
 /// Returns the wait of missing tasks for lost agents that have their data, given the number of all missing tasks.

@@ -42,7 +42,19 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
          `clusterctl agents` lists the agents"
             .to_owned()
     });
+    let claims = || state.volume_claims(&entry.app.id);
+    let failed_transfer = claims().find_map(|claim| claim.recent_failure(state.now));
+    let failed_transfer = failed_transfer.map(|failure| format!("its volumes are unchanged. {failure}"));
+    let kept = claims().find(|claim| !claim.copies.previous.is_empty()).map(|claim| {
+        format!(
+            "no task has been healthy since its volumes were moved or restored. `clusterctl volumes revert {}` goes back \
+             to the earlier copy",
+            state::short_task(&claim.task)
+        )
+    });
     unrestored
+        .chain(failed_transfer)
+        .chain(kept)
         .chain(nowhere)
         .chain(failing)
         .chain(anonymous)

@@ -11,7 +11,7 @@ use views::json::agent::{agent_details, agent_tasks};
 use views::json::measured_agents::MeasuredAgents;
 
 use crate::context::ApiContext;
-use crate::handlers::changes;
+use crate::handlers::{changes, volumes};
 use crate::requests::paging::{self, RequestedPage};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
@@ -59,9 +59,15 @@ pub(crate) async fn schedule(
     Ok(response::with_warnings(get(api, request, id)?, &warnings))
 }
 
-/// With `deadline`, in seconds, tasks that the agent still has after that time are ended.
+/// With `deadline`, in seconds, tasks that the agent still has after that time are ended. With `moveVolumes`, its persistent volumes
+/// move as well.
 pub(crate) async fn drain(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
-    schedule(api, request, id, SchedulingChange::Drain { timeout_millis: drain_timeout(request)? }).await
+    let change = SchedulingChange::Drain { timeout_millis: drain_timeout(request)? };
+    let staying = match request.query.flag("moveVolumes", false) {
+        true => volumes::move_all_from(api, &AgentId::new(id)).await?,
+        false => Vec::new(),
+    };
+    Ok(response::with_warnings(schedule(api, request, id, change).await?, &staying))
 }
 
 fn drain_timeout(request: &ApiRequest) -> ApiResult<Option<u64>> {

@@ -18,7 +18,7 @@ use ui::{PageRoute, StateFreshness};
 use views::json::measured_agents::MeasuredAgents;
 
 use crate::context::ApiContext;
-use crate::handlers::masters;
+use crate::handlers::{masters, volumes};
 use crate::leader::leader_proxy::KnownLeader;
 use crate::requests::request::ApiRequest;
 use crate::responses::response;
@@ -56,6 +56,10 @@ impl LeaderData {
                 _ => matches!(route, PageRoute::Queue),
             };
             measured.standings = api.cluster.standings(is_shown).into();
+        }
+        if *route == PageRoute::Volumes {
+            master::volume_transfers::measure(api.cluster.unrestricted(), LEADER_TIMEOUT / 2).await;
+            measured.volumes = volumes::measurements(api);
         }
         Self { index: api.cluster.unrestricted().state().index, measured, masters }
     }

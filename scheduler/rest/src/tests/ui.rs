@@ -127,6 +127,7 @@ async fn each_link_and_each_action_of_a_page_has_a_route() {
         "/ui/job/report",
         "/ui/queue",
         "/ui/routes",
+        "/ui/volumes",
     ];
     let more =
         ["/ui/agents", &agent, &task, "/ui/map", "/ui/masters", "/ui/events", "/ui/new-app", "/ui/new-job"];

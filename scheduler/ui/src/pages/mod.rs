@@ -15,6 +15,7 @@ mod queue;
 mod routes;
 mod shares;
 mod task;
+mod volumes;
 
 use std::collections::BTreeSet;
 
@@ -53,6 +54,7 @@ pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
         PageRoute::EditJob(id) => editor::job_page(context, id.as_deref()),
         PageRoute::Queue => queue::page(context),
         PageRoute::Routes => routes::page(context),
+        PageRoute::Volumes => volumes::page(context),
         PageRoute::Agents => agents::list_page_of_agents(context),
         PageRoute::Agent(id) => agents::page(context, id),
         PageRoute::Map => map::page(context),

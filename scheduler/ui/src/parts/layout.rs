@@ -27,12 +27,13 @@ static FINGERPRINT: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// The pages of the navigation.
-const PAGES: [(&str, &str, PageRoute); 9] = [
+const PAGES: [(&str, &str, PageRoute); 10] = [
     ("/ui", "Overview", PageRoute::Overview),
     ("/ui/apps", "Apps", PageRoute::Apps),
     ("/ui/routes", "Routes", PageRoute::Routes),
     ("/ui/jobs", "Jobs", PageRoute::Jobs),
     ("/ui/queue", "Queue", PageRoute::Queue),
+    ("/ui/volumes", "Volumes", PageRoute::Volumes),
     ("/ui/agents", "Agents", PageRoute::Agents),
     ("/ui/map", "Map", PageRoute::Map),
     ("/ui/masters", "Masters", PageRoute::Masters),

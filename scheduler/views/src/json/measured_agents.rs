@@ -17,6 +17,7 @@ use state::agent_condition::ObservedConditions;
 use state::{Agent, Scheduling, State};
 
 use super::shares::Standings;
+use super::volumes::VolumeMeasurement;
 
 /// What the leader has measured of agents and keeps in memory only. It sends this to other masters for their pages, so the
 /// names and types of the fields are a part of that format (`rest::pages::leader_data`).
@@ -45,6 +46,9 @@ pub struct MeasuredAgents {
     /// Whether they also serve every app at `APP.localhost`.
     #[serde(default)]
     pub serves_localhost: bool,
+    /// What is known of persistent volumes, by their keys; only for the page that shows them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, VolumeMeasurement>,
     /// Days left of certificates, by key. Pages do not show them.
     #[serde(skip)]
     pub certificates: BTreeMap<KeyId, u64>,
@@ -82,6 +86,7 @@ impl MeasuredAgents {
             problem_times: Arc::new(self.problem_times.without_apps()),
             ingresses: self.ingresses.clone(),
             serves_localhost: self.serves_localhost,
+            volumes: self.volumes.clone(),
             certificates: BTreeMap::new(),
         }
     }

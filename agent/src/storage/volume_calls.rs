@@ -1,0 +1,252 @@
+//! Answers the leader's calls that copy, pack, unpack and measure persistent volumes.
+//!
+//! Nothing here changes the copy that tasks use: a move or a restore writes to a directory of its own.
+
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use blobs::{BlockReader, Scan, ScanMode, Tree, WriteOptions};
+use spec::limits::MANIFEST_BYTES_MAX;
+use spec::volumes::VolumeKey;
+use system::disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
+use system::files;
+use tokio::task::spawn_blocking;
+use transfer::{TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
+
+use super::volume_archive;
+use super::volumes::Volumes;
+use crate::sandbox::ConfinedDir;
+
+/// How long the result of a call is kept for the next one. After that, all files are read again.
+const KEPT_TIME: Duration = Duration::from_secs(3600);
+/// A list of blocks takes a little more than their hashes in a manifest.
+const LIST_BYTES_MAX: usize = 2 * MANIFEST_BYTES_MAX;
+
+/// What the agent knows of one copy between the calls of a move. Its lock is held while the copy is written.
+#[derive(Debug, Default)]
+pub(super) struct CopyProgress {
+    /// On the source: the last scan.
+    scan: Option<Scan>,
+    /// On the target: what the directory contains, if that is known.
+    written: Option<Tree>,
+    /// On the target: the pass in progress, and what the directory is to contain after it.
+    wanted: Option<(u64, Tree)>,
+}
+
+/// Answers a call. `is_in_use`: a task that has to have ended for it may still run.
+pub(crate) async fn answer(
+    volumes: &Volumes,
+    call: VolumeCall,
+    is_in_use: bool,
+    body: TransferBody,
+) -> TransferResult {
+    if is_in_use {
+        return Err(TransferError::Unavailable("the task of the volume has not stopped".to_owned()));
+    }
+    let (path, progress) = (volumes.path(&call.directory), volumes.progress_of(&call.directory));
+    let _kept = KeptProgress(progress.clone());
+    Ok(match call.action {
+        VolumeAction::Scan => blocking(move || scan(&path, &mut locked(&progress))).await?.into(),
+        VolumeAction::Compare { pass } => {
+            let manifest = body.into_bytes(MANIFEST_BYTES_MAX).await?;
+            blocking(move || compare(&path, &mut locked(&progress), pass, &manifest)).await?.into()
+        }
+        VolumeAction::ReadBlocks => {
+            let blocks = blobs::decode_refs(&body.into_bytes(LIST_BYTES_MAX).await?)?;
+            TransferBody::written_by(move |out| {
+                let progress = locked(&progress);
+                let mut source = progress.scan.as_ref().ok_or_else(restarted)?;
+                blobs::send_blocks(&blocks, &mut source, out).map(drop)
+            })
+        }
+        VolumeAction::WriteBlocks { pass, is_last } => {
+            body.read_by(move |mut input| write(&path, &mut locked(&progress), pass, is_last, &mut input))
+                .await?;
+            TransferBody::default()
+        }
+        VolumeAction::Pack => {
+            TransferBody::written_by(move |out| {
+                check_exists(&path)?;
+                volume_archive::pack(&path, out)
+            })
+            .started()
+            .await?
+        }
+        VolumeAction::Unpack { names } => {
+            body.read_by(move |mut input| {
+                let _writing = locked(&progress);
+                files::make_dir(parent_of(&path), files::PRIVATE)?;
+                files::make_dir(&path, files::PRIVATE)?;
+                volume_archive::unpack(&mut input, &path, &names)
+            })
+            .await?;
+            TransferBody::default()
+        }
+    })
+}
+
+/// Answers with the bytes that each of the copies in the body takes on disk; `null` for one that cannot be read.
+pub(crate) async fn measure(volumes: &Volumes, body: TransferBody) -> TransferResult {
+    let keys: Vec<VolumeKey> = body.into_json(LIST_BYTES_MAX).await?;
+    let paths: Vec<_> = keys.iter().map(|key| volumes.path(key)).collect();
+    let used = |path: &Path| Some(ConfinedDir::open(path).ok()?.disk_usage(u64::MAX).ok()?.bytes);
+    let bytes: Vec<Option<u64>> = blocking(move || Ok(paths.iter().map(|path| used(path)).collect())).await?;
+    Ok(TransferBody::json(&bytes))
+}
+
+/// Keeps the progress of a copy for [`KEPT_TIME`] after it is dropped, since nobody says when a move has failed.
+struct KeptProgress(Arc<Mutex<CopyProgress>>);
+
+impl Drop for KeptProgress {
+    fn drop(&mut self) {
+        let progress = self.0.clone();
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                tokio::time::sleep(KEPT_TIME).await;
+                drop(progress);
+            });
+        }
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    spawn_blocking(work).await?
+}
+
+fn locked(progress: &Mutex<CopyProgress>) -> MutexGuard<'_, CopyProgress> {
+    progress.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The error after which the leader begins the pass again.
+fn restarted() -> io::Error {
+    io::Error::new(ErrorKind::ConnectionAborted, "the agent has lost track of the copy")
+}
+
+fn parent_of(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}
+
+fn check_exists(path: &Path) -> io::Result<()> {
+    match path.try_exists()? {
+        true => Ok(()),
+        false => Err(io::Error::new(ErrorKind::NotFound, format!("{} does not exist", path.display()))),
+    }
+}
+
+fn scan(path: &Path, progress: &mut CopyProgress) -> io::Result<Vec<u8>> {
+    check_exists(path)?;
+    let scan = blobs::scan(path, ScanMode::Exact { previous: progress.scan.as_ref() })?;
+    Ok(progress.scan.insert(scan).tree.encode())
+}
+
+fn compare(path: &Path, progress: &mut CopyProgress, pass: u64, manifest: &[u8]) -> io::Result<Vec<u8>> {
+    let tree = Tree::decode(manifest)?;
+    files::make_dir(parent_of(path), files::PRIVATE)?;
+    if progress.written.is_none() && path.try_exists()? {
+        progress.written = Some(blobs::scan(path, ScanMode::Exact { previous: None })?.tree);
+    }
+    let data_bytes =
+        |tree: &Tree| blobs::needed_blocks(tree, None).iter().map(|it| u64::from(it.bytes)).sum::<u64>();
+    let growth = data_bytes(&tree).saturating_sub(progress.written.as_ref().map_or(0, data_bytes));
+    check_space(DiskSpace::of(parent_of(path))?, growth)?;
+    let needed = blobs::needed_blocks(&tree, progress.written.as_ref());
+    progress.wanted = Some((pass, tree));
+    Ok(blobs::encode_refs(&needed))
+}
+
+/// Refuses data that would leave the disk so full that the agent takes no task.
+fn check_space(space: DiskSpace, bytes: u64) -> io::Result<()> {
+    let after = space.free_bytes.checked_sub(bytes).map(|free_bytes| DiskSpace { free_bytes, ..space });
+    if after.is_some_and(|after| after.pressure(DISK_HEADROOM, false) != DiskPressure::Critical) {
+        return Ok(());
+    }
+    let (needed, free) = (bytes.div_ceil(1 << 20), space.free_bytes >> 20);
+    let text = format!("the disk is too full: the data needs another {needed} MiB, and {free} MiB are free");
+    Err(io::Error::new(ErrorKind::StorageFull, text))
+}
+
+fn write(
+    path: &Path,
+    progress: &mut CopyProgress,
+    pass: u64,
+    is_last: bool,
+    input: &mut dyn Read,
+) -> io::Result<()> {
+    let (_, tree) = progress.wanted.take_if(|(wanted, _)| *wanted == pass).ok_or_else(restarted)?;
+    // After an error, only a scan tells what the directory contains.
+    let previous = progress.written.take();
+    let options =
+        WriteOptions { previous: previous.as_ref(), owner: None, durable: true, allow_missing: !is_last };
+    let written = blobs::write_tree(path, &tree, options, &mut BlockReader::new(&mut *input))?;
+    io::copy(input, &mut io::sink())?;
+    progress.written = (!is_last).then_some(written.tree);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn key() -> VolumeKey {
+        VolumeKey { owner: "/db".to_owned(), member: "1".to_owned() }
+    }
+
+    async fn call(volumes: &Volumes, action: VolumeAction, body: TransferBody) -> TransferResult {
+        answer(volumes, VolumeCall { directory: key(), stopped: None, action }, false, body).await
+    }
+
+    /// Copies once, and returns the size of the blocks. `meanwhile` runs after the scan.
+    async fn pass(
+        from: &Volumes,
+        to: &Volumes,
+        is_last: bool,
+        meanwhile: impl FnOnce(),
+    ) -> TransferResult<usize> {
+        let manifest = call(from, VolumeAction::Scan, TransferBody::default()).await?;
+        meanwhile();
+        let needed = call(to, VolumeAction::Compare { pass: 1 }, manifest).await?;
+        let blocks = call(from, VolumeAction::ReadBlocks, needed).await?.into_bytes(usize::MAX).await?;
+        let bytes = blocks.len();
+        call(to, VolumeAction::WriteBlocks { pass: 1, is_last }, blocks.into()).await.map(|_| bytes)
+    }
+
+    #[tokio::test]
+    async fn a_restarted_target_gets_only_what_has_changed_and_the_last_pass_is_exact() {
+        let [source, target] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let from = Volumes::new(source.path());
+        let data = from.path(&key()).join("data");
+        fs::create_dir_all(&data).unwrap();
+        fs::write(data.join("table"), vec![1; 3 << 20]).unwrap();
+        fs::write(data.join("old"), "old").unwrap();
+        fs::write(data.join("log"), "first").unwrap();
+        let log = |text: &str| fs::write(data.join("log"), text).unwrap();
+
+        let to = Volumes::new(target.path());
+        assert!(pass(&from, &to, false, || log("second")).await.unwrap() > 3 << 20);
+        assert!(pass(&from, &to, true, || log("third!")).await.is_err());
+        fs::remove_file(data.join("old")).unwrap();
+        let to = Volumes::new(target.path());
+        assert!(pass(&from, &to, true, || {}).await.unwrap() < 1024);
+        let tree = |volumes: &Volumes| {
+            blobs::scan(&volumes.path(&key()), ScanMode::Exact { previous: None }).unwrap().tree
+        };
+        assert_eq!(tree(&from), tree(&to));
+
+        let repeated =
+            call(&to, VolumeAction::WriteBlocks { pass: 1, is_last: true }, TransferBody::default());
+        assert!(matches!(repeated.await, Err(TransferError::Unavailable(_))));
+    }
+
+    #[test]
+    fn data_that_would_fill_the_disk_is_refused() {
+        let space = DiskSpace { total_bytes: 100 << 30, free_bytes: 50 << 30, total_files: 0, free_files: 0 };
+        assert!(check_space(space, 40 << 30).is_ok());
+        for bytes in [(50 << 30) - 1, 60 << 30] {
+            assert_eq!(check_space(space, bytes).unwrap_err().kind(), ErrorKind::StorageFull);
+        }
+    }
+}

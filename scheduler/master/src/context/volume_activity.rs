@@ -1,0 +1,48 @@
+//! What only the leader knows of persistent volumes: the transfers that it works on, and the disk space that volumes take.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use spec::ids::AgentId;
+use spec::volumes::VolumeKey;
+use tokio::sync::Notify;
+
+/// The transfers and measurements of volumes on this master.
+#[derive(Debug, Default)]
+pub struct VolumeActivity {
+    /// The bytes that each transfer has sent, by its id.
+    served: Mutex<BTreeMap<u64, Arc<AtomicU64>>>,
+    measured: Mutex<BTreeMap<AgentId, MeasuredVolumes>>,
+    /// Has the leader look at the transfers at once.
+    pub changed: Notify,
+}
+
+/// What one agent was last asked to measure.
+#[derive(Debug)]
+pub(crate) struct MeasuredVolumes {
+    /// `None` until it has answered.
+    pub(crate) answered_at: Option<Instant>,
+    pub(crate) bytes: BTreeMap<VolumeKey, Option<u64>>,
+}
+
+impl VolumeActivity {
+    pub(crate) fn served(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<AtomicU64>>> {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn measured(&self) -> MutexGuard<'_, BTreeMap<AgentId, MeasuredVolumes>> {
+        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the bytes that a transfer has sent; `None` if this master does not work on it.
+    pub fn sent_bytes(&self, transfer: u64) -> Option<u64> {
+        self.served().get(&transfer).map(|bytes| bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the disk space that a copy of volumes took when it was last measured.
+    pub fn used_bytes(&self, agent: &AgentId, directory: &VolumeKey) -> Option<u64> {
+        *self.measured().get(agent)?.bytes.get(directory)?
+    }
+}

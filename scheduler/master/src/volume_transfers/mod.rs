@@ -1,0 +1,17 @@
+//! Carries out backups, restores and moves of persistent volumes on the leader. The state has their steps
+//! ([`state::VolumeStep`]), and agents do the work on their disks.
+//!
+//! A backup or a restore lives as long as its request: the leader ends one that no request on this master serves, which lets the
+//! task start again. A move needs no client, and a new leader continues it.
+
+mod archives;
+mod moves;
+mod plan;
+mod served;
+mod service;
+mod usage;
+
+pub use archives::{backup, restore};
+pub use served::ServedTransfer;
+pub use service::run;
+pub use usage::measure;

@@ -1,0 +1,105 @@
+//! Moves volumes: copies them while the task runs, stops it, copies the rest, and switches to the new copy.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use planner::control::PrePullRequest;
+use state::{VolumeClaim, VolumeStep, VolumeTransferKind};
+use tokio::time::sleep;
+use transfer::{TransferBody, TransferResult, VolumeAction};
+
+use super::served::{ServedTransfer, target_of};
+use crate::leader::control_driver::pre_pull;
+
+/// A pass that takes less is no longer worth another one before the task stops.
+const SHORT_PASS: Duration = Duration::from_secs(1);
+/// Time between two looks at another instance that has to be back first.
+const TURN_PAUSE: Duration = Duration::from_millis(250);
+
+/// Carries out a move or a revert, from the step at which it is.
+pub(super) async fn run(transfer: ServedTransfer) {
+    let moved = move_and_switch(&transfer).await;
+    let _kept_in_the_claim = transfer.conclude(moved).await;
+}
+
+async fn move_and_switch(transfer: &ServedTransfer) -> TransferResult<()> {
+    let claim = transfer.claim()?;
+    let copies = claim.copies.transfer.as_ref().is_some_and(|it| it.kind == VolumeTransferKind::Move);
+    if copies && !claim.is_held() {
+        transfer.patiently(|claim| pull_images(transfer, claim)).await?;
+        copy_while_running(transfer).await?;
+    }
+    transfer.hold().await?;
+    if copies {
+        transfer.patiently(|claim| pass(transfer, claim)).await?;
+    }
+    transfer.step(VolumeStep::Switch).await
+}
+
+/// Has the target pull the images, so that the task is not stopped for that, nor for an image that cannot be had there.
+async fn pull_images(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> TransferResult<()> {
+    let app = transfer.cluster.state().app_of(&claim.task).map(|entry| entry.app.clone());
+    let Some(app) = app.filter(|app| app.template().containers().any(|it| it.definition().image().is_some()))
+    else {
+        return Ok(());
+    };
+    let agent = target_of(&claim)?.agent.clone();
+    let (request, pulled) = pre_pull(transfer.cluster.clone(), PrePullRequest { agent, app }).await;
+    pulled.map_err(|error| transfer.on_agent(&request.agent, error.into()))
+}
+
+async fn copy_while_running(transfer: &ServedTransfer) -> TransferResult<()> {
+    let mut before = None;
+    loop {
+        let began = Instant::now();
+        transfer.patiently(|claim| pass(transfer, claim)).await?;
+        let mut is_ready = !is_worth_repeating(began.elapsed(), before);
+        before = Some(began.elapsed());
+        while transfer.cluster.state().awaits_other_instance(&*transfer.claim()?) {
+            is_ready = false;
+            sleep(TURN_PAUSE).await;
+        }
+        if is_ready {
+            return Ok(());
+        }
+    }
+}
+
+/// Whether another pass is likely to shorten the last one, for which the task is stopped. Each has to halve the time, so there are
+/// only a few.
+fn is_worth_repeating(last: Duration, before: Option<Duration>) -> bool {
+    last >= SHORT_PASS && before.is_none_or(|before| last <= before / 2)
+}
+
+/// Makes the target equal to the source: exactly if the volumes are held, and otherwise as far as the task allows.
+async fn pass(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> TransferResult<()> {
+    let (source, target, pass) = (claim.current_copy(), target_of(&claim)?, fastrand::u64(..));
+    let manifest = transfer.call(&claim, &source, VolumeAction::Scan, TransferBody::default()).await?;
+    let needed = transfer.call(&claim, target, VolumeAction::Compare { pass }, manifest).await?;
+    let blocks = transfer.call(&claim, &source, VolumeAction::ReadBlocks, needed).await?;
+    let write = VolumeAction::WriteBlocks { pass, is_last: claim.is_held() };
+    transfer.call(&claim, target, write, transfer.counting(blocks)).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passes_are_repeated_only_while_they_are_long_and_get_much_shorter() {
+        for (last, before, is_repeated) in [
+            (60, None, true),
+            (0, None, false),
+            (10, Some(60), true),
+            (8, Some(10), false),
+            (0, Some(10), false),
+        ] {
+            let before = before.map(Duration::from_secs);
+            assert_eq!(
+                is_worth_repeating(Duration::from_secs(last), before),
+                is_repeated,
+                "{last} {before:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The steps that backups, restores and moves share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use spec::ids::AgentId;
+use spec::volumes::VolumeKey;
+use state::{
+    Command, Outcome, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal, VolumeStep, VolumeTransferKind,
+};
+use tokio::time::sleep;
+use tracing::{info, warn};
+use transfer::{AgentCall, TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
+
+use crate::context::{CommandError, MasterContext};
+
+/// How long a step is repeated while an agent does not answer and the task runs. It outlasts a restart of the agent.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// The same while the task is stopped. After that it is better to let it start again.
+const HELD_PATIENCE: Duration = Duration::from_secs(15);
+/// The first pause before a step is repeated, and the time between two looks at a task that stops.
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A transfer that this master works on. Once it is dropped, the leader ends a backup or a restore that is still in the state.
+#[derive(Debug)]
+pub struct ServedTransfer {
+    pub(super) cluster: Arc<MasterContext>,
+    volume: VolumeKey,
+    id: u64,
+    sent_bytes: Arc<AtomicU64>,
+}
+
+impl ServedTransfer {
+    /// Prepares a new transfer, which [`Self::begin`] brings into the state.
+    pub fn new(cluster: &Arc<MasterContext>, volume: VolumeKey) -> Self {
+        Self::with_id(cluster, volume, fastrand::u64(1..))
+    }
+
+    pub(super) fn with_id(cluster: &Arc<MasterContext>, volume: VolumeKey, id: u64) -> Self {
+        let sent_bytes = Arc::new(AtomicU64::new(0));
+        cluster.volumes.served().insert(id, sent_bytes.clone());
+        Self { cluster: cluster.clone(), volume, id, sent_bytes }
+    }
+
+    /// Returns the command that begins the transfer.
+    pub fn begin(&self, kind: VolumeTransferKind, to: Option<AgentId>) -> Command {
+        self.command(VolumeStep::Begin { kind, to })
+    }
+
+    fn command(&self, step: VolumeStep) -> Command {
+        Command::Volume(VolumeCommand { volume: self.volume.clone(), id: self.id, step })
+    }
+
+    /// Returns the claim, or why the transfer cannot go on.
+    pub(super) fn claim(&self) -> TransferResult<Arc<VolumeClaim>> {
+        let claim = self.claim_with_transfer()?;
+        if let Some(transfer) = &claim.copies.transfer {
+            self.cluster.state().check_transfer(&claim, transfer).map_err(refused)?;
+        }
+        Ok(claim)
+    }
+
+    /// Returns the claim, unless the transfer has ended.
+    pub(super) fn claim_with_transfer(&self) -> TransferResult<Arc<VolumeClaim>> {
+        let claim = self.cluster.state().volumes.get(&self.volume).cloned();
+        let claim = claim.ok_or_else(|| refused(VolumeRefusal::NoVolume))?;
+        let is_current = claim.copies.transfer.as_ref().is_some_and(|transfer| transfer.id == self.id);
+        if is_current { Ok(claim) } else { Err(refused(VolumeRefusal::Ended)) }
+    }
+
+    /// Counts the bytes of a body as sent.
+    pub(super) fn counting(&self, body: TransferBody) -> TransferBody {
+        let sent = self.sent_bytes.clone();
+        body.counted(move |bytes| {
+            sent.fetch_add(bytes, Ordering::Relaxed);
+        })
+    }
+
+    /// Sends a call to the agent of a copy. While the volumes are held, that agent also checks that their task has ended.
+    pub(super) async fn call(
+        &self,
+        claim: &VolumeClaim,
+        copy: &VolumeCopy,
+        action: VolumeAction,
+        body: TransferBody,
+    ) -> TransferResult {
+        let stopped = claim.is_held().then(|| claim.task.instance.clone());
+        let call = AgentCall::Volume(VolumeCall { directory: claim.directory(copy.number), stopped, action });
+        self.cluster
+            .call_agent(&copy.agent, &call, body)
+            .await
+            .map_err(|error| self.on_agent(&copy.agent, error))
+    }
+
+    /// Adds the host name of an agent to an error.
+    pub(super) fn on_agent(&self, agent: &AgentId, mut error: TransferError) -> TransferError {
+        use TransferError::{Conflict, NoSpace, NotFound, Refused, Unavailable};
+        if let Some(agent) = self.cluster.state().agents.get(agent) {
+            let (Conflict(text) | NoSpace(text) | NotFound(text) | Refused(text) | Unavailable(text)) =
+                &mut error;
+            *text = format!("on {}: {text}", agent.info.hostname);
+        }
+        error
+    }
+
+    /// Repeats `attempt` with the latest claim while an agent is unavailable.
+    pub(super) async fn patiently<T, F: Future<Output = TransferResult<T>>>(
+        &self,
+        attempt: impl Fn(Arc<VolumeClaim>) -> F,
+    ) -> TransferResult<T> {
+        let (mut failed_at, mut pause) = (None, PAUSE_MIN);
+        loop {
+            let claim = self.claim()?;
+            let patience = if claim.is_held() { HELD_PATIENCE } else { PATIENCE };
+            match attempt(claim).await {
+                Err(TransferError::Unavailable(_))
+                    if failed_at.get_or_insert_with(Instant::now).elapsed() < patience => {}
+                result => return result,
+            }
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    /// Takes a step in the state.
+    pub(super) async fn step(&self, step: VolumeStep) -> TransferResult<()> {
+        loop {
+            match self.cluster.propose(self.command(step.clone())).await {
+                Ok(Outcome::Refused(refusal)) => return Err(refused(refusal)),
+                Ok(_) => return Ok(()),
+                Err(CommandError::Busy) => sleep(PAUSE_MIN).await,
+                Err(error) => return Err(TransferError::Unavailable(error.to_string())),
+            }
+        }
+    }
+
+    /// Stops the task, and waits until it has ended.
+    pub(super) async fn hold(&self) -> TransferResult<()> {
+        self.step(VolumeStep::Hold).await?;
+        while !self.cluster.state().is_at_rest(&*self.claim()?) {
+            sleep(PAUSE_MIN).await;
+        }
+        Ok(())
+    }
+
+    /// Ends the transfer if `result` is an error, which is then one that clients do not repeat their request for: each attempt
+    /// would stop the task.
+    pub(super) async fn conclude<T>(&self, result: TransferResult<T>) -> TransferResult<T> {
+        let error = match result {
+            Ok(value) => {
+                info!(volume = %self.volume, bytes = self.sent_bytes.load(Ordering::Relaxed), "volume transferred");
+                return Ok(value);
+            }
+            Err(error) => error,
+        };
+        warn!(volume = %self.volume, %error, "transferring a volume failed");
+        let _ended_by_the_leader = self.step(VolumeStep::End { failure: Some(error.to_string()) }).await;
+        Err(match error {
+            TransferError::Unavailable(text) | TransferError::NotFound(text) => TransferError::Conflict(text),
+            error => error,
+        })
+    }
+}
+
+impl Drop for ServedTransfer {
+    fn drop(&mut self) {
+        // The leader's loop may have taken over a move from the request that has begun it.
+        self.cluster.volumes.served().retain(|_, bytes| !Arc::ptr_eq(bytes, &self.sent_bytes));
+        self.cluster.volumes.changed.notify_one();
+    }
+}
+
+pub(super) fn refused(reason: impl ToString) -> TransferError {
+    TransferError::Conflict(reason.to_string())
+}
+
+/// Returns the copy that a move or a restore writes.
+pub(super) fn target_of(claim: &VolumeClaim) -> TransferResult<&VolumeCopy> {
+    claim.transfer_target().ok_or_else(|| refused(VolumeRefusal::Ended))
+}

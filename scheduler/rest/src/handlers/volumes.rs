@@ -1,0 +1,201 @@
+//! Handlers of `/v1/volumes`: list persistent volumes, back them up, restore them and move them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use master::volume_transfers::{self, ServedTransfer};
+use spec::ids::{AgentId, TaskId};
+use spec::volumes::VolumeKey;
+use state::{
+    Agent, Command, Presence, RefusalReason, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransferKind,
+};
+use views::json::volumes::{VolumeMeasurement, volume_info, volume_list};
+
+use crate::context::ApiContext;
+use crate::handlers::changes;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+
+/// How long a list waits for agents to measure.
+const MEASURE_PATIENCE: Duration = Duration::from_secs(3);
+
+/// `GET /v1/volumes`.
+pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    if request.query.flag("measure", false) {
+        volume_transfers::measure(api.cluster.unrestricted(), MEASURE_PATIENCE).await;
+    }
+    Ok(response::ok(&volume_list(&api.cluster.state(), &measurements(api))))
+}
+
+/// Returns what the leader knows of the volumes that the client sees, by their keys.
+pub(crate) fn measurements(api: &ApiContext) -> BTreeMap<String, VolumeMeasurement> {
+    let state = api.cluster.state();
+    state.volumes.iter().map(|(key, claim)| (key.to_string(), measurement(api, claim))).collect()
+}
+
+fn measurement(api: &ApiContext, claim: &VolumeClaim) -> VolumeMeasurement {
+    let activity = &api.cluster.unrestricted().volumes;
+    VolumeMeasurement {
+        used_bytes: activity.used_bytes(&claim.agent, &claim.directory(claim.copies.number)),
+        sent_bytes: claim.copies.transfer.as_ref().and_then(|transfer| activity.sent_bytes(transfer.id)),
+    }
+}
+
+/// `GET /v1/volumes/{taskId}`.
+pub(crate) fn get(api: &ApiContext, id: &str) -> ApiResult {
+    describe(api, &*find(api, id)?, StatusCode::OK)
+}
+
+/// Answers with the volumes of a claim as they are now.
+fn describe(api: &ApiContext, claim: &VolumeClaim, status: StatusCode) -> ApiResult {
+    let state = api.cluster.state();
+    let claim = state.volumes.get(&claim.key()).map_or(claim, |latest| &**latest);
+    Ok(response::json(status, &volume_info(&state, claim, measurement(api, claim))))
+}
+
+fn find(api: &ApiContext, id: &str) -> ApiResult<Arc<VolumeClaim>> {
+    let state = api.cluster.state();
+    let claim = id.parse::<TaskId>().ok().and_then(|task| match task.run() {
+        Some(run) => state.job_claims(&run.job).find(|claim| claim.task.instance == task.instance).cloned(),
+        None => state.volumes.get(&VolumeKey::of_instance(&task.instance)).cloned(),
+    });
+    claim.ok_or_else(|| ApiError::not_found(format!("Task '{id}' has no persistent volumes")))
+}
+
+/// Begins a transfer in the name of the client.
+async fn begin(
+    api: &ApiContext,
+    claim: &VolumeClaim,
+    kind: VolumeTransferKind,
+    to: Option<AgentId>,
+) -> ApiResult<ServedTransfer> {
+    let transfer = ServedTransfer::new(api.cluster.unrestricted(), claim.key());
+    changes::execute(api, transfer.begin(kind, to)).await?;
+    Ok(transfer)
+}
+
+/// `POST /v1/volumes/{taskId}/backup`.
+pub(crate) async fn backup(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let claim = find(api, id)?;
+    check_answers(api, &claim.agent)?;
+    let transfer = begin(api, &claim, VolumeTransferKind::Backup, None).await?;
+    let archive = volume_transfers::backup(transfer, !request.query.flag("live", false)).await?;
+    Ok(response::download("application/x-tar", archive))
+}
+
+/// `POST /v1/volumes/{taskId}/restore`.
+pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let (claim, to) = (find(api, id)?, named_target(api, request)?);
+    let state = api.cluster.unrestricted().state();
+    match state.agents.get(&claim.agent).filter(|agent| agent.presence == Presence::Lost) {
+        Some(lost) if to.is_none() => {
+            let other =
+                state.target_for_claim(&claim, |_| true).map_or("HOST", |agent| agent.info.hostname.as_str());
+            return Err(ApiError::conflict(format!(
+                "Agent {} is lost. Make sure that its machine is off, and restore to another one with `--to {other}`",
+                lost.info.hostname
+            )));
+        }
+        Some(_) => {}
+        None => check_answers(api, &claim.agent)?,
+    }
+    let transfer = begin(api, &claim, VolumeTransferKind::Restore, to).await?;
+    volume_transfers::restore(transfer, request.take_upload()).await?;
+    describe(api, &claim, StatusCode::OK)
+}
+
+/// Refuses a transfer that would wait for an agent that is silent.
+fn check_answers(api: &ApiContext, agent: &AgentId) -> ApiResult<()> {
+    let state = api.cluster.state();
+    let is_silent = api.cluster.observed_conditions().silent_seconds(agent).is_some();
+    match state.agents.get(agent).filter(|agent| is_silent && agent.presence == Presence::NotLost) {
+        None => Ok(()),
+        Some(agent) => Err(ApiError::conflict(format!(
+            "Agent {0} is not responding. If its machine is gone, say so with `clusterctl agents off {0}`, and restore a \
+             backup to another one with `--to HOST`",
+            agent.info.hostname
+        ))),
+    }
+}
+
+fn named_target(api: &ApiContext, request: &ApiRequest) -> ApiResult<Option<AgentId>> {
+    match request.query.get("to").map(AgentId::new) {
+        Some(agent) if !api.cluster.state().agents.contains_key(&agent) => {
+            Err(RefusalReason::NoAgent(agent).into())
+        }
+        to => Ok(to),
+    }
+}
+
+/// `POST /v1/volumes/{taskId}/move`.
+pub(crate) async fn move_to(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let claim = find(api, id)?;
+    begin_move(api, &claim, named_target(api, request)?).await?;
+    describe(api, &claim, StatusCode::ACCEPTED)
+}
+
+async fn begin_move(api: &ApiContext, claim: &VolumeClaim, to: Option<AgentId>) -> ApiResult<()> {
+    let to = to.or_else(|| chosen_target(api, claim)).ok_or_else(|| ApiError::conflict(NO_TARGET))?;
+    begin(api, claim, VolumeTransferKind::Move, Some(to)).await.map(drop)
+}
+
+const NO_TARGET: &str = "No other agent can take the task with its volumes. `clusterctl volumes move --to HOST` says why one cannot";
+
+fn chosen_target(api: &ApiContext, claim: &VolumeClaim) -> Option<AgentId> {
+    let cluster = api.cluster.unrestricted();
+    let (state, conditions) = (cluster.state(), cluster.agent_conditions().borrow().clone());
+    let runtime = state.definition_of_claim(claim)?.runtime();
+    let is_open =
+        |agent: &Agent| conditions.get(&agent.id).is_none_or(|it| it.reason_against(runtime).is_none());
+    state.target_for_claim(claim, is_open).map(|agent| agent.id.clone())
+}
+
+/// Begins to move all volumes of an agent. Returns a warning for each one that stays.
+pub(crate) async fn move_all_from(api: &ApiContext, agent: &AgentId) -> ApiResult<Vec<String>> {
+    let state = api.cluster.state();
+    let is_moving =
+        |claim: &VolumeClaim| claim.transfer_target().is_some_and(|target| target.agent != *agent);
+    let claims = state
+        .volumes
+        .values()
+        .filter(|claim| claim.agent == *agent && !claim.is_released && !is_moving(claim));
+    let claims: Vec<Arc<VolumeClaim>> = claims.cloned().collect();
+    let mut warnings = Vec::new();
+    for claim in claims {
+        let why = match chosen_target(api, &claim) {
+            None => NO_TARGET.to_owned(),
+            to => {
+                let transfer = ServedTransfer::new(api.cluster.unrestricted(), claim.key());
+                match changes::propose(api, transfer.begin(VolumeTransferKind::Move, to)).await? {
+                    state::Outcome::Refused(refusal) => refusal.to_string(),
+                    _ => continue,
+                }
+            }
+        };
+        warnings.push(format!("the volumes of {} stay: {why}", claim.task.instance.owner.path()));
+    }
+    Ok(warnings)
+}
+
+/// `POST /v1/volumes/{taskId}/revert`.
+pub(crate) async fn revert(api: &ApiContext, id: &str) -> ApiResult {
+    let claim = find(api, id)?;
+    begin(api, &claim, VolumeTransferKind::Revert, None).await?;
+    describe(api, &claim, StatusCode::ACCEPTED)
+}
+
+/// `POST /v1/volumes/{taskId}/cancel`.
+pub(crate) async fn cancel(api: &ApiContext, id: &str) -> ApiResult {
+    let claim = find(api, id)?;
+    let transfer = claim.copies.transfer.as_ref();
+    let transfer = transfer
+        .ok_or_else(|| ApiError::conflict("No backup, restore or move of the volume is in progress"))?;
+    let step = VolumeStep::End { failure: Some("it was cancelled".to_owned()) };
+    changes::execute(api, Command::Volume(VolumeCommand { volume: claim.key(), id: transfer.id, step }))
+        .await?;
+    api.cluster.unrestricted().volumes.changed.notify_one();
+    describe(api, &claim, StatusCode::OK)
+}

@@ -1,0 +1,97 @@
+//! The page of persistent volumes: where they are, how full they are, and their backups, restores and moves.
+
+use api::VolumeInfo;
+use maud::{Markup, html};
+use views::json::volumes::volume_list;
+
+use crate::context::PageContext;
+use crate::parts::action::{Action, actions};
+use crate::parts::elements::TableColumn::Text;
+use crate::parts::elements::{TableRow, badge, list_page, memory, memory_of_bytes, sentence, table};
+use crate::parts::layout::Page;
+use crate::route::segment;
+
+/// Returns the page.
+pub(super) fn page(context: &PageContext<'_>) -> Page {
+    let list = volume_list(context.state, &context.measured.volumes);
+    let shown = list_page(&list.volumes, "/ui/volumes", context.query);
+    let columns = [
+        Text("App or job"),
+        Text("Paths"),
+        Text("Host"),
+        Text("Size"),
+        Text("Used"),
+        Text("State"),
+        Text("Actions"),
+    ];
+    let content = html! {
+        h1 data-key="title" { "Volumes" }
+        section data-key="volumes" {
+            @if list.volumes.is_empty() {
+                p { (sentence("No app or job has a persistent volume yet. See `/docs/volumes`.")) }
+            } @else {
+                (table(&columns, shown.items.iter().map(|volume| row(context, volume))))
+                (shown.links)
+            }
+        }
+        p.command data-key="command" { code { "clusterctl volumes" } }
+    };
+    Page::new("Volumes", "app: job: agent:", content)
+}
+
+fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
+    let VolumeInfo { owner, task_id, .. } = volume;
+    let link = if owner.starts_with('/') {
+        format!("/ui/app{owner}")
+    } else {
+        format!("/ui/job/{}", segment(owner))
+    };
+    let cells = vec![
+        html! { a href=(link) { (owner) } @if let Some(instance) = &volume.instance { " " (instance) } },
+        html! { (volume.container_paths.join(", ")) },
+        html! { a href={ "/ui/agent/" (segment(&volume.agent_id)) } { (volume.host) } },
+        html! { (memory(volume.size)) },
+        html! { @if let Some(bytes) = volume.used_bytes { (memory_of_bytes(bytes)) } },
+        state_of(volume),
+        actions(context.principal, &action_for(volume)),
+    ];
+    TableRow { key: task_id.clone(), cells }
+}
+
+fn state_of(volume: &VolumeInfo) -> Markup {
+    let color = match &*volume.state {
+        "used" => "green",
+        "lost" => "red",
+        _ => "orange",
+    };
+    html! {
+        (badge(color, &volume.state))
+        @if let Some(transfer) = &volume.transfer {
+            p {
+                (&*transfer.kind) @if let Some(host) = &transfer.to { " to " (host) }
+                ": " (&*transfer.state) ", " (memory_of_bytes(transfer.sent_bytes)) " sent"
+            }
+        }
+        @if !volume.previous_hosts.is_empty() {
+            p { "The earlier copy on " (volume.previous_hosts.join(", ")) " is kept until the task is healthy." }
+        }
+        @if let Some(failure) = &volume.failure { p { (badge("orange", "warning")) " " (sentence(failure)) } }
+    }
+}
+
+fn action_for(volume: &VolumeInfo) -> Option<Action> {
+    let (label, verb, effect) = match (&volume.transfer, &*volume.state) {
+        (Some(_), _) => ("Cancel", "cancel", "The transfer stops, and the data stays as it is."),
+        (None, "used" | "idle") => (
+            "Move",
+            "move",
+            "The data is copied to another agent. The task is stopped briefly, and starts there.",
+        ),
+        (None, _) => return None,
+    };
+    let (url, command) = (
+        format!("/v1/volumes/{}/{verb}", segment(&volume.task_id)),
+        format!("clusterctl volumes {verb} {}", volume.task_id),
+    );
+    Some(Action::new(label, effect, "POST", url, command))
+}

@@ -1,0 +1,69 @@
+//! The JSON of `GET /v1/volumes`: where persistent volumes are, how full they are, and their transfers.
+
+use std::collections::BTreeMap;
+
+use api::{VolumeInfo, VolumeList, VolumeTransferInfo};
+use serde::{Deserialize, Serialize};
+use spec::ids::AgentId;
+use state::{Presence, State, VolumeClaim};
+
+use super::texts;
+use crate::lookup::agent_hostname;
+
+/// What only the leader knows of the volumes of one instance.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct VolumeMeasurement {
+    /// The disk space that they take.
+    pub used_bytes: Option<u64>,
+    /// The bytes that their transfer has sent, once it has its turn.
+    pub sent_bytes: Option<u64>,
+}
+
+/// Lists all volumes. `measured` has them by their keys.
+pub fn volume_list(state: &State, measured: &BTreeMap<String, VolumeMeasurement>) -> VolumeList {
+    let volumes = state.volumes.iter().map(|(key, claim)| {
+        volume_info(state, claim, measured.get(&key.to_string()).copied().unwrap_or_default())
+    });
+    VolumeList { volumes: volumes.collect() }
+}
+
+/// Describes the volumes of one instance.
+pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasurement) -> VolumeInfo {
+    let host = |agent: &AgentId| agent_hostname(state.agents.get(agent).map(AsRef::as_ref), agent).to_owned();
+    let definition = state.definition_of_claim(claim);
+    let volumes = || definition.iter().flat_map(|app| app.persistent_volumes());
+    let index = definition.as_ref().filter(|app| app.indexed).map(|_| claim.index.to_string());
+    let is_lost = state.agents.get(&claim.agent).is_none_or(|agent| agent.presence == Presence::Lost);
+    VolumeInfo {
+        task_id: claim.task.to_string(),
+        owner: claim.task.run().map_or_else(|| claim.task.instance.owner.path(), |run| run.job.to_string()),
+        instance: claim.job_instance().map(str::to_owned).or(index),
+        host: host(&claim.agent),
+        agent_id: claim.agent.to_string(),
+        container_paths: texts(volumes().map(|(path, _)| path)),
+        size: volumes().map(|(_, volume)| volume.size).fold(0, u64::saturating_add),
+        used_bytes: measured.used_bytes,
+        state: match state.tasks.contains_key(&claim.task) {
+            _ if claim.is_released => "released",
+            _ if is_lost => "lost",
+            true => "used",
+            false => "idle",
+        }
+        .into(),
+        transfer: claim.copies.transfer.as_ref().map(|transfer| VolumeTransferInfo {
+            kind: transfer.kind.name().into(),
+            state: match measured.sent_bytes {
+                _ if transfer.is_held => "held",
+                Some(_) if !state.awaits_other_instance(claim) || transfer.kind.needs_client() => "copying",
+                _ => "waiting",
+            }
+            .into(),
+            to: transfer.target.as_ref().map(|target| host(&target.agent)),
+            since: transfer.began_at,
+            sent_bytes: measured.sent_bytes.unwrap_or_default(),
+        }),
+        previous_hosts: claim.copies.previous.iter().map(|copy| host(&copy.agent)).collect(),
+        failure: claim.recent_failure(state.now).map(str::to_owned),
+    }
+}
