@@ -27,6 +27,9 @@ pub enum AgentsVerb {
         /// Time after which the remaining tasks are stopped.
         #[arg(long, default_value = "1h", value_parser = duration, value_name = "TIME")]
         deadline: Duration,
+        /// Also move persistent volumes, one after the other, with a short stop of each task.
+        #[arg(long)]
+        move_volumes: bool,
         /// Return immediately instead of waiting until no task is left.
         #[arg(long)]
         detach: bool,

@@ -8,6 +8,7 @@ use api::{AgentDetails, AgentList, OneAgent, UsageInfo};
 use client::{MasterClient, Method};
 
 use super::ca::certificate;
+use super::volumes;
 use crate::args::{AgentsVerb, GREEN, Output, RED, YELLOW};
 use crate::output::table::{number, paint, print_done, print_json, table, text};
 use crate::output::terminal;
@@ -16,6 +17,8 @@ use crate::verbs::listing::{Listing, parse, show, take_field};
 
 /// Time between two looks at an agent that is drained.
 const DRAIN_POLL: Duration = Duration::from_secs(1);
+/// Time for which a drain waits for the copy of one upload.
+const COPY_PATIENCE: Duration = Duration::from_secs(900);
 
 /// Number of agents that an error names.
 const NAMED_MAX: usize = 10;
@@ -32,8 +35,8 @@ pub async fn run(master: &MasterClient, output: Output, verb: AgentsVerb) -> any
                           `clusterctl restart APP` spreads the tasks of an app over all agents";
             schedule(master, output, &agent.agent, "resume", result).await
         }
-        AgentsVerb::Drain { agent, deadline, detach } => {
-            drain(master, output, &agent.agent, deadline, detach).await
+        AgentsVerb::Drain { agent, deadline, move_volumes, detach } => {
+            drain(master, output, &agent.agent, deadline, move_volumes, detach).await
         }
         AgentsVerb::Off(agent) => {
             let result = "is off: its tasks start elsewhere, and its persistent volumes wait for it";
@@ -130,7 +133,7 @@ fn devices(agent: &AgentDetails) -> String {
 }
 
 /// Returns the agent with this id, short id or host name.
-async fn find(master: &MasterClient, name: &str) -> anyhow::Result<AgentDetails> {
+pub(super) async fn find(master: &MasterClient, name: &str) -> anyhow::Result<AgentDetails> {
     choose(&master.get::<AgentList>("/v2/agents").await?.agents, name).cloned()
 }
 
@@ -188,11 +191,19 @@ async fn drain(
     output: Output,
     name: &str,
     deadline: Duration,
+    move_volumes: bool,
     detach: bool,
 ) -> anyhow::Result<()> {
-    let path = agent_path(&find(master, name).await?);
-    let request = format!("{path}/drain?deadline={}", deadline.as_secs());
+    let agent = find(master, name).await?;
+    let path = agent_path(&agent);
+    // An older master has no list of volumes, and would ignore the option.
+    let moved = if move_volumes { volumes::on_agent(master, &agent.id).await? } else { Vec::new() };
+    let option = if move_volumes { "&moveVolumes=true" } else { "" };
+    let request = format!("{path}/drain?deadline={}{option}", deadline.as_secs());
     let mut answer = master.call(Method::POST, &request, None).await?;
+    if !detach {
+        volumes::await_moves(master, output, &moved).await?;
+    }
     let mut said = BTreeSet::new();
     while parse::<OneAgent>(&answer)?.agent.task_count > 0 {
         answer = master.get(&format!("{path}?embed=tasks")).await?;
@@ -208,6 +219,9 @@ async fn drain(
         }
         tokio::time::sleep(DRAIN_POLL).await;
     }
+    if !detach && parse::<OneAgent>(&answer)?.agent.uploads_to_copy.is_some() {
+        answer = await_copies(master, output, &path).await?;
+    }
     if output == Output::Json {
         return print_json(&take_field(answer, "agent"));
     }
@@ -220,6 +234,30 @@ async fn drain(
         )),
     }
     Ok(())
+}
+
+/// Waits until other agents hold the uploads of a drained one, which may be switched off next. Returns its last description.
+async fn await_copies(
+    master: &MasterClient,
+    output: Output,
+    path: &str,
+) -> anyhow::Result<serde_json::Value> {
+    let (mut left, mut changed_at) = (0, std::time::Instant::now());
+    loop {
+        let answer = master.get(path).await?;
+        let Some(count) = parse::<OneAgent>(&answer)?.agent.uploads_to_copy else { return Ok(answer) };
+        if count != left {
+            (left, changed_at) = (count, std::time::Instant::now());
+            if output == Output::Table {
+                terminal::print(&format!("uploads left to copy to other agents: {left}"));
+            }
+        } else if changed_at.elapsed() > COPY_PATIENCE {
+            bail!(
+                "the agent has no tasks left, but other agents have not taken all its uploads yet: check their free disk space"
+            );
+        }
+        tokio::time::sleep(DRAIN_POLL).await;
+    }
 }
 
 /// Returns how many tasks are left, and why those that do not move stay and until when, unless `said` has the reason already. The

@@ -1,0 +1,337 @@
+//! `clusterctl volumes`: lists persistent volumes, backs them up, restores them and moves them.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use api::{VolumeInfo, VolumeList};
+use client::{MasterClient, Method};
+use futures_util::{StreamExt, stream};
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+use system::files::AtomicFile;
+use tokio::signal::unix::{SignalKind, signal};
+use transfer::TransferBody;
+
+use super::agents::find as find_agent;
+use crate::args::{GREEN, Output, RED, VolumesVerb, YELLOW};
+use crate::output::table::{paint, print_json, table, text};
+use crate::output::terminal;
+use crate::output::transfer_progress::TransferProgress;
+use crate::verbs::ids::{short_task, url_segment};
+use crate::verbs::listing::{Listing, parse, take_field};
+
+/// Time between two looks at a transfer.
+const POLL: Duration = Duration::from_millis(250);
+/// How long a command waits for the task to be healthy with its new data.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Runs a verb below `volumes`.
+pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> anyhow::Result<()> {
+    match verb {
+        VolumesVerb::List => list(master, output).await?.print(),
+        VolumesVerb::Backup { volume, file, live, force } => {
+            let file = (file != "-").then(|| PathBuf::from(file));
+            check_destination(file.as_deref(), force)?;
+            backup(master, output, &find(master, &volume.volume).await?, file, live).await
+        }
+        VolumesVerb::Restore { volume, file, to, detach } => {
+            let volume = find(master, &volume.volume).await?;
+            let answer =
+                restore(master, &path_with_target(master, &volume, "restore", to).await?, &file).await?;
+            finish(master, output, &volume, answer, detach).await
+        }
+        VolumesVerb::Move { volume, to, detach } => {
+            let volume = find(master, &volume.volume).await?;
+            let path = path_with_target(master, &volume, "move", to).await?;
+            finish(master, output, &volume, master.call(Method::POST, &path, None).await?, detach).await
+        }
+        VolumesVerb::Revert(volume) => {
+            let volume = find(master, &volume.volume).await?;
+            let answer = master.call(Method::POST, &format!("{}/revert", path_of(&volume)), None).await?;
+            finish(master, output, &volume, answer, false).await
+        }
+        VolumesVerb::Cancel(volume) => {
+            let volume = find(master, &volume.volume).await?;
+            let answer = master.call(Method::POST, &format!("{}/cancel", path_of(&volume)), None).await?;
+            finish(master, output, &volume, answer, true).await
+        }
+    }
+}
+
+/// Lists the volumes.
+pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
+    Listing::of(output, take_field(master.get("/v1/volumes?measure=true").await?, "volumes"), volume_lines)
+}
+
+fn volume_lines(volumes: Vec<VolumeInfo>) -> Vec<String> {
+    let mut rows = table(&["VOLUME", "OF", "PATHS", "HOST", "MIB", "MIB USED", "STATE"]);
+    for volume in &volumes {
+        let style = match &*volume.state {
+            "used" => GREEN,
+            "lost" => RED,
+            _ => YELLOW,
+        };
+        rows.add_row([
+            short_task(&volume.task_id),
+            name_of(volume),
+            volume.container_paths.join(","),
+            volume.host.clone(),
+            volume.size.to_string(),
+            text(volume.used_bytes.map(|bytes| bytes.div_ceil(1 << 20))),
+            paint(style, &volume.state),
+        ]);
+        rows.add_note(&activity(volume));
+        if let Some(failure) = &volume.failure {
+            rows.add_note(&paint(YELLOW, failure));
+        }
+    }
+    rows.lines(&[4, 5], "no persistent volumes")
+}
+
+fn name_of(volume: &VolumeInfo) -> String {
+    let owner = &volume.owner;
+    volume.instance.as_ref().map_or_else(|| owner.clone(), |instance| format!("{owner} {instance}"))
+}
+
+/// Says what is happening to a volume; empty if nothing is.
+fn activity(volume: &VolumeInfo) -> String {
+    let Some(transfer) = &volume.transfer else {
+        return match &volume.previous_hosts[..] {
+            [] => String::new(),
+            hosts => format!("the earlier copy on {} is kept until the task is healthy", hosts.join(", ")),
+        };
+    };
+    let to = transfer.to.as_ref().map_or_else(String::new, |host| format!(" to {host}"));
+    let step = match &*transfer.state {
+        "waiting" => "waiting for its turn",
+        "held" => "the task is stopped",
+        other => other,
+    };
+    format!("{}{to}: {step}", transfer.kind)
+}
+
+async fn find(master: &MasterClient, name: &str) -> anyhow::Result<VolumeInfo> {
+    choose(&master.get::<VolumeList>("/v1/volumes").await?.volumes, name).cloned()
+}
+
+fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a VolumeInfo> {
+    let is_named = |volume: &&VolumeInfo| {
+        let is_owner = volume.owner == name || volume.owner.strip_prefix('/') == Some(name);
+        is_owner || volume.task_id == name || short_task(&volume.task_id) == name
+    };
+    match volumes.iter().filter(is_named).collect::<Vec<_>>()[..] {
+        [volume] => Ok(volume),
+        [] => bail!(
+            "{name} has no persistent volume; `clusterctl volumes` lists them. An app gets its volumes when its first task \
+             is placed"
+        ),
+        [first, ..] => bail!(
+            "{name} has several instances with volumes: give the id of one, such as {}. `clusterctl volumes` lists them",
+            short_task(&first.task_id)
+        ),
+    }
+}
+
+fn path_of(volume: &VolumeInfo) -> String {
+    format!("/v1/volumes/{}", url_segment(&volume.task_id))
+}
+
+async fn path_with_target(
+    master: &MasterClient,
+    volume: &VolumeInfo,
+    verb: &str,
+    to: Option<String>,
+) -> anyhow::Result<String> {
+    let path = format!("{}/{verb}", path_of(volume));
+    let Some(to) = to else { return Ok(path) };
+    Ok(format!("{path}?to={}", url_segment(&find_agent(master, &to).await?.id)))
+}
+
+fn check_destination(file: Option<&Path>, force: bool) -> anyhow::Result<()> {
+    match file {
+        None if io::stdout().is_terminal() => {
+            bail!("an archive is not written to a terminal: redirect standard output to a file")
+        }
+        Some(file) if file.exists() && !force => {
+            bail!("{} exists: choose another name, or replace it with --force", file.display())
+        }
+        Some(file) if file.exists() && !file.is_file() => bail!("{} is not a regular file", file.display()),
+        _ => Ok(()),
+    }
+}
+
+async fn backup(
+    master: &MasterClient,
+    output: Output,
+    volume: &VolumeInfo,
+    file: Option<PathBuf>,
+    live: bool,
+) -> anyhow::Result<()> {
+    // It is created first, so that no task is stopped for a file that cannot be written.
+    let create =
+        |file: &PathBuf| AtomicFile::new(file).with_context(|| format!("cannot write {}", file.display()));
+    let unfinished = file.as_ref().map(create).transpose()?;
+    let path = format!("{}/backup?live={live}", path_of(volume));
+    let archive = master.transfer(Method::POST, &path, TransferBody::default).await?;
+    let progress = TransferProgress::new("receiving", None);
+    let saving = progress.counting(archive).read_by(move |archive| match unfinished {
+        Some(mut file) => io::copy(archive, &mut file).and_then(|_| file.commit(true)),
+        None => io::copy(archive, &mut io::stdout().lock()).and_then(|_| io::stdout().flush()),
+    });
+    saving.await.context("the backup failed")?;
+    let bytes = progress.finish();
+    match file {
+        Some(file) if output == Output::Json => {
+            print_json(&json!({"file": file.to_string_lossy(), "bytes": bytes}))?
+        }
+        Some(file) => terminal::print(&format!(
+            "{}: the volumes of {}, {}",
+            file.display(),
+            name_of(volume),
+            HumanBytes(bytes)
+        )),
+        None => {}
+    }
+    Ok(())
+}
+
+async fn restore(master: &MasterClient, path: &str, file: &str) -> anyhow::Result<Value> {
+    let found = (file != "-")
+        .then(|| std::fs::metadata(file))
+        .transpose()
+        .with_context(|| format!("cannot read {file}"))?;
+    if found.is_none() && io::stdin().is_terminal() {
+        bail!("an archive is not read from a terminal: redirect standard input from a file");
+    }
+    let size = found.filter(std::fs::Metadata::is_file).map(|found| found.len());
+    // A master that refuses the archive may close the connection, which must not kill this process.
+    let _broken = signal(SignalKind::pipe())?;
+    let (progress, is_read) = (TransferProgress::new("sending", size), Arc::new(AtomicBool::new(false)));
+    let archive = || {
+        let (file, is_read) = (file.to_owned(), is_read.clone());
+        let send = move |out: &mut dyn Write| {
+            if is_read.swap(true, Ordering::Relaxed) && size.is_none() {
+                return Err(io::Error::other(
+                    "the request has to be repeated, and the archive can be read only once",
+                ));
+            }
+            match file.as_str() {
+                "-" => io::copy(&mut io::stdin().lock(), out).map(drop),
+                file => io::copy(&mut File::open(file)?, out).map(drop),
+            }
+        };
+        // Nothing is read for a master that cannot be reached.
+        let parts = stream::once(async move { TransferBody::written_by(send).into_stream() }).flatten();
+        progress.counting(TransferBody::from_stream(parts))
+    };
+    Ok(master.transfer_json(Method::POST, path, archive).await?)
+}
+
+/// Waits for the end of a transfer unless `detach`, and says where the volume is. `before` is the volume before the transfer.
+async fn finish(
+    master: &MasterClient,
+    output: Output,
+    before: &VolumeInfo,
+    mut answer: Value,
+    detach: bool,
+) -> anyhow::Result<()> {
+    if !detach {
+        answer = await_transfer(master, output, before).await?;
+    }
+    if output == Output::Json {
+        return print_json(&answer);
+    }
+    let volume: VolumeInfo = parse(&answer)?;
+    let place = format!("the volumes of {} are on {}", name_of(&volume), volume.host);
+    terminal::print(&match activity(&volume).as_str() {
+        "" => place,
+        activity => format!("{place}; {activity}"),
+    });
+    Ok(())
+}
+
+/// Waits until a transfer has ended and, if the volume had a task, until the next one is healthy. Returns the volume.
+async fn await_transfer(master: &MasterClient, output: Output, before: &VolumeInfo) -> anyhow::Result<Value> {
+    let (name, progress) = (name_of(before), TransferProgress::new("copied", None));
+    let (mut said, mut counted, mut switched_at) = (String::new(), 0, None);
+    let expects_task = before.state != "idle" && before.owner.starts_with('/');
+    loop {
+        let answer: Value = master.get(&path_of(before)).await?;
+        let volume: VolumeInfo = parse(&answer)?;
+        match (&volume.transfer, &volume.failure) {
+            (Some(transfer), _) => {
+                // A new leader counts from 0.
+                progress.add(transfer.sent_bytes.saturating_sub(counted));
+                counted = transfer.sent_bytes;
+            }
+            (None, Some(failure)) => bail!("{failure}. The data of {name} is unchanged, on {}", volume.host),
+            (None, None) if volume.previous_hosts.is_empty() || !expects_task => return Ok(answer),
+            (None, None) if switched_at.get_or_insert_with(Instant::now).elapsed() > HEALTHY_TIMEOUT => {
+                bail!(
+                    "the task of {name} has not become healthy on {}: `clusterctl status {}` says why. `clusterctl volumes \
+                 revert {}` goes back to the earlier copy",
+                    volume.host,
+                    volume.owner,
+                    short_task(&volume.task_id)
+                )
+            }
+            (None, None) => {}
+        }
+        let now = activity(&volume);
+        if output == Output::Table && now != said {
+            progress.suspend(|| terminal::print(&format!("{name}: {now}")));
+            said = now;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns the volumes on an agent that are not about to be deleted.
+pub(super) async fn on_agent(master: &MasterClient, agent: &str) -> anyhow::Result<Vec<VolumeInfo>> {
+    let volumes = master.get::<VolumeList>("/v1/volumes").await?.volumes.into_iter();
+    Ok(volumes.filter(|volume| volume.agent_id == agent && volume.state != "released").collect())
+}
+
+/// Waits for the moves that a drain has begun. Fails if one of the volumes stays.
+pub(super) async fn await_moves(
+    master: &MasterClient,
+    output: Output,
+    volumes: &[VolumeInfo],
+) -> anyhow::Result<()> {
+    let mut staying = Vec::new();
+    for before in volumes {
+        if parse::<VolumeInfo>(&await_transfer(master, output, before).await?)?.agent_id == before.agent_id {
+            staying.push(name_of(before));
+        }
+    }
+    if !staying.is_empty() {
+        bail!("the volumes of {} stay, and the drain stops their tasks at its deadline", staying.join(", "));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn volume(owner: &str, uuid: &str) -> VolumeInfo {
+        let task_id = format!("{}.instance-{uuid}-0000-4000-8000-000000000001._app.1", &owner[1..]);
+        VolumeInfo { owner: owner.to_owned(), task_id, ..VolumeInfo::default() }
+    }
+
+    #[test]
+    fn an_app_names_a_volume_only_if_it_has_one_instance() {
+        let volumes = [volume("/db", "0f4a3c5e"), volume("/kv", "1a2b3c4d"), volume("/kv", "2b3c4d5e")];
+        for (name, position) in [("/db", 0), ("db", 0), ("2b3c4d5e", 2), (volumes[1].task_id.as_str(), 1)] {
+            assert_eq!(choose(&volumes, name).unwrap().task_id, volumes[position].task_id, "{name}");
+        }
+        for (name, part) in [("/kv", "such as 1a2b3c4d"), ("/web", "has no persistent volume")] {
+            assert!(choose(&volumes, name).unwrap_err().to_string().contains(part), "{name}");
+        }
+    }
+}
