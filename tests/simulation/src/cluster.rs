@@ -389,6 +389,11 @@ impl SimCluster {
         for machine in &self.machines {
             self.bus.checks.check_isolated(now, machine.number, machine.containers());
         }
+        self.bus.checks.check_writers(now, self.machines.iter().flat_map(AgentMachine::containers));
+        // In a full cluster, an instance that has gone back to an earlier copy may wait for room for ever.
+        if self.plan.tenants == 0 && self.seed.is_multiple_of(2) {
+            self.transfer_volumes();
+        }
         let Some(since) = self.faults_ended_at.map(|at| at.max(self.cleared_at)) else {
             self.machines.iter_mut().for_each(|machine| machine.maybe_exhaust_memory(&mut self.bus));
             if now >= self.plan.faulty_millis {

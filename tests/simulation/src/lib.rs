@@ -22,6 +22,7 @@ pub mod queue;
 pub mod stats;
 pub mod tenants;
 pub mod trace;
+mod volume_moves;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

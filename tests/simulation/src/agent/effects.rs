@@ -3,7 +3,7 @@
 use agent::checks::CheckKey;
 use agent::core::{CheckTarget, Effect, LaunchRequest};
 use agent::runtime::Signal;
-use spec::ids::TaskId;
+use spec::ids::{InstanceId, TaskId};
 use spec::runtime::RuntimeKind;
 use spec::volumes::VolumeKey;
 
@@ -79,6 +79,18 @@ impl AgentMachine {
             Effect::FindLeader(masters) => self.find_leader(&masters, bus),
             Effect::Stop(reason) => bus.checks.refused_agent(bus.now, &reason),
         }
+    }
+
+    /// Whether the agent has these volumes, and knows that no task of the instance can write to them.
+    pub fn can_send_volumes(&self, volumes: &VolumeKey, instance: &InstanceId) -> bool {
+        let is_unused =
+            self.process.as_ref().is_some_and(|process| !process.core.may_write_to(volumes, instance));
+        is_unused && self.disk.volumes.contains(volumes)
+    }
+
+    /// Writes a copy of volumes to the disk.
+    pub fn receive_volumes(&mut self, volumes: VolumeKey) {
+        self.disk.volumes.insert(volumes);
     }
 
     fn remove_volumes(&mut self, volumes: Vec<VolumeKey>, bus: &mut EventBus) {

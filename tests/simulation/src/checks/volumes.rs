@@ -1,11 +1,14 @@
-//! I21: the data of an instance is there when its next task starts, and is deleted only on request. `agents` checks that
-//! one task at a time has it.
+//! I21: the data of an instance is there when its next task starts, and is deleted only on request. It never has two
+//! writers: `agents` checks that for one machine, and this module for the copies that moves leave on several.
+
+use std::collections::BTreeMap;
 
 use spec::ids::TaskId;
 use spec::volumes::VolumeKey;
 use state::{Command, JobCommand, State};
 
 use super::Checks;
+use crate::agent::{ContainerState, SimContainer};
 use crate::master::ObservedEntry;
 use crate::queue::Millis;
 
@@ -19,17 +22,46 @@ impl Checks {
         volumes: &VolumeKey,
         is_there: bool,
     ) {
-        let latest = self.history.last_key_value().and_then(|(_, entry)| entry.after.volumes.get(volumes));
-        let is_expected = latest.is_some_and(|claim| claim.task == *task && claim.has_data);
-        self.require(is_there || !is_expected, now, "I21", || {
-            format!("{task} starts on a{agent} without its data")
-        });
+        let Some((_, latest)) = self.history.last_key_value() else { return };
+        let claim = latest.after.volumes.values().find(|claim| claim.task == *task && claim.has_data);
+        let has_data = claim.is_none_or(|claim| is_there && claim.directory(claim.copies.number) == *volumes);
+        self.require(has_data, now, "I21", || format!("{task} starts on a{agent} without its data"));
+    }
+
+    /// Checks that no two tasks of an app's instance run with its volumes, whichever copy they use. `containers` are those of all
+    /// machines.
+    pub fn check_writers<'a>(
+        &mut self,
+        now: Millis,
+        containers: impl Iterator<Item = (&'a TaskId, &'a SimContainer)>,
+    ) {
+        let mut writers = BTreeMap::new();
+        for (id, container) in containers {
+            let task = id.of_container(0);
+            if container.state == ContainerState::Running
+                && container.app.has_persistent_volumes()
+                && task.app().is_some()
+                && !self.expunged.contains(&task)
+                && let Some(other) = writers.insert(&id.instance, task.clone()).filter(|other| *other != task)
+            {
+                self.fail(
+                    now,
+                    "I21",
+                    format!("{other} and {task} both write to the volumes of their instance"),
+                );
+            }
+        }
     }
 
     /// Checks that no volumes are deleted that an instance may still need.
     pub fn check_removal(&mut self, now: Millis, agent: usize, volumes: &[VolumeKey]) {
         let Some((_, latest)) = self.history.last_key_value() else { return };
-        let claimed = volumes.iter().find(|key| latest.after.volumes.contains_key(*key)).cloned();
+        let mut copies = latest.after.volumes.values().flat_map(|claim| {
+            let numbers = claim.other_copies().map(|copy| copy.number).chain([claim.copies.number]);
+            numbers.map(|number| claim.directory(number))
+        });
+        let claimed = copies.find(|key| volumes.contains(key));
+        drop(copies);
         self.require(claimed.is_none(), now, "I21", || {
             format!("a{agent} deletes {claimed:?}, which is claimed")
         });

@@ -214,6 +214,16 @@ impl MasterProcess {
         }
     }
 
+    /// Whether this master believes that it leads.
+    pub fn is_leading(&self) -> bool {
+        self.leader_state.is_some()
+    }
+
+    /// Proposes a command whose outcome nobody waits for.
+    pub fn propose_own(&mut self, command: Command, bus: &mut EventBus) {
+        self.propose(CommandSource::NoReply, command, bus);
+    }
+
     /// Resumes all agents that were cordoned or drained, as an operator does in the end.
     pub fn resume_agents(&mut self, bus: &mut EventBus) {
         if self.leader_state.is_none() {
