@@ -118,7 +118,7 @@ pub fn write_tar(tree: &Tree, source: &mut impl BlockSource, out: impl Write) ->
             archive.append_link(&mut header, &entry.path, target)?;
         } else {
             let content =
-                FileContent { blocks: entry.blocks(), source: &mut *source, current: Cursor::default() };
+                BlocksOfFile { blocks: entry.blocks(), source: &mut *source, current: Cursor::default() };
             archive.append_data(&mut header, &entry.path, content)?;
         }
     }
@@ -126,13 +126,13 @@ pub fn write_tar(tree: &Tree, source: &mut impl BlockSource, out: impl Write) ->
 }
 
 /// Reads the blocks of a file.
-struct FileContent<'a, I, S> {
+struct BlocksOfFile<'a, I, S> {
     blocks: I,
     source: &'a mut S,
     current: Cursor<Vec<u8>>,
 }
 
-impl<I: Iterator<Item = BlockRef>, S: BlockSource> Read for FileContent<'_, I, S> {
+impl<I: Iterator<Item = BlockRef>, S: BlockSource> Read for BlocksOfFile<'_, I, S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.current.position() == self.current.get_ref().len() as u64
             && let Some(block) = self.blocks.next()

@@ -48,7 +48,7 @@ pub use validation::{features, field, repeated_fields, violation};
 pub use wire::exec;
 
 pub use app::App;
-pub use ids::{AgentId, AppId, DeploymentId, GroupId, InstanceId, JobId, KeyId, RunId, TaskId};
+pub use ids::{AgentId, AppId, DeploymentId, GroupId, InstanceId, JobId, KeyId, RunId, TaskId, TreeId};
 pub use job::Job;
 pub use resources::Resources;
 pub use time::Timestamp;

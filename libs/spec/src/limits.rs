@@ -53,6 +53,10 @@ limits! {
     CONTAINERS_MAX: usize = 32;
     /// Volumes of an app. 422 beyond.
     VOLUMES_MAX: usize = 64;
+    /// Entries of `files` of one container. Each may become a mount. 422 beyond.
+    TASK_FILES_MAX: usize = 64;
+    /// Name of a pushed image: Docker allows 255 bytes for the repository and 128 for the tag. 422 beyond.
+    PUSHED_NAME_BYTES_MAX: usize = 384;
     /// Kinds of devices that an app or a role asks for, GPUs aside. 422 beyond.
     DEVICE_KINDS_MAX: usize = 16;
     /// Length of the name of such a kind. It is a part of the name of an environment variable. 422 beyond.
@@ -73,6 +77,9 @@ limits! {
     CHANGE_PATTERNS_BYTES_MAX: usize = 16 << 20;
     /// Constraints of a persistent volume. 422 beyond.
     VOLUME_CONSTRAINTS_MAX: usize = 2;
+    /// Copies of a volume from before moves and restores that are kept while its task has not been healthy. Each takes disk space.
+    /// Beyond it the second oldest is deleted. `apply` uses this limit, so another value needs a new feature level.
+    PREVIOUS_VOLUME_COPIES_MAX: usize = 4;
     /// Roles of a job. Every master derives a definition from each. 422 beyond.
     ROLES_MAX: usize = 64;
     /// Bytes of a job, multiplied by the number of its roles: each role has all that the job has, in the memory of every
@@ -227,6 +234,11 @@ limits! {
     LOG_STREAMS_MAX: usize = 2048;
     /// The limit above, for one client address.
     LOG_STREAMS_PER_ADDRESS_MAX: usize = 1024;
+    /// Uploads and downloads of files, images and volumes at once, through one master. Each holds about a megabyte of buffers.
+    /// 503 beyond.
+    TRANSFERS_MAX: usize = 128;
+    /// The limit above, for one client address.
+    TRANSFERS_PER_ADDRESS_MAX: usize = 32;
     /// Commands that clients run in tasks at once (`clusterctl exec`), through one master. 503 beyond.
     EXEC_SESSIONS_MAX: usize = 256;
     /// The limit above, for one client address.
@@ -398,6 +410,26 @@ limits! {
     FETCHES_MAX: usize = 512;
     /// The limit above, for one app.
     FETCHES_PER_APP_MAX: usize = 32;
+
+    // Trees: the directories, files and images in the cluster's store, and volumes that move.
+
+    /// Bytes of a block, the unit in which files are compared, sent and stored. Tree ids depend on it.
+    BLOCK_BYTES_MAX: usize = 1 << 20;
+    /// Files, directories and links of a tree. Both ends of a transfer keep their list in memory.
+    TREE_ENTRIES_MAX: usize = 1_000_000;
+    /// Bytes of that list: about 100 for each file, and 32 for each MiB of data.
+    MANIFEST_BYTES_MAX: usize = 128 << 20;
+    /// Bytes of the files of an uploaded tree, enough for images with machine learning frameworks. 422 beyond.
+    TREE_BYTES_MAX: u64 = 64 << 30;
+    /// Trees in the store. Each has a record in the replicated state. 409 beyond.
+    TREES_MAX: usize = 40_000;
+    /// Tags of pushed images. 409 beyond.
+    PUSHED_IMAGES_MAX: usize = 10_000;
+    /// Time for which an uploaded tree is kept although nothing refers to it, so that the definition can follow the upload.
+    UNUSED_TREE_SECONDS_MAX: u64 = 3600;
+    /// Time for which an agent with enough disk space keeps a tree that it neither holds nor uses. It saves transfers, and a
+    /// restored backup of that age finds its files.
+    CACHED_TREE_SECONDS_MAX: u64 = 2 * 86_400;
 
     // Files that an agent fetches for a task. The task fails beyond each of these limits.
 

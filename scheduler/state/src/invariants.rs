@@ -19,8 +19,8 @@ use spec::volumes::VolumeKey;
 use crate::apply::service_ports;
 use crate::model::{
     Access, AccessRole, Agent, AppEntry, AppliedEntry, Condition, DeploymentAction, Event, GangCounts, Goal,
-    Group, JobEntry, Lock, Presence, Run, Scheduling, State, StopReason, Task, VolumeClaim, groups_around,
-    max_capacity, stored_bytes,
+    Group, JobEntry, Lock, Presence, Run, Scheduling, State, StopReason, Task, VolumeClaim, VolumeCopy,
+    groups_around, max_capacity, stored_bytes,
 };
 
 /// Returns a sentence for each broken invariant; none if the state is valid.
@@ -73,6 +73,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         masters,
         trust: _,
         certificates: _,
+        store: _,
         access: _,
         apps,
         groups,
@@ -178,7 +179,13 @@ fn tasks_on_cordoned_agents(state: &State, applied: &AppliedEntry) -> Vec<String
         Event::TaskPlaced { task } => Some(task),
         _ => None,
     });
+    // A transfer of its volumes has stopped the task before.
+    let returns = |task: &Task| {
+        let stopped = state.claim_of(task).and_then(|claim| claim.copies.stopped_incarnation);
+        stopped.is_some_and(|stopped| stopped.saturating_add(1) == task.id.incarnation)
+    };
     let wrong = placed.filter(|task| state.agents.get(&task.agent).is_some_and(|agent| is_cordoned(agent)));
+    let wrong = wrong.filter(|task| !returns(task));
     wrong.map(|task| format!("{} is placed on {}, which is cordoned", task.id, task.agent)).collect()
 }
 
@@ -380,6 +387,23 @@ fn check_claim(state: &State, key: &VolumeKey, claim: &VolumeClaim, found: &mut 
         format!("{} is not where its volumes are", claim.task)
     });
     require(found, !claim.is_released || task.is_some(), || format!("{key} is released and still claimed"));
+    require(
+        found,
+        !claim.is_held() || task.is_none_or(|task| task.goal != Goal::Running || task.id.run().is_some()),
+        || format!("{key} is held and has a task that is to keep running"),
+    );
+    let is_deleted = |copy: &VolumeCopy| {
+        state
+            .released_volumes
+            .get(&copy.agent)
+            .is_some_and(|keys| keys.contains(&claim.directory(copy.number)))
+    };
+    let current = claim.current_copy();
+    let is_kept =
+        |copy: &VolumeCopy| *copy != current && state.agents.contains_key(&copy.agent) && !is_deleted(copy);
+    require(found, !is_deleted(&current) && claim.other_copies().all(is_kept), || {
+        format!("{key} has a copy twice, or one that is gone")
+    });
     let first = TaskId { incarnation: 0, ..claim.task.clone() };
     let tasks = state.tasks.range(first..).take_while(|(id, _)| id.instance == claim.task.instance);
     require(found, tasks.count() == usize::from(task.is_some()), || {

@@ -32,6 +32,7 @@ pub fn restored_state(mut state: State) -> State {
     // The founder has id 1, even before its record is in the state.
     state.last_master = state.last_master.max(1).saturating_add(1);
     state.masters = MasterTable::default();
+    state.store.doubt_all();
     let trust = Arc::make_mut(&mut state.trust);
     trust.master_keys.clear();
     // A token may have been used or revoked after the backup, and a master's gives away the cluster key.

@@ -86,7 +86,11 @@ impl ApplyContext<'_> {
                 groups.try_for_each(|(group, _)| self.check_path(group.as_str()))
             }
             Command::KillTasks { tasks, .. } => tasks.iter().try_for_each(|task| self.check_task(task)),
+            Command::Volume(command) => {
+                self.state.volumes.get(&command.volume).map_or(Ok(()), |claim| self.check_task(&claim.task))
+            }
             Command::ResetDelay { app: id } | Command::PromoteCanaries { app: id } => app(id),
+            Command::Store(command) => self.check_path(command.group().map_or("/", GroupId::as_str)),
             Command::Job(command) => self.check_job_command(command),
             Command::ChangeJob { expected, change } => {
                 self.check_path(&expected.id.path())?;

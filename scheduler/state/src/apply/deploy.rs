@@ -112,6 +112,11 @@ impl ApplyContext<'_> {
             return Err(RefusalReason::TooManyDeployments(DEPLOYMENTS_MAX));
         }
         self.check_deploy(&prepared)?;
+        let mut trees = Vec::new();
+        for changed in &prepared.changed {
+            trees.extend(self.find_trees(changed.app.id.as_str(), changed.app.trees())?);
+        }
+        trees.iter().for_each(|key| self.use_tree(key));
         Ok(self.accept(prepared))
     }
 

@@ -28,11 +28,15 @@ impl ApplyContext<'_> {
         match command {
             JobCommand::Create { job } => {
                 self.check_job(&job)?;
+                let trees = self.find_trees(&job.id.path(), job.trees())?;
                 self.create_job(job)?;
+                trees.iter().for_each(|key| self.use_tree(key));
             }
             JobCommand::Update { job, keeps_schedules } => {
                 self.check_job(&job)?;
+                let trees = self.find_trees(&job.id.path(), job.trees())?;
                 self.update_job(job, keeps_schedules)?;
+                trees.iter().for_each(|key| self.use_tree(key));
             }
             JobCommand::Remove { job, stops_runs } => self.remove_job(&job, stops_runs)?,
             JobCommand::AddSchedule { job, schedule } => self.add_schedule(&job, schedule)?,

@@ -25,8 +25,10 @@ mod resident;
 mod route_claims;
 mod runs;
 mod service_ports;
+mod store;
 mod task_endings;
 mod trust;
+mod volume_transfers;
 mod volumes;
 
 pub(crate) use service_ports::service_ports;
@@ -122,6 +124,8 @@ impl ApplyContext<'_> {
             Command::Job(command) => self.apply_job_command(command),
             Command::Group(command) => self.apply_group_command(command),
             Command::ForgetVolumes { agent, volumes } => Ok(self.forget_volumes(&agent, &volumes)),
+            Command::Volume(command) => self.apply_volume_command(command),
+            Command::Store(command) => self.apply_store_command(command),
             Command::Trust(command) => self.apply_trust_command(command),
             Command::Access(command) => self.apply_access_command(command),
             Command::Certificates(command) => Ok(self.apply_certificate_command(command)),

@@ -16,8 +16,8 @@ use uuid::Uuid;
 
 use super::{
     AccessCommand, AccessRefusal, CertificateCommand, ClientCommand, EvictionCause, FeatureLevel,
-    GroupCommand, GroupRefusal, JobCommand, JobRefusal, MasterInfo, ShareRefusal, State, TrustCommand,
-    TrustRefusal,
+    GroupCommand, GroupRefusal, JobCommand, JobRefusal, MasterInfo, ShareRefusal, State, StoreCommand,
+    StoreRefusal, TrustCommand, TrustRefusal, VolumeCommand, VolumeRefusal,
 };
 
 /// The decoded content of a log entry: commands, and the time and seed that `apply` uses for them.
@@ -114,6 +114,10 @@ pub enum Command {
     Evict { tasks: Vec<TaskId>, by: Owner, cause: EvictionCause },
     /// Changes the certificates of routes, or how they are ordered.
     Certificates(CertificateCommand),
+    /// Takes one step in a backup, a restore or a move of persistent volumes.
+    Volume(VolumeCommand),
+    /// Changes the records of uploaded trees and pushed images.
+    Store(StoreCommand),
 }
 
 impl Command {
@@ -271,6 +275,8 @@ pub enum KillReason {
     Unconfirmed,
     /// The task is evicted to make room for others ([`super::Task::evicted`]).
     Preempted,
+    /// A backup, a restore or a move needs the volumes of the task for itself.
+    VolumesHeld,
 }
 
 impl KillReason {
@@ -289,6 +295,7 @@ impl KillReason {
             Self::Evicted => "since its run lacks a place for another instance",
             Self::RunEnded => "since its run has ended",
             Self::Preempted => "since it was evicted",
+            Self::VolumesHeld => "for a backup, a restore or a move of its volumes",
             Self::Unconfirmed => "since its agent has not confirmed it",
         }
     }
@@ -377,6 +384,10 @@ pub enum RefusalReason {
     Access(#[from] AccessRefusal),
     #[error(transparent)]
     Share(#[from] ShareRefusal),
+    #[error(transparent)]
+    Volume(#[from] VolumeRefusal),
+    #[error(transparent)]
+    Store(#[from] StoreRefusal),
 }
 
 impl RefusalReason {

@@ -179,7 +179,8 @@ impl Command {
             {
                 FeatureLevel::LEVEL_16
             }
-            Command::Certificates(_) => FeatureLevel::LEVEL_16,
+            Command::Certificates(_) | Command::Store(_) => FeatureLevel::LEVEL_16,
+            Command::Volume(_) => FeatureLevel::LEVEL_16,
             Command::Evict { .. } | Command::Access(AccessCommand::SetQuota { .. }) => FeatureLevel::LEVEL_16,
             Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })
                 if set.policy.max_priority.is_some() || set.policy.route_ports.is_some() =>

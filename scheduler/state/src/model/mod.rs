@@ -37,11 +37,14 @@ pub(crate) mod release;
 pub(crate) mod route_owners;
 pub(crate) mod routing_table;
 pub(crate) mod share;
+pub(crate) mod store;
+pub(crate) mod store_plan;
 pub(crate) mod task;
 pub(crate) mod task_inputs;
 pub(crate) mod trust;
 pub(crate) mod versions;
 pub(crate) mod visible;
+pub(crate) mod volume_transfers;
 pub(crate) mod volumes;
 pub(crate) mod working_versions;
 
@@ -84,10 +87,13 @@ pub use release::*;
 pub use route_owners::{RouteObstacle, RouteOwners};
 pub use routing_table::{RouteBackend, RouteStatus, RoutingScope};
 pub use share::*;
+pub use store::*;
+pub use store_plan::{TreeHealth, WantedCopies};
 pub use task::*;
 pub use task_inputs::{TaskInputs, Unrestored};
 pub use trust::*;
 pub use versions::{KeptVersion, Versions};
+pub use volume_transfers::*;
 pub use volumes::VolumeClaim;
 pub use working_versions::VersionVerdict;
 
@@ -114,6 +120,8 @@ pub struct State {
     pub access: Access,
     /// The certificates of routes.
     pub certificates: Arc<CertificateStore>,
+    /// The uploaded trees and pushed images. The part that a client sees includes those of the groups around its own.
+    pub store: TreeStore,
     /// Every app with a definition or with tasks still ending.
     pub apps: OrdMap<AppId, Arc<AppEntry>>,
     /// Every group. The root is only here if it has properties.

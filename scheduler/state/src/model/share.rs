@@ -3,7 +3,7 @@
 use std::fmt;
 
 use spec::ids::GroupId;
-use spec::limits::{DEPLOYMENTS_MAX, SECRETS_MAX};
+use spec::limits::{DEPLOYMENTS_MAX, PUSHED_IMAGES_MAX, SECRETS_MAX, TREES_MAX};
 
 /// What the whole cluster may have a limited number of, and clients of every group may add.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,13 +12,19 @@ pub enum SharedLimit {
     Deployments,
     /// Secrets.
     Secrets,
+    /// Uploaded trees.
+    Trees,
+    /// Tags of pushed images.
+    Images,
 }
 
 impl SharedLimit {
-    fn places(self) -> usize {
+    pub(super) fn places(self) -> usize {
         match self {
             Self::Deployments => DEPLOYMENTS_MAX,
             Self::Secrets => SECRETS_MAX,
+            Self::Trees => TREES_MAX,
+            Self::Images => PUSHED_IMAGES_MAX,
         }
     }
 
@@ -50,6 +56,8 @@ impl fmt::Display for ShareRefusal {
                 "wait for them, or cancel one with `clusterctl deployments --cancel ID`",
             ),
             SharedLimit::Secrets => ("secrets", "remove some with `clusterctl secret remove`"),
+            SharedLimit::Trees => ("uploads", "remove apps, jobs or pushed images that are no longer needed"),
+            SharedLimit::Images => ("pushed images", "remove some with `clusterctl images remove`"),
         };
         // A group that has some gets another one as soon as enough of these are gone.
         if *own > 0 {

@@ -12,7 +12,7 @@ use spec::volumes::VolumeKey;
 use super::group::below;
 use super::{
     Access, AppEntry, AppliedEntry, AppsByName, AuditLog, Deployment, Event, Eviction, Group, Holdings,
-    JobEntry, Reverted, Run, State, Task, VolumeClaim, secret_group,
+    JobEntry, Reverted, Run, State, Task, TreeStore, VolumeClaim, secret_group,
 };
 
 impl State {
@@ -48,6 +48,7 @@ impl State {
             Some(Arc::new(visible_deployment(one, group))).filter(|one| one.actions().next().is_some())
         });
         let is_below = |path: &Arc<str>| group.contains(path) && **path != *group.as_str();
+        let is_usable = |other: &GroupId| group.contains(other.as_str()) || other.contains(group.as_str());
         let of_app = |app: &AppId| group.contains(app.as_str());
         let of_job = |job: &JobId| group.contains(&job.path());
         let of_run = |run: &RunId| group.contains(&run.job.path());
@@ -65,6 +66,14 @@ impl State {
             masters: self.masters.clone(),
             trust: self.trust.clone(),
             certificates: self.certificates.clone(),
+            store: TreeStore {
+                trees: filtered(visible.store.trees, &earlier.store.trees, &self.store.trees, |key| {
+                    is_usable(&key.group)
+                }),
+                images: filtered(visible.store.images, &earlier.store.images, &self.store.images, |tag| {
+                    is_usable(&tag.group)
+                }),
+            },
             access: self.access.visible_after(&earlier.access, visible.access, group),
             groups,
             root_changes: Vector::new(),

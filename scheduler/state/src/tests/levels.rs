@@ -34,6 +34,8 @@ fn history(level: FeatureLevel) -> TestState {
         share_cluster(&mut test);
         super::routing::use_routes(&mut test);
         super::certificates::use_certificates(&mut test);
+        super::store::use_store(&mut test);
+        super::volume_transfers::use_transfers(&mut test);
     }
     test
 }
@@ -192,6 +194,7 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
         ("checks_passed_at", state.tasks.values().any(|task| task.checks_passed_at.is_some()), true),
         ("names_withdrawn_at", state.agents.values().any(|agent| is_set(agent.names_withdrawn_at)), true),
         ("job_key", state.volumes.values().any(|claim| claim.job_key.is_some()), true),
+        ("copies", state.volumes.values().any(|claim| claim.is_held()), level.since_0_4()),
         ("dropped", runs().any(|run| run.dropped > 0), true),
         ("waited_for", ended_runs.any(|run| run.info.waited_for.is_some()), true),
         ("over_limit", runs().any(|run| run.over_limit.is_some()), true),
@@ -220,6 +223,7 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
             state.access.policies.values().any(|one| one.policy.max_priority.is_some()),
             level.since_0_4(),
         ),
+        ("store", !state.store.images.is_empty(), level.since_0_4()),
         ("certificates", !state.certificates.hosts.is_empty(), level.since_0_4()),
         ("routes", state.apps.values().any(|entry| !entry.app.routes.is_empty()), level.since_0_4()),
         ("claimed_at", !state.routing.claimed_at(&id("/late/web")).is_empty(), level.since_0_4()),

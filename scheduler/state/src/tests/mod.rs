@@ -29,8 +29,10 @@ pub mod resident;
 mod reverts;
 mod routing;
 mod snapshots;
+mod store;
 mod task_inputs;
 mod trust;
+mod volume_transfers;
 mod volumes;
 
 use std::sync::Arc;

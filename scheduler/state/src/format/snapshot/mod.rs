@@ -7,6 +7,7 @@ mod certificates;
 mod chunks;
 mod records;
 mod restore;
+mod store;
 
 pub use chunks::{CHUNK_BYTES_MAX, ChunkEncoder};
 pub use chunks::{chunks_to_records, records_to_chunks};

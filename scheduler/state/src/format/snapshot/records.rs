@@ -22,6 +22,7 @@ use uuid::Uuid;
 
 use super::access::{AccessRecord, access_records};
 use super::certificates::{self, CertificatesRecord};
+use super::store::{self, StoreRecord};
 use crate::model::route_owners::ClaimTimes;
 use crate::model::versions::KeptDefinition;
 use crate::model::{
@@ -59,6 +60,8 @@ pub(super) enum SnapshotRecord {
     Access(AccessRecord),
     /// Written after those if there are certificates of routes, or ACME is on.
     Certificates(CertificatesRecord),
+    /// Written after those if the store has trees.
+    Store(StoreRecord),
 }
 
 /// A record that no release has written, and that cannot be read.
@@ -542,6 +545,7 @@ pub(super) fn snapshot_records(
     let headers = header.chain(masters).chain(trust.map(SnapshotRecord::Trust));
     let headers = headers.chain(access.map(SnapshotRecord::Access));
     let headers = headers.chain(certificates::records(&state.certificates).map(SnapshotRecord::Certificates));
+    let headers = headers.chain(store::records(&state.store).map(SnapshotRecord::Store));
     let headers = headers.chain(job_header.map(SnapshotRecord::JobHeader)).chain(groups);
     let headers = headers.chain(volumes_records(state).map(SnapshotRecord::Volumes));
     headers.chain(agents).chain(apps).chain(root_changes).chain(jobs).chain(tasks).chain(deployments)

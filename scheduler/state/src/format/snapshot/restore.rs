@@ -14,7 +14,7 @@ use super::records::{
     MastersRecord, MoreOfAgent, Original, RootChangeRecord, RunRecord, SnapshotHeader, SnapshotRecord,
     TaskRecord, VolumesRecord, known_definition,
 };
-use super::{SnapshotError, access, certificates};
+use super::{SnapshotError, access, certificates, store};
 use crate::model::{
     Agent, AppEntry, Deployment, FeatureLevel, Group, GroupOriginals, LaunchDelay, MasterEntry, Originals,
     PendingRestart, RareFields, Reverted, RootChange, Run, State, Task, TaskFailure, Versions,
@@ -33,6 +33,8 @@ pub(super) struct StateRestorer {
     access: u64,
     /// Number of records of hosts with certificates.
     hosts: usize,
+    /// Number of records of trees and tags.
+    stored: usize,
     /// Number of records of volumes that are still to come.
     volumes_left: u64,
 }
@@ -62,6 +64,9 @@ impl StateRestorer {
                 self.hosts =
                     certificates::restore(&mut self.state.certificates, record).unwrap_or(self.hosts);
             }
+            SnapshotRecord::Store(record) => {
+                self.stored = store::restore(&mut self.state.store, record).unwrap_or(self.stored);
+            }
             SnapshotRecord::Groups(GroupsRecord { groups, apply_sets, root_changes, queue_counters }) => {
                 self.state.queue_counters = queue_counters;
                 self.root_changes = Some(root_changes);
@@ -80,11 +85,12 @@ impl StateRestorer {
 
     /// Returns the state, if all records of the snapshot were added.
     pub(super) fn finish(self, format: FeatureLevel) -> Result<State, SnapshotError> {
-        let Self { mut state, header, job_header, root_changes, access, hosts, volumes_left } = self;
+        let Self { mut state, header, job_header, root_changes, access, hosts, stored, volumes_left } = self;
         check_counts(&state, &header.ok_or(SnapshotError::Truncated)?, job_header)?;
         if volumes_left > 0
             || access != access::count(&state.access)
             || hosts != state.certificates.hosts.len()
+            || stored != store::count(&state.store)
         {
             return Err(SnapshotError::Truncated);
         }
@@ -150,6 +156,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
         | SnapshotRecord::Groups(_)
         | SnapshotRecord::Access(_)
         | SnapshotRecord::Certificates(_)
+        | SnapshotRecord::Store(_)
         | SnapshotRecord::Volumes(_) => {
             return Err(inconsistent("it has two headers"));
         }

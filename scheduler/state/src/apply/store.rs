@@ -1,0 +1,97 @@
+//! Applies changes of the store, and checks the trees that definitions name.
+
+use std::sync::Arc;
+
+use spec::ids::{AgentId, TreeId, TreeKey};
+use spec::time::Timestamp;
+use spec::{Violation, Violations};
+
+use super::ApplyContext;
+use crate::model::{
+    Outcome, PushedImage, RefusalReason, StoreCommand, StoreRefusal, TREE_COPIES, TreeRecord,
+};
+
+impl ApplyContext<'_> {
+    pub(super) fn apply_store_command(&mut self, command: StoreCommand) -> Result<Outcome, RefusalReason> {
+        match command {
+            StoreCommand::Add { key, bytes, holders } => {
+                self.state.store.check_new_tree(&key, &self.token_group())?;
+                let new = || Arc::new(TreeRecord { bytes, ..TreeRecord::default() });
+                self.state.store.trees.entry(key.clone()).or_insert_with(new);
+                self.set_holders(&key, holders);
+                self.use_tree(&key);
+            }
+            StoreCommand::SetHolders { key, checked_at, holders } => {
+                if self.state.store.trees.get(&key).is_some_and(|record| record.checked_at == checked_at) {
+                    self.set_holders(&key, holders);
+                }
+            }
+            StoreCommand::Doubt { key } => {
+                if let Some(record) = self.state.store.trees.get_mut(&key) {
+                    Arc::make_mut(record).checked_at = Timestamp::default();
+                }
+            }
+            StoreCommand::Forget { trees } => {
+                for (key, used_at) in trees {
+                    if self.state.store.trees.get(&key).is_some_and(|record| record.used_at == used_at) {
+                        self.state.store.trees.remove(&key);
+                    }
+                }
+            }
+            StoreCommand::TagImage { tag, tree, image_id } => {
+                let key = TreeKey { group: tag.group.clone(), tree };
+                if !self.state.store.trees.contains_key(&key) {
+                    return Err(StoreRefusal::NoTree(key).into());
+                }
+                self.state.store.check_new_tag(&tag, &self.token_group())?;
+                self.use_tree(&key);
+                self.state
+                    .store
+                    .images
+                    .insert(tag, Arc::new(PushedImage { tree, image_id, pushed_at: self.state.now }));
+            }
+            StoreCommand::RemoveImage { tag } => {
+                if self.state.store.images.remove(&tag).is_none() {
+                    return Err(StoreRefusal::NoImage(tag).into());
+                }
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn set_holders(&mut self, key: &TreeKey, holders: Vec<AgentId>) {
+        let state = &mut *self.state;
+        let Some(record) = state.store.trees.get_mut(key).map(Arc::make_mut) else { return };
+        let is_kept = |id: &&AgentId| {
+            holders.len() < TREE_COPIES && !holders.contains(id) && state.agents.contains_key(*id)
+        };
+        record.former_holders = record.keepers().filter(is_kept).cloned().collect();
+        (record.holders, record.checked_at) = (holders, state.now);
+    }
+
+    /// Returns the records of the trees that the definition of the app or job at `path` names.
+    pub(super) fn find_trees(
+        &self,
+        path: &str,
+        trees: impl Iterator<Item = TreeId>,
+    ) -> Result<Vec<TreeKey>, RefusalReason> {
+        let (mut keys, mut unknown) = (Vec::new(), Vec::new());
+        for tree in trees {
+            match self.state.store.tree_for(path, tree) {
+                Some((key, _)) => keys.push(key.clone()),
+                None => unknown.push(Violation::new(
+                    "/files",
+                    format!("the tree {tree} was not uploaded for {path}, or was unused and is deleted: upload it again"),
+                )),
+            }
+        }
+        Violations::check(unknown).map(|()| keys).map_err(RefusalReason::Invalid)
+    }
+
+    /// Records a use. The leader may have found the tree unused a moment ago, so the time has to change.
+    pub(super) fn use_tree(&mut self, key: &TreeKey) {
+        if let Some(record) = self.state.store.trees.get_mut(key).map(Arc::make_mut) {
+            record.used_at = self.state.now.max(record.used_at.plus_millis(1));
+        }
+    }
+}
