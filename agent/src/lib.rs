@@ -25,6 +25,7 @@ pub mod sandbox;
 pub mod standby;
 pub mod storage;
 pub mod task;
+mod trees;
 
 pub use crate::connection::definition_cache;
 pub use crate::core::leader;

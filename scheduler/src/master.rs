@@ -22,7 +22,7 @@ use master::quorum::peers::{self, JoinError, PeerTransport, Peers, ReportForward
 use master::quorum::{disk_reports, leader_probe};
 use master::replication::proposer;
 use master::replication::state_machine::StateMachine;
-use master::{certificates, route_certificates, rpc};
+use master::{certificates, route_certificates, rpc, tree_store};
 use state::{Command, MasterInfo};
 use system::files;
 use tokio::net::{TcpListener, UdpSocket, UnixListener};
@@ -172,6 +172,8 @@ impl Master {
         tasks.spawn(control_driver::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(problem_reporter::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(route_certificates::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(master::volume_transfers::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(tree_store::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(leader_probe::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(membership::watch_disk(membership.clone(), data_dir.clone(), shutdown.clone()));
         tasks.spawn(disk_reports::run(cluster.clone(), peers.clone(), data_dir, shutdown.clone()));

@@ -1,6 +1,7 @@
 //! The agent loop: passes events to the core, carries out the effects that the core returns, and keeps the
 //! connection to the leader. It makes no decisions about tasks itself.
 
+mod agent_calls;
 mod checkpoints;
 mod disk_limits;
 mod effects;
@@ -45,6 +46,7 @@ pub use remove_tasks::remove_everything;
 pub use runtime_registry::RuntimeRegistry;
 
 use crate::agent_loop::timer::WakeupTimer;
+use crate::connection::leader_client::LeaderClient;
 use crate::core::leader::last_contact::LeaderContact;
 use crate::core::leader::search_report::SearchReport;
 use crate::core::leader::session::LeaderSession;
@@ -63,6 +65,7 @@ use crate::sandbox::log::{SeenLogs, rotate, rotate_large};
 use crate::standby::StandbyProcess;
 use crate::storage::data_dir::{DataDir, DiskError, read_leader_contact};
 use crate::task::Runtime;
+use crate::trees::TreeCache;
 use hollow_agents::ProcessContext;
 use master_connection::{ConnectionEvent, MasterConnection, on_shared_grid};
 use operations::{AgentEvent, Operations};
@@ -214,6 +217,8 @@ struct AgentLoop {
     operations: Operations,
     leader: LeaderSession,
     connection: Option<MasterConnection>,
+    leader_client: LeaderClient,
+    trees: TreeCache,
     contact: Arc<LeaderContact>,
     /// The time of the last contact that is on disk; locked while a later time is written.
     saved_contact: Arc<Mutex<Option<Duration>>>,
@@ -323,8 +328,15 @@ impl AgentLoop {
         let usage_interval = options.usage_interval.max(Duration::from_millis(100));
         // Timers with the same interval tick at the same moments.
         let phase = fastrand::f64();
+        let leader_client = LeaderClient::new(shared.dialer.clone());
+        let trees = TreeCache::new(disk.root(), options.gc_disk_headroom, leader_client.clone());
+        if !hollow {
+            tokio::spawn(end.clone().run_until_cancelled_owned(trees.clone().collect_periodically()));
+        }
         let mut agent = Self {
             leader,
+            trees,
+            leader_client: leader_client.clone(),
             connection: None,
             contact: LeaderContact::new(last_contact).into(),
             saved_contact: Arc::new(Mutex::new(saved_contact)),
@@ -372,6 +384,7 @@ impl AgentLoop {
         self.perform(vec![connect])?;
         loop {
             self.connect_ingress();
+            self.connect_leader_client();
             match self.next_action(&mut events).await {
                 LoopAction::Stop => {
                     // A task that is being started may run after the agent has ended.

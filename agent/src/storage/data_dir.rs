@@ -18,6 +18,7 @@
 //! reserve/             files with which the agent writes the ones above when the disk is full
 //! sandboxes/KEY/       sandboxes of tasks that run as a user of their own
 //! private-sandboxes/KEY/  sandboxes of other tasks
+//! store/GROUP/         manifests and blocks of uploaded files and images
 //! volumes/NAME/PATH/   persistent volumes, by instance and path in the container
 //! ```
 

@@ -46,6 +46,8 @@ mod queue;
 mod shares;
 mod status;
 mod tasks;
+mod trees;
+mod volumes;
 
 pub use access::*;
 pub use agents::*;
@@ -62,6 +64,8 @@ pub use queue::*;
 pub use shares::*;
 pub use status::*;
 pub use tasks::*;
+pub use trees::*;
+pub use volumes::*;
 
 /// One of a few fixed words, such as `TASK_RUNNING`. Later releases may add others.
 pub type Keyword = std::borrow::Cow<'static, str>;

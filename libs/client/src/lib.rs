@@ -9,6 +9,7 @@
 mod errors;
 mod failover;
 mod transport;
+mod upload;
 
 pub use errors::{ClientError, ErrorResponse, deployment_ids};
 pub use failover::{ClientNotice, MasterClient, RestSocket, app_path};

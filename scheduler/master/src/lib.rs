@@ -4,6 +4,8 @@
 //! [`leader`] runs the control loop, [`agent_sessions`] sends tasks to agents and proposes what they report, and [`dns_zone`]
 //! follows the state with the DNS names. [`quorum`] connects, adds and removes masters, and [`rpc`] accepts the connections of
 //! agents and masters. [`certificates`] are those of masters and agents, and [`route_certificates`] those that ingresses serve.
+//! [`tree_store`] passes uploaded files to agents, and keeps their copies.
+//! [`volume_transfers`] backs up, restores and moves persistent volumes.
 
 pub mod agent_sessions;
 pub mod backup;
@@ -17,3 +19,5 @@ pub mod replication;
 pub mod route_certificates;
 pub mod rpc;
 pub mod transport;
+pub mod tree_store;
+pub mod volume_transfers;

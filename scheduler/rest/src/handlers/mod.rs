@@ -20,5 +20,8 @@ pub(crate) mod quotas;
 pub(crate) mod rejections;
 pub(crate) mod rights;
 pub(crate) mod status;
+pub(crate) mod task_files;
 pub(crate) mod tasks;
+pub(crate) mod trees;
 pub(crate) mod trust;
+pub(crate) mod volumes;

@@ -14,6 +14,7 @@ use spec::protocol::StreamError;
 use spec::time::Timestamp;
 use spec::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
 use state::{AccessRefusal, GroupRefusal, JobRefusal, RefusalReason, SharedLimit, TrustRefusal};
+use transfer::TransferError;
 use views::request::embed::FieldSet;
 
 use crate::responses::response;
@@ -437,6 +438,18 @@ impl From<StreamError> for ApiError {
     }
 }
 
+impl From<TransferError> for ApiError {
+    fn from(error: TransferError) -> Self {
+        match error {
+            TransferError::NotFound(reason) => Self::not_found(reason),
+            TransferError::Unavailable(reason) => Self::agent_missing(reason),
+            TransferError::Refused(reason) => Self::unprocessable(reason),
+            TransferError::Conflict(reason) => Self::conflict(reason),
+            TransferError::NoSpace(reason) => Self::message(StatusCode::INSUFFICIENT_STORAGE, reason),
+        }
+    }
+}
+
 impl From<MembershipError> for ApiError {
     fn from(error: MembershipError) -> Self {
         match error {
@@ -482,9 +495,14 @@ impl From<RefusalReason> for ApiError {
             RefusalReason::Access(refusal) => refusal.into(),
             RefusalReason::Share(refusal) => match refusal.limit {
                 SharedLimit::Deployments => Self::forbidden(message),
-                SharedLimit::Secrets => Self::conflict(message),
+                SharedLimit::Secrets | SharedLimit::Trees | SharedLimit::Images => Self::conflict(message),
             },
             RefusalReason::Group(refusal) => refusal.into(),
+            RefusalReason::Volume(state::VolumeRefusal::NoVolume) => Self::not_found(message),
+            RefusalReason::Volume(_) => Self::conflict(message),
+            RefusalReason::Store(state::StoreRefusal::NoTree(_)) => Self::unprocessable(message),
+            RefusalReason::Store(state::StoreRefusal::NoImage(_)) => Self::not_found(message),
+            RefusalReason::Store(state::StoreRefusal::Full(_)) => Self::conflict(message),
             RefusalReason::Trust(TrustRefusal::NoToken(_)) => Self::not_found(message),
             RefusalReason::Trust(_) => Self::conflict(message),
         }

@@ -11,7 +11,7 @@ use super::Consistency::{Barrier, Leader, LeaderBarrier, Local, Log, OwnCopy, Re
 use super::Precondition::{DryRun, IfMatch, IfNoneMatch};
 use super::description::Topic::{
     Agents, Apps, Certificates, Deployments, Groups, Jobs, Masters, Other, Pods, Rights, Routes, Status,
-    Tasks, WebUi,
+    Tasks, Uploads, Volumes, WebUi,
 };
 use super::matching::PathParameter;
 use super::matching::Segments::{Absolute, One, Relative};
@@ -21,10 +21,10 @@ use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
 use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
     agents, apply_set, apps, deployments, docs, events, exec, groups, ingress, jobs, logs, masters, metrics,
-    pods, queue, quotas, rejections, rights, status, tasks, trust,
+    pods, queue, quotas, rejections, rights, status, task_files, tasks, trees, trust, volumes,
 };
 use crate::requests::cost::Cost::{
-    Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Waiting,
+    Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Transfer, Waiting,
 };
 use crate::responses::error::ApiError;
 use crate::responses::response;
@@ -46,6 +46,9 @@ const fn always(role: AccessRole, subject: Subject) -> RoutePermission {
 }
 
 const FORCE: Field = Field("force", Flag, "Cancels other deployments of the same apps.");
+const TREE_GROUP: Field =
+    Field("group", Text, "The group whose apps and jobs may use the tree; at most that of the access token.");
+const HOLDER: Field = Field("holder", Text, "One of the `holders` that the manifest was answered with. Repeat it for each.");
 const PARTIAL: Field =
     Field("partialUpdate", Flag, "With `false` the document replaces the whole definition.");
 const OF_STABLE: Field = Field(
@@ -115,6 +118,7 @@ pub(super) const PATH_PARAMETERS: &[PathParameter] = &[
     PathParameter("jobId", One, "The id of a job.", "prod.report"),
     PathParameter("scheduleId", One, "The id of a schedule.", "nightly"),
     PathParameter("runId", One, "The id of a run.", "20200101120000ab1c2"),
+    PathParameter("treeId", One, "The hash of a tree's manifest.", "0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e"),
     PathParameter("file", One, "The name of a file.", "ui.css"),
     PathParameter("rest", Relative(0), "The rest of the path.", "a/b"),
 ];
@@ -241,6 +245,22 @@ pub(crate) static ROUTES: &[Route] = &[
                 Field("tty", Flag, "Gives the command a terminal."),
                 Field("width", Integer, "The width of the terminal in characters."),
                 Field("height", Integer, "Its height in lines."),
+            ]),
+    ]),
+    // Files may hold secrets, so reading them needs the same role as a command in the task.
+    Route::new(Tasks, "/v1/files/{taskId}", always(Deploy, Task), &[
+        read(LeaderBarrier, Transfer, "Sends a file or a directory of a task as a tar archive. Of an ended task, only the sandbox is left.",
+            |call| Box::pin(task_files::download(call.api, call.request, call.id)))
+            .sends("application/x-tar").query(&[
+                Field("path", Text, "The file or directory. A relative path is in the sandbox."),
+                CONTAINER,
+                Field("agent", Text, "The id of the agent, for a task that the masters have forgotten."),
+            ]),
+        change("PUT", LeaderBarrier, Transfer, &[], "Unpacks a tar archive in a running task.",
+            |call| Box::pin(task_files::upload(call.api, call.request, call.id)))
+            .takes_bytes().with_status(204).query(&[
+                Field("path", Text, "An existing directory. A relative path is in the sandbox."),
+                CONTAINER,
             ]),
     ]),
     // These come after the tasks: `/v2/apps/a/versions/tasks` are those of the app `/a/versions`.
@@ -561,7 +581,8 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Agents, "/v2/agents/{agentId}/drain", OF_SCHEDULING, &[
         change("POST", Log, Measured, &[], "Moves the tasks of an agent to others.",
             |call| Box::pin(agents::drain(call.api, call.request, call.id))).returns::<api::OneAgent>()
-            .query(&[Field("deadline", Integer, "Seconds after which tasks that are still there are ended.")]),
+            .query(&[Field("deadline", Integer, "Seconds after which tasks that are still there are ended."),
+                Field("moveVolumes", Flag, "Also moves its persistent volumes to other agents.")]),
     ]),
     Route::new(Agents, "/v2/agents/{agentId}/resume", OF_SCHEDULING, &[
         change("POST", Log, Measured, &[], "Places tasks on an agent again.",
@@ -575,6 +596,52 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Agents, "/v2/agents/{agentId}/revoke", ADMINISTRATORS, &[
         change("POST", Barrier, Measured, &[], "Refuses the certificate of an agent, and replaces its tasks.",
             |call| Box::pin(trust::revoke(call.api, call.id))).with_status(204),
+    ]),
+    Route::new(Uploads, "/v1/trees/{treeId}/manifest", always(Deploy, Visible), &[
+        change("PUT", LeaderBarrier, Transfer, &[], "Begins or resumes an upload, and lists the blocks to send.",
+            |call| Box::pin(trees::offer(call.api, call.request, call.id)))
+            .takes_bytes().query(&[TREE_GROUP]).returns::<api::TreeOffer>(),
+    ]),
+    Route::new(Uploads, "/v1/trees/{treeId}/blocks", always(Deploy, Visible), &[
+        change("POST", LeaderBarrier, Transfer, &[], "Takes blocks of a tree. After a 409, send the manifest again.",
+            |call| Box::pin(trees::add_blocks(call.api, call.request, call.id)))
+            .takes_bytes().query(&[TREE_GROUP, HOLDER]).with_status(204),
+    ]),
+    Route::new(Uploads, "/v1/trees/{treeId}/commit", always(Deploy, Visible), &[
+        change("POST", LeaderBarrier, Transfer, &[], "Answers when the tree is on its holders' disks. After a 409, send the manifest again.",
+            |call| Box::pin(trees::commit(call.api, call.request, call.id)))
+            .query(&[TREE_GROUP, HOLDER]).returns::<api::StoredTree>(),
+    ]),
+    Route::new(Volumes, "/v1/volumes", VISIBLE, &[
+        read(LeaderBarrier, Waiting, "Lists persistent volumes.", |call| Box::pin(volumes::list(call.api, call.request)))
+            .returns::<api::VolumeList>().query(&[Field("measure", Flag, "Has the agents measure how much is used.")]),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}", OF_TASK, &[
+        read(LeaderBarrier, Measured, "Shows the volumes of an instance.",
+            |call| Box::pin(async move { volumes::get(call.api, call.id) })).returns::<api::VolumeInfo>(),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}/backup", OF_TASK, &[
+        change("POST", LeaderBarrier, Transfer, &[], "Sends a tar archive of the volumes, and stops the task meanwhile.",
+            |call| Box::pin(volumes::backup(call.api, call.request, call.id))).sends("application/x-tar")
+            .query(&[Field("live", Flag, "Lets the task keep running. The archive may then be inconsistent.")]),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}/restore", OF_TASK, &[
+        change("POST", LeaderBarrier, Transfer, &[], "Replaces the data with a tar archive, and restarts the task.",
+            |call| Box::pin(volumes::restore(call.api, call.request, call.id))).takes_bytes().returns::<api::VolumeInfo>()
+            .query(&[Field("to", Text, "The id of the agent that gets the data. It is required if the current one is lost.")]),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}/move", OF_TASK, &[
+        change("POST", Barrier, Measured, &[], "Begins to move the volumes, with their task, to another agent.",
+            |call| Box::pin(volumes::move_to(call.api, call.request, call.id))).with_status(202).returns::<api::VolumeInfo>()
+            .query(&[Field("to", Text, "The id of the agent; without it, one that has room.")]),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}/revert", OF_TASK, &[
+        change("POST", Barrier, Measured, &[], "Goes back to the copy from before a move or a restore.",
+            |call| Box::pin(volumes::revert(call.api, call.id))).with_status(202).returns::<api::VolumeInfo>(),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}/cancel", OF_TASK, &[
+        change("POST", Barrier, Measured, &[], "Stops a backup, a restore or a move.",
+            |call| Box::pin(volumes::cancel(call.api, call.id))).returns::<api::VolumeInfo>(),
     ]),
     Route::new(Masters, "/v2/masters", OF_MACHINES, &[
         read(Barrier, Measured, "Lists masters.",

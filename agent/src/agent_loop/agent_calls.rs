@@ -1,0 +1,120 @@
+//! Opens the tunnels that the leader asks for, and passes each call to the part of the agent that answers it.
+
+use std::sync::Arc;
+
+use spec::protocol::StreamError;
+use tokio::sync::oneshot;
+use tracing::debug;
+use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
+
+use super::operations::AgentEvent;
+use super::{AgentLoop, RuntimeRegistry};
+use crate::connection::leader_client::{LeaderClient, SessionAddress};
+use crate::sandbox::task_view::TaskView;
+use crate::storage::data_dir::DataDir;
+use crate::storage::volume_calls;
+use crate::task::{Runtime, not_running};
+use crate::trees::TreeCache;
+
+/// What the answer to one call needs of the agent.
+pub(super) struct CallContext {
+    disk: Arc<DataDir>,
+    registry: RuntimeRegistry,
+    leader: LeaderClient,
+    trees: TreeCache,
+    /// The runtime of the task that the call is about, unless the task has been removed from it.
+    runtime: Option<Arc<dyn Runtime>>,
+    /// Whether a task may still run that has to have ended before volumes are copied.
+    is_volume_in_use: bool,
+}
+
+/// A call that waits for the agent loop, which alone knows the tasks.
+pub(super) struct ArrivedCall {
+    call: AgentCall,
+    context: oneshot::Sender<(CallContext, AgentCall)>,
+}
+
+impl AgentLoop {
+    /// Tells the client of the leader about a session that has begun.
+    pub(super) fn connect_leader_client(&self) {
+        if self.leader.is_open()
+            && !self.leader_client.has_session()
+            && let Some(agent) = self.leader.identity().agent_id.clone()
+        {
+            self.leader_client.set_session(Some(SessionAddress { leader: self.leader.master(), agent }));
+        }
+    }
+
+    /// Opens a tunnel and answers the call on it.
+    pub(super) fn open_tunnel(&mut self, stream: u64) {
+        self.connect_leader_client();
+        let (leader, events) = (self.leader_client.clone(), self.operations.events());
+        let on_call = move |call: AgentCall, body: TransferBody| async move {
+            let (context, prepared) = oneshot::channel();
+            let _ = events.send(AgentEvent::Called(Box::new(ArrivedCall { call, context }))).await;
+            match prepared.await {
+                Ok((context, call)) => answer(context, call, body).await,
+                Err(_) => Err(TransferError::Unavailable("the agent is stopping".to_owned())),
+            }
+        };
+        self.start_task_stream(stream, None, move |sender| async move {
+            match leader.open_tunnel(Some(stream)).await {
+                // The stream gets no end, since that could overtake the answer.
+                Ok(connection) => {
+                    if let Err(error) = tunnel::serve(connection, on_call).await {
+                        debug!(%error, "tunnel closed");
+                    }
+                }
+                Err(error) => sender.end(Err(StreamError::Unavailable(error.to_string()))).await,
+            }
+        });
+    }
+
+    pub(super) fn on_call(&self, ArrivedCall { call, context }: ArrivedCall) {
+        let _caller_gone = context.send((self.call_context(&call), call));
+    }
+
+    fn call_context(&self, call: &AgentCall) -> CallContext {
+        let runtime = match call {
+            AgentCall::ReadFiles(at) | AgentCall::WriteFiles(at) => self.core.runtime_of(&at.task),
+            _ => None,
+        };
+        let is_volume_in_use = match call {
+            AgentCall::Volume(call) => call
+                .stopped
+                .as_ref()
+                .is_some_and(|instance| self.core.may_write_to(&call.directory, instance)),
+            _ => false,
+        };
+        CallContext {
+            is_volume_in_use,
+            disk: self.disk.clone(),
+            registry: self.registry.clone(),
+            leader: self.leader_client.clone(),
+            trees: self.trees.clone(),
+            runtime: runtime.and_then(|kind| self.registry.get(kind)),
+        }
+    }
+}
+
+async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> TransferResult {
+    match call {
+        AgentCall::ReadFiles(at) => {
+            if let Some(runtime) = &context.runtime
+                && let Some(archive) = runtime.read_files(&at).await?
+            {
+                return Ok(archive);
+            }
+            TaskView::of_ended(context.disk.sandboxes().clone(), at.task).await?.read(at.path).await
+        }
+        AgentCall::Volume(call) => {
+            volume_calls::answer(context.disk.volumes(), call, context.is_volume_in_use, body).await
+        }
+        AgentCall::MeasureVolumes => volume_calls::measure(context.disk.volumes(), body).await,
+        AgentCall::Store(key, call) => context.trees.answer(key, call, body).await,
+        AgentCall::WriteFiles(at) => {
+            let runtime = context.runtime.ok_or_else(|| not_running(&at.task))?;
+            runtime.write_files(&at, body).await.map(|()| TransferBody::default())
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The agent's part of the cluster's store. One directory has the trees that the agent holds for the cluster, and those that its
+//! tasks have needed.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, SystemTime};
+
+use blobs::{BlockRef, BlockStore, LocalTree};
+use futures_util::stream;
+use spec::ids::{AgentId, TreeId, TreeKey};
+use spec::limits::{
+    CACHED_TREE_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX, MANIFEST_BYTES_MAX, SMALL_BODY_BYTES_MAX,
+};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info, warn};
+use transfer::{
+    LeaderCall, StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreePart, TreeSources,
+};
+
+use crate::connection::leader_client::LeaderClient;
+
+/// Time for which a task waits for a leader or a holder that is away. The leader declares an agent lost after 75 s.
+const FETCH_PATIENCE: Duration = Duration::from_secs(120);
+const FETCH_PAUSE: Duration = Duration::from_secs(2);
+const SILENCE: Duration = Duration::from_secs(FETCH_SILENCE_SECONDS_MAX);
+/// Time between two looks at the free space, and between two collections while there is enough.
+const SPACE_INTERVAL: Duration = Duration::from_secs(60);
+const COLLECTION_INTERVAL: Duration = Duration::from_secs(3600);
+/// Time for which even a full disk keeps an unused tree. It covers the steps of an upload, and the wait for its log entry.
+const KEPT_MIN: Duration = Duration::from_secs(600);
+
+/// The trees on this machine. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct TreeCache {
+    store: Arc<BlockStore>,
+    leader: LeaderClient,
+    /// A lock for each tree that is being fetched, so that tasks which start together download it once.
+    fetching: Arc<Mutex<HashMap<TreeId, Weak<tokio::sync::Mutex<()>>>>>,
+}
+
+/// What this machine has of a tree.
+struct LocalCopy {
+    /// `None` without a manifest.
+    tree: Option<LocalTree>,
+    missing: Vec<BlockRef>,
+}
+
+impl LocalCopy {
+    fn take_if_complete(&mut self) -> Option<LocalTree> {
+        self.tree.take_if(|_| self.missing.is_empty())
+    }
+}
+
+impl TreeCache {
+    /// Returns the trees in a data directory. The share `headroom` of its disk is to stay free.
+    pub(crate) fn new(data_dir: &Path, headroom: f64, leader: LeaderClient) -> Self {
+        Self {
+            store: Arc::new(BlockStore::new(data_dir.join("store"), headroom)),
+            leader,
+            fetching: Arc::default(),
+        }
+    }
+
+    /// Returns a tree that the app or job at `path` names, with all its blocks intact. A tree that is here needs no leader.
+    pub(crate) async fn fetch(&self, path: &str, tree: TreeId) -> io::Result<LocalTree> {
+        let _one_at_a_time = self.lock(tree).await;
+        let mut deadline = None;
+        loop {
+            match self.try_fetch(path, tree).await {
+                Ok(found) => return Ok(found),
+                Err(TransferError::Unavailable(reason))
+                    if Instant::now() < *deadline.get_or_insert(Instant::now() + FETCH_PATIENCE) =>
+                {
+                    debug!(%tree, %reason, "a tree cannot be fetched yet");
+                    sleep(FETCH_PAUSE).await;
+                }
+                Err(error) => {
+                    let error = io::Error::from(error);
+                    return Err(io::Error::new(
+                        error.kind(),
+                        format!("the upload {tree} cannot be fetched: {error}"),
+                    ));
+                }
+            }
+        }
+    }
+
+    async fn try_fetch(&self, path: &str, tree: TreeId) -> TransferResult<LocalTree> {
+        let keys: Vec<TreeKey> = TreeKey::around(path, tree).collect();
+        for key in &keys {
+            if let Some(found) = self.inspect(key).await?.take_if_complete() {
+                return Ok(found);
+            }
+        }
+        let answer = self.ask(StoreRequest::Find { path: path.to_owned(), tree }, Vec::new()).await?;
+        let TreeSources { key, sources } = answer.into_json(SMALL_BODY_BYTES_MAX).await?;
+        let mut lacking = Vec::new();
+        let completed = self.complete(&key, &sources, &mut lacking).await;
+        for source in lacking {
+            let _the_daily_check_follows =
+                self.ask(StoreRequest::Doubt { key: key.clone(), source }, Vec::new()).await;
+        }
+        completed
+    }
+
+    async fn lock(&self, tree: TreeId) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut fetching = self.fetching.lock().unwrap_or_else(PoisonError::into_inner);
+            fetching.retain(|_, lock| lock.strong_count() > 0);
+            let lock = fetching.get(&tree).and_then(Weak::upgrade).unwrap_or_default();
+            fetching.insert(tree, Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+
+    /// Gets what is missing or damaged from one source after the other, so copies that are damaged in different places still make a
+    /// whole. Adds the sources that have answered without all of it to `lacking`.
+    async fn complete(
+        &self,
+        key: &TreeKey,
+        sources: &[AgentId],
+        lacking: &mut Vec<AgentId>,
+    ) -> TransferResult<LocalTree> {
+        let mut copy = self.inspect(key).await?;
+        let mut failure = TransferError::NotFound(
+            "no agent that is present has an intact copy; upload it again".to_owned(),
+        );
+        for source in sources {
+            if let Some(found) = copy.take_if_complete() {
+                return Ok(found);
+            }
+            let result = self.download(key, source, copy).await;
+            copy = self.inspect(key).await?;
+            match result {
+                Ok(()) if copy.missing.is_empty() => {}
+                Ok(()) | Err(TransferError::NotFound(_)) => lacking.push(source.clone()),
+                Err(error @ TransferError::NoSpace(_)) => return Err(error),
+                Err(_) if matches!(failure, TransferError::Unavailable(_)) => {}
+                Err(error) => failure = error,
+            }
+        }
+        copy.take_if_complete().ok_or(failure)
+    }
+
+    async fn download(&self, key: &TreeKey, source: &AgentId, mut copy: LocalCopy) -> TransferResult<()> {
+        let read = |part| StoreRequest::Read { key: key.clone(), source: source.clone(), part };
+        if copy.tree.is_none() {
+            let manifest =
+                self.ask(read(TreePart::Manifest), Vec::new()).await?.into_bytes(MANIFEST_BYTES_MAX).await?;
+            self.on_disk(key, move |store, key| store.add_manifest(key, &manifest).map(drop)).await?;
+            copy = self.inspect(key).await?;
+        }
+        if !copy.missing.is_empty() {
+            let bytes = copy.missing.iter().map(|block| u64::from(block.bytes)).sum();
+            self.on_disk(key, move |store, _| store.check_room(bytes)).await?;
+            let blocks = self.ask(read(TreePart::Blocks), blobs::encode_refs(&copy.missing)).await?;
+            self.add_blocks(key.clone(), blocks).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads all that this machine has of a tree.
+    async fn inspect(&self, key: &TreeKey) -> io::Result<LocalCopy> {
+        self.on_disk(key, |store, key| {
+            let tree = store.open(key)?;
+            let missing = tree.as_ref().map(LocalTree::missing_blocks).transpose()?.unwrap_or_default();
+            Ok(LocalCopy { tree, missing: missing.into_iter().map(|(_, block)| block).collect() })
+        })
+        .await
+    }
+
+    async fn add_blocks(&self, key: TreeKey, blocks: TransferBody) -> io::Result<()> {
+        let store = self.store.clone();
+        blocks.read_by(move |frames| store.add_blocks(&key, frames)).await
+    }
+
+    /// Answers a call of the leader.
+    pub(crate) async fn answer(&self, key: TreeKey, call: StoreCall, body: TransferBody) -> TransferResult {
+        match call {
+            StoreCall::Offer => {
+                let manifest = body.into_bytes(MANIFEST_BYTES_MAX).await?;
+                let missing = self.on_disk(&key, move |store, key| {
+                    let missing = store.add_manifest(key, &manifest)?.missing_blocks()?;
+                    store.check_room(missing.iter().map(|(_, block)| u64::from(block.bytes)).sum())?;
+                    Ok(missing.into_iter().map(|(position, _)| position).collect::<Vec<u32>>())
+                });
+                let missing = missing.await?;
+                Ok(TransferBody::json(&missing))
+            }
+            StoreCall::AddBlocks => Ok(self.add_blocks(key, body).await.map(|()| TransferBody::default())?),
+            StoreCall::Hold { sources } => {
+                let held = self.complete(&key, &sources, &mut Vec::new()).await?;
+                let bytes =
+                    self.on_disk(&key, move |store, _| store.sync().map(|()| held.tree.bytes())).await?;
+                Ok(TransferBody::json(&bytes))
+            }
+            StoreCall::Read(TreePart::Manifest) => {
+                let manifest = self.on_disk(&key, BlockStore::manifest).await?;
+                let missing = || TransferError::NotFound("the manifest is missing or damaged".to_owned());
+                manifest.map(TransferBody::from).ok_or_else(missing)
+            }
+            StoreCall::Read(TreePart::Blocks) => {
+                // A block takes a few bytes more in this list than in the manifest.
+                let wanted = blobs::decode_refs(&body.into_bytes(2 * MANIFEST_BYTES_MAX).await?)?;
+                let mut blocks = self.store.blocks(&key.group);
+                Ok(TransferBody::written_by(move |out| {
+                    blobs::send_blocks(&wanted, &mut blocks, out).map(drop)
+                }))
+            }
+        }
+    }
+
+    /// Deletes unused trees from time to time, and never returns. Without an answer of the leader it deletes nothing.
+    pub(crate) async fn collect_periodically(self) {
+        let mut collected_at: Option<Instant> = None;
+        loop {
+            sleep(SPACE_INTERVAL).await;
+            let store = self.store.clone();
+            let measured =
+                tokio::task::spawn_blocking(move || (!store.is_empty()).then(|| store.is_short_of_space()));
+            let Ok(Some(is_short)) = measured.await else { continue };
+            if is_short || collected_at.is_none_or(|at| at.elapsed() >= COLLECTION_INTERVAL) {
+                match self
+                    .collect(if is_short { KEPT_MIN } else { Duration::from_secs(CACHED_TREE_SECONDS_MAX) })
+                    .await
+                {
+                    Ok(0) => {}
+                    Ok(count) => info!(count, "unused trees are deleted"),
+                    Err(TransferError::Unavailable(_)) => continue,
+                    Err(error) => warn!(%error, "unused trees cannot be deleted"),
+                }
+                collected_at = Some(Instant::now());
+            }
+        }
+    }
+
+    async fn collect(&self, kept_for: Duration) -> TransferResult<usize> {
+        // Before the question: a tree that the answer does not have yet was used after this.
+        let unused_since = SystemTime::now() - kept_for;
+        let held: Vec<TreeKey> =
+            self.ask(StoreRequest::Held, Vec::new()).await?.into_json(MANIFEST_BYTES_MAX).await?;
+        let store = self.store.clone();
+        let collected = tokio::task::spawn_blocking(move || store.collect(&held, unused_since)).await;
+        Ok(collected.map_err(io::Error::other)??)
+    }
+
+    /// Calls the leader. The call and its answer fail when they stall, as they do if the disk of a source hangs.
+    async fn ask(&self, request: StoreRequest, body: Vec<u8>) -> TransferResult {
+        let stalled = || io::Error::new(ErrorKind::TimedOut, "the transfer has stalled");
+        let call = LeaderCall::Store(request);
+        let answer =
+            timeout(SILENCE, self.leader.call(&call, body.into())).await.map_err(|_| stalled())??;
+        Ok(TransferBody::from_stream(stream::unfold(answer, move |mut answer| async move {
+            let part = timeout(SILENCE, answer.next_part()).await.unwrap_or_else(|_| Some(Err(stalled())))?;
+            Some((part, answer))
+        })))
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        key: &TreeKey,
+        work: impl FnOnce(&BlockStore, &TreeKey) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (store, key) = (self.store.clone(), key.clone());
+        tokio::task::spawn_blocking(move || work(&store, &key)).await.map_err(io::Error::other)?
+    }
+}

@@ -1,0 +1,55 @@
+//! Answers what agents ask about the store.
+
+use spec::ids::{AgentId, TreeKey};
+use spec::time::Timestamp;
+use state::{Command, State, StoreCommand};
+use transfer::{StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreeSources};
+
+use super::holders;
+use crate::context::{CommandError, MasterContext};
+
+/// Answers a request of `agent`.
+pub(crate) async fn answer(
+    cluster: &MasterContext,
+    agent: &AgentId,
+    request: StoreRequest,
+    body: TransferBody,
+) -> TransferResult {
+    let unavailable = |error: CommandError| TransferError::Unavailable(error.to_string());
+    match request {
+        StoreRequest::Find { path, tree } => {
+            let state = cluster.state();
+            let unknown = || TransferError::NotFound("the cluster does not have it".to_owned());
+            let (key, _) = state.store.tree_for(&path, tree).ok_or_else(unknown)?;
+            Ok(TransferBody::json(&TreeSources { key: key.clone(), sources: sources(&state, key, agent) }))
+        }
+        StoreRequest::Read { key, source, part } => {
+            if !cluster.state().store.trees.contains_key(&key) {
+                return Err(TransferError::NotFound("the cluster does not have it".to_owned()));
+            }
+            holders::call(cluster, &source, &key, StoreCall::Read(part), body).await
+        }
+        StoreRequest::Doubt { key, source } => {
+            let record = cluster.state().store.trees.get(&key).cloned();
+            if record.is_some_and(|it| it.holders.contains(&source) && it.checked_at != Timestamp::default())
+            {
+                cluster.propose(Command::Store(StoreCommand::Doubt { key })).await.map_err(unavailable)?;
+            }
+            Ok(TransferBody::default())
+        }
+        StoreRequest::Held => {
+            // The agent deletes what is not in the answer, so a deposed leader must not give one.
+            cluster.read_barrier().await.map_err(unavailable)?;
+            let state = cluster.state();
+            let held = state.store.trees.iter().filter(|(_, record)| record.keepers().any(|id| id == agent));
+            Ok(TransferBody::json(&held.map(|(key, _)| key).collect::<Vec<_>>()))
+        }
+    }
+}
+
+/// Returns the agents from which `reader` may get a tree.
+pub(super) fn sources(state: &State, key: &TreeKey, reader: &AgentId) -> Vec<AgentId> {
+    let keepers = state.store.trees.get(key).into_iter().flat_map(|record| record.keepers());
+    let is_present = |id: &AgentId| state.agents.get(id).is_some_and(|agent| agent.can_hold_trees());
+    keepers.filter(|id| *id != reader && is_present(id)).cloned().collect()
+}
