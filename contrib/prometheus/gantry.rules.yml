@@ -206,6 +206,17 @@ groups:
             It should have been renewed automatically. `clusterctl {{ $labels.role }}s` shows which machine it is, and its log
             shows what is wrong.
 
+      # The leader replaces a lost copy within minutes.
+      - alert: GantryUploadsUnprotected
+        expr: max by (health) (gantry_store_unprotected_trees) > 0
+        for: 30m
+        keep_firing_for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} uploads are {{ $labels.health }}"
+          description: "`clusterctl status` shows their groups, and what to do."
+
       # Certificates of ACME and of the local CA are renewed long before this. One from a secret is yours to replace.
       - alert: GantryRouteCertificateExpiring
         expr: min by (name) (gantry_route_certificate_days_left) < 14

@@ -51,6 +51,9 @@ described_objects! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub certificate_days_left: Option<u64>,
         pub task_count: usize,
+        /// While it is drained: how many of the uploads that it holds have yet to be copied to other agents. Absent if none.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub uploads_to_copy: Option<usize>,
         /// With `embed=tasks`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub tasks: Option<Vec<AgentTask>>,

@@ -13,6 +13,7 @@ mod missing_agents;
 mod problem;
 mod problem_times;
 mod silent_tasks;
+mod store;
 
 use planner::placement::RunReasons;
 use spec::time::Timestamp;
@@ -80,6 +81,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(apps)
         .chain(ingress::problems(view))
         .chain(jobs)
+        .chain(store::problems(view))
         .chain(access::problems(view))
         .collect();
     problems.sort_by_key(|problem| (problem.severity, problem.kind));

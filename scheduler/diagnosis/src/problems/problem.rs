@@ -32,6 +32,8 @@ pub enum ProblemKind {
     Access,
     /// The routes of an app, the certificate of a host, or the load balancer as a whole.
     Route,
+    /// The uploaded files and images of a group.
+    Store,
 }
 
 /// What is wrong.
@@ -95,6 +97,10 @@ pub enum ProblemCause {
     RouteNotServed,
     /// The certificate of a host cannot be obtained, or expires.
     Certificate,
+    /// Uploads have too few copies.
+    UploadsDegraded,
+    /// No agent that is present has an intact copy of some uploads.
+    UploadsUnavailable,
 }
 
 impl ProblemCause {
@@ -130,6 +136,8 @@ impl ProblemCause {
             Self::Ingress => "ingress has a problem",
             Self::RouteNotServed => "route is not served",
             Self::Certificate => "certificate of a route has a problem",
+            Self::UploadsDegraded => "uploads have too few copies",
+            Self::UploadsUnavailable => "uploads are unavailable",
         }
     }
 }
@@ -173,7 +181,7 @@ impl Problem {
             (ProblemCause::RouteNotServed, _) => format!("clusterctl routes {name}"),
             (ProblemCause::Ingress, _) | (_, ProblemKind::Route) => "clusterctl routes".to_owned(),
             (ProblemCause::CutOff | ProblemCause::AgentsAwaited | ProblemCause::OptionalTls, _)
-            | (_, ProblemKind::Agent) => "clusterctl agents".to_owned(),
+            | (_, ProblemKind::Agent | ProblemKind::Store) => "clusterctl agents".to_owned(),
             (_, ProblemKind::Master) => "clusterctl masters".to_owned(),
             (_, ProblemKind::App | ProblemKind::Deployment) => format!("clusterctl status {name}"),
             (_, ProblemKind::Job) => format!("clusterctl runs {name}"),

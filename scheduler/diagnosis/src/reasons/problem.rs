@@ -142,6 +142,17 @@ pub enum ProblemReason {
     RouteNotServed(Box<RouteStatus>),
     #[error("{}", certificate_text(.0))]
     Certificate(Box<HostCertificateStatus>),
+
+    #[error(
+        "too few agents hold {0} of its uploads, and the leader is making copies: keep drained agents running until it is done. If \
+         this lasts, free disk space on the other agents"
+    )]
+    UploadsDegraded(usize),
+    #[error(
+        "no agent that is present has an intact copy of {0} of its uploads, so tasks that need them may not start; to do: start the \
+         lost agents, or deploy the same files and push the same images again"
+    )]
+    UploadsUnavailable(usize),
 }
 
 impl ProblemReason {

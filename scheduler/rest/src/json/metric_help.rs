@@ -180,7 +180,21 @@ const HELP: &[(&str, &str)] = &[
     ),
     ("gantry_snapshot_hold_seconds_max", "Longest time for which a snapshot held up the log's thread."),
     ("gantry_snapshots_total", "Snapshots that this master has begun."),
+    ("gantry_store_bytes", "Size of all uploaded trees. Blocks that they share count for each of them."),
+    ("gantry_store_trees", "Uploaded directories, files and images."),
+    (
+        "gantry_store_unprotected_trees",
+        "Uploaded trees with too few copies (`degraded`), or with none on an agent that is present.",
+    ),
     ("gantry_tasks", "Tasks, by condition."),
+    (
+        "gantry_volumes_held",
+        "Instances whose task is stopped for a backup, a restore or a move of its volumes.",
+    ),
+    (
+        "gantry_volumes_with_failed_transfer",
+        "Instances whose last backup, restore or move of volumes has failed, within the last day.",
+    ),
     ("marathon.apps.active.gauge", "Apps."),
     ("marathon.deployments.active.gauge", "Deployments that are running or stopped."),
     ("marathon.deployments.counter", "Deployments since this master started."),

@@ -113,6 +113,7 @@ fn problem_item(context: &PageContext<'_>, problem: &Problem, awaited: Option<Cl
         ProblemKind::Job => "job",
         ProblemKind::Access => "access",
         ProblemKind::Route => "route",
+        ProblemKind::Store => "store",
     };
     let agent = || context.state.agents.get(&AgentId::new(problem.agent.as_str()));
     let drained = (problem.cause == ProblemCause::Scheduling).then(agent).flatten();
@@ -136,6 +137,7 @@ fn problem_url(problem: &Problem) -> String {
         ProblemKind::Agent => format!("/ui/agent/{}", segment(&problem.agent)),
         ProblemKind::Job => format!("/ui/job/{}", segment(&problem.name)),
         ProblemKind::Route => "/ui/routes".to_owned(),
+        ProblemKind::Store => "/ui/agents".to_owned(),
         ProblemKind::Master | ProblemKind::Access => "/ui/masters".to_owned(),
     }
 }

@@ -41,6 +41,7 @@ pub fn agent_details(state: &State, agent: &Agent, measured: &MeasuredAgents) ->
         runtimes: runtimes(&agent.info.runtimes),
         certificate_days_left: agent.info.key.and_then(|key| measured.certificates.get(&key).copied()),
         task_count: agent.tasks.len(),
+        uploads_to_copy: Some(state.trees_leaving(agent)).filter(|count| *count > 0),
         tasks: None,
         version: agent.info.version.clone(),
     }

@@ -104,6 +104,7 @@ fn problem_info(problem: &Problem) -> ProblemInfo {
         ProblemKind::Job => "job",
         ProblemKind::Access => "access",
         ProblemKind::Route => "route",
+        ProblemKind::Store => "store",
     };
     ProblemInfo {
         severity: severity.into(),

@@ -27,7 +27,7 @@ use spec::limits::METRICS_APPS_MAX;
 use spec::protocol::ResourceUsage;
 use spec::resources::Resources;
 use state::feasibility::Reason;
-use state::{Condition, ConditionCounts, Presence, State};
+use state::{Condition, ConditionCounts, Presence, State, TreeHealth};
 use system::clock::now;
 use views::json::queue::reason_name;
 use views::json::task::condition_name;
@@ -76,6 +76,10 @@ pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
         apps.add_to(&mut samples);
         agents.add_to(&mut samples);
         shares.add_to(&mut samples, &state);
+        let claims = || state.volumes.values();
+        samples.gauge("gantry_volumes_held", claims().filter(|claim| claim.is_held()).count() as f64);
+        let failed = claims().filter(|claim| claim.recent_failure(now()).is_some());
+        samples.gauge("gantry_volumes_with_failed_transfer", failed.count() as f64);
         let traffic_left_out = ingresses.add_to(&mut samples, &state);
         for (kind, count) in [
             ("app", apps.left_out()),
@@ -117,6 +121,7 @@ fn collect(api: &ApiContext, state: &State, counts: &StateCounts, masters: &[Mas
     let is_cut_off = master.observed_conditions().is_leader_cut_off(state);
     samples.gauge("gantry_leader_cut_off", f64::from(u8::from(is_cut_off)));
     add_certificates(&mut samples, state, &master.tls, leadership.leading);
+    add_store(&mut samples, state);
     add_log_counters(&mut samples, &api.counters);
     add_requests(&mut samples, &api.counters);
     samples
@@ -194,6 +199,17 @@ fn add_apps(samples: &mut Samples, state: &State, counts: &StateCounts) {
         let run = skipped.blocked_by.as_ref().map(ToString::to_string).unwrap_or_default();
         let labels = [("job_id", id.as_str()), ("run", &*run)];
         samples.gauge_with("gantry_job_skipped_starts", &labels, skipped.in_a_row as f64);
+    }
+}
+
+fn add_store(samples: &mut Samples, state: &State) {
+    let (trees, unprotected) = (&state.store.trees, state.unprotected_trees());
+    samples.gauge("gantry_store_bytes", trees.values().map(|record| record.bytes).sum::<u64>() as f64);
+    samples.gauge("gantry_store_trees", trees.len() as f64);
+    for (name, health) in [("degraded", TreeHealth::Degraded), ("unavailable", TreeHealth::Unavailable)] {
+        let count: usize =
+            unprotected.iter().filter(|((_, it), _)| *it == health).map(|(_, count)| count).sum();
+        samples.gauge_with("gantry_store_unprotected_trees", &[("health", name)], count as f64);
     }
 }
 
