@@ -12,6 +12,7 @@ pub mod place;
 mod proxies;
 mod servers;
 mod shares;
+mod transfer;
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -72,6 +73,8 @@ pub enum BenchCommand {
     Urgent(million::urgent::UrgentArgs),
     /// Time in which 50,000 runs of 1,000 groups pass through three masters.
     Backlog(million::backlog::BacklogArgs),
+    /// Upload of a directory to two agents, compared with `tar` through TLS, and again after one file has changed.
+    Transfer(transfer::TransferBenchArgs),
     /// Another benchmark with the programs of two builds in turn.
     Compare(compare::CompareArgs),
     /// Pages of the web UI of a large cluster: time, size, and the first one in a browser.
@@ -102,6 +105,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Preempt(options) => preempt::run(options).map(Termination::report),
         BenchCommand::Urgent(options) => measure(million::urgent::run(options)),
         BenchCommand::Backlog(options) => measure(million::backlog::run(options)),
+        BenchCommand::Transfer(options) => measure(transfer::run(options)),
         BenchCommand::Compare(options) => compare::run(options),
         BenchCommand::Ui(options) => measure(million::ui::run(options)),
     }
