@@ -7,9 +7,9 @@ use tokio::sync::oneshot;
 use tracing::debug;
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
 
+use super::AgentLoop;
 use super::operations::AgentEvent;
-use super::{AgentLoop, RuntimeRegistry};
-use crate::connection::leader_client::{LeaderClient, SessionAddress};
+use crate::connection::leader_client::SessionAddress;
 use crate::sandbox::task_view::TaskView;
 use crate::storage::data_dir::DataDir;
 use crate::storage::volume_calls;
@@ -19,8 +19,6 @@ use crate::trees::TreeCache;
 /// What the answer to one call needs of the agent.
 pub(super) struct CallContext {
     disk: Arc<DataDir>,
-    registry: RuntimeRegistry,
-    leader: LeaderClient,
     trees: TreeCache,
     /// The runtime of the task that the call is about, unless the task has been removed from it.
     runtime: Option<Arc<dyn Runtime>>,
@@ -89,8 +87,6 @@ impl AgentLoop {
         CallContext {
             is_volume_in_use,
             disk: self.disk.clone(),
-            registry: self.registry.clone(),
-            leader: self.leader_client.clone(),
             trees: self.trees.clone(),
             runtime: runtime.and_then(|kind| self.registry.get(kind)),
         }

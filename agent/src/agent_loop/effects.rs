@@ -227,7 +227,8 @@ impl AgentLoop {
                 if let Some((runtime, launch, _)) = self.prepare(request) {
                     let bytes_max = self.artifact_bytes_max(&launch.app);
                     let (disk, collector) = (self.disk.clone(), self.collector.clone());
-                    self.operations.fetch(runtime, launch, disk, rules, bytes_max, collector);
+                    let sources = super::operations::FetchSources { rules, trees: self.trees.clone() };
+                    self.operations.fetch(runtime, launch, disk, sources, bytes_max, collector);
                 }
             }
             Effect::Start(request) => {
@@ -541,6 +542,10 @@ impl AgentLoop {
             AgentEvent::MemoryMeasured(memory) => {
                 self.on_memory_measured();
                 self.core.memory_measured(&memory, now)
+            }
+            AgentEvent::Called(call) => {
+                self.on_call(*call);
+                return Ok(());
             }
             AgentEvent::TaskStreamEnded(stream) => {
                 self.task_streams.remove(&stream);

@@ -31,7 +31,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// What the agents of one process share. A single agent has a context of its own.
 #[derive(Debug)]
 pub(super) struct ProcessContext {
-    pub(super) dialer: MasterDialer,
+    pub(super) dialer: Arc<MasterDialer>,
     connect_permits: Arc<Semaphore>,
     sessions: AtomicU32,
     /// Host name of the agent that reports a long search for a leader.
@@ -43,7 +43,7 @@ pub(super) struct ProcessContext {
 impl ProcessContext {
     /// Creates the context of agents with these options, whose data directory is prepared.
     pub(super) fn new(options: &AgentOptions) -> Result<Arc<Self>, DiskError> {
-        let dialer = MasterDialer::open(options)?;
+        let dialer = Arc::new(MasterDialer::open(options)?);
         let (connect_permits, sessions) = (Arc::new(Semaphore::new(CONNECTING_MAX)), AtomicU32::new(0));
         let search_reporter = OnceLock::new();
         let definitions = Arc::default();

@@ -408,6 +408,7 @@ impl AgentLoop {
             ConnectionEvent::Message(MasterMessage::OpenUsage { stream, tasks }) => {
                 self.open_usage(stream, tasks);
             }
+            ConnectionEvent::Message(MasterMessage::OpenTunnel { stream }) => self.open_tunnel(stream),
             ConnectionEvent::Message(MasterMessage::PrePull(request)) => self.pre_pull(request),
             ConnectionEvent::Message(MasterMessage::Routes(part)) => {
                 if let Some(ingress) = self.ingress.as_mut().filter(|ingress| ingress.has_leader()) {
@@ -456,6 +457,7 @@ impl AgentLoop {
             _ => warn!(%master, %reason, "disconnected from master; tasks keep running"),
         }
         self.task_streams.clear();
+        self.leader_client.set_session(None);
         self.connection = None;
         if let Some(ingress) = self.ingress.as_mut().filter(|ingress| ingress.has_leader()) {
             ingress.set_leader(None);

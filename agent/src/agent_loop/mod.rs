@@ -17,6 +17,7 @@ mod remove_tasks;
 mod runtime_registry;
 mod sandbox_collector;
 mod task_streams;
+mod task_trees;
 mod timer;
 
 use std::collections::HashMap;

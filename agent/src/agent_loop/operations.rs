@@ -26,8 +26,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
+use super::agent_calls::ArrivedCall;
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
+use super::task_trees::{fetch_files, fetch_image};
 use crate::core::AgentIdentity;
 use crate::core::MeasuredMemory;
 use crate::core::checks::probe_spec::ProbeSpec;
@@ -39,6 +41,7 @@ use crate::probes::{image_health, prober};
 use crate::sandbox::{self, FetchRules, FetchUsers};
 use crate::storage::data_dir::{DataDir, DiskError};
 use crate::task::{Exit, LaunchSpec, ObservedTask, ProgressFn, Runtime, RuntimeError, Signal};
+use crate::trees::TreeCache;
 
 /// Maximum number of signals and removals at the same time, for each runtime.
 const CALLS_MAX: usize = 32;
@@ -105,6 +108,8 @@ pub(super) enum AgentEvent {
     MemoryMeasured(MeasuredMemory),
     /// A log or an exec session has been sent completely.
     TaskStreamEnded(u64),
+    /// The leader has sent a call through a tunnel.
+    Called(Box<ArrivedCall>),
     /// These persistent volumes are gone.
     VolumesRemoved(Vec<VolumeKey>),
 }
@@ -121,6 +126,12 @@ impl AgentEvent {
                 | Self::RuntimeAvailable { .. }
         )
     }
+}
+
+/// Where a launch gets its artifacts, and what it needs from the cluster's store.
+pub(super) struct FetchSources {
+    pub(super) rules: FetchRules,
+    pub(super) trees: TreeCache,
 }
 
 /// All operations in progress.
@@ -187,27 +198,30 @@ impl Operations {
         self.call_limits.entry(kind).or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX))).clone()
     }
 
-    /// Creates a task's sandbox, fetches the app's artifacts into it and pulls its image. The artifacts may take `bytes_max`.
+    /// Creates a task's sandbox, fetches the app's artifacts, its image and its files. Those in the sandbox may take `bytes_max`.
     /// Where there is no space, `collector` deletes sandboxes of ended tasks.
     pub(super) fn fetch(
         &mut self,
         runtime: Arc<dyn Runtime>,
         launch: LaunchSpec,
         disk: Arc<DataDir>,
-        rules: FetchRules,
+        sources: FetchSources,
         bytes_max: u64,
         collector: Option<std::sync::mpsc::Sender<SandboxChange>>,
     ) {
         let (events, task) = (self.events.clone(), launch.task.clone());
         let progress = progress_sender(self.events.clone(), task.clone());
         let fetching = self.run_launch_step(task, async move {
+            let FetchSources { rules, trees } = sources;
             if !launch.app.fetch.is_empty() {
                 progress("fetching artifacts");
             }
             let fetch = || fetch_artifacts(&*runtime, &launch, &disk, &rules, bytes_max);
             with_room(collector.as_ref(), Some(disk.root()), fetch).await?;
-            let pull = || runtime.fetch(&launch, &progress);
+            let pull = || fetch_image(&*runtime, &launch, &trees, &progress);
             with_room(collector.as_ref(), runtime.storage_dirs().first().map(PathBuf::as_path), pull).await?;
+            let copy = || fetch_files(&*runtime, &launch, &trees, bytes_max, &progress);
+            with_room(collector.as_ref(), Some(disk.root()), copy).await?;
             Ok(AgentEvent::Fetched(launch.task))
         });
         self.spawn(async move { drop(events.send(fetching.await).await) });

@@ -4,3 +4,4 @@ pub mod shell;
 pub mod standing;
 pub mod table;
 pub mod terminal;
+pub mod transfer_progress;

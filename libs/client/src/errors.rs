@@ -31,6 +31,9 @@ pub enum ClientError {
     /// The answer is JSON, but not of the expected type.
     #[error("the master's answer cannot be read")]
     UnexpectedAnswer(#[from] serde_json::Error),
+    /// What was to be uploaded could not be read, for this reason. A part of it may have been sent.
+    #[error("{0}")]
+    Unsent(String),
     /// The request is not valid HTTP.
     #[error(transparent)]
     Invalid(RequestError),

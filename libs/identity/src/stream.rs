@@ -48,6 +48,12 @@ impl CertificateStatus {
 /// A connection between two nodes, or between a client and a master.
 pub struct NodeStream(MaybeTlsStream);
 
+impl std::fmt::Debug for NodeStream {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_tuple("NodeStream").field(&self.0.tcp).finish()
+    }
+}
+
 /// A TCP connection with or without TLS.
 struct MaybeTlsStream {
     tcp: TcpStream,

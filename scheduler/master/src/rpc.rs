@@ -191,6 +191,10 @@ async fn dispatch(accepted: AcceptedConnection, handlers: RpcHandlers, shutdown:
             drop(remote);
             handlers.agent_server.serve_connection(stream, from, key, permit).await;
         }
+        Purpose::Tunnel => {
+            // Boxed, since the task of each session would otherwise have room for it.
+            Box::pin(handlers.agent_server.serve_tunnel(stream, from, remote.certified_key(), permit)).await;
+        }
         Purpose::Master => {
             let peers = handlers.peers.clone();
             handlers.master_runtime.serve_connection(peers, stream, from, remote, permit).await;
@@ -220,6 +224,8 @@ async fn open(tcp: TcpStream, cluster: &MasterContext) -> io::Result<(NodeStream
 enum Purpose {
     /// A session as an agent.
     Agent,
+    /// To send or receive bulk data, as an agent that has a session.
+    Tunnel,
     /// To speak as a master of the cluster, or to join as one.
     Master,
     /// Keys or a certificate.
@@ -230,6 +236,7 @@ impl Purpose {
     fn of(magic: [u8; 4]) -> Option<Self> {
         match magic {
             spec::protocol::MAGIC => Some(Self::Agent),
+            transfer::tunnel::MAGIC => Some(Self::Tunnel),
             peers::MAGIC => Some(Self::Master),
             request::MAGIC => Some(Self::Certificate),
             _ => None,
@@ -256,12 +263,12 @@ mod tests {
     #[test]
     fn a_certificate_allows_what_its_role_needs() {
         let key = KeyId([1; 16]);
-        let all = [Purpose::Agent, Purpose::Master, Purpose::Certificate];
+        let all = [Purpose::Agent, Purpose::Tunnel, Purpose::Master, Purpose::Certificate];
         for (caller, allowed) in [
-            (Caller::Unproven, vec![Purpose::Agent, Purpose::Master]),
+            (Caller::Unproven, vec![Purpose::Agent, Purpose::Tunnel, Purpose::Master]),
             (Caller::Stranger, vec![Purpose::Certificate]),
             (Caller::Master(1), vec![Purpose::Master]),
-            (Caller::Agent(key), vec![Purpose::Agent, Purpose::Certificate]),
+            (Caller::Agent(key), vec![Purpose::Agent, Purpose::Tunnel, Purpose::Certificate]),
             (Caller::OutdatedAgent(key), vec![Purpose::Certificate]),
         ] {
             let found: Vec<Purpose> = all.into_iter().filter(|purpose| purpose.is_allowed(caller)).collect();

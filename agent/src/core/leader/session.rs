@@ -246,6 +246,11 @@ impl LeaderSession {
         AgentMessage::Hello(Box::new(hello))
     }
 
+    /// Returns the master that the agent is connected to or is connecting to.
+    pub fn master(&self) -> SocketAddr {
+        self.master
+    }
+
     /// Handles a message of the master. Before the welcome, only answers to the registration are accepted.
     pub fn on_message(&mut self, message: MasterMessage, core: &mut Core, now: Timestamp) -> Vec<Effect> {
         match (&self.stage, message) {

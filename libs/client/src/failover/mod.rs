@@ -5,6 +5,7 @@
 
 mod failures;
 mod retry;
+mod transfers;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -27,6 +28,7 @@ use tokio::time::{timeout, timeout_at};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
+use transfer::TransferBody;
 
 use self::failures::{FailoverErrors, outcome_unknown};
 use self::retry::{FailedAttempt, RequestFailure, RetryDecision};
@@ -43,6 +45,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time until a stream begins. Masters ask an agent before they send a log.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than any transfer takes. Pings show whether its master is still there.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Time after which the other masters are pinged too, because the first one may hang.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// Maximum number of known masters, far above the number of voters in any cluster.
@@ -95,17 +99,21 @@ enum ExpectedResponse {
     Stream,
     /// A WebSocket.
     WebSocket,
+    /// The response to an upload, or a download. Either may take any time.
+    Transfer,
 }
 
 /// A request and the kind of its response.
 struct ClientRequest<'a> {
     http: RestRequest<'a>,
     kind: ExpectedResponse,
+    /// Makes the body of a transfer.
+    upload: Option<&'a dyn Fn() -> TransferBody>,
 }
 
 impl<'a> ClientRequest<'a> {
     fn get(path: &'a str, accept: &'a str) -> Self {
-        Self { http: RestRequest::get(path, accept), kind: ExpectedResponse::Complete }
+        Self { http: RestRequest::get(path, accept), kind: ExpectedResponse::Complete, upload: None }
     }
 
     /// Returns whether the request only reads, so that it can be repeated safely. WebSockets run commands.
@@ -119,6 +127,7 @@ impl<'a> ClientRequest<'a> {
             ExpectedResponse::Stream | ExpectedResponse::WebSocket => STREAM_TIMEOUT,
             ExpectedResponse::Complete if self.is_read_only() && others => READ_TIMEOUT,
             ExpectedResponse::Complete => ANSWER_TIMEOUT,
+            ExpectedResponse::Transfer => TRANSFER_TIMEOUT,
         }
     }
 }
@@ -190,7 +199,7 @@ impl MasterClient {
         body: Option<(&str, Bytes)>,
     ) -> Result<Bytes, ClientError> {
         let http = RestRequest { method, body, ..RestRequest::get(path, JSON) };
-        self.send(&ClientRequest { http, kind: ExpectedResponse::Complete }, whole_body).await
+        self.send(&ClientRequest { http, kind: ExpectedResponse::Complete, upload: None }, whole_body).await
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ClientError> {
@@ -229,7 +238,7 @@ impl MasterClient {
         headers: &[(&'static str, String)],
     ) -> Result<BodyStream, ClientError> {
         let http = RestRequest { headers, ..RestRequest::get(path, accept) };
-        let request = ClientRequest { http, kind: ExpectedResponse::Stream };
+        let request = ClientRequest { http, kind: ExpectedResponse::Stream, upload: None };
         self.send(&request, async |answer| Ok(answer.into_body().into_data_stream())).await
     }
 
@@ -242,7 +251,7 @@ impl MasterClient {
             ("Sec-WebSocket-Key", generate_key()),
         ];
         let http = RestRequest { headers: &headers, ..RestRequest::get(path, "*/*") };
-        let request = ClientRequest { http, kind: ExpectedResponse::WebSocket };
+        let request = ClientRequest { http, kind: ExpectedResponse::WebSocket, upload: None };
         let connection = self.send(&request, async |answer| hyper::upgrade::on(answer).await).await?;
         Ok(WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Client, None).await)
     }
@@ -252,7 +261,7 @@ impl MasterClient {
         let ping = async {
             let other =
                 self.address().anonymous(host_and_port).ok_or(Some(ConnectionProblem::UnknownName))?;
-            match self.request(&other, &RestRequest::get("/ping", "*/*")).await {
+            match self.request(&other, &RestRequest::get("/ping", "*/*"), None).await {
                 Ok(_) => Ok(()),
                 Err(RequestError::NotConnected(problem, _)) => Err(Some(problem)),
                 Err(_) => Err(None),
@@ -287,7 +296,7 @@ impl MasterClient {
         let current = self.address();
         let ask = async {
             let target = current.target("/v2/masters?stale=true");
-            let (answer, _) = self.request(&current, &RestRequest::get(&target, JSON)).await.ok()?;
+            let (answer, _) = self.request(&current, &RestRequest::get(&target, JSON), None).await.ok()?;
             serde_json::from_slice::<api::MasterList>(&whole_body(answer).await.ok()?).ok()
         };
         let Ok(Some(masters)) = timeout(READ_TIMEOUT, ask).await else { return };
@@ -433,7 +442,12 @@ impl MasterClient {
             FailedRequest { failure: Some(failure), error: ClientError::Unavailable(message) }
         };
         let deadline = tokio::time::Instant::now() + request.timeout(others);
-        let sent = timeout_at(deadline, self.follow_redirects(address.clone(), target, request)).await;
+        let sent = tokio::select! {
+            sent = timeout_at(deadline, self.follow_redirects(address.clone(), target, request)) => sent,
+            _ = transfers::gone(address.clone()), if request.kind == ExpectedResponse::Transfer => {
+                return Err(no_answer(RequestFailure::NoResponse));
+            }
+        };
         let (answer, connection) = match sent {
             Ok(Ok(answer)) => answer,
             Ok(Err(RequestError::NotConnected(problem, _))) => {
@@ -477,8 +491,8 @@ impl MasterClient {
     ) -> Result<(Response<Incoming>, (String, RestConnection)), RequestError> {
         let mut redirects = 0..REDIRECTS_MAX;
         loop {
-            let (answer, connection) =
-                self.request(&address, &RestRequest { path: &target, ..request.http.clone() }).await?;
+            let http = RestRequest { path: &target, ..request.http.clone() };
+            let (answer, connection) = self.request(&address, &http, request.upload).await?;
             let is_redirect = match answer.status() {
                 StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => true,
                 status => status.is_redirection() && request.is_read_only(),
@@ -496,15 +510,19 @@ impl MasterClient {
         &self,
         address: &MasterAddress,
         request: &RestRequest<'_>,
+        upload: Option<&dyn Fn() -> TransferBody>,
     ) -> Result<(Response<Incoming>, RestConnection), RequestError> {
         loop {
-            let idle = self.idle.borrow_mut().extract_if(.., |(name, _)| *name == address.name).next();
+            // A transfer gets a new connection: not every body can be made twice.
+            let is_usable =
+                |(name, _): &mut (String, RestConnection)| upload.is_none() && *name == address.name;
+            let idle = self.idle.borrow_mut().extract_if(.., is_usable).next();
             let is_reused = idle.is_some();
             let mut connection = match idle {
                 Some((_, connection)) => connection,
                 None => RestConnection::open_within(address, Some(CONNECT_TIMEOUT)).await?,
             };
-            match connection.request(request).await {
+            match connection.request_with(request, upload.map(|make| make())).await {
                 Err(RequestError::Closed) if is_reused => {}
                 answer => return Ok((answer?, connection)),
             }

@@ -4,12 +4,13 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyDataStream, BodyExt, Full};
+use http_body_util::{BodyDataStream, BodyExt};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
+use transfer::TransferBody;
 
 use super::address::{MasterAddress, not_connected};
 use super::problem::ConnectionProblem;
@@ -68,7 +69,7 @@ impl From<hyper::Error> for RequestError {
 
 /// A persistent connection to the REST API of one master. It sends each request once, and as it is.
 pub struct RestConnection {
-    sender: SendRequest<Full<Bytes>>,
+    sender: SendRequest<TransferBody>,
     host: String,
     authorization: Option<String>,
 }
@@ -92,6 +93,15 @@ impl RestConnection {
 
     /// Sends a request, and returns the response as soon as its head has arrived.
     pub async fn request(&mut self, request: &RestRequest<'_>) -> Result<Response<Incoming>, RequestError> {
+        self.request_with(request, None).await
+    }
+
+    /// Like [`Self::request`]; `upload` takes the place of the request's body.
+    pub(crate) async fn request_with(
+        &mut self,
+        request: &RestRequest<'_>,
+        upload: Option<TransferBody>,
+    ) -> Result<Response<Incoming>, RequestError> {
         let mut builder = Request::builder().method(request.method.clone()).uri(request.path);
         for (name, value) in request.headers {
             builder = builder.header(*name, value);
@@ -109,8 +119,8 @@ impl RestConnection {
                 builder = builder.header(name, value);
             }
         }
-        let body = request.body.as_ref().map(|(_, bytes)| bytes.clone());
-        let request = builder.body(Full::new(body.unwrap_or_default()))?;
+        let body = request.body.as_ref().map(|(_, bytes)| TransferBody::from(bytes.clone()));
+        let request = builder.body(upload.or(body).unwrap_or_default())?;
         self.sender.ready().await.map_err(|_| RequestError::Closed)?;
         self.sender.try_send_request(request).await.map_err(|mut error| match error.take_message() {
             Some(_) => RequestError::Closed,

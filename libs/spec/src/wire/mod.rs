@@ -27,7 +27,8 @@
 //! * Versions 5 to 7 were those of development builds, and are refused.
 //! * Version 8 encodes records as tagged fields, and added conditions, exec sessions, persistent volumes, devices, rights, histories
 //!   of usage and pre-pulls.
-//! * Version 9 added [`RunTask::image`], [`TaskReport::image`], [`AgentMessage::Ingress`] and [`MasterMessage::Routes`].
+//! * Version 9 added [`RunTask::image`], [`TaskReport::image`], [`AgentMessage::Ingress`], [`MasterMessage::Routes`] and
+//!   [`MasterMessage::OpenTunnel`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
 //! data from the agent.
@@ -249,6 +250,12 @@ pub enum MasterMessage<D = JsonApp> {
     PrePull(PrePull<D>),
     /// A part of the routing table, for an agent that has sent [`AgentMessage::Ingress`]. Since version 9.
     Routes(RoutesPart),
+    /// Requests a tunnel: a further connection for bulk data, on which the leader calls the agent. The agent ends the stream only
+    /// if it cannot connect. Since version 9.
+    OpenTunnel {
+        /// Number of the task stream, which the agent names on the new connection.
+        stream: u64,
+    },
 }
 
 /// A part of a `RoutingTable` of `libs/routes`, as JSON. A table may be larger than a frame.
@@ -290,6 +297,7 @@ impl<D> MasterMessage<D> {
             Self::Input { stream, data } => MasterMessage::Input { stream, data },
             Self::RemoveVolumes(volumes) => MasterMessage::RemoveVolumes(volumes),
             Self::OpenUsage { stream, tasks } => MasterMessage::OpenUsage { stream, tasks },
+            Self::OpenTunnel { stream } => MasterMessage::OpenTunnel { stream },
             Self::Routes(part) => MasterMessage::Routes(part),
             Self::PrePull(PrePull { stream, app, rights }) => {
                 MasterMessage::PrePull(PrePull { stream, app: form(app)?, rights })

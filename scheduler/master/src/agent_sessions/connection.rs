@@ -166,6 +166,11 @@ impl Connection {
         self.session.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether a further connection with this key is of the same agent. While a cluster turns on TLS, a session may have none.
+    pub(super) fn admits(&self, key: Option<KeyId>) -> bool {
+        self.key.is_none() || self.key == key
+    }
+
     /// Changes the session from outside of its task, and wakes the task if necessary.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut AgentSession) -> T) -> T {
         let mut session = self.session();

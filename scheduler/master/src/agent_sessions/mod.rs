@@ -10,7 +10,8 @@
 //! the time.
 //! `failure_detector` proposes to declare agents lost that have had no session for too long. `task_streams`
 //! passes logs and exec sessions of tasks between agents and clients. `ingress_feed` gives agents that run an ingress the
-//! routing table, in the versions and parts of `ingress_tables`.
+//! routing table, in the versions and parts of `ingress_tables`. `tunnels` accepts the further connections that agents open for
+//! bulk data, and `leader_calls` answers what they ask on them.
 
 pub mod admission;
 pub mod assignments;
@@ -19,6 +20,7 @@ mod dispatch;
 pub mod failure_detector;
 mod ingress_feed;
 mod ingress_tables;
+mod leader_calls;
 mod log_shares;
 pub mod master_addresses;
 mod registry;
@@ -26,6 +28,7 @@ pub mod reports;
 pub mod rights;
 pub mod session;
 mod task_streams;
+mod tunnels;
 pub mod wire;
 
 use std::net::SocketAddr;
@@ -88,5 +91,19 @@ impl AgentServer {
         permit: HandshakePermit,
     ) {
         connection::run(self, stream, peer, key, permit).await;
+    }
+
+    /// Like [`Self::serve_connection`], for a tunnel.
+    pub async fn serve_tunnel(
+        &self,
+        stream: NodeStream,
+        peer: SocketAddr,
+        key: Option<CertifiedKey>,
+        permit: HandshakePermit,
+    ) {
+        let accepting = tunnels::accept(self, stream, key.map(|certified| certified.key), permit);
+        if let Some(Err(error)) = self.shutdown.run_until_cancelled(accepting).await {
+            tracing::debug!(%peer, %error, "tunnel closed");
+        }
     }
 }

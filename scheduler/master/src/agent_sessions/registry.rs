@@ -63,7 +63,7 @@ impl SessionRegistry {
         Registration { registry: self, number }
     }
 
-    fn session(&self, agent: &AgentId) -> Option<Arc<Connection>> {
+    pub(super) fn session(&self, agent: &AgentId) -> Option<Arc<Connection>> {
         self.lock().by_agent.get(agent).map(|(_, connection)| connection.clone())
     }
 

@@ -1,5 +1,5 @@
-//! Streams of tasks: logs, exec sessions, in which a client runs a command in a task, histories of usage, and pre-pulls of
-//! images, which only have an end. Passes requests to the session of the task's agent, the data of the agent to the client,
+//! Streams of tasks: logs, exec sessions, in which a client runs a command in a task, histories of usage, and pre-pulls and
+//! tunnels, which only have an end. Passes requests to the session of the task's agent, the data of the agent to the client,
 //! and the messages of an exec client to the agent. A slow reader only delays its own stream, because the other side sends
 //! at most one window ahead. These windows are large for so many streams, so what waits in them for a client is counted.
 //! `api::client_limits` has the limits for that, and for the number of streams.
@@ -7,12 +7,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use identity::NodeStream;
 use spec::limits::SMALL_BODY_BYTES_MAX;
 use spec::protocol::{
     INPUT_WINDOW, MasterMessage, OpenExec, OpenLog, PrePull, STREAM_WINDOW, StreamError, VERSION_0_3,
 };
 use system::connection_limits::{ConnectionSlot, UnreadBytes};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::AgentServer;
 use super::connection::Connection;
@@ -38,6 +39,8 @@ pub(super) struct TaskStreams(Mutex<OpenStreams>);
 struct OpenStreams {
     last: u64,
     streams: HashMap<u64, TaskStream>,
+    /// Who waits for the tunnel of a stream, until the agent has opened it.
+    tunnels: HashMap<u64, oneshot::Sender<NodeStream>>,
     /// Whether the session has ended.
     is_closed: bool,
 }
@@ -94,6 +97,7 @@ pub(super) fn open(connection: Arc<Connection>, request: TaskStreamRequest) {
     let needed = match &source {
         StreamSource::Log(request) => request.version(),
         StreamSource::Exec(..) | StreamSource::Usage(_) | StreamSource::PrePull(_) => VERSION_0_3,
+        StreamSource::Tunnel(_) => transfer::tunnel::PROTOCOL_MIN,
     };
     if connection.update(|session| session.protocol()) < needed {
         let reason = format!("agent {agent} is of an older release that cannot do this: upgrade it");
@@ -113,6 +117,10 @@ pub(super) fn open(connection: Arc<Connection>, request: TaskStreamRequest) {
         }
         StreamSource::Usage(tasks) => (MasterMessage::OpenUsage { stream, tasks }, None),
         StreamSource::PrePull(request) => (MasterMessage::PrePull(PrePull { stream, ..request }), None),
+        StreamSource::Tunnel(caller) => {
+            connection.streams.lock().tunnels.insert(stream, caller);
+            (MasterMessage::OpenTunnel { stream }, None)
+        }
     };
     connection.update(|session| session.send(message));
     let _ = answer.send(Ok(()));
@@ -122,6 +130,7 @@ pub(super) fn open(connection: Arc<Connection>, request: TaskStreamRequest) {
             () = forward_input(stream, input, &input_window, &connection) => {}
         }
         connection.streams.lock().streams.remove(&stream);
+        connection.streams.lock().tunnels.remove(&stream);
         connection.update(|session| session.send(MasterMessage::CloseStream { stream }));
     });
 }
@@ -153,6 +162,13 @@ impl TaskStreams {
         };
         if task_stream.parts.try_send(part).is_err() || is_refused {
             open.streams.remove(&stream);
+        }
+    }
+
+    /// Hands over the tunnel of a stream, or closes it if nobody waits for it any more.
+    pub(super) fn on_tunnel(&self, stream: u64, tunnel: NodeStream) {
+        if let Some(caller) = self.lock().tunnels.remove(&stream) {
+            let _caller_gone = caller.send(tunnel);
         }
     }
 

@@ -1,6 +1,7 @@
 //! What all parts of one master share, in a [`MasterContext`]: through it they propose commands and follow the replicated state.
 //! It also has what is not replicated, such as measured usage and the reasons why tasks wait. It makes no decisions.
 
+mod agent_calls;
 pub mod caller;
 pub mod connections;
 pub mod disk_guard;
@@ -8,6 +9,7 @@ pub mod keys;
 pub mod leader_probes;
 pub mod memory_guard;
 pub mod options;
+pub mod volume_activity;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -20,6 +22,7 @@ use diagnosis::measured::master_status::MasterStatus;
 use diagnosis::measured::usage::{UsageReport, UsageReports, UsageUpdate};
 use diagnosis::problems::ProblemTimes;
 use dns::DnsMetrics;
+use identity::NodeStream;
 use imbl::OrdMap;
 use planner::control::IngressBackends;
 use planner::placement::{QueueReport, RunReasons};
@@ -39,6 +42,7 @@ use crate::context::keys::MasterTls;
 use crate::context::leader_probes::LeaderProbes;
 use crate::context::memory_guard::MemoryGuard;
 use crate::context::options::MasterOptions;
+use crate::context::volume_activity::VolumeActivity;
 
 /// Capacity of the command queue: one command for every agent that a master accepts.
 const COMMANDS_MAX: usize = 16_384;
@@ -194,6 +198,8 @@ pub enum StreamSource {
     Usage(Vec<TaskId>),
     /// Nothing: the stream ends when the agent has pulled the image of an app.
     PrePull(PrePull),
+    /// Nothing: the agent opens a tunnel, which is sent here.
+    Tunnel(oneshot::Sender<NodeStream>),
 }
 
 /// A request to the replicated group: a read barrier, or a question about its members or a change of them.
@@ -287,6 +293,8 @@ pub struct MasterContext {
     pub disks: DiskGuard,
     /// Which masters do not reach the REST API of the leader.
     pub leader_probes: LeaderProbes,
+    /// The transfers and measurements of persistent volumes.
+    pub volumes: VolumeActivity,
     /// The clock of the last leader, if that was another master. This one may be ahead of it, and compares them when it leads.
     pub(crate) leader_clock: ArcSwapOption<JumpDetector>,
     started: Instant,
@@ -314,6 +322,7 @@ impl MasterContext {
             memory: MemoryGuard::default(),
             disks: DiskGuard::default(),
             leader_probes: LeaderProbes::default(),
+            volumes: VolumeActivity::default(),
             leader_clock: ArcSwapOption::default(),
             options,
             state: ArcSwap::default(),

@@ -171,7 +171,7 @@ impl RestrictedCluster {
             StreamSource::Log(log) => slice::from_ref(&log.task),
             StreamSource::Exec(command, _) => slice::from_ref(&command.task),
             StreamSource::Usage(tasks) => tasks,
-            StreamSource::PrePull(_) => &[],
+            StreamSource::PrePull(_) | StreamSource::Tunnel(_) => &[],
         };
         let group = self.token_group();
         if let Some(other) = tasks.iter().find(|task| !group.contains(&task.instance.owner.path())) {
@@ -254,6 +254,7 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         queue_reports: cluster.queue_reports.load_full(),
         waiting_runs: cluster.waiting_runs.load_full(),
         standings: Arc::default(),
+        volumes: Default::default(),
         conditions: cluster.observed_conditions(),
         problem_times: cluster.problem_times.load_full(),
         certificates: cluster.tls.days_left(now()),

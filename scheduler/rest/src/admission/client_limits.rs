@@ -1,5 +1,5 @@
-//! Limits the event streams, task logs, commands in tasks, large responses and large request bodies that are open
-//! at once.
+//! Limits the event streams, task logs, commands in tasks, transfers, large responses and large request bodies that are
+//! open at once.
 //!
 //! Each kind has its own [`Limiter`]. Streams take at most three quarters of all connections, so that other
 //! requests find a free one. A request that another master proxies counts for the address of its client.
@@ -22,8 +22,8 @@ use master::context::MasterContext;
 use spec::limits::{
     EVENT_STREAMS_MAX, EVENT_STREAMS_PER_ADDRESS_MAX, EXEC_SESSIONS_MAX, EXEC_SESSIONS_PER_ADDRESS_MAX,
     LARGE_BODIES_MAX, LARGE_BODIES_PER_ADDRESS_MAX, LARGE_RESPONSES_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX,
-    LOG_STREAMS_MAX, LOG_STREAMS_PER_ADDRESS_MAX, SMALL_BODY_BYTES_MAX, UNREAD_BYTES_MAX,
-    UNREAD_PER_ADDRESS_BYTES_MAX,
+    LOG_STREAMS_MAX, LOG_STREAMS_PER_ADDRESS_MAX, SMALL_BODY_BYTES_MAX, TRANSFERS_MAX,
+    TRANSFERS_PER_ADDRESS_MAX, UNREAD_BYTES_MAX, UNREAD_PER_ADDRESS_BYTES_MAX,
 };
 use state::State;
 use system::connection_limits::{ConnectionLimits, ConnectionSlot, Limiter, UnreadBytes, WorkGuard};
@@ -45,6 +45,7 @@ pub(crate) struct ClientLimits {
     logs: Arc<Limiter>,
     log_searches: Arc<Limiter>,
     execs: Arc<Limiter>,
+    transfers: Arc<Limiter>,
     responses: Arc<Limiter>,
     bodies: Arc<Limiter>,
     /// Counts the bytes that wait until clients read them.
@@ -69,6 +70,7 @@ impl Default for ClientLimits {
             logs: limiter(LOG_STREAMS_MAX, LOG_STREAMS_PER_ADDRESS_MAX),
             log_searches: Limiter::new(LOG_SEARCHES),
             execs: limiter(EXEC_SESSIONS_MAX, EXEC_SESSIONS_PER_ADDRESS_MAX),
+            transfers: limiter(TRANSFERS_MAX, TRANSFERS_PER_ADDRESS_MAX),
             responses: limiter(LARGE_RESPONSES_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX),
             bodies: limiter(LARGE_BODIES_MAX, LARGE_BODIES_PER_ADDRESS_MAX),
             unread: limiter(UNREAD_BYTES_MAX, UNREAD_PER_ADDRESS_BYTES_MAX),
@@ -82,6 +84,7 @@ impl ClientLimits {
         let (limiter, what) = match request.cost {
             Cost::EventStream => (&self.events, "event streams"),
             Cost::LogStream => (&self.logs, "logs"),
+            Cost::Transfer => (&self.transfers, "uploads and downloads"),
             _ => return Ok(None),
         };
         let permit = admit(limiter, what, request, state, 1)?;

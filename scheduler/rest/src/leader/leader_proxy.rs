@@ -17,7 +17,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{
@@ -64,8 +64,8 @@ const HOP_BY_HOP: [&str; 8] = [
     "transfer-encoding",
     "upgrade",
 ];
-/// Headers that are replaced or left out: the whole body is in memory, so its length is known and `Expect` is
-/// not needed, and this master has already compared `Origin` with the `Host` that the client used.
+/// Headers that are replaced or left out: this master frames the body anew and has answered `Expect` itself,
+/// and this master has already compared `Origin` with the `Host` that the client used.
 const REPLACED_HEADERS: [&str; 4] = ["host", "content-length", "expect", "origin"];
 
 /// Why an attempt to answer a request has failed.
@@ -92,7 +92,7 @@ pub(crate) struct KnownLeader<'a> {
 /// Sends requests to the leader and limits how many are in progress.
 #[derive(Debug)]
 pub(crate) struct LeaderProxy {
-    client: Client<MasterConnector, Full<Bytes>>,
+    client: Client<MasterConnector, Body>,
     slots: Arc<Semaphore>,
     via: HeaderValue,
     cluster: Arc<MasterContext>,
@@ -141,7 +141,7 @@ impl LeaderProxy {
             ))
         })?;
         let proxied = self.proxied(request, body, http).map_err(AttemptFailure::NotApplied)?;
-        let mut response = self.response_head(watch, proxied, request.is_read(), leadership).await?;
+        let mut response = self.response_head(watch, proxied, request, leadership).await?;
         if response.headers().contains_key(NOT_LEADING) {
             return Err(AttemptFailure::NotApplied(ApiError::no_leader()));
         }
@@ -149,7 +149,7 @@ impl LeaderProxy {
         self.add_via(response.headers_mut());
         let (head, incoming) = response.into_parts();
         let timeout = match request.cost {
-            Cost::EventStream | Cost::LogStream => {
+            Cost::EventStream | Cost::LogStream | Cost::Transfer => {
                 BodyTimeout::LeaderChange(watch.watch_leadership(), leadership.clone())
             }
             _ => BodyTimeout::Idle(READ_TIMEOUT),
@@ -157,7 +157,7 @@ impl LeaderProxy {
         Ok(Response::from_parts(head, ProxiedBody { incoming, timeout, _slot: slot }.body()))
     }
 
-    fn proxied(&self, request: &ApiRequest, body: Bytes, to: &str) -> ApiResult<Request<Full<Bytes>>> {
+    fn proxied(&self, request: &ApiRequest, body: Bytes, to: &str) -> ApiResult<Request<Body>> {
         let uri: Result<Uri, _> = format!("http://{to}{}", request.target).parse();
         let uri = uri.map_err(|_| ApiError::leader_refused())?;
         let mut headers = request.headers.clone();
@@ -181,7 +181,8 @@ impl LeaderProxy {
         if let Ok(forwarded_for) = HeaderValue::from_bytes(&forwarded_for.join(&b","[..])) {
             headers.insert(FORWARDED_FOR, forwarded_for);
         }
-        let mut proxied = Request::new(Full::new(body));
+        let body = if request.is_upload() { Body::new(request.take_upload()) } else { Body::from(body) };
+        let mut proxied = Request::new(body);
         *proxied.method_mut() = request.method.clone();
         *proxied.uri_mut() = uri;
         *proxied.headers_mut() = headers;
@@ -197,10 +198,12 @@ impl LeaderProxy {
     async fn response_head(
         &self,
         watch: &LeaderWatch,
-        mut request: Request<Full<Bytes>>,
-        reads: bool,
+        mut request: Request<Body>,
+        original: &ApiRequest,
         leadership: &Leadership,
     ) -> Result<hyper::Response<Incoming>, AttemptFailure> {
+        let reads = original.is_read();
+        let limit = if original.cost == Cost::Transfer { Duration::MAX } else { READ_TIMEOUT };
         let (mut connection, mut leadership_changes) =
             (capture_connection(&mut request), watch.watch_leadership());
         let was_sent = |connection: &mut CaptureConnection| connection.connection_metadata().is_some();
@@ -212,7 +215,7 @@ impl LeaderProxy {
         let mut response = std::pin::pin!(self.client.request(request));
         let result = tokio::select! {
             biased;
-            result = tokio::time::timeout(READ_TIMEOUT, response.as_mut()) => result,
+            result = tokio::time::timeout(limit, response.as_mut()) => result,
             () = leader_changed(&mut leadership_changes, leadership) => {
                 if reads || !was_sent(&mut connection) {
                     return Err(fail(ApiError::leader_disconnected(), was_sent(&mut connection)));

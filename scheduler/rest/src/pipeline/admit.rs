@@ -47,7 +47,7 @@ impl<'a> Admission<'a> {
     pub async fn run(&self, body: &Bytes, handler: BoxFuture<'_, ApiResult>) -> ApiResult {
         let Self { api, request, client, .. } = self;
         let takes_long = match request.cost {
-            Cost::Constant => return handler.await,
+            Cost::Constant | Cost::Transfer => return handler.await,
             Cost::Search if request.query.get("q").is_none() => return handler.await,
             Cost::Search | Cost::Long | Cost::Plan => true,
             // Each part of a long query, such as a selector of labels, may be compared with each app.

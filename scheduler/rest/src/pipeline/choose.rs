@@ -182,7 +182,7 @@ impl<'a> Attempts<'a> {
             AttemptFailure::Final(failure) => (failure, false),
         };
         self.failed += 1;
-        if may_repeat && self.failed < LEADERS_TRIED_MAX {
+        if may_repeat && self.request.is_repeatable() && self.failed < LEADERS_TRIED_MAX {
             let deadline = *self.deadline.get_or_insert_with(|| api.leader_watch.wait_deadline());
             if api.leader_watch.wait_for_other(tried, deadline).await {
                 return Ok(());

@@ -36,7 +36,11 @@ async fn answer(api: Arc<ApiContext>, request: Request) -> Response {
     request.set_principal(authorize::authenticate(&api, &request));
     client_limits::exempt_proxies(&request, api.cluster.unrestricted());
     let timer = api.counters.start_request(&request.method);
-    let mut unread = Some(body);
+    let mut unread = None;
+    match request.is_upload() {
+        true => request.set_upload(body),
+        false => unread = Some(body),
+    }
     let mut response = match respond(&api, &request, &target, &mut unread).await {
         Ok(response) => response,
         Err(refused) => {

@@ -2,9 +2,10 @@
 //!
 //! A body takes at most [`BODY_BYTES_MAX`] of memory.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, Method, header};
@@ -15,6 +16,7 @@ use identity::TokenHash;
 use serde_json::Value;
 use spec::document_hints::syntax_error;
 use spec::limits::{BODY_BYTES_MAX, BODY_SECONDS_MAX};
+use transfer::TransferBody;
 use views::request::principal::Principal;
 use views::request::query_params::QueryParams;
 
@@ -54,6 +56,8 @@ pub(crate) struct ApiRequest {
     pub principal: Result<Principal, AuthenticationError>,
     /// The connection itself, once it is no longer used for HTTP. Only servers with upgrades set it.
     pub upgrade: Option<OnUpgrade>,
+    /// The body of a [`Cost::Transfer`] that is no read, until it is taken.
+    upload: Mutex<Option<TransferBody>>,
 }
 
 impl ApiRequest {
@@ -72,10 +76,33 @@ impl ApiRequest {
             token: token_hash(&parts.headers),
             principal: Err(AuthenticationError::NoToken),
             upgrade: parts.extensions.remove(),
+            upload: Mutex::default(),
             method: parts.method,
             headers: parts.headers,
         };
         (request, body)
+    }
+
+    /// Whether the body is streamed to the handler or to the leader, and never in memory as a whole.
+    pub fn is_upload(&self) -> bool {
+        self.cost == Cost::Transfer && !self.is_read()
+    }
+
+    /// Keeps the body of an upload for [`Self::take_upload`].
+    pub fn set_upload(&mut self, body: Body) {
+        let body =
+            if body.is_end_stream() { TransferBody::default() } else { TransferBody::of_request(body) };
+        self.upload = Mutex::new(Some(body));
+    }
+
+    /// Takes the body of an upload. It is empty after the first call.
+    pub fn take_upload(&self) -> TransferBody {
+        self.upload.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default()
+    }
+
+    /// Whether the request can be handled or passed on once more.
+    pub fn is_repeatable(&self) -> bool {
+        !self.is_upload() || self.upload.lock().is_ok_and(|upload| upload.is_some())
     }
 
     /// Sets who has sent the request.

@@ -9,6 +9,7 @@ use spec::ids::DeploymentId;
 use spec::time::Timestamp;
 use spec::violation::Violation;
 use state::{Command, State};
+use transfer::TransferBody;
 use views::documents::warnings::{WARNINGS_MAX, warning_text};
 use views::json::change_plan::TriedChange;
 use views::request::embed::FieldSet;
@@ -59,6 +60,12 @@ pub(crate) fn plain(status: StatusCode, body: impl Into<Body>) -> Response {
     *response.status_mut() = status;
     response.headers_mut().reserve(HEADERS_TYPICAL);
     response
+}
+
+/// Builds a response with a stream of bytes, which browsers do not interpret.
+pub(crate) fn download(content_type: &'static str, body: TransferBody) -> Response {
+    let response = with_header(plain(StatusCode::OK, Body::new(body)), header::CONTENT_TYPE, content_type);
+    with_header(response, header::X_CONTENT_TYPE_OPTIONS, "nosniff")
 }
 
 /// Builds a JSON response.
