@@ -285,7 +285,17 @@ impl ConfinedDir {
         Ok(Dir::new(openat(&self.0, ".", LIST, Mode::empty())?)?)
     }
 
-    fn list(&self) -> io::Result<impl Iterator<Item = io::Result<OsString>> + use<>> {
+    /// Finds a name in this directory, without opening the file or following a link.
+    pub(super) fn look_up(&self, name: &OsStr) -> io::Result<File> {
+        Ok(openat(&self.0, name, LOOK, Mode::empty())?.into())
+    }
+
+    /// Takes a directory that [`Self::look_up`] has found.
+    pub(super) fn of_found(directory: File) -> Self {
+        Self(directory.into())
+    }
+
+    pub(super) fn list(&self) -> io::Result<impl Iterator<Item = io::Result<OsString>> + use<>> {
         let names =
             self.entries()?.map(|entry| Ok(OsStr::from_bytes(entry?.file_name().to_bytes()).to_owned()));
         Ok(names.filter(|name| !matches!(name, Ok(name) if is_self_or_parent(name.as_bytes()))))
@@ -365,7 +375,7 @@ pub(super) fn open_regular(handle: &File, access: OFlags) -> io::Result<File> {
 }
 
 /// A path that refers to an open file.
-pub(super) fn proc_path(handle: &impl AsRawFd) -> PathBuf {
+pub(crate) fn proc_path(handle: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
 }
 

@@ -4,8 +4,11 @@
 pub mod confined_dir;
 pub mod fetch;
 pub mod log;
+mod pack;
 pub mod retention;
 pub(crate) mod spool;
+pub(crate) mod task_files;
+pub(crate) mod task_view;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -20,10 +23,15 @@ use system::files;
 use tokio_util::sync::CancellationToken;
 
 pub use confined_dir::ConfinedDir;
+pub use fetch::archive::unpack_copy;
 pub use fetch::{FetchRules, FetchUsers, fetch};
+pub use pack::{PackSource, pack};
 
 use crate::host::user::UnixUser;
 use crate::task::task_key::task_key;
+
+/// Where a container sees its sandbox, as under Mesos.
+pub const SANDBOX: &str = "/mnt/mesos/sandbox";
 
 /// Mode of sandboxes in the private directory, which already excludes other users. Containers may run as any
 /// user.

@@ -21,7 +21,7 @@ use spec::app::{App, VolumeMount};
 use spec::devices::DeviceId;
 use spec::exec::TerminalSize;
 use spec::fault::TaskFault;
-use spec::ids::{AgentId, RunId, TaskId};
+use spec::ids::{AgentId, RunId, TaskId, TreeId};
 use spec::image::{ImageHealth, ImagePin, TaskImage};
 use spec::image_pull::PullFailure;
 use spec::job::NoticeSignal;
@@ -30,6 +30,7 @@ use spec::protocol::{LogFile, MachineConditions, OpenExec, OpenLog, ResourceUsag
 use spec::runtime::RuntimeKind;
 use spec::template::ContainerRole;
 use spec::time::Timestamp;
+use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 
 use crate::host::{machine, reserve_files};
 
@@ -347,8 +348,23 @@ pub trait ExecInput: Send {
 /// Reports the progress of a launch in the task's status message ("pulling image nginx:1.25").
 pub type ProgressFn = Arc<dyn Fn(&str) + Send + Sync>;
 
+/// The user of a task, as far as its files are concerned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FilesUser {
+    /// The agent's own user, or root.
+    Agent,
+    /// A user to whom the agent gives the files.
+    Owner(blobs::FileOwner),
+    /// A user of a container that the agent cannot give files to, so all get the rights of the owner. Other users of the machine
+    /// cannot reach the sandbox of a container.
+    Anyone,
+}
+
+/// Fetches a pushed image, and returns the archive that `docker load` takes.
+pub type ImageArchive<'a> = Pin<Box<dyn Future<Output = Result<TransferBody, RuntimeError>> + Send + 'a>>;
+
 /// One way to run tasks. Calls for one task never overlap, except `wait`, `log`, `usage` and those that run
-/// commands.
+/// commands or copy files.
 #[async_trait]
 pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// The kind of this runtime; an agent has at most one of each.
@@ -385,6 +401,17 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Fetches what a launch needs from servers (an image). There is no timeout, because servers may be slow.
     async fn fetch(&self, _launch: &LaunchSpec, _progress: &ProgressFn) -> Result<(), RuntimeError> {
         Ok(())
+    }
+
+    /// Loads an image that was pushed to the cluster. `archive` is only awaited if the image is not on this machine.
+    async fn load_image(&self, _tree: TreeId, _archive: ImageArchive<'_>) -> Result<(), RuntimeError> {
+        Err(RuntimeError::Unsupported("only Docker runs images".to_owned()))
+    }
+
+    /// Returns the user for whom the `files` of a task are written, if its image decides that; otherwise they belong to the owner
+    /// of its sandbox.
+    async fn files_user(&self, _launch: &LaunchSpec) -> Result<Option<FilesUser>, RuntimeError> {
+        Ok(None)
     }
 
     /// Starts a task and returns when it is running. Never waits for a server, and cleans up if it fails. If
@@ -454,8 +481,25 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Starts a command of a client inside the task's container or environment, with the rights of the task.
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError>;
 
+    /// Returns a tar archive of a file or a directory, read with the rights of the task; `None` if the task does not run.
+    async fn read_files(&self, _at: &TaskPath) -> TransferResult<Option<TransferBody>> {
+        Err(TransferError::Refused(NO_FILES.to_owned()))
+    }
+
+    /// Unpacks a tar archive into a directory of a running task, with the rights of the task.
+    async fn write_files(&self, _at: &TaskPath, _archive: TransferBody) -> TransferResult<()> {
+        Err(TransferError::Refused(NO_FILES.to_owned()))
+    }
+
     /// Reads a task's log.
     async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError>;
+}
+
+const NO_FILES: &str = "a simulated task has no files";
+
+/// Refuses a copy to a task that does not run.
+pub(crate) fn not_running(task: &TaskId) -> TransferError {
+    TransferError::Conflict(format!("task '{task}' is not running, so files can only be copied from it"))
 }
 
 /// Reports the exits of all tasks of a runtime in one place. Only one caller at a time may use `next`.

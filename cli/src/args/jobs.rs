@@ -48,6 +48,12 @@ pub struct RunArgs {
     /// Image to run the command in. Without an image the command runs as a process.
     #[arg(long, conflicts_with = "file")]
     pub image: Option<String>,
+    /// Start in a copy of this local directory, without .git and what .gitignore excludes. Only changes are uploaded.
+    #[arg(long, value_name = "DIR")]
+    pub workdir: Option<std::path::PathBuf>,
+    /// First send the images that the local Docker has to the cluster, so that agents need no registry for them.
+    #[arg(long)]
+    pub push: bool,
     /// Environment variable for the command; may be repeated.
     #[arg(long, short, conflicts_with = "file", value_name = "NAME=VALUE", value_parser = variable)]
     pub env: Vec<(String, String)>,
@@ -66,6 +72,8 @@ pub struct RunArgs {
     /// Return as soon as the run is created.
     #[arg(long)]
     pub detach: bool,
+    #[command(flatten)]
+    pub results: super::CollectArgs,
     /// Command and arguments. Without --image, a single argument is a command for the shell. The command has no standard input.
     #[arg(last = true)]
     pub command: Vec<String>,

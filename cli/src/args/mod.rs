@@ -2,7 +2,9 @@
 
 mod access;
 mod agents;
+mod copy;
 mod daemon;
+mod images;
 mod jobs;
 mod machine;
 mod masters;
@@ -10,6 +12,7 @@ mod names;
 mod quotas;
 mod routes;
 mod tls;
+mod volumes;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,7 +28,9 @@ pub use access::{
     AuditArgs, CreateTokenArgs, LoginArgs, PolicyArgs, PolicyVerb, SecretVerb, TokenRole, TokenVerb,
 };
 pub use agents::AgentsVerb;
+pub use copy::{CollectArgs, CopyEnd, CpArgs};
 pub use daemon::{AgentArgs, DevArgs, DocumentArgs, MasterArgs, RuntimeArg};
+pub use images::{ImageArgs, ImagesVerb};
 pub use jobs::{JobsArgs, RunArgs};
 pub use machine::{InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT};
 pub use masters::{BackupArgs, MastersVerb, RecoverArgs, RestoreArgs};
@@ -33,6 +38,7 @@ pub use names::{ForwardArgs, MesosDnsArgs, ZoneArgs};
 pub use quotas::{QuotaArgs, QuotaVerb};
 pub use spec::protocol::LogFile;
 pub use tls::{CaVerb, InstallArgs, InstallVerb};
+pub use volumes::VolumesVerb;
 
 /// The socket of an installed master, which the other verbs use by default.
 pub const INSTALLED_SOCKET: &str = "/run/gantry/rest.sock";
@@ -209,6 +215,22 @@ A master that lost its data directory joins again under its old name and replace
         #[command(flatten)]
         list: ListArgs,
     },
+    /// List persistent volumes, back one up, restore it, or move it to another agent.
+    #[command(after_help = "Example:\n  clusterctl volumes\n  clusterctl volumes backup /db db.tar")]
+    Volumes {
+        #[command(subcommand)]
+        verb: Option<VolumesVerb>,
+        #[command(flatten)]
+        list: ListArgs,
+    },
+    /// List the images that the cluster stores itself, push one from the local Docker, or remove one.
+    #[command(after_help = "Example:\n  clusterctl images\n  clusterctl images push web:1.2")]
+    Images {
+        #[command(subcommand)]
+        verb: Option<ImagesVerb>,
+        #[command(flatten)]
+        list: ListArgs,
+    },
     /// List running deployments and what blocks them, or cancel or retry one.
     #[command(after_help = "Example:\n  clusterctl deployments --cancel 0f4a3c5e")]
     Deployments(DeploymentsArgs),
@@ -348,6 +370,13 @@ A master that lost its data directory joins again under its old name and replace
                       your terminal, as with ssh."
     )]
     Exec(ExecArgs),
+    /// Copy files from or to a task.
+    #[command(
+        after_help = "Example:\n  clusterctl cp /shop/web:/tmp/heap.hprof .\n  clusterctl cp fixtures /shop/web:/srv\n  \
+                      clusterctl cp report:out results\n\nFiles are read and written as the task's user, and its image needs no \
+                      tar. Of a task that has ended, only the sandbox is left. Exits with 1 if a file could not be read."
+    )]
+    Cp(CpArgs),
     /// Print events as they happen.
     #[command(after_help = "Example:\n  clusterctl events --type status_update_event --output json")]
     Events {
@@ -554,6 +583,9 @@ pub struct ChangeArgs {
     /// evict (a dry run).
     #[arg(long)]
     pub plan: bool,
+    /// First send the images that the local Docker has to the cluster, so that agents need no registry for them.
+    #[arg(long)]
+    pub push: bool,
     /// Also remove apps with persistent volumes, and delete the data in them.
     #[arg(long)]
     pub wipe: bool,

@@ -17,6 +17,7 @@ mod listing;
 mod logs;
 mod routes;
 mod tasks;
+mod uploads;
 mod wait;
 
 use std::process::ExitCode;
@@ -27,12 +28,13 @@ use client::MasterClient;
 use self::access::{login, tokens};
 use self::apps::{deployments, status};
 use self::changes::{apply, deploy};
-use self::cluster::{agents, backup, ca, events, masters, quotas};
+use self::cluster::{agents, backup, ca, events, masters, quotas, volumes};
 use self::listing::{read_known, show};
 use self::tasks::{exec, top};
+use self::uploads::images;
 use crate::args::{
-    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, DeploymentsArgs, JobsArgs, MastersVerb, Output, PolicyVerb,
-    QueueArgs, QuotaVerb, TokenVerb, Verb,
+    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, DeploymentsArgs, ImagesVerb, JobsArgs, MastersVerb, Output, PolicyVerb,
+    QueueArgs, QuotaVerb, TokenVerb, Verb, VolumesVerb,
 };
 use crate::connection;
 use crate::host::ended_by_signal::StopSignals;
@@ -80,6 +82,8 @@ pub fn run(args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
 fn interrupt_text(verb: &Verb) -> Option<&'static str> {
     match verb {
         Verb::Exec(_) => Some("interrupted; the command is killed"),
+        Verb::Cp(_) => Some("interrupted; the copy is not complete"),
+        Verb::Images { verb: Some(ImagesVerb::Push(_)), .. } => Some("interrupted; the next push resumes this one"),
         Verb::Backup(_) => Some("interrupted; the backup is not complete"),
         Verb::Status { .. }
         | Verb::Apps(_)
@@ -96,6 +100,8 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Audit(_)
         | Verb::Agents { verb: None | Some(AgentsVerb::List), .. }
         | Verb::Masters { verb: None | Some(MastersVerb::List), .. }
+        | Verb::Images { verb: None | Some(ImagesVerb::List), .. }
+        | Verb::Volumes { verb: None | Some(VolumesVerb::List), .. }
         | Verb::Policy { verb: PolicyVerb::Show { .. } }
         | Verb::Quota { verb: QuotaVerb::List { .. } }
         | Verb::Token { verb: TokenVerb::List }
@@ -166,10 +172,19 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Stop { run } => jobs::stop(master, output, &run).await?,
         Verb::Logs(args) => logs::run(master, output, args).await?,
         Verb::Exec(args) => return exec::run(master, args).await,
+        Verb::Cp(args) => return tasks::copy::run(master, args).await,
         Verb::Events { types } => events::run(master, output, &types).await?,
         Verb::Masters { verb: Some(verb), .. } => masters::run(master, output, verb).await?,
         Verb::Masters { verb: None, list } => {
             show(output, list.watch, async || masters::list(master, output).await).await?;
+        }
+        Verb::Volumes { verb: Some(verb), .. } => volumes::run(master, output, verb).await?,
+        Verb::Volumes { verb: None, list } => {
+            show(output, list.watch, async || volumes::list(master, output).await).await?;
+        }
+        Verb::Images { verb: Some(verb), .. } => images::run(master, output, verb).await?,
+        Verb::Images { verb: None, list } => {
+            show(output, list.watch, async || images::list(master, output).await).await?;
         }
         Verb::Backup(args) => backup::run(master, output, args).await?,
         Verb::Ca { verb } => ca::ca(master, output, verb).await?,

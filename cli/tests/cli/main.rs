@@ -1,6 +1,7 @@
 //! Tests of the command line with the real program and real clusters of processes.
 
 mod backup_restore;
+mod copy;
 mod escapes;
 mod exec;
 mod failover;
@@ -15,5 +16,6 @@ mod status;
 mod terminal;
 mod test_cluster;
 mod tls;
+mod uploads;
 mod verbs;
 mod web_ui;

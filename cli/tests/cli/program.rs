@@ -11,7 +11,7 @@ use crate::scripted_master::{ScriptedMaster, response};
 use crate::test_cluster::{CliCluster, CommandResult, clusterctl, entries};
 
 /// Verbs whose help must contain an example.
-const VERBS: [&str; 43] = [
+const VERBS: [&str; 46] = [
     "dev",
     "init",
     "join",
@@ -27,6 +27,8 @@ const VERBS: [&str; 43] = [
     "acme",
     "top",
     "agents",
+    "volumes",
+    "images",
     "deployments",
     "promote",
     "queue",
@@ -42,6 +44,7 @@ const VERBS: [&str; 43] = [
     "stop",
     "logs",
     "exec",
+    "cp",
     "events",
     "masters",
     "backup",

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, RestartPolicy, RestartPolicyNameEnum,
 };
-use spec::app::{App, ContainerType, DATA_DIR_LABEL, DockerImage, Limit, MESOS_TASK_LABEL, TASK_LABEL};
+use spec::app::{App, ContainerType, DATA_DIR_LABEL, DockerImage, Limit, MESOS_TASK_LABEL, TASK_LABEL, TaskFiles};
 use spec::ids::TaskId;
 
 use super::{devices, network, parameters, parts, volumes};
@@ -21,7 +21,7 @@ use crate::task::task_key::task_key;
 use crate::task::{LaunchSpec, RuntimeError};
 
 /// The path of the sandbox inside containers, as under Mesos.
-pub const SANDBOX: &str = "/mnt/mesos/sandbox";
+pub const SANDBOX: &str = crate::sandbox::SANDBOX;
 
 /// The container's name. It follows from the task id, so that the container can be found without a stored id.
 pub fn container_name(task: &TaskId) -> String {
@@ -95,6 +95,7 @@ fn base(launch: &LaunchSpec, docker: &DockerImage, data_dir_id: &str) -> Contain
         env: Some(env_list(launch)),
         labels: Some(labels(&launch.task, data_dir_id)),
         tty: app.tty,
+        working_dir: app.files.iter().any(TaskFiles::is_workdir).then(|| SANDBOX.to_owned()),
         // The Engine waits this long when it stops containers itself, as at a shutdown. Its default is longer than the agent's.
         stop_timeout: app.task_kill_grace_period_seconds.map(i64::from),
         host_config: Some(HostConfig {

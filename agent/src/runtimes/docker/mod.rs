@@ -5,6 +5,7 @@
 
 mod client_config;
 mod container;
+mod copy;
 mod create;
 mod credentials;
 mod devices;
@@ -13,6 +14,7 @@ mod errors;
 mod exec;
 #[cfg(test)]
 mod fake_engine;
+mod files_user;
 mod foreign_files;
 mod image_store;
 mod images;
@@ -24,6 +26,7 @@ mod parameters;
 mod parts;
 mod pull_progress;
 mod pulled_images;
+mod pushed_images;
 mod task_image;
 mod transport;
 mod unseen_exits;
@@ -42,13 +45,14 @@ use bollard::models::{
 };
 use bollard::query_parameters::KillContainerOptionsBuilder;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use spec::app::{DATA_DIR_LABEL, TASK_LABEL};
-use spec::ids::TaskId;
+use spec::app::{DATA_DIR_LABEL, TASK_LABEL, TaskFiles};
+use spec::ids::{TaskId, TreeId};
 use spec::image::ImageHealth;
 use spec::protocol::{MachineConditions, OpenExec, OpenLog, ResourceUsage};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
 use system::clock::now;
+use transfer::{TaskPath, TransferBody, TransferResult};
 
 pub use create::{SANDBOX, container_name, create_body};
 pub use foreign_files::{remove_by_engine, remove_if_denied};
@@ -62,7 +66,7 @@ use super::task_locks::TaskLocks;
 use super::task_meter::TaskMeter;
 use crate::runtimes::cgroup::UsageReading;
 use crate::task::{
-    ExecSession, Exit, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus, Runtime, RuntimeError,
+    ExecSession, Exit, FilesUser, ImageArchive, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus, Runtime, RuntimeError,
     Signal,
 };
 
@@ -81,6 +85,7 @@ pub struct DockerRuntime {
     has_systemd_cgroups: bool,
     engine: EngineTraits,
     images: images::Images,
+    loads: pushed_images::ImageLoads,
     locks: TaskLocks,
     known: Mutex<HashMap<TaskId, KnownContainer>>,
     meter: TaskMeter,
@@ -119,6 +124,7 @@ impl DockerRuntime {
                 exec_transport.version.clone(),
                 credentials::config_dir(),
             ),
+            loads: pushed_images::ImageLoads::default(),
             locks: TaskLocks::default(),
             known: Mutex::default(),
             meter: TaskMeter::default(),
@@ -341,8 +347,8 @@ impl DockerRuntime {
             // Podman lists no devices, and ignores any other kind of request.
             devices::prefer_cdi(body, |name| self.engine.is_podman || offered.iter().any(|it| it == name));
         }
-        if self.engine.remaps_users {
-            // The container's root does not own the sandbox. Other users of the machine cannot enter its parent.
+        if self.engine.remaps_users || launch.app.files.iter().any(TaskFiles::is_workdir) {
+            // The container's user may not own the sandbox. Other users of the machine cannot enter its parent.
             let opened = tokio::fs::set_permissions(&launch.sandbox, PermissionsExt::from_mode(0o777)).await;
             opened.map_err(|error| {
                 RuntimeError::of_io(&error, format!("opening the sandbox failed: {error}"))
@@ -456,6 +462,15 @@ impl Runtime for DockerRuntime {
         self.with_space(fetched.map_err(|error| task_image::with_pin(error, launch))).await
     }
 
+    async fn load_image(&self, tree: TreeId, archive: ImageArchive<'_>) -> Result<(), RuntimeError> {
+        let mut silence = container::engine_silence(&self.api, std::sync::Arc::new(|_: &str| {}));
+        self.with_space(container::unless_silent(&mut silence, self.load_pushed(tree, archive)).await).await
+    }
+
+    async fn files_user(&self, launch: &LaunchSpec) -> Result<Option<FilesUser>, RuntimeError> {
+        self.user_of_files(launch).await
+    }
+
     async fn start(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError> {
         self.with_space(self.launch(launch, progress).await).await
     }
@@ -554,6 +569,14 @@ impl Runtime for DockerRuntime {
 
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {
         exec::open(&self.api, &self.exec_transport, &container_name(&request.task), request).await
+    }
+
+    async fn read_files(&self, at: &TaskPath) -> TransferResult<Option<TransferBody>> {
+        copy::read(&self.exec_transport.version, at).await
+    }
+
+    async fn write_files(&self, at: &TaskPath, archive: TransferBody) -> TransferResult<()> {
+        copy::write(&self.exec_transport.version, at, archive).await
     }
 
     async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError> {

@@ -119,6 +119,24 @@ impl ApiVersion {
         Ok(sender)
     }
 
+    /// Sends or requests a tar archive. `bollard` would give up on an upload after [`TIMEOUT_SECONDS`].
+    pub(super) async fn stream_archive(
+        &self,
+        method: hyper::Method,
+        path: &str,
+        body: transfer::TransferBody,
+    ) -> Result<Response<Incoming>, Error> {
+        let stream = UnixStream::connect(&self.socket).await?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let request = Request::builder().method(method).uri(format!("{}{path}", self.prefix()));
+        let request =
+            request.header(header::HOST, "docker").header(header::CONTENT_TYPE, "application/x-tar");
+        let request = request.body(body)?;
+        let response = sender.send_request(request).await?;
+        if response.status().is_success() { Ok(response) } else { Err(refusal(response).await?) }
+    }
+
     /// Reads a resource as plain JSON, for answers that do not fit the models of `bollard`.
     pub(super) async fn get_json(&self, path: &str) -> Result<serde_json::Value, Error> {
         self.get_newest_json(&format!("{}{path}", self.prefix())).await

@@ -24,6 +24,7 @@ use spec::ids::TaskId;
 use spec::job::NoticeSignal;
 use spec::protocol::{OpenExec, OpenLog, ResourceUsage};
 use spec::runtime::RuntimeKind;
+use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 
 use self::exec::KillScope;
 pub(crate) use self::exec::open_mounts;
@@ -34,10 +35,11 @@ use super::task_locks::TaskLocks;
 use super::task_meter::TaskMeter;
 use crate::options::ShimCommand;
 use crate::sandbox::log::{self, read_blocking};
+use crate::sandbox::task_view::TaskView;
 use crate::task::task_key::task_key;
 use crate::task::{
     ExecSession, Exit, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus, Runtime, RuntimeError,
-    Signal, shell_request,
+    Signal, not_running, shell_request,
 };
 
 /// The control group of the shims and of the standby process. It is separate from the agent's service, so
@@ -116,6 +118,23 @@ impl ProcessRuntime {
             _ => Err(RuntimeError::Failed("the task is not running".to_owned())),
         })
         .await
+    }
+
+    /// Opens the files that a task sees; `None` if it does not run.
+    async fn view(&self, task: &TaskId) -> TransferResult<Option<TaskView>> {
+        let task_dir = self.task_dir(task);
+        let opening = blocking(move || {
+            let (spec, Some(started)) = task_dir.running()? else { return Ok(None) };
+            let pid = spec.has_own_mounts().then(|| i64::from(started.process.pid));
+            let view = TaskView::of_running(pid, &spec.sandbox, spec.user);
+            // Otherwise another process may have had the pid.
+            let view = started.process.is_alive().then_some(view).transpose();
+            view.map_err(|error| failed("opening the task's files failed", &error))
+        });
+        match opening.await {
+            Err(RuntimeError::NotFound) => Ok(None),
+            view => view.map_err(|error| TransferError::Refused(error.to_string())),
+        }
     }
 
     /// Warns once that tasks run without limits.
@@ -318,6 +337,16 @@ impl Runtime for ProcessRuntime {
 
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {
         self.run_command(request, KillScope::Session).await
+    }
+
+    async fn read_files(&self, at: &TaskPath) -> TransferResult<Option<TransferBody>> {
+        let Some(view) = self.view(&at.task).await? else { return Ok(None) };
+        view.read(at.path.clone()).await.map(Some)
+    }
+
+    async fn write_files(&self, at: &TaskPath, archive: TransferBody) -> TransferResult<()> {
+        let view = self.view(&at.task).await?.ok_or_else(|| not_running(&at.task))?;
+        view.write(at.path.clone(), archive).await
     }
 
     async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError> {

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bzip2::read::MultiBzDecoder;
@@ -17,6 +17,7 @@ use tar::{Archive, Entry, EntryType};
 use tokio_util::sync::CancellationToken;
 
 use super::zip;
+use crate::sandbox::pack::SKIPPED_MAX;
 use crate::sandbox::{ConfinedDir, check_not_cancelled};
 
 /// Limits for the content of an archive, so that no archive can fill the disk or the memory.
@@ -39,17 +40,36 @@ const BYTES_PER_ENTRY: u64 = 1024;
 /// Bytes of the headers of an entry that do not count as content of the archive: enough for a long name and some attributes.
 const FREE_HEADER_BYTES: u64 = 4096;
 
+/// Largest comment that is read: enough for the longest path.
+const COMMENT_BYTES_MAX: u64 = 256 << 10;
+
 /// The directory into which an archive is unpacked, and what is left of its limits.
 pub(crate) struct Destination<'a> {
     pub(super) dir: &'a ConfinedDir,
     pub(super) left: ArchiveLimits,
     /// Ends the unpacking. It runs in a thread of its own, which goes on when its task is gone.
     cancelled: CancellationToken,
+    /// Set for an archive of `clusterctl cp`.
+    copy: Option<CopiedArchive>,
+}
+
+/// See [`unpack_copy`].
+struct CopiedArchive {
+    top: Option<PathBuf>,
+    comments: Vec<String>,
 }
 
 impl<'a> Destination<'a> {
     pub(crate) fn new(dir: &'a ConfinedDir, limits: ArchiveLimits, cancelled: CancellationToken) -> Self {
-        Self { dir, left: limits, cancelled }
+        Self { dir, left: limits, cancelled, copy: None }
+    }
+
+    /// Returns where a path of the archive is in the directory.
+    fn place(&self, path: &Path) -> PathBuf {
+        match self.copy.as_ref().and_then(|copy| copy.top.as_ref()) {
+            Some(top) => top.components().chain(path.components().skip(1)).collect(),
+            None => path.to_owned(),
+        }
     }
 
     /// Counts an entry, and creates the missing directories above it, which count too.
@@ -177,6 +197,19 @@ impl<R: Read> Read for FullReads<R> {
     }
 }
 
+/// Unpacks an archive of `clusterctl cp`, of any size. With `top`, that takes the place of the first component of each path, so
+/// that nothing else in `dir` can be changed. Special files are left out, and existing directories keep their modes. Returns the
+/// comments in the archive, which name the files that its sender has left out.
+pub fn unpack_copy(mut reader: impl Read, dir: &ConfinedDir, top: Option<&Path>) -> io::Result<Vec<String>> {
+    let limits = ArchiveLimits { bytes: u64::MAX, entries: usize::MAX, ..LIMITS };
+    let mut into = Destination::new(dir, limits, CancellationToken::new());
+    into.copy = Some(CopiedArchive { top: top.map(Path::to_owned), comments: Vec::new() });
+    unpack(&mut reader, &mut into)?;
+    // A sender that fails ends its archive properly, and only then reports the error.
+    io::copy(&mut reader, &mut io::sink())?;
+    Ok(into.copy.map(|copy| copy.comments).unwrap_or_default())
+}
+
 /// Unpacks a `.tar` archive. After an error, entries that were already unpacked stay.
 pub(crate) fn unpack(reader: impl Read, into: &mut Destination<'_>) -> io::Result<()> {
     let header_bytes = into.left.header_bytes;
@@ -187,7 +220,12 @@ pub(crate) fn unpack(reader: impl Read, into: &mut Destination<'_>) -> io::Resul
         into.take_bytes((header_bytes - left.get()).saturating_sub(FREE_HEADER_BYTES))?;
         into.take_bytes(entry.size())?;
         left.set(entry.size());
-        create_entry(&mut entry, into)?;
+        create_entry(&mut entry, into).map_err(|error| match (&into.copy, entry.path()) {
+            (Some(_), Ok(path)) => {
+                io::Error::new(error.kind(), format!("{}: {error}", into.place(&path).display()))
+            }
+            _ => error,
+        })?;
         io::copy(&mut entry, &mut io::sink())?;
         left.set(header_bytes);
     }
@@ -211,21 +249,33 @@ impl<R: Read> Read for LimitedReader<'_, R> {
 /// Creates the file of an entry with its permissions, but without setuid, setgid and sticky bits and without
 /// its owner.
 fn create_entry(entry: &mut Entry<'_, impl Read>, destination: &mut Destination<'_>) -> io::Result<()> {
-    let path = entry.path()?.into_owned();
+    let path = destination.place(&entry.path()?);
     let is_old_directory = entry.header().as_ustar().is_none() && entry.path_bytes().ends_with(b"/");
     let kind = if is_old_directory { EntryType::Directory } else { entry.header().entry_type() };
+    if let Some(copy) = &mut destination.copy
+        && kind.is_pax_global_extensions()
+        && entry.size() <= COMMENT_BYTES_MAX
+        && copy.comments.len() < SKIPPED_MAX
+    {
+        let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
+        let comment = records.find(|record| record.key_bytes() == b"comment");
+        copy.comments
+            .extend(comment.map(|record| String::from_utf8_lossy(record.value_bytes()).into_owned()));
+    }
     if kind.is_pax_global_extensions() || path.components().all(|part| part == Component::CurDir) {
         return destination.begin_entry(Path::new(""));
     }
     let mode = entry.header().mode()? & 0o777;
     let target = entry.link_name()?.map(Cow::into_owned);
     destination.begin_entry(&path)?;
-    let into = destination.dir;
+    let (into, is_copy) = (destination.dir, destination.copy.is_some());
     match (kind, target) {
+        (EntryType::Directory, _) if is_copy && into.open_dir(&path).is_ok() => Ok(()),
+        (EntryType::Fifo | EntryType::Char | EntryType::Block, _) if is_copy => Ok(()),
         // The owner always gets full access, so that the agent and the owner can remove the directory.
         (EntryType::Directory, _) => into.create_directories(&path)?.set_mode(mode | 0o700),
         (EntryType::Symlink, Some(target)) => into.symlink(&target, &path),
-        (EntryType::Link, Some(target)) => into.hard_link(&target, &path),
+        (EntryType::Link, Some(target)) => into.hard_link(&destination.place(&target), &path),
         (EntryType::Regular | EntryType::Continuous, _) => {
             let mut file = into.replace(&path, mode)?;
             io::copy(entry, &mut file)?;

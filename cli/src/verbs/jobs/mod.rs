@@ -1,5 +1,6 @@
 //! `clusterctl run`, `jobs`, `runs` and `stop`.
 
+mod collect;
 pub mod run_output;
 pub mod waiting;
 
@@ -28,6 +29,8 @@ use super::changes::definition::SourcedDefinition;
 use super::ids::{find_app_or_task, is_short, short_task};
 use super::listing::{Listing, parse, show};
 use super::logs::log_lines::Unwritable;
+use super::uploads::files::LocalFiles;
+use super::uploads::images::LocalImages;
 use crate::args::{GREEN, JobsArgs, Output, RED, RunArgs, YELLOW};
 use crate::connection::refusal;
 use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
@@ -249,7 +252,7 @@ pub async fn put_job(master: &MasterClient, job: &Value, replaces_schedules: boo
 /// then end this program. When only the reader of the output has gone, the run of a job that is kept goes on.
 pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow::Result<ExitCode> {
     let mut from_file = None;
-    let job = match &args.file {
+    let mut job = match &args.file {
         Some(file) => {
             let quoted = quote(file);
             ensure!(
@@ -265,6 +268,13 @@ pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow
             job_of(&args, &caller.unwrap_or_default().group)
         }
     };
+    let mut files = LocalFiles::default();
+    files.add(&mut job, args.file.as_deref().unwrap_or_default()).await?;
+    if let Some(directory) = &args.workdir {
+        files.add_workdir(&mut job, directory).await?;
+    }
+    files.upload(master).await?;
+    LocalImages::of(args.push, false).handle(master, &job).await?;
     let mut ended = run_to_end(master, output, &args, &job).await;
     if let Some(definition) = &from_file {
         ended = ended.map_err(|error| definition.locate(error));
@@ -330,7 +340,7 @@ async fn run_to_end(
         None => {
             let signal = tokio::select! {
                 ended = &mut following => match ended {
-                    Ok(ended) => return Ok(exit_code(args, &run, &ended)),
+                    Ok(ended) => return finish(master, args, &run, &ended, &mut interrupts).await,
                     Err(error) if is_unread(&error) => {
                         let interrupted = tokio::time::timeout(INTERRUPT_DELAY_MAX, interrupts.received()).await;
                         interrupted.map_err(|_| EndedBySignal::UNREAD)?
@@ -360,11 +370,36 @@ async fn run_to_end(
         return Err(signal.into());
     }
     // Tasks say at their end what they have saved, for example.
+    let ending = async {
+        if let Ok(Ok(ended)) = tokio::time::timeout(LAST_OUTPUT_MAX, following).await {
+            collect::collect(master, &args.results, &ended).await;
+        }
+    };
     tokio::select! {
-        _ended = tokio::time::timeout(LAST_OUTPUT_MAX, following) => {}
+        () = ending => {}
         _ = interrupts.received() => {}
     }
     Err(signal.into())
+}
+
+/// Collects the results of a run that has ended, and returns the exit code.
+async fn finish(
+    master: &MasterClient,
+    args: &RunArgs,
+    run: &RunId,
+    followed: &FollowedRun,
+    interrupts: &mut StopSignals,
+) -> anyhow::Result<ExitCode> {
+    let is_collected = tokio::select! {
+        biased;
+        is_collected = collect::collect(master, &args.results, followed) => is_collected,
+        signal = interrupts.received() => {
+            terminal::print_error("interrupted; not all results were collected");
+            return Err(signal.into());
+        }
+    };
+    let code = exit_code(args, run, followed);
+    Ok(if is_collected || followed.ended.status != "SUCCESS" { code } else { ExitCode::FAILURE })
 }
 
 /// A run that a master has started.
@@ -456,7 +491,9 @@ pub async fn jobs(master: &MasterClient, output: Output, args: JobsArgs) -> anyh
         return print_answer(output, &run, &format!("{job}/{}", parse::<RunDetails>(&run)?.id));
     }
     if let Some(file) = args.save {
-        let job = read_job(&file, args.allow_unknown)?;
+        let (mut job, mut files) = (read_job(&file, args.allow_unknown)?, LocalFiles::default());
+        files.add(&mut job.json, &file).await?;
+        files.upload(master).await?;
         let saved = put_job(master, &job.json, true).await.map_err(|error| job.locate(error))?;
         return print_answer(output, &saved, &format!("job {} is saved", job_id(&job.json)?));
     }

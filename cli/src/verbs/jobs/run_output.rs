@@ -2,7 +2,7 @@
 //! printed so that the task can write more, and reports whatever cannot be delivered.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
@@ -52,6 +52,8 @@ pub struct FollowedRun {
     pub ended: RunDetails,
     /// Whether all its output was delivered. If not, the reason was printed.
     pub is_complete: bool,
+    /// The last task that was started of each instance.
+    pub last_tasks: Vec<LogTask>,
 }
 
 /// Prints the output of a run of this job until the run has ended.
@@ -71,6 +73,7 @@ pub async fn follow(
         run: RefCell::default(),
         queue: RefCell::default(),
         known: RefCell::default(),
+        last_tasks: RefCell::default(),
         unended: RefCell::default(),
         have_run: RefCell::default(),
         announced: RefCell::default(),
@@ -97,7 +100,10 @@ pub async fn follow(
                 is_watching = false;
             }
             () = printer.changed.notified(), if is_watching => {}
-            else => return Ok(FollowedRun { ended: printer.run.take(), is_complete }),
+            else => {
+                let last_tasks = printer.last_tasks.take().into_values().collect();
+                return Ok(FollowedRun { ended: printer.run.take(), is_complete, last_tasks });
+            }
         }
     }
 }
@@ -188,6 +194,8 @@ struct RunPrinter<'a> {
     queue: RefCell<LogQueue>,
     /// Ids of the tasks that were queued.
     known: RefCell<BTreeSet<String>>,
+    /// The latest of them, by the name of their instance. The masters list only some of the ended tasks of a large run.
+    last_tasks: RefCell<BTreeMap<Option<String>, LogTask>>,
     /// Ids of the tasks that have not ended. Their output is waited for while their agent is away.
     unended: RefCell<BTreeSet<String>>,
     /// Ids of the tasks whose command is known to have started. Others may have no output at all.
@@ -269,6 +277,7 @@ impl RunPrinter<'_> {
     fn note(&self, run: RunDetails) {
         let mut tasks = new_tasks(&run, &self.known.borrow());
         self.known.borrow_mut().extend(tasks.iter().map(|task| task.id.clone()));
+        self.last_tasks.borrow_mut().extend(tasks.iter().map(|task| (task.instance.clone(), task.clone())));
         let failed = tasks_of_run(&run).into_iter().filter(|task| is_auxiliary(task.container.as_deref()));
         tasks.extend(failed.filter(|task| self.with_failed_container.borrow_mut().insert(task.id.clone())));
         tasks.sort_by_key(|task| split_task_id(&task.id).1);

@@ -61,6 +61,22 @@ impl LogTask {
         Self { container: name.map(str::to_owned).or(self.container), ..self }
     }
 
+    /// Returns the task with this container, or with the masters' choice, whichever one has failed.
+    pub fn with_container(self, name: Option<&str>) -> Self {
+        Self { container: name.map(str::to_owned), ..self }
+    }
+
+    /// Returns the REST path of a file or a directory of the task.
+    pub fn files_path(&self, path: &str) -> String {
+        format!("/v1/files/{}?path={}{}", self.id, url_segment(path), self.location())
+    }
+
+    /// Returns the end of a query that names its agent and its container.
+    fn location(&self) -> String {
+        let agent = self.agent.iter().map(|agent| format!("&agent={agent}"));
+        agent.chain(self.container.iter().map(|name| format!("&container={}", url_segment(name)))).collect()
+    }
+
     /// Returns a task of an app, as the masters describe it. If a container has failed, the others may still be stopping.
     fn of_app(task: &TaskInfo) -> Self {
         let failed = task.containers.iter().find(|one| matches!(&*one.state, "TASK_FAILED" | "TASK_ERROR"));
@@ -158,9 +174,7 @@ pub fn split_task_id(id: &str) -> (&str, u32) {
 
 /// Returns the REST path of an output of a task, with a query.
 pub fn log_path(task: &LogTask, file: LogFile) -> String {
-    let agent = task.agent.iter().map(|agent| format!("&agent={agent}"));
-    let container = task.container.iter().map(|name| format!("&container={}", url_segment(name)));
-    format!("/v1/logs/{}?file={}{}", task.id, file.name(), agent.chain(container).collect::<String>())
+    format!("/v1/logs/{}?file={}{}", task.id, file.name(), task.location())
 }
 
 /// Leaves out the tasks whose logs cannot be printed at once, and says so.
@@ -204,7 +218,7 @@ pub fn started_in_run(run: &RunDetails, container: Option<&str>) -> Vec<LogTask>
 }
 
 /// Returns the latest task of each instance of a run, also those that have not been started.
-fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
+pub fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
     let mut latest = BTreeMap::<String, LogTask>::new();
     for task in run.tasks.iter().map(LogTask::of_run) {
         let is_later = |known: &LogTask| split_task_id(&known.id).1 < split_task_id(&task.id).1;

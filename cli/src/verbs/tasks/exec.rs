@@ -71,7 +71,11 @@ pub async fn run(master: &MasterClient, args: ExecArgs) -> anyhow::Result<ExitCo
 
 /// Returns the task with this id, or a running task of the app or run with this id. The masters go on showing the tasks of an agent that
 /// does not answer as running, so such a task is taken only if there is no other. If a `container` is named, that has to run.
-async fn find_task(master: &MasterClient, id: &str, container: Option<&str>) -> anyhow::Result<String> {
+pub(super) async fn find_task(
+    master: &MasterClient,
+    id: &str,
+    container: Option<&str>,
+) -> anyhow::Result<String> {
     if id.parse::<TaskId>().is_ok() {
         return Ok(id.to_owned());
     }

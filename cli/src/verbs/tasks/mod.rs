@@ -1,5 +1,6 @@
 //! `clusterctl tasks` and `clusterctl kill`.
 
+pub mod copy;
 pub mod exec;
 pub mod top;
 

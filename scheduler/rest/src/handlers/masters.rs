@@ -153,7 +153,7 @@ pub(crate) fn help() -> Response {
     const TEXT: &str = "\
         /v2/apps /v2/pods /v2/groups /v2/tasks /v2/deployments /v2/queue /v2/events /v2/info /v2/leader: as in Marathon\n\
         /v1/jobs: as in Metronome\n\
-        /v2/agents /v2/masters /v2/backup /v1/status /v1/plan /v1/apply /v1/logs /v1/exec /v1/ca /v1/join-tokens \
+        /v2/agents /v2/masters /v2/backup /v1/status /v1/plan /v1/apply /v1/logs /v1/exec /v1/files /v1/ca /v1/join-tokens \
         /v1/tokens /v1/whoami /v1/policies /v1/quotas /v1/secrets /v1/audit: Gantry's own\n\
         /ui /docs /v2/openapi.json: the web UI, the documentation, and a description of this API\n\
         /ping /metrics /config /logging: about this master\n\

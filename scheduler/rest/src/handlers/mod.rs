@@ -9,6 +9,7 @@ pub(crate) mod docs;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod groups;
+pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod jobs;
 pub(crate) mod logs;

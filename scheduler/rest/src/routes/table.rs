@@ -20,7 +20,7 @@ use crate::access::RoutePermission::{Anyone, Needs};
 use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
 use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
-    agents, apply_set, apps, deployments, docs, events, exec, groups, ingress, jobs, logs, masters, metrics,
+    agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters, metrics,
     pods, queue, quotas, rejections, rights, status, task_files, tasks, trees, trust, volumes,
 };
 use crate::requests::cost::Cost::{
@@ -119,6 +119,7 @@ pub(super) const PATH_PARAMETERS: &[PathParameter] = &[
     PathParameter("scheduleId", One, "The id of a schedule.", "nightly"),
     PathParameter("runId", One, "The id of a run.", "20200101120000ab1c2"),
     PathParameter("treeId", One, "The hash of a tree's manifest.", "0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e"),
+    PathParameter("imageName", Relative(1), "The name of an image. Slashes may stand as they are.", "shop/web"),
     PathParameter("file", One, "The name of a file.", "ui.css"),
     PathParameter("rest", Relative(0), "The rest of the path.", "a/b"),
 ];
@@ -611,6 +612,20 @@ pub(crate) static ROUTES: &[Route] = &[
         change("POST", LeaderBarrier, Transfer, &[], "Answers when the tree is on its holders' disks. After a 409, send the manifest again.",
             |call| Box::pin(trees::commit(call.api, call.request, call.id)))
             .query(&[TREE_GROUP, HOLDER]).returns::<api::StoredTree>(),
+    ]),
+    Route::new(Uploads, "/v1/images", VISIBLE, &[
+        read(Barrier, Measured, "Lists the images that were pushed to the cluster.",
+            |call| Box::pin(async move { Ok(images::list(call.api)) })).query(&[STALE]).returns::<api::ImageList>(),
+    ]),
+    Route::new(Uploads, "/v1/images/{imageName}", VISIBLE, &[
+        change("PUT", Barrier, Measured, &[], "Names an uploaded image. Definitions that are sent from now on use it.",
+            |call| Box::pin(images::put(call.api, call.request, call.id))).with_status(204).query(&[
+                TREE_GROUP,
+                Field("tree", Text, "The upload of what `docker save` writes for the id of the image. Must be given."),
+                Field("imageId", Text, "That id. Must be given."),
+            ]),
+        change("DELETE", Barrier, Measured, &[], "Removes the name of a pushed image. Versions that use it keep it.",
+            |call| Box::pin(images::remove(call.api, call.request, call.id))).with_status(204).query(&[TREE_GROUP]),
     ]),
     Route::new(Volumes, "/v1/volumes", VISIBLE, &[
         read(LeaderBarrier, Waiting, "Lists persistent volumes.", |call| Box::pin(volumes::list(call.api, call.request)))

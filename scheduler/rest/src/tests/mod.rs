@@ -31,6 +31,7 @@ mod server;
 mod shares;
 mod sse_events;
 mod status;
+mod task_files;
 mod tasks;
 mod trust;
 mod ui;

@@ -1,0 +1,82 @@
+//! The options of `clusterctl cp`, and those with which `clusterctl run` fetches results.
+
+use std::path::{Component, Path, PathBuf};
+
+use clap::Args;
+
+#[derive(Debug, Args)]
+pub struct CpArgs {
+    /// File or directory to copy: a local path, or ID:PATH with an app, pod, job, run or task id. A relative PATH is in the
+    /// task's sandbox. DIR/. copies only the content of a directory.
+    #[arg(value_parser = copy_end)]
+    pub source: CopyEnd,
+    /// A directory to copy it into, or its new name. Either the source or this is in a task.
+    #[arg(value_parser = copy_end)]
+    pub destination: CopyEnd,
+    /// Container of a pod, or of a job with sidecars or init containers. By default the first main container.
+    #[arg(long, value_name = "NAME")]
+    pub container: Option<String>,
+}
+
+/// The source or the destination of a copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CopyEnd {
+    Local(String),
+    InTask { id: String, path: String },
+}
+
+#[derive(Debug, Args)]
+pub struct CollectArgs {
+    /// Fetch this file or directory of the sandbox when the run has ended, even if it failed; may be repeated. With several
+    /// instances, each gets a directory with its name.
+    #[arg(long, value_name = "PATH", value_parser = sandbox_path, conflicts_with = "detach")]
+    pub collect: Vec<PathBuf>,
+    /// Directory for what --collect fetches, by default the current one. Files with the same names are replaced.
+    #[arg(long, value_name = "DIR", requires = "collect")]
+    pub collect_to: Option<PathBuf>,
+}
+
+/// Parses a path. Ids begin with a slash or a letter, so a local path with a colon has to begin with a dot.
+fn copy_end(text: &str) -> Result<CopyEnd, String> {
+    match text.split_once(':').filter(|_| !text.starts_with('.')) {
+        None if text.is_empty() => Err("the path is empty".to_owned()),
+        None => Ok(CopyEnd::Local(text.to_owned())),
+        Some(("", _)) => Err("name an app, a run or a task before the colon".to_owned()),
+        Some((id, "")) => Ok(CopyEnd::InTask { id: id.to_owned(), path: ".".to_owned() }),
+        Some((id, path)) => Ok(CopyEnd::InTask { id: id.to_owned(), path: path.to_owned() }),
+    }
+}
+
+/// Parses a path in a sandbox. The sandbox itself is the empty path.
+fn sandbox_path(text: &str) -> Result<PathBuf, String> {
+    let parts = || Path::new(text).components().filter(|part| *part != Component::CurDir);
+    match !text.is_empty() && parts().all(|part| matches!(part, Component::Normal(_))) {
+        true => Ok(parts().collect()),
+        false => {
+            Err("only the sandbox outlasts a task, so give a path relative to it, such as `out`".to_owned())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_colon_names_a_task_unless_the_path_begins_with_a_dot() {
+        let in_task = |id: &str, path: &str| Ok(CopyEnd::InTask { id: id.into(), path: path.into() });
+        assert_eq!(copy_end("/shop/web:/etc/a:b"), in_task("/shop/web", "/etc/a:b"));
+        assert_eq!(copy_end("web:"), in_task("web", "."));
+        for local in ["./12:00.log", "/tmp/out", "."] {
+            assert_eq!(copy_end(local), Ok(CopyEnd::Local(local.into())));
+        }
+        assert!(copy_end(":out").is_err() && copy_end("").is_err());
+    }
+
+    #[test]
+    fn only_paths_within_the_sandbox_are_collected() {
+        assert_eq!(sandbox_path("./out/model/"), Ok("out/model".into()));
+        assert_eq!(sandbox_path("."), Ok(PathBuf::new()));
+        assert!(["/tmp/out", "../out", "out/..", ""].iter().all(|path| sandbox_path(path).is_err()));
+    }
+}

@@ -1,0 +1,44 @@
+//! `/v1/files/{taskId}?path=PATH`: relays tar archives between a client and the agent of a task.
+
+use std::io;
+
+use axum::http::StatusCode;
+use spec::ids::AgentId;
+use transfer::{AgentCall, TaskPath, TransferBody};
+
+use crate::context::ApiContext;
+use crate::handlers::logs;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+
+/// Sends a file or a directory of a running task, or of the sandbox of an ended one.
+pub(crate) async fn download(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult {
+    let (agent, at) = locate(api, request, task)?;
+    let call = AgentCall::ReadFiles(at);
+    let archive = api.cluster.unrestricted().call_agent(&agent, &call, TransferBody::default()).await?;
+    let end = api.stream_end(request);
+    let archive = archive.until(async move {
+        end.await;
+        io::Error::other("this master has ended the transfer")
+    });
+    Ok(response::download("application/x-tar", archive))
+}
+
+/// Unpacks the body in a directory of a running task.
+pub(crate) async fn upload(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult {
+    let (agent, at) = locate(api, request, task)?;
+    api.cluster.record_change().await;
+    api.cluster.unrestricted().call_agent(&agent, &AgentCall::WriteFiles(at), request.take_upload()).await?;
+    Ok(response::plain(StatusCode::NO_CONTENT, ""))
+}
+
+fn locate(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult<(AgentId, TaskPath)> {
+    let state = api.cluster.state();
+    let task = logs::asked_container(&state, task, &request.query)?;
+    let path = request.query.get("path").filter(|path| !path.is_empty() && !path.contains('\0'));
+    let path =
+        path.ok_or_else(|| ApiError::unprocessable("path must name a file or a directory of the task"))?;
+    let agent = logs::agent_of(&state, &task.of_container(0), request.query.get("agent"))?;
+    Ok((agent, TaskPath { task, path: path.to_owned() }))
+}
