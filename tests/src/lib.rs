@@ -2,6 +2,7 @@
 //! programs, and tests that run in namespaces of their own. The tests themselves are in `tests/`.
 
 pub mod in_process;
+pub mod machines;
 pub mod system_resolver;
 
 use std::collections::BTreeSet;

@@ -24,6 +24,7 @@ mod operator;
 mod parameter_server;
 mod pods;
 mod priorities;
+mod pushed_images;
 mod reclamation;
 mod refused_options;
 mod restarts;

@@ -1,0 +1,274 @@
+//! Three machines that share no data, each with a master, an agent and a Docker Engine of its own.
+//!
+//! A machine is a network namespace and a mount namespace. It sees the programs of the host, but has its own `/run` and its own
+//! disk, and sees neither the disks of the others nor the test's scratch directory. The test is the client, with a fourth Engine
+//! at the usual socket.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use faults::network::{BridgeNetwork, NetworkNode};
+use harness::cargo::run_command;
+use harness::{
+    Daemon, MasterAddresses, RestClient, add_agent_args, add_master_args, join_addresses, programs_dir, stop,
+    wait_for, wait_until,
+};
+
+use crate::docker_request;
+
+/// Host names of the machines.
+pub const MACHINES: [&str; 3] = ["m1", "m2", "m3"];
+/// Where each machine has its disk.
+const DISK: &str = "/run/disk";
+/// Makes the mounts of a machine, and keeps its namespace. The arguments are its disk, [`DISK`] and the scratch directory.
+const MOUNTS: &str = r#"mount -t tmpfs -o mode=755 machine /run && mkdir "$1" && mount --bind "$0" "$1" &&
+    mount -t tmpfs machine "$2" && mount --make-rshared / && touch "$1/is-mounted" && exec sleep infinity"#;
+
+/// One machine. Its programs are killed when it is dropped.
+pub struct TestMachine {
+    /// Its host name.
+    pub name: String,
+    /// Its address.
+    pub ip: IpAddr,
+    /// Its disk, as the test sees it. It has the data directories `master` and `agent`.
+    pub disk: PathBuf,
+    /// Its master, unless that was taken, which kills it.
+    pub master: Option<Daemon>,
+    /// Its agent, likewise.
+    pub agent: Option<Daemon>,
+    engine: Option<Daemon>,
+    /// Keeps the namespaces.
+    holder: Daemon,
+}
+
+impl TestMachine {
+    fn new(network: &BridgeNetwork, node: NetworkNode, scratch: &Path) -> anyhow::Result<Self> {
+        let name = network.name(node).to_owned();
+        let disk = scratch.join("disks").join(&name);
+        fs::create_dir_all(&disk)?;
+        let mut command = network.command(node, Path::new("unshare"));
+        command
+            .args(["--mount", "--propagation", "private", "sh", "-c", MOUNTS])
+            .arg(&disk)
+            .arg(DISK)
+            .arg(scratch);
+        let mut holder = Daemon::start(&mut command, &disk.with_extension("log"))?;
+        holder.wait_until("the mounts of a machine", || Ok(fs::metadata(disk.join("is-mounted"))?))?;
+        Ok(Self { name, ip: node.ip(), disk, master: None, agent: None, engine: None, holder })
+    }
+
+    /// Returns a command that runs a program on this machine.
+    pub fn command(&self, program: impl AsRef<Path>) -> Command {
+        let mut command = Command::new("nsenter");
+        command
+            .args(["--target", &self.holder.pid().to_string(), "--net", "--mount", "--"])
+            .arg(program.as_ref());
+        command.env_remove("DOCKER_HOST");
+        command
+    }
+
+    /// Returns the socket of its Engine, as the test reaches it.
+    pub fn docker_socket(&self) -> PathBuf {
+        format!("/proc/{}/root/run/docker.sock", self.holder.pid()).into()
+    }
+
+    /// Returns the addresses of its master.
+    pub fn addresses(&self) -> MasterAddresses {
+        let [http, rpc, dns] = [8080, 5050, 5353].map(|port| SocketAddr::new(self.ip, port));
+        MasterAddresses { http, rpc, dns }
+    }
+
+    /// Gives the agent a disk of this size, such as `64m`, which a test can fill. Call it before the agent's first start.
+    pub fn limit_agent_disk(&self, size: &str) -> anyhow::Result<()> {
+        fs::create_dir_all(self.disk.join("agent"))?;
+        let (options, dir) = (format!("size={size},mode=755"), format!("{DISK}/agent"));
+        run_command(self.command("mount").args(["-t", "tmpfs", "-o", &options, "machine", &dir]))
+    }
+
+    fn start(&self, what: &str, command: &mut Command) -> anyhow::Result<Option<Daemon>> {
+        Daemon::start(command, &self.disk.with_extension(format!("{what}.log"))).map(Some)
+    }
+
+    fn start_engine(&mut self) -> anyhow::Result<()> {
+        self.engine =
+            self.start("engine", self.command("dockerd").args(["--data-root", &format!("{DISK}/engine")]))?;
+        Ok(())
+    }
+
+    fn wait_for_engine(&mut self) -> anyhow::Result<()> {
+        let socket = self.docker_socket();
+        let engine = self.engine.as_mut().context("the machine has no Engine")?;
+        engine.wait_until("an Engine", || docker_request(&socket, "GET", "/version")).map(drop)
+    }
+
+    /// Removes the containers, whose control groups would otherwise be left on the host.
+    fn remove_containers(&self) -> anyhow::Result<()> {
+        let all = docker_request(&self.docker_socket(), "GET", "/containers/json?all=true")?;
+        for id in all.as_array().into_iter().flatten().filter_map(|container| container["Id"].as_str()) {
+            docker_request(&self.docker_socket(), "DELETE", &format!("/containers/{id}?force=true"))?;
+        }
+        Ok(())
+    }
+
+    /// Kills everything that runs on the machine.
+    fn power_off(&mut self) -> anyhow::Result<()> {
+        (self.agent, self.master) = (None, None);
+        if let Some(mut engine) = self.engine.take() {
+            self.remove_containers()?;
+            engine.stop()?;
+        }
+        let network_of = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
+        let Some(own) = network_of(self.holder.pid()) else { return Ok(()) };
+        wait_for("the end of a machine's processes", || {
+            let pids =
+                fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+            let left: Vec<u32> = pids.filter(|pid| network_of(*pid).as_ref() == Some(&own)).collect();
+            left.iter().for_each(|pid| stop::send_signal(*pid, rustix::process::Signal::KILL.as_raw()));
+            Ok(left.is_empty())
+        })
+    }
+}
+
+impl Drop for TestMachine {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for daemon in [&self.master, &self.agent].into_iter().flatten() {
+                eprintln!("--- {}\n{}", self.name, daemon.last_lines());
+            }
+        }
+        if let Err(error) = self.power_off() {
+            eprintln!("cannot stop machine {}: {error:#}", self.name);
+        }
+    }
+}
+
+/// The cluster. It needs the namespaces of [`in_namespace`](crate::in_namespace).
+pub struct SeparateMachines {
+    /// The machines, in the order of [`MACHINES`].
+    pub machines: Vec<TestMachine>,
+    /// Further arguments of every master that is started from now on.
+    pub master_args: Vec<String>,
+    /// Further arguments of every agent that is started from now on.
+    pub agent_args: Vec<String>,
+    network: BridgeNetwork,
+    scratch: PathBuf,
+    /// Has only the client's Engine.
+    _client: TestMachine,
+}
+
+impl SeparateMachines {
+    /// Creates the machines and starts their Engines, but no master and no agent.
+    pub fn new(scratch: &Path) -> anyhow::Result<Self> {
+        // Hides the socket of the host's own Engine.
+        run_command(Command::new("mount").args(["-t", "tmpfs", "gantry-machines", "/run"]))?;
+        let network =
+            BridgeNetwork::new(MACHINES.into_iter().chain(["client"]).map(str::to_owned).collect())?;
+        let machines = network.nodes().into_iter().map(|node| TestMachine::new(&network, node, scratch));
+        let mut machines = machines.collect::<anyhow::Result<Vec<_>>>()?;
+        machines.iter_mut().try_for_each(TestMachine::start_engine)?;
+        machines.iter_mut().try_for_each(TestMachine::wait_for_engine)?;
+        let client = machines.pop().context("no machines")?;
+        symlink(client.docker_socket(), "/run/docker.sock")?;
+        let (master_args, agent_args) = (vec!["--agent-timeout=10s".to_owned()], Vec::new());
+        Ok(Self { machines, master_args, agent_args, network, scratch: scratch.to_owned(), _client: client })
+    }
+
+    /// Starts all masters and agents, and waits until the cluster survives the loss of a machine.
+    pub fn start(&mut self) -> anyhow::Result<()> {
+        for index in 0..MACHINES.len() {
+            self.start_master(index)?;
+            self.start_agent(index)?;
+        }
+        wait_until("three voters", || {
+            let answer = self.get("/v2/masters")?;
+            let voters =
+                answer["masters"].as_array().into_iter().flatten().filter(|master| master["role"] == "voter");
+            ensure!(voters.count() == MACHINES.len(), "{answer}");
+            Ok(())
+        })?;
+        self.wait_for_agents(MACHINES.len())
+    }
+
+    /// Starts the master of a machine. One that runs is killed first.
+    pub fn start_master(&mut self, index: usize) -> anyhow::Result<()> {
+        let (mut others, machine) = (self.rpc_addresses(), &mut self.machines[index]);
+        others.remove(index);
+        machine.master = None;
+        let mut command = machine.command(programs_dir()?.join("clusterctl"));
+        add_master_args(&mut command, &machine.name, &Path::new(DISK).join("master"), &machine.addresses());
+        command.arg("--insecure").args(&self.master_args);
+        match index == 0 && !machine.disk.join("master").exists() {
+            true => command.arg("--bootstrap"),
+            false => command.args(["--join", &join_addresses(&others)]),
+        };
+        machine.master = machine.start("master", &mut command)?;
+        Ok(())
+    }
+
+    /// Starts the agent of a machine, for processes and containers. One that runs is killed first.
+    pub fn start_agent(&mut self, index: usize) -> anyhow::Result<()> {
+        let (masters, machine) = (self.rpc_addresses(), &mut self.machines[index]);
+        machine.agent = None;
+        let mut command = machine.command(programs_dir()?.join("clusterctl"));
+        add_agent_args(&mut command, "auto", &Path::new(DISK).join("agent"), machine.ip, &masters);
+        command.args(["--hostname", &machine.name, "--cpus", "8", "--mem", "8192"]);
+        command.args(["--no-resolver", "--gc-disk-headroom", "0"]).args(&self.agent_args);
+        machine.agent = machine.start("agent", &mut command)?;
+        Ok(())
+    }
+
+    /// Disconnects a machine for good, kills all that runs on it, and deletes its disk.
+    pub fn destroy(&mut self, index: usize) -> anyhow::Result<()> {
+        self.network.disconnect(NetworkNode(u8::try_from(index)?))?;
+        self.machines[index].power_off()?;
+        Ok(fs::remove_dir_all(&self.machines[index].disk)?)
+    }
+
+    /// Waits for a leader that runs, and returns the index of its machine.
+    pub fn leader(&self) -> anyhow::Result<usize> {
+        wait_until("a leader", || {
+            let answer = self.get("/v2/leader")?;
+            let leads = |machine: &TestMachine| {
+                machine.master.is_some() && answer["leader"] == machine.addresses().http.to_string()
+            };
+            self.machines.iter().position(leads).with_context(|| answer.to_string())
+        })
+    }
+
+    /// Returns a `clusterctl` command that runs in the scratch directory. It asks the last machine first, which usually is a
+    /// follower.
+    pub fn clusterctl(&self, args: &[&str]) -> anyhow::Result<Command> {
+        let masters =
+            self.machines.iter().rev().map(|machine| format!("http://{}", machine.addresses().http));
+        let mut command = Command::new(programs_dir()?.join("clusterctl"));
+        command
+            .args(args)
+            .env("CLUSTERCTL_MASTER", masters.collect::<Vec<_>>().join(","))
+            .current_dir(&self.scratch);
+        Ok(command)
+    }
+
+    /// Runs a command that must succeed. Returns its standard output, followed by its standard error.
+    pub fn run(&self, args: &[&str]) -> anyhow::Result<String> {
+        let output = self.clusterctl(args)?.output()?;
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        ensure!(output.status.success(), "clusterctl {}: {}\n{text}", args.join(" "), output.status);
+        Ok(text)
+    }
+
+    fn rpc_addresses(&self) -> Vec<SocketAddr> {
+        self.machines.iter().map(|machine| machine.addresses().rpc).collect()
+    }
+}
+
+impl RestClient for SeparateMachines {
+    /// Returns the address of the first master that runs.
+    fn http(&self) -> SocketAddr {
+        let running = self.machines.iter().find(|machine| machine.master.is_some());
+        running.unwrap_or(&self.machines[0]).addresses().http
+    }
+}
