@@ -10,12 +10,14 @@ use spec::template::TemplateContainer;
 use uuid::Uuid;
 
 use super::sandbox_collector::{SandboxChange, with_room};
+use super::task_trees::fetch_image;
 use super::{AgentLoop, logs, operations};
 use crate::core::{LaunchRequest, select_runtime};
 use crate::sandbox::FetchRules;
 use crate::storage::data_dir::DataDir;
 use crate::task::task_key::task_key;
 use crate::task::{LaunchSpec, ProgressFn, Runtime, RuntimeError};
+use crate::trees::TreeCache;
 
 /// A pre-pull, as the launch of a task that is never started.
 struct PrePullLaunch {
@@ -23,6 +25,7 @@ struct PrePullLaunch {
     launch: LaunchSpec,
     disk: Arc<DataDir>,
     rules: FetchRules,
+    trees: TreeCache,
     artifact_bytes_max: u64,
     collector: Option<std::sync::mpsc::Sender<SandboxChange>>,
 }
@@ -76,16 +79,25 @@ impl AgentLoop {
         let (runtime, launch, _) = self.launch_spec(request)?;
         let artifact_bytes_max = self.artifact_bytes_max(&launch.app);
         let (disk, collector) = (self.disk.clone(), self.collector.clone());
-        Ok(PrePullLaunch { runtime, launch, disk, rules, artifact_bytes_max, collector })
+        Ok(PrePullLaunch {
+            runtime,
+            launch,
+            disk,
+            rules,
+            trees: self.trees.clone(),
+            artifact_bytes_max,
+            collector,
+        })
     }
 }
 
 impl PrePullLaunch {
     async fn run(&self) -> Result<(), RuntimeError> {
-        let Self { runtime, launch, disk, rules, artifact_bytes_max, .. } = self;
+        let Self { runtime, launch, disk, rules, trees, artifact_bytes_max, .. } = self;
         let progress: ProgressFn = Arc::new(|_: &str| {});
-        let pulled = runtime.fetch(launch, &progress).await;
+        let pulled = fetch_image(&**runtime, launch, trees, &progress).await;
         if launch.app.fetch.is_empty()
+            || launch.app.pushed_image().is_some()
             || !matches!(pulled, Err(RuntimeError::Pull { .. } | RuntimeError::Failed(_)))
         {
             return pulled;

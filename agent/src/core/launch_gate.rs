@@ -46,7 +46,7 @@ pub(super) struct HeldResources {
 /// Whether each launch of the app fetches something. A missing image is only noticed when a task is started.
 pub(super) fn fetches_always(app: &App) -> bool {
     let docker = app.container.as_ref().and_then(|container| container.docker.as_ref());
-    !app.fetch.is_empty() || docker.is_some_and(|docker| docker.force_pull_image)
+    !app.fetch.is_empty() || !app.files.is_empty() || docker.is_some_and(|docker| docker.force_pull_image)
 }
 
 impl LocalTask {

@@ -3,5 +3,6 @@
 pub mod allocator;
 pub mod ended_by_signal;
 pub mod hidden_tokens;
+pub mod local_docker;
 pub mod name_lookup;
 pub mod text_file;

@@ -33,8 +33,8 @@ use self::listing::{read_known, show};
 use self::tasks::{exec, top};
 use self::uploads::images;
 use crate::args::{
-    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, DeploymentsArgs, ImagesVerb, JobsArgs, MastersVerb, Output, PolicyVerb,
-    QueueArgs, QuotaVerb, TokenVerb, Verb, VolumesVerb,
+    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, DeploymentsArgs, ImagesVerb, JobsArgs, MastersVerb, Output,
+    PolicyVerb, QueueArgs, QuotaVerb, TokenVerb, Verb, VolumesVerb,
 };
 use crate::connection;
 use crate::host::ended_by_signal::StopSignals;
@@ -83,7 +83,9 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
     match verb {
         Verb::Exec(_) => Some("interrupted; the command is killed"),
         Verb::Cp(_) => Some("interrupted; the copy is not complete"),
-        Verb::Images { verb: Some(ImagesVerb::Push(_)), .. } => Some("interrupted; the next push resumes this one"),
+        Verb::Images { verb: Some(ImagesVerb::Push(_)), .. } => {
+            Some("interrupted; the next push resumes this one")
+        }
         Verb::Backup(_) => Some("interrupted; the backup is not complete"),
         Verb::Status { .. }
         | Verb::Apps(_)

@@ -6,6 +6,7 @@ mod app_properties;
 mod app_rules;
 mod app_update;
 mod conformance;
+mod files;
 mod groups;
 mod jobs;
 mod pods;

@@ -57,6 +57,10 @@ impl DocumentContext for StateContext<'_> {
         self.keeps_instances
     }
 
+    fn pushed_image(&self, id: &str, name: &str) -> Option<spec::TreeId> {
+        self.state.pushed_image(id, name)
+    }
+
     fn takes_pods(&self) -> bool {
         self.takes_pods
     }

@@ -12,7 +12,9 @@ use std::net::IpAddr;
 use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, RestartPolicy, RestartPolicyNameEnum,
 };
-use spec::app::{App, ContainerType, DATA_DIR_LABEL, DockerImage, Limit, MESOS_TASK_LABEL, TASK_LABEL, TaskFiles};
+use spec::app::{
+    App, ContainerType, DATA_DIR_LABEL, DockerImage, Limit, MESOS_TASK_LABEL, TASK_LABEL, TaskFiles,
+};
 use spec::ids::TaskId;
 
 use super::{devices, network, parameters, parts, volumes};

@@ -116,6 +116,11 @@ impl Images {
         self.pulled.on_used(&with_tag(image), clock::now());
     }
 
+    /// Records an image that the agent has loaded from the cluster's store, so that it is deleted like a pulled one.
+    pub(super) fn on_loaded(&self, name: &str, id: String) {
+        self.pulled.on_pulled(name, id, None, clock::now());
+    }
+
     /// Deletes one image that the agent has pulled and no task uses, if less than the share `headroom` of the
     /// disk is free that holds `dir`, in which the Engine keeps images.
     pub(super) async fn delete_unused(

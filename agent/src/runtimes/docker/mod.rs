@@ -66,8 +66,8 @@ use super::task_locks::TaskLocks;
 use super::task_meter::TaskMeter;
 use crate::runtimes::cgroup::UsageReading;
 use crate::task::{
-    ExecSession, Exit, FilesUser, ImageArchive, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus, Runtime, RuntimeError,
-    Signal,
+    ExecSession, Exit, FilesUser, ImageArchive, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus,
+    Runtime, RuntimeError, Signal,
 };
 
 /// Maximum number of containers that are inspected at the same time when the agent recovers its tasks.

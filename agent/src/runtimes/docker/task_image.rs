@@ -10,7 +10,7 @@ use spec::image::{ImageHashes, ImageHealth, ImagePin, TaskImage, repository};
 use spec::time::Timestamp;
 
 use super::create::{container_name, image_of};
-use super::{DockerRuntime, errors};
+use super::{DockerRuntime, errors, pushed_images};
 use crate::task::{LaunchSpec, RuntimeError};
 
 /// Time that Docker has to describe the image of a container. Without an answer the task runs all the same, and pins nothing.
@@ -47,13 +47,18 @@ impl DockerRuntime {
         Ok(container.map_err(errors::container_error)?.state.and_then(|state| health(state.health?)))
     }
 
-    /// Returns the launch with a name for its pinned image, if it has one.
+    /// Returns the launch with a name for its pushed or pinned image, if it has one.
     pub(super) async fn with_pinned_image<'l>(
         &self,
         launch: &'l LaunchSpec,
     ) -> Result<Cow<'l, LaunchSpec>, RuntimeError> {
-        let Some(pin) = &launch.image else { return Ok(Cow::Borrowed(launch)) };
-        let app = Arc::new(launch.app.with_fixed_image(self.name_of_pinned(launch, pin).await?));
+        let name = match (launch.app.pushed_image(), &launch.image) {
+            // The definition itself says which image it is.
+            (Some(tree), _) => pushed_images::local_name(tree),
+            (None, Some(pin)) => self.name_of_pinned(launch, pin).await?,
+            (None, None) => return Ok(Cow::Borrowed(launch)),
+        };
+        let app = Arc::new(launch.app.with_fixed_image(name));
         Ok(Cow::Owned(LaunchSpec { app, ..launch.clone() }))
     }
 
@@ -95,7 +100,7 @@ impl DockerRuntime {
         }
     }
 
-    async fn find_image(&self, name: &str) -> Result<Option<ImageInspect>, RuntimeError> {
+    pub(super) async fn find_image(&self, name: &str) -> Result<Option<ImageInspect>, RuntimeError> {
         match self.images.inspect(name).await {
             Err(error) if errors::is_status(&error, 404) => Ok(None),
             found => found.map(Some).map_err(errors::runtime_error),

@@ -12,7 +12,7 @@ use super::create::SANDBOX;
 use crate::sandbox::ConfinedDir;
 use crate::task::{LaunchSpec, RuntimeError, split_host_path};
 
-/// Mounts the sandbox, then every volume of the app.
+/// Mounts the sandbox, then every volume of the app, and its `files`.
 pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), String> {
     let sandbox = text(&launch.sandbox)?;
     let mut binds = vec![bind(sandbox, SANDBOX, VolumeMode::Rw)?];
@@ -39,6 +39,14 @@ pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), St
     for (source, mount) in launch.ephemeral_mounts() {
         let mode = if mount.read_only { VolumeMode::Ro } else { VolumeMode::Rw };
         binds.push(bind(text(&source)?, &inside(&mount.mount_path), mode)?);
+    }
+    for (position, files) in launch.app.files.iter().enumerate() {
+        // Other copies are already at their targets in the sandbox.
+        if files.read_only || files.path().is_absolute() {
+            let mode = if files.read_only { VolumeMode::Ro } else { VolumeMode::Rw };
+            let source = launch.sandbox.join(files.place(position));
+            binds.push(bind(text(&source)?, &inside(text(&files.path())?), mode)?);
+        }
     }
     host.binds = Some(binds);
     host.mounts = (!mounts.is_empty()).then_some(mounts);

@@ -25,6 +25,8 @@ use crate::output::table::{paint, text};
 use crate::output::terminal;
 use crate::verbs::jobs;
 use crate::verbs::listing::{Listing, parse};
+use crate::verbs::uploads::files::LocalFiles;
+use crate::verbs::uploads::images::LocalImages;
 use crate::verbs::wait::AcceptedChange;
 
 /// Number of apps and groups, or of jobs, without a file that are named.
@@ -36,7 +38,13 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     let folder = args.folder.canonicalize().with_context(|| format!("cannot open {shown}"))?;
     let quoted = quote(&shown);
     ensure!(folder.is_dir(), "{shown} is a file, not a folder. For one file: clusterctl deploy {quoted}");
-    let FolderContent { files, definitions, jobs, mut errors, doubtful } = FolderContent::read(&args.folder)?;
+    let FolderContent { files, mut definitions, mut jobs, mut errors, doubtful } =
+        FolderContent::read(&args.folder)?;
+    let mut local_files = LocalFiles::default();
+    for one in definitions.iter_mut().chain(&mut jobs) {
+        errors
+            .extend(local_files.add(&mut one.json, &one.file).await.err().map(|error| format!("{error:#}")));
+    }
     let all: Vec<&SourcedDefinition> = definitions.iter().chain(&jobs).collect();
     if args.change.refuses_misspelt() {
         errors
@@ -48,7 +56,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         "{shown} has no JSON files, and no YAML with a definition. To remove what it has made, leave a .json file with [] in \
          it, and use --prune"
     );
-    let ChangeArgs { wait, max_failures, plan: only_plan, wipe, strict, .. } = args.change;
+    let ChangeArgs { wait, max_failures, plan: only_plan, push, wipe, strict, .. } = args.change;
     let name = args.name.unwrap_or_else(|| default_name(&folder));
     let query = |prune: bool, force: bool| {
         form_urlencoded::Serializer::new(String::new())
@@ -85,6 +93,9 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
             }
         }
     }
+    // Before the plan, which shows the apps that get a new image.
+    let with_jobs: Value = all.iter().map(|definition| definition.json.clone()).collect();
+    LocalImages::of(push, only_plan).handle(master, &with_jobs).await?;
     let job_plans = plan_jobs(master, &jobs, strict).await?;
     let planned: Vec<JobPlan> = parse(&job_plans)?;
     let changed_jobs: Vec<&SourcedDefinition> = jobs
@@ -121,6 +132,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
             return Ok(ExitCode::FAILURE);
         }
     }
+    local_files.upload(master).await?;
     let answer = change.send().await?;
     for job in changed_jobs {
         let saved = jobs::put_job(master, &job.json, true).await;

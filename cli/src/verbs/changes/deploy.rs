@@ -17,6 +17,8 @@ use crate::output::shell::quote;
 use crate::output::terminal;
 use crate::verbs::apps::is_deploying;
 use crate::verbs::changes::locks::change;
+use crate::verbs::uploads::files::LocalFiles;
+use crate::verbs::uploads::images::LocalImages;
 use crate::verbs::wait::{AcceptedChange, wait_for_deployment};
 use crate::verbs::{jobs, routes};
 
@@ -26,12 +28,18 @@ const FROM_COMPOSE: &str =
 
 /// Deploys a document and waits until its apps run.
 pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> anyhow::Result<ExitCode> {
-    let definition = SourcedDefinition::read(&args.file)?;
+    let mut definition = SourcedDefinition::read(&args.file)?;
     check_kind(&definition.json, &args.file)?;
     if args.change.refuses_misspelt() {
         definition.refuse_misspelt()?;
     }
     require_support(master, &definition.json).await?;
+    let mut files = LocalFiles::default();
+    files.add(&mut definition.json, &args.file).await?;
+    if !args.change.plan {
+        files.upload(master).await?;
+    }
+    LocalImages::of(args.change.push, args.change.plan).handle(master, &definition.json).await?;
     let deployed = match group::is_group(&definition.json) {
         true => deploy_group(master, output, args.change, &definition.json).await,
         false => deploy_apps(master, output, args.change, &definition.json).await,
@@ -59,6 +67,7 @@ fn recent_feature(document: &Value) -> Option<&'static str> {
         pod if is_pod_document(pod) => Some("pods"),
         app if app["perAgent"] == true => Some("`perAgent`"),
         app if app["routes"].get(0).is_some() => Some("`routes`"),
+        app if app["files"].get(0).is_some() => Some("`files`"),
         group => ["apps", "groups"].iter().find_map(|key| recent_feature(group.get(key)?)),
     }
 }

@@ -5,7 +5,7 @@
 //! `--prune` remove its app.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use spec::reader::{self, SourceNode};
@@ -16,7 +16,10 @@ use crate::host::text_file;
 use crate::output::table::text;
 use crate::output::terminal;
 use crate::verbs::jobs;
+use crate::verbs::uploads::files::sources_of;
 
+/// The syntaxes of definitions.
+const EXTENSIONS: [&str; 5] = ["yaml", "yml", "json", "jsonc", "json5"];
 /// Top-level keys of Compose and Kubernetes.
 const FOREIGN_KEYS: [&str; 2] = ["services", "apiVersion"];
 /// Keys that make a definition of a map with an `id`.
@@ -35,6 +38,38 @@ const KEYS_BESIDE_ID: [&str; 12] = [
     "enforceRole",
 ];
 
+/// Returns the files in a folder, at any depth, that may hold definitions.
+fn paths_in(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let cannot_read = || format!("cannot read {}", folder.display());
+    let entries = std::fs::read_dir(folder).with_context(cannot_read)?;
+    let mut entries = entries.collect::<Result<Vec<_>, _>>().with_context(cannot_read)?;
+    entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    let mut paths = Vec::new();
+    for entry in entries {
+        let path = entry.path();
+        let extension = path.extension().unwrap_or_default();
+        if entry.file_type()?.is_dir() {
+            paths.extend(paths_in(&path)?);
+        } else if EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known)) {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
+}
+
+/// Returns the sources that a file names in `files`. A directory around the file itself does not count, since other definitions
+/// are there too. Errors are reported when the file is read as a definition.
+fn shipped_by(path: &Path) -> Vec<PathBuf> {
+    let file = path.display().to_string();
+    let text = text_file::read(&file).ok().filter(|text| text.contains("files"));
+    let document = text.and_then(|text| reader::to_json(&reader::parse(&text, &file).ok()?).ok());
+    let (Some(document), Ok(own)) = (document, path.canonicalize()) else { return Vec::new() };
+    let sources =
+        sources_of(&document, &file).into_iter().filter_map(|source| source.path.canonicalize().ok());
+    sources.filter(|source| !own.starts_with(source)).collect()
+}
+
 /// What the files of a folder contain.
 #[derive(Debug, Default)]
 pub struct FolderContent {
@@ -51,40 +86,30 @@ pub struct FolderContent {
 }
 
 impl FolderContent {
-    /// Reads a folder and the folders in it, in the order of their names. Names that begin with a dot are left out.
+    /// Reads a folder and the folders in it, in the order of their names. Names that begin with a dot are left out, and so is what
+    /// a definition names in `files`.
     pub fn read(folder: &Path) -> anyhow::Result<Self> {
-        let mut content = Self::default();
-        content.add_folder(folder)?;
+        let (mut content, paths) = (Self::default(), paths_in(folder)?);
+        let shipped: Vec<PathBuf> = paths.iter().flat_map(|path| shipped_by(path)).collect();
+        let is_shipped = |path: &Path| {
+            !shipped.is_empty()
+                && path.canonicalize().is_ok_and(|path| shipped.iter().any(|source| path.starts_with(source)))
+        };
+        content.add_paths(paths.iter().filter(|path| !is_shipped(path)));
         content.sort_jobs();
         Ok(content)
     }
 
-    fn add_folder(&mut self, folder: &Path) -> anyhow::Result<()> {
-        let cannot_read = || format!("cannot read {}", folder.display());
-        let entries = std::fs::read_dir(folder).with_context(cannot_read)?;
-        let mut entries = entries.collect::<Result<Vec<_>, _>>().with_context(cannot_read)?;
-        entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
-        entries.sort_by_key(std::fs::DirEntry::file_name);
-        for entry in entries {
-            let path = entry.path();
-            if entry.file_type()?.is_dir() {
-                self.add_folder(&path)?;
-                continue;
-            }
+    fn add_paths<'p>(&mut self, paths: impl Iterator<Item = &'p PathBuf>) {
+        for path in paths {
             let (file, extension) = (path.display().to_string(), path.extension().unwrap_or_default());
             let added = if extension == "json" {
                 SourcedDefinition::read(&file).and_then(|definition| self.add(&definition))
-            } else if ["yaml", "yml", "json", "jsonc", "json5"]
-                .iter()
-                .any(|known| extension.eq_ignore_ascii_case(known))
-            {
-                self.add_or_skip(&file)
             } else {
-                continue;
+                self.add_or_skip(&file)
             };
             self.errors.extend(added.err().map(|error| format!("{error:#}")));
         }
-        Ok(())
     }
 
     fn add_or_skip(&mut self, file: &str) -> anyhow::Result<()> {

@@ -2,6 +2,7 @@
 //! groups that exist.
 
 use super::model::App;
+use crate::ids::TreeId;
 use crate::validation::features::Features;
 
 /// The cluster that a document is sent to. [`Features`] alone stand for a cluster without apps.
@@ -23,6 +24,11 @@ pub trait DocumentContext {
     /// Whether an app that exists keeps its number of instances if its new definition names none. In Marathon it gets 1.
     fn keeps_instances(&self) -> bool {
         false
+    }
+
+    /// Returns the pushed image that a name stands for in the app with this id, if there is one.
+    fn pushed_image(&self, _id: &str, _name: &str) -> Option<TreeId> {
+        None
     }
 
     /// Whether the document of a pod may be where that of an app is expected. In Marathon it may not.

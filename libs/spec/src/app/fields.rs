@@ -86,6 +86,23 @@ const OTHER_FIELDS: &[Field] = &[
     Field("env.*.secret", Text, "The name of an entry of `secrets`."),
     Field("secrets", Object, "Secrets of the cluster that `env` and volumes refer to."),
     Field("secrets.*.source", Text, "The name of the secret in the cluster."),
+    Field(
+        "files[]",
+        Object,
+        "Local files and directories of which each task gets a copy. Marathon does not have this field.",
+    ),
+    Field(
+        "files[].source",
+        Text,
+        "The local path, relative to the definition. `clusterctl` uploads it, and sends `tree` in its place.",
+    ),
+    Field("files[].tree", Text, "The id of the upload, which is a hash of its content."),
+    Field(
+        "files[].target",
+        Text,
+        "Required. The path in the task. A relative one is in the sandbox; an absolute one needs an image.",
+    ),
+    Field("files[].readOnly", Flag, "Whether the task may only read its copy."),
     Field("fetch[]", Object, "Files to download into the task's directory before the start."),
     Field(
         "fetch[].uri",

@@ -231,6 +231,10 @@ impl DocumentContext for EnforcedRoles<'_> {
         self.context.keeps_instances()
     }
 
+    fn pushed_image(&self, id: &str, name: &str) -> Option<crate::ids::TreeId> {
+        self.context.pushed_image(id, name)
+    }
+
     fn takes_pods(&self) -> bool {
         self.context.takes_pods()
     }

@@ -21,6 +21,7 @@ mod read;
 pub mod routing;
 mod stored;
 mod table;
+mod trees;
 mod unsupported;
 mod update;
 mod validate;
@@ -209,5 +210,12 @@ fn complete_app(
     normalize::complete(&mut raw, features, &roles);
     let input = ValidationInput { app: &raw, features, current, roles: &roles };
     Violations::check(validate::complete(input))?;
-    normalize::finish(raw)
+    // Only a partial update has the field. One that replaces no task for another reason, such as scaling, keeps the images.
+    let updated = current.filter(|_| raw.pushed_images.is_some());
+    let mut app = normalize::finish(raw)?;
+    let found = app.find_pushed_images(|name| context.pushed_image(app.id.as_str(), name));
+    if found != app.pushed_images && updated.is_none_or(|current| app.replaces_tasks_of(current)) {
+        app.pushed_images = found;
+    }
+    Ok(app)
 }

@@ -42,7 +42,7 @@ impl Job {
         let stop_after_seconds = spec.restart.stop_after_seconds.filter(|seconds| *seconds > 0 && !stays);
         let id = format!("/{}/{}", run.job.as_str().replace('.', "/"), run.name());
         let ContainerResources { cpus, mem, disk, gpus } = spec.reserved();
-        App {
+        let mut app = App {
             id: AppId::parse(&id).expect("the names of a job are segments of a path"),
             // A command hides the arguments.
             args: if spec.cmd.is_none() { spec.args.clone() } else { Vec::new() },
@@ -57,6 +57,7 @@ impl Job {
             disk,
             env: spec.env.clone(),
             fetch: spec.artifacts.iter().map(|artifact| artifact.clone().into()).collect(),
+            files: spec.files.clone(),
             gpus,
             labels: self.labels.clone(),
             max_launch_delay_seconds: spec.max_launch_delay,
@@ -76,7 +77,9 @@ impl Job {
             },
             user: spec.user.clone(),
             ..USUAL.clone()
-        }
+        };
+        app.pushed_images = app.find_pushed_images(|name| spec.pushed_images.get(name).copied());
+        app
     }
 }
 

@@ -48,6 +48,20 @@ const MEANINGS: &[(&str, &str)] = &[
     ("extract", "Unpacks an archive."),
     ("executable", "Makes the file executable."),
     ("cache", "Stored, without an effect."),
+    (
+        "files",
+        "Local files and directories of which each task gets a copy. Metronome does not have this field.",
+    ),
+    (
+        "files[].source",
+        "The local path, relative to the definition. `clusterctl` uploads it, and sends `tree` in its place.",
+    ),
+    ("tree", "The id of the upload, which is a hash of its content."),
+    (
+        "target",
+        "Required. The path in the task. A relative one is in the sandbox; an absolute one needs an image.",
+    ),
+    ("readOnly", "Whether the task may only read its copy."),
     ("docker", "An image to run with the Docker Engine."),
     ("image", "Required. The image."),
     ("privileged", "Gives the container all rights on the machine."),

@@ -12,6 +12,7 @@ mod identity;
 pub mod model;
 mod roles;
 mod schema;
+mod trees;
 mod validate;
 
 pub use identity::InstanceIdentity;

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::cron::{Cron, time_zone};
 use super::roles::{Notice, RoleSpec};
-use crate::app::{DockerParameter, EnvValue, Network, PodContainer, Secret, Volume};
-use crate::ids::JobId;
+use crate::app::{DockerParameter, EnvValue, Network, PodContainer, Secret, TaskFiles, Volume};
+use crate::ids::{JobId, TreeId};
 use crate::primitives::time::Timestamp;
 
 /// The label of a job that is removed some time after its last run. Its value is `true`.
@@ -106,6 +106,12 @@ pub struct RunSpec {
     /// Whether tasks use what services have reserved and leave unused. A field of ours.
     #[serde(default, skip_serializing_if = "is_default")]
     pub best_effort: bool,
+    /// What each task gets a copy of. A field of ours.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<TaskFiles>,
+    /// The trees of the images that were pushed, by their names. Only in the job of a run: see [`Job::with_pushed_images`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pushed_images: BTreeMap<String, TreeId>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -317,7 +323,8 @@ impl Job {
 
     /// Whether a field is set that masters of 0.3.0 cannot store.
     pub fn has_fields_after_0_3(&self) -> bool {
-        self.has_several_containers() || self.priority != 0 || self.run.best_effort
+        let has_files = !self.run.files.is_empty() || self.roles.iter().any(|role| role.files.is_some());
+        self.has_several_containers() || self.priority != 0 || self.run.best_effort || has_files
     }
 
     /// Returns the job as Metronome's clients know it, without the fields of ours.
@@ -334,7 +341,7 @@ impl Job {
         (job.priority, job.run.best_effort) = (0, false);
         (job.run.max_run_seconds, job.run.notice) = (None, None);
         job.run.volumes.retain(|volume| !matches!(volume, Volume::Persistent { .. }));
-        job.run.devices = BTreeMap::new();
+        (job.run.devices, job.run.files, job.run.pushed_images) = Default::default();
         (job.run.init_containers, job.run.sidecars) = (Vec::new(), Vec::new());
         job.run.restart = plain_restart;
         Cow::Owned(job)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::model::{DockerSpec, Job, JobArtifact, PlacementSpec, RestartPolicy, RunSpec, UcrSpec};
-use crate::app::{EnvValue, Network, PodContainer, Protocol, Secret, Volume};
+use crate::app::{EnvValue, Network, PodContainer, Protocol, Secret, TaskFiles, Volume};
 use crate::job::InstanceIdentity;
 
 /// `stopAfterSeconds` of a job that needs it and does not name it. The instances run on while the machine of a single master
@@ -74,6 +74,8 @@ pub struct RoleSpec {
     pub init_containers: Option<Vec<PodContainer>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sidecars: Option<Vec<PodContainer>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<Vec<TaskFiles>>,
 }
 
 /// A port of each instance of a role. It is the host port, also outside of the agent's range; 0 is any free port.
@@ -184,6 +186,8 @@ impl RoleSpec {
             notice: own.notice.or(run.notice),
             init_containers: own.init_containers.unwrap_or_else(|| run.init_containers.clone()),
             sidecars: own.sidecars.unwrap_or_else(|| run.sidecars.clone()),
+            files: own.files.unwrap_or_else(|| run.files.clone()),
+            pushed_images: run.pushed_images.clone(),
         }
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 use super::fields::place_of;
 use super::roles::NoticeSignal;
-use crate::ids::JobId;
+use crate::ids::{JobId, TreeId};
 use crate::validation::violation::{NUL_MESSAGE, VARIABLE_MESSAGE, Violation, has_nul};
 
 use SchemaField::{Optional, Required};
@@ -159,6 +159,7 @@ const RUN: &[SchemaField] = &[
     Optional("notice", Schema::Object(NOTICE)),
     Optional("initContainers", Schema::List(&CONTAINER)),
     Optional("sidecars", Schema::List(&CONTAINER)),
+    Optional("files", Schema::List(&FILES)),
 ];
 
 /// A role: its own fields, and those that override fields of `run`.
@@ -187,6 +188,7 @@ const ROLE: Schema = Schema::Object(&[
     Optional("notice", Schema::Object(NOTICE)),
     Optional("initContainers", Schema::List(&CONTAINER)),
     Optional("sidecars", Schema::List(&CONTAINER)),
+    Optional("files", Schema::List(&FILES)),
 ]);
 
 /// A volume. Its kinds are told apart when it is read.
@@ -194,6 +196,16 @@ const VOLUME: Schema = Schema::OpenObject(&[], &[]);
 
 /// A container, which is read like those of a pod.
 const CONTAINER: Schema = Schema::OpenObject(&[], &[]);
+
+const TREE_ID: TextPattern =
+    TextPattern { shown: "^[0-9a-f]{64}$", is_match: |text| text.parse::<TreeId>().is_ok() };
+
+const FILES: Schema = Schema::Object(&[
+    Optional("source", Schema::Text(0)),
+    Optional("tree", Schema::Pattern(&TREE_ID)),
+    Required("target", Schema::Text(1)),
+    Optional("readOnly", Schema::Flag),
+]);
 
 const PORT: Schema = Schema::Object(&[
     Required("port", Schema::Port),

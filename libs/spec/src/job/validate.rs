@@ -13,7 +13,7 @@ use super::schema::ERRORS_MAX;
 use crate::app::devices::check_requested_kind;
 use crate::app::pattern::compile_new;
 use crate::app::{
-    EnvValue, NetworkMode, PodVolume, Protocol, UnreachableStrategy, Volume, check_docker_label,
+    EnvValue, NetworkMode, PodVolume, Protocol, TaskFiles, UnreachableStrategy, Volume, check_docker_label,
     job_container_violations, persistent_volume_violations,
 };
 use crate::ids::RUN_NAME_BYTES_MAX;
@@ -53,9 +53,23 @@ pub(super) fn values(job: &Value) -> Vec<Violation> {
         schedules.flat_map(|(n, schedule)| schedule_values(schedule, &format!("/schedules({n})")));
     let roles = job["roles"].as_array().into_iter().flatten().enumerate();
     let has_roles = roles.clone().next().is_some();
+    let files = roles.clone().flat_map(|(n, role)| files_values(role, format!("/roles({n})")));
+    let files = files_values(&job["run"], "/run".to_owned()).chain(files);
     let roles = roles.flat_map(|(n, role)| volume_values(role, format!("/roles({n})"), true));
     let volumes = volume_values(&job["run"], "/run".to_owned(), has_roles).chain(roles);
-    schedules.chain(volumes).take(ERRORS_MAX).collect()
+    schedules.chain(volumes).chain(files).take(ERRORS_MAX).collect()
+}
+
+/// Returns a violation for each entry of `files` that was not uploaded. `at` is the path of `run` or of a role.
+fn files_values(run: &Value, at: String) -> impl Iterator<Item = Violation> {
+    run["files"].as_array().into_iter().flatten().enumerate().filter_map(move |(n, files)| {
+        let message = match (files.get("source"), files.get("tree")) {
+            (Some(_), _) => TaskFiles::SOURCE_MESSAGE,
+            (None, None) => "is missing",
+            (None, Some(_)) => return None,
+        };
+        Some(Violation::new(format!("{at}/files({n})/source"), message))
+    })
 }
 
 /// Returns the violations of the volumes of `run` or of a role. `at` is its path.
@@ -133,6 +147,9 @@ pub(super) fn rules(job: &Job) -> Vec<Violation> {
     constraints(job, &mut require);
     roles(&job.roles, &mut require);
     found.extend(runs.iter().flat_map(|(at, run)| persistent_volumes(run, at)));
+    for (at, run) in &runs {
+        found.extend(TaskFiles::violations(&run.files, at, run.docker.is_some() || run.ucr.is_some()));
+    }
     let schedules = schedules.iter().take(ERRORS_MAX).enumerate();
     found.extend(schedules.flat_map(|(n, schedule)| schedule_rules(schedule, &format!("/schedules({n})"))));
     found.truncate(ERRORS_MAX);

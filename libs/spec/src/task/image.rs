@@ -90,6 +90,20 @@ impl ImageHealth {
     }
 }
 
+/// Returns the name under which an image is pushed and found: with its tag, and without the defaults of Docker Hub.
+pub fn pushed_name(name: &str) -> String {
+    let name = name.strip_prefix("docker.io/").unwrap_or(name);
+    let name = name.strip_prefix("library/").unwrap_or(name);
+    if repository(name) == name { format!("{name}:latest") } else { name.to_owned() }
+}
+
+/// Whether an image can be pushed under this name. A digest only has a meaning in a registry.
+pub fn is_pushable(name: &str) -> bool {
+    name.len() <= crate::limits::PUSHED_NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:".contains(&byte))
+}
+
 /// Returns the name of an image without its tag and its digest.
 pub fn repository(name: &str) -> &str {
     let name = name.split_once('@').map_or(name, |(name, _)| name);

@@ -143,6 +143,11 @@ impl<'a> Template<'a> {
         self.0.pod.is_some()
     }
 
+    /// Whether it needs files or images from the cluster's store, which agents before protocol 9 cannot fetch.
+    pub fn has_trees(self) -> bool {
+        self.0.trees().next().is_some()
+    }
+
     /// Returns the containers in the order in which they start. An app has one.
     pub fn containers(self) -> impl Iterator<Item = TemplateContainer<'a>> {
         let (instance, pod) = (self.0, self.0.pod.as_deref());
@@ -269,6 +274,7 @@ impl<'a> TemplateContainer<'a> {
         app.user = declared.user.clone().or(app.user.take().filter(|_| pod.main.is_none()));
         app.devices.clear();
         app.fetch.clone_from(&declared.artifacts);
+        app.files.clone_from(&declared.files);
         app.resource_limits.clone_from(&declared.resource_limits);
         app.tty = declared.tty;
         let grace = declared.lifecycle.and_then(|lifecycle| lifecycle.kill_grace_period_seconds);
@@ -307,7 +313,7 @@ impl<'a> TemplateContainer<'a> {
     fn trimmed(&self, mut app: App) -> App {
         if self.holds_network() {
             // It keeps the artifacts, since a login for the registry may be among them.
-            (app.cmd, app.args, app.env, app.devices) = Default::default();
+            (app.cmd, app.args, app.env, app.devices, app.files) = Default::default();
             (app.tty, app.resource_limits, app.task_kill_grace_period_seconds) = (None, None, Some(0));
             // The others may need the network until they have ended.
             app.unreachable_strategy = UnreachableStrategy::Disabled;

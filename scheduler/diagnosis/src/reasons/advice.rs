@@ -217,7 +217,8 @@ fn pull_advice(failure: PullFailure, host: &str) -> String {
              do; or correct the name of the image"
         ),
         PullFailure::Other => {
-            "correct the name of the image, or push it to a registry from which the agents can pull it"
+            "correct the name of the image, or push it to a registry from which the agents can pull it; for a local build: \
+             `clusterctl images push IMAGE`, and deploy again"
                 .to_owned()
         }
     }

@@ -93,7 +93,8 @@ pub fn definitions(state: &State, agent: &AgentId, last: Fence, tasks: &[TaskId]
 /// Leaves out best-effort tasks and those with several containers or trees, for an agent of a release before them. None is placed on
 /// such an agent, but an agent may go back to an earlier release.
 pub(super) fn without_composites(mut assignments: Assignments) -> Assignments {
-    let is_composite = |app: &JsonApp| app.0.template().is_composite() || app.0.best_effort || app.0.template().has_trees();
+    let is_composite =
+        |app: &JsonApp| app.0.template().is_composite() || app.0.best_effort || app.0.template().has_trees();
     if !assignments.apps.iter().any(is_composite) {
         return assignments;
     }

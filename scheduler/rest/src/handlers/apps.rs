@@ -371,6 +371,15 @@ pub(crate) async fn restart(api: &ApiContext, request: &ApiRequest, path: &str) 
     let (accepted, ()) = changes::deploy(api, request.query.flag("force", false), |state| {
         let id = id_to_change(api, state, path)?;
         let if_match = etag::expected_version(request, state, id.as_str())?;
+        // A restart takes the image that a tag means now. If that was pushed, it is a part of the definition.
+        if let Some(app) = state.app(&id).map(|entry| &entry.app) {
+            let pushed_images = app.find_pushed_images(|name| state.pushed_image(id.as_str(), name));
+            if pushed_images != app.pushed_images {
+                let app = App { pushed_images, version_info: None, ..App::clone(app) };
+                let put = vec![PutApp::replacing_current(state, app)];
+                return Ok((AppChanges { put, if_match, ..AppChanges::default() }, ()));
+            }
+        }
         Ok((AppChanges { restart: vec![id], if_match, ..AppChanges::default() }, ()))
     })
     .await?;

@@ -153,7 +153,9 @@ fn job_command(api: &ApiContext, state: &State, job: Job) -> Command {
 
 /// Returns the state after a command.
 fn applied(state: &State, command: Command) -> Result<State, RefusalReason> {
-    let (mut after, entry) = (state.clone(), CommandEntry { at: now(), seed: 0, commands: vec![command] });
+    let mut after = state.clone();
+    after.assume_uploads(&command);
+    let entry = CommandEntry { at: now(), seed: 0, commands: vec![command] };
     match after.apply(state.index + 1, entry).0.pop() {
         Some(Outcome::Refused(refusal)) => Err(refusal),
         _ => Ok(after),

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use master::tree_store::{self, TreeUpload};
-use spec::ids::{AgentId, TreeId, TreeKey};
+use spec::ids::{AgentId, GroupId, TreeId, TreeKey};
 use spec::limits::{ID_BYTES_MAX, MANIFEST_BYTES_MAX};
 use state::Command;
 use transfer::TransferError;
@@ -48,17 +48,22 @@ pub(crate) async fn commit(api: &ApiContext, request: &ApiRequest, id: &str) -> 
     }))
 }
 
-/// Returns the tree that a request is about. A client need not know the group of its token, so a group around that stands for it.
+/// Returns the tree that a request is about.
 fn key_of(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult<TreeKey> {
     let tree = id.parse::<TreeId>().map_err(|error| ApiError::unprocessable(error.to_string()))?;
+    Ok(TreeKey { group: group_of(api, request)?, tree })
+}
+
+/// Returns the group that a request is about. A client need not know the group of its token, so a group around that stands for it.
+pub(super) fn group_of(api: &ApiContext, request: &ApiRequest) -> ApiResult<GroupId> {
     let (asked, own) = (group_id(request.query.get("group").unwrap_or("/"))?, api.cluster.token_group());
     if asked.as_str().len() > ID_BYTES_MAX {
         return Err(ApiError::unprocessable("The id of the group is too long"));
     }
     if asked.contains(own.as_str()) {
-        Ok(TreeKey { group: own, tree })
+        Ok(own)
     } else if own.contains(asked.as_str()) {
-        Ok(TreeKey { group: asked, tree })
+        Ok(asked)
     } else {
         Err(ApiError::forbidden(format!(
             "The access token is for the group {own}, and this is about {asked}"

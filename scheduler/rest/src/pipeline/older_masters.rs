@@ -54,6 +54,7 @@ fn new_feature(document: &Value) -> Option<&'static str> {
         ("perAgent", "perAgent"),
         ("sidecars", "sidecars"),
         ("initContainers", "init containers"),
+        ("files", "files"),
         ("priority", "priorities"),
         ("bestEffort", "bestEffort"),
     ];

@@ -20,8 +20,8 @@ use crate::access::RoutePermission::{Anyone, Needs};
 use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
 use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
-    agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters, metrics,
-    pods, queue, quotas, rejections, rights, status, task_files, tasks, trees, trust, volumes,
+    agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters,
+    metrics, pods, queue, quotas, rejections, rights, status, task_files, tasks, trees, trust, volumes,
 };
 use crate::requests::cost::Cost::{
     Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Transfer, Waiting,
@@ -48,7 +48,8 @@ const fn always(role: AccessRole, subject: Subject) -> RoutePermission {
 const FORCE: Field = Field("force", Flag, "Cancels other deployments of the same apps.");
 const TREE_GROUP: Field =
     Field("group", Text, "The group whose apps and jobs may use the tree; at most that of the access token.");
-const HOLDER: Field = Field("holder", Text, "One of the `holders` that the manifest was answered with. Repeat it for each.");
+const HOLDER: Field =
+    Field("holder", Text, "One of the `holders` that the manifest was answered with. Repeat it for each.");
 const PARTIAL: Field =
     Field("partialUpdate", Flag, "With `false` the document replaces the whole definition.");
 const OF_STABLE: Field = Field(

@@ -120,10 +120,11 @@ impl ApplyContext<'_> {
             evicted: 0,
             evictions: Vector::new(),
         };
-        let gang = Gang::of(&entry.job);
+        let (gang, saved) = (Gang::of(&entry.job), entry.job.clone());
+        let pushed = saved.with_pushed_images(|name| self.state.pushed_image(&job.path(), name));
         let run = Arc::new(Run {
             info,
-            job: entry.job.clone(),
+            job: pushed.map_or(saved, Arc::new),
             retry_at: None,
             stop: None,
             gang,

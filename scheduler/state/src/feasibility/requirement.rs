@@ -45,6 +45,8 @@ pub enum RequirementKind {
     },
     /// The agent must be the one that has the volumes of the instance.
     Data { agent: AgentId, hostname: String },
+    /// No agent meets it: a backup, a restore or a move holds the volumes of the instance.
+    HeldData,
 }
 
 /// Whether a requirement that counts tasks admits one more task on an agent, from best to worst.
@@ -76,7 +78,8 @@ impl Requirement {
                 RequirementKind::Attribute(constraint)
             }
         });
-        let protocol = (template.is_composite() || template.is_best_effort()).then_some(CONTAINERS_SINCE);
+        let protocol = (template.is_composite() || template.is_best_effort() || template.has_trees())
+            .then_some(CONTAINERS_SINCE);
         let protocol =
             protocol.or(template.is_indexed().then_some(ROLES_SINCE)).map(RequirementKind::Protocol);
         let kinds = std::iter::once(role).chain(template.runtimes().map(RequirementKind::Runtime));
@@ -98,7 +101,9 @@ impl Requirement {
     pub fn reason(&self) -> Reason {
         match self.kind {
             RequirementKind::Role(_) => Reason::UnfulfilledRole,
-            RequirementKind::Data { .. } => Reason::NoCorrespondingReservationFound,
+            RequirementKind::Data { .. } | RequirementKind::HeldData => {
+                Reason::NoCorrespondingReservationFound
+            }
             _ => Reason::UnfulfilledConstraint,
         }
     }
@@ -131,7 +136,7 @@ impl Requirement {
             RequirementKind::Role(_) => Some(Cow::Borrowed(info.role_name())),
             RequirementKind::Runtime(kind) => info.runtimes.reason_against(*kind).map(Cow::Borrowed),
             RequirementKind::Protocol(_) => Some(Cow::Borrowed(&info.version)),
-            RequirementKind::Data { .. } => None,
+            RequirementKind::Data { .. } | RequirementKind::HeldData => None,
             RequirementKind::Attribute(constraint) | RequirementKind::Distribution { constraint, .. } => {
                 field_value(info, &constraint.field)
             }
@@ -237,13 +242,14 @@ impl Requirement {
             RequirementKind::Protocol(CONTAINERS_SINCE) => {
                 let version = &info.version;
                 format!(
-                    "agents run pods, sidecars, init containers and best-effort runs since version 0.4, this one has {version}: upgrade it"
+                    "agents run pods, sidecars, init containers, best-effort runs, and tasks with files or pushed images since version 0.4, this one has {version}: upgrade it"
                 )
             }
             RequirementKind::Protocol(protocol) => {
                 format!("needs an agent with protocol {protocol}, this one has {}: upgrade it", info.version)
             }
             RequirementKind::Data { hostname, .. } => format!("the data of this instance is on {hostname}"),
+            RequirementKind::HeldData => "the volumes of this instance are being copied".to_owned(),
             RequirementKind::Attribute(constraint) | RequirementKind::Distribution { constraint, .. } => {
                 let words = [constraint.field.as_str(), constraint.operator.name()];
                 let words: Vec<_> = words.into_iter().chain(constraint.value.as_deref()).collect();
@@ -278,6 +284,8 @@ pub const ROLES_SINCE: u16 = 7;
 pub const JOB_VOLUMES_SINCE: u16 = 8;
 /// The first version of the protocol in which a task may have several containers, or be best-effort.
 const CONTAINERS_SINCE: u16 = 9;
+/// The first version of the protocol in which agents copy persistent volumes.
+pub(crate) const VOLUME_TRANSFERS_SINCE: u16 = 9;
 /// Separates the version of an agent from its protocol, as in `0.3.0+protocol.8`. The leader adds the protocol if it is older
 /// than its own (`agent_sessions::admission`).
 pub const OLD_PROTOCOL: &str = "+protocol.";

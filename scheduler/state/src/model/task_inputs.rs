@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::image::{ImageHashes, ImagePin};
+use spec::ids::{GroupId, TreeId, TreeKey};
+use spec::image::{ImageHashes, ImagePin, pushed_name};
 use spec::time::Timestamp;
 
-use super::{AppEntry, State, Task};
+use super::{AppEntry, Command, JobCommand, State, Task};
 
 /// The inputs of one configuration of an app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +90,29 @@ impl AppEntry {
 }
 
 impl State {
+    /// Returns the pushed image that a name stands for now in the app or job at `path`.
+    pub fn pushed_image(&self, path: &str, name: &str) -> Option<TreeId> {
+        if self.store.images.is_empty() {
+            return None;
+        }
+        let name = pushed_name(name);
+        // A group could push anything under a name that its policy allows, so only pushes for the whole cluster count there.
+        let is_restricted = self.access.policy_in(&GroupId::parse(path).ok()?).images.is_some();
+        Some(self.store.image_for(if is_restricted { "/" } else { path }, &name)?.1.tree)
+    }
+
+    /// Pretends that the files which a command names are uploaded. Only for a dry run, before which clients upload nothing.
+    pub fn assume_uploads(&mut self, command: &Command) {
+        let job = match command.change() {
+            Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. }) => Some(job),
+            _ => None,
+        };
+        let of_apps = command.put_apps().iter().flat_map(|put| put.app.0.trees());
+        for tree in of_apps.chain(job.into_iter().flat_map(|job| job.trees())) {
+            self.store.trees.entry(TreeKey { group: GroupId::root(), tree }).or_default();
+        }
+    }
+
     /// Returns the image that tasks of a definition of an app have to run.
     pub fn pinned_image_of(&self, app: &App) -> Option<ImagePin> {
         let inputs = self.app(&app.id)?.inputs_of(app.config_version())?;

@@ -35,6 +35,7 @@ fn history(level: FeatureLevel) -> TestState {
         super::routing::use_routes(&mut test);
         super::certificates::use_certificates(&mut test);
         super::store::use_store(&mut test);
+        super::store::use_uploads(&mut test);
         super::volume_transfers::use_transfers(&mut test);
     }
     test

@@ -79,6 +79,33 @@ pub(super) fn use_store(test: &mut TestState) {
     change(test, StoreCommand::Forget { trees: vec![(forgotten, used_at)] });
 }
 
+/// Uses the tree and the tag that [`use_store`] leaves, in an app and in a run.
+pub(super) fn use_uploads(test: &mut TestState) {
+    let kept = key("/shop", 101);
+    let mut apps = with_files("/shop/files", &kept);
+    apps[0].pushed_images.insert("web".to_owned(), kept.tree);
+    assert!(matches!(test.deploy(apps), Outcome::Deployed { .. }));
+    let run = json!({"docker": {"image": "web"}, "files": [{"target": ".", "tree": kept.tree}]});
+    test.run_job(JobCommand::Create { job: crate::testing::fixture::job("shop.pushed", json!({}), run) });
+    let run = test.start("shop.pushed");
+    assert_eq!(test.state.runs[&run].job.definition(&run).pushed_image(), Some(kept.tree));
+}
+
+#[test]
+fn a_name_means_the_image_of_the_closest_group_unless_a_policy_lists_images() {
+    let mut test = with_agents(2);
+    for key in [key("/", 1), key("/shop", 2), key("/blog", 3)] {
+        upload(&mut test, &key);
+        change(&mut test, tag_image(&key));
+    }
+    let policy = spec::policy::Policy { images: Some(vec!["web".to_owned()]), ..Default::default() };
+    let policy = Some(GroupPolicy { policy, ..GroupPolicy::default() });
+    test.run(Command::Access(AccessCommand::SetPolicy { group: GroupId::parse("/blog").unwrap(), policy }));
+    let found = ["/web", "/shop/eu/web", "/blog/web"].map(|path| test.state.pushed_image(path, "web"));
+    assert_eq!(found, [1, 2, 1].map(|number| Some(TreeId([number; 32]))));
+    assert_eq!(test.state.pushed_image("/web", "web:2"), None);
+}
+
 #[test]
 fn trees_of_one_top_level_group_prefer_the_same_agents_and_none_of_an_older_release() {
     let mut test = with_agents(5);

@@ -60,6 +60,7 @@ impl TriedChange {
     ) -> Result<Self, PlanRefusal> {
         let mut ids: Vec<AppId> = command.put_apps().iter().map(|put| put.app.0.id.clone()).collect();
         let mut after = state.clone();
+        after.assume_uploads(&command);
         let batch = CommandEntry { at: options.now, seed: options.seed, commands: vec![command] };
         let (outcomes, applied) = after.apply(state.index + 1, batch);
         if let Some(Outcome::Refused(refusal)) = outcomes.into_iter().next() {

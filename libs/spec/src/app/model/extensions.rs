@@ -3,7 +3,7 @@
 //! requests with `extensions=true`.
 //!
 //! They say how tasks are replaced, ended and reached. A change of them alone replaces no task. The checksums of artifacts,
-//! `devices`, `indexed`, `perAgent` and `initContainers` are exceptions: they say what the tasks run, and with what. So is `stopAfterSeconds`: agent and
+//! `devices`, `files`, `pushedImages`, `indexed`, `perAgent` and `initContainers` are exceptions: they say what the tasks run, and with what. So is `stopAfterSeconds`: agent and
 //! leader have to know the same value for a task, that of the definition from which it was started.
 
 use std::borrow::Cow;
@@ -34,7 +34,11 @@ impl App {
         let has_checksum = self.fetch.iter().chain(of_pod).any(|artifact| artifact.sha256.is_some());
         let has_init = self.pod.as_ref().is_some_and(|pod| !pod.init_containers.is_empty());
         let is_stopped = self.unreachable_strategy.stop_after_seconds().is_some();
-        self.has_any(ExtensionKind::Run) || is_stopped || has_checksum || has_init
+        self.has_any(ExtensionKind::Run)
+            || is_stopped
+            || has_checksum
+            || has_init
+            || self.trees().next().is_some()
     }
 
     /// Whether the fields that replace no task are the same in `other`.
@@ -58,6 +62,7 @@ impl App {
         app.copy_extensions(&USUAL);
         app.copy_all(ExtensionKind::Run, &USUAL);
         app.pod.iter_mut().for_each(|pod| pod.init_containers.clear());
+        app.pod.iter_mut().flat_map(|pod| &mut pod.containers).for_each(|it| it.files.clear());
         let of_pod = app.pod.iter_mut().flat_map(|pod| &mut pod.containers).flat_map(|it| &mut it.artifacts);
         app.fetch.iter_mut().chain(of_pod).for_each(|artifact| artifact.sha256 = None);
         app.unreachable_strategy = app.unreachable_strategy.with_stop_after(None);

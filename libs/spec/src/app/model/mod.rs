@@ -11,6 +11,7 @@
 mod checks;
 mod container;
 mod extensions;
+mod files;
 mod network;
 mod pod;
 mod route;
@@ -21,6 +22,7 @@ pub use super::table::App;
 pub use checks::*;
 pub use container::*;
 pub(super) use extensions::ExtensionKind;
+pub use files::TaskFiles;
 pub use network::*;
 pub use pod::*;
 pub use route::*;

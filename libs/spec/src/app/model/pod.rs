@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     App, Artifact, EnvValue, ExecCheck, ExecCommand, ExecutorResources, HttpScheme, LinuxInfo,
-    PersistentVolume, PortMapping, Protocol, PullConfig, ResourceLimits, is_default, whole_as_integer,
+    PersistentVolume, PortMapping, Protocol, PullConfig, ResourceLimits, TaskFiles, is_default,
+    whole_as_integer,
 };
 
 /// What an instance with several containers has beyond an app. The other fields of its [`App`] describe the instance as a whole:
@@ -57,6 +58,8 @@ pub struct PodContainer {
     pub volume_mounts: Vec<VolumeMount>,
     #[serde(skip_serializing_if = "is_default")]
     pub artifacts: Vec<Artifact>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub files: Vec<TaskFiles>,
     #[serde(skip_serializing_if = "is_default")]
     pub labels: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "is_default")]

@@ -112,6 +112,7 @@ const AS_IN_APPS: &[(&str, &str)] = &[
     ("containers[].healthCheck.timeoutSeconds", "healthChecks[].timeoutSeconds"),
     ("containers[].environment", "env"),
     ("containers[].artifacts", "fetch"),
+    ("containers[].files", "files"),
     ("containers[].resourceLimits", "resourceLimits"),
     ("containers[].labels", "labels"),
     ("containers[].tty", "tty"),

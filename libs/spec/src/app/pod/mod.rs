@@ -37,9 +37,12 @@ fn keep_extensions(raw: &mut RawApp, current: &App, keeps_init_containers: bool)
         let limits = known.init_containers.iter().map(|it| it.resource_limits.clone().map(update::limits));
         raw.container_limits.splice(..0, limits);
     }
-    for PodContainer { name, artifacts, .. } in &mut pod.containers {
+    for PodContainer { name, artifacts, files, .. } in &mut pod.containers {
         if let Some(known) = known.containers.iter().find(|known| known.name == *name) {
             *artifacts = update::with_known_checksums(std::mem::take(artifacts), &known.artifacts);
+            if files.is_empty() {
+                files.clone_from(&known.files);
+            }
         }
     }
     let is_disabled = raw.unreachable_strategy == Some(UnreachableStrategy::Disabled);
@@ -48,6 +51,7 @@ fn keep_extensions(raw: &mut RawApp, current: &App, keeps_init_containers: bool)
     raw.release = raw.release.or(current.upgrade_strategy.release);
     raw.indexed = raw.indexed.or(Some(current.indexed));
     raw.priority = raw.priority.or(Some(current.priority));
+    raw.pushed_images = Some(current.pushed_images.clone());
     raw.routes.get_or_insert_with(|| current.routes.clone());
     raw.per_agent = raw.per_agent.or(Some(current.per_agent));
     raw.task_kill_delay_seconds = raw.task_kill_delay_seconds.or(current.task_kill_delay_seconds);
@@ -100,6 +104,7 @@ pub fn document(app: &App) -> Value {
         "perAgent": app.per_agent,
         "priority": (app.priority != 0).then_some(app.priority),
         "indexed": app.indexed,
+        "pushedImages": app.pushed_images,
         "routes": app.routes,
         "taskKillDelaySeconds": app.task_kill_delay_seconds,
     }))

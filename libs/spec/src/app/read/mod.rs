@@ -4,6 +4,7 @@
 
 pub(super) mod checks;
 pub(super) mod container;
+pub(super) mod files;
 pub(super) mod grammar;
 pub(super) mod group;
 pub(super) mod json;

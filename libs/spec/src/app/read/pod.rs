@@ -94,6 +94,8 @@ pub(super) fn pod(node: JsonNode<'_>, id: Option<&str>) -> Option<RawApp> {
         legacy_shared_cgroups: object.optional("legacySharedCgroups", JsonNode::flag) == Some(true),
         omits_networks: networks.as_ref().is_none_or(Vec::is_empty),
     };
+    // Responses have it, and the masters set it.
+    object.get("pushedImages");
     let indexed = object.optional("indexed", JsonNode::flag);
     let scheduled = object.optional("scheduling", |node| scheduling(node, indexed == Some(true)));
     Some(RawApp {
@@ -212,6 +214,7 @@ fn container(node: JsonNode<'_>, list: ContainerList) -> Option<(PodContainer, O
         health_check: object.optional("healthCheck", health_check),
         volume_mounts: object.optional("volumeMounts", |node| node.list(mount)).unwrap_or_default(),
         artifacts: object.optional("artifacts", |node| node.list(artifact)).unwrap_or_default(),
+        files: object.optional("files", super::files::files).unwrap_or_default(),
         labels: object.optional("labels", labels).unwrap_or_default(),
         lifecycle: object.optional("lifecycle", lifecycle),
         tty: object.optional("tty", JsonNode::flag),

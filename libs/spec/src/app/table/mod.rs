@@ -35,7 +35,7 @@ use super::read::json::{JsonNode, JsonObject};
 use super::read::*;
 use super::stored::values;
 use super::update;
-use crate::ids::AppId;
+use crate::ids::{AppId, TreeId};
 use crate::primitives::time::Timestamp;
 use crate::validation::field::FieldKind::{Choice, Flag, Integer, Number, Text};
 use crate::validation::violation::Violation;
@@ -88,6 +88,7 @@ app_fields! {
     32 executor_resources "executorResources": optional ExecutorResources, read executor_resources,
         stored json;
     16 fetch "fetch": omitted Vec<Artifact>, read |node| node.list(artifact), stored json;
+    47 files "files": omitted Vec<TaskFiles>, read super::read::files::files, stored json, extension Run;
     /// GPUs of each task.
     8 gpus "gpus": always u32 = 0, read count, stored plain, shown One(Integer), after "disk";
     14 health_checks "healthChecks": omitted Vec<HealthCheck>, read |node| node.set(checks::health_check),
@@ -128,6 +129,8 @@ app_fields! {
     /// Work of higher priority is placed first, and evicts work of lower priority if there is no room; 0 without it.
     44 priority "priority": omitted i32, read JsonNode::priority, stored plain, shown One(Integer), after "perAgent",
         extension Rollout;
+    /// The trees of those images that were pushed, by their names in the definition. The masters set this, whatever a document says.
+    48 pushed_images "pushedImages": omitted BTreeMap<String, TreeId>, read |_| None, stored plain, extension Run;
     33 readiness_checks "readinessChecks": omitted Vec<ReadinessCheck>,
         read |node| node.list(checks::readiness_check), stored json;
     // Our fields of `upgradeStrategy`, which is `None` if it contains only these.

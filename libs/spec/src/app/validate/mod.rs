@@ -22,7 +22,7 @@ pub(crate) use volume::persistent_volume_violations;
 use std::fmt::Display;
 
 use super::context::AppRoles;
-use super::model::{App, Artifact};
+use super::model::{App, Artifact, TaskFiles};
 use super::raw::RawApp;
 use crate::ids::canonical_path;
 use crate::limits::{DEPENDENCIES_MAX, ID_BYTES_MAX, ID_SEGMENTS_MAX};
@@ -115,6 +115,8 @@ fn identity(subject: ValidationInput<'_>, found: &mut Findings) {
     found.require(id != "/", "/", "must not be root");
     dependencies("/dependencies", app.dependencies.as_deref().unwrap_or_default(), found);
     command(subject, found);
+    let has_image = app.container.as_ref().is_some_and(|container| container.docker.is_some());
+    found.0.extend(TaskFiles::violations(app.files.as_deref().unwrap_or_default(), "", has_image));
     for (n, artifact) in app.fetch.iter().flatten().enumerate() {
         let at = format!("/fetch({n})/uri");
         found.require(uri::is_valid(&artifact.uri), at, "URI has invalid syntax.");

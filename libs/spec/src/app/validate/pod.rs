@@ -142,6 +142,7 @@ fn any_container(at: &str, declared: &PodContainer, volumes: &[PodVolume], found
     for (n, artifact) in declared.artifacts.iter().enumerate() {
         checksum(&format!("{at}/artifacts({n})"), artifact, found);
     }
+    found.0.extend(TaskFiles::violations(&declared.files, at, declared.image.is_some()));
     declared.linux_info.iter().for_each(|info| container::linux_info(at, info, found));
 }
 

@@ -1,0 +1,85 @@
+//! The steps of a launch that take something from the cluster's store: a pushed image, and `files`.
+
+use std::io;
+
+use blobs::FileOwner;
+use spec::image_pull::progress_text;
+use spec::runtime::RuntimeKind;
+use transfer::TransferBody;
+
+use crate::sandbox::FetchUsers;
+use crate::sandbox::task_files::write_files;
+use crate::task::{FilesUser, LaunchSpec, ProgressFn, Runtime, RuntimeError};
+use crate::trees::TreeCache;
+
+/// Brings the image of a launch to this machine: from the store if it was pushed, and otherwise from its registry.
+pub(super) async fn fetch_image(
+    runtime: &dyn Runtime,
+    launch: &LaunchSpec,
+    trees: &TreeCache,
+    progress: &ProgressFn,
+) -> Result<(), RuntimeError> {
+    let (Some(name), Some(tree)) = (launch.app.image(), launch.app.pushed_image()) else {
+        return runtime.fetch(launch, progress).await;
+    };
+    let archive = async move {
+        progress(&progress_text(name, None));
+        let found = trees.fetch(launch.app.id.as_str(), tree).await;
+        let found = found.map_err(|error| failure(&error, &format!("the pushed image {name}")))?;
+        Ok(TransferBody::written_by(move |out| blobs::write_tar(&found.tree, &mut &found, out)))
+    };
+    runtime.load_image(tree, Box::pin(archive)).await
+}
+
+/// Writes the `files` of a launch into its sandbox, after its image is fetched. They may take `bytes_max`.
+pub(super) async fn fetch_files(
+    runtime: &dyn Runtime,
+    launch: &LaunchSpec,
+    trees: &TreeCache,
+    bytes_max: u64,
+    progress: &ProgressFn,
+) -> Result<(), RuntimeError> {
+    if launch.app.files.is_empty() {
+        return Ok(());
+    }
+    progress("fetching files");
+    let (kind, of_image, mut bytes) = (runtime.kind(), runtime.files_user(launch).await?, 0_u64);
+    let mut all: Vec<_> = launch.app.files.iter().cloned().enumerate().collect();
+    // A target inside another one is written after it, whatever their order in the definition.
+    all.sort_by_cached_key(|(_, files)| files.path());
+    for (position, files) in all {
+        let what = format!("the files for {}", files.target);
+        let found = trees.fetch(launch.app.id.as_str(), files.tree).await;
+        let found = found.map_err(|error| failure(&error, &what))?;
+        bytes = bytes.saturating_add(found.tree.bytes());
+        if bytes > bytes_max {
+            let (needed, disk) = (bytes.div_ceil(1 << 20), bytes_max >> 20);
+            return Err(RuntimeError::Failed(format!(
+                "its files take at least {needed} MiB, but its `disk` is {disk} MiB"
+            )));
+        }
+        let (sandbox, user) = (launch.sandbox.clone(), launch.app.user.clone());
+        let write = move || {
+            let user = of_image.map_or_else(|| user_of_machine(kind, user.as_deref()), Ok)?;
+            write_files(&sandbox, &files, position, &found.tree, user, &mut &found)
+        };
+        let written = tokio::task::spawn_blocking(write).await;
+        written
+            .unwrap_or_else(|error| Err(io::Error::other(error)))
+            .map_err(|error| failure(&error, &what))?;
+    }
+    Ok(())
+}
+
+/// Returns the owner of the sandbox.
+fn user_of_machine(kind: RuntimeKind, user: Option<&str>) -> io::Result<FilesUser> {
+    let users = match kind {
+        RuntimeKind::Process => FetchUsers::of_process(user)?,
+        RuntimeKind::Docker | RuntimeKind::Hollow => FetchUsers::of_container(user)?,
+    };
+    Ok(users.owner.map_or(FilesUser::Agent, |it| FilesUser::Owner(FileOwner { uid: it.uid, gid: it.gid })))
+}
+
+fn failure(error: &io::Error, what: &str) -> RuntimeError {
+    RuntimeError::of_io(error, format!("fetching {what} failed: {error}"))
+}

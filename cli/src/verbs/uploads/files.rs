@@ -1,0 +1,152 @@
+//! Replaces each `source` in the `files` of a document by the id of its content, and uploads that. The id is a hash, so a plan needs
+//! no upload, and files that have not changed give the same definition.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use blobs::{Scan, ScanMode};
+use client::MasterClient;
+use serde_json::{Value, json};
+use spec::ids::{GroupId, TreeId, TreeKey};
+
+use super::parts::parts_of;
+use crate::host::text_file::shown_name;
+use crate::output::terminal;
+
+/// An entry of `files` that names a local path.
+#[derive(Debug)]
+pub struct LocalSource {
+    /// The file or directory.
+    pub path: PathBuf,
+    /// The JSON pointer of the entry.
+    pointer: String,
+    /// The group that contains its app or job.
+    group: GroupId,
+}
+
+/// Returns the local paths that the document in `file` names. They are relative to its directory.
+pub fn sources_of(document: &Value, file: &str) -> Vec<LocalSource> {
+    let (directory, mut found) = (Path::new(file).parent().unwrap_or(Path::new("")), Vec::new());
+    for part in parts_of(document) {
+        let list = format!("{}/files", part.pointer);
+        for (n, entry) in document.pointer(&list).and_then(Value::as_array).into_iter().flatten().enumerate()
+        {
+            let Some(source) = entry["source"].as_str() else { continue };
+            let (pointer, group) = (format!("{list}/{n}"), part.owner.parent().unwrap_or_else(GroupId::root));
+            found.push(LocalSource { path: directory.join(source), pointer, group });
+        }
+    }
+    found
+}
+
+/// The files that documents refer to, and that the cluster may not have yet.
+#[derive(Debug, Default)]
+pub struct LocalFiles {
+    /// Many apps may name the same path, which is read once.
+    scans: BTreeMap<PathBuf, Arc<Scan>>,
+    /// Each tree with the path that it was read from.
+    uploads: BTreeMap<TreeKey, (PathBuf, Arc<Scan>)>,
+}
+
+impl LocalFiles {
+    /// Reads the sources of the document in `file`, and puts their ids in their place.
+    pub async fn add(&mut self, document: &mut Value, file: &str) -> anyhow::Result<()> {
+        for LocalSource { path, pointer, group } in sources_of(document, file) {
+            let Some(entry) = document.pointer_mut(&pointer).and_then(Value::as_object_mut) else { continue };
+            let at = || format!("{}: {pointer}/source", shown_name(file));
+            let is_empty = entry.remove("source").is_some_and(|source| source == "");
+            ensure!(!is_empty, "{}: must not be empty", at());
+            let scan = match self.scans.get(&path) {
+                Some(scan) => scan.clone(),
+                None => scan(&path, ScanMode::Plain).await.with_context(at)?,
+            };
+            let target = entry.get("target").and_then(Value::as_str).unwrap_or_default();
+            let is_directory = target == "." || target.ends_with('/');
+            ensure!(
+                !(scan.tree.is_file() && is_directory),
+                "{}: is a file, so `target` must include its name",
+                at()
+            );
+            self.scans.insert(path.clone(), scan.clone());
+            entry.insert("tree".to_owned(), json!(self.remember(group, path, scan)));
+        }
+        Ok(())
+    }
+
+    /// Lets a job start in a copy of a directory, without what git ignores.
+    pub async fn add_workdir(&mut self, job: &mut Value, directory: &Path) -> anyhow::Result<()> {
+        ensure!(directory.is_dir(), "--workdir: {} is not a directory", directory.display());
+        let group = parts_of(job).pop().and_then(|part| part.owner.parent()).unwrap_or_else(GroupId::root);
+        let scan = scan(directory, ScanMode::WithoutIgnored).await?;
+        let tree = self.remember(group, directory.to_owned(), scan);
+        let add = |files: &mut Value| match files {
+            Value::Array(list) => list.push(json!({"target": ".", "tree": tree})),
+            Value::Null => *files = json!([{"target": ".", "tree": tree}]),
+            _ => {}
+        };
+        add(&mut job["run"]["files"]);
+        // The list of a role takes the place of that of `run`.
+        let roles = job.get_mut("roles").and_then(Value::as_array_mut).into_iter().flatten();
+        roles.filter_map(|role| role.get_mut("files")).for_each(add);
+        Ok(())
+    }
+
+    fn remember(&mut self, group: GroupId, path: PathBuf, scan: Arc<Scan>) -> TreeId {
+        let tree = scan.tree.id();
+        self.uploads.insert(TreeKey { group, tree }, (path, scan));
+        tree
+    }
+
+    /// Sends what the cluster lacks.
+    pub async fn upload(self, master: &MasterClient) -> anyhow::Result<()> {
+        for (key, (path, scan)) in self.uploads {
+            super::upload(master, &key.group, scan, &path.display().to_string()).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn scan(path: &Path, mode: ScanMode<'static>) -> anyhow::Result<Arc<Scan>> {
+    let root = path.to_owned();
+    let scan = tokio::task::spawn_blocking(move || blobs::scan(&root, mode)).await??;
+    scan.tree.check_storable().with_context(|| path.display().to_string())?;
+    for skipped in &scan.skipped {
+        let skipped = path.join(skipped);
+        terminal::print_error(&format!(
+            "note: skipped {}, which is a socket, a pipe or a device",
+            skipped.display()
+        ));
+    }
+    Ok(Arc::new(scan))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_source_becomes_an_id_that_changes_only_with_its_content() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("web.json").display().to_string();
+        let read = async |content: &str, target: &str| {
+            fs::write(directory.path().join("a.conf"), content).unwrap();
+            let mut app =
+                json!({"id": "/shop/web", "cmd": "true", "files": [{"source": "a.conf", "target": target}]});
+            LocalFiles::default().add(&mut app, &file).await.map(|()| app)
+        };
+        let first = read("1", "b.conf").await.unwrap();
+        assert!(first["files"][0].get("source").is_none() && first["files"][0]["tree"].is_string());
+        assert_eq!(read("1", "b.conf").await.unwrap(), first);
+        assert_ne!(read("2", "b.conf").await.unwrap(), first);
+        let error = read("1", "conf/").await.unwrap_err().to_string();
+        assert!(error.ends_with("/files/0/source: is a file, so `target` must include its name"), "{error}");
+
+        let (mut read_back, mut files) = (first.clone(), LocalFiles::default());
+        files.add(&mut read_back, &file).await.unwrap();
+        assert!(read_back == first && files.uploads.is_empty());
+    }
+}

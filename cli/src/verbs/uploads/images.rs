@@ -1,0 +1,220 @@
+//! `clusterctl images`, and what `deploy`, `apply` and `run` do about images of the local Docker.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use api::{AgentList, ImageList, PushedImageInfo};
+use client::{MasterClient, Method};
+use indicatif::HumanBytes;
+use serde_json::Value;
+use spec::GroupId;
+use spec::image::{is_pushable, pushed_name};
+
+use super::parts::parts_of;
+use crate::args::{ImageArgs, ImagesVerb, Output};
+use crate::host::local_docker::{self, LocalImage};
+use crate::output::table::{age, print_done, table};
+use crate::output::terminal;
+use crate::verbs::listing::Listing;
+
+const PATH: &str = "/v1/images";
+/// Time for which a change waits for the local Docker, only to find out whether to suggest a push.
+const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a change does with the images of its definitions that the local Docker has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalImages {
+    /// Says which ones the agents probably lack.
+    Suggest,
+    /// Says which ones it would push.
+    Plan,
+    /// Pushes them.
+    Push,
+}
+
+impl LocalImages {
+    /// Returns what `--push` and `--plan` ask for.
+    pub fn of(pushes: bool, only_plans: bool) -> Self {
+        match (pushes, only_plans) {
+            (false, _) => Self::Suggest,
+            (true, true) => Self::Plan,
+            (true, false) => Self::Push,
+        }
+    }
+
+    /// Does this for the images that a document names.
+    pub async fn handle(self, master: &MasterClient, document: &Value) -> anyhow::Result<()> {
+        let parts = parts_of(document).into_iter();
+        let used = parts.filter_map(|part| Some((part.image(document)?, part.owner)));
+        let used: BTreeSet<(&str, GroupId)> = used.filter(|(name, _)| is_pushable(name)).collect();
+        if used.is_empty() {
+            return Ok(());
+        }
+        let mut names: Vec<&str> = used.iter().map(|(name, _)| *name).collect();
+        names.dedup();
+        let inspecting = local_docker::inspect(&names);
+        let local = match self {
+            Self::Suggest => match tokio::time::timeout(SUGGESTION_TIMEOUT, inspecting).await {
+                Ok(Ok(local)) => local,
+                _ => return Ok(()),
+            },
+            Self::Plan | Self::Push => inspecting.await.context("--push finds no image to push")?,
+        };
+        // Older masters have no such list. The requests that follow report any other error.
+        let pushed = master.get::<ImageList>(PATH).await.map(|list| list.images);
+        let (has_store, pushed) = (pushed.is_ok(), pushed.unwrap_or_default());
+        let mut handled = BTreeSet::new();
+        for (name, owner) in &used {
+            let Some(image) = local.iter().find(|image| image.has_name(name)) else { continue };
+            let current = current_image(&pushed, name, owner);
+            let group = push_group(owner, current);
+            let is_there = current.is_some_and(|it| it.image_id == image.id() && it.copies > 0);
+            if is_there || !handled.insert((pushed_name(name), (self == Self::Push).then(|| group.clone()))) {
+                continue;
+            }
+            let note = match self {
+                Self::Push => {
+                    push(master, image, name, &group).await?;
+                    continue;
+                }
+                Self::Plan => {
+                    format!("{name} would be pushed; the plan does not show the change that this causes")
+                }
+                Self::Suggest if current.is_some() => {
+                    format!("the cluster does not have the local build of {name}: add --push to use it")
+                }
+                Self::Suggest
+                    if has_store && !image.is_in_registry(name) && has_other_machines(master).await =>
+                {
+                    format!(
+                        "{name} seems to exist only in the local Docker: add --push to send it to the cluster"
+                    )
+                }
+                Self::Suggest => continue,
+            };
+            terminal::print_error(&format!("note: {note}"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the pushed image that a name stands for in the app or job at `owner`.
+fn current_image<'p>(
+    pushed: &'p [PushedImageInfo],
+    name: &str,
+    owner: &GroupId,
+) -> Option<&'p PushedImageInfo> {
+    let name = pushed_name(name);
+    let is_around = |group: &str| GroupId::parse(group).is_ok_and(|group| group.contains(owner.as_str()));
+    pushed.iter().filter(|it| it.name == name && is_around(&it.group)).max_by_key(|it| it.group.len())
+}
+
+/// Returns the group to which `--push` sends an image: the top-level one, so that other teams keep theirs, or one further in whose
+/// image would hide it.
+fn push_group(owner: &GroupId, current: Option<&PushedImageInfo>) -> GroupId {
+    let current = current.and_then(|it| GroupId::parse(&it.group).ok()).filter(|group| !group.is_root());
+    let top_level = || std::iter::successors(owner.parent(), GroupId::parent).find(GroupId::is_top_level);
+    current.or_else(top_level).unwrap_or_else(GroupId::root)
+}
+
+/// Whether an agent may use another Docker than this machine's.
+async fn has_other_machines(master: &MasterClient) -> bool {
+    let own = rustix::system::uname();
+    let is_own = |name: &str| name == "localhost" || name == own.nodename().to_string_lossy();
+    let list = master.get::<AgentList>("/v2/agents?limit=2").await;
+    list.is_ok_and(|list| list.agents.iter().any(|agent| !is_own(&agent.hostname)))
+}
+
+/// Pushes an image, and returns the group that has it.
+async fn push(
+    master: &MasterClient,
+    image: &LocalImage,
+    name: &str,
+    group: &GroupId,
+) -> anyhow::Result<String> {
+    terminal::print_error(&format!("reading {name} from Docker"));
+    let stored = super::upload(master, group, Arc::new(image.save().await?), name).await?;
+    let query = form_urlencoded::Serializer::new(String::new())
+        .append_pair("group", &stored.group)
+        .append_pair("tree", &stored.id)
+        .append_pair("imageId", image.id())
+        .finish();
+    master.execute(Method::PUT, &format!("{PATH}/{name}?{query}"), None).await?;
+    Ok(stored.group)
+}
+
+/// Runs a verb of `images`.
+pub async fn run(master: &MasterClient, output: Output, verb: ImagesVerb) -> anyhow::Result<()> {
+    match verb {
+        ImagesVerb::List => list(master, output).await?.print(),
+        ImagesVerb::Push(args) => {
+            let (name, group) = checked(&args)?;
+            let found = local_docker::inspect(&[&args.image]).await?;
+            let group = push(master, &found[0], &name, &group).await?;
+            let (parsed, all) =
+                (GroupId::parse(&group)?, master.get::<ImageList>(PATH).await.unwrap_or_default());
+            for other in all
+                .images
+                .iter()
+                .filter(|it| it.name == name && it.group != group && parsed.contains(&it.group))
+            {
+                terminal::print_error(&format!(
+                    "note: {0} keeps its own {name}; --group {0} replaces that",
+                    other.group
+                ));
+            }
+            print_done(output, &format!("{name} is pushed for the apps and jobs in {group}"))
+        }
+        ImagesVerb::Remove(args) => {
+            let (name, group) = checked(&args)?;
+            master.execute(Method::DELETE, &format!("{PATH}/{name}?group={group}"), None).await?;
+            print_done(output, &format!("{name} is removed"))
+        }
+    }
+}
+
+fn checked(args: &ImageArgs) -> anyhow::Result<(String, GroupId)> {
+    let ImageArgs { image, group } = args;
+    ensure!(is_pushable(image), "{image} is not a name such as web or shop/web:1.2, without a digest");
+    Ok((pushed_name(image), GroupId::parse(group.as_deref().unwrap_or("/"))?))
+}
+
+/// Lists the pushed images.
+pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
+    let (answer, now) = (master.get(PATH).await?, master.now());
+    Listing::of(output, answer, |ImageList { images }| {
+        let mut rows = table(&["IMAGE", "GROUP", "IMAGE ID", "SIZE", "COPIES", "PUSHED"]);
+        for image in images {
+            rows.add_row([
+                image.name,
+                image.group,
+                format!("{:.12}", image.image_id.trim_start_matches("sha256:")),
+                HumanBytes(image.bytes).to_string(),
+                image.copies.to_string(),
+                age(image.pushed_at, now),
+            ]);
+        }
+        rows.lines(&[3, 4, 5], "no image was pushed; `clusterctl images push IMAGE` sends one")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_push_goes_to_the_top_level_group_unless_a_closer_one_has_the_name() {
+        let image = |group: &str| PushedImageInfo {
+            name: "web:latest".into(),
+            group: group.into(),
+            ..Default::default()
+        };
+        let pushed = ["/", "/shop/eu", "/blog"].map(image);
+        for (owner, expected) in [("/web", "/"), ("/shop/us/web", "/shop"), ("/shop/eu/web", "/shop/eu")] {
+            let owner = GroupId::parse(owner).unwrap();
+            assert_eq!(push_group(&owner, current_image(&pushed, "web", &owner)).as_str(), expected);
+        }
+    }
+}

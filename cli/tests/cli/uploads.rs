@@ -1,0 +1,57 @@
+//! Tests of `run --workdir` and of `files` in definitions, with real processes.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+
+use serde_json::json;
+
+use crate::test_cluster::CliCluster;
+
+#[test]
+fn a_run_starts_in_a_copy_of_its_work_directory_without_ignored_files() {
+    let (cluster, local) = (CliCluster::new(), tempfile::tempdir().unwrap());
+    let script = "#!/bin/sh\ncat link; test -L link && test ! -e big.log && echo written > data\n";
+    for (name, content) in
+        [("train.sh", script), ("data", "rows\n"), ("big.log", ""), (".gitignore", "*.log")]
+    {
+        fs::write(local.path().join(name), content).unwrap();
+    }
+    fs::set_permissions(local.path().join("train.sh"), PermissionsExt::from_mode(0o755)).unwrap();
+    symlink("data", local.path().join("link")).unwrap();
+    let args = ["run", "--cpus", "0.1", "--workdir", local.path().to_str().unwrap(), "--", "./train.sh"];
+    cluster.run(&args, "").expect_exit(0, &["rows"], &["uploaded"]);
+    let again = cluster.run(&args, "").expect_exit(0, &["rows"], &[]);
+    assert!(!again.err.contains("uploaded"), "{again}");
+    cluster.run(&["run", "--workdir", "/missing", "--", "true"], "").expect_exit(
+        1,
+        &[],
+        &["is not a directory"],
+    );
+}
+
+#[test]
+fn a_changed_file_is_a_new_version_and_a_rollback_brings_the_old_one_back() {
+    let (cluster, local) = (CliCluster::new(), tempfile::tempdir().unwrap());
+    let (file, settings) = (local.path().join("web.json"), local.path().join("settings.json"));
+    let app = json!({"id": "/t/web", "cmd": "exec sleep 1000", "cpus": 0.01, "mem": 32,
+        "upgradeStrategy": {"minHealthySeconds": 0}, "files": [{"source": "settings.json", "target": "conf/app.json"}]});
+    fs::write(&file, app.to_string()).unwrap();
+    let (file, folder) = (file.to_str().unwrap(), local.path().to_str().unwrap());
+    let run = |args: &[&str]| cluster.run(args, "").expect_exit(0, &[], &[]);
+    let content = || run(&["exec", "/t/web", "--", "cat", "conf/app.json"]).out;
+    cluster.run(&["deploy", file], "").expect_exit(1, &[], &["/files/0/source"]);
+
+    fs::write(&settings, "[1]").unwrap();
+    assert!(!run(&["deploy", "--plan", file]).err.contains("uploaded"));
+    assert!(run(&["deploy", file]).err.contains("uploaded"));
+    let (first, version) = (cluster.tasks("/t/web"), run(&["show", "/t/web", "--output", "json"]).json());
+    run(&["deploy", file]);
+    cluster.run(&["deploy", "-"], &version.to_string()).expect_exit(0, &[], &[]);
+    assert_eq!((cluster.tasks("/t/web"), content()), (first, "[1]".to_owned()));
+
+    fs::write(&settings, "[2]").unwrap();
+    run(&["apply", folder]);
+    assert_eq!(content(), "[2]");
+    run(&["rollback", "/t/web"]);
+    assert_eq!(content(), "[1]");
+}

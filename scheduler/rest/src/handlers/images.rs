@@ -1,0 +1,76 @@
+//! Handlers of Gantry's own `/v1/images`: the names of images that were uploaded as trees.
+
+use api::{ImageList, PushedImageInfo};
+use axum::http::StatusCode;
+use axum::response::Response;
+use spec::ids::{TreeId, TreeKey};
+use spec::image::{ImageHashes, is_pushable, pushed_name};
+use state::{Command, ImageTag, PushedImage, State, StoreCommand};
+
+use crate::context::ApiContext;
+use crate::handlers::changes;
+use crate::handlers::trees::group_of;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+
+/// `GET /v1/images`.
+pub(crate) fn list(api: &ApiContext) -> Response {
+    let state = api.cluster.state();
+    let images = state.store.images.iter().map(|(tag, image)| info(&state, tag, image));
+    response::ok(&ImageList { images: images.collect() })
+}
+
+fn info(state: &State, tag: &ImageTag, image: &PushedImage) -> PushedImageInfo {
+    let record = state.store.trees.get(&TreeKey { group: tag.group.clone(), tree: image.tree });
+    PushedImageInfo {
+        name: tag.name.clone(),
+        group: tag.group.to_string(),
+        image_id: image.image_id.clone(),
+        tree: image.tree.to_string(),
+        bytes: record.map_or(0, |record| record.bytes),
+        copies: record.map_or(0, |record| record.holders.len()),
+        pushed_at: image.pushed_at,
+    }
+}
+
+/// `PUT /v1/images/{imageName}`.
+pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, name: &str) -> ApiResult {
+    let tag = tag_of(api, request, name)?;
+    let tree = request.query.get("tree").unwrap_or_default().parse::<TreeId>();
+    let tree = tree.map_err(|error| ApiError::unprocessable(format!("tree: {error}")))?;
+    let hashes =
+        ImageHashes { id: request.query.get("imageId").unwrap_or_default().to_owned(), digest: None };
+    if !hashes.is_valid() {
+        return Err(ApiError::unprocessable(
+            "imageId: give the id that Docker shows, such as sha256:0f4a...",
+        ));
+    }
+    if !tag.group.is_root() && api.cluster.state().access.policy_in(&tag.group).images.is_some() {
+        return Err(ApiError::forbidden(format!(
+            "The policy of {} lists the allowed images, so only images that are pushed for the whole cluster count there: \
+             `clusterctl images push {}` with a token for /",
+            tag.group, tag.name
+        )));
+    }
+    execute(api, StoreCommand::TagImage { tag, tree, image_id: hashes.id }).await
+}
+
+/// `DELETE /v1/images/{imageName}`.
+pub(crate) async fn remove(api: &ApiContext, request: &ApiRequest, name: &str) -> ApiResult {
+    execute(api, StoreCommand::RemoveImage { tag: tag_of(api, request, name)? }).await
+}
+
+fn tag_of(api: &ApiContext, request: &ApiRequest, name: &str) -> ApiResult<ImageTag> {
+    if !is_pushable(name) {
+        return Err(ApiError::unprocessable(
+            "The image needs a name such as web or shop/web:1.2, without a digest",
+        ));
+    }
+    Ok(ImageTag { group: group_of(api, request)?, name: pushed_name(name) })
+}
+
+async fn execute(api: &ApiContext, command: StoreCommand) -> ApiResult {
+    changes::execute(api, Command::Store(command)).await?;
+    Ok(response::plain(StatusCode::NO_CONTENT, ""))
+}
