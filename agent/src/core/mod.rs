@@ -417,6 +417,12 @@ impl Core {
         self.tasks.values().map(|task| task.volume_key()).collect()
     }
 
+    /// Whether a task of this instance, or with these volumes, may still run.
+    pub fn may_write_to(&self, volumes: &VolumeKey, instance: &spec::ids::InstanceId) -> bool {
+        let mut running = self.tasks.values().filter(|task| !task.has_ended() || task.may_run);
+        running.any(|task| task.id().instance == *instance || task.volume_key() == *volumes)
+    }
+
     /// The tasks that may have files on this machine, and the keys under which they may have persistent volumes.
     pub fn disk_users(&self) -> impl Iterator<Item = (&TaskId, VolumeKey)> {
         self.tasks.values().map(|task| (task.id(), task.volume_key()))

@@ -67,6 +67,8 @@ const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("runs", "id", &[Job]),
     ("stop", "run", &[Job]),
     ("agents", "agent", &[Agent]),
+    ("volumes", "volume", &[App, Job]),
+    ("volumes", "to", &[Agent]),
     ("masters", "name", &[Master]),
     ("masters", "to", &[Master]),
     ("token", "id", &[JoinToken]),

@@ -6,3 +6,4 @@ pub mod ca;
 pub mod events;
 pub mod masters;
 pub mod quotas;
+pub mod volumes;

@@ -116,7 +116,7 @@ async fn run_term(cluster: &Arc<MasterContext>, term: u64) {
 }
 
 /// Asks an agent to pull an image, and waits until it has answered.
-async fn pre_pull(
+pub(crate) async fn pre_pull(
     cluster: Arc<MasterContext>,
     request: PrePullRequest,
 ) -> (PrePullRequest, Result<(), StreamError>) {

@@ -456,6 +456,7 @@ mod tests {
             used_at: Timestamp::default(),
             is_released: false,
             index: 0,
+            copies: Default::default(),
             job_key: Some(Arc::new(VolumeKey::of_job(&train("worker", 2).id, "worker-1", &task))),
             task: task.clone(),
         };

@@ -125,6 +125,7 @@ impl Command {
             Self::Deploy(deploy) => apps(deploy),
             Self::Group(GroupCommand::Deploy(change)) => apps(&change.deploy),
             Self::KillTasks { tasks, .. } => within_limits(tasks.iter().map(task)),
+            Self::Volume(command) => vec![command.volume.to_string().into()],
             Self::Job(JobCommand::Create { job }) => vec![job.id.as_str().into()],
             Self::Access(AccessCommand::AddToken { name, .. }) => vec![name.clone()],
             _ => Vec::new(),

@@ -14,6 +14,7 @@ pub mod pod;
 pub mod queue;
 pub mod shares;
 pub mod task;
+pub mod volumes;
 
 /// Returns the texts of ids.
 fn texts(ids: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
