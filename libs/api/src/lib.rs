@@ -36,6 +36,7 @@ mod apps;
 mod deployments;
 mod errors;
 mod events;
+mod images;
 mod ingress;
 mod jobs;
 mod masters;
@@ -46,6 +47,8 @@ mod queue;
 mod shares;
 mod status;
 mod tasks;
+mod trees;
+mod volumes;
 
 pub use access::*;
 pub use agents::*;
@@ -53,6 +56,7 @@ pub use apps::*;
 pub use deployments::*;
 pub use errors::*;
 pub use events::*;
+pub use images::*;
 pub use ingress::*;
 pub use jobs::*;
 pub use masters::*;
@@ -62,6 +66,8 @@ pub use queue::*;
 pub use shares::*;
 pub use status::*;
 pub use tasks::*;
+pub use trees::*;
+pub use volumes::*;
 
 /// One of a few fixed words, such as `TASK_RUNNING`. Later releases may add others.
 pub type Keyword = std::borrow::Cow<'static, str>;

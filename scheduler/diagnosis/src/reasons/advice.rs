@@ -133,7 +133,7 @@ pub enum Advice {
 
     #[error(
         "start the agent again with its data directory. If the data is lost or not needed, `clusterctl kill --wipe {0}` starts \
-         the task elsewhere without it"
+         the task elsewhere without it, and `clusterctl volumes restore` does so with a backup"
     )]
     RestartAgent(TaskId),
     #[error(
@@ -217,7 +217,8 @@ fn pull_advice(failure: PullFailure, host: &str) -> String {
              do; or correct the name of the image"
         ),
         PullFailure::Other => {
-            "correct the name of the image, or push it to a registry from which the agents can pull it"
+            "correct the name of the image, or push it to a registry from which the agents can pull it; for a local build: \
+             `clusterctl images push IMAGE`, and deploy again"
                 .to_owned()
         }
     }
