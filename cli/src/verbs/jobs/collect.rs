@@ -24,7 +24,7 @@ pub async fn collect(master: &MasterClient, args: &CollectArgs, run: &FollowedRu
     if args.collect.is_empty() || run.last_tasks.is_empty() {
         return true;
     }
-    let instances = run.ended.instances.as_ref().map_or(1, |instances| instances.total as usize);
+    let instances = run.last_tasks.len();
     let (root, mut is_complete) = (args.collect_to.as_deref().unwrap_or(Path::new(".")), true);
     for path in &args.collect {
         let asked = if path.as_os_str().is_empty() { ".".into() } else { path.to_string_lossy() };

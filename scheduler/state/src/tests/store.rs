@@ -67,7 +67,7 @@ fn due(test: &TestState) -> usize {
 
 /// Applies every command, and leaves a tree with a former holder and a tag.
 pub(super) fn use_store(test: &mut TestState) {
-    let (kept, forgotten, holders) = (key("/shop", 101), key("/", 102), [test.agent(0), test.agent(1)]);
+    let (kept, forgotten, holders) = (key("/media", 101), key("/", 102), [test.agent(0), test.agent(1)]);
     for key in [&kept, &forgotten] {
         change(test, StoreCommand::Add { key: key.clone(), bytes: 5, holders: holders.to_vec() });
         change(test, tag_image(key));
@@ -81,13 +81,13 @@ pub(super) fn use_store(test: &mut TestState) {
 
 /// Uses the tree and the tag that [`use_store`] leaves, in an app and in a run.
 pub(super) fn use_uploads(test: &mut TestState) {
-    let kept = key("/shop", 101);
-    let mut apps = with_files("/shop/files", &kept);
+    let kept = key("/media", 101);
+    let mut apps = with_files("/media/files", &kept);
     apps[0].pushed_images.insert("web".to_owned(), kept.tree);
     assert!(matches!(test.deploy(apps), Outcome::Deployed { .. }));
     let run = json!({"docker": {"image": "web"}, "files": [{"target": ".", "tree": kept.tree}]});
-    test.run_job(JobCommand::Create { job: crate::testing::fixture::job("shop.pushed", json!({}), run) });
-    let run = test.start("shop.pushed");
+    test.run_job(JobCommand::Create { job: crate::testing::fixture::job("media.pushed", json!({}), run) });
+    let run = test.start("media.pushed");
     assert_eq!(test.state.runs[&run].job.definition(&run).pushed_image(), Some(kept.tree));
 }
 
