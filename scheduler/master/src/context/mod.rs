@@ -35,6 +35,7 @@ use state::{AppliedEntry, Command, FeatureLevel, MasterInfo, Outcome, State};
 use system::clock::JumpDetector;
 use system::connection_limits::UnreadBytes;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::context::disk_guard::DiskGuard;
@@ -452,6 +453,24 @@ impl MasterContext {
     /// Watches the current term and its leader.
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.subscribe()
+    }
+
+    /// Does some work in each term in which this master leads, until `shutdown`. The end of the term cancels it.
+    pub(crate) async fn in_each_led_term<F: Future<Output = ()>>(
+        &self,
+        shutdown: &CancellationToken,
+        work: impl Fn(u64) -> F,
+    ) {
+        let mut leadership = self.watch_leadership();
+        let terms = async {
+            while let Ok(term) = leadership.wait_for(|now| now.leading).await.map(|now| now.term) {
+                tokio::select! {
+                    () = work(term) => {}
+                    lost = leadership.wait_for(|now| !now.leading || now.term != term) => if lost.is_err() { return },
+                }
+            }
+        };
+        shutdown.run_until_cancelled(terms).await;
     }
 
     /// Returns the current term and its leader.

@@ -30,21 +30,7 @@ const IDLE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
-    let mut leadership = cluster.watch_leadership();
-    loop {
-        let term = tokio::select! {
-            () = shutdown.cancelled() => return,
-            leads = leadership.wait_for(|now| now.leading) => match leads {
-                Ok(now) => now.term,
-                Err(_) => return,
-            },
-        };
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = run_term(&cluster, term) => {}
-            lost = leadership.wait_for(|now| !now.leading || now.term != term) => if lost.is_err() { return },
-        }
-    }
+    cluster.in_each_led_term(&shutdown, |term| run_term(&cluster, term)).await;
 }
 
 /// Runs the control loop for one leadership term, from the moment at which this leader knows which agents have a session

@@ -33,21 +33,7 @@ const RECONNECT_TIME: Duration = Duration::from_secs(3);
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
-    let mut leadership = cluster.watch_leadership();
-    loop {
-        let term = tokio::select! {
-            () = shutdown.cancelled() => return,
-            leads = leadership.wait_for(|now| now.leading) => match leads {
-                Ok(now) => now.term,
-                Err(_) => return,
-            },
-        };
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = run_term(&cluster) => {}
-            lost = leadership.wait_for(|now| !now.leading || now.term != term) => if lost.is_err() { return },
-        }
-    }
+    cluster.in_each_led_term(&shutdown, |_| run_term(&cluster)).await;
 }
 
 async fn run_term(cluster: &Arc<MasterContext>) {

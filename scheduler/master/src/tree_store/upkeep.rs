@@ -33,22 +33,11 @@ const FORGOTTEN_MAX: usize = 500;
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
-    let mut leadership = cluster.watch_leadership();
-    loop {
-        let term = tokio::select! {
-            () = shutdown.cancelled() => return,
-            leads = leadership.wait_for(|now| now.leading) => match leads {
-                Ok(now) => now.term,
-                Err(_) => return,
-            },
-        };
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = keep_copies(&cluster, term) => {}
-            () = forget_unused(&cluster) => {}
-            lost = leadership.wait_for(|now| !now.leading || now.term != term) => if lost.is_err() { return },
-        }
-    }
+    let cluster = &cluster;
+    let work = |term| async move {
+        tokio::join!(keep_copies(cluster, term), forget_unused(cluster));
+    };
+    cluster.in_each_led_term(&shutdown, work).await;
 }
 
 async fn forget_unused(cluster: &MasterContext) {
