@@ -2,8 +2,10 @@
 
 mod access;
 mod agents;
+mod array;
 mod copy;
 mod daemon;
+mod framework;
 mod images;
 mod jobs;
 mod machine;
@@ -11,6 +13,7 @@ mod masters;
 mod names;
 mod quotas;
 mod routes;
+mod run;
 mod tls;
 mod volumes;
 
@@ -28,14 +31,16 @@ pub use access::{
     AuditArgs, CreateTokenArgs, LoginArgs, PolicyArgs, PolicyVerb, SecretVerb, TokenRole, TokenVerb,
 };
 pub use agents::AgentsVerb;
+pub use array::ArrayArgs;
 pub use copy::{CollectArgs, CopyEnd, CpArgs};
 pub use daemon::{AgentArgs, DevArgs, DocumentArgs, MasterArgs, RuntimeArg};
 pub use images::{ImageArgs, ImagesVerb};
-pub use jobs::{JobsArgs, RunArgs};
+pub use jobs::JobsArgs;
 pub use machine::{InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT};
 pub use masters::{BackupArgs, MastersVerb, RecoverArgs, RestoreArgs};
 pub use names::{ForwardArgs, MesosDnsArgs, ZoneArgs};
 pub use quotas::{QuotaArgs, QuotaVerb};
+pub use run::RunArgs;
 pub use spec::protocol::LogFile;
 pub use tls::{CaVerb, InstallArgs, InstallVerb};
 pub use volumes::VolumesVerb;
@@ -318,15 +323,7 @@ A master that lost its data directory joins again under its old name and replace
         wipe: bool,
     },
     /// Run a job to completion and print its output.
-    #[command(
-        after_help = "Example:\n  clusterctl run report.json\n  clusterctl run --cpus 2 --mem 512 -- python3 \
-                      train.py\n  clusterctl run --priority 10 -- ./hotfix.sh\n\nA small job: {\"id\": \"report\", \"run\": {\"cpus\": 1, \"mem\": 128, \"disk\": 0, \
-                      \"cmd\": \"date\"}}\n\nExits with the exit code of the last task, and with 1 if there is none. \
-                      Ctrl-C stops the run (130), and so does closing the terminal.\n\nA file or a pipe gets every byte of the \
-                      output unchanged, and a slow reader slows the command down. If any output cannot be delivered, the \
-                      reason is printed and the exit code is not 0."
-    )]
-    Run(RunArgs),
+    Run(Box<RunArgs>),
     /// List jobs with their schedules and results, or start, save or remove one.
     #[command(after_help = "Example:\n  clusterctl jobs\n  clusterctl jobs --start report")]
     Jobs(JobsArgs),
@@ -638,6 +635,9 @@ pub struct LogsArgs {
     /// failed if the task has failed.
     #[arg(long, value_name = "NAME")]
     pub container: Option<String>,
+    /// Index of a job array. Prints the output of its last attempt.
+    #[arg(long, value_name = "N")]
+    pub index: Option<u32>,
     /// Keep printing new output.
     #[arg(long, short)]
     pub follow: bool,

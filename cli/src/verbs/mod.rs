@@ -166,7 +166,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Deployments(args) => deployments::deployments(master, output, args).await?,
         Verb::Queue(args) => deployments::queue(master, output, args).await?,
         Verb::Promote { app } => deployments::promote(master, output, &app).await?,
-        Verb::Run(args) => return jobs::run(master, output, args).await,
+        Verb::Run(args) => return jobs::run::run(master, output, &args).await,
         Verb::Jobs(args) => jobs::jobs(master, output, args).await?,
         Verb::Runs { id, list } => {
             show(output, list.watch, async || jobs::runs(master, output, &id).await).await?;

@@ -10,6 +10,7 @@ mod pods;
 mod priorities;
 mod program;
 mod routes;
+mod run_options;
 mod run_output;
 mod scripted_master;
 mod status;

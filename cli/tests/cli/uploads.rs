@@ -1,11 +1,14 @@
 //! Tests of `run --workdir` and of `files` in definitions, with real processes.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use serde_json::json;
 
-use crate::test_cluster::CliCluster;
+use crate::scripted_master::{ok, response};
+use crate::test_cluster::{CliCluster, CommandResult};
 
 #[test]
 fn a_run_starts_in_a_copy_of_its_work_directory_without_ignored_files() {
@@ -54,4 +57,38 @@ fn a_changed_file_is_a_new_version_and_a_rollback_brings_the_old_one_back() {
     assert_eq!(content(), "[2]");
     run(&["rollback", "/t/web"]);
     assert_eq!(content(), "[1]");
+}
+
+#[test]
+fn an_upload_is_tried_again_when_the_master_closes_the_connection() {
+    let local = tempfile::tempdir().unwrap();
+    // More than the buffers of a socket take, in blocks that differ.
+    let data: Vec<u8> = (1..=32).flat_map(|block| std::iter::repeat_n(block, 1 << 20)).collect();
+    fs::write(local.path().join("data"), data).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let mut has_closed = false;
+        for stream in listener.incoming().flatten() {
+            let mut reader = BufReader::new(&stream);
+            let head: Vec<String> =
+                (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let Some(line) = head.first() else { continue };
+            if line.contains("/blocks") {
+                has_closed = true;
+                continue;
+            }
+            let answer = match (line.contains("/manifest"), has_closed) {
+                (false, _) => ok("{}"),
+                (true, false) => ok(json!({"group": "/", "missing": (0..32).collect::<Vec<_>>()})),
+                (true, true) => response("403 Forbidden", "", r#"{"message": "the second round"}"#),
+            };
+            let _ = (&stream).write_all(answer.as_bytes());
+            let _ = stream.shutdown(std::net::Shutdown::Write);
+            // Unread data would reset the connection before the answer is read.
+            let _ = reader.read_to_end(&mut Vec::new());
+        }
+    });
+    let args = ["--master", &address, "run", "--workdir", local.path().to_str().unwrap(), "--", "true"];
+    CommandResult::without_cluster(&args).expect_exit(1, &[], &["cannot upload", "the second round"]);
 }

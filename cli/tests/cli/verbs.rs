@@ -490,7 +490,7 @@ fn run_prints_the_output_and_exits_with_the_code_of_the_task() {
     reader.read_to_string(&mut both).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1));
     assert!(both.contains("oops\nthe command has failed: "), "{both}");
-    let ways_out = ["clusterctl jobs --start report", "clusterctl run -- report"];
+    let ways_out = ["clusterctl run --job report", "clusterctl run -- report"];
     cluster.run(&["run", "report"], "").expect_exit(1, &[], &ways_out);
 
     let run = json!({"cpus": 0.01, "mem": 32, "cmd": "echo $MARATHON_APP_ID"});

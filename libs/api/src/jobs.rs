@@ -137,12 +137,41 @@ described_objects! {
         /// Extension: the instances of all roles, if the job has any.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub instances: Option<RunInstances>,
+        /// Extension: how far its indexes are, if the job is an array.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub array: Option<ArrayInfo>,
         /// Extension: its priority, until it has ended.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub priority: Option<i32>,
         /// Extension: whether it runs on what services leave unused.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub best_effort: bool,
+        /// Extension: the run of a dependency whose success has started it, as `JOB/RUN`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub triggered_by: Option<String>,
+        /// With `dependents=true`: the jobs that depend on its job, directly or not, each after its dependencies.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub dependents: Option<Vec<DependentRun>>,
+    }
+
+    /// What a run has led to in a job that depends on it.
+    pub struct DependentRun {
+        pub job_id: String,
+        /// The run that was triggered.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub id: Option<String>,
+        /// `WAITING`, `ACTIVE`, `SUCCESS`, `FAILED`, `STOPPED`, or `SKIPPED` if the job will not start.
+        pub status: Keyword,
+        /// Why the run has not succeeded, or the job will not start.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reason: Option<String>,
+    }
+
+    /// What differs in one run from the definition of its job.
+    pub struct RunParameters {
+        /// Variables for all its tasks, in place of any that have the same names.
+        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        pub env: BTreeMap<String, String>,
     }
 
     /// A task of a run.
@@ -175,7 +204,7 @@ described_objects! {
         #[serde(rename = "message", skip_deserializing)]
         #[schemars(skip)]
         pub progress: Option<String>,
-        /// Extension: the name of the instance, if the job has roles.
+        /// Extension: the name of the instance, if the job has roles; in an array, a name such as `index-7`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub instance: Option<String>,
         /// Extension: its containers until it has ended, if the job has sidecars or init containers.
@@ -187,6 +216,24 @@ described_objects! {
         /// Extension: what has displaced it. That costs no attempt.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub eviction: Option<EvictionInfo>,
+    }
+
+    /// The indexes of a run. `pending`, `running`, `succeeded` and `failed` add up to `total`.
+    #[schemars(inline)]
+    pub struct ArrayInfo {
+        /// All of them, such as `0-299`.
+        pub indexes: String,
+        pub total: u32,
+        /// Those that wait for their first or next attempt. After a stop, those that have not finished.
+        pub pending: u32,
+        pub running: u32,
+        pub succeeded: u32,
+        /// Those that have failed and have no retry left.
+        pub failed: u32,
+        /// Those of `succeeded` that an earlier run has completed.
+        pub skipped: u32,
+        /// The lowest 1,000 indexes that have failed.
+        pub failed_indexes: Vec<u32>,
     }
 
     /// Numbers of the instances of a run.

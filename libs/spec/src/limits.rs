@@ -87,6 +87,16 @@ limits! {
     JOB_ROLES_BYTES_MAX: usize = 2 << 20;
     /// Instances of all roles of a job. One log entry takes the places of all. 422 beyond.
     JOB_INSTANCES_MAX: u32 = 10_000;
+    /// Indexes of a job array. If all of them fail, the run's record takes about 200 KiB. 422 beyond.
+    ARRAY_INDEXES_MAX: u32 = 1_000_000;
+    /// Ranges and single numbers in which these are written. They are searched for each task. 422 beyond.
+    ARRAY_RANGES_MAX: usize = 1_000;
+    /// Indexes of a run that have a task or wait for a retry. The leader reads its tasks whenever one ends. Others wait.
+    ARRAY_PARALLEL_MAX: u32 = 10_000;
+    /// Bytes of a line of an array, which becomes a variable. Linux allows 128 KiB for one. 422 beyond.
+    ARRAY_LINE_BYTES_MAX: usize = 32 << 10;
+    /// Instances of a gang that are told all addresses (`GANTRY_HOSTS`). Each gets the list, so the cost grows with the square.
+    GANG_HOSTS_MAX: u32 = 256;
     /// Ports of all instances of a job. They are in the same log entry. 422 beyond.
     JOB_PORTS_MAX: u64 = 50_000;
     /// Time between the notice of a planned end and SIGTERM. The drain of a machine waits for it. 422 beyond.
@@ -151,12 +161,16 @@ limits! {
     JOB_RUNS_MAX: usize = 1000;
     /// Jobs that depend on one job. The end of a run may start all of them, with one log entry. 422 for a job beyond.
     JOB_DEPENDENTS_MAX: usize = 1000;
+    /// Names and values of the variables that a request adds to one run. Each of the job's active runs may have its own. 422.
+    RUN_PARAMETERS_BYTES_MAX: usize = 64 * 1024;
     /// Ended runs that are kept of a job: as many successful ones, and as many others.
     RUNS_KEPT_MAX: usize = 20;
     /// Ended attempts that are kept of a run. The oldest goes first.
     ATTEMPTS_KEPT_MAX: usize = 20;
     /// The same for a run with roles, which has many instances.
     GANG_ATTEMPTS_KEPT_MAX: usize = 100;
+    /// The same for an array. Successes go first, as long as failures are no more than half.
+    ARRAY_ATTEMPTS_KEPT_MAX: usize = 500;
     /// Output of one task that waits on its agent's disk for `clusterctl run`. Then the task's writes block, as with a pipe.
     OUTPUT_SPOOL_BYTES_MAX: u64 = 64 << 20;
     /// Time for which a task with a full spool waits without a sign of `clusterctl run`; long enough to restart masters and

@@ -19,6 +19,31 @@ fn job(roles: &Value, run: &Value) -> Job {
 }
 
 #[test]
+fn health_checks_of_a_role_are_those_of_an_app_and_reach_the_main_container() {
+    let with = |check: Value| {
+        let sidecar = json!({"name": "logs", "exec": {"command": {"shell": "true"}}});
+        let role = json!({"name": "a", "portDefinitions": [{"port": 0}], "healthChecks": [check], "sidecars": [sidecar]});
+        create(&document(&json!([role]), &json!({"cmd": "true"})))
+    };
+    let job = with(json!({"path": "/ready"})).unwrap();
+    assert!(job.has_fields_after_0_3());
+    assert_eq!(create(&json!(job)).unwrap(), job);
+    let app = job.role_definition(&gantry_spec::RunId::lowest(job.id.clone()), 0);
+    assert_eq!((app.health_checks[0].port_index, app.health_checks[0].interval_seconds), (Some(0), 60));
+    let checks: Vec<usize> =
+        app.template().containers().map(|it| it.definition().health_checks.len()).collect();
+    assert_eq!(checks, [1, 0]);
+    for wrong in [
+        json!({"protocol": "MESOS_TCP", "portIndex": 1}),
+        json!({"protocol": "COMMAND"}),
+        json!({"pth": "/"}),
+    ] {
+        let violations = with(wrong).unwrap_err();
+        assert!(violations.list[0].path.starts_with("/roles(0)/healthChecks"), "{violations:?}");
+    }
+}
+
+#[test]
 fn a_role_overrides_what_it_names_of_run() {
     let run = json!({
         "docker": {"image": "train:1"}, "args": ["run"], "env": {"A": "run", "B": "run"}, "notice": {"signal": "SIGINT"}
@@ -218,7 +243,7 @@ fn all_instances_have_the_time_after_which_agents_end_them_without_a_leader() {
     let id = "prod.train/20200101120000abcde".parse().unwrap();
     let times = [0, 1].map(|role| accepted.role_definition(&id, role).stop_after_millis());
     assert_eq!(times, [Some(60_000); 2]);
-    for wrong in [29, 86_401] {
+    for wrong in [9, 86_401] {
         let violations = create(&document(&roles, &run(wrong))).unwrap_err();
         assert_eq!(violations.list[0].path, "/run/restart/stopAfterSeconds");
     }

@@ -6,6 +6,7 @@
 pub mod app_address;
 pub mod changes;
 pub mod measured;
+pub mod pipeline;
 pub mod problems;
 pub mod reasons;
 pub mod waits;

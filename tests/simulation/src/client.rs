@@ -198,12 +198,19 @@ fn add_roles(document: &mut Value, has_volumes: bool, rng: &mut fastrand::Rng) {
     document["run"]["restart"]["scope"] = json!(if rng.bool() { "JOB" } else { "INSTANCE" });
     document["run"]["notice"] = json!({"signal": "SIGUSR1", "seconds": rng.u32(1..3)});
     let instances = rng.u32(2..=INSTANCES_MAX);
+    if instances.is_multiple_of(2) {
+        document["run"]["restart"]["stopAfterSeconds"] = json!(10);
+    }
     let mut workers = json!({"name": "worker", "instances": instances, "completes": rng.bool()});
     workers["devices"] = json!({DEVICE_KIND: 1});
     if has_volumes {
         document["run"]["volumes"] = json!([persistent_volume()]);
     } else if rng.bool() {
         workers["portDefinitions"] = json!([{"port": WORKER_PORT}]);
+    }
+    if rng.u32(0..4) == 0 {
+        let scope = if rng.bool() { "JOB" } else { "INSTANCE" };
+        workers["restart"] = json!({"policy": document["run"]["restart"]["policy"], "attempts": rng.u32(0..3), "scope": scope});
     }
     document["roles"] = json!([{"name": "server"}, workers]);
 }
@@ -433,6 +440,8 @@ impl SimClient {
         // Only jobs with roles may have persistent volumes.
         if has_volumes || rng.bool() {
             add_roles(&mut document, has_volumes, rng);
+        } else if rng.u32(0..3) == 0 {
+            document["array"] = json!({"indexes": format!("1-{}:2", rng.u32(1..6)), "maxParallel": 2});
         }
         Arc::new(spec::job::create(&document).expect("a valid job"))
     }
@@ -544,7 +553,10 @@ impl SimClient {
             document["devices"] = json!({DEVICE_KIND: 1});
         }
         if has_options && number.is_multiple_of(5) {
-            document["unreachableStrategy"]["stopAfterSeconds"] = json!(30);
+            document["unreachableStrategy"]["stopAfterSeconds"] = json!(10 + number % 3 * 10);
+        }
+        if has_options && number % 4 == 1 {
+            document["restartTogether"] = json!(true);
         }
         let is_indexed = has_options && number.is_multiple_of(3);
         if is_indexed {

@@ -277,11 +277,16 @@ impl<'a> WholeTask<'a> {
         if let Some(holder) = self.find(LocalTask::holds_network) {
             report.addresses.clone_from(&holder.report.addresses);
         }
-        if let Some(main) = self.containers().find(|it| it.declared.is_none() && !it.holds_network()) {
-            report.image = self.part(&main).and_then(|part| part.report.image.clone());
+        let main = self.containers().find(|it| it.is_own_command()).map(|main| self.part(&main));
+        if let Some(main) = main {
+            report.image = main.and_then(|part| part.report.image.clone());
         }
         if report.state != TaskState::Staging {
-            report.health = self.parts.iter().filter_map(|part| self.health(part)).collect();
+            report.health = match main.flatten() {
+                Some(main) if main.has_finished() => Vec::new(),
+                Some(main) => main.report.health.clone(),
+                None => self.parts.iter().filter_map(|part| self.health(part)).collect(),
+            };
         } else if self.task.phase == Phase::Launching {
             report.message = self.parts.iter().find_map(|part| self.progress(part)).unwrap_or_default();
         }

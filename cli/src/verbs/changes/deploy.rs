@@ -37,6 +37,10 @@ pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> any
     let mut files = LocalFiles::default();
     files.add(&mut definition.json, &args.file).await?;
     if !args.change.plan {
+        if args.change.push {
+            let tried = try_out(master, &definition.json, args.change.strict).await;
+            tried.map_err(|error| definition.locate(error))?;
+        }
         files.upload(master).await?;
     }
     LocalImages::of(args.change.push, args.change.plan).handle(master, &definition.json).await?;
@@ -47,10 +51,31 @@ pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> any
     deployed.map_err(|error| definition.locate(error))
 }
 
+/// Fails if the masters would reject a document. A push must wait for this, since it changes what the name of an image stands for.
+async fn try_out(master: &MasterClient, document: &Value, strict: bool) -> anyhow::Result<()> {
+    let query = format!("force=true&strict={strict}&keepInstances=true");
+    let (method, path) = match group::is_group(document) {
+        true => (Method::PUT, format!("{}?{query}&dryRun=true", group_path(&id(document)?))),
+        false => (Method::POST, format!("/v1/plan?{query}&partialUpdate=false")),
+    };
+    Ok(master.execute(method, &path, Some(document)).await?)
+}
+
+/// Returns where the document of a group is sent. An access token may be for this group only. An id without a slash is relative
+/// to the group that the document is sent to.
+fn group_path(id: &str) -> String {
+    format!("/v2/groups{}", if id.starts_with('/') { id } else { "" })
+}
+
 /// Fails if a document has what the masters are too old for. They would ignore `perAgent` and `routes`, and take a pod for an app
 /// without a command.
 pub async fn require_support(master: &MasterClient, document: &Value) -> anyhow::Result<()> {
     let Some(what) = recent_feature(document) else { return Ok(()) };
+    require_0_4(master, what).await
+}
+
+/// Fails if the leader is older than 0.4, and so would ignore `what`.
+pub async fn require_0_4(master: &MasterClient, what: &str) -> anyhow::Result<()> {
     match master.get::<Value>("/v2/pods?limit=1").await {
         Err(error) if error.has_status(StatusCode::NOT_FOUND) => {
             bail!("the masters do not support {what}: upgrade them to 0.4 or later. Nothing was changed")
@@ -66,6 +91,7 @@ fn recent_feature(document: &Value) -> Option<&'static str> {
         Value::Array(list) => list.iter().find_map(recent_feature),
         pod if is_pod_document(pod) => Some("pods"),
         app if app["perAgent"] == true => Some("`perAgent`"),
+        app if app["restartTogether"] == true => Some("`restartTogether`"),
         app if app["routes"].get(0).is_some() => Some("`routes`"),
         app if app["files"].get(0).is_some() => Some("`files`"),
         group => ["apps", "groups"].iter().find_map(|key| recent_feature(group.get(key)?)),
@@ -152,9 +178,7 @@ async fn deploy_group(
     let ChangeArgs { wait, max_failures, plan: only_plan, wipe, strict, .. } = args;
     // Without an id the document would be about all groups.
     let id = id(document)?;
-    // An access token may be for this group only. An id without a slash is relative to the group that the document is sent to.
-    let address = if id.starts_with('/') { id.as_str() } else { "" };
-    let path = format!("/v2/groups{address}?force={}&strict={strict}&keepInstances=true", wait.force);
+    let path = format!("{}?force={}&strict={strict}&keepInstances=true", group_path(&id), wait.force);
     if only_plan {
         return plan::show(master, output, Method::PUT, path + "&dryRun=true", document).await;
     }

@@ -1,49 +1,31 @@
-//! `clusterctl run`, `jobs`, `runs` and `stop`.
+//! `clusterctl jobs`, `runs` and `stop`, and how jobs are read and saved. [`run`] has `clusterctl run`.
 
+mod array;
 mod collect;
+mod command_job;
+mod dependents;
+pub mod run;
 pub mod run_output;
 pub mod waiting;
 
-use std::path::Path;
-use std::pin::pin;
-use std::process::ExitCode;
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
-use api::{CallerInfo, JobInfo, RunDetails, RunTaskInfo, ScheduleInfo};
+use api::{JobInfo, RunDetails, RunTaskInfo, ScheduleInfo};
 use client::{MasterClient, Method, StatusCode};
-use futures_util::FutureExt;
-use futures_util::future::FusedFuture;
 use serde_json::{Value, json};
 use spec::ids::{JobId, RunId, TaskId};
-use spec::job::TEMPORARY_LABEL;
 use spec::time::Timestamp;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::spawn_blocking;
-use uuid::Uuid;
 
-use self::run_output::FollowedRun;
-use self::waiting::{wait_for_start, wait_text, waiting_runs};
+use self::waiting::{wait_text, waiting_runs};
 use super::apps::{has_persistent, require_wipe};
 use super::changes::definition::SourcedDefinition;
 use super::ids::{find_app_or_task, is_short, short_task};
 use super::listing::{Listing, parse, show};
-use super::logs::log_lines::Unwritable;
 use super::uploads::files::LocalFiles;
-use super::uploads::images::LocalImages;
 use crate::args::{GREEN, JobsArgs, Output, RED, RunArgs, YELLOW};
-use crate::connection::refusal;
-use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
 use crate::output::shell::quote;
 use crate::output::table::{age, number, paint, print_json, table, text, time_until};
 use crate::output::terminal;
 
-/// Maximum time to print what the tasks of a stopped run still write. It is longer than most take to end.
-const LAST_OUTPUT_MAX: Duration = Duration::from_secs(10);
-/// The role of the instances that `run --instances` starts.
-const INSTANCES_ROLE: &str = "worker";
-/// Time for the signal of Ctrl-C to arrive after the reader of the output has gone: it ends the reader as well.
-const INTERRUPT_DELAY_MAX: Duration = Duration::from_millis(100);
 /// Number of digits at the beginning of a run's name: the time to the second.
 const TIME_DIGITS: usize = 14;
 
@@ -165,44 +147,6 @@ async fn run_to_stop(master: &MasterClient, id: &str) -> anyhow::Result<RunId> {
     Ok(active.parse()?)
 }
 
-/// Returns the job of a command. Unless it has a name, it is in `group`, the path of the only group that the client may change.
-fn job_of(args: &RunArgs, group: &str) -> Value {
-    let temporary = || format!("{}/run-{}", group.trim_end_matches('/'), Uuid::new_v4().simple());
-    let id = args.name.clone().unwrap_or_else(|| temporary().trim_start_matches('/').replace('/', "."));
-    let env: Value = args.env.iter().cloned().collect();
-    let mut job =
-        json!({"id": id, "run": {"cpus": args.cpus, "mem": args.mem, "disk": args.disk, "env": env}});
-    match &args.image {
-        Some(image) => {
-            job["run"]["docker"] = json!({"image": image});
-            job["run"]["args"] = json!(args.command);
-        }
-        None => job["run"]["cmd"] = shell_command(&args.command).into(),
-    }
-    if args.name.is_none() {
-        job["labels"] = json!({TEMPORARY_LABEL: "true"});
-    }
-    // Absent unless they are asked for: masters of 0.3 do not know them.
-    if let Some(priority) = args.priority {
-        job["priority"] = priority.into();
-    }
-    if args.best_effort {
-        job["run"]["bestEffort"] = true.into();
-    }
-    if let Some(instances) = args.instances {
-        job["roles"] = json!([{"name": INSTANCES_ROLE, "instances": instances}]);
-    }
-    job
-}
-
-/// Returns arguments as a command for the shell; a single one is such a command already.
-fn shell_command(arguments: &[String]) -> String {
-    match arguments {
-        [command] => command.clone(),
-        arguments => arguments.iter().map(|argument| quote(argument)).collect::<Vec<_>>().join(" "),
-    }
-}
-
 /// Reads a job from a file, or from standard input if that is `-`. Refuses misspelt fields unless unknown ones are allowed.
 fn read_job(file: &str, allows_unknown: bool) -> anyhow::Result<SourcedDefinition> {
     let mut job = SourcedDefinition::read(file)?;
@@ -246,233 +190,6 @@ pub async fn put_job(master: &MasterClient, job: &Value, replaces_schedules: boo
         }
         created => Ok(created?),
     }
-}
-
-/// Starts a run, prints its output, and returns its exit code. Ctrl-C, SIGTERM and the end of the terminal stop the run, and
-/// then end this program. When only the reader of the output has gone, the run of a job that is kept goes on.
-pub async fn run(master: &MasterClient, output: Output, args: RunArgs) -> anyhow::Result<ExitCode> {
-    let mut from_file = None;
-    let mut job = match &args.file {
-        Some(file) => {
-            let quoted = quote(file);
-            ensure!(
-                file == "-" || Path::new(file).exists(),
-                "there is no file {file}. To start a saved job: clusterctl jobs --start {quoted}. To run a command: \
-                 clusterctl run -- {quoted}"
-            );
-            from_file.insert(read_job(file, args.allow_unknown)?).json.clone()
-        }
-        None if args.name.is_some() => job_of(&args, "/"),
-        None => {
-            let caller: Option<CallerInfo> = master.get_optional("/v1/whoami").await?;
-            job_of(&args, &caller.unwrap_or_default().group)
-        }
-    };
-    let mut files = LocalFiles::default();
-    files.add(&mut job, args.file.as_deref().unwrap_or_default()).await?;
-    if let Some(directory) = &args.workdir {
-        files.add_workdir(&mut job, directory).await?;
-    }
-    files.upload(master).await?;
-    LocalImages::of(args.push, false).handle(master, &job).await?;
-    let mut ended = run_to_end(master, output, &args, &job).await;
-    if let Some(definition) = &from_file {
-        ended = ended.map_err(|error| definition.locate(error));
-    }
-    // After other errors the run may go on.
-    let ends_run = |error: &anyhow::Error| {
-        error.is::<NotStarted>() || error.is::<EndedBySignal>() || error.is::<Unwritable>()
-    };
-    let is_over = ended.as_ref().err().is_none_or(ends_run);
-    if is_temporary(&args) && is_over {
-        let removal = format!("/v1/jobs/{}?stopCurrentJobRuns=true", text(job["id"].as_str()));
-        let removed = master.execute(Method::DELETE, &removal, None).await;
-        // A refusal may concern the job itself, and a signal may come before the answer that tells whether there is one.
-        if ended.is_ok() {
-            removed?;
-        }
-    }
-    ended
-}
-
-/// Whether the job of a run is removed at its end, and with it the run and its log.
-fn is_temporary(args: &RunArgs) -> bool {
-    args.file.is_none() && args.name.is_none() && !args.detach
-}
-
-/// A master has refused to start a run.
-#[derive(Debug, thiserror::Error)]
-#[error("the run was not started: {0}")]
-struct NotStarted(String);
-
-/// Starts a run and waits for its end. Fails with [`EndedBySignal`] after an interrupt, when the run is stopped.
-async fn run_to_end(
-    master: &MasterClient,
-    output: Output,
-    args: &RunArgs,
-    job: &Value,
-) -> anyhow::Result<ExitCode> {
-    // One listener for all steps: it also reports an interrupt that comes while a step ends.
-    let mut interrupts = StopSignals::listen()?;
-    // Caught, so that a write without a reader fails, and does not end this program before it has stopped the run.
-    let _unread = signal(SignalKind::pipe())?;
-    let id = job_id(job)?;
-    tokio::select! {
-        saved = put_job(master, job, false) => drop(saved?),
-        signal = interrupts.received() => {
-            terminal::print_error("interrupted; no run was started");
-            return Err(signal.into());
-        }
-    }
-    let started = start(master, id, !args.detach, &mut interrupts).await;
-    let StartedRun { answer, signal } = started.map_err(|error| match refusal(&error) {
-        Some(refused) => anyhow::Error::new(NotStarted(refused.to_string())),
-        None => error,
-    })?;
-    let run: RunId = format!("{id}/{}", parse::<RunDetails>(&answer)?.id).parse()?;
-    if args.detach && signal.is_none() {
-        print_answer(output, &answer, &run.to_string())?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    let mut following = pin!(follow(master, output, args, job, &run).fuse());
-    let signal = match signal {
-        Some(signal) => signal,
-        None => {
-            let signal = tokio::select! {
-                ended = &mut following => match ended {
-                    Ok(ended) => return finish(master, args, &run, &ended, &mut interrupts).await,
-                    Err(error) if is_unread(&error) => {
-                        let interrupted = tokio::time::timeout(INTERRUPT_DELAY_MAX, interrupts.received()).await;
-                        interrupted.map_err(|_| EndedBySignal::UNREAD)?
-                    }
-                    Err(error) if is_temporary(args) && error.is::<Unwritable>() => return Err(error),
-                    Err(error) => {
-                        return Err(error.context(format!("{run} may still run; `clusterctl stop {run}` ends it")));
-                    }
-                },
-                signal = interrupts.received() => signal,
-            };
-            // Not waited for: the reader of the output may pause, and the run has to be stopped all the same.
-            spawn_blocking(|| terminal::print_error("interrupted; the run is stopped"));
-            signal
-        }
-    };
-    let path = format!("{}/actions/stop", run_path(&run));
-    tokio::select! {
-        stopped = master.execute(Method::POST, &path, None) => match stopped {
-            // It has ended by itself meanwhile.
-            Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
-            stopped => stopped?,
-        },
-        _ = interrupts.received() => return Err(signal.into()),
-    }
-    if following.is_terminated() {
-        return Err(signal.into());
-    }
-    // Tasks say at their end what they have saved, for example.
-    let ending = async {
-        if let Ok(Ok(ended)) = tokio::time::timeout(LAST_OUTPUT_MAX, following).await {
-            collect::collect(master, &args.results, &ended).await;
-        }
-    };
-    tokio::select! {
-        () = ending => {}
-        _ = interrupts.received() => {}
-    }
-    Err(signal.into())
-}
-
-/// Collects the results of a run that has ended, and returns the exit code.
-async fn finish(
-    master: &MasterClient,
-    args: &RunArgs,
-    run: &RunId,
-    followed: &FollowedRun,
-    interrupts: &mut StopSignals,
-) -> anyhow::Result<ExitCode> {
-    let is_collected = tokio::select! {
-        biased;
-        is_collected = collect::collect(master, &args.results, followed) => is_collected,
-        signal = interrupts.received() => {
-            terminal::print_error("interrupted; not all results were collected");
-            return Err(signal.into());
-        }
-    };
-    let code = exit_code(args, run, followed);
-    Ok(if is_collected || followed.ended.status != "SUCCESS" { code } else { ExitCode::FAILURE })
-}
-
-/// A run that a master has started.
-struct StartedRun {
-    /// The answer of the master.
-    answer: Value,
-    /// The interrupt that came before the answer.
-    signal: Option<EndedBySignal>,
-}
-
-/// Starts a run. An interrupt does not end the request, since the run may have started, and only the answer says which run has to
-/// be stopped. A second interrupt ends the request.
-async fn start(
-    master: &MasterClient,
-    job: &str,
-    attaches: bool,
-    interrupts: &mut StopSignals,
-) -> anyhow::Result<StartedRun> {
-    let path = format!("/v1/jobs/{job}/runs{}", if attaches { "?attach=true" } else { "" });
-    let mut request = pin!(master.call(Method::POST, &path, None));
-    let signal = tokio::select! {
-        answer = &mut request => return Ok(StartedRun { answer: answer?, signal: None }),
-        signal = interrupts.received() => signal,
-    };
-    terminal::print_error("interrupted; the run is stopped when the master has answered");
-    tokio::select! {
-        answer = request => Ok(StartedRun { answer: answer?, signal: Some(signal) }),
-        _ = interrupts.received() => {
-            terminal::print_error(&format!("a run may have started; `clusterctl runs {job}` lists it"));
-            Err(signal.into())
-        }
-    }
-}
-
-/// Prints the output of a run until its end, and returns the ended run.
-async fn follow(
-    master: &MasterClient,
-    output: Output,
-    args: &RunArgs,
-    job: &Value,
-    run: &RunId,
-) -> anyhow::Result<FollowedRun> {
-    wait_for_start(master, args.file.is_none(), run).await?;
-    let followed = run_output::follow(master, output, job, run).await;
-    if followed.as_ref().is_err_and(|error| error.is::<Unwritable>()) {
-        run_output::release(master, run).await;
-    }
-    followed
-}
-
-/// Whether the reader of the output has gone.
-fn is_unread(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<Unwritable>().is_some_and(|error| error.0.kind() == std::io::ErrorKind::BrokenPipe)
-}
-
-/// Returns the exit code of a run that has ended, and prints why it has failed.
-fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
-    let ended = &followed.ended;
-    if ended.status == "SUCCESS" {
-        if followed.is_complete {
-            return ExitCode::SUCCESS;
-        }
-        terminal::print_error("the command succeeded, but not all of its output was delivered");
-        return ExitCode::FAILURE;
-    }
-    let reason = text(ended.reason.as_ref());
-    terminal::print_error(&match is_temporary(args) {
-        // Its id would be of no use.
-        true => format!("the command has failed: {reason} (`--name JOB` keeps the run and its log)"),
-        false => format!("{run} has failed: {reason}"),
-    });
-    let code = ended.exit_code.flatten().and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
-    ExitCode::from(code.unwrap_or(1))
 }
 
 /// Prints the answer of a master for programs, or a line for people.
@@ -550,7 +267,10 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
         }
         let now = master.now();
         let wait = waiting_runs(master).await?.get(&run.to_string()).map(|run| wait_text(run, now));
-        return Ok(Listing::Lines(task_lines(&parse::<RunDetails>(&answer)?.tasks, wait.as_deref(), now)));
+        let run: RunDetails = parse(&answer)?;
+        let mut lines = task_lines(&run.tasks, wait.as_deref(), now);
+        lines.extend(run.array.as_ref().map(array::summary));
+        return Ok(Listing::Lines(lines));
     }
     let answer = master.get_optional(&format!("/v1/jobs/{job}?embed=activeRuns,history")).await?;
     let answer: Value =
@@ -581,6 +301,9 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
             run.instances
                 .map_or_else(|| run.tasks.len().to_string(), |all| format!("{}/{}", all.running, all.total)),
         ]);
+        if let Some(indexes) = &run.array {
+            rows.add_note(&array::summary(indexes));
+        }
         rows.add_note(&wait.or(run.reason).unwrap_or_default());
         if let Some(eviction) = run.tasks.iter().filter_map(|task| task.eviction.as_ref()).next_back() {
             rows.add_note(&eviction.to_string());
@@ -637,11 +360,7 @@ pub async fn stop(master: &MasterClient, output: Output, id: &str) -> anyhow::Re
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-    use crate::args::{Cli, Verb};
-    use crate::output::table::text;
     use crate::verbs::testing::typed;
 
     #[test]
@@ -653,46 +372,6 @@ mod tests {
         assert_eq!(least, Ok(json!({"id": "a", "run": {"cmd": "date", "cpus": 1.0, "mem": 128, "disk": 0}})));
         let app = complete(json!({"id": "/a", "cmd": "date"})).unwrap_err();
         assert!(app.contains("clusterctl deploy f"), "{app}");
-    }
-
-    #[test]
-    fn a_command_gets_the_variables_of_the_options() {
-        let line = ["clusterctl", "run", "-e", "A=b=c", "--env", "D=", "--", "env"];
-        let Verb::Run(args) = Cli::parse_from(line).verb else { panic!("{line:?}") };
-        assert_eq!(job_of(&args, "/")["run"]["env"], json!({"A": "b=c", "D": ""}));
-        assert!(Cli::try_parse_from(["clusterctl", "run", "-e", "A", "--", "env"]).is_err());
-    }
-
-    #[test]
-    fn a_command_has_a_priority_and_is_best_effort_only_on_request() {
-        let keys = |options: &[&str]| {
-            let line = [&["clusterctl", "run"], options, &["--", "id"]].concat();
-            let Verb::Run(args) = Cli::parse_from(line).verb else { panic!() };
-            let job = job_of(&args, "/");
-            (job.get("priority").cloned(), job["run"].get("bestEffort").cloned())
-        };
-        assert_eq!(keys(&[]), (None, None));
-        assert_eq!(keys(&["--priority", "-5", "--best-effort"]), (Some(json!(-5)), Some(json!(true))));
-    }
-
-    #[test]
-    fn a_temporary_job_is_in_the_group_of_the_access_token() {
-        let Verb::Run(args) = Cli::parse_from(["clusterctl", "run", "--disk", "9", "--", "id"]).verb else {
-            panic!()
-        };
-        for (group, start) in [("/", "run-"), ("/shop/eu", "shop.eu.run-")] {
-            let job = job_of(&args, group);
-            assert!(text(job["id"].as_str()).starts_with(start) && job["run"]["disk"] == 9, "{job}");
-        }
-    }
-
-    #[test]
-    fn arguments_are_quoted_for_the_shell() {
-        let command = |arguments: &[&str]| {
-            shell_command(&arguments.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>())
-        };
-        assert_eq!(command(&["echo a; echo b"]), "echo a; echo b");
-        assert_eq!(command(&["echo", "a b", "x=1"]), "echo 'a b' x=1");
     }
 
     #[test]

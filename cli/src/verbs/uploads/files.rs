@@ -99,6 +99,11 @@ impl LocalFiles {
         tree
     }
 
+    /// Whether the documents name no local files.
+    pub fn is_empty(&self) -> bool {
+        self.uploads.is_empty()
+    }
+
     /// Sends what the cluster lacks.
     pub async fn upload(self, master: &MasterClient) -> anyhow::Result<()> {
         for (key, (path, scan)) in self.uploads {

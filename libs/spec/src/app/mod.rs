@@ -30,11 +30,12 @@ pub(crate) use advice::user_without_effect;
 pub use context::DocumentContext;
 pub use hidden_values::{HIDDEN_VALUE, message_without_values, uri_without_values};
 pub use model::*;
+pub(crate) use read::checks::health_checks_of_role;
 pub(crate) use read::pod::containers_of_job;
 pub use stored::{PackedApp, StoredApp};
 pub(crate) use table::USUAL;
 pub(crate) use unsupported::unsupported_fields;
-pub(crate) use validate::{job_container_violations, persistent_volume_violations};
+pub(crate) use validate::{job_container_violations, persistent_volume_violations, role_check_violations};
 
 use std::cell::LazyCell;
 

@@ -24,7 +24,11 @@ impl Job {
     /// Returns the definition of the instances of the role at this position.
     pub fn role_definition(&self, run: &RunId, role: usize) -> App {
         let role = &self.roles[role];
-        self.definition_of(run, &role.run(&self.run), &role.port_definitions)
+        let mut app = self.definition_of(run, &role.run(&self.run), &role.port_definitions);
+        if let Some(framework) = self.framework {
+            framework.add_port(&mut app);
+        }
+        App { health_checks: role.health_checks.clone(), ..app }
     }
 
     fn definition_of(&self, run: &RunId, spec: &RunSpec, ports: &[RolePort]) -> App {

@@ -93,7 +93,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ),
     (
         "stopAfterSeconds",
-        "Time without a leader after which their agent ends the tasks, so that they have ended when others take their places; 0 is never. 300 without it in a job with `roles` whose policy is `ON_FAILURE`, else never. Metronome does not have this field.",
+        "Time without a leader after which their agent ends the tasks, so that they have ended when others take their places; 0 is never. 300 without it in a job with `roles` whose policy is `ON_FAILURE` (15 with a `framework`), else never. Metronome does not have this field.",
     ),
     ("taskKillGracePeriodSeconds", "Time from SIGTERM to SIGKILL."),
     ("maxRunSeconds", "A run that takes longer is stopped. Metronome does not have this field."),
@@ -120,11 +120,33 @@ const MEANINGS: &[(&str, &str)] = &[
         "roles",
         "The kinds of instances of a run, which get their places together. Each has the fields of `run` that it does not name itself. Metronome does not have this field.",
     ),
+    (
+        "array",
+        "Makes a run execute its command once for each index, which the task finds in `GANTRY_INDEX`. Retries and `maxRunSeconds` then apply to each index. Metronome does not have this field.",
+    ),
+    (
+        "array.indexes",
+        "Numbers and ranges with an optional step, such as `0-299` or `1,4,10-90:10`. By default one for each line.",
+    ),
+    ("array.lines", "The value of `GANTRY_LINE` for each index, from 0."),
+    ("array.maxParallel", "Maximum number of tasks at once. By default as many as fit."),
+    (
+        "framework",
+        "Connects the instances of `roles` as PyTorch, MPICH or ps-lite expect. Metronome does not have this field.",
+    ),
     ("roles[].name", "Required. The name, which the DNS names of the instances begin with."),
     ("instances", "Number of instances."),
     (
         "completes",
         "The run succeeds when the instances of these roles have ended with 0; without any, when all have.",
+    ),
+    (
+        "healthChecks",
+        "Checks of each instance, written like those of an app. An instance that fails them is stopped and has failed. The next role starts when all instances pass.",
+    ),
+    (
+        "roles[].restart",
+        "What follows the failure of an instance of this role. What it does not name is as in `run.restart`.",
     ),
     ("portDefinitions", "The ports of each instance."),
     ("port", "Required. The port of the machine; 0 is any free one."),

@@ -5,18 +5,24 @@
 //! rules. [`cron`] says when a schedule is due, [`Job::definition`] what a run starts, and `roles` what the instances of
 //! a gang are.
 
+mod array;
 pub mod cron;
 mod definition;
 pub mod fields;
+mod framework;
 mod identity;
 pub mod model;
+mod parameters;
 mod roles;
 mod schema;
 mod trees;
 mod validate;
 
+pub use array::{ArrayIndexes, ArrayIndexesError, JobArray, index_name};
+pub use framework::Framework;
 pub use identity::InstanceIdentity;
 pub use model::*;
+pub use parameters::check_parameters;
 pub use roles::*;
 
 use std::borrow::Cow;
@@ -25,15 +31,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
-use crate::app::{containers_of_job, unsupported_fields, user_without_effect};
+use crate::app::{containers_of_job, health_checks_of_role, unsupported_fields, user_without_effect};
 use crate::validation::violation::{Violation, Violations};
 
 /// Reads and validates a job (`POST /v1/jobs`).
 pub fn create(document: &Value) -> Result<Job, Violations> {
     Violations::check(schema::violations(&schema::JOB, document))?;
     Violations::check(validate::values(document))?;
-    let job = read(&*with_complete_containers(document)?)?;
+    Violations::check(array::array_values(document).into_iter().collect())?;
+    let job = read(&*with_complete_lists(document)?)?;
     Violations::check(validate::rules(&job))?;
+    Violations::check(array::array_rules(&job).into_iter().collect())?;
     Ok(job)
 }
 
@@ -76,20 +84,25 @@ pub fn create_schedule(document: &Value) -> Result<Schedule, Violations> {
     Ok(schedule)
 }
 
-/// Reads the sidecars and init containers of a document, and returns it with their defaults filled in.
-fn with_complete_containers(document: &Value) -> Result<Cow<'_, Value>, Violations> {
+/// Reads the sidecars, init containers and health checks of a document, and returns it with their defaults filled in.
+fn with_complete_lists(document: &Value) -> Result<Cow<'_, Value>, Violations> {
     let roles = 0..document["roles"].as_array().map_or(0, Vec::len);
     let roles = roles.map(|n| (format!("/roles/{n}"), format!("/roles({n})")));
     let mut complete = Cow::Borrowed(document);
     for (pointer, at) in std::iter::once(("/run".to_owned(), "/run".to_owned())).chain(roles) {
-        for name in ["initContainers", "sidecars"] {
+        for name in ["initContainers", "sidecars", "healthChecks"] {
             let pointer = format!("{pointer}/{name}");
             let Some(list) = document.pointer(&pointer) else { continue };
             let inside =
                 |found: Violation| Violation::new(format!("{at}/{name}{}", found.path), found.message);
-            let containers = containers_of_job(list)
-                .map_err(|found| Violations::invalid(found.into_iter().map(inside).collect()))?;
-            complete.to_mut().pointer_mut(&pointer).into_iter().for_each(|list| *list = json!(containers));
+            let read = match name {
+                "healthChecks" => health_checks_of_role(list).map(|checks| json!(checks)),
+                _ => containers_of_job(list).map(|containers| json!(containers)),
+            };
+            let read = read.map_err(|found| Violations::invalid(found.into_iter().map(inside).collect()))?;
+            if let Some(list) = complete.to_mut().pointer_mut(&pointer) {
+                *list = read;
+            }
         }
     }
     Ok(complete)

@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::array::JobArray;
 use super::cron::{Cron, time_zone};
+use super::framework::Framework;
 use super::roles::{Notice, RoleSpec};
 use crate::app::{DockerParameter, EnvValue, Network, PodContainer, Secret, TaskFiles, Volume};
 use crate::ids::{JobId, TreeId};
@@ -37,6 +39,12 @@ pub struct Job {
     /// The kinds of instances that a run has. Without any it has one instance. A field of ours.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<RoleSpec>,
+    /// What the instances of the roles use to find each other. A field of ours.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub framework: Option<Framework>,
+    /// The indexes for each of which a run executes its command. A field of ours.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub array: Option<JobArray>,
     /// Runs of higher priority are placed first, and evict work of lower priority. A field of ours.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
@@ -278,6 +286,11 @@ pub enum ConcurrencyPolicy {
 const RESTARTS_DEFAULT: u32 = 10;
 
 impl RestartSpec {
+    /// Whether the failure of an instance restarts only that one.
+    pub fn is_alone(&self) -> bool {
+        self.scope == Some(RestartScope::Instance)
+    }
+
     /// Returns the most restarts of a run.
     pub fn restarts_max(&self) -> u32 {
         match (self.policy, self.attempts, self.active_deadline_seconds) {
@@ -323,8 +336,16 @@ impl Job {
 
     /// Whether a field is set that masters of 0.3.0 cannot store.
     pub fn has_fields_after_0_3(&self) -> bool {
+        if self.has_health_checks() || self.roles.iter().any(|role| role.restart.is_some()) {
+            return true;
+        }
         let has_files = !self.run.files.is_empty() || self.roles.iter().any(|role| role.files.is_some());
-        self.has_several_containers() || self.priority != 0 || self.run.best_effort || has_files
+        self.array.is_some()
+            || self.has_several_containers()
+            || self.framework.is_some()
+            || self.priority != 0
+            || self.run.best_effort
+            || has_files
     }
 
     /// Returns the job as Metronome's clients know it, without the fields of ours.
@@ -337,8 +358,8 @@ impl Job {
             return Cow::Borrowed(self);
         }
         let mut job = self.clone();
-        job.roles = Vec::new();
-        (job.priority, job.run.best_effort) = (0, false);
+        (job.roles, job.framework) = (Vec::new(), None);
+        (job.priority, job.run.best_effort, job.array) = (0, false, None);
         (job.run.max_run_seconds, job.run.notice) = (None, None);
         job.run.volumes.retain(|volume| !matches!(volume, Volume::Persistent { .. }));
         (job.run.devices, job.run.files, job.run.pushed_images) = Default::default();

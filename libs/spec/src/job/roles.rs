@@ -9,13 +9,17 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::model::{DockerSpec, Job, JobArtifact, PlacementSpec, RestartPolicy, RunSpec, UcrSpec};
-use crate::app::{EnvValue, Network, PodContainer, Protocol, Secret, TaskFiles, Volume};
+use super::model::{
+    DockerSpec, Job, JobArtifact, PlacementSpec, RestartPolicy, RestartScope, RestartSpec, RunSpec, UcrSpec,
+};
+use crate::app::{EnvValue, HealthCheck, Network, PodContainer, Protocol, Secret, TaskFiles, Volume};
 use crate::job::InstanceIdentity;
 
 /// `stopAfterSeconds` of a job that needs it and does not name it. The instances run on while the machine of a single master
 /// is restarted.
 pub(super) const STOP_AFTER_SECONDS: u32 = 300;
+/// The same for a job with a framework, whose instances all wait while one is missing. They run on during an election.
+const FRAMEWORK_STOP_AFTER_SECONDS: u32 = 15;
 
 /// Equal instances of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -32,6 +36,11 @@ pub struct RoleSpec {
     /// The ports of each instance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub port_definitions: Vec<RolePort>,
+    /// The checks of each instance. One that fails them is ended, and has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub health_checks: Vec<HealthCheck>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<RoleRestart>,
     #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "whole_as_integer")]
     pub cpus: Option<f64>,
     #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "whole_as_integer")]
@@ -76,6 +85,17 @@ pub struct RoleSpec {
     pub sidecars: Option<Vec<PodContainer>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<Vec<TaskFiles>>,
+}
+
+/// What follows the failure of an instance of one role. The times in [`RestartSpec`] are those of the whole run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RoleRestart {
+    pub policy: RestartPolicy,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempts: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<RestartScope>,
 }
 
 /// A port of each instance of a role. It is the host port, also outside of the agent's range; 0 is any free port.
@@ -154,6 +174,12 @@ fn merged<T: Clone>(common: &BTreeMap<String, T>, own: &BTreeMap<String, T>) -> 
 }
 
 impl RoleSpec {
+    /// Returns the job's rules for restarts, with what the role names in their place.
+    fn restart_within(&self, job: RestartSpec) -> RestartSpec {
+        let Some(RoleRestart { policy, attempts, scope }) = self.restart else { return job };
+        RestartSpec { policy, attempts: attempts.or(job.attempts), scope: scope.or(job.scope), ..job }
+    }
+
     /// Returns what an instance of this role runs: `run`, with what the role names in its place. An image of one kind
     /// replaces one of the other, and arguments replace a command.
     pub fn run(&self, run: &RunSpec) -> RunSpec {
@@ -177,7 +203,7 @@ impl RoleSpec {
             networks: own.networks.unwrap_or_else(|| run.networks.clone()),
             placement: own.placement.unwrap_or_else(|| run.placement.clone()),
             max_launch_delay: run.max_launch_delay,
-            restart: run.restart,
+            restart: self.restart_within(run.restart),
             task_kill_grace_period_seconds: own
                 .task_kill_grace_period_seconds
                 .or(run.task_kill_grace_period_seconds),
@@ -202,11 +228,30 @@ impl Job {
     /// that if its instances have indexes and start again after a failure: an instance on a machine that is cut off would
     /// run on beside the next one with its index.
     pub fn with_stop_time(mut self) -> Self {
+        let restarts = self.restarts().any(|restart| restart.policy == RestartPolicy::OnFailure);
         let restart = &mut self.run.restart;
-        if !self.roles.is_empty() && restart.policy == RestartPolicy::OnFailure {
-            restart.stop_after_seconds.get_or_insert(STOP_AFTER_SECONDS);
+        if !self.roles.is_empty() && restarts {
+            let seconds = self.framework.map_or(STOP_AFTER_SECONDS, |_| FRAMEWORK_STOP_AFTER_SECONDS);
+            restart.stop_after_seconds.get_or_insert(seconds);
         }
         self
+    }
+
+    /// Returns the rules for restarts of each role, or those of `run` if there are no roles.
+    pub fn restarts(&self) -> impl Iterator<Item = RestartSpec> {
+        let of_roles = self.roles.iter().map(|role| role.restart_within(self.run.restart));
+        of_roles.chain(self.roles.is_empty().then_some(self.run.restart))
+    }
+
+    /// Returns what follows the failure of the instance with this rank. Runs without roles have only the rank 0.
+    pub fn restart_of(&self, rank: u32) -> RestartSpec {
+        let role = self.role_of(rank).map(|(role, _)| &self.roles[role]);
+        role.map_or(self.run.restart, |role| role.restart_within(self.run.restart))
+    }
+
+    /// Whether a role has health checks.
+    pub fn has_health_checks(&self) -> bool {
+        self.roles.iter().any(|role| !role.health_checks.is_empty())
     }
 
     /// Whether instances have persistent volumes, which only jobs with roles may have.

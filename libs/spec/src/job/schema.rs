@@ -4,6 +4,7 @@
 use serde_json::{Map, Value};
 
 use super::fields::place_of;
+use super::framework::Framework;
 use super::roles::NoticeSignal;
 use crate::ids::{JobId, TreeId};
 use crate::validation::violation::{NUL_MESSAGE, VARIABLE_MESSAGE, Violation, has_nul};
@@ -130,8 +131,16 @@ pub(super) const JOB: Schema = Schema::Object(&[
     Required("run", Schema::Object(RUN)),
     // A field of ours.
     Optional("roles", Schema::List(&ROLE)),
+    Optional("framework", Schema::Choice(&Framework::NAMES)),
     Optional("priority", Schema::Priority),
+    Optional("array", Schema::Object(ARRAY)),
 ]);
+
+const ARRAY: &[SchemaField] = &[
+    Optional("indexes", Schema::Text(1)),
+    Optional("lines", Schema::List(&Schema::Text(0))),
+    Optional("maxParallel", Schema::Integer(1)),
+];
 
 const RUN: &[SchemaField] = &[
     Required("cpus", Schema::Number(0.01)),
@@ -168,6 +177,8 @@ const ROLE: Schema = Schema::Object(&[
     Optional("instances", Schema::Integer(1)),
     Optional("completes", Schema::Flag),
     Optional("portDefinitions", Schema::List(&PORT)),
+    Optional("healthChecks", Schema::List(&HEALTH_CHECK)),
+    Optional("restart", Schema::Object(ROLE_RESTART)),
     Optional("cpus", Schema::Number(0.01)),
     Optional("mem", Schema::Number(32.0)),
     Optional("disk", Schema::Number(0.0)),
@@ -196,6 +207,9 @@ const VOLUME: Schema = Schema::OpenObject(&[], &[]);
 
 /// A container, which is read like those of a pod.
 const CONTAINER: Schema = Schema::OpenObject(&[], &[]);
+
+/// A health check, which is read like those of an app.
+const HEALTH_CHECK: Schema = Schema::OpenObject(&[], &[]);
 
 const TREE_ID: TextPattern =
     TextPattern { shown: "^[0-9a-f]{64}$", is_match: |text| text.parse::<TreeId>().is_ok() };
@@ -270,6 +284,12 @@ const RESTART: &[SchemaField] = &[
     Optional("attempts", Schema::Integer(0)),
     Optional("scope", Schema::Choice(&["JOB", "INSTANCE"])),
     Optional("stopAfterSeconds", Schema::Integer(0)),
+];
+
+const ROLE_RESTART: &[SchemaField] = &[
+    Required("policy", Schema::Choice(&["NEVER", "ON_FAILURE"])),
+    Optional("attempts", Schema::Integer(0)),
+    Optional("scope", Schema::Choice(&["JOB", "INSTANCE"])),
 ];
 
 /// Returns the violations of a document, in its order.

@@ -14,7 +14,7 @@ use crate::app::devices::check_requested_kind;
 use crate::app::pattern::compile_new;
 use crate::app::{
     EnvValue, NetworkMode, PodVolume, Protocol, TaskFiles, UnreachableStrategy, Volume, check_docker_label,
-    job_container_violations, persistent_volume_violations,
+    job_container_violations, persistent_volume_violations, role_check_violations,
 };
 use crate::ids::RUN_NAME_BYTES_MAX;
 use crate::limits::{
@@ -147,6 +147,11 @@ pub(super) fn rules(job: &Job) -> Vec<Violation> {
     constraints(job, &mut require);
     roles(&job.roles, &mut require);
     found.extend(runs.iter().flat_map(|(at, run)| persistent_volumes(run, at)));
+    found.extend(job.framework.iter().flat_map(|framework| framework.violations(job)));
+    for (role, (at, run)) in job.roles.iter().zip(&runs) {
+        let ports = role.port_definitions.len();
+        found.extend(role_check_violations(at, &role.health_checks, ports, run.docker.is_some()));
+    }
     for (at, run) in &runs {
         found.extend(TaskFiles::violations(&run.files, at, run.docker.is_some() || run.ucr.is_some()));
     }

@@ -196,6 +196,11 @@ impl<'a> TemplateContainer<'a> {
         self.number == TaskId::CONTAINER_MAX
     }
 
+    /// Whether this is the command of an app or a job, which has all health checks of the instance.
+    pub fn is_own_command(&self) -> bool {
+        self.declared.is_none() && !self.holds_network()
+    }
+
     /// Returns the template of its instance.
     pub fn template(&self) -> Template<'a> {
         self.instance.template()
@@ -260,8 +265,10 @@ impl<'a> TemplateContainer<'a> {
         let resources = self.resources();
         (app.cpus, app.mem, app.disk, app.gpus) =
             (resources.cpus, resources.mem, resources.disk, resources.gpus);
-        app.health_checks =
-            self.health_check().and_then(|at| app.health_checks.get(at)).into_iter().cloned().collect();
+        if !self.is_own_command() {
+            app.health_checks =
+                self.health_check().and_then(|at| app.health_checks.get(at)).into_iter().cloned().collect();
+        }
         let Some(declared) = self.declared else { return Cow::Owned(self.trimmed(app)) };
         (app.cmd, app.args) = match declared.exec.as_ref().map(|exec| exec.command.clone()) {
             Some(ExecCommand::Shell { shell }) => (Some(shell), Vec::new()),

@@ -37,6 +37,8 @@ pub enum WaitReason {
         "{0} has to run first, since each step of a deployment waits for all apps of the one before: {1}"
     )]
     AfterStep(AppId, Box<Self>),
+    #[error("the old tasks of {0} have to end first (`restartTogether`)")]
+    PeerStops(AppId),
     #[error("other apps of its deployment start first")]
     AfterOthers,
     #[error("{app} has to run first{}", after(": ", .reason))]
@@ -386,6 +388,8 @@ pub enum RunWait {
     OverLimit(GroupId),
     #[error("the next attempt begins at {at}, after a failure: {failure}")]
     Retry { at: Timestamp, failure: String },
+    #[error("role {role} starts when {instance} passes its health checks{}", after(": ", .failure))]
+    NotHealthy { role: Arc<str>, instance: String, failure: Option<String> },
     #[error("agent {host} has not responded for {seconds} s, with {} of the run", tasks_text(*.tasks))]
     AgentSilent { host: String, seconds: u64, tasks: usize },
     #[error("agent {host} is lost, with {} of the run", tasks_text(*.tasks))]

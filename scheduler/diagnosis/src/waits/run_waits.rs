@@ -66,7 +66,10 @@ impl<'s> RunWaits<'s> {
             let (at, last) = (run.retry_at.filter(|_| !self.has_started(run))?, run.info.last_failure()?);
             Some(RunWait::Retry { at, failure: last.message.to_string() })
         };
-        self.room_reason(run).or_else(|| self.away_reason(run)).or_else(next_attempt)
+        self.room_reason(run)
+            .or_else(|| self.away_reason(run))
+            .or_else(|| self.health_reason(run))
+            .or_else(next_attempt)
     }
 
     /// Returns why a run has no agent yet: none has room, or a limit of its group leaves none.
@@ -107,6 +110,23 @@ impl<'s> RunWaits<'s> {
 
     fn named(&self, agent: &Agent) -> NamedAgent {
         NamedAgent::new(&agent.id, agent.name_in_commands(&self.shared_hosts))
+    }
+
+    /// Returns which instance has to become healthy before the next role starts.
+    fn health_reason(&self, run: &Run) -> Option<RunWait> {
+        let next = run.gang.as_ref()?.started_roles as usize;
+        let role = run.job.roles.get(next)?;
+        let before = run.job.roles.get(next.checked_sub(1)?).filter(|role| !role.health_checks.is_empty())?;
+        let (task, identity) = self.state.tasks_of_run(&run.info.id).find_map(|task| {
+            let is_awaited = task.holds_back_next_role();
+            Some((
+                task,
+                task.identity.as_ref().filter(|identity| is_awaited && identity.role == before.name)?,
+            ))
+        })?;
+        let failing = task.health.iter().find(|result| !result.alive);
+        let failure = failing.and_then(|result| result.last_failure_cause.clone());
+        Some(RunWait::NotHealthy { role: role.name.clone(), instance: identity.name(), failure })
     }
 
     /// Whether a run has tasks that do not only hold their places.

@@ -6,12 +6,13 @@
 //! - Unconfirmed tasks of agents that do not answer any more, or whose disks do not.
 //! - Tasks of lost agents (marathon.md section 5.7), which are first replaced and later forgotten. A task that returns after it
 //!   was replaced is ended as surplus or as unknown. A task that its agent ends by itself (`stopAfterSeconds`) is not replaced
-//!   before it has surely ended.
+//!   before it has surely ended. The failure detector removes those of runs at that time, also if their agent is not lost yet.
 
 use mutants::Mutant;
 use spec::app::{App, Operator, UnreachableStrategy};
-use spec::protocol::TaskState;
+use spec::protocol::{LEADER_OVERLAP_MILLIS, RENEWALS_SINCE, TaskState};
 use spec::time::Timestamp;
+use state::feasibility::speaks;
 use state::{Condition, Goal, ImageCheck, KillReason, Presence, Task};
 
 use super::RECHECK_MILLIS;
@@ -31,11 +32,7 @@ pub(super) fn replace_unhealthy(view: &AppView<'_>, actions: &mut AppActions) {
 
 /// Whether a health check has failed too often.
 fn is_failing(task: &Task) -> bool {
-    task.image_check == ImageCheck::Failed
-        || task.health.iter().filter(|result| !result.alive).any(|result| {
-            let check = task.app.health_checks.get(result.check as usize);
-            check.is_some_and(|check| check.ends_task_after(result.consecutive_failures))
-        })
+    task.image_check == ImageCheck::Failed || task.failed_check().is_some()
 }
 
 /// Replaces overdue tasks, and sets the time at which the next one will be overdue. A task whose agent does not answer may have
@@ -140,8 +137,12 @@ pub(super) fn handle_unreachable(view: &AppView<'_>, actions: &mut AppActions) {
 /// Returns the time at which the agent of an unreachable task has surely ended it, if it does so by itself
 /// (`stopAfterSeconds`). The time counts from the last moment at which the agent may have had a leader.
 fn stopped_at(view: &AppView<'_>, task: &Task) -> Option<Timestamp> {
-    let stopped_after = task.app.surely_stopped_after_millis()?;
+    let lease_over = task.app.lease_over_millis()?;
     let lost = view.state.agents.get(&task.agent).filter(|agent| agent.presence == Presence::Lost);
+    let stopped_after = match lost.is_some_and(|agent| speaks(&agent.info.version, RENEWALS_SINCE)) {
+        true => lease_over + LEADER_OVERLAP_MILLIS,
+        false => task.app.surely_stopped_after_millis()?,
+    };
     Some(match lost {
         // The agent is back, and says next whether the task runs.
         None => view.now.plus_millis(RECHECK_MILLIS),

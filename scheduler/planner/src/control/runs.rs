@@ -17,7 +17,7 @@ use state::{Event, JobCommand, JobEntry, MissedStarts, Run, State, StopReason, T
 
 use super::actions::{AppActions, CommandBuilder};
 use super::app_view::{AppView, ClockJumps};
-use super::{ControlSettings, RECHECK_MILLIS, failing_tasks, gangs, migrate};
+use super::{ControlSettings, RECHECK_MILLIS, arrays, failing_tasks, gangs, migrate};
 use crate::placement::{PlacementReason, Priority, RunReasons};
 use crate::queue::{LineShape, PlacementQueue, QueueArrival};
 
@@ -131,8 +131,10 @@ impl RunQueue {
                 task.id.run().into_iter().for_each(|run| self.end_wait(run));
                 self.examine_run_of(task);
             }
+            Event::TaskHealth { task, .. } if task.failed_check().is_some() => self.examine_run_of(task),
             // An instance that starts to run needs nothing, and there may be thousands.
-            Event::TaskChanged { task, .. } if task.identity.is_some() && !task.is_unreachable() => {}
+            Event::TaskChanged { task, .. }
+                if task.identity.is_some() && !task.is_unreachable() && task.failed_check().is_none() => {}
             Event::TaskStartable { task }
             | Event::TaskKill { task, .. }
             | Event::TaskChanged { task, .. } => {
@@ -328,7 +330,8 @@ fn examine_run(
     let seconds_after =
         |at: Timestamp, seconds: u32| clock_jumps.on_current_clock(at).plus_seconds(seconds.into());
     let too_long = run.info.started_at.zip(run.job.run.max_run_seconds);
-    let too_long = too_long.filter(|_| run.stop.is_none()).map(|(at, seconds)| seconds_after(at, seconds));
+    let too_long = too_long.filter(|_| run.stop.is_none() && run.info.array.is_none());
+    let too_long = too_long.map(|(at, seconds)| seconds_after(at, seconds));
     if too_long.is_some_and(|at| at <= now) {
         return stop(StopReason::TooLong);
     }
@@ -339,9 +342,11 @@ fn examine_run(
         let mut of_tasks = AppActions::default();
         failing_tasks::handle_unreachable(&view, &mut of_tasks);
         failing_tasks::replace_overdue(&view, &mut of_tasks);
+        failing_tasks::replace_unhealthy(&view, &mut of_tasks);
         migrate::end_overdue(&view, &mut of_tasks);
         let mut actions = RunActions { of_tasks, due: too_long, ..RunActions::default() };
         run.gang.iter().for_each(|gang| gangs::examine(state, run, gang, now, &mut actions));
+        arrays::examine(state, run, clock_jumps, now, &mut actions);
         return actions;
     }
     let schedule = run.job.schedules.first().filter(|_| run.info.attempts_count == 0);
@@ -363,7 +368,9 @@ fn examine_run(
     }
     let retry_at = run.retry_at.filter(|at| *at > now);
     let due = [too_long, deadline, retry_at].into_iter().flatten().min();
-    RunActions { is_waiting: retry_at.is_none(), due, ..RunActions::default() }
+    let mut actions = RunActions { is_waiting: retry_at.is_none(), due, ..RunActions::default() };
+    arrays::examine(state, run, clock_jumps, now, &mut actions);
+    actions
 }
 
 /// Returns the time after its start at which a run is told to stop at the latest, if it has a limit.
@@ -396,7 +403,7 @@ fn join_queue(state: &State, waiting: &mut PlacementQueue, run: &Run) {
         let app = run.job.definition(&info.id);
         arrival.needs = app.resources_with_volumes();
         // After an attempt a run avoids agents of its own, and may not be allowed to evict.
-        if info.attempts.is_empty() {
+        if info.attempts.is_empty() && info.array.is_none() {
             let Requirements { of_agent, runtime, amounts, ports, devices, .. } =
                 state.requirements_of_run(&app);
             let kinds: Vec<_> = of_agent.iter().map(|requirement| &requirement.kind).collect();

@@ -3,7 +3,7 @@
 //!
 //! Unlike Metronome's, runs are found after their end. With `extensions=true` jobs and runs have fields of ours.
 
-use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails};
+use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails, RunParameters};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -18,10 +18,11 @@ use spec::repeated_fields::repeated_fields;
 use spec::{Violation, Violations};
 use state::feasibility::exceeds_agents;
 use state::{
-    Command, EndedRuns, JobCommand, JobEntry, JobRefusal, Outcome, SkippedStarts, State, StopReason,
+    Command, EndedRuns, JobCommand, JobEntry, JobRefusal, Outcome, RunRequest, SkippedStarts, State,
+    StopReason,
 };
 use system::clock::now;
-use views::json::job::{active_run, ended_run, job_info, new_run, schedule_info, schedules};
+use views::json::job::{active_run, dependent_runs, ended_run, job_info, new_run, schedule_info, schedules};
 use views::lookup::agent_hostname;
 use views::request::embed::{FieldSet, JobEmbed};
 
@@ -109,7 +110,15 @@ pub(crate) async fn remove_schedule(
 /// `GET /v1/jobs/{job}/runs/{run}`.
 pub(crate) fn get_run(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
     let id = run_id(&job_id(job)?, run)?;
-    Ok(response::ok(&run_details(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
+    let (visible, fields) = (api.cluster.state(), FieldSet::of(&request.query));
+    let mut run = run_details(&visible, &id, fields)?;
+    if request.query.flag("dependents", false) {
+        // Runs record their triggers only when all masters can store them.
+        let state = api.cluster.unrestricted().state();
+        run.dependents =
+            state.feature_level().since_0_4().then(|| dependent_runs(&state, &visible, &id, fields));
+    }
+    Ok(response::ok(&run))
 }
 
 fn job_id(text: &str) -> ApiResult<JobId> {
@@ -349,12 +358,24 @@ pub(crate) fn list_runs(api: &ApiContext, request: &ApiRequest, id: &str) -> Api
     Ok(response::ok(&runs.collect::<Vec<_>>()))
 }
 
-pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+/// Reads the parameters of a run. Metronome ignores the body, so its clients may send anything else than an object.
+fn read_parameters(body: &Bytes) -> ApiResult<RunParameters> {
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Ok(RunParameters::default());
+    }
+    let parameters: RunParameters = serde_json::from_slice(body).map_err(|error| {
+        ApiError::bad_request(format!("the parameters of the run are not valid: {error}"))
+    })?;
+    job::check_parameters(&parameters.env)?;
+    Ok(parameters)
+}
+
+pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, id: &str) -> ApiResult {
     let (job, level) = (job_id(id)?, api.cluster.unrestricted().state().feature_level());
-    let command = Command::Job(match request.query.flag("attach", false) && level.since_0_4() {
-        true => JobCommand::StartAttached { job },
-        false => JobCommand::Start { job, planned_for: None },
-    });
+    let (parameters, is_attached) =
+        (read_parameters(body)?, request.query.flag("attach", false) && level.since_0_4());
+    let only_failed = request.query.flag("failed", false);
+    let command = Command::Job(RunRequest { job, is_attached, env: parameters.env, only_failed }.into());
     let run = match changes::propose(api, command).await? {
         Outcome::RunStarted { id } => id,
         Outcome::Refused(refusal) => return Err(refusal.into()),

@@ -23,6 +23,10 @@ pub(super) fn check(
     }
     let document = || parse_json_of_any_type(body).ok();
     let feature = match (target.route.topic, target.route.path) {
+        (_, "/v1/jobs/{jobId}/runs") => {
+            let has_variables = |it: &Value| it["env"].as_object().is_some_and(|env| !env.is_empty());
+            document().filter(has_variables).map(|_| "variables for a single run")
+        }
         (Topic::Apps | Topic::Pods | Topic::Groups | Topic::Jobs, _) => {
             document().as_ref().and_then(new_feature)
         }
@@ -47,16 +51,19 @@ fn new_feature(document: &Value) -> Option<&'static str> {
     let has = |key: &str| match &document[key] {
         Value::Array(list) => !list.is_empty(),
         Value::Number(number) => number.as_f64() != Some(0.0),
+        Value::Object(_) => key == "array",
         other => *other == true,
     };
     let features = [
         ("containers", "pods"),
         ("perAgent", "perAgent"),
+        ("restartTogether", "restartTogether"),
         ("sidecars", "sidecars"),
         ("initContainers", "init containers"),
         ("files", "files"),
         ("priority", "priorities"),
         ("bestEffort", "bestEffort"),
+        ("array", "job arrays"),
     ];
     let own = features.into_iter().find(|(key, _)| has(key)).map(|(_, feature)| feature);
     own.or_else(|| {

@@ -85,6 +85,8 @@ enum Content {
     Nothing,
     /// JSON with this schema.
     Json(fn(&mut SchemaGenerator) -> Schema),
+    /// JSON with this schema, or nothing.
+    OptionalJson(fn(&mut SchemaGenerator) -> Schema),
     /// Something else, of this type.
     Other(&'static str),
 }
@@ -93,7 +95,9 @@ impl Content {
     fn json(self, generator: &mut SchemaGenerator) -> Option<Value> {
         match self {
             Self::Nothing => None,
-            Self::Json(schema) => Some(json!({"application/json": {"schema": schema(generator)}})),
+            Self::Json(schema) | Self::OptionalJson(schema) => {
+                Some(json!({"application/json": {"schema": schema(generator)}}))
+            }
             Self::Other(kind) => Some(json!({kind: {}})),
         }
     }
@@ -109,6 +113,12 @@ impl ApiOperation {
     /// Sets the type of the body.
     pub(super) const fn takes<T: JsonSchema + ?Sized>(mut self) -> Self {
         self.description.body = Content::Json(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    /// Sets the type of a body that may be left out.
+    pub(super) const fn may_take<T: JsonSchema + ?Sized>(mut self) -> Self {
+        self.description.body = Content::OptionalJson(SchemaGenerator::subschema_for::<T>);
         self
     }
 
@@ -179,7 +189,8 @@ impl OperationDescription {
             operation["responses"]["201"] = self.response(201, generator);
         }
         if let Some(content) = self.body.json(generator) {
-            operation["requestBody"] = json!({"required": true, "content": content});
+            let is_required = !matches!(self.body, Content::OptionalJson(_));
+            operation["requestBody"] = json!({"required": is_required, "content": content});
         }
         operation
     }

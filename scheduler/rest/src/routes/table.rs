@@ -467,16 +467,20 @@ pub(crate) static ROUTES: &[Route] = &[
         read(Barrier, Measured, "Lists the active runs of a job.",
             |call| Box::pin(async move { jobs::list_runs(call.api, call.request, call.id) }))
             .query(&[EXTENSIONS, STALE]).returns::<[api::RunDetails]>(),
-        change("POST", Barrier, Measured, &[], "Starts a run.", |call| Box::pin(jobs::start(call.api, call.request, call.id)))
-            .returns::<api::RunDetails>().with_status(201).query(&[
+        change("POST", Barrier, Measured, &[], "Starts a run.", |call| Box::pin(jobs::start(call.api, call.request, call.body, call.id)))
+            .may_take::<api::RunParameters>().returns::<api::RunDetails>().with_status(201).query(&[
                 Field("attach", Flag, "Its tasks spool their output for the client, and wait while the spool is full."),
+                Field("failed", Flag, "An array runs only the indexes that have not succeeded in its last run."),
                 EXTENSIONS,
             ]),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}", OF_JOB, &[
         read(Barrier, Measured, "Shows a run, also one that has ended.",
             |call| Box::pin(async move { jobs::get_run(call.api, call.request, call.id, call.item) }))
-            .query(&[EXTENSIONS, STALE]).returns::<api::RunDetails>(),
+            .returns::<api::RunDetails>().query(&[
+                Field("dependents", Flag, "Adds the runs of dependent jobs that it has triggered, and the jobs that have none."),
+                EXTENSIONS, STALE,
+            ]),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs/{runId}"]),
     Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/actions/stop", OF_JOB, &[
         change("POST", Barrier, Waiting, &[], "Stops a run.",

@@ -389,6 +389,18 @@ async fn the_number_of_jobs_that_depend_on_one_is_limited() {
 }
 
 #[tokio::test]
+async fn wrong_parameters_start_no_run_and_other_bodies_are_ignored() {
+    let (master, path) = (TestMaster::with_jobs(&[job("a")]).await, "/v1/jobs/a/runs");
+    master.post(path, json!({"env": {"A=B": "1"}})).await.expect(422);
+    master.post(path, json!({"env": {"A": {"secret": "s"}}})).await.expect(400);
+    assert_eq!(master.get(path).await.expect(200), json!([]));
+    for body in [json!({"env": {"DAY": "1"}}), json!({"id": "a"}), json!("")] {
+        master.post(path, body).await.expect(201);
+    }
+    assert_eq!(master.get("/v1/jobs/a").await.expect(200)["run"]["env"], json!({}));
+}
+
+#[tokio::test]
 async fn a_run_of_a_removed_job_is_shown_until_it_has_ended() {
     let mut master = TestMaster::with_jobs(&[job("a")]).await;
     let started = master.post("/v1/jobs/a/runs", json!({})).await.expect(201);

@@ -113,8 +113,8 @@ impl ApplyContext<'_> {
             | JobCommand::AddSchedule { job, .. }
             | JobCommand::SetSchedule { job, .. }
             | JobCommand::RemoveSchedule { job, .. }
-            | JobCommand::StartAttached { job }
             | JobCommand::Start { job, .. } => self.check_path(&job.path()),
+            JobCommand::StartWith(request) => self.check_path(&request.job.path()),
             JobCommand::Stop { run, .. } => self.check_path(&run.job.path()),
             _ => self.check_path("/"),
         }
@@ -208,7 +208,8 @@ fn use_of_run(job: &Job) -> Use {
     let run = &job.run;
     let with_volumes = |each: Resources, volumes: &[Volume]| each.plus(&resources_of_volumes(volumes));
     if job.roles.is_empty() {
-        return use_of_instances(1, &with_volumes(run.resources(), &run.volumes));
+        let tasks = job.array.as_ref().map_or(1, spec::job::JobArray::parallel);
+        return use_of_instances(tasks, &with_volumes(run.resources(), &run.volumes));
     }
     total(job.roles.iter().map(|role| {
         let (cpus, mem) = (role.cpus.unwrap_or(run.cpus), role.mem.unwrap_or(run.mem));

@@ -24,6 +24,12 @@ use crate::model::{
 /// What the instances of one role run, and what they require of an agent.
 type RoleTerms = (Arc<App>, Requirements);
 
+/// Whether the policy for a task of this run lets it start again.
+fn may_restart(run: &Run, task: &Task) -> bool {
+    let rank = task.identity.as_ref().map_or(0, |identity| identity.rank);
+    run.job.restart_of(rank).policy == RestartPolicy::OnFailure
+}
+
 impl ApplyContext<'_> {
     /// Takes places for instances of a run: for all of them or for none.
     pub(super) fn place_gang(&mut self, placement: &GangPlacement) {
@@ -241,9 +247,7 @@ impl ApplyContext<'_> {
     /// Whether an agent without a leader has ended the task (`stopAfterSeconds`), which is no failure if the run may start it
     /// again.
     pub(super) fn is_ended_by_agent(run: &Run, task: &Task, ending: &Ending) -> bool {
-        ending.state == TaskState::Killed
-            && task.goal == Goal::Running
-            && run.job.run.restart.policy == RestartPolicy::OnFailure
+        ending.state == TaskState::Killed && task.goal == Goal::Running && may_restart(run, task)
     }
 
     /// Starts an instance again that has ended without a failure, and all others unless the scope is that instance.
@@ -267,7 +271,7 @@ impl ApplyContext<'_> {
         });
         match run {
             Some(_) if restart_at.is_none() => self.end_instances(id),
-            Some(run) if run.restarts_alone() => self.emit(Event::RunChanged { run }),
+            Some(run) if run.job.restart_of(rank).is_alone() => self.emit(Event::RunChanged { run }),
             Some(_) => self.restart_instances(id, Goal::Restarting, KillReason::PeerFailed),
             None => {}
         }
@@ -306,10 +310,8 @@ impl ApplyContext<'_> {
     /// false if the task belongs to no run with roles, or if the run may not restart it: then its end is a failure.
     pub(super) fn move_instance(&mut self, task: &TaskId) -> bool {
         let Some((id, task)) = task.run().zip(self.state.tasks.get(task).cloned()) else { return false };
-        let may_restart =
-            |run: &Arc<Run>| run.job.run.restart.policy == RestartPolicy::OnFailure && !run.is_ending();
-        let Some(identity) =
-            task.identity.as_ref().filter(|_| self.state.runs.get(id).is_some_and(may_restart))
+        let may_move = |run: &Arc<Run>| may_restart(run, &task) && !run.is_ending();
+        let Some(identity) = task.identity.as_ref().filter(|_| self.state.runs.get(id).is_some_and(may_move))
         else {
             return false;
         };

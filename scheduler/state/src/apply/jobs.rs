@@ -14,7 +14,7 @@ use spec::time::Timestamp;
 use super::ApplyContext;
 use crate::model::{
     DependencyProgress, EndedRuns, Event, GroupRefusal, JobCommand, JobEntry, JobRefusal, Outcome,
-    RefusalReason, SkippedStarts, State, StopReason,
+    RefusalReason, RunRequest, SkippedStarts, State, StopReason,
 };
 
 /// Returns what determines when a job is due, if it has a schedule that is enabled.
@@ -45,10 +45,10 @@ impl ApplyContext<'_> {
             }
             JobCommand::RemoveSchedule { job, schedule } => self.change_schedule(&job, &schedule, None)?,
             JobCommand::Start { job, planned_for: None } => {
-                return Ok(Outcome::RunStarted { id: self.start_run(&job, "")? });
+                return Ok(Outcome::RunStarted { id: self.start_run(&RunRequest::of(job))? });
             }
-            JobCommand::StartAttached { job } => {
-                return Ok(Outcome::RunStarted { id: self.start_run(&job, spec::ids::ATTACHED_SUFFIX)? });
+            JobCommand::StartWith(request) => {
+                return Ok(Outcome::RunStarted { id: self.start_run(&request)? });
             }
             JobCommand::Start { job, planned_for: Some(planned_for) } => {
                 return Ok(self.start_planned_run(&job, planned_for));
@@ -58,6 +58,7 @@ impl ApplyContext<'_> {
             JobCommand::PlaceGang(placement) => self.place_gang(&placement),
             JobCommand::ContinueGang { run } => self.continue_gang(&run),
             JobCommand::EvictGang { run } => self.evict_gang(&run),
+            JobCommand::TimeOut { tasks } => self.time_out_indexes(&tasks),
             JobCommand::Miss { job, starts } => self.miss_starts(&job, starts),
         }
         Ok(Outcome::Done)
@@ -261,7 +262,7 @@ impl State {
     }
 
     /// Returns the time of the latest end of a run of a job, if that run has succeeded.
-    pub(super) fn last_success(&self, job: &JobId) -> Option<Timestamp> {
+    pub fn last_success(&self, job: &JobId) -> Option<Timestamp> {
         self.jobs.get(job)?.last_success()
     }
 

@@ -117,6 +117,10 @@ impl ApplyContext<'_> {
         }
         if after.condition == Condition::Running && before.condition != Condition::Running {
             self.record_run_start(&after);
+        } else if let Some(run) =
+            after.id.run().filter(|_| before.holds_back_next_role() && after.is_healthy())
+        {
+            self.start_roles(run);
         }
         if before.is_unreachable() && after.goal == Goal::Decommissioned {
             self.emit(Event::TaskKill { task: after, reason: KillReason::Returned });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 use spec::app::App;
-use spec::ids::{AgentId, GroupId, JobId, RunId, TaskId};
+use spec::ids::{ATTACHED_SUFFIX, AgentId, GroupId, JobId, RunId, TaskId};
 use spec::job::ConcurrencyPolicy;
 use spec::limits::JOB_RUNS_MAX;
 use spec::protocol::{InstanceIdentity, TaskState};
@@ -17,8 +17,8 @@ use super::ApplyContext;
 use super::task_endings::Ending;
 use crate::feasibility::{Allocated, AppTaskCounts, Reason};
 use crate::model::{
-    Attempt, EndedRun, Event, Gang, Goal, JobRefusal, KillReason, MissedStarts, Outcome, Run, RunInfo,
-    RunOutcome, RunPlacement, StopReason, Task,
+    ArrayProgress, Attempt, EndedRun, Event, Gang, Goal, JobRefusal, KillReason, MissedStarts, Outcome, Run,
+    RunInfo, RunOutcome, RunPlacement, RunRequest, StopReason, Task,
 };
 
 /// Longer messages of attempts are truncated, since they are kept with the run.
@@ -28,15 +28,19 @@ const NAME_CHARACTERS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 const NAME_CHARACTERS_COUNT: u32 = 5;
 
 impl ApplyContext<'_> {
-    /// Starts a run on request. Its name ends with `suffix`.
-    pub(super) fn start_run(&mut self, job: &JobId, suffix: &str) -> Result<RunId, JobRefusal> {
+    /// Starts a run on request.
+    pub(super) fn start_run(&mut self, request: &RunRequest) -> Result<RunId, JobRefusal> {
+        let job = &request.job;
         if self.state.runs_of(job).count() >= JOB_RUNS_MAX {
             return Err(JobRefusal::TooManyRuns(JOB_RUNS_MAX));
         }
         if let Some((_, limit)) = self.limit_against(job) {
             return Err(JobRefusal::OverLimit(limit));
         }
-        self.create_named_run(job, None, suffix).ok_or_else(|| JobRefusal::NoJob(job.clone()))
+        if request.only_failed {
+            self.unfinished_indexes(job)?;
+        }
+        self.create_run(request, None, None).ok_or_else(|| JobRefusal::NoJob(job.clone()))
     }
 
     /// Returns the group whose limit another run of a job would exceed, with the limit in words.
@@ -59,7 +63,7 @@ impl ApplyContext<'_> {
         let is_forbidden = policy == ConcurrencyPolicy::Forbid && self.state.runs_of(id).any(is_own);
         if !is_forbidden
             && self.state.runs_of(id).count() < JOB_RUNS_MAX
-            && let Some(id) = self.create_run(id, Some(planned_for))
+            && let Some(id) = self.create_run(&RunRequest::of(id.clone()), Some(planned_for), None)
         {
             return Outcome::RunStarted { id };
         }
@@ -86,21 +90,24 @@ impl ApplyContext<'_> {
     }
 
     /// Creates a run. If a limit of its group leaves no room for it, it waits for that as others wait for an agent.
-    fn create_run(&mut self, job: &JobId, planned_for: Option<Timestamp>) -> Option<RunId> {
-        self.create_named_run(job, planned_for, "")
-    }
-
-    fn create_named_run(
+    fn create_run(
         &mut self,
-        job: &JobId,
+        request: &RunRequest,
         planned_for: Option<Timestamp>,
-        suffix: &str,
+        triggered_by: Option<RunId>,
     ) -> Option<RunId> {
+        let (job, suffix) = (&request.job, if request.is_attached { ATTACHED_SUFFIX } else { "" });
         let over_limit = self.limit_against(job).map(|(group, _)| group);
         let (now, instance) = (self.state.now, self.ids.generate());
-        let id = self.new_run_id(job, instance, suffix);
+        let array = match request.only_failed {
+            true => Some(self.unfinished_indexes(job).ok()?),
+            false => self.state.job(job)?.job.array.as_ref().map(ArrayProgress::of),
+        };
+        // No client reads the output of all indexes, and their tasks would wait for one.
+        let id = self.new_run_id(job, instance, if array.is_some() { "" } else { suffix });
         let entry = self.state.jobs.get_mut(job).map(Arc::make_mut)?;
-        self.ids.skip(entry.job.instances().saturating_sub(1));
+        let instances = array.as_ref().map_or(entry.job.instances(), |array| array.indexes.count());
+        self.ids.skip(instances.saturating_sub(1));
         entry.last_start = now;
         if let Some(progress) = self.state.dependency_progress.get_mut(job) {
             progress.succeeded = 0;
@@ -109,6 +116,7 @@ impl ApplyContext<'_> {
             id: id.clone(),
             created_at: now,
             planned_for,
+            triggered_by,
             instance,
             attempts_count: 0,
             attempts: Vector::new(),
@@ -119,8 +127,12 @@ impl ApplyContext<'_> {
             over_limit,
             evicted: 0,
             evictions: Vector::new(),
+            array: array.map(Arc::new),
         };
-        let (gang, saved) = (Gang::of(&entry.job), entry.job.clone());
+        let (gang, mut saved) = (Gang::of(&entry.job), entry.job.clone());
+        if !request.env.is_empty() {
+            Arc::make_mut(&mut saved).set_parameters(&request.env);
+        }
         let pushed = saved.with_pushed_images(|name| self.state.pushed_image(&job.path(), name));
         let run = Arc::new(Run {
             info,
@@ -167,16 +179,19 @@ impl ApplyContext<'_> {
                     continue;
                 }
             };
+            let (now, mut id) = (self.state.now, None);
             let run = self.change_run(run, |run| {
-                run.info.attempts_count += 1;
+                id = Some(run.begin_attempt(now));
                 run.info.over_limit = None;
             });
-            let Some(run) = run else { continue };
+            let Some((run, id)) = run.zip(id) else { continue };
+            let definition =
+                if run.info.array.is_some() { run.definition_of(&id).into() } else { definition };
             if run.info.attempts_count == 1 {
                 self.state.count_run_wait(run.info.created_at);
             }
             let devices = self.device_ids(&agent, devices);
-            let task = Task::new(run.task_id(0), definition, agent, host_ports, self.state.now);
+            let task = Task::new(id, definition, agent, host_ports, self.state.now);
             let task = Arc::new(Task { devices, ..task });
             self.state.insert_task(task.clone());
             self.emit(Event::TaskPlaced { task });
@@ -190,7 +205,7 @@ impl ApplyContext<'_> {
         let is_waiting = |run: &&Arc<Run>| {
             run.stop.is_none()
                 && run.gang.is_none()
-                && !self.state.tasks.contains_key(&run.task_id(0))
+                && self.state.lacks_task(run)
                 && self.state.group_without_room(run).is_none()
         };
         let Some(run) = self.state.runs.get(run).filter(is_waiting) else { return Err(None) };
@@ -258,7 +273,7 @@ impl ApplyContext<'_> {
     }
 
     /// Returns the agent's message, after the reason of the masters if they have ended the task to start it again: they do
-    /// so if it does not start, or when its agent is drained.
+    /// so if it does not start or is unhealthy, or when its agent is drained.
     fn ending_message(task: &Task, ending: &Ending) -> String {
         let is_killed = matches!(ending.state, TaskState::Killed | TaskState::Dropped);
         let is_replaced = task.goal == Goal::Restarting && is_killed;
@@ -268,9 +283,15 @@ impl ApplyContext<'_> {
             None => Some("It did not start in time"),
             Some(_) => None,
         };
+        let failed_check = task.failed_check().filter(|_| is_replaced && reason.is_none()).map(|result| {
+            format!(
+                "Its health check has failed ({})",
+                result.last_failure_cause.as_deref().unwrap_or("no cause is known")
+            )
+        });
         let evicted = task.evicted.filter(|_| ending.state != TaskState::Finished);
         let evicted = evicted.map(|cause| format!("It was evicted {}", cause.text()));
-        let mut message = match evicted.as_deref().or(reason) {
+        let mut message = match evicted.as_deref().or(reason).or(failed_check.as_deref()) {
             Some(reason) => format!("{reason}: {}", ending.message),
             None => ending.message.clone(),
         };
@@ -310,6 +331,9 @@ impl ApplyContext<'_> {
         let is_ended_by_agent =
             self.state.runs.get(id).is_some_and(|run| Self::is_ended_by_agent(run, task, ending));
         let is_no_failure = is_ended_by_agent || ending.state == TaskState::Dropped;
+        if self.state.runs.get(id).is_some_and(|run| run.info.array.is_some()) {
+            return self.end_index(id, task, ending, is_no_failure);
+        }
         let (now, attempt) = (self.state.now, self.attempt_of(task, ending));
         let run = self.change_run(id, |run| {
             run.info.add_attempt(attempt);
@@ -343,7 +367,7 @@ impl ApplyContext<'_> {
         let job = &run.info.id.job;
         if run.stop == Some(StopReason::JobRemoved) {
             // A new job with the same id may have waited for this end.
-            self.start_dependents(job);
+            self.start_dependents(&run.info.id);
             return;
         }
         if let (Some(planned_for), Some(earlier)) = (run.info.planned_for, &run.info.waited_for) {
@@ -358,17 +382,26 @@ impl ApplyContext<'_> {
             runs.add(ended);
         }
         self.state.update_dependents(job, last_success);
-        self.start_dependents(job);
+        self.start_dependents(&run.info.id);
     }
 
-    /// Starts the jobs that have waited for the end of a run of `job`: those that depend on it, and itself.
-    fn start_dependents(&mut self, job: &JobId) {
-        let dependents = self.state.dependents.get(job).cloned().unwrap_or_default();
-        for job in dependents.iter().chain([job]) {
+    /// Starts the jobs that have waited for the end of a run: those that depend on its job, and that job itself.
+    fn start_dependents(&mut self, ended: &RunId) {
+        let dependents = self.state.dependents.get(&ended.job).cloned().unwrap_or_default();
+        for job in dependents.iter().chain([&ended.job]) {
             if self.may_follow(job) {
-                self.create_run(job, None);
+                let trigger = self.state.feature_level().since_0_4().then(|| self.trigger_of(job, ended));
+                self.create_run(&RunRequest::of(job.clone()), None, trigger.flatten());
             }
         }
+    }
+
+    /// Returns the last of the successes that a job has waited for. Several may have the same time, so `ended`, which has
+    /// just ended, goes first.
+    fn trigger_of(&self, job: &JobId, ended: &RunId) -> Option<RunId> {
+        let parents = self.state.job(job)?.job.dependencies.iter();
+        let successes = parents.filter_map(|parent| self.state.job(&parent.id)?.successes.latest.front());
+        successes.max_by_key(|run| (run.info.id == *ended, run.ended_at)).map(|run| run.info.id.clone())
     }
 
     /// Whether all jobs that this one depends on, if there are any, have succeeded since it was last started. A job

@@ -109,7 +109,8 @@ impl State {
     pub(crate) fn count_change(&mut self, before: &Task, after: &Task) {
         self.condition_counts.decrement(before.condition);
         self.condition_counts.increment(after.condition);
-        if (before.condition, before.waits_to_start) != (after.condition, after.waits_to_start) {
+        let counted = |task: &Task| (task.condition, task.waits_to_start, task.holds_back_next_role());
+        if counted(before) != counted(after) {
             self.count_instance(before, false);
             self.count_instance(after, true);
         }

@@ -170,7 +170,7 @@ impl Command {
             Command::Group(GroupCommand::Deploy(change)) if sets_new_field(&change.deploy) => {
                 FeatureLevel::LEVEL_16
             }
-            Command::Job(JobCommand::StartAttached { .. } | JobCommand::Miss { .. }) => {
+            Command::Job(JobCommand::StartWith(_) | JobCommand::Miss { .. } | JobCommand::TimeOut { .. }) => {
                 FeatureLevel::LEVEL_16
             }
             Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. })
@@ -180,7 +180,7 @@ impl Command {
                 FeatureLevel::LEVEL_16
             }
             Command::Certificates(_) | Command::Store(_) => FeatureLevel::LEVEL_16,
-            Command::Volume(_) => FeatureLevel::LEVEL_16,
+            Command::Volume(_) | Command::ExpireLeases { .. } => FeatureLevel::LEVEL_16,
             Command::Evict { .. } | Command::Access(AccessCommand::SetQuota { .. }) => FeatureLevel::LEVEL_16,
             Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })
                 if set.policy.max_priority.is_some() || set.policy.route_ports.is_some() =>

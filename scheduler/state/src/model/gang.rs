@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 use spec::ids::RunId;
-use spec::job::{Job, Notice, RestartPolicy, RestartScope, RoleSpec};
+use spec::job::{Job, Notice, RestartPolicy, RestartSpec, RoleSpec};
 use spec::time::Timestamp;
 
 use super::{Condition, EndedRun, Run, State, Task};
@@ -120,22 +120,25 @@ impl Run {
         self.stop.is_some() || self.gang.as_ref().is_some_and(is_over)
     }
 
-    /// Whether a failure of one instance restarts only that one.
+    /// Whether a failure restarts only the instance that has failed, whichever role it has.
     pub fn restarts_alone(&self) -> bool {
-        self.job.run.restart.scope == Some(RestartScope::Instance)
+        self.job.restarts().all(|restart| restart.is_alone())
     }
 
     /// Whether all instances may start from the beginning: the job restarts them, or none of them can have run.
     pub fn may_start_over(&self) -> bool {
-        self.job.run.restart.policy == RestartPolicy::OnFailure
+        let restarts = |restart: RestartSpec| restart.policy == RestartPolicy::OnFailure;
+        self.job.restarts().all(restarts)
+            || self.job.restarts().any(|restart| restarts(restart) && !restart.is_alone())
             || self.info.attempts_count <= self.info.dropped
     }
 
-    /// Whether the run cannot go on while one of its instances has no place. With `scope: INSTANCE` it can, once all roles
-    /// have started. Always false for runs that end.
+    /// Whether the run cannot go on while one of its instances has no place. If a role has `scope: INSTANCE` it can, once
+    /// all roles have started: any other loss starts them anew. Always false for runs that end.
     pub fn needs_all_places(&self) -> bool {
         let is_starting = |gang: &Gang| (gang.started_roles as usize) < self.job.roles.len();
-        let needs_all = |gang: &Gang| !self.restarts_alone() || is_starting(gang);
+        let needs_all =
+            |gang: &Gang| is_starting(gang) || !self.job.restarts().any(|restart| restart.is_alone());
         !self.is_ending() && self.gang.as_ref().is_some_and(needs_all)
     }
 
@@ -160,7 +163,8 @@ impl Run {
         run_millis: u64,
         now: Timestamp,
     ) -> Option<Timestamp> {
-        let is_alone = self.restarts_alone();
+        let restart = self.job.restart_of(rank);
+        let is_alone = restart.is_alone();
         let gang = self.gang.as_mut()?;
         let restarts = if is_alone {
             gang.change_instance(rank, |instance| instance.restarts.add_failure(run_millis));
@@ -169,7 +173,7 @@ impl Run {
             gang.restarts.add_failure(run_millis);
             gang.restarts
         };
-        let restart_at = self.restart_at(restarts.failures, restarts.early_failures, now);
+        let restart_at = self.restart_time(restart, restarts.failures, restarts.early_failures, now);
         if let Some(gang) = &mut self.gang {
             gang.has_failed = restart_at.is_none();
             if let Some(at) = restart_at.filter(|at| is_alone && *at > now) {
@@ -185,7 +189,7 @@ impl Run {
     /// Records that an instance is started again without a failure: its agent is drained, or had no leader for long. Returns
     /// whether all other instances are started again, too.
     pub(crate) fn record_planned_restart(&mut self, rank: u32) -> bool {
-        let is_alone = self.restarts_alone();
+        let is_alone = self.job.restart_of(rank).is_alone();
         if let Some(gang) = &mut self.gang {
             match is_alone {
                 true => gang.change_instance(rank, |instance| instance.restarts.count += 1),
@@ -237,7 +241,7 @@ pub struct RoleCounts {
     pub tasks: u32,
     /// Tasks that have a place and are not started yet.
     pub waiting: u32,
-    /// Tasks that run.
+    /// Tasks that run, and pass their health checks if they have any.
     pub running: u32,
 }
 
@@ -258,7 +262,7 @@ impl GangCounts {
         };
         change(&mut counts.tasks, true);
         change(&mut counts.waiting, task.waits_to_start);
-        change(&mut counts.running, task.condition == Condition::Running);
+        change(&mut counts.running, task.condition == Condition::Running && !task.holds_back_next_role());
         if *counts == RoleCounts::default() {
             self.0.remove(&identity.role);
         }

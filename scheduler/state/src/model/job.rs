@@ -13,18 +13,18 @@ use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::ids::{AgentId, GroupId, InstanceId, RunId, TaskId};
 use spec::image::ImagePin;
-use spec::job::Job;
-use spec::limits::{ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
+use spec::job::{Job, RestartSpec};
+use spec::limits::{ARRAY_ATTEMPTS_KEPT_MAX, ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
 use spec::protocol::TaskState;
 use spec::time::Timestamp;
 use uuid::Uuid;
 
-use super::instance_ids::nth_instance;
-use super::{Eviction, Gang, MissedStarts};
+use super::instance_ids::{instances_between, nth_instance};
+use super::{ArrayProgress, Eviction, Gang, MissedStarts};
 
 /// Maximum number of tasks that may be dropped before they are started, for each instance of a run. Agents try for some time
 /// before they drop a task, and the next task starts on another agent if it can.
-const DROPPED_MAX: u32 = 10;
+pub(crate) const DROPPED_MAX: u32 = 10;
 
 /// A job, and what is kept of its ended runs.
 #[derive(Clone, Debug, PartialEq)]
@@ -119,6 +119,8 @@ pub struct RunInfo {
     pub created_at: Timestamp,
     /// The planned time, if the schedule has started the run.
     pub planned_for: Option<Timestamp>,
+    /// The run whose success was the last that the job waited for, if its dependencies have started the run.
+    pub triggered_by: Option<RunId>,
     /// The instance that all tasks of the run belong to. With roles it is the first one, and the ids of the others
     /// follow it.
     pub instance: Uuid,
@@ -143,6 +145,8 @@ pub struct RunInfo {
     pub evicted: u32,
     /// The latest evictions, the oldest first.
     pub evictions: Vector<Arc<Eviction>>,
+    /// The indexes, if the job is an array. They take the place of ranks, by their positions.
+    pub array: Option<Arc<ArrayProgress>>,
 }
 
 spec::tagged_fields!(RunInfo {
@@ -159,6 +163,8 @@ spec::tagged_fields!(RunInfo {
     11 over_limit = None;
     12 evicted = 0;
     13 evictions = Vector::new();
+    14 array = None;
+    20 triggered_by = None;
 });
 
 /// A run that has not ended yet.
@@ -240,6 +246,15 @@ impl EndedRun {
                 };
             }
             RunOutcome::Succeeded | RunOutcome::Failed => {}
+        }
+        if let Some(array) = &self.info.array {
+            let (failed, all) = (array.failed.count(), array.indexes.count());
+            return match self.info.failure.as_ref().filter(|_| failed > 0) {
+                Some(last) => {
+                    format!("{failed} of {all} indexes failed; {}: {}", last.instance, last.message).into()
+                }
+                None => "All indexes succeeded".into(),
+            };
         }
         match self.decisive_attempt() {
             Some(last) if !last.instance.is_empty() => format!("{}: {}", last.instance, last.message).into(),
@@ -369,6 +384,16 @@ impl RunInfo {
         TaskId { instance, incarnation: attempt }
     }
 
+    /// Returns the rank of one of its tasks; in an array, the position of its index.
+    pub fn position_of(&self, task: &TaskId) -> u32 {
+        instances_between(self.instance, task.instance.uuid)
+    }
+
+    /// Returns the index of one of its tasks, if it is an array.
+    pub fn index_of(&self, task: &TaskId) -> Option<u32> {
+        Some(self.array.as_ref()?.indexes.at(self.position_of(task)))
+    }
+
     /// Returns the id of the task of an attempt that has ended.
     pub fn task_of(&self, attempt: &Attempt) -> TaskId {
         self.task_id(attempt.rank, attempt.number)
@@ -382,8 +407,12 @@ impl RunInfo {
     /// Adds an attempt that has ended.
     pub(crate) fn add_attempt(&mut self, attempt: Arc<Attempt>) {
         let kept_max = if attempt.instance.is_empty() { ATTEMPTS_KEPT_MAX } else { GANG_ATTEMPTS_KEPT_MAX };
-        if self.attempts.len() >= kept_max {
+        if self.array.is_none() && self.attempts.len() >= kept_max {
             self.attempts.pop_front();
+        } else if self.attempts.len() >= ARRAY_ATTEMPTS_KEPT_MAX {
+            let mut older = self.attempts.iter().take(ARRAY_ATTEMPTS_KEPT_MAX / 2);
+            let success = older.position(|attempt| attempt.state == TaskState::Finished);
+            self.attempts.remove(success.unwrap_or(0));
         }
         self.attempts.push_back(attempt);
     }
@@ -402,6 +431,24 @@ impl Run {
         self.info.task_id(rank, attempt.unwrap_or(self.info.attempts_count))
     }
 
+    /// Returns the definition of one of its tasks, if it has no roles.
+    pub(crate) fn definition_of(&self, task: &TaskId) -> App {
+        match self.info.index_of(task) {
+            Some(index) => self.job.index_definition(&self.info.id, index),
+            None => self.job.definition(&self.info.id),
+        }
+    }
+
+    /// Counts the next attempt of a run without roles, and returns the id of its task.
+    pub(crate) fn begin_attempt(&mut self, now: Timestamp) -> TaskId {
+        self.info.attempts_count = self.info.attempts_count.saturating_add(1);
+        let (position, number) = match &mut self.info.array {
+            Some(array) => Arc::make_mut(array).start_next(now),
+            None => (0, self.info.attempts_count),
+        };
+        self.info.task_id(position, number)
+    }
+
     /// Records an attempt that counts as [`RunInfo::dropped`]. Returns false if there were too many, so that it is a failure.
     pub(crate) fn record_drop(&mut self) -> bool {
         let is_repeated = self.info.dropped < DROPPED_MAX.saturating_mul(self.job.instances().max(1));
@@ -411,7 +458,10 @@ impl Run {
 
     /// Returns how the run has ended, once nothing is left to decide.
     pub(crate) fn outcome(&self) -> RunOutcome {
-        let has_finished = || self.info.attempts.last().is_some_and(|last| last.state == TaskState::Finished);
+        let has_finished = || match &self.info.array {
+            Some(array) => array.is_complete(),
+            None => self.info.attempts.last().is_some_and(|last| last.state == TaskState::Finished),
+        };
         // The run may have been stopped when it had ended by itself, or when its end was decided and only some instances were
         // left.
         match &self.gang {
@@ -425,14 +475,25 @@ impl Run {
     /// Returns the time at which the next attempt begins after so many failures; `None` if there is none any more. The
     /// delay is doubled with each failure in a row, up to `maxLaunchDelay`.
     pub(crate) fn restart_at(&self, failures: u32, in_a_row: u32, now: Timestamp) -> Option<Timestamp> {
+        self.restart_time(self.job.run.restart, failures, in_a_row, now)
+    }
+
+    /// Like [`Self::restart_at`], by the rules of a role.
+    pub(super) fn restart_time(
+        &self,
+        restart: RestartSpec,
+        failures: u32,
+        in_a_row: u32,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
         let spec = &self.job.run;
         let delay =
             in_a_row.checked_sub(1).map_or(0, |doubled| 1_u32.checked_shl(doubled).unwrap_or(u32::MAX));
         let at = now.plus_seconds(delay.min(spec.max_launch_delay).into());
-        let deadline = spec.restart.active_deadline_seconds;
+        let deadline = restart.active_deadline_seconds;
         let deadline = deadline.map(|seconds| self.info.created_at.plus_seconds(seconds.into()));
         let restarts_max =
-            if mutants::is_enabled(Mutant::EndlessRestarts) { u32::MAX } else { spec.restart.restarts_max() };
+            if mutants::is_enabled(Mutant::EndlessRestarts) { u32::MAX } else { restart.restarts_max() };
         let may_restart = failures <= restarts_max && deadline.is_none_or(|last| at <= last);
         may_restart.then_some(at)
     }

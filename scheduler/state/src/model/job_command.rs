@@ -2,10 +2,11 @@
 
 #![allow(missing_docs, reason = "the fields of commands say what they are")]
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, JobId, RunId};
+use spec::ids::{AgentId, JobId, RunId, TaskId};
 use spec::job::{Job, Schedule};
 use spec::time::Timestamp;
 
@@ -39,11 +40,51 @@ pub enum JobCommand {
     ContinueGang { run: RunId },
     /// Gives up the places of a run with roles that lacks one, so that it does not keep others from theirs.
     EvictGang { run: RunId },
-    /// Starts a run whose output the client reads ([`RunId::is_attached`]).
-    StartAttached { job: JobId },
+    /// Starts a run on a request that says more than the job.
+    StartWith(RunRequest),
     /// Records scheduled starts whose deadline has passed. The leader counts them, since masters may differ in their rules for
     /// time zones.
     Miss { job: JobId, starts: MissedStarts },
+    /// Ends tasks of an array that have run for longer than `maxRunSeconds`.
+    TimeOut { tasks: Vec<TaskId> },
+}
+
+/// A request for a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunRequest {
+    /// The job.
+    pub job: JobId,
+    /// Whether the client reads the output ([`RunId::is_attached`]).
+    pub is_attached: bool,
+    /// Variables for this run only.
+    pub env: BTreeMap<String, String>,
+    /// Whether an array leaves out the indexes that have succeeded in its last run.
+    pub only_failed: bool,
+}
+
+spec::tagged_fields!(RunRequest {
+    1 job;
+    2 is_attached = false;
+    3 env = BTreeMap::new();
+    4 only_failed = false;
+});
+spec::serde_as_tagged_fields!(RunRequest);
+
+impl RunRequest {
+    /// Returns the request for a run of a job as it is saved.
+    pub fn of(job: JobId) -> Self {
+        Self { job, is_attached: false, env: BTreeMap::new(), only_failed: false }
+    }
+}
+
+impl From<RunRequest> for JobCommand {
+    /// Returns the command that masters of 0.3 know, if it can say the same.
+    fn from(request: RunRequest) -> Self {
+        match request == RunRequest::of(request.job.clone()) {
+            true => Self::Start { job: request.job, planned_for: None },
+            false => Self::StartWith(request),
+        }
+    }
 }
 
 /// Consecutive scheduled starts that did not happen, by their planned times.
@@ -142,6 +183,14 @@ pub enum JobRefusal {
         "The job would have more than {0} dependencies, with those of the jobs that it depends on: remove some of them"
     )]
     TooManyDependencies(usize),
+    #[error("A run of the job is still active: repeat its failed indexes when it has ended")]
+    ArrayActive,
+    #[error(
+        "There is nothing to repeat: the last run of the job is not an array with failed or unfinished indexes"
+    )]
+    NoFailedIndexes,
+    #[error("The job has other indexes than its last run: start a whole run, or change them back")]
+    OtherIndexes,
     #[error("The job has {0} active runs already")]
     TooManyRuns(usize),
     #[error("The run does not fit: {0}, or start the run again when others have ended")]

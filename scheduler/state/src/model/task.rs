@@ -345,6 +345,23 @@ impl Task {
         self.health.iter().any(|result| !result.alive && result.consecutive_failures > 0)
     }
 
+    /// Returns the result of a health check that has failed too often for the task to go on.
+    pub fn failed_check(&self) -> Option<&HealthReport> {
+        self.health.iter().filter(|result| !result.alive).find(|result| {
+            let check = self.app.health_checks.get(result.check as usize);
+            check.is_some_and(|check| check.ends_task_after(result.consecutive_failures))
+        })
+    }
+
+    /// Whether this is an instance of a role with health checks that runs and does not pass them.
+    pub fn holds_back_next_role(&self) -> bool {
+        self.identity.is_some()
+            && self.condition == Condition::Running
+            && self.id.run().is_some()
+            && !self.app.health_checks.is_empty()
+            && !self.is_healthy()
+    }
+
     /// Whether all readiness checks have passed.
     pub fn passes_readiness_checks(&self) -> bool {
         self.app

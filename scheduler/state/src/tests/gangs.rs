@@ -198,6 +198,44 @@ fn an_instance_that_its_agent_has_ended_starts_again_and_has_not_failed() {
     assert!(test.state.runs[&run].gang.as_ref().unwrap().has_failed, "its job forbids a second start");
 }
 
+/// Returns a cluster with a run whose server and worker have these fields.
+fn with_roles(mut server: Value, mut worker: Value, run: Value) -> (TestState, RunId) {
+    (server["name"], server["portDefinitions"]) = (json!("server"), json!([{"port": 18_001}]));
+    worker["name"] = json!("worker");
+    let mut test = TestState::with_jobs([job("train", json!({"roles": [server, worker]}), run)]);
+    let run = test.start("train");
+    (test, run)
+}
+
+#[test]
+fn a_failure_is_handled_by_the_policy_of_its_role() {
+    let restart = |policy: &str, scope: &str| json!({"restart": {"policy": policy, "scope": scope}});
+    for (own, server_goal, has_failed) in [
+        (json!({}), Goal::Restarting, false),
+        (restart("ON_FAILURE", "INSTANCE"), Goal::Running, false),
+        (restart("NEVER", "JOB"), Goal::Decommissioned, true),
+        (json!({"restart": {"policy": "ON_FAILURE", "attempts": 0}}), Goal::Decommissioned, true),
+    ] {
+        let (mut test, run) = with_roles(json!({}), own.clone(), restart("ON_FAILURE", "JOB"));
+        test.run_all(&run);
+        test.report_instance(&run, "worker-0", TaskState::Failed);
+        let found = (test.instances(&run)["server-0"].goal, test.state.runs[&run].is_ending());
+        assert_eq!(found, (server_goal, has_failed), "{own}");
+    }
+}
+
+#[test]
+fn a_role_starts_when_the_one_before_is_healthy() {
+    let (mut test, run) = with_roles(json!({"healthChecks": [{"protocol": "TCP"}]}), json!({}), json!({}));
+    let places = test.places(&run);
+    test.place_gang(&run, places);
+    test.report_instance(&run, "server-0", TaskState::Running);
+    assert_eq!(test.waiting(&run), ["worker-0"]);
+    let report = test.task_report(&test.instances(&run)["server-0"].id, 9, TaskState::Running);
+    test.report(TaskReport { health: vec![super::reports::health(0, true)], ..report });
+    assert_eq!(test.started(), ["worker-0"]);
+}
+
 #[test]
 fn a_run_succeeds_with_the_roles_that_complete_it() {
     let (mut test, run) = TestState::with_gang(json!({}));

@@ -30,6 +30,7 @@ fn history(level: FeatureLevel) -> TestState {
     test.run(Command::Access(AccessCommand::SetPolicy { group, policy }));
     if level >= FeatureLevel::LEVEL_16 {
         use_release_0_4(&mut test);
+        super::arrays::use_array(&mut test);
         use_pods(&mut test);
         share_cluster(&mut test);
         super::routing::use_routes(&mut test);
@@ -37,6 +38,9 @@ fn history(level: FeatureLevel) -> TestState {
         super::store::use_store(&mut test);
         super::store::use_uploads(&mut test);
         super::volume_transfers::use_transfers(&mut test);
+        test.deploy(vec![app("/together", json!({"restartTogether": true}))]);
+        let tasks = test.place("/together", 0, &[31_099]);
+        test.run(Command::ExpireLeases { tasks });
     }
     test
 }
@@ -60,7 +64,9 @@ fn use_release_0_4(test: &mut TestState) {
     test.advance(60_000);
     let starts = MissedStarts::at(Timestamp::from_millis(test.at));
     test.run_job(JobCommand::Miss { job: export.id.clone(), starts });
-    let started = test.run_job(JobCommand::StartAttached { job: export.id.clone() });
+    let env = [("DAY".to_owned(), "1".to_owned())].into();
+    let request = RunRequest { is_attached: true, env, ..RunRequest::of(export.id.clone()) };
+    let started = test.run_job(request.into());
     let Outcome::RunStarted { id: run } = started else { panic!("{started:?}") };
     let task = test.place_run(&run);
     report_image(test, &task, "sha256:2", None);
@@ -196,6 +202,7 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
         ("names_withdrawn_at", state.agents.values().any(|agent| is_set(agent.names_withdrawn_at)), true),
         ("job_key", state.volumes.values().any(|claim| claim.job_key.is_some()), true),
         ("copies", state.volumes.values().any(|claim| claim.is_held()), level.since_0_4()),
+        ("array", runs().any(|run| run.array.is_some()), level.since_0_4()),
         ("dropped", runs().any(|run| run.dropped > 0), true),
         ("waited_for", ended_runs.any(|run| run.info.waited_for.is_some()), true),
         ("over_limit", runs().any(|run| run.over_limit.is_some()), true),

@@ -14,7 +14,7 @@ fn placed() -> (TestState, TaskId) {
     (test, task)
 }
 
-fn health(check: u32, alive: bool) -> HealthReport {
+pub(super) fn health(check: u32, alive: bool) -> HealthReport {
     HealthReport {
         check,
         alive,

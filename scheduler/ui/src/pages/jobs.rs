@@ -12,6 +12,7 @@ use spec::time::Timestamp;
 use state::{Attempt, Condition, EndedRun, JobEntry, Run, RunInfo, RunOutcome, State, Task, short_task};
 
 use super::app::{pretty, task_badge};
+use super::array_grid::array_grid;
 use super::log_view::last_lines;
 use super::shares::{eviction_list, priority_badge, standing_note};
 use crate::context::PageContext;
@@ -75,7 +76,10 @@ fn job_row(context: &PageContext<'_>, entry: &JobEntry) -> TableRow {
 }
 
 fn job_badges(job: &Job) -> Markup {
-    html! { (priority_badge(job.priority)) @if job.run.best_effort { " " (badge("grey", "best effort")) } }
+    html! {
+        (priority_badge(job.priority)) @if job.run.best_effort { " " (badge("grey", "best effort")) }
+        @if let Some(framework) = job.framework { " " (badge("grey", framework.name())) }
+    }
 }
 
 fn next_run(job: &Job, now: Timestamp) -> Markup {
@@ -153,6 +157,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
                         @if !is_explained_by_attempt(run) && !run.reason().is_empty() {
                             ": " (sentence(&run.reason()))
                         }
+                        (array_grid(&run.info, number == 0))
                         (attempts(context, &run.info, number == 0 && run.outcome == RunOutcome::Failed))
                     }
                 }
@@ -186,7 +191,18 @@ fn job_actions(state: &State, job: &Job) -> Vec<Action> {
         id.as_str(),
         job.has_persistent_volumes() || state.job_claims(id).next().is_some(),
     );
-    vec![start, removal]
+    let last = state.job(id).and_then(|entry| entry.ended_runs().first()?.info.array.clone());
+    let may_repeat = last.is_some_and(|array| !array.is_complete()) && state.runs_of(id).next().is_none();
+    let repeat = may_repeat.then(|| {
+        Action::new(
+            "Run failed indexes",
+            "Starts a run of the indexes that have not succeeded in the last one.",
+            "POST",
+            format!("{url}/runs?failed=true"),
+            format!("clusterctl run --job {id} --failed"),
+        )
+    });
+    [start].into_iter().chain(repeat).chain([removal]).collect()
 }
 
 /// Returns an active run. The last lines of its last failure are hidden at first unless `is_open`.
@@ -210,13 +226,16 @@ fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_ope
         } @else if tasks.is_empty() {
             (badge("orange", "waiting"))
         }
-        @if run.gang.is_none() {
+        @if run.info.array.is_some() {
+            (array_grid(&run.info, is_open))
+        } @else if run.gang.is_none() {
             @for task in &tasks { (task_item(task)) }
         } @else if !tasks.is_empty() {
             (running) " of " (count(run.job.instances() as usize, "instance")) " run"
             ul { @for task in tasks.iter().take(TASKS_SHOWN) { li data-key=(task.id) { (task_item(task)) } } }
             @if tasks.len() > TASKS_SHOWN { p { code { "clusterctl runs " (id) } " lists all tasks." } }
         }
+        @if let Some(trigger) = &run.info.triggered_by { p { "Triggered by " (trigger) } }
         @if let Some(reason) = waits.reason(run) { p { "It waits: " (sentence(&reason)) } }
         (standing_note(context.measured.standings.of_run(id), context.now))
         (attempts(context, &run.info, is_open))

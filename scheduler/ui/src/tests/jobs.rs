@@ -26,6 +26,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         id: RunId::new(job.id.clone(), name).unwrap(),
         created_at: ended_at,
         planned_for: None,
+        triggered_by: None,
         instance: Uuid::nil(),
         attempts_count: 1,
         attempts: [Arc::new(attempt)].into_iter().collect(),
@@ -36,6 +37,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         over_limit: None,
         evicted: 0,
         evictions: Default::default(),
+        array: None,
     };
     Arc::new(EndedRun { info, ended_at, outcome: RunOutcome::Failed })
 }

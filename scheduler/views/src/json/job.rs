@@ -2,22 +2,28 @@
 //! with `extensions=true`.
 
 use api::{
-    FinishedRun, JobHistory, JobInfo, JobTime, Keyword, RunDetails, RunInstances, RunTaskInfo, ScheduleInfo,
+    ArrayInfo, DependentRun, FinishedRun, JobHistory, JobInfo, JobTime, Keyword, RunDetails, RunInstances,
+    RunTaskInfo, ScheduleInfo,
 };
+use diagnosis::pipeline::{PipelinePart, dependents_of};
 use diagnosis::problems::skip_reason;
 use serde_json::{from_value, json};
-use spec::ids::TaskId;
-use spec::job::{Job, Schedule};
+use spec::ids::{RunId, TaskId};
+use spec::job::{Job, Schedule, index_name};
 use spec::protocol::TaskState;
 use spec::time::Timestamp;
 use state::{
-    Attempt, Condition, EndedRun, EndedRuns, Eviction, JobEntry, Run, RunInfo, RunOutcome, State, Task,
+    ArrayProgress, Attempt, Condition, EndedRun, EndedRuns, Eviction, JobEntry, Run, RunInfo, RunOutcome,
+    State, Task,
 };
 
 use super::shares::eviction_info;
 use super::texts;
 use crate::documents::hidden_values::hide_values;
 use crate::request::embed::{FieldSet, JobEmbed};
+
+/// Number of failed indexes that are named.
+const FAILED_INDEXES_MAX: usize = 1_000;
 
 /// Describes a job with its optional parts. `now` determines when its next run is due.
 pub fn job_info(state: &State, entry: &JobEntry, embed: JobEmbed, now: Timestamp) -> JobInfo {
@@ -91,8 +97,24 @@ pub fn new_run(info: &RunInfo, fields: FieldSet) -> RunDetails {
         created_at: JobTime(info.created_at),
         tasks: evicted.map(|it| evicted_task(it)).chain(attempts).collect(),
         attempts: fields.extension(|| info.attempts_count),
+        array: fields.extension(|| info.array.as_deref().map(array_info)).flatten(),
         planned_for: fields.extension(|| info.planned_for.map(JobTime)),
+        triggered_by: fields.extension(|| info.triggered_by.as_ref().map(RunId::to_string)).flatten(),
         ..RunDetails::default()
+    }
+}
+
+fn array_info(array: &ArrayProgress) -> ArrayInfo {
+    let failed = array.failed.iter().take(FAILED_INDEXES_MAX);
+    ArrayInfo {
+        indexes: array.indexes.to_string(),
+        total: array.indexes.count(),
+        pending: array.pending(),
+        running: array.running.len() as u32,
+        succeeded: array.succeeded(),
+        failed: array.failed.count(),
+        skipped: array.skipped,
+        failed_indexes: failed.map(|position| array.indexes.at(position)).collect(),
     }
 }
 
@@ -103,7 +125,7 @@ pub fn active_run(state: &State, run: &Run, fields: FieldSet) -> RunDetails {
     shown
         .tasks
         .retain(|ended| ended.eviction.is_none() || tasks().all(|task| task.id.to_string() != ended.id));
-    shown.tasks.extend(tasks().map(|task| current_task(state, task, fields)));
+    shown.tasks.extend(tasks().map(|task| current_task(state, &run.info, task, fields)));
     shown.status = if tasks().any(|task| !task.waits_to_start) { "ACTIVE" } else { "STARTING" }.into();
     shown.priority = fields.extension(|| state.priority_of_run(run));
     shown.best_effort = fields.is_extended() && run.job.run.best_effort;
@@ -134,6 +156,26 @@ fn with_result(shown: RunDetails, run: &EndedRun, fields: FieldSet) -> RunDetail
         reason: fields.extension(|| run.reason().into_owned()),
         ..shown
     }
+}
+
+/// Describes what a run has led to in the dependent jobs that are in `visible`, a client's part of `state`.
+pub fn dependent_runs(state: &State, visible: &State, root: &RunId, fields: FieldSet) -> Vec<DependentRun> {
+    let parts = dependents_of(state, root, |job| visible.job(job).is_some());
+    let described = parts.into_iter().map(|(job, part)| {
+        let (run, status, reason) = match &part {
+            PipelinePart::Waiting => (None, "WAITING".into(), None),
+            PipelinePart::Blocked(block) => (None, "SKIPPED".into(), Some(block.to_string())),
+            PipelinePart::Started(id) => match state.job(job).and_then(|entry| entry.ended_run(id)) {
+                Some(run) => {
+                    let reason = (run.outcome != RunOutcome::Succeeded).then(|| run.reason().into_owned());
+                    (Some(id), status_of(run.outcome, fields), reason)
+                }
+                None => (Some(id), "ACTIVE".into(), None),
+            },
+        };
+        DependentRun { job_id: job.to_string(), id: run.map(|run| run.name().to_owned()), status, reason }
+    });
+    described.collect()
 }
 
 /// Metronome has no state for runs that were stopped.
@@ -193,7 +235,7 @@ fn evicted_task(eviction: &Eviction) -> RunTaskInfo {
     }
 }
 
-fn current_task(state: &State, task: &Task, fields: FieldSet) -> RunTaskInfo {
+fn current_task(state: &State, info: &RunInfo, task: &Task, fields: FieldSet) -> RunTaskInfo {
     let status = match task.condition {
         Condition::Provisioned => "TASK_CREATED",
         Condition::Staging => "TASK_STAGING",
@@ -210,7 +252,11 @@ fn current_task(state: &State, task: &Task, fields: FieldSet) -> RunTaskInfo {
         agent_id: fields.extension(|| task.agent.to_string()),
         log: fields.extension(|| log_path(&task.id)),
         progress: fields.extension(|| task.progress.to_string()).filter(|text| !text.is_empty()),
-        instance: fields.extension(|| Some(task.identity.as_ref()?.name())).flatten(),
+        instance: fields
+            .extension(|| {
+                task.identity.as_ref().map(|it| it.name()).or_else(|| info.index_of(&task.id).map(index_name))
+            })
+            .flatten(),
         containers: fields.extension(|| super::task::container_states(task)).unwrap_or_default(),
         ..RunTaskInfo::default()
     }

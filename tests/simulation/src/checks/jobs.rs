@@ -1,13 +1,14 @@
 //! Invariants of jobs, by the events of each entry. I18: a run begins once and ends once, and has no more attempts than
-//! its job allows. I19: a schedule starts at most one run for each planned time, in the order of these times, and none
+//! its job allows; an array starts no index again that has succeeded, and succeeds only when all have. I19: a schedule starts at most one run for each planned time, in the order of these times, and none
 //! beside another run if its policy forbids that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spec::ids::{JobId, RunId};
+use spec::ids::{InstanceId, JobId, RunId};
 use spec::job::ConcurrencyPolicy;
+use spec::protocol::TaskState;
 use spec::time::Timestamp;
-use state::{Event, Run, State, StopReason, Task};
+use state::{Event, Run, RunOutcome, State, StopReason, Task};
 
 use super::Checks;
 use crate::master::ObservedEntry;
@@ -18,6 +19,8 @@ use crate::queue::Millis;
 pub(super) struct ObservedRuns {
     active: BTreeSet<RunId>,
     ended: BTreeSet<RunId>,
+    /// The instances of active arrays that have succeeded.
+    succeeded: BTreeMap<RunId, BTreeSet<InstanceId>>,
     /// The latest planned time of each job for which a run has begun.
     planned: BTreeMap<JobId, Timestamp>,
 }
@@ -32,6 +35,28 @@ impl Checks {
                     let was_active = self.runs.active.remove(id);
                     self.runs.ended.insert(id.clone());
                     self.require(was_active, now, "I18", || format!("run {id} ends and was not active"));
+                    let seen = self.runs.succeeded.remove(id).map_or(0, |instances| instances.len() as u32);
+                    let is_right = run.info.array.as_ref().is_none_or(|array| {
+                        array.skipped + seen == array.succeeded()
+                            && (run.outcome == RunOutcome::Succeeded)
+                                == (array.skipped + seen == array.indexes.count())
+                    });
+                    self.require(is_right, now, "I18", || {
+                        format!("{seen} indexes have succeeded of {run:?}")
+                    });
+                }
+                Event::TaskEnded { task, state: TaskState::Finished, .. } => {
+                    if let Some(run) = task.id.run().filter(|_| task.app.env.contains_key("GANTRY_INDEX")) {
+                        let is_first = self
+                            .runs
+                            .succeeded
+                            .entry(run.clone())
+                            .or_default()
+                            .insert(task.id.instance.clone());
+                        self.require(is_first, now, "I18", || {
+                            format!("the index of {} succeeds again", task.id)
+                        });
+                    }
                 }
                 Event::TaskPlaced { task } => self.check_attempt(now, task, &entry.after),
                 _ => {}
@@ -50,6 +75,12 @@ impl Checks {
         }
         let has_ended = self.runs.ended.contains(id);
         self.require(!has_ended, now, "I18", || format!("run {id} is back after its end"));
+        if let Some(trigger) = &run.info.triggered_by {
+            let is_dependency = run.job.dependencies.iter().any(|parent| parent.id == trigger.job);
+            self.require(is_dependency && self.runs.ended.contains(trigger), now, "I18", || {
+                format!("run {id} was triggered by {trigger}, which is no ended run of a dependency")
+            });
+        }
         if let Some(planned_for) = run.info.planned_for {
             let before = self.runs.planned.insert(id.job.clone(), planned_for);
             self.require(before < Some(planned_for), now, "I19", || {
@@ -75,10 +106,19 @@ impl Checks {
     fn check_attempt(&mut self, now: Millis, task: &Task, after: &State) {
         let run = task.id.run().and_then(|run| after.runs.get(run));
         let Some(run) = run.filter(|run| !run.is_ending()) else { return };
-        let restarts_max = run.job.run.restart.restarts_max();
+        let restart = run.job.restart_of(task.identity.as_ref().map_or(0, |identity| identity.rank));
+        // The failures that restart all instances are counted together, whichever role has had them.
+        let of_all = run.job.restarts().filter(|other| !other.is_alone() && !restart.is_alone());
+        let restarts_max = of_all.map(|other| other.restarts_max()).fold(restart.restarts_max(), u32::max);
         let restarts = match (&run.gang, &task.identity) {
-            (Some(gang), Some(identity)) => {
-                gang.restarts.failures + gang.instance(identity.rank).restarts.failures
+            (Some(gang), Some(identity)) if restart.is_alone() => {
+                gang.instance(identity.rank).restarts.failures
+            }
+            (Some(gang), Some(_)) => gang.restarts.failures,
+            _ if run.info.array.is_some() => {
+                let attempts =
+                    run.info.array.as_ref().and_then(|it| it.running.get(&run.info.position_of(&task.id)));
+                attempts.map_or(0, |attempts| attempts.failures)
             }
             _ => task.id.incarnation.saturating_sub(1 + run.info.dropped + run.info.evicted),
         };

@@ -178,7 +178,14 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
             }));
         }
         ClientAction::StartRun(job) => {
-            return Some(Command::Job(JobCommand::Start { job: job.clone(), planned_for: None }));
+            let has_parameter = request.force && state.feature_level().since_0_4();
+            let env = has_parameter.then(|| ("DAY".to_owned(), "1".to_owned())).into_iter().collect();
+            let last = state.job(job).and_then(|entry| entry.ended_runs().first()?.info.array.clone());
+            let is_array = state.job(job).is_some_and(|entry| entry.job.array.is_some());
+            let only_failed = is_array && !request.force && last.is_some_and(|array| !array.is_complete());
+            return Some(Command::Job(
+                state::RunRequest { env, only_failed, ..state::RunRequest::of(job.clone()) }.into(),
+            ));
         }
         ClientAction::StopRun { job, nth } => {
             let runs: Vec<_> = state.runs_of(job).collect();

@@ -56,7 +56,7 @@ pub(in crate::app) fn container(raw: RawContainer) -> Result<Container, Violatio
 }
 
 /// Keeps only the fields that the protocol uses (marathon.md section 2.8).
-fn drop_unused_fields(check: &mut HealthCheck) {
+pub(in crate::app) fn drop_unused_fields(check: &mut HealthCheck) {
     use HealthProtocol::*;
     let is_http = matches!(check.protocol, Http | Https);
     check.ignore_http1xx = is_http.then(|| check.ignore_http1xx.unwrap_or(false));

@@ -1,8 +1,12 @@
 //! Parses health checks, informational checks and readiness checks (marathon.md section 2.8).
 
+use serde_json::Value;
+
 use super::grammar::*;
-use super::json::JsonNode;
+use super::json::{JsonErrors, JsonNode};
 use crate::app::model::*;
+use crate::app::normalize::finish::drop_unused_fields;
+use crate::validation::violation::Violation;
 
 const PROTOCOLS: &[(&str, HealthProtocol)] = &[
     ("HTTP", HealthProtocol::Http),
@@ -35,6 +39,19 @@ pub(in crate::app) fn health_check(node: JsonNode<'_>) -> Option<HealthCheck> {
         port_index: check.optional("portIndex", port).map(u32::from),
         timeout_seconds: seconds("timeoutSeconds", 20),
     })
+}
+
+/// Parses the health checks of a role, which has no unknown fields, and fills in their defaults. Paths begin at the list.
+pub(crate) fn health_checks_of_role(list: &Value) -> Result<Vec<HealthCheck>, Vec<Violation>> {
+    let errors = JsonErrors::with_unknown_fields();
+    let checks = JsonNode::root(list, &errors).describing("a health check").list(health_check);
+    let found = errors.into_all();
+    let mut checks = checks.filter(|_| found.is_empty()).ok_or(found)?;
+    for check in &mut checks {
+        check.port_index = check.port_index.or(check.port.is_none().then_some(0));
+        drop_unused_fields(check);
+    }
+    Ok(checks)
 }
 
 fn command(node: JsonNode<'_>) -> Option<CheckCommand> {

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use super::{Findings, ValidationInput};
 use crate::app::model::*;
 use crate::limits::HEALTH_CHECKS_MAX;
+use crate::validation::violation::Violation;
 
 pub(super) fn checks(subject: ValidationInput<'_>, found: &mut Findings) {
     let checks = subject.app.health_checks.as_deref().unwrap_or_default();
     found.at_most(HEALTH_CHECKS_MAX, checks.len(), "/healthChecks", "health checks");
     for (n, check) in checks.iter().enumerate().take(HEALTH_CHECKS_MAX) {
-        health_check(subject, &format!("/healthChecks({n})"), check, found);
+        let at = format!("/healthChecks({n})");
+        health_check(&at, check, subject.app.port_count(), subject.app.is_docker(), found);
     }
     let by_agent = checks.iter().filter(|check| is_mesos(check.protocol)).count();
     found.require(by_agent <= 1, "/", "AppDefinition can contain at most one Mesos health check");
@@ -18,12 +20,33 @@ pub(super) fn checks(subject: ValidationInput<'_>, found: &mut Findings) {
     readiness(subject, found);
 }
 
+/// Returns the rules that the health checks of the role at `at` violate. It has this number of ports.
+pub(crate) fn role_check_violations(
+    at: &str,
+    checks: &[HealthCheck],
+    ports: usize,
+    is_docker: bool,
+) -> Vec<Violation> {
+    let mut found = Findings::default();
+    found.at_most(HEALTH_CHECKS_MAX, checks.len(), format!("{at}/healthChecks"), "health checks");
+    for (n, check) in checks.iter().enumerate().take(HEALTH_CHECKS_MAX) {
+        let at = format!("{at}/healthChecks({n})");
+        // Marathon lets the checks of Mesos name a port that does not exist.
+        if check.port_index.is_some_and(|index| index as usize >= ports) {
+            found.require(false, at, "needs a port, or the portIndex of one of the role's portDefinitions");
+        } else {
+            health_check(&at, check, ports, is_docker, &mut found);
+        }
+    }
+    found.0
+}
+
 fn is_mesos(protocol: HealthProtocol) -> bool {
     use HealthProtocol::*;
     matches!(protocol, MesosHttp | MesosHttps | MesosTcp)
 }
 
-fn health_check(subject: ValidationInput<'_>, at: &str, check: &HealthCheck, found: &mut Findings) {
+fn health_check(at: &str, check: &HealthCheck, ports: usize, is_docker: bool, found: &mut Findings) {
     let command = check.protocol == HealthProtocol::Command;
     found.require(!command || check.command.is_some(), format!("{at}/command"), "not defined");
     if !command {
@@ -31,7 +54,6 @@ fn health_check(subject: ValidationInput<'_>, at: &str, check: &HealthCheck, fou
         found.require(!both, at, "HealthCheck must specify either a port or a portIndex");
     }
     if !command && !is_mesos(check.protocol) {
-        let ports = subject.app.port_count();
         let found_port = match check.port_index {
             Some(index) => usize::try_from(index).is_ok_and(|index| index < ports),
             None => check.port.is_some() || ports == 1,
@@ -41,7 +63,7 @@ fn health_check(subject: ValidationInput<'_>, at: &str, check: &HealthCheck, fou
         found.require(found_port, at, message);
     }
     let v6 = check.ip_protocol == IpProtocol::V6;
-    let can = is_mesos(check.protocol) && subject.app.is_docker();
+    let can = is_mesos(check.protocol) && is_docker;
     let message = "IPv6 can only be used for container type DOCKER and Mesos http/https/tcp health checks";
     found.require(!v6 || can, at, message);
 }

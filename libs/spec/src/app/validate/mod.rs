@@ -14,6 +14,7 @@ mod strategies;
 mod uri;
 mod volume;
 
+pub(crate) use checks::role_check_violations;
 pub(super) use deprecated::{deprecated, update};
 pub(super) use placement::role_name;
 pub(crate) use pod::job_container_violations;

@@ -1,0 +1,68 @@
+//! `clusterctl run --with-dependents`: follows the runs that a run triggers, and tells how each has ended.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use api::{DependentRun, RunDetails};
+use client::{MasterClient, StatusCode};
+use spec::ids::RunId;
+use tokio::time::sleep;
+
+use super::run_path;
+use crate::output::table::text;
+use crate::verbs::logs::log_lines::print_note;
+use crate::verbs::logs::{RESUME_MAX, RESUME_PAUSE};
+
+/// Pause between two looks at the pipeline.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Waits until no dependent job runs or may still start because of this run. Returns whether all have succeeded.
+pub async fn follow(master: &MasterClient, run: &RunId) -> anyhow::Result<bool> {
+    let (path, mut told, mut answered_at) =
+        (format!("{}?dependents=true", run_path(run)), BTreeSet::new(), Instant::now());
+    loop {
+        let parts = match master.get::<RunDetails>(&path).await {
+            Ok(answer) => {
+                answer.dependents.context("--with-dependents needs all masters to be of 0.4 or later")?
+            }
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) || answered_at.elapsed() > RESUME_MAX => {
+                return Err(error)
+                    .context(format!("cannot follow the jobs that depend on {run}; they go on"));
+            }
+            Err(_) => {
+                sleep(RESUME_PAUSE).await;
+                continue;
+            }
+        };
+        answered_at = Instant::now();
+        for line in parts.iter().filter_map(line_of) {
+            if told.insert(line.clone()) {
+                print_note(line).await;
+            }
+        }
+        if parts.iter().all(|part| !matches!(&*part.status, "WAITING" | "ACTIVE")) {
+            let succeeded = parts.iter().filter(|part| part.status == "SUCCESS").count();
+            print_note(match parts.len() {
+                0 => format!("no job depends on {}", run.job),
+                all => format!("dependent jobs: {succeeded} of {all} succeeded"),
+            })
+            .await;
+            return Ok(succeeded == parts.len());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Says what has become of a dependent job, unless it still waits.
+fn line_of(part: &DependentRun) -> Option<String> {
+    let (job, reason) = (&part.job_id, text(part.reason.as_ref()));
+    let run = format!("{job}/{}", text(part.id.as_ref()));
+    Some(match &*part.status {
+        "WAITING" => return None,
+        "ACTIVE" => format!("{run} was triggered"),
+        "SUCCESS" => format!("{run} has succeeded"),
+        "SKIPPED" => format!("{job} does not start: {reason}"),
+        _ => format!("{run} has failed: {reason}; `clusterctl logs {run}` shows its output"),
+    })
+}

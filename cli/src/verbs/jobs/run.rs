@@ -1,0 +1,338 @@
+//! `clusterctl run`: saves a job, starts a run, follows it, and stops it after an interrupt.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::pin::pin;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use api::{CallerInfo, Rejections, RunDetails, RunParameters};
+use client::{MasterClient, Method, StatusCode};
+use futures_util::FutureExt;
+use futures_util::future::FusedFuture;
+use serde_json::{Value, json};
+use spec::ids::RunId;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::spawn_blocking;
+
+use super::command_job::job_of;
+use super::run_output::{self, FollowedRun};
+use super::waiting::wait_for_start;
+use super::{array, collect, dependents, job_id, print_answer, put_job, read_job, run_path};
+use crate::args::{Output, RunArgs};
+use crate::connection::refusal;
+use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
+use crate::output::shell::quote;
+use crate::output::table::text;
+use crate::output::terminal;
+use crate::verbs::changes::definition::SourcedDefinition;
+use crate::verbs::changes::deploy::require_0_4;
+use crate::verbs::listing::parse;
+use crate::verbs::logs::log_lines::Unwritable;
+use crate::verbs::uploads::files::LocalFiles;
+use crate::verbs::uploads::images::LocalImages;
+
+/// Maximum time to print what the tasks of a stopped run still write. It is longer than most take to end.
+const LAST_OUTPUT_MAX: Duration = Duration::from_secs(10);
+/// Time for the signal of Ctrl-C to arrive after the reader of the output has gone: it ends the reader as well.
+const INTERRUPT_DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// Starts a run, prints its output, and returns its exit code. Ctrl-C, SIGTERM and the end of the terminal stop the run, and
+/// then end this program. When only the reader of the output has gone, the run of a job that is kept goes on.
+pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyhow::Result<ExitCode> {
+    // Caught, so that a write to a closed connection or pipe fails, and does not end this program before it has tried again or
+    // has stopped the run.
+    let _broken = signal(SignalKind::pipe())?;
+    let env = parameters_of(args).env;
+    if let Err(wrong) = spec::job::check_parameters(&env) {
+        return Err(anyhow!("--env: {}", text(wrong.list.first().map(|violation| &violation.message))));
+    }
+    if !env.is_empty() {
+        require_0_4(master, "--env for a single run").await?;
+    } else if args.with_dependents {
+        require_0_4(master, "--with-dependents").await?;
+    }
+    if let Some(framework) = args.gang.framework {
+        let has_servers = framework == spec::job::Framework::PsLite;
+        anyhow::ensure!(has_servers || args.gang.servers.is_none(), "--servers needs --framework ps-lite");
+        require_0_4(master, "--framework").await?;
+    }
+    if let Some(id) = &args.job {
+        let job: Option<Value> = master.get_optional(&format!("/v1/jobs/{id}")).await?;
+        let job = job.with_context(|| format!("there is no job {id}; `clusterctl jobs` lists them"))?;
+        return run_to_end(master, output, args, &job).await;
+    }
+    let mut from_file = None;
+    let mut job = match &args.file {
+        Some(file) => {
+            let quoted = quote(file);
+            ensure!(
+                file == "-" || Path::new(file).exists(),
+                "there is no file {file}. To start a saved job: clusterctl run --job {quoted}. To run a command: \
+                 clusterctl run -- {quoted}"
+            );
+            from_file.insert(read_job(file, args.allow_unknown)?).json.clone()
+        }
+        None if args.name.is_some() => job_of(args, "/"),
+        None => {
+            let caller: Option<CallerInfo> = master.get_optional("/v1/whoami").await?;
+            job_of(args, &caller.unwrap_or_default().group)
+        }
+    };
+    array::add_array(&mut job, &args.array)?;
+    if args.array.is_array() {
+        require_0_4(master, "a job array").await?;
+    }
+    let mut files = LocalFiles::default();
+    files.add(&mut job, args.file.as_deref().unwrap_or_default()).await?;
+    if let Some(directory) = &args.workdir {
+        files.add_workdir(&mut job, directory).await?;
+    }
+    if args.push || !files.is_empty() {
+        try_out(master, &job, from_file.as_ref()).await?;
+    }
+    files.upload(master).await?;
+    LocalImages::of(args.push, false).handle(master, &job).await?;
+    let mut ended = run_to_end(master, output, args, &job).await;
+    if let Some(definition) = &from_file {
+        ended = ended.map_err(|error| definition.locate(error));
+    }
+    // After other errors the run may go on.
+    let ends_run = |error: &anyhow::Error| {
+        error.is::<NotStarted>() || error.is::<EndedBySignal>() || error.is::<Unwritable>()
+    };
+    let is_over = ended.as_ref().err().is_none_or(ends_run);
+    if is_temporary(args) && is_over {
+        let removal = format!("/v1/jobs/{}?stopCurrentJobRuns=true", text(job["id"].as_str()));
+        let removed = master.execute(Method::DELETE, &removal, None).await;
+        // A refusal may concern the job itself, and a signal may come before the answer that tells whether there is one.
+        if ended.is_ok() {
+            removed?;
+        }
+    }
+    ended
+}
+
+/// Returns what the run has besides the definition of its job. The variables of a command are a part of that definition.
+fn parameters_of(args: &RunArgs) -> RunParameters {
+    let env: BTreeMap<String, String> =
+        args.env.iter().filter(|_| args.command.is_empty()).cloned().collect();
+    RunParameters { env }
+}
+
+/// Fails if the masters would reject a job. Uploads wait for this: they take long, and a push changes what the name of an image
+/// stands for.
+async fn try_out(master: &MasterClient, job: &Value, file: Option<&SourcedDefinition>) -> anyhow::Result<()> {
+    let answer: Rejections =
+        match master.call(Method::POST, "/v1/plan/apply?name=run", Some(&json!([job]))).await {
+            // Masters before 0.4 have no store either, which the upload reports.
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => return Ok(()),
+            answer => answer?,
+        };
+    let errors = answer.rejections.iter().flat_map(|rejected| &rejected.errors);
+    let errors: Vec<String> =
+        errors.map(|error| file.map_or_else(|| error.clone(), |file| file.place(error))).collect();
+    ensure!(errors.is_empty(), errors.join("; "));
+    Ok(())
+}
+
+/// Whether the job of a run is removed at its end, and with it the run and its log. That of an array stays, for its logs and
+/// for a rerun.
+fn is_temporary(args: &RunArgs) -> bool {
+    !args.command.is_empty() && args.name.is_none() && !args.detach && !args.array.is_array()
+}
+
+/// A master has refused to start a run.
+#[derive(Debug, thiserror::Error)]
+#[error("the run was not started: {0}")]
+struct NotStarted(String);
+
+/// Starts a run and waits for its end. Fails with [`EndedBySignal`] after an interrupt, when the run is stopped.
+async fn run_to_end(
+    master: &MasterClient,
+    output: Output,
+    args: &RunArgs,
+    job: &Value,
+) -> anyhow::Result<ExitCode> {
+    // One listener for all steps: it also reports an interrupt that comes while a step ends.
+    let mut interrupts = StopSignals::listen()?;
+    let id = job_id(job)?;
+    ensure!(!args.array.failed || job["array"].is_object(), "--failed needs a job array, and {id} is none");
+    if args.job.is_none() {
+        tokio::select! {
+            saved = put_job(master, job, false) => drop(saved?),
+            signal = interrupts.received() => {
+                terminal::print_error("interrupted; no run was started");
+                return Err(signal.into());
+            }
+        }
+    }
+    let started = start(master, id, args, &mut interrupts).await;
+    let StartedRun { answer, signal } = started.map_err(|error| match refusal(&error) {
+        Some(refused) => anyhow::Error::new(NotStarted(refused.to_string())),
+        None => error,
+    })?;
+    let run: RunId = format!("{id}/{}", parse::<RunDetails>(&answer)?.id).parse()?;
+    if args.detach && signal.is_none() {
+        print_answer(output, &answer, &run.to_string())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut following = pin!(follow(master, output, args, job, &run).fuse());
+    let signal = match signal {
+        Some(signal) => signal,
+        None => {
+            let signal = tokio::select! {
+                ended = &mut following => match ended {
+                    Ok(ended) => return finish(master, args, &run, &ended, &mut interrupts).await,
+                    Err(error) if is_unread(&error) => {
+                        let interrupted = tokio::time::timeout(INTERRUPT_DELAY_MAX, interrupts.received()).await;
+                        interrupted.map_err(|_| EndedBySignal::UNREAD)?
+                    }
+                    Err(error) if is_temporary(args) && error.is::<Unwritable>() => return Err(error),
+                    Err(error) => {
+                        return Err(error.context(format!("{run} may still run; `clusterctl stop {run}` ends it")));
+                    }
+                },
+                signal = interrupts.received() => signal,
+            };
+            // Not waited for: the reader of the output may pause, and the run has to be stopped all the same.
+            spawn_blocking(|| terminal::print_error("interrupted; the run is stopped"));
+            signal
+        }
+    };
+    let path = format!("{}/actions/stop", run_path(&run));
+    tokio::select! {
+        stopped = master.execute(Method::POST, &path, None) => match stopped {
+            // It has ended by itself meanwhile.
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
+            stopped => stopped?,
+        },
+        _ = interrupts.received() => return Err(signal.into()),
+    }
+    if following.is_terminated() {
+        return Err(signal.into());
+    }
+    // Tasks say at their end what they have saved, for example.
+    let ending = async {
+        if let Ok(Ok(ended)) = tokio::time::timeout(LAST_OUTPUT_MAX, following).await {
+            collect::collect(master, &args.results, &ended).await;
+        }
+    };
+    tokio::select! {
+        () = ending => {}
+        _ = interrupts.received() => {}
+    }
+    Err(signal.into())
+}
+
+/// Collects the results of a run that has ended, follows its dependents, and returns the exit code.
+async fn finish(
+    master: &MasterClient,
+    args: &RunArgs,
+    run: &RunId,
+    followed: &FollowedRun,
+    interrupts: &mut StopSignals,
+) -> anyhow::Result<ExitCode> {
+    let is_collected = tokio::select! {
+        biased;
+        is_collected = collect::collect(master, &args.results, followed) => is_collected,
+        signal = interrupts.received() => {
+            terminal::print_error("interrupted; not all results were collected");
+            return Err(signal.into());
+        }
+    };
+    let code = exit_code(args, run, followed);
+    let have_succeeded = !args.with_dependents
+        || tokio::select! {
+            have_succeeded = dependents::follow(master, run) => have_succeeded?,
+            signal = interrupts.received() => {
+                terminal::print_error("interrupted; the dependent jobs go on");
+                return Err(signal.into());
+            }
+        };
+    let is_whole = is_collected && have_succeeded;
+    Ok(if is_whole || followed.ended.status != "SUCCESS" { code } else { ExitCode::FAILURE })
+}
+
+/// A run that a master has started.
+struct StartedRun {
+    /// The answer of the master.
+    answer: Value,
+    /// The interrupt that came before the answer.
+    signal: Option<EndedBySignal>,
+}
+
+/// Starts a run. An interrupt does not end the request, since the run may have started, and only the answer says which run has to
+/// be stopped. A second interrupt ends the request.
+async fn start(
+    master: &MasterClient,
+    job: &str,
+    args: &RunArgs,
+    interrupts: &mut StopSignals,
+) -> anyhow::Result<StartedRun> {
+    let query = match (args.array.failed, args.detach) {
+        (true, _) => "?failed=true",
+        (false, false) => "?attach=true",
+        (false, true) => "",
+    };
+    let path = format!("/v1/jobs/{job}/runs{query}");
+    let parameters = Some(json!(parameters_of(args))).filter(|parameters| *parameters != json!({}));
+    let mut request = pin!(master.call(Method::POST, &path, parameters.as_ref()));
+    let signal = tokio::select! {
+        answer = &mut request => return Ok(StartedRun { answer: answer?, signal: None }),
+        signal = interrupts.received() => signal,
+    };
+    terminal::print_error("interrupted; the run is stopped when the master has answered");
+    tokio::select! {
+        answer = request => Ok(StartedRun { answer: answer?, signal: Some(signal) }),
+        _ = interrupts.received() => {
+            terminal::print_error(&format!("a run may have started; `clusterctl runs {job}` lists it"));
+            Err(signal.into())
+        }
+    }
+}
+
+/// Prints the output of a run until its end, and returns the ended run.
+async fn follow(
+    master: &MasterClient,
+    output: Output,
+    args: &RunArgs,
+    job: &Value,
+    run: &RunId,
+) -> anyhow::Result<FollowedRun> {
+    wait_for_start(master, !args.command.is_empty(), run).await?;
+    if job["array"].is_object() {
+        return array::follow(master, output, args, run).await;
+    }
+    let followed = run_output::follow(master, output, job, run).await;
+    if followed.as_ref().is_err_and(|error| error.is::<Unwritable>()) {
+        run_output::release(master, run).await;
+    }
+    followed
+}
+
+/// Whether the reader of the output has gone.
+fn is_unread(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Unwritable>().is_some_and(|error| error.0.kind() == std::io::ErrorKind::BrokenPipe)
+}
+
+/// Returns the exit code of a run that has ended, and prints why it has failed.
+fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
+    let ended = &followed.ended;
+    if ended.status == "SUCCESS" {
+        if followed.is_complete {
+            return ExitCode::SUCCESS;
+        }
+        terminal::print_error("the command succeeded, but not all of its output was delivered");
+        return ExitCode::FAILURE;
+    }
+    let reason = text(ended.reason.as_ref());
+    terminal::print_error(&match is_temporary(args) {
+        // Its id would be of no use.
+        true => format!("the command has failed: {reason} (`--name JOB` keeps the run and its log)"),
+        false => format!("{run} has failed: {reason}"),
+    });
+    let code = ended.exit_code.flatten().and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
+    ExitCode::from(code.unwrap_or(1))
+}
