@@ -11,7 +11,7 @@ import socket
 import sys
 import time
 
-PORT = 18005
+PORT = int(os.environ["GANTRY_MAIN_PORT"])
 SAVE_EVERY = 10
 # Seconds that the work of a step takes.
 STEP_SECONDS = 0.1
@@ -75,7 +75,7 @@ def connect():
     """Connects to the chief, which may begin to listen later."""
     while True:
         try:
-            return socket.create_connection((os.environ["CHIEF"], PORT), timeout=5)
+            return socket.create_connection((os.environ["GANTRY_MAIN_HOST"], PORT), timeout=5)
         except OSError:
             time.sleep(0.05)
 

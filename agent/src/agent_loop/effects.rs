@@ -25,7 +25,9 @@ use crate::core::checks::probe_spec::probe_specs;
 use crate::core::{Effect, LaunchRequest};
 use crate::host::conditions::{ConditionMonitor, MachineCheck};
 use crate::host::devices;
+use crate::host::interface;
 use crate::launch::environment::{EnvInput, environment};
+use crate::launch::gang::GangMember;
 use crate::launch::parts;
 use crate::launch::rights::{self, LaunchSecrets};
 use crate::monitoring::usage;
@@ -232,6 +234,10 @@ impl AgentLoop {
                 }
             }
             Effect::Start(request) => {
+                if request.app.stop_after_millis().is_some() {
+                    // Without a contact on the disk, the next agent and the standby process take the lease for over.
+                    self.save_contact();
+                }
                 if let Some((runtime, launch, secrets)) = self.prepare(request) {
                     self.operations.start(runtime, launch, secrets, self.disk.clone());
                 }
@@ -261,9 +267,12 @@ impl AgentLoop {
                 }
             }
             Effect::StopChecks(task) => self.operations.stop_checks(&task),
-            Effect::KeepSandbox { task, ended_at, app_has_left } => {
+            Effect::KeepSandbox { task, ended_at, app_has_left, has_failed } => {
                 let sandbox = task_key(&task);
                 self.tell_collector(SandboxChange::Ended { sandbox, ended_at, app_has_left });
+                if has_failed && task.run().is_some() {
+                    self.tell_collector(SandboxChange::Failed { sandbox: task_key(&task) });
+                }
             }
             Effect::RemoveVolumes(volumes) => {
                 let (disk, events) = (self.disk.clone(), self.operations.events());
@@ -343,6 +352,9 @@ impl AgentLoop {
         let path = || self.disk.sandboxes().new_path(&request.task, has_user);
         let (agent, sandbox) = (self.agent_id(), if real { path() } else { PathBuf::new() });
         let mut env = if real { self.environment(&request, &agent, &sandbox) } else { BTreeMap::new() };
+        if real {
+            self.join_gang(&mut request, &mut env);
+        }
         let volumes = match request.app.has_persistent_volumes() {
             true => self.disk.volumes().path(&request.volume_key()),
             false => PathBuf::new(),
@@ -378,6 +390,19 @@ impl AgentLoop {
             part,
         };
         Ok((runtime, launch, secrets))
+    }
+
+    /// Tells an instance of a gang where the others are, and lets its framework start the command.
+    fn join_gang(&self, request: &mut LaunchRequest, env: &mut BTreeMap<String, String>) {
+        let (Some(identity), Some(peers)) = (&request.identity, &request.peers) else { return };
+        let ip = self.leader.info().ip;
+        let interface = peers.framework.and_then(|_| interface::with_address(ip));
+        let member = GangMember { identity, peers, app: &request.app, ip, interface: interface.as_deref() };
+        member.add_variables(env);
+        let is_main = request.container().is_none_or(|it| it.declared.is_none() && !it.holds_network());
+        if let Some(wrapped) = member.wrapped_definition().filter(|_| is_main) {
+            request.app = Arc::new(wrapped);
+        }
     }
 
     /// Returns the ranges of the host ports for tasks. Adds the ports of tasks that are not in `--ports`: those of

@@ -69,6 +69,7 @@ impl AgentLoop {
             host_ports: Vec::new(),
             rights,
             identity: None,
+            peers: None,
             devices: Vec::new(),
             volumes: None,
             has_data: false,

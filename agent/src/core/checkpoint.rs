@@ -12,7 +12,9 @@ use spec::devices::DeviceId;
 use spec::fault::TaskFault;
 use spec::ids::TaskId;
 use spec::image::ImagePin;
-use spec::protocol::{Fence, HealthReport, InstanceIdentity, ReadinessReport, TaskExit, TaskState};
+use spec::protocol::{
+    Fence, GangPeers, HealthReport, InstanceIdentity, ReadinessReport, TaskExit, TaskState,
+};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
@@ -64,6 +66,9 @@ pub struct TaskCheckpoint {
     /// Which instance of a job with roles, or of an indexed app, the task is.
     #[serde(default)]
     pub identity: Option<Arc<InstanceIdentity>>,
+    /// Where the instances of its gang are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peers: Option<Arc<GangPeers>>,
     /// Time at which SIGTERM follows, if the task is killed and has only got notice.
     #[serde(default)]
     pub term_at: Option<Timestamp>,
@@ -115,7 +120,8 @@ impl Core {
             task.kill_grace_millis = checkpoint.kill_grace_millis;
             (task.report.exit, task.report.fault) = (checkpoint.exit, checkpoint.fault);
             task.has_disk_limit = checkpoint.has_disk_limit;
-            (task.has_rights, task.image) = (checkpoint.has_rights, checkpoint.image);
+            task.has_rights = checkpoint.has_rights;
+            task.set_extras(checkpoint.image, checkpoint.peers);
             (task.identity, task.term_at) = (checkpoint.identity, checkpoint.term_at);
             (task.devices, task.volumes) = (checkpoint.devices.into(), checkpoint.volumes.map(Box::new));
             (task.staged_at, task.kill_reason) = (checkpoint.staged_at, checkpoint.kill_reason);

@@ -11,7 +11,7 @@ use spec::app::App;
 use spec::devices::DeviceId;
 use spec::ids::TaskId;
 use spec::image::ImagePin;
-use spec::protocol::{InstanceIdentity, TaskRights};
+use spec::protocol::{GangPeers, InstanceIdentity, TaskRights};
 use spec::runtime::RuntimeKind;
 use spec::template::TemplateContainer;
 use spec::time::Timestamp;
@@ -48,7 +48,7 @@ pub enum Effect {
     StopChecks(TaskId),
     /// Keep the sandbox of an ended task until it is too old or its space is needed. `app_has_left`: the
     /// leader has ended the app's last task on this agent, as it does when the app is removed.
-    KeepSandbox { task: TaskId, ended_at: Timestamp, app_has_left: bool },
+    KeepSandbox { task: TaskId, ended_at: Timestamp, app_has_left: bool, has_failed: bool },
     /// Delete persistent volumes; those that are gone go to `on_volumes_removed`.
     RemoveVolumes(Vec<VolumeKey>),
     /// Connect to a master; answered by `on_connected` or `on_disconnected`.
@@ -76,6 +76,8 @@ pub struct LaunchRequest {
     pub rights: Option<Box<TaskRights>>,
     /// Which instance of a job with roles, or of an indexed app, the task is.
     pub identity: Option<Arc<InstanceIdentity>>,
+    /// Where the instances of its gang are.
+    pub peers: Option<Arc<GangPeers>>,
     /// The devices of this agent that the task has for itself.
     pub devices: Vec<DeviceId>,
     /// The key of its persistent volumes, if that does not follow from the task.

@@ -2,6 +2,7 @@
 
 pub mod conditions;
 pub mod devices;
+pub(crate) mod interface;
 pub mod machine;
 pub(crate) mod port_ranges;
 pub(crate) mod reserve_files;

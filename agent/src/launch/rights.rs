@@ -341,6 +341,7 @@ mod tests {
             app: Arc::new(app(document)),
             host_ports: Vec::new(),
             identity: None,
+            peers: None,
             rights: Some(Box::new(rights)),
             devices: Vec::new(),
             volumes: None,

@@ -483,6 +483,7 @@ pub(crate) mod tests {
             has_disk_limit: true,
             has_rights: false,
             identity: None,
+            peers: None,
             term_at: None,
             devices: vec!["GPU-1".into()],
             volumes: None,

@@ -213,6 +213,9 @@ fn add_roles(document: &mut Value, has_volumes: bool, rng: &mut fastrand::Rng) {
         workers["restart"] = json!({"policy": document["run"]["restart"]["policy"], "attempts": rng.u32(0..3), "scope": scope});
     }
     document["roles"] = json!([{"name": "server"}, workers]);
+    if instances == 2 && !has_volumes {
+        document["framework"] = json!("pytorch");
+    }
 }
 
 /// The numbers of the actions in `choose_action`. How many an action has is its share.

@@ -37,10 +37,11 @@ impl LocalTask {
         (part.has_disk_limit, part.has_rights) = (true, self.has_rights);
         let assignment = RunTask {
             identity: self.identity.clone(),
+            peers: self.peers(),
             devices: self.devices.to_vec(),
             volumes: self.volumes.as_deref().cloned(),
             has_data: self.has_data && container.definition().has_persistent_volumes(),
-            image: self.image.clone().filter(|_| container.declared.is_none()),
+            image: self.image().filter(|_| container.declared.is_none()),
             ..RunTask::new(part.id().clone(), 0, self.host_ports.to_vec())
         };
         (part, assignment)
@@ -99,7 +100,7 @@ impl Core {
             WholeStep::Run => self.change_state(id, now, |task, cx| {
                 (task.phase, task.started_at) = (Phase::Running, task.started_at.or(Some(now)));
                 // Nothing is launched any more.
-                (task.rights, task.image) = (None, None);
+                (task.rights, task.extras) = (None, None);
                 task.save_checkpoint(cx);
                 task.report_state(TaskState::Running, "", cx);
             }),

@@ -49,11 +49,12 @@ impl LocalTask {
             app,
             host_ports: self.host_ports.to_vec(),
             identity: self.identity.clone(),
+            peers: self.peers(),
             rights: self.rights.clone(),
             devices: self.devices.to_vec(),
             volumes: self.volumes.as_deref().cloned(),
             has_data: self.has_data,
-            image: self.image.clone(),
+            image: self.image(),
             instance,
         };
         cx.effects.push(match self.launch_step() {
@@ -102,7 +103,7 @@ impl LocalTask {
         self.timer = None;
         (self.retries, self.may_run) = (0, false);
         // It is not launched again.
-        (self.rights, self.image) = (None, None);
+        (self.rights, self.extras) = (None, None);
         let changed = self.report.addresses != found.addresses || self.report.image != found.image;
         (self.report.addresses, self.report.image) = (found.addresses, found.image);
         // A recovered task has started in the future if the clock was set back since.

@@ -36,7 +36,9 @@ use spec::devices::DeviceId;
 use spec::fault::TaskFault;
 use spec::ids::TaskId;
 use spec::image::ImagePin;
-use spec::protocol::{InstanceIdentity, KILL_GRACE_MILLIS, RunTask, TaskReport, TaskRights, TaskState};
+use spec::protocol::{
+    GangPeers, InstanceIdentity, KILL_GRACE_MILLIS, RunTask, TaskReport, TaskRights, TaskState,
+};
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
@@ -108,8 +110,8 @@ pub(super) struct LocalTask {
     pub(super) volumes: Option<Box<VolumeKey>>,
     /// See [`RunTask::has_data`].
     pub(super) has_data: bool,
-    /// See [`RunTask::image`].
-    pub(super) image: Option<Box<ImagePin>>,
+    /// Behind one pointer, since few tasks have any and the size of this struct counts.
+    pub(super) extras: Option<Box<LaunchExtras>>,
     /// See [`RunTask::staged_at`]; `None` while the masters have not said it.
     pub(super) staged_at: Option<Timestamp>,
     /// Whether the masters have given its id to a new task, see [`Self::lose_id`].
@@ -157,6 +159,13 @@ pub(super) struct LocalTask {
     pub(super) report: TaskReport,
 }
 
+/// What the leader sends only with some tasks that are about to be launched.
+#[derive(Debug)]
+pub(super) struct LaunchExtras {
+    image: Option<Box<ImagePin>>,
+    peers: Option<Arc<GangPeers>>,
+}
+
 impl LocalTask {
     pub(super) fn new(task: TaskId, runtime: Option<RuntimeKind>, now: Timestamp) -> Self {
         Self {
@@ -165,7 +174,7 @@ impl LocalTask {
             devices: Box::default(),
             volumes: None,
             has_data: false,
-            image: None,
+            extras: None,
             staged_at: None,
             has_lost_id: false,
             runtime,
@@ -220,7 +229,21 @@ impl LocalTask {
         (self.host_ports, self.identity) = (assignment.host_ports.into(), assignment.identity);
         (self.devices, self.volumes) = (assignment.devices.into(), assignment.volumes.map(Box::new));
         (self.staged_at, self.has_data) = (assignment.staged_at, assignment.has_data);
-        self.image = assignment.image;
+        self.set_extras(assignment.image, assignment.peers);
+    }
+
+    pub(super) fn set_extras(&mut self, image: Option<Box<ImagePin>>, peers: Option<Arc<GangPeers>>) {
+        self.extras = (image.is_some() || peers.is_some()).then(|| Box::new(LaunchExtras { image, peers }));
+    }
+
+    /// See [`RunTask::image`].
+    pub(super) fn image(&self) -> Option<Box<ImagePin>> {
+        self.extras.as_ref()?.image.clone()
+    }
+
+    /// See [`RunTask::peers`].
+    pub(super) fn peers(&self) -> Option<Arc<GangPeers>> {
+        self.extras.as_ref()?.peers.clone()
     }
 
     /// Whether an assignment means this task, and not a new task that has got its id.
@@ -382,6 +405,7 @@ impl LocalTask {
             has_disk_limit: self.has_disk_limit,
             has_rights: self.has_rights,
             identity: self.identity.clone(),
+            peers: self.peers(),
             term_at: self.term_at,
             devices: self.devices.to_vec(),
             volumes: self.volumes.as_deref().cloned(),
@@ -389,7 +413,7 @@ impl LocalTask {
             kill_reason: self.kill_reason.clone(),
             health: self.report.health.clone(),
             readiness: self.report.readiness.clone(),
-            image: self.image.clone(),
+            image: self.image(),
         })));
     }
 }

@@ -203,6 +203,7 @@ fn a_launch_still_waits_after_an_agent_restart() {
         has_disk_limit: true,
         has_rights: false,
         identity: None,
+        peers: None,
         term_at: None,
         devices: Vec::new(),
         volumes: None,

@@ -143,6 +143,7 @@ mod tests {
             host_ports: plain.host_ports.clone(),
             rights: None,
             identity: None,
+            peers: None,
             devices: Vec::new(),
             volumes: None,
             has_data: false,

@@ -1,6 +1,7 @@
 //! What the leader assigns to an agent: tasks to run and tasks to kill.
 
 use std::borrow::Cow;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use super::{Fence, TaskRights};
 use crate::app::JsonApp;
 use crate::app::devices::DeviceId;
 use crate::ids::TaskId;
-use crate::job::{InstanceIdentity, Notice};
+use crate::job::{Framework, InstanceIdentity, Notice};
 use crate::primitives::time::Timestamp;
 use crate::tagged_fields;
 use crate::task::image::ImagePin;
@@ -66,6 +67,9 @@ pub struct RunTask {
     /// The image to run, whatever its tag means now. Since version 9.
     #[serde(skip)]
     pub image: Option<Box<ImagePin>>,
+    /// Where the instances of its gang are. Only sent of tasks that are about to be launched. Since version 9.
+    #[serde(skip)]
+    pub peers: Option<Arc<GangPeers>>,
 }
 
 tagged_fields!(RunTask {
@@ -79,6 +83,7 @@ tagged_fields!(RunTask {
     23 staged_at = None;
     24 has_data = false;
     25 image = None;
+    26 peers = None;
 });
 
 impl RunTask {
@@ -95,12 +100,26 @@ impl RunTask {
             staged_at: None,
             has_data: false,
             image: None,
+            peers: None,
         }
     }
 
     /// Value of [`Self::app_index`] if the agent knows the definition: it was sent before (if one message could not
     /// contain all of them), or the agent has listed the task in its hello.
     pub const DEFINITION_KNOWN: u32 = u32::MAX;
+}
+
+/// Where the instances of a run with roles are. It is a fixed structure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GangPeers {
+    /// The machine of the first instance, and a port for it to listen at; `None` if that instance has no task.
+    pub main: Option<SocketAddr>,
+    /// The machine of each instance that has a task, by rank. Empty beyond [`GANG_HOSTS_MAX`](crate::limits::GANG_HOSTS_MAX).
+    pub hosts: Vec<Option<IpAddr>>,
+    /// The number of instances of each role.
+    pub role_sizes: Vec<u32>,
+    /// The framework of the job.
+    pub framework: Option<Framework>,
 }
 
 /// One task to kill: SIGTERM, then SIGKILL after the grace period.

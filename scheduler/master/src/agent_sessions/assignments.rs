@@ -90,11 +90,15 @@ pub fn definitions(state: &State, agent: &AgentId, last: Fence, tasks: &[TaskId]
     assignments
 }
 
-/// Leaves out best-effort tasks and those with several containers or trees, for an agent of a release before them. None is placed on
+/// Leaves out best-effort tasks and those with several containers, trees or a framework, for an agent of a release before them. None is placed on
 /// such an agent, but an agent may go back to an earlier release.
 pub(super) fn without_composites(mut assignments: Assignments) -> Assignments {
-    let is_composite =
-        |app: &JsonApp| app.0.template().is_composite() || app.0.best_effort || app.0.template().has_trees();
+    let is_composite = |app: &JsonApp| {
+        app.0.template().is_composite()
+            || app.0.best_effort
+            || app.0.has_framework()
+            || app.0.template().has_trees()
+    };
     if !assignments.apps.iter().any(is_composite) {
         return assignments;
     }
@@ -166,8 +170,12 @@ fn kill_task(assignments: &mut Assignments, task: &Task, reason: &'static str) {
 pub fn split(assignments: Assignments) -> Vec<Assignments> {
     let Assignments { fence, complete, apps, mut to_run, mut to_kill } = assignments;
     let ids_only = complete.then(|| {
-        let known =
-            |task: &RunTask| RunTask { app_index: RunTask::DEFINITION_KNOWN, rights: None, ..task.clone() };
+        let known = |task: &RunTask| RunTask {
+            app_index: RunTask::DEFINITION_KNOWN,
+            rights: None,
+            peers: None,
+            ..task.clone()
+        };
         let to_run = to_run.iter().map(known).collect();
         Assignments { to_run, to_kill: to_kill.clone(), ..empty(fence, true) }
     });

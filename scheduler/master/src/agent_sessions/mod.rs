@@ -8,7 +8,8 @@
 //!
 //! `registry` holds all sessions, `log_shares` proposes their commands, and `dispatch` notifies them of applied entries and of
 //! the time.
-//! `failure_detector` proposes to declare agents lost that have had no session for too long. `task_streams`
+//! `failure_detector` proposes to declare agents lost that have had no session for too long, and `leases` to replace
+//! tasks that their agents have ended meanwhile. `task_streams`
 //! passes logs and exec sessions of tasks between agents and clients. `ingress_feed` gives agents that run an ingress the
 //! routing table, in the versions and parts of `ingress_tables`. `tunnels` accepts the further connections that agents open for
 //! bulk data, and `leader_calls` answers what they ask on them.
@@ -21,7 +22,9 @@ pub mod failure_detector;
 mod ingress_feed;
 mod ingress_tables;
 mod leader_calls;
+mod leases;
 mod log_shares;
+mod gang_peers;
 pub mod master_addresses;
 mod registry;
 pub mod reports;

@@ -20,7 +20,8 @@ use routes::IngressReport;
 use spec::ids::{AgentId, TaskId};
 use spec::protocol::{
     AGENT_HEARTBEAT_MILLIS, AgentMessage, Assignments, Fence, Hello, LEADER_HEARTBEAT_MILLIS,
-    MachineConditions, MasterMessage, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_0_3, Welcome,
+    MachineConditions, MasterMessage, RENEWALS_SINCE, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_0_3,
+    Welcome,
 };
 use spec::volumes::VolumeKey;
 use state::{Command, FeatureLevel, MasterInfo, Outcome, Presence, RefusalReason, State};
@@ -29,7 +30,8 @@ use uuid::Uuid;
 use super::admission::{self, AdmissionError};
 use super::failure_detector::SILENT_AFTER;
 use super::ingress_tables::{IngressSubscription, LatestTable};
-use super::{assignments, master_addresses, reports, rights};
+use super::leases::LeaseRenewal;
+use super::{assignments, gang_peers, master_addresses, reports, rights};
 use crate::context::{CommandError, Leadership};
 use crate::transport::frames::SMALL_FRAME_BYTES;
 
@@ -211,6 +213,7 @@ pub struct AgentSession {
     /// Whether a heartbeat has to be sent if there is no other message.
     owes_reply: bool,
     acknowledgement: Acknowledgement,
+    renewal: LeaseRenewal,
     /// Fence of the last assignments that were sent.
     fence: Fence,
     last_received: Instant,
@@ -247,6 +250,7 @@ impl AgentSession {
             definitions_requested: Vec::new(),
             owes_reply: false,
             acknowledgement: Acknowledgement::default(),
+            renewal: LeaseRenewal::new(now),
             fence: Fence::default(),
             last_received: now,
             last_sent: now,
@@ -507,6 +511,10 @@ impl AgentSession {
             AgentMessage::Heartbeat | AgentMessage::Usage(_) | AgentMessage::UsageChanges(_) => {
                 self.owes_reply = true;
             }
+            AgentMessage::Renew { sent_millis } => {
+                self.owes_reply = true;
+                self.renewal.on_request(sent_millis);
+            }
             AgentMessage::Conditions(conditions) => {
                 self.owes_reply = true;
                 let conditions = reports::truncated_conditions(conditions);
@@ -563,6 +571,11 @@ impl AgentSession {
     pub fn silence(&self, now: Instant) -> Option<Duration> {
         let silence = now.duration_since(self.last_received);
         (self.is_reading() && silence >= SILENT_AFTER).then_some(silence)
+    }
+
+    /// Returns the latest time from which the agent may count its leases, if this session ends at `now`.
+    pub fn renewed_until(&self, now: Instant) -> Instant {
+        if self.protocol >= RENEWALS_SINCE { self.last_received } else { now }
     }
 
     /// Returns what the agent has found wrong with its machine, if anything.
@@ -630,6 +643,7 @@ impl AgentSession {
     /// Ends a session whose agent is silent, and schedules heartbeats. Called every [`TICK`]. While its messages are not
     /// read, because the log takes long, an agent is not silent.
     pub fn on_tick(&mut self, now: Instant) {
+        self.renewal.on_tick(now);
         let idle_limit = match self.stage {
             SessionStage::Established { .. } => IDLE_HEARTBEAT_AFTER,
             _ => OPENING_HEARTBEAT_AFTER,
@@ -686,6 +700,10 @@ impl AgentSession {
             return None;
         }
         self.last_sent = now;
+        if let Some(renewed) = self.renewal.take_answer(now) {
+            self.owes_reply = self.next_removal(state).is_some();
+            return Some(renewed);
+        }
         // Any message answers the agent's heartbeat.
         let is_asked = std::mem::take(&mut self.owes_reply);
         if let Some(message) = self.next_waiting(state) {
@@ -720,6 +738,9 @@ impl AgentSession {
         };
         assignments::mark_tasks_with_data(state, &mut assignments);
         assignments::add_pinned_images(state, &mut assignments);
+        if self.protocol > VERSION_0_3 {
+            gang_peers::add(state, &mut assignments);
+        }
         while !rights::add(state, &mut assignments) {
             let mut parts = assignments::split(assignments).into_iter();
             assignments = parts.next()?;

@@ -175,6 +175,12 @@ impl Requirements {
         self
     }
 
+    /// Leaves out the agents that do not know frameworks.
+    pub(crate) fn for_framework(mut self) -> Self {
+        self.of_agent.push(Requirement::for_protocol(requirement::CONTAINERS_SINCE));
+        self
+    }
+
     /// Whether these are the requirements of a run's task.
     pub fn is_for_run(&self) -> bool {
         self.of_agent.iter().any(|requirement| requirement.kind == RequirementKind::Protocol(RUNS_SINCE))

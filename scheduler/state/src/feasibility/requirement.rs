@@ -242,7 +242,7 @@ impl Requirement {
             RequirementKind::Protocol(CONTAINERS_SINCE) => {
                 let version = &info.version;
                 format!(
-                    "agents run pods, sidecars, init containers, best-effort runs, and tasks with files or pushed images since version 0.4, this one has {version}: upgrade it"
+                    "agents run pods, sidecars, init containers, best-effort runs, frameworks, and tasks with files or pushed images since version 0.4, this one has {version}: upgrade it"
                 )
             }
             RequirementKind::Protocol(protocol) => {
@@ -282,8 +282,8 @@ pub const RUNS_SINCE: u16 = 6;
 pub const ROLES_SINCE: u16 = 7;
 /// The first version of the protocol in which agents are told which persistent volumes the instance of a job has.
 pub const JOB_VOLUMES_SINCE: u16 = 8;
-/// The first version of the protocol in which a task may have several containers, or be best-effort.
-const CONTAINERS_SINCE: u16 = 9;
+/// The first version of the protocol in which a task may have several containers or a framework, or be best-effort.
+pub(super) const CONTAINERS_SINCE: u16 = 9;
 /// The first version of the protocol in which agents copy persistent volumes.
 pub(crate) const VOLUME_TRANSFERS_SINCE: u16 = 9;
 /// Separates the version of an agent from its protocol, as in `0.3.0+protocol.8`. The leader adds the protocol if it is older

@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use spec::app::App;
-use spec::ids::{AgentId, AppId, InstanceId, JobId, MasterId, Owner, RunId, TaskId};
+use spec::ids::{AgentId, AppId, GroupId, InstanceId, JobId, MasterId, Owner, RunId, TaskId};
 use spec::resources::Resources;
 use spec::time::Timestamp;
 use uuid::Uuid;
@@ -208,6 +208,23 @@ impl State {
         }
     }
 
+    /// Returns the apps that restart together with this one, itself included; none without `restartTogether`.
+    pub fn restart_peers(&self, app: &App) -> Vec<&Arc<AppEntry>> {
+        if !app.restart_together {
+            return Vec::new();
+        }
+        let group = GroupId::of_app(&app.id);
+        self.apps_in(group.as_str()).filter(|entry| entry.app.restart_together).collect()
+    }
+
+    /// Returns an app that restarts together with this one and still has an old task. New tasks wait for its end, or they could
+    /// connect to it.
+    pub fn stopping_peer(&self, app: &App) -> Option<&AppId> {
+        let is_stopping =
+            |peer: &&AppId| self.unsettled_tasks(peer).iter().any(|task| task.goal == Goal::Restarting);
+        self.restart_peers(app).into_iter().map(|entry| &entry.app.id).find(is_stopping)
+    }
+
     /// Returns the app with this id (canonical), unless it does not exist or was removed.
     pub fn app_by_path(&self, id: &str) -> Option<&Arc<AppEntry>> {
         self.apps.get(id).filter(|entry| !entry.is_removed)
@@ -221,6 +238,8 @@ impl State {
     /// Returns what one instance of a run with roles requires of an agent.
     pub fn requirements_of_instance(&self, definition: &App) -> Requirements {
         let requirements = self.requirements_of(definition).for_instance();
+        let requirements =
+            if definition.has_framework() { requirements.for_framework() } else { requirements };
         if self.claims_volumes(definition) { requirements.for_job_volumes() } else { requirements }
     }
 

@@ -66,7 +66,6 @@ fn run_ps_lite(client: &ClusterClient) -> anyhow::Result<()> {
     job["run"]["docker"] = json!({ "image": image });
     job["run"]["volumes"] = json!([volume("/opt/ps-lite", &folder("ps-lite"))]);
     set_env(&mut job, "PYTHON", "python3");
-    set_env(&mut job, "DMLC_INTERFACE", "lo");
     ps_lite::train(client, job, Disruption::Task, |worker| kill_task(&worker.task))?;
     println!("ps-lite in containers: ok");
     Ok(())

@@ -10,6 +10,7 @@ mod cluster;
 mod containers;
 mod dask;
 mod debian;
+mod frameworks;
 mod mapreduce;
 mod mpi;
 mod ps_lite;
@@ -62,6 +63,8 @@ pub enum ExampleName {
     Dask,
     /// Training that continues after failures.
     Training,
+    /// Programs of PyTorch, MPICH and ps-lite, each by one `clusterctl run` line. Nothing is killed.
+    Frameworks,
 }
 
 impl ExampleName {
@@ -73,6 +76,7 @@ impl ExampleName {
             Self::Mapreduce | Self::Training => python::plain_interpreter().map(drop),
             Self::Mpi => mpi::install(),
             Self::Word2vec => Ok(()),
+            Self::Frameworks => python::torch_interpreter().map(drop),
         }
     }
 
@@ -86,6 +90,13 @@ impl ExampleName {
             Self::Mpi => mpi::run,
             Self::Dask => dask::run,
             Self::Training => training::run,
+            Self::Frameworks => {
+                if disruption == Disruption::Task {
+                    frameworks::run(cluster).context("frameworks")?;
+                    println!("{name}: ok after {:.0} s", began.elapsed().as_secs_f64());
+                }
+                return Ok(());
+            }
         };
         run(cluster, disruption).with_context(|| format!("{name} with {disruption}"))?;
         println!("{name} with {disruption}: ok after {:.0} s", began.elapsed().as_secs_f64());
@@ -138,15 +149,23 @@ pub fn check(is_full: bool) -> anyhow::Result<()> {
     ])
 }
 
-/// Returns the examples of the full or the default tier. MXNet and Dask take minutes to install and to start.
+/// Returns the examples of the full or the default tier. MXNet, Dask and PyTorch take minutes to install and to start.
 pub fn of_tier(is_full: bool) -> Vec<ExampleName> {
     let all = ExampleName::value_variants().iter().copied();
-    all.filter(|name| is_full || !matches!(name, ExampleName::PsLite | ExampleName::Dask)).collect()
+    all.filter(|name| {
+        is_full || !matches!(name, ExampleName::PsLite | ExampleName::Dask | ExampleName::Frameworks)
+    })
+    .collect()
 }
 
 /// Installs what these examples need.
 pub fn install(names: &[ExampleName]) -> anyhow::Result<()> {
-    side_by_side::run(names.iter().map(|name| {
+    // Two installations of the same thing at once would destroy each other.
+    let is_needed = |name: &&ExampleName| {
+        let is_used = matches!(name, ExampleName::PsLite | ExampleName::Mpi);
+        names.contains(name) || is_used && names.contains(&ExampleName::Frameworks)
+    };
+    side_by_side::run(ExampleName::value_variants().iter().filter(is_needed).map(|name| {
         let name = *name;
         Box::new(move || name.install().with_context(|| name.name())) as ParallelPart<'_>
     }))

@@ -14,7 +14,8 @@ const COMPILER: &str = "mpicc.mpich";
 /// The compiler, whose package also brings what runs the program.
 pub const PROGRAMS: [PackagedProgram; 1] = [(COMPILER, "libmpich-dev")];
 
-fn program() -> PathBuf {
+/// Returns the path of the compiled program.
+pub fn program() -> PathBuf {
     root().join("target/xtask/allreduce")
 }
 
@@ -33,10 +34,10 @@ pub fn run(cluster: &ExampleCluster, disruption: Disruption) -> anyhow::Result<(
     set_env(&mut job, "PROGRAM", program());
     set_env(&mut job, "PAUSE", "0.5");
     let run = cluster.client.start_run(&job)?;
-    run.wait_for_output("mpiexec-0", "step 3 of")?;
+    run.wait_for_output("worker-0", "step 3 of")?;
     cluster.disrupt(disruption, &run.wait_for_output("worker-1", "")?)?;
     run.wait_for_success(disruption)?;
-    let printed = run.result("mpiexec-0")?;
+    let printed = run.result("worker-0")?;
     ensure!(printed.contains("4 processes: all sums are right"), "{printed}");
     run.remove()
 }

@@ -61,6 +61,16 @@ pub fn plain_interpreter() -> anyhow::Result<PathBuf> {
     Ok(PathBuf::from(String::from_utf8(output.stdout)?.trim()))
 }
 
+/// Returns an interpreter that has PyTorch, and installs that if it is missing. It is Debian's build, for CPUs and with gloo:
+/// the one on PyPI brings gigabytes of CUDA.
+pub fn torch_interpreter() -> anyhow::Result<PathBuf> {
+    let python = PathBuf::from("/usr/bin/python3");
+    if run_probe(&python, "import importlib.util as it; assert it.find_spec('torch')").is_err() {
+        packages::install(&["python3-torch"])?;
+    }
+    Ok(python)
+}
+
 /// Runs a Python program. The error is the last line that it printed.
 fn run_probe(python: &Path, program: &str) -> anyhow::Result<()> {
     let output = Command::new(python).args(["-c", program]).output()?;

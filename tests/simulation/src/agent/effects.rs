@@ -134,6 +134,7 @@ impl AgentMachine {
 
     fn start_task(&mut self, request: LaunchRequest, bus: &mut EventBus) {
         let volumes = request.volume_key();
+        bus.checks.check_peers(bus.now, &request);
         let LaunchRequest { task, runtime, app, host_ports, devices, .. } = request;
         bus.record(self.place(), format_args!("launches {task}"));
         bus.checks.check_launch(bus.now, self.number, self.boots, &task);

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use agent::core::LaunchRequest;
 use spec::app::Operator;
 use spec::ids::{AgentId, TaskId};
 use spec::protocol::Fence;
@@ -46,6 +47,20 @@ impl Checks {
         self.require(fresh, now, "I8", || {
             format!("a{agent} launches {task}, which was started before: {before:?}")
         });
+    }
+
+    /// Checks that the first instance of a job with a framework is told to listen at the port that is reserved for it (I39).
+    pub fn check_peers(&mut self, now: Millis, request: &LaunchRequest) {
+        let is_first = request.identity.as_ref().is_some_and(|identity| identity.rank == 0);
+        if let Some(peers) = request.peers.as_ref().filter(|peers| is_first && peers.framework.is_some()) {
+            let is_reserved = peers.main.is_some_and(|main| request.host_ports.last() == Some(&main.port()));
+            self.require(is_reserved, now, "I39", || {
+                format!(
+                    "{} has the ports {:?}, and is told {:?}",
+                    request.task, request.host_ports, peers.main
+                )
+            });
+        }
     }
 
     /// Checks that a task which starts has not started before (I8).

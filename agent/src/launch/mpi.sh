@@ -1,0 +1,63 @@
+# Runs $GANTRY_COMMAND under Hydra, MPICH's process manager, without ssh. Every instance starts a proxy, which connects to the
+# mpiexec of the first instance and starts the processes of its machine.
+
+if ! hydra=$(command -v mpiexec.hydra); then
+    echo "the framework mpi needs MPICH: mpiexec.hydra is not in PATH" >&2
+    exit 127
+fi
+
+# The options of the proxy depend on the version, so the installed mpiexec prints them. It then waits, and ignores SIGTERM.
+proxy_command() {
+    sh -c 'echo $$; exec "$0" -launcher manual -localhost 127.0.0.1 -hosts 0 true' "$hydra" </dev/null | {
+        read -r pid
+        read -r _ line
+        kill -9 "$pid"
+        echo "$line" | sed "s/--control-port [^ ]*/--control-port $GANTRY_MAIN_HOST:$GANTRY_MAIN_PORT/
+            s/--proxy-id 0/--proxy-id $GANTRY_RANK/"
+    }
+}
+
+# Waits ten minutes for the first instance, which may still pull its image.
+run_proxy() {
+    proxy=$(proxy_command 2>/dev/null)
+    tries=3000
+    until errors=$(${proxy:?mpiexec.hydra does not support -launcher manual} 2>&1); do
+        tries=$((tries - 1))
+        case $tries:$errors in
+        [1-9]*"unable to connect"*) sleep 0.2 ;;
+        *) echo "$errors" >&2; return 1 ;;
+        esac
+    done
+}
+
+# Hosts are named by rank, since Hydra would merge instances that share a machine. Each process keeps the directory and the
+# variables of its own instance. The commands that mpiexec prints first are left out of the output.
+mpiexec() {
+    { status=$({ {
+        MPIEXEC_PORT_RANGE=$GANTRY_MAIN_PORT:$GANTRY_MAIN_PORT HYDRA_ENV=none "$hydra" -launcher manual \
+            -localhost "$GANTRY_MAIN_HOST" -hosts "$(seq -s, 0 $((GANTRY_SIZE - 1)))" -disable-hostname-propagation \
+            -wdir /proc/self/cwd "$@" 3>&- 4>&-
+        echo $? >&3
+    } | {
+        while read -r line && [ "$line" != HYDRA_LAUNCH_END ]; do :; done
+        cat
+    } >&4; } 3>&1); } 4>&1
+    return "$status"
+}
+mpirun() { mpiexec "$@"; }
+
+if [ "$GANTRY_RANK" != 0 ]; then
+    run_proxy
+    exit
+fi
+case " $GANTRY_COMMAND" in
+*/mpirun[\ .]* | */mpiexec[\ .]* | *" mpirun."* | *" mpiexec."* | *" exec mpi"*)
+    echo "write plain mpirun or mpiexec, without a path, a suffix or exec: others would use only this machine" >&2
+    exit 2
+    ;;
+esac
+run_proxy &
+case " $GANTRY_COMMAND" in
+*[[:space:]\;\&\(]mpirun\ * | *[[:space:]\;\&\(]mpiexec\ *) eval "$GANTRY_COMMAND" ;;
+*) mpiexec /bin/sh -c "$GANTRY_COMMAND" ;;
+esac
