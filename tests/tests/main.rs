@@ -2,6 +2,7 @@
 
 mod agent_sessions;
 mod app_documents;
+mod arrays;
 mod bad_input;
 mod certificates;
 mod conformance;

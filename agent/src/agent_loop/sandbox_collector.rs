@@ -46,6 +46,8 @@ const CHECKPOINT_FILE: &str = "sandbox-deletions.json";
 pub(super) enum SandboxChange {
     /// The task has ended.
     Ended { sandbox: String, ended_at: Timestamp, app_has_left: bool },
+    /// The task of a job that has just ended has failed.
+    Failed { sandbox: String },
     /// The task is running, although no checkpoint said so.
     Found { sandbox: String },
     /// A launch has found no space in this directory, for a file of so many bytes if that is known. The answer says whether a
@@ -200,6 +202,7 @@ impl SandboxCollector {
                     self.retention.keep(sandbox, ended_at, app_has_left);
                 }
             }
+            SandboxChange::Failed { sandbox } => self.retention.prefer(sandbox),
             SandboxChange::Found { sandbox } => {
                 self.undeleted.retain(|(_, kept)| *kept != sandbox);
                 self.unfinished.retain(|kept| *kept != sandbox);

@@ -540,8 +540,9 @@ impl Core {
         if (task.runtime.is_some() || task.has_parts) && !task.is_hollow() {
             let whole = self.tasks.get(&id.of_container(0)).unwrap_or(&task);
             let app_has_left = whole.is_kill_requested() && !self.has_tasks_of(id);
+            let has_failed = task.report.state == TaskState::Failed;
             let (task, ended_at) = (id.clone(), task.report.at);
-            self.effects.push(Effect::KeepSandbox { task, ended_at, app_has_left });
+            self.effects.push(Effect::KeepSandbox { task, ended_at, app_has_left, has_failed });
         }
         if !task.is_part() {
             self.recently_ended.remember(id, AGENT_TASKS_HELD_MAX);

@@ -2,12 +2,13 @@
 //!
 //! Users inspect the sandbox of a failed task, but an app that fails all day must neither fill the disk nor
 //! displace what other apps have left. So apps with many sandboxes lose their oldest ones first. The newest
-//! few of each app are deleted only when nothing else is left to delete.
+//! few of each app are deleted only when nothing else is left to delete. The failures of a job outlast its successes, of which
+//! an array may have hundreds a second.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use spec::time::Timestamp;
 use system::disk_space::DiskPressure;
@@ -18,6 +19,8 @@ pub const SANDBOXES_KEPT_MAX: usize = 200;
 pub const SANDBOX_AGE_MILLIS_MAX: u64 = 7 * 24 * 3600 * 1000;
 /// Number of sandboxes of each app that are deleted last.
 const NEWEST_OF_APP: usize = 3;
+/// Number of failures of a job that outlast its successes.
+const PREFERRED_MAX: usize = SANDBOXES_KEPT_MAX / 2;
 
 /// The sandboxes of ended tasks, by the name of their app.
 #[derive(Debug, Default)]
@@ -32,9 +35,17 @@ struct AppSandboxes {
     ended: BTreeSet<(Timestamp, String)>,
     /// Whether the leader has ended the app's last task on this agent, as it does when the app is removed.
     has_left: bool,
+    /// Names of the latest failures, the oldest first.
+    preferred: VecDeque<String>,
 }
 
 impl AppSandboxes {
+    /// Returns the sandbox that goes first when room is needed.
+    fn least_wanted(&self) -> Option<&(Timestamp, String)> {
+        let mut older = self.ended.iter().take(self.ended.len().saturating_sub(NEWEST_OF_APP));
+        older.find(|(_, sandbox)| !self.preferred.contains(sandbox)).or(self.ended.first())
+    }
+
     /// Rank of the oldest sandbox: the number of newer ones of the app, at most [`NEWEST_OF_APP`].
     fn rank(&self) -> usize {
         if self.has_left { NEWEST_OF_APP } else { (self.ended.len() - 1).min(NEWEST_OF_APP) }
@@ -55,6 +66,15 @@ impl SandboxRetention {
         let app = self.apps.entry(app_of(&sandbox).to_owned()).or_default();
         app.has_left = has_left;
         app.ended.insert((ended_at, sandbox));
+    }
+
+    /// Keeps the sandbox of a failure for longer than the others of its job.
+    pub fn prefer(&mut self, sandbox: String) {
+        let Some(app) = self.apps.get_mut(app_of(&sandbox)) else { return };
+        if app.preferred.len() >= PREFERRED_MAX {
+            app.preferred.pop_front();
+        }
+        app.preferred.push_back(sandbox);
     }
 
     /// Returns the names of all sandboxes that are kept.
@@ -93,11 +113,14 @@ impl SandboxRetention {
 
     /// Removes and returns the sandbox that has to be deleted next, if any.
     pub fn next_deletion(&mut self, now: Timestamp, pressure: DiskPressure) -> Option<String> {
-        let oldest = || self.apps.iter().filter_map(|(app, of)| Some((of.ended.first()?.0, of.rank(), app)));
+        let oldest = self.apps.iter().filter_map(|(app, of)| Some((of.ended.first()?, of.rank(), app)));
         let is_expired = |ended_at: Timestamp| now.millis_since(ended_at) >= SANDBOX_AGE_MILLIS_MAX;
-        let expired = oldest().min().filter(|(ended_at, ..)| is_expired(*ended_at));
+        let expired =
+            oldest.min_by_key(|(ended, rank, _)| (ended.0, *rank)).filter(|(ended, ..)| is_expired(ended.0));
         let next = expired.or_else(|| {
-            let next = oldest().max_by_key(|(ended_at, rank, _)| (*rank, Reverse(*ended_at)))?;
+            let candidates =
+                self.apps.iter().filter_map(|(app, of)| Some((of.least_wanted()?, of.rank(), app)));
+            let next = candidates.max_by_key(|(ended, rank, _)| (*rank, Reverse(ended.0)))?;
             let has_surplus =
                 self.apps.values().map(|app| app.ended.len()).sum::<usize>() > SANDBOXES_KEPT_MAX;
             let is_due = match pressure {
@@ -107,9 +130,9 @@ impl SandboxRetention {
             };
             is_due.then_some(next)
         });
-        let app = next?.2.clone();
+        let (ended, app) = next.map(|(ended, _, app)| (ended.clone(), app.clone()))?;
         let sandboxes = self.apps.get_mut(&app)?;
-        let (_, sandbox) = sandboxes.ended.pop_first()?;
+        let (_, sandbox) = sandboxes.ended.take(&ended)?;
         if sandboxes.ended.is_empty() {
             self.apps.remove(&app);
         }
@@ -184,5 +207,14 @@ mod tests {
         assert_eq!(deleted(&mut sandboxes, 9, DiskPressure::Low), [0; 0]);
         sandboxes.forget(&sandbox("gone", 4));
         assert_eq!(deleted(&mut sandboxes, 9, DiskPressure::Critical), [0, 1]);
+    }
+
+    #[test]
+    fn the_failure_of_a_job_outlasts_later_successes() {
+        let mut sandboxes = SandboxRetention::default();
+        (0..6).for_each(|n| sandboxes.keep(sandbox("sweep", n), at(n), false));
+        sandboxes.prefer(sandbox("sweep", 0));
+        let deleted = [(); 3].map(|()| sandboxes.next_deletion(at(6), DiskPressure::Critical));
+        assert_eq!(deleted, [1, 2, 0].map(|n| Some(sandbox("sweep", n))));
     }
 }

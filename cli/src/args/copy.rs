@@ -28,7 +28,7 @@ pub enum CopyEnd {
 #[derive(Debug, Args)]
 pub struct CollectArgs {
     /// Fetch this file or directory of the sandbox when the run has ended, even if it failed; may be repeated. With several
-    /// instances, each gets a directory with its name.
+    /// instances or indexes, each gets a directory with its name.
     #[arg(long, value_name = "PATH", value_parser = sandbox_path, conflicts_with = "detach")]
     pub collect: Vec<PathBuf>,
     /// Directory for what --collect fetches, by default the current one. Files with the same names are replaced.

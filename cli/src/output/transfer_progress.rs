@@ -22,6 +22,11 @@ impl TransferProgress {
         progress
     }
 
+    /// Returns a progress that is never shown.
+    pub fn hidden() -> Self {
+        Self(ProgressBar::hidden())
+    }
+
     /// Sets the number of bytes to transfer.
     pub fn set_total(&self, bytes: u64) {
         if self.0.length().is_none() {

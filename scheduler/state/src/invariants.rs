@@ -269,6 +269,11 @@ fn check_task(state: &State, id: &TaskId, task: &Task, found: &mut Vec<String>) 
 
 /// Returns the definition that the task of a run must have; `None` if the run cannot have the task.
 fn run_definition(run: &Run, task: &Task) -> Option<Arc<App>> {
+    if let Some(array) = &run.info.array {
+        let position = run.info.position_of(&task.id);
+        let id = run.info.task_id(position, array.running.get(&position)?.tasks);
+        return (id == task.id).then(|| run.definition_of(&id).into());
+    }
     let rank = task.identity.as_ref().map_or(0, |identity| identity.rank);
     let definition = match (&run.gang, &task.identity) {
         (None, None) => run.job.definition(&run.info.id),
@@ -610,6 +615,22 @@ fn check_run(state: &State, id: &RunId, run: &Run, found: &mut Vec<String>) {
     require(found, run.gang.is_some() != run.job.roles.is_empty(), || {
         format!("run {id} has instances without roles, or roles without instances")
     });
+    if let Some(array) = &run.info.array {
+        let tasks = state.tasks_of_run(id).count();
+        require(found, tasks == array.running.len() && tasks <= array.parallel as usize, || {
+            format!(
+                "array {id} has {tasks} tasks for {} indexes, and may have {}",
+                array.running.len(),
+                array.parallel
+            )
+        });
+        let open = array.running.keys().chain(array.delayed.keys().map(|(_, position)| position)).copied();
+        let mut seen = BTreeSet::new();
+        let mut known = open.chain(array.queued.iter()).chain(array.failed.iter());
+        require(found, known.all(|position| position < array.next && seen.insert(position)), || {
+            format!("an index of array {id} is in two states")
+        });
+    }
     if let Some(gang) = &run.gang {
         let mut succeeded = vec![0; run.job.roles.len()];
         for (rank, _) in (0..).zip(&gang.instances).filter(|(_, instance)| instance.has_succeeded) {

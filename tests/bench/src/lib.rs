@@ -25,7 +25,7 @@ use harness::stop;
 use tokio::task::LocalSet;
 
 use self::containers::{bad_release, idle, launch};
-use self::jobs::{preempt, runs, training};
+use self::jobs::{preempt, recovery, runs, training};
 use self::masters::{failover, groups, protection, writes};
 
 /// Runs a benchmark and prints its results.
@@ -63,8 +63,12 @@ pub enum BenchCommand {
     Ingress(proxies::ProxyBenchArgs),
     /// Short runs of a job at a constant rate, and thousands of jobs that are not due: nothing may grow.
     Runs(runs::RunsArgs),
+    /// Tasks a second of an array of `true` on one agent, beside `xargs -P`.
+    Array(jobs::array::ArrayBenchArgs),
     /// Share of useful time of a training whose processes are killed again and again.
     Training(training::TrainingArgs),
+    /// Weights and useful time of a PyTorch training whose members are killed, and whose machines are cut off.
+    Recovery(recovery::RecoveryArgs),
     /// Waits, utilisation and shares of a recorded trace on too few machines, and the gain of reclamation.
     Shares(shares::SharesArgs),
     /// Time until an app with a priority runs on agents that are full of processes.
@@ -86,6 +90,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
     match bench {
         BenchCommand::Place(options) => place::run(options),
         BenchCommand::BadRelease(options) => bad_release::run(options),
+        BenchCommand::Recovery(options) => recovery::run(options),
         _ if cfg!(debug_assertions) => exec_optimized(),
         BenchCommand::Launch(options) => launch::run(options),
         BenchCommand::Failover(options) => measure(failover::run(options)),
@@ -99,6 +104,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Idle(options) => idle::run(options),
         BenchCommand::Dns(options) => dns::run(options),
         BenchCommand::Ingress(options) => proxies::run(options),
+        BenchCommand::Array(options) => measure(jobs::array::run(options)),
         BenchCommand::Runs(options) => measure(runs::run(options)),
         BenchCommand::Training(options) => training::run(options),
         BenchCommand::Shares(options) => shares::run(options).map(Termination::report),

@@ -16,7 +16,7 @@ use crate::verbs::logs::log_tasks::LogTask;
 use crate::verbs::tasks::copy::unpack;
 
 /// Number of downloads at once.
-const DOWNLOADS_MAX: usize = 4;
+pub(super) const DOWNLOADS_MAX: usize = 4;
 
 /// Fetches each path from the last task of each instance, and says what it has done. Returns whether nothing has failed, and at
 /// least one instance has each path: often only the first one writes the result.
@@ -67,7 +67,7 @@ pub async fn collect(master: &MasterClient, args: &CollectArgs, run: &FollowedRu
 }
 
 /// Copies `path` of a task to `target` below `root`. Returns what the agent has left out; `None` if the task has no such file.
-async fn download(
+pub(super) async fn download(
     master: &MasterClient,
     task: &LogTask,
     path: &str,

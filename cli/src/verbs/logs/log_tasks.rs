@@ -12,6 +12,8 @@ use api::{
 use client::{MasterClient, StatusCode, app_path};
 use futures_util::{StreamExt, stream};
 use spec::ids::TaskId;
+use spec::job::{ArrayIndexes, index_name};
+use spec::limits::ARRAY_ATTEMPTS_KEPT_MAX;
 use spec::limits::GANG_ATTEMPTS_KEPT_MAX;
 use spec::time::Timestamp;
 
@@ -21,7 +23,7 @@ use crate::output::terminal;
 use crate::verbs::apps::status::status_path;
 use crate::verbs::containers::{is_started, state_of};
 use crate::verbs::ids::{short_task, url_segment};
-use crate::verbs::jobs::run_path;
+use crate::verbs::jobs::{run_id, run_path};
 
 /// Number of tasks whose logs are printed at once. Each takes two connections, and a process may have about 1,000 files.
 pub const TASKS_MAX: usize = 200;
@@ -227,6 +229,22 @@ pub fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
         }
     }
     latest.into_values().collect()
+}
+
+/// Returns the id of the latest task of an index in the run `id`.
+pub async fn task_of_index(master: &MasterClient, id: &str, index: u32) -> anyhow::Result<String> {
+    let not_array = || anyhow::anyhow!("{id} is not the run of a job array, so it has no indexes");
+    let run: RunDetails = master.get(&run_path(&run_id(id).ok_or_else(not_array)?)).await?;
+    let indexes = &run.array.as_ref().ok_or_else(not_array)?.indexes;
+    let has_index = indexes.parse::<ArrayIndexes>()?.position_of(index).is_some();
+    anyhow::ensure!(has_index, "{id} has no index {index}, only {indexes}");
+    let name = Some(index_name(index));
+    let task = latest_tasks(&run).into_iter().find(|task| task.instance == name);
+    task.map(|task| task.id).ok_or_else(|| {
+        anyhow::anyhow!(
+            "index {index} has not started in {id}, or is not among the last {ARRAY_ATTEMPTS_KEPT_MAX} tasks, which the run remembers"
+        )
+    })
 }
 
 /// Returns the latest tasks of the restarted instances of a run whose earlier logs are searched, and whether all agents are

@@ -88,6 +88,7 @@ pub async fn follow_task(
         previous: false,
         file: None,
         container: None,
+        index: None,
     };
     let printer = LogPrinter::new(master, output, &args, unended);
     printer.add_name(task);
@@ -99,6 +100,9 @@ pub async fn follow_task(
 /// Prints logs until they end, or until interrupted with `--follow`.
 pub async fn run(master: &MasterClient, output: Output, mut args: LogsArgs) -> anyhow::Result<()> {
     args.id = find_logged(master, &args.id).await?;
+    if let Some(index) = args.index {
+        args.id = log_tasks::task_of_index(master, &args.id, index).await?;
+    }
     let unended = RefCell::default();
     let printer = LogPrinter::new(master, output, &args, &unended);
     let (mut tasks, is_task) = printer.find_tasks().await?;

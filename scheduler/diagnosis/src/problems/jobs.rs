@@ -19,7 +19,7 @@ pub(super) fn job_problems(
     let failure = job_failure(state, entry).map(|(reason, since)| (Severity::Warning, reason, since));
     let waiting = || {
         let is_late = |at: Timestamp| now.millis_since(at) >= EXPECTED_MILLIS;
-        let mut late = state.runs_of(id).filter(|run| is_late(run.info.created_at));
+        let mut late = state.runs_of(id).filter(|run| is_late(run.info.created_at) && !is_busy_array(run));
         let (run, wait) = late.find_map(|run| Some((run, run_waits.room_reason(run)?)))?;
         let missing = run_waits.has_started(run).then(|| state.missing_instances(run));
         Some((Severity::Notice, ProblemReason::RunUnplaced { missing, wait }, run.info.created_at))
@@ -76,6 +76,11 @@ pub fn job_failure(state: &State, entry: &JobEntry) -> Option<(ProblemReason, Ti
     let last = entry.ended_runs().into_iter().find(|run| run.info.waited_for.is_none());
     let last = last.filter(|run| is_failure(run.outcome))?;
     Some((ProblemReason::RunFailed { failure: last.reason().to_string() }, last.ended_at))
+}
+
+/// Whether a run is an array with tasks. That its other indexes wait is normal.
+fn is_busy_array(run: &Run) -> bool {
+    run.info.array.as_ref().is_some_and(|array| !array.running.is_empty())
 }
 
 /// Returns the latest eviction of a run, unless an attempt that was placed after it has failed.

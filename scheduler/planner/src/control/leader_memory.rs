@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use spec::ids::{AgentId, AppId};
 use spec::time::Timestamp;
 use state::agent_condition::AgentConditions;
-use state::{AppliedEntry, Presence, State};
+use state::{AppliedEntry, Event, Presence, State};
 
 use super::app_view::ClockJumps;
 use super::failed_agents::FailedAgents;
@@ -66,6 +66,12 @@ impl LeaderMemory {
     pub fn on_applied(&mut self, applied: &AppliedEntry) {
         for event in &applied.events {
             self.queue.on_event(event);
+            // The tasks of an array may take milliseconds, and their places would be empty most of the time.
+            if matches!(event, Event::RunChanged { run } if run.info.array.is_some())
+                && self.waiting.is_short()
+            {
+                self.queue.skip_pause();
+            }
             self.runs.on_event(event);
             self.waiting.on_event(event);
             self.failed_agents.on_event(event, applied.at);

@@ -13,7 +13,7 @@
 //! the next ones can start, `per_agent` decides about apps that run on every agent, `kill_delay` has tasks that clients use leave
 //! DNS before they end, `failing_tasks` replaces unhealthy, overdue and unreachable tasks, `migrate` moves tasks away from
 //! drained agents, and `place_tasks` has missing tasks placed, if possible not on the agents in `failed_agents`. `runs` does all
-//! this for jobs, and `gangs` for jobs with roles. `turns` places apps and runs in the order of the queue.
+//! this for jobs, `gangs` for those with roles, and `arrays` for arrays. `turns` places apps and runs in the order of the queue.
 //! `lost_places` keeps the ports and the resources of apps that are restarted. What people are told about all this is in
 //! `diagnosis::waits`.
 
@@ -21,6 +21,7 @@
 pub mod actions;
 #[doc(hidden)]
 pub mod app_view;
+mod arrays;
 mod control_loop;
 mod failed_agents;
 mod failing_tasks;

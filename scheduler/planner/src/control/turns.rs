@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use spec::app::App;
-use spec::ids::Owner;
+use spec::ids::{Owner, RunId};
+use spec::protocol::TaskState;
 use spec::time::Timestamp;
 use state::{JobCommand, Placement, Run, RunPlacement, State};
 
@@ -61,7 +62,11 @@ pub(super) fn take_turns(
                 }
                 of_apps.push((tasks, result));
             }
-            Owner::Run(id) => match state.runs.get(&**id).filter(|run| is_waiting(run)) {
+            Owner::Run(id) => match state
+                .runs
+                .get(&**id)
+                .filter(|run| of_runs.arrays.contains_key(&**id) || is_waiting(run))
+            {
                 Some(run) => of_runs.take(&mut pass, &turn, run),
                 None => {
                     of_runs.runs.examine_at(id, options.now);
@@ -82,6 +87,12 @@ pub(super) fn take_turns(
     placements
 }
 
+/// What an array still needs in this pass.
+struct ArrayDemand {
+    app: Arc<App>,
+    count: u32,
+}
+
 /// What the runs of one pass have got.
 struct RunTurns<'a> {
     state: &'a State,
@@ -89,6 +100,8 @@ struct RunTurns<'a> {
     options: PlanOptions<'a>,
     patterns: PatternBudget,
     placements: Vec<RunPlacement>,
+    /// The arrays that have had a turn, and may start further indexes.
+    arrays: BTreeMap<RunId, ArrayDemand>,
     /// The commands for runs with roles.
     of_gangs: Vec<JobCommand>,
     instances_count: usize,
@@ -106,6 +119,7 @@ impl<'a> RunTurns<'a> {
             options,
             patterns: PatternBudget::default(),
             placements: Vec::new(),
+            arrays: BTreeMap::new(),
             of_gangs: Vec::new(),
             instances_count: 0,
             unplaced: Vec::new(),
@@ -116,6 +130,7 @@ impl<'a> RunTurns<'a> {
     fn take(&mut self, pass: &mut QueuePass<'_>, turn: &QueueTurn, run: &Arc<Run>) {
         match &run.gang {
             Some(gang) => self.take_with_roles(pass, turn, run, WaitingGang::all_of(self.state, run, gang)),
+            None if run.info.array.is_some() => self.take_index(pass, turn, run),
             None => self.take_alone(pass, turn, run),
         }
         if self.placements.len() >= RUNS_PLACED_MAX || self.instances_count >= INSTANCES_MAX {
@@ -143,6 +158,37 @@ impl<'a> RunTurns<'a> {
             if let Owner::Run(member) = member {
                 self.runs.wait(&member, reason.clone());
             }
+        }
+    }
+
+    /// An array gets one place in each turn, so that it shares the cluster as so many single runs would.
+    fn take_index(&mut self, pass: &mut QueuePass<'_>, turn: &QueueTurn, run: &Run) {
+        let (id, now) = (&run.info.id, self.options.now);
+        let ArrayDemand { app, count } = self.arrays.remove(id).unwrap_or_else(|| ArrayDemand {
+            app: run.job.definition(id).into(),
+            count: run.info.array.as_ref().map_or(0, |array| array.startable(now)),
+        });
+        if self.patterns.is_full() || !self.patterns.try_add(&app) {
+            return pass.postpone(turn);
+        }
+        // An agent on which everything fails at once always has room, and would get most of the indexes.
+        let latest = run.info.attempts.iter().rev().take(AGENTS_MAX);
+        let failed = latest.filter(|attempt| attempt.state != TaskState::Finished);
+        let failed: Vec<FailedAgent> = failed.map(|attempt| (attempt.agent.clone(), 1)).collect();
+        let tasks = [TaskDemand { app: app.clone(), count: 1 }];
+        let demand = Demand::new(DemandKind::Run, Priority::RUN, &tasks);
+        let mut result = pass.place(turn, demand, runs::limit_millis(run), &failed);
+        let Some(Placement { agent, host_ports, devices, .. }) = result.placements.pop() else {
+            let reason = self.reason(&result);
+            return self.runs.wait(id, reason.into());
+        };
+        self.runs.confirm(id, now);
+        self.placements.push(RunPlacement { run: id.clone(), agent, host_ports, devices });
+        if count > 1 {
+            self.arrays.insert(id.clone(), ArrayDemand { app, count: count - 1 });
+            pass.repeat(turn);
+        } else {
+            pass.advance(turn);
         }
     }
 

@@ -277,6 +277,11 @@ impl WorkQueue {
         self.lanes[Lane::Blocked as usize].apps.extend(apps);
     }
 
+    /// Lets what waits be tried again as soon as resources are freed, however recent the last attempt is.
+    pub(super) fn skip_pause(&mut self) {
+        self.retried_at = Timestamp::default();
+    }
+
     /// Whether resources were freed since what waits was last tried.
     pub(super) fn has_freed_resources(&self) -> bool {
         self.has_freed_resources

@@ -194,9 +194,8 @@ impl<'a> Occupancy<'a> {
         let stop_begins = match occupant.is_stopping {
             true => Some(task.condition_since),
             false => run.and_then(|run| {
-                Some(
-                    run.info.started_at.unwrap_or(self.now).plus_seconds(run.job.run.max_run_seconds?.into()),
-                )
+                let started_at = if run.info.array.is_some() { task.started_at } else { run.info.started_at };
+                Some(started_at.unwrap_or(self.now).plus_seconds(run.job.run.max_run_seconds?.into()))
             }),
         };
         let ends_at = stop_begins.map(|at| at.plus_millis(stop_millis(task, run)));

@@ -208,6 +208,11 @@ impl<'a> QueuePass<'a> {
         self.queue.mark_due(&turn.key);
     }
 
+    /// Gives the first member of a line another turn, after the lines that rank higher by then.
+    pub(crate) fn repeat(&mut self, turn: &QueueTurn) {
+        self.queue.mark_due(&turn.key);
+    }
+
     /// Keeps a line from having another turn for some time, even if places become free.
     pub(crate) fn pause(&mut self, turn: &QueueTurn, millis: u64) {
         if let Some(line) = self.queue.lines.get_mut(&turn.key) {

@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use mutants::Mutant;
+use spec::app::App;
+use spec::ids::Owner;
 use spec::resources::Resources;
 use spec::time::Timestamp;
 use state::Command;
@@ -42,7 +44,8 @@ impl QueuePass<'_> {
             return None;
         }
         let line = self.queue.lines.get(&turn.key)?;
-        let (searches_at, members) = (line.searches_at, line.members.len().min(EVICTING_RUNS_MAX) as u32);
+        let members = self.unplaced_indexes(turn, missing).max(line.members.len());
+        let (searches_at, members) = (line.searches_at, members.min(EVICTING_RUNS_MAX) as u32);
         let tasks =
             with_count(missing, if missing.kind == DemandKind::Run { members } else { missing.count() });
         let searches_count = self.searches_count;
@@ -57,6 +60,17 @@ impl QueuePass<'_> {
         }
         let left = hold.awaited.iter().filter(|task| self.state.tasks.contains_key(*task)).count();
         (left > 0).then_some(PlacementReason::AwaitsVictims(left))
+    }
+
+    /// Returns how many more indexes an array may start after the places of this pass; 0 for other work.
+    fn unplaced_indexes(&self, turn: &QueueTurn, missing: &Demand<'_>) -> usize {
+        let Owner::Run(id) = &turn.owner else { return 0 };
+        let Some(array) = self.state.runs.get(&**id).and_then(|run| run.info.array.as_ref()) else {
+            return 0;
+        };
+        let is_own = |app: &Arc<App>| missing.tasks.iter().any(|tasks| Arc::ptr_eq(&tasks.app, app));
+        let placed = self.placed.iter().filter(|(app, ..)| is_own(app)).count();
+        (array.startable(self.settings.options.now) as usize).saturating_sub(placed)
     }
 
     /// Evicts for a line if it may, and gains by it. Returns whether it has a hold that needs nothing more for now.

@@ -14,6 +14,9 @@ use super::priorities::{KnownPriorities, PrioritySource};
 use super::view::QueueView;
 use crate::placement::Priority;
 
+/// Number of lines up to which the queue counts as short.
+const SHORT_LINES_MAX: usize = 16;
+
 /// An app or a run that joins the queue.
 pub(crate) struct QueueArrival {
     pub(crate) owner: Owner,
@@ -68,6 +71,11 @@ impl PlacementQueue {
     /// Whether an app or a run is in the queue.
     pub(crate) fn contains(&self, owner: &Owner) -> bool {
         self.view.entries.contains_key(owner)
+    }
+
+    /// Whether so little waits that a sweep costs next to nothing.
+    pub(crate) fn is_short(&self) -> bool {
+        self.lines.len() <= SHORT_LINES_MAX
     }
 
     pub(crate) fn has_runs(&self) -> bool {

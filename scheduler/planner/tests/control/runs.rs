@@ -81,6 +81,32 @@ fn planned_runs_begin_when_they_are_due() {
 }
 
 #[test]
+fn the_place_of_a_finished_index_is_filled_without_a_pause() {
+    let mut cluster = TestCluster::with_job(1, json!({"array": {"indexes": "1-100"}}), json!({}));
+    cluster.start();
+    // Four tasks fit, and take 30 ms. With the usual pause between sweeps, the 25 waves would take 6 seconds.
+    cluster.rounds(100);
+    cluster.change_leader();
+    cluster.rounds(100);
+    let ended: Vec<_> = cluster.ended().iter().map(|run| (run.outcome, run.info.attempts_count)).collect();
+    assert_eq!(ended, [(RunOutcome::Succeeded, 100)]);
+}
+
+#[test]
+fn each_index_of_an_array_has_the_whole_time_limit() {
+    let array = json!({"array": {"indexes": "1-3", "maxParallel": 1}});
+    let mut cluster = TestCluster::with_job(1, array, json!({"cmd": "sleep", "maxRunSeconds": 10}));
+    cluster.start();
+    cluster.run(25_000);
+    assert!(cluster.ended().is_empty());
+    cluster.run(10_000);
+    assert_eq!(
+        cluster.ended()[0].reason(),
+        "3 of 3 indexes failed; index-3: It took longer than maxRunSeconds"
+    );
+}
+
+#[test]
 fn starts_that_a_hanging_run_blocks_are_counted_and_name_it() {
     let nightly = json!({"schedules": [{"id": "s", "cron": "0 3 * * *", "concurrencyPolicy": "FORBID"}]});
     let mut cluster = TestCluster::with_job(1, nightly, json!({"cmd": "sleep"}));

@@ -561,6 +561,9 @@ impl From<JobRefusal> for ApiError {
             | JobRefusal::ScheduleExists(_)
             | JobRefusal::SecondSchedule
             | JobRefusal::ActiveRuns
+            | JobRefusal::ArrayActive
+            | JobRefusal::NoFailedIndexes
+            | JobRefusal::OtherIndexes
             | JobRefusal::Dependents { .. }
             | JobRefusal::DependentsElsewhere { .. }
             | JobRefusal::TooManyRuns(_) => Self::conflict(message),

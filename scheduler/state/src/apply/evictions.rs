@@ -16,8 +16,16 @@ impl State {
             Owner::Run(id) => self.runs.get(&**id).is_some_and(|run| match run.gang {
                 _ if run.is_ending() => false,
                 Some(_) => self.missing_instances(run) > 0,
-                None => !self.tasks.contains_key(&run.task_id(0)),
+                None => self.lacks_task(run),
             }),
+        }
+    }
+
+    /// Whether a run without roles may get another task.
+    pub(super) fn lacks_task(&self, run: &Run) -> bool {
+        match &run.info.array {
+            Some(array) => array.startable(self.now) > 0,
+            None => !self.tasks.contains_key(&run.task_id(0)),
         }
     }
 

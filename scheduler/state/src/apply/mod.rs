@@ -4,6 +4,7 @@
 
 mod access;
 mod agents;
+mod arrays;
 mod backoff;
 mod certificates;
 mod client_commands;
@@ -22,6 +23,7 @@ mod placements;
 mod releases;
 mod reports;
 mod resident;
+mod restart_together;
 mod route_claims;
 mod runs;
 mod service_ports;
@@ -125,6 +127,7 @@ impl ApplyContext<'_> {
             Command::Group(command) => self.apply_group_command(command),
             Command::ForgetVolumes { agent, volumes } => Ok(self.forget_volumes(&agent, &volumes)),
             Command::Volume(command) => self.apply_volume_command(command),
+            Command::ExpireLeases { tasks } => Ok(self.expire_leases(&tasks)),
             Command::Store(command) => self.apply_store_command(command),
             Command::Trust(command) => self.apply_trust_command(command),
             Command::Access(command) => self.apply_access_command(command),

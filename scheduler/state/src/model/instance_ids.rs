@@ -45,6 +45,11 @@ fn uuid_at(ticks: u64, clock_seq_and_node: &[u8; 8]) -> Uuid {
     Uuid::from_fields(ticks as u32, (ticks >> 32) as u16, high, clock_seq_and_node)
 }
 
+/// Returns the `n` for which [`nth_instance`] returns `id`.
+pub(crate) fn instances_between(first: Uuid, id: Uuid) -> u32 {
+    id.as_fields().0.wrapping_sub(first.as_fields().0)
+}
+
 /// Returns the `n`th id after `first`. So a run with many instances stores only the first of their ids.
 pub(crate) fn nth_instance(first: Uuid, n: u32) -> Uuid {
     if n == 0 {

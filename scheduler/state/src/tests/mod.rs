@@ -3,6 +3,7 @@
 mod access;
 mod agents;
 mod app_indexes;
+mod arrays;
 mod certificates;
 mod dependencies;
 mod deploy;

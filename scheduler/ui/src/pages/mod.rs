@@ -3,6 +3,7 @@
 mod agents;
 mod app;
 mod apps;
+mod array_grid;
 mod containers;
 mod editor;
 mod events;

@@ -110,7 +110,7 @@ fn run_row(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run) -> TableR
     let id = &run.info.id;
     let reason = waits.reason(run);
     let waiting = match context.state.missing_instances(run) {
-        0 => run.job.instances().max(1),
+        0 => run.info.array.as_ref().map_or(run.job.instances(), |array| array.pending()).max(1),
         missing => missing,
     };
     let cells = vec![

@@ -17,7 +17,8 @@ const PROBLEMS_MAX: usize = 100;
 /// Returns how many tasks of a run have to run: one or, with roles, each instance that has not ended with 0.
 fn wanted_tasks(run: &Run) -> usize {
     let succeeded = |gang: &Gang| gang.succeeded.iter().sum::<u32>() as usize;
-    run.gang.as_ref().map_or(1, |gang| gang.instances.len().saturating_sub(succeeded(gang)))
+    let without_roles = run.info.array.as_ref().map_or(1, |array| array.running.len().max(1));
+    run.gang.as_ref().map_or(without_roles, |gang| gang.instances.len().saturating_sub(succeeded(gang)))
 }
 
 /// Who can reach a master, and what it asks of them.

@@ -319,7 +319,11 @@ fn task(state: &State, record: TaskRecord) -> Result<Task, SnapshotError> {
                         .ok_or_else(|| inconsistent(format!("{id} has no instance {rank}")))?;
                     (owner, app, Some(identity))
                 }
-                None => (owner, Arc::new(run.job.definition(&id)), None),
+                None => {
+                    let task = TaskId { instance: InstanceId { owner, uuid }, incarnation };
+                    let app = Arc::new(run.definition_of(&task));
+                    (task.instance.owner, app, None)
+                }
             }
         }
     };

@@ -1,0 +1,234 @@
+//! Job arrays in `clusterctl run`: their definition, a progress bar, their results and a summary.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use api::{ArrayInfo, RunDetails, RunTaskInfo};
+use client::{MasterClient, StatusCode};
+use futures_util::{StreamExt, stream};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde_json::{Value, json};
+use spec::ids::RunId;
+use spec::job::{JobArray, index_name};
+use tokio::time::sleep;
+
+use super::collect::{DOWNLOADS_MAX, download};
+use super::run_output::FollowedRun;
+use super::run_path;
+use crate::args::{ArrayArgs, CollectArgs, Output, RunArgs};
+use crate::host::text_file;
+use crate::output::shell::quote;
+use crate::output::table::{print_json, text};
+use crate::output::terminal;
+use crate::output::transfer_progress::TransferProgress;
+use crate::verbs::listing::parse;
+use crate::verbs::logs::log_tasks::LogTask;
+use crate::verbs::logs::{RESUME_MAX, RESUME_PAUSE};
+
+/// Pause between two looks at the run.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of ranges of failed indexes that a summary names.
+const RANGES_SHOWN: usize = 20;
+const BAR: &str = "[{bar:24}] {pos}/{len}, {msg}, {elapsed}";
+
+/// Makes the job of a command an array, if the options ask for one.
+pub fn add_array(job: &mut Value, args: &ArrayArgs) -> anyhow::Result<()> {
+    if !args.is_array() {
+        return Ok(());
+    }
+    let (indexes, max_parallel) = args.array.clone().map_or((None, None), |it| (it.indexes, it.max_parallel));
+    let mut lines = Vec::new();
+    if let Some(file) = &args.each_line {
+        lines.extend(text_file::read(file)?.lines().filter(|line| !line.is_empty()).map(str::to_owned));
+        ensure!(!lines.is_empty(), "{} has no lines", text_file::shown_name(file));
+    }
+    ensure!(indexes.is_some() || !lines.is_empty(), "--array needs indexes, as in 0-299%8, or --each-line");
+    job["array"] = json!(JobArray { indexes, lines, max_parallel });
+    Ok(())
+}
+
+/// Shows the progress of an array until it has ended, collects results on the way, and prints a summary.
+pub async fn follow(
+    master: &MasterClient,
+    output: Output,
+    args: &RunArgs,
+    id: &RunId,
+) -> anyhow::Result<FollowedRun> {
+    master.discover_masters().await;
+    let style = ProgressStyle::with_template(BAR)?.progress_chars("=> ");
+    let bar = ProgressBar::new(0).with_style(style).with_finish(ProgressFinish::AndClear);
+    let mut results = IndexResults::new(&args.results);
+    loop {
+        let answer = poll(master, id).await?;
+        let run: RunDetails = parse(&answer)?;
+        let array = run.array.clone().unwrap_or_default();
+        bar.set_length(array.total.into());
+        bar.set_position((array.succeeded + array.failed).into());
+        bar.set_message(format!("{} running, {} failed", array.running, array.failed));
+        for problem in results.collect_new(master, &run, &array).await {
+            bar.suspend(|| terminal::print_error(&problem));
+        }
+        if run.completed_at.is_none() {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        bar.finish_and_clear();
+        match output {
+            Output::Json => print_json(&answer)?,
+            Output::Table => terminal::print(&format!("{id}: {}", summary(&array))),
+        }
+        let is_complete = results.report(&array);
+        let index = array.failed_indexes.first().map_or_else(|| "INDEX".to_owned(), u32::to_string);
+        terminal::print_error(&format!("the output of an index: clusterctl logs {id} --index {index}"));
+        if array.succeeded < array.total {
+            terminal::print_error(&format!("to run what has not succeeded: {}", rerun_command(args, id)));
+        }
+        return Ok(FollowedRun { ended: run, is_complete, last_tasks: Vec::new() });
+    }
+}
+
+/// Returns the run, and waits for a new leader if need be.
+async fn poll(master: &MasterClient, id: &RunId) -> anyhow::Result<Value> {
+    let began = Instant::now();
+    loop {
+        match master.get::<Value>(&run_path(id)).await {
+            Err(error) if !error.has_status(StatusCode::NOT_FOUND) && began.elapsed() < RESUME_MAX => {
+                sleep(RESUME_PAUSE).await;
+            }
+            answer => return Ok(answer?),
+        }
+    }
+}
+
+/// Returns the command that repeats the failed indexes, with the options that the job does not keep.
+fn rerun_command(args: &RunArgs, id: &RunId) -> String {
+    let mut command = format!("clusterctl run --job {} --failed", id.job);
+    let parameters = args.env.iter().filter(|_| args.command.is_empty());
+    let parameters = parameters.map(|(name, value)| ("-e", format!("{name}={value}")));
+    let paths = args.results.collect.iter().map(|path| ("--collect", shown_path(path)));
+    let target = args.results.collect_to.iter().map(|path| ("--collect-to", shown_path(path)));
+    for (option, value) in parameters.chain(paths).chain(target) {
+        command += &format!(" {option} {}", quote(&value));
+    }
+    command
+}
+
+fn shown_path(path: &Path) -> String {
+    if path.as_os_str().is_empty() { ".".to_owned() } else { path.to_string_lossy().into_owned() }
+}
+
+/// Says how far the indexes of a run are: `297 of 300 indexes succeeded, 3 failed (7,40-41)`.
+pub fn summary(array: &ArrayInfo) -> String {
+    let mut line = format!("{} of {} indexes succeeded", array.succeeded, array.total);
+    if array.skipped > 0 {
+        line += &format!(" ({} earlier)", array.skipped);
+    }
+    if array.failed > 0 {
+        let ranges = || array.failed_indexes.chunk_by(|one, next| one + 1 == *next).take(RANGES_SHOWN);
+        let range = |range: &[u32]| match range {
+            [first, .., last] => format!("{first}-{last}"),
+            _ => text(range.first()),
+        };
+        let more = if ranges().flatten().count() < array.failed as usize { ",..." } else { "" };
+        line += &format!(
+            ", {} failed ({}{more})",
+            array.failed,
+            ranges().map(range).collect::<Vec<_>>().join(",")
+        );
+    }
+    for (count, state) in [(array.running, "running"), (array.pending, "left")] {
+        if count > 0 {
+            line += &format!(", {count} {state}");
+        }
+    }
+    line
+}
+
+/// The results of `--collect`. They are fetched as indexes end, since agents keep only their latest sandboxes.
+struct IndexResults<'a> {
+    args: &'a CollectArgs,
+    /// Names of the indexes whose results were fetched.
+    done: BTreeSet<String>,
+    /// For each path, the number of successful indexes that have delivered it.
+    found: Vec<u32>,
+    has_failed: bool,
+}
+
+impl<'a> IndexResults<'a> {
+    fn new(args: &'a CollectArgs) -> Self {
+        Self { args, done: BTreeSet::new(), found: vec![0; args.collect.len()], has_failed: false }
+    }
+
+    /// Fetches the results of the indexes that have ended for good since the last call. Returns what went wrong.
+    async fn collect_new(
+        &mut self,
+        master: &MasterClient,
+        run: &RunDetails,
+        array: &ArrayInfo,
+    ) -> Vec<String> {
+        let (args, mut problems) = (self.args, Vec::new());
+        if args.collect.is_empty() {
+            return problems;
+        }
+        let failed: BTreeSet<String> = array.failed_indexes.iter().copied().map(index_name).collect();
+        let is_success = |task: &RunTaskInfo| task.status == "TASK_FINISHED";
+        // The latest attempt of an index is listed last.
+        let named = run.tasks.iter().rev().filter_map(|task| Some((task.instance.as_ref()?, task)));
+        let ended = named.filter(|(name, task)| is_success(task) || failed.contains(*name));
+        let new: Vec<_> = ended.filter(|(name, _)| self.done.insert((*name).clone())).collect();
+        let root = args.collect_to.as_deref().unwrap_or(Path::new("."));
+        let progress = &TransferProgress::hidden();
+        for (path, found) in args.collect.iter().zip(&mut self.found) {
+            let asked = &shown_path(path);
+            let downloads = new.iter().rev().map(|&(name, task)| async move {
+                let source = LogTask::new(task.id.clone(), task.agent_id.clone());
+                (
+                    name,
+                    task,
+                    download(master, &source, asked, root, Path::new(name).join(path), progress).await,
+                )
+            });
+            let results: Vec<_> = stream::iter(downloads).buffer_unordered(DOWNLOADS_MAX).collect().await;
+            for (name, task, result) in results {
+                match result {
+                    Ok(None) => {}
+                    Ok(Some(skipped)) => {
+                        *found += u32::from(is_success(task));
+                        problems.extend(skipped);
+                    }
+                    Err(error) => problems.push(format!("{asked} of {name} was not collected: {error:#}")),
+                }
+            }
+        }
+        self.has_failed |= !problems.is_empty();
+        problems
+    }
+
+    /// Says what was collected. Returns whether every successful index has delivered every path.
+    fn report(&self, array: &ArrayInfo) -> bool {
+        let expected = array.succeeded - array.skipped;
+        for (path, found) in self.args.collect.iter().zip(&self.found) {
+            let rest =
+                if *found < expected { "; the others left none, or their sandboxes are deleted" } else { "" };
+            let path = shown_path(path);
+            terminal::print_error(&format!(
+                "collected {path} from {found} of {expected} successful indexes{rest}"
+            ));
+        }
+        !self.has_failed && self.found.iter().all(|found| *found >= expected)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_names_the_failed_indexes_as_ranges() {
+        let array = ArrayInfo { total: 300, succeeded: 295, failed: 3, pending: 2, ..ArrayInfo::default() };
+        let array = ArrayInfo { failed_indexes: vec![7, 40, 41], ..array };
+        assert_eq!(summary(&array), "295 of 300 indexes succeeded, 3 failed (7,40-41), 2 left");
+    }
+}
