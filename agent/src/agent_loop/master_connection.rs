@@ -292,10 +292,8 @@ async fn receive_loop(
             slot.on_session_open();
             *is_open = true;
         }
-        if *is_open {
-            contact.on_receive();
-        }
-        let is_heartbeat = matches!(message, MasterMessage::Heartbeat);
+        contact.on_receive(&message);
+        let is_heartbeat = matches!(message, MasterMessage::Heartbeat | MasterMessage::Renewed { .. });
         if !is_heartbeat && into_agent.send(ConnectionEvent::Message(message)).await.is_err() {
             return Ok(MasterConnectionError::Closed);
         }
@@ -340,16 +338,13 @@ async fn send_loop(
                 None => continue,
             },
         };
-        if messages.iter().any(Option::is_some) {
-            contact.on_send(clock::since_boot());
-        }
-        send(&mut sink, messages).await?;
+        send(&mut sink, contact.on_send(messages, clock::since_boot())).await?;
     }
 }
 
-async fn send(
+async fn send<const COUNT: usize>(
     sink: &mut (impl Sink<Bytes, Error = io::Error> + Unpin),
-    messages: [Option<AgentMessage>; 2],
+    messages: [Option<AgentMessage>; COUNT],
 ) -> Result<(), MasterConnectionError> {
     let sending = async {
         for message in messages.into_iter().flatten() {

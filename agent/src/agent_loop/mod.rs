@@ -319,7 +319,7 @@ impl AgentLoop {
         let mut core = Core::new(identity.checkpoint, registry.offered(), info.capacity);
         identity.checkpoint = core.checkpoint();
         let saved_contact = read_leader_contact(disk.root());
-        let mut last_contact = Some(saved_contact.unwrap_or_else(clock::since_boot));
+        let mut last_contact = saved_contact;
         if !hollow && proc::boot_id().is_ok_and(|boot_id| identity.note_boot(boot_id)) {
             core.on_machine_restart();
             last_contact = None;

@@ -2,13 +2,12 @@
 //! their place.
 //!
 //! They get the signals of the agent at the same times (`App::isolated_grace_millis`), counted from its last contact with a
-//! leader. Masters wait for longer before they start other tasks: for `App::surely_stopped_after_millis` from the last moment
-//! at which the agent may have had a leader. That holds here, too:
+//! leader. Masters wait for longer before they start other tasks: for `App::lease_over_millis` from the last message
+//! of the agent. That holds here, too:
 //!
 //! - The agent writes its last contact to the disk every 5 seconds. So the time there is never later than the true one, and
 //!   tasks end up to some seconds earlier than under the agent.
-//! - An agent that got its first such task within these seconds may have written none. Then its end counts, which is as many
-//!   seconds later than its last contact. The masters' time has a margin of 30.
+//! - It also writes the contact when it starts such a task. If there is none on the disk all the same, the lease is over.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -117,7 +116,7 @@ impl TaskStopper<'_> {
     /// so that the next agent does not take its end for a failure. Fails if an agent runs.
     fn plan(&self, now: Duration) -> Result<Vec<PlannedSignal>, DiskError> {
         let _lock = data_dir::lock(self.data_dir)?;
-        let contact = data_dir::read_leader_contact(self.data_dir).unwrap_or(self.agent_ran_at);
+        let contact = data_dir::read_leader_contact(self.data_dir).unwrap_or_default();
         // One from before the last start of the machine may be later.
         let silence = now.saturating_sub(contact.min(self.agent_ran_at));
         let silence_millis = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
@@ -302,9 +301,9 @@ mod tests {
             let checkpoints = data_dir::read_checkpoints(dir.path()).unwrap();
             assert_eq!(checkpoints[0].kill_grace_millis, kill_grace_millis);
         }
-        // Without a time on the disk, the end of the agent counts.
+        // Without a time on the disk, the lease may be over for long.
         std::fs::remove_file(dir.path().join("leader-contact.json")).unwrap();
-        let planned = stopper.plan(Duration::from_secs(160)).unwrap();
-        assert_eq!(planned[0].wait, Duration::from_secs(10));
+        let planned = stopper.plan(Duration::from_secs(150)).unwrap();
+        assert_eq!((planned[0].signal, planned[0].wait), (Signal::Kill, Duration::ZERO));
     }
 }

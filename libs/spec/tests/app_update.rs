@@ -262,6 +262,7 @@ fn an_update_keeps_the_time_after_which_agents_end_tasks_without_a_leader() {
     let both = json!({"inactiveAfterSeconds": 10, "expungeAfterSeconds": 20, "stopAfterSeconds": 60});
     assert_eq!(shown(&app), both, "Marathon's numbers stay");
     assert_eq!((app.stop_after_millis(), app.surely_stopped_after_millis()), (Some(60_000), Some(93_000)));
+    assert_eq!((plain.lease_over_millis(), app.lease_over_millis()), (None, Some(67_600)));
     let grace_after = [59_999, 60_000, 62_000, 90_000].map(|silence| app.isolated_grace_millis(silence));
     assert_eq!(grace_after, [None, Some(3_000), Some(1_000), Some(0)]);
     assert_eq!(plain.isolated_grace_millis(u64::MAX), None);
@@ -275,10 +276,10 @@ fn an_update_keeps_the_time_after_which_agents_end_tasks_without_a_leader() {
 #[test]
 fn the_time_after_which_agents_end_tasks_without_a_leader_has_bounds() {
     let strategy = |seconds: Value| json!({"unreachableStrategy": {"stopAfterSeconds": seconds}});
-    for seconds in [30, 86_400] {
+    for seconds in [10, 86_400] {
         assert_eq!(updated(strategy(json!(seconds))).unwrap().stop_after_millis(), Some(seconds * 1000));
     }
-    for wrong in [json!(29), json!(86_401), json!(-1), json!("60")] {
+    for wrong in [json!(9), json!(86_401), json!(-1), json!("60")] {
         let violations = violations(strategy(wrong));
         assert_eq!(violations[0].0, "/unreachableStrategy/stopAfterSeconds");
     }

@@ -100,12 +100,13 @@ fn machines_of_instances(cluster: &SimCluster) -> Vec<(InstanceId, usize)> {
     found
 }
 
-/// The machine runs on while other machines take its places. Without `stopAfterSeconds` this fails.
+/// The machine runs on while other machines take its places. Without `stopAfterSeconds` this fails. With odd seeds it still
+/// hears the masters.
 #[test]
 fn no_instance_runs_twice_when_its_machine_is_cut_off() {
     for seed in 0..20 {
         let mut cluster = cluster_without_clients(seed);
-        let restart = json!({"policy": "ON_FAILURE", "stopAfterSeconds": 30});
+        let restart = json!({"policy": "ON_FAILURE", "stopAfterSeconds": 15});
         let run = json!({"cpus": 1, "mem": 32, "disk": 0, "cmd": ENDLESS, "restart": restart});
         start_run(&mut cluster, "a", 3, &run);
         let (mut lost, mut is_replaced) = (None, false);
@@ -126,10 +127,14 @@ fn no_instance_runs_twice_when_its_machine_is_cut_off() {
                     let machine = Endpoint::Agent(up[0].1);
                     let masters = cluster.masters.keys().copied().map(Endpoint::Master);
                     let links = masters.flat_map(|master| [(machine, master), (master, machine)]);
+                    let links = links.filter(|(from, _)| *from == machine || seed.is_multiple_of(2));
                     cluster.bus.network.cut_links.extend(links);
-                    lost = Some(up[0].1);
+                    lost = Some((up[0].1, now));
                 }
-                Some(lost) => is_replaced = up.iter().all(|(_, machine)| *machine != lost),
+                Some((lost, since)) => {
+                    is_replaced = up.iter().all(|(_, machine)| *machine != lost);
+                    assert!(now - since <= 30_000, "{seed}: it runs again after {} ms", now - since);
+                }
             }
         }
     }

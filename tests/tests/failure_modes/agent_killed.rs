@@ -64,7 +64,7 @@ fn containers_survive_kills_of_their_agent() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Other instances get the indexes when the master takes these instances for ended, 63 s after its last contact with the agent.
+/// Other instances get the indexes when the master takes these instances for ended, 37 s after its last contact with the agent.
 #[test]
 fn instances_end_in_time_after_a_kill_of_their_agent_that_nothing_starts_again() -> anyhow::Result<()> {
     let image = TestImage::new("actor", "alone")?;

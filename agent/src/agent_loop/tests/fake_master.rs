@@ -187,7 +187,9 @@ impl AgentPeer {
                 None => self.receive().await.expect("the agent closed the connection"),
             };
             match message {
-                AgentMessage::Heartbeat => self.send(MasterMessage::Heartbeat).await,
+                AgentMessage::Renew { sent_millis } => {
+                    self.try_send(MasterMessage::Renewed { sent_millis }).await
+                }
                 message => return self.noted(message).await,
             }
         }

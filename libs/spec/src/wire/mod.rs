@@ -27,8 +27,8 @@
 //! * Versions 5 to 7 were those of development builds, and are refused.
 //! * Version 8 encodes records as tagged fields, and added conditions, exec sessions, persistent volumes, devices, rights, histories
 //!   of usage and pre-pulls.
-//! * Version 9 added [`RunTask::image`], [`TaskReport::image`], [`AgentMessage::Ingress`], [`MasterMessage::Routes`] and
-//!   [`MasterMessage::OpenTunnel`].
+//! * Version 9 added [`RunTask::image`], [`TaskReport::image`], [`AgentMessage::Ingress`], [`MasterMessage::Routes`],
+//!   [`MasterMessage::OpenTunnel`], [`AgentMessage::Renew`] and [`MasterMessage::Renewed`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
 //! data from the agent.
@@ -76,6 +76,11 @@ pub const LEADER_HEARTBEAT_MILLIS: u64 = 1_000;
 pub const AGENT_HEARTBEAT_MILLIS: u64 = 2_000;
 /// Time without a message after which either side closes the connection.
 pub const SESSION_TIMEOUT_MILLIS: u64 = 10_000;
+/// The first version in which only [`MasterMessage::Welcome`] and [`MasterMessage::Renewed`] extend a lease (`stopAfterSeconds`).
+/// Older agents take any message of the leader for that.
+pub const RENEWALS_SINCE: u16 = 9;
+/// Longest time for which a leader still renews leases after another one was elected.
+pub const LEADER_OVERLAP_MILLIS: u64 = 3_000;
 
 /// A message from an agent to the leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -138,6 +143,11 @@ pub enum AgentMessage {
     /// The state of the agent's ingress: an `IngressReport` of `libs/routes`, as JSON. The first one of a session asks for
     /// [`MasterMessage::Routes`]. Since version 9.
     Ingress(Vec<u8>),
+    /// A heartbeat that asks the leader to renew the leases of the agent's tasks (`stopAfterSeconds`). Since version 9.
+    Renew {
+        /// When it was sent, by a clock of the agent.
+        sent_millis: u64,
+    },
 }
 
 /// Why a log or an exec session was not opened, or ended early.
@@ -256,6 +266,11 @@ pub enum MasterMessage<D = JsonApp> {
         /// Number of the task stream, which the agent names on the new connection.
         stream: u64,
     },
+    /// Answers [`AgentMessage::Renew`]. Since version 9.
+    Renewed {
+        /// The time in the request, from which the leases count now.
+        sent_millis: u64,
+    },
 }
 
 /// A part of a `RoutingTable` of `libs/routes`, as JSON. A table may be larger than a frame.
@@ -298,6 +313,7 @@ impl<D> MasterMessage<D> {
             Self::RemoveVolumes(volumes) => MasterMessage::RemoveVolumes(volumes),
             Self::OpenUsage { stream, tasks } => MasterMessage::OpenUsage { stream, tasks },
             Self::OpenTunnel { stream } => MasterMessage::OpenTunnel { stream },
+            Self::Renewed { sent_millis } => MasterMessage::Renewed { sent_millis },
             Self::Routes(part) => MasterMessage::Routes(part),
             Self::PrePull(PrePull { stream, app, rights }) => {
                 MasterMessage::PrePull(PrePull { stream, app: form(app)?, rights })

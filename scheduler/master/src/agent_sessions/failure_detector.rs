@@ -41,6 +41,7 @@ use tokio::time::sleep_until;
 use tracing::{info, warn};
 
 use super::AgentServer;
+use super::leases::LeaseExpiry;
 use super::session::{AgentSession, SessionEnd};
 use crate::context::MasterContext;
 
@@ -80,6 +81,7 @@ pub struct FailureDetector {
     declared_lost: RecentAgents,
     /// Agents whose tasks have left the names that they share.
     withdrawn: RecentAgents,
+    leases: LeaseExpiry,
 }
 
 /// Agents that something was done to within the last [`LOSS_WINDOW`], with the time. The limit on losses bounds
@@ -103,7 +105,7 @@ impl RecentAgents {
 }
 
 /// What has to be done about disconnected and silent agents.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq)]
 pub struct LivenessVerdict {
     /// Agents to declare lost, because they were disconnected for too long. They are repeated until the state has marked them
     /// as lost.
@@ -120,6 +122,8 @@ pub struct LivenessVerdict {
     pub withdraw_names: Vec<AgentId>,
     /// Agents that were heard again, so that their tasks are back in these names.
     pub restore_names: Vec<AgentId>,
+    /// Commands for tasks whose leases are over, each with its agent. Repeated until these tasks are gone.
+    pub expired: Vec<(AgentId, Command)>,
 }
 
 impl LivenessVerdict {
@@ -144,6 +148,8 @@ pub struct ObservedSessions {
     pub machines: BTreeMap<AgentId, Arc<MachineConditions>>,
     /// Why this leader has refused agents that have no session. They may be declared lost already.
     pub refusals: BTreeMap<AgentId, String>,
+    /// The sessions that have ended since the last check, with the time since [`AgentSession::renewed_until`].
+    pub ended: BTreeMap<AgentId, Duration>,
 }
 
 impl ObservedSessions {
@@ -210,10 +216,22 @@ impl FailureDetector {
         let allowance = LOSSES_MIN.max((with_tasks + recently_lost) / AGENTS_PER_LOSS);
         let is_idle = |agent: &AgentId| state.agents.get(agent).is_none_or(|agent| agent.tasks.is_empty());
         let (lost, held_back) = self.choose_lost(is_idle, now, timeout, allowance);
-        self.began.get_or_insert(now);
+        // While the leader is cut off, and just after that, agents that return report the ends of their tasks themselves.
+        let began = *self.began.get_or_insert(now);
+        let began = if is_cut_off { now } else { began };
+        self.leases.observe(state, &sessions.ended, &sessions.connected, now);
+        let expired = self.leases.commands(state, self.disconnected_since.keys(), began, now);
         let (withdraw_names, restore_names) = self.choose_names(state, now, allowance);
         let conditions = self.conditions(sessions, now);
-        LivenessVerdict { lost, held_back, must_reregister, conditions, withdraw_names, restore_names }
+        LivenessVerdict {
+            lost,
+            held_back,
+            must_reregister,
+            conditions,
+            withdraw_names,
+            restore_names,
+            expired,
+        }
     }
 
     /// Updates the silent agents. An agent stays silent after the end of its session, until it sends
@@ -406,6 +424,9 @@ async fn carry_out(server: &AgentServer, verdict: LivenessVerdict) {
         registry.with_session(&agent, |session| session.update(|session| session.end(SessionEnd::AgentLost)));
     }
     log_held_back(cluster.agents_held_back.swap(verdict.held_back, Relaxed), verdict.held_back);
+    let expired = verdict.expired.into_iter().filter(|(agent, _)| !registry.is_connected(agent));
+    // One that fails is part of the next verdict.
+    join_all(expired.map(|(_, command)| cluster.propose(command))).await;
     let lost = verdict.lost.iter().filter(|agent| !registry.is_connected(agent));
     join_all(lost.map(|agent| propose_lost(cluster, agent))).await;
 }

@@ -42,6 +42,8 @@ struct Sessions {
     unconfirmed: VecDeque<(u64, AgentId)>,
     /// Why agents were refused that have had no session since, with the term of the leader.
     refusals: BTreeMap<AgentId, (u64, String)>,
+    /// When agents were last heard in the sessions that have ended since the failure detector has looked.
+    ended: BTreeMap<AgentId, Instant>,
 }
 
 impl SessionRegistry {
@@ -103,13 +105,15 @@ impl SessionRegistry {
     pub(super) fn observe(&self, now: Instant, term: u64) -> ObservedSessions {
         let state = self.cluster.state();
         let mut sessions = self.lock();
-        let Sessions { by_agent, connected, refusals, .. } = &mut *sessions;
+        let Sessions { by_agent, connected, refusals, ended, .. } = &mut *sessions;
         let connected = connected.get_or_insert_with(|| Arc::new(by_agent.keys().cloned().collect())).clone();
         refusals.retain(|agent, (of_term, _)| {
             *of_term == term && !by_agent.contains_key(agent) && state.agents.contains_key(agent)
         });
         let refusals = refusals.iter().map(|(agent, (_, reason))| (agent.clone(), reason.clone())).collect();
-        let mut observed = ObservedSessions { connected, refusals, ..ObservedSessions::default() };
+        let ended =
+            std::mem::take(ended).into_iter().map(|(agent, at)| (agent, now.duration_since(at))).collect();
+        let mut observed = ObservedSessions { connected, refusals, ended, ..ObservedSessions::default() };
         for (agent, (_, connection)) in by_agent {
             let is_of_term = connection.update(|session| {
                 observed.add(agent, session, now);
@@ -205,7 +209,12 @@ impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut sessions = self.registry.lock();
         let Some(connection) = sessions.by_number.remove(&self.number) else { return };
-        let agent = connection.update(|session| session.agent().cloned());
+        let (agent, heard_at) =
+            connection.update(|session| (session.agent().cloned(), session.renewed_until(Instant::now())));
+        if let Some(agent) = &agent {
+            let latest = sessions.ended.entry(agent.clone()).or_insert(heard_at);
+            *latest = heard_at.max(*latest);
+        }
         if let Some(agent) =
             agent.filter(|agent| sessions.by_agent.get(agent).is_some_and(|it| it.0 == self.number))
         {

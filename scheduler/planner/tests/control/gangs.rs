@@ -95,8 +95,8 @@ fn an_instance_is_replaced_when_its_agent_has_surely_ended_it() {
     cluster.run(MINUTE);
     let lost = cluster.running_instances(&run)[0].agent.clone();
     cluster.lose(&lost);
-    // Its end may take 3 s, and 30 s are added. Of these 333 s, 75 s were over when the agent was declared lost.
-    cluster.run(257_000);
+    // Its end may take 3 s, and 10 s are added. Of these 313 s, 75 s were over when the agent was declared lost.
+    cluster.run(237_000);
     assert!(cluster.state.tasks_on(&lost).count() > 0);
     assert_eq!(cluster.restarts(&run).count, 0);
     cluster.run(2_000);

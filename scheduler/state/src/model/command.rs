@@ -118,6 +118,8 @@ pub enum Command {
     Volume(VolumeCommand),
     /// Changes the records of uploaded trees and pushed images.
     Store(StoreCommand),
+    /// Removes tasks whose agents have surely ended them (`stopAfterSeconds`), whether or not these agents are declared lost.
+    ExpireLeases { tasks: Vec<TaskId> },
 }
 
 impl Command {
@@ -264,7 +266,7 @@ pub enum KillReason {
     Returned,
     /// The agent of the task is drained.
     Drained,
-    /// Another instance of the run has failed, and all start again.
+    /// Another instance of the run has failed, or a task of an app with `restartTogether`, and all start again.
     PeerFailed,
     /// The run lacks a place for another instance, and gives up its places.
     Evicted,

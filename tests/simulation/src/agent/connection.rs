@@ -89,8 +89,8 @@ impl AgentMachine {
         let Some(connection) = self.process.as_mut().and_then(|process| process.connection.as_mut()) else {
             return;
         };
-        for message in connection.heartbeat.on_send(message, bus.elapsed()).into_iter().flatten() {
-            self.contact.on_send(bus.elapsed());
+        let messages = connection.heartbeat.on_send(message, bus.elapsed());
+        for message in self.contact.on_send(messages, bus.elapsed()).into_iter().flatten() {
             bus.send_to_master(connection.conn, Frame::Message(message));
         }
     }
@@ -106,9 +106,7 @@ impl AgentMachine {
                 (Some(_), Frame::Closed) => self.disconnected("closed by the master", bus),
                 (Some(connection), Frame::Message(message)) => {
                     connection.heartbeat.on_receive(&message, bus.elapsed());
-                    if self.is_connected() || matches!(message, MasterMessage::Welcome(_)) {
-                        self.contact.on_receive();
-                    }
+                    self.contact.on_receive(&message);
                     self.on_message(message, bus);
                 }
                 // The answer of another master that was asked for the leader.
@@ -155,8 +153,9 @@ impl AgentMachine {
         let now = bus.elapsed();
         match self.connection(conn).and_then(|connection| connection.heartbeat.on_tick(now)) {
             Some(HeartbeatAction::Send(message)) => {
-                self.contact.on_send(now);
-                bus.send_to_master(conn, Frame::Message(message));
+                for message in self.contact.on_send([Some(message), None], now).into_iter().flatten() {
+                    bus.send_to_master(conn, Frame::Message(message));
+                }
             }
             Some(HeartbeatAction::AskOthers) => self.update(bus, |leader, _| vec![leader.on_silence()]),
             Some(HeartbeatAction::Close(_)) => self.disconnected("heartbeat timeout", bus),

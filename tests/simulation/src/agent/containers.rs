@@ -119,6 +119,18 @@ impl AgentMachine {
     pub fn on_container_event(&mut self, task: &TaskId, event: ContainerEvent, bus: &mut EventBus) {
         match event {
             ContainerEvent::Exit(code) => self.exit_container(task, code, bus),
+            // The standby process kills it if no agent runs.
+            ContainerEvent::LeaseOver => {
+                let now = self.now(bus);
+                let silence = self
+                    .contact
+                    .isolated_since(bus.elapsed(), now)
+                    .map_or(0, |since| now.millis_since(since));
+                let grace = self.containers.get(task).and_then(|it| it.app.isolated_grace_millis(silence));
+                if self.process.is_none() && grace == Some(0) {
+                    self.exit_container(task, 137, bus);
+                }
+            }
             ContainerEvent::LateStart => {
                 if let Some(container) = self.containers.get_mut(task) {
                     container.started_late = true;

@@ -39,6 +39,8 @@ pub enum ContainerEvent {
     Exit(i32),
     /// It starts although the agent that launched it was killed.
     LateStart,
+    /// Its lease and its grace period are over, unless an agent has renewed the lease since.
+    LeaseOver,
 }
 
 /// An event in the process of an agent. `launch` and `checks` are numbers, so that events of cancelled
@@ -371,6 +373,16 @@ impl AgentMachine {
             if created && bus.rng.bool() {
                 let millis = bus.between(1, 2_000);
                 bus.after(millis, self.container_event(task, ContainerEvent::LateStart));
+            }
+        }
+        let silence = self
+            .contact
+            .last()
+            .map_or(Millis::MAX, |last| crate::queue::millis(bus.elapsed().saturating_sub(last)));
+        for (task, container) in &self.containers {
+            if let Some(lease) = container.app.stop_after_millis() {
+                let left = (lease + container.app.kill_grace_millis()).saturating_sub(silence);
+                bus.after(left + 1, self.container_event(task, ContainerEvent::LeaseOver));
             }
         }
         self.start_after(restart_after, bus);

@@ -112,6 +112,13 @@ impl MasterProcess {
         let agent = connection.session.as_ref().and_then(AgentSession::agent);
         bus.record(self.name(), format_args!("closes session {conn} of {agent:?}: {reason}"));
         bus.send_to_agent(conn, Frame::Closed);
+        if let (Some(agent), Some(session), Some(leader)) =
+            (agent, &connection.session, &mut self.leader_state)
+        {
+            let heard_at = session.renewed_until(bus.instant());
+            let latest = leader.ended_sessions.entry(agent.clone()).or_insert(heard_at);
+            *latest = heard_at.max(*latest);
+        }
         if let (Some(agent), Some(leader)) = (agent, &mut self.leader_state)
             && leader.sessions.get(agent) == Some(&conn)
         {

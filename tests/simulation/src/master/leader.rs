@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use consensus::RaftLeadership;
 use master::agent_sessions::failure_detector::{FailureDetector, ObservedSessions};
@@ -41,6 +41,8 @@ pub(super) struct LeaderState {
     pub(super) membership: MembershipWork,
     /// Connection number of each agent's session.
     pub(super) sessions: BTreeMap<AgentId, u64>,
+    /// When agents were last heard in the sessions that have ended since the last check.
+    pub(super) ended_sessions: BTreeMap<AgentId, Instant>,
     pub(super) known_agents: KnownAgents,
 }
 
@@ -75,6 +77,7 @@ impl MasterProcess {
             failure_detector: FailureDetector::default(),
             membership: MembershipWork::default(),
             sessions: BTreeMap::new(),
+            ended_sessions: BTreeMap::new(),
             known_agents: KnownAgents::new(bus.now),
         });
         if state.cluster_id.is_nil() {
@@ -325,6 +328,8 @@ impl MasterProcess {
         // An agent does not count as silent while its messages are not read.
         unread.iter().for_each(|agent| leader.known_agents.record_contact(agent, bus.now));
         leader.known_agents.machines.clone_from(&sessions.machines);
+        let ended = std::mem::take(&mut leader.ended_sessions).into_iter();
+        sessions.ended = ended.map(|(agent, at)| (agent, now.duration_since(at))).collect();
         let verdict = leader.failure_detector.check(&state, &sessions, bus.elapsed(), AGENT_TIMEOUT);
         bus.checks.check_losses(bus.now, &state, &verdict.lost, &leader.known_agents);
         let names = verdict.name_commands();
@@ -335,6 +340,10 @@ impl MasterProcess {
             self.end_session(conn, SessionEnd::AgentLost, bus);
         }
         names.into_iter().for_each(|command| self.propose(CommandSource::NoReply, command, bus));
+        for (agent, command) in verdict.expired {
+            bus.record(self.name(), format_args!("finds leases of agent {agent} over"));
+            self.propose(CommandSource::NoReply, command, bus);
+        }
         for id in verdict.lost {
             bus.record(self.name(), format_args!("declares agent {id} lost"));
             self.propose(CommandSource::NoReply, Command::MarkAgentLost { id }, bus);

@@ -45,8 +45,12 @@ pub fn whole_as_integer<S: Serializer>(value: &f64, serializer: S) -> Result<S::
     }
 }
 
-/// Time from which on a task has surely ended whose agent sends SIGKILL: the runtime may be slow, two clocks may differ by
-/// some seconds after a day, and a leader that loses its majority answers its agents for some more.
+/// Time that an agent and its runtime have to carry out SIGKILL at the end of a lease.
+const LEASE_MARGIN_MILLIS: u64 = 4_000;
+/// The clocks of an agent and a leader may differ by one part in this many.
+const CLOCK_RATE_DIVISOR: u64 = 100;
+/// The whole margin for agents of 0.3. They also count messages of the leader that were long on their way, and their standby
+/// process may begin to count some seconds late.
 const STOP_MARGIN_MILLIS: u64 = 30_000;
 
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -249,7 +253,13 @@ impl App {
         Some(self.kill_grace_millis().saturating_sub(late_millis))
     }
 
-    /// Returns the time without a leader after which an agent has surely ended such a task.
+    /// Returns the time after the last renewal of its lease at which such a task has surely ended.
+    pub fn lease_over_millis(&self) -> Option<u64> {
+        let lease = self.stop_after_millis()?;
+        Some(lease + lease / CLOCK_RATE_DIVISOR + self.kill_grace_millis() + LEASE_MARGIN_MILLIS)
+    }
+
+    /// Returns the time without a session after which an agent of 0.3, which renews no leases, has surely ended such a task.
     pub fn surely_stopped_after_millis(&self) -> Option<u64> {
         Some(self.stop_after_millis()? + self.kill_grace_millis() + STOP_MARGIN_MILLIS)
     }

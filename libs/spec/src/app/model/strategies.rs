@@ -168,9 +168,9 @@ pub enum UnreachableStrategy {
 }
 
 impl UnreachableStrategy {
-    /// Least `stopAfterSeconds`. After an election thousands of agents may look for the leader at once, and no task may end
-    /// because of that.
-    pub const STOP_AFTER_SECONDS_MIN: u32 = 30;
+    /// Least `stopAfterSeconds`. An agent renews its leases every 2 to 3 s, and needs about 5 s to notice that its leader is gone
+    /// and to find the next one.
+    pub const STOP_AFTER_SECONDS_MIN: u32 = 10;
 
     /// Returns `stopAfterSeconds`.
     pub fn stop_after_seconds(self) -> Option<u32> {
