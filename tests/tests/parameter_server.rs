@@ -1,8 +1,12 @@
 //! Runs a parameter server as three apps in Marathon's old form, with Docker on the host's network. Each document must be accepted
-//! and run, and each task must resolve the name of its scheduler from inside its container.
+//! and run, and each task must resolve the name of its scheduler from inside its container. With `restartTogether`, the loss of one task
+//! restarts all.
 
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
 use gantry_tests::TestImage;
-use harness::{DevCluster, DevSetup, RestClient, wait_for};
+use harness::{DevCluster, DevSetup, RestClient, wait_for, wait_until};
 use serde_json::json;
 
 /// The name, the number of instances and the service port of each app.
@@ -53,5 +57,49 @@ fn the_apps_of_a_parameter_server_run_and_find_their_scheduler() -> anyhow::Resu
     }
     let log = logs(&cluster, "scheduler")?;
     assert!(log.contains("PORT_18200=") && log.contains("MARATHON_APP_ID=/scheduler"), "{log}");
+    cluster.remove_all()
+}
+
+/// As with ps-lite, each server and worker registers once, with the scheduler that runs at its start. The scheduler takes a second
+/// to end, so a member that started too early would be missing from the list of the next one.
+const MEMBER: &str = r#"cd "$SHARED"; umask 0
+if [ "$DMLC_ROLE" = scheduler ]; then
+    trap 'sleep 1; rm members; exit' TERM
+    : > members
+else
+    until [ -e members ]; do sleep 0.1; done
+    echo "$MESOS_TASK_ID" >> members
+fi
+while :; do sleep 0.2; done"#;
+
+#[test]
+fn the_apps_of_a_parameter_server_restart_together_when_a_worker_is_killed() -> anyhow::Result<()> {
+    let mut setup = DevSetup::new("process")?;
+    let shared = tempfile::tempdir()?;
+    std::fs::set_permissions(shared.path(), std::os::unix::fs::PermissionsExt::from_mode(0o777))?;
+    let cluster = setup.start()?;
+    let app = |(name, instances, _): (&str, u64, u16)| {
+        json!({
+            "id": name, "instances": instances, "cpus": 0.01, "mem": 32, "cmd": MEMBER, "restartTogether": true,
+            "env": {"DMLC_ROLE": name, "SHARED": shared.path()}, "taskKillGracePeriodSeconds": 60,
+        })
+    };
+    cluster.request_ok("POST", "/v2/groups", &json!({"id": "/together", "apps": APPS.map(app)}))?;
+    let members_other_than = |old: &BTreeSet<String>| {
+        wait_until("a scheduler with five new members", || {
+            let list = std::fs::read_to_string(shared.path().join("members"))?;
+            let members: BTreeSet<String> = list.lines().map(str::to_owned).collect();
+            ensure!(members.len() == 5 && members.is_disjoint(old), "{members:?}");
+            let running = cluster.running_tasks()?;
+            ensure!(running.len() == 6 && running.is_superset(&members), "{running:?}");
+            Ok(members)
+        })
+    };
+    let first = members_other_than(&BTreeSet::new())?;
+    wait_for("the end of the deployment", || Ok(cluster.get("/v2/deployments")? == json!([])))?;
+    faults::task_processes::kill_task(
+        first.iter().find(|task| task.contains("worker")).context("no worker")?,
+    )?;
+    members_other_than(&first)?;
     cluster.remove_all()
 }

@@ -106,6 +106,9 @@ fn pending_cause(
     if let Some(dependency) = state.awaited_dependency(entry) {
         return (WaitCause::Dependency, dependency_reason(state, dependency), None);
     }
+    if let Some(peer) = state.stopping_peer(&entry.app) {
+        return (WaitCause::End, WaitReason::PeerStops(peer.clone()), None);
+    }
     if let Some(until) = entry.delay.map(|delay| delay.until()).filter(|until| *until > now) {
         let failure = entry.failures.last().map(|last| failure_reason(state, last));
         let reason = failure.map_or(WaitReason::Delayed, WaitReason::DelayedAfter);

@@ -107,6 +107,10 @@ pub(super) fn decide_placement(
         memory.waiting.leave(&view.id.clone().into());
         return PlacementDecision { demand: None, due: Some(view.now.plus_millis(pause)) };
     }
+    if view.state.stopping_peer(&entry.app).is_some() {
+        memory.waiting.leave(&view.id.clone().into());
+        return PlacementDecision { demand: None, due: Some(view.now.plus_millis(RECHECK_MILLIS)) };
+    }
     let until = entry.delay.map(|delay| view.delayed_until(delay)).filter(|until| *until > view.now);
     if until.is_some() {
         memory.waiting.leave(&view.id.clone().into());

@@ -88,7 +88,8 @@ impl ApplyContext<'_> {
         if !is_wanted && !mutants::is_enabled(Mutant::DropWantedCheck) {
             return Err(None);
         }
-        if !self.state.is_under_maximum(|| app.id.clone().into(), &app) {
+        let must_wait = self.state.stopping_peer(&entry.app).is_some();
+        if must_wait || !self.state.is_under_maximum(|| app.id.clone().into(), &app) {
             return Err(None);
         }
         let key = (&placement.app, app.version);

@@ -20,6 +20,9 @@ use crate::model::{
     RefusalReason, Run, Task, TaskFailure,
 };
 
+/// Message of a task whose lease is over.
+const LEASE_OVER: &str = "Its agent did not respond for longer than its `stopAfterSeconds`";
+
 impl ApplyContext<'_> {
     /// Kills tasks on request (marathon.md section 5.3). Tasks that have ended meanwhile are ignored; only if all
     /// have ended is the command refused. With `wipe` their volumes are released, also those of tasks that have
@@ -99,6 +102,7 @@ impl ApplyContext<'_> {
         }
         if task.kill_delayed {
             if let Some((_, task)) = self.state.update_task(id, |task| task.kill_delayed = false) {
+                self.restart_peers_of_killed(&task, reason);
                 self.emit(Event::TaskKill { task, reason });
             }
             return;
@@ -124,6 +128,7 @@ impl ApplyContext<'_> {
         };
         if was == Goal::Running {
             self.record_kill(&task, reason);
+            self.restart_peers_of_killed(&task, reason);
         }
         self.emit(Event::TaskKill { task, reason });
     }
@@ -137,6 +142,11 @@ impl ApplyContext<'_> {
                     Condition::UnreachableInactive,
                     "The task was unreachable for too long and is being replaced",
                 );
+                if let Some(task) =
+                    self.state.tasks.get(id).filter(|task| task.goal == Goal::Running).cloned()
+                {
+                    self.restart_peers(&task);
+                }
             }
         }
         Outcome::Done
@@ -207,13 +217,36 @@ impl ApplyContext<'_> {
         }
         let (state, message, at) = (ending.state, ending.message.clone(), ending.at);
         self.emit(Event::TaskEnded { task: task.clone(), state, message, at });
+        if task.goal == Goal::Running && (task.started_at.is_some() || ending.exit.is_some()) {
+            self.restart_peers(&task);
+        }
         match task.id.app() {
             Some(app) => self.drop_removed_app(app),
             None => self.end_attempt(&task, &ending),
         }
     }
 
+    /// Removes tasks whose leases are over, as if their agents were lost. All of them become unreachable first, so that the end
+    /// of one keeps no place for the next task of another.
+    pub(super) fn expire_leases(&mut self, tasks: &[TaskId]) -> Outcome {
+        for id in tasks {
+            if self.state.tasks.get(id).is_some_and(|task| !task.is_unreachable()) {
+                self.state.update_task(id, |task| {
+                    if task.goal == Goal::Restarting {
+                        task.goal = Goal::Decommissioned;
+                    }
+                });
+                self.set_condition(id, Condition::Unreachable, LEASE_OVER);
+            }
+        }
+        self.remove_unreachable(tasks, LEASE_OVER)
+    }
+
     pub(super) fn expunge(&mut self, tasks: &[TaskId]) -> Outcome {
+        self.remove_unreachable(tasks, "The agent is lost")
+    }
+
+    fn remove_unreachable(&mut self, tasks: &[TaskId], message: &str) -> Outcome {
         for id in tasks {
             if self.state.tasks.get(id).is_none_or(|task| !task.is_unreachable()) {
                 continue;
@@ -225,10 +258,13 @@ impl ApplyContext<'_> {
             self.record_service(&task, self.state.now);
             self.leave_volumes(&task, false);
             self.emit(Event::TaskExpunged { task: task.clone() });
+            if task.goal == Goal::Running && task.condition == Condition::Unreachable {
+                self.restart_peers(&task);
+            }
             match id.app() {
                 Some(app) => self.drop_removed_app(app),
                 None => {
-                    let ending = Ending::new(TaskState::Gone, "The agent is lost", self.state.now);
+                    let ending = Ending::new(TaskState::Gone, message, self.state.now);
                     self.end_attempt(&task, &ending);
                 }
             }

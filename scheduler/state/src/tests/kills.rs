@@ -124,3 +124,32 @@ fn pending_restarts_do_not_exceed_the_wanted_instances() {
     test.deploy(vec![app("/web", json!({"instances": 0}))]);
     assert!(test.entry("/web").pending_restarts.is_empty());
 }
+
+#[test]
+fn apps_of_a_group_that_restart_together_wait_for_each_other() {
+    for is_requested in [false, true] {
+        let mut test = TestState::new(1);
+        let paths = ["/ps/server", "/ps/worker", "/ps/alone", "/other/server"];
+        test.settle(paths.map(|path| app(path, json!({"restartTogether": path != "/ps/alone"}))).into());
+        let tasks: Vec<TaskId> =
+            (31_000..).zip(paths).flat_map(|(port, path)| test.place(path, 0, &[port])).collect();
+        for task in &tasks {
+            test.report_state(task, TaskState::Running);
+        }
+        if is_requested {
+            test.run(Command::KillTasks {
+                tasks: tasks[1..2].to_vec(),
+                wipe: false,
+                reason: KillReason::Requested,
+            });
+        }
+        test.report_state(&tasks[1], TaskState::Failed);
+        let goals = [0, 2, 3].map(|at| test.task(&tasks[at]).goal);
+        assert_eq!(goals, [Goal::Restarting, Goal::Running, Goal::Running]);
+        assert_eq!(test.state.stopping_peer(&test.entry("/ps/worker").app), Some(&id("/ps/server")));
+        assert_eq!(test.place("/ps/worker", 0, &[31_001]), []);
+        test.report_state(&tasks[0], TaskState::Killed);
+        assert_eq!(test.state.stopping_peer(&test.entry("/ps/worker").app), None);
+        assert_eq!(test.entry("/ps/server").delay, None, "that is no failure");
+    }
+}

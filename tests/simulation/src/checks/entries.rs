@@ -2,7 +2,7 @@
 //! changes made them. I3: reservations, ports and devices. I4: no more tasks than allowed. I6: an instance has one run
 //! at a time. I7: UNIQUE. I8: a task only moves forward, and only by reports of its own agent. I14: a removed
 //! task does not come back. I17: nothing new on a cordoned agent. I20: a run with roles gets places for all its
-//! instances or for none. I22: a client changes what its token is for.
+//! instances or for none. I22: a client changes what its token is for. I35: apps restart together.
 
 use std::collections::BTreeSet;
 
@@ -76,6 +76,29 @@ impl Checks {
         }
     }
 
+    /// I35: when a task of an app with `restartTogether` fails, no older task of such an app in its group stays.
+    fn check_restarts_together(&mut self, now: Millis, before: &State, entry: &ObservedEntry) {
+        let states = [before, &entry.after];
+        let takes_part = |task: &TaskId| {
+            states.iter().all(|state| state.app_of(task).is_some_and(|entry| entry.app.restart_together))
+        };
+        let is_wanted = |task: &Task| task.goal == Goal::Running && !task.is_unreachable();
+        let stays = |id: &&TaskId| {
+            states.iter().all(|state| state.tasks.get(*id).is_some_and(|task| is_wanted(task)))
+        };
+        let group = |task: &TaskId| task.app().map(spec::ids::GroupId::of_app);
+        for event in &entry.applied.events {
+            let Event::TaskEnded { task, .. } = event else { continue };
+            if task.goal == Goal::Running && task.started_at.is_some() && takes_part(&task.id) {
+                let mut peers =
+                    before.tasks.keys().filter(|id| takes_part(id) && group(id) == group(&task.id));
+                if let Some(peer) = peers.find(stays) {
+                    self.fail(now, "I35", format!("{peer} stays although {} has ended", task.id));
+                }
+            }
+        }
+    }
+
     pub(super) fn check_entry(&mut self, now: Millis, before: &State, entry: &ObservedEntry) {
         let after = &entry.after;
         // Too much may be reserved when an agent comes back with fewer resources. `check_fit` catches
@@ -106,6 +129,7 @@ impl Checks {
         self.check_runs(now, entry);
         self.check_claims(now, before, entry);
         self.check_maxima(now, before, entry);
+        self.check_restarts_together(now, before, entry);
     }
 
     /// I3: a task that is placed on an agent fits what the agent offered last.

@@ -141,6 +141,9 @@ app_fields! {
     35 residency "residency": optional Residency, read residency, stored json;
     36 resource_limits "resourceLimits": optional ResourceLimits, read limits, stored json,
         from RawLimits: finish::limits, update::limits;
+    /// When a task ends, all tasks of the apps in this group that have this field start again.
+    49 restart_together "restartTogether": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
+        after "priority", extension Rollout;
     /// The role of the tasks: that of the masters, or the name of the top-level group.
     26 role "role": always String = "*".to_owned(), read non_empty, stored plain,
         shown One(Text), after "acceptedResourceRoles[]";
