@@ -93,7 +93,8 @@ fn measure(options: &TrainingArgs, programs: &Path) -> anyhow::Result<TrainingRe
     Ok(report)
 }
 
-fn pause(time: Duration) -> anyhow::Result<()> {
+/// Sleeps, unless the benchmark is interrupted.
+pub(super) fn pause(time: Duration) -> anyhow::Result<()> {
     let until = Instant::now() + time;
     while Instant::now() < until {
         ensure!(!stop::requested(), "interrupted");
@@ -142,18 +143,18 @@ impl TrainingRun<'_> {
 }
 
 /// Reads the records of one kind.
-fn read<T: FromStr>(work: &Path, name: &str) -> anyhow::Result<Vec<T>> {
+pub(super) fn read<T: FromStr>(work: &Path, name: &str) -> anyhow::Result<Vec<T>> {
     let text = std::fs::read_to_string(work.join(name)).with_context(|| format!("no {name} are recorded"))?;
     Ok(text.lines().filter_map(|line| line.parse().ok()).collect())
 }
 
 /// A step of the training, as the chief has recorded it. Times are in seconds.
 #[derive(Clone, Copy, Debug)]
-struct TrainingStep {
-    attempt: u32,
-    number: u64,
-    began: f64,
-    ended: f64,
+pub(super) struct TrainingStep {
+    pub(super) attempt: u32,
+    pub(super) number: u64,
+    pub(super) began: f64,
+    pub(super) ended: f64,
 }
 
 /// The start of a process.
@@ -165,7 +166,7 @@ struct ProcessStart {
 
 /// The line has not the words that are expected.
 #[derive(Debug)]
-struct InvalidRecord;
+pub(super) struct InvalidRecord;
 
 fn next_word<T: FromStr>(words: &mut std::str::Split<'_, char>) -> Result<T, InvalidRecord> {
     words.next().and_then(|word| word.parse().ok()).ok_or(InvalidRecord)
