@@ -28,6 +28,11 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     name_lookup::use_built_in_sources();
+    // Each process task has a shim. Building the parser of all commands would cost it more time and memory than its own work.
+    let mut args = std::env::args_os().skip(1);
+    if args.next().is_some_and(|verb| verb == "shim") {
+        return agent::shim::run(args);
+    }
     let error = match parse().and_then(|(cli, matches)| run(cli, &matches)) {
         Ok(code) => return code,
         Err(error) => error,
@@ -74,7 +79,6 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
         reset_sigpipe();
     }
     match cli.verb {
-        Verb::Shim(shim) => Ok(agent::shim::run(["--spec".into(), shim.spec.into()].into_iter())),
         Verb::Standby => match agent::standby::wait_for_end_of_agent() {
             Some(standby) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, async {
                 standby.run().await;
@@ -118,8 +122,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
 fn works_unread(verb: &Verb) -> bool {
     matches!(
         verb,
-        Verb::Shim(_)
-            | Verb::Standby
+        Verb::Standby
             | Verb::ServeIngress { .. }
             | Verb::Dev(_)
             | Verb::Master(_)

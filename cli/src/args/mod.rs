@@ -495,9 +495,6 @@ An app in /shop gets it as an environment variable with
     /// Print all subcommands with their options as Markdown.
     #[command(hide = true)]
     Reference,
-    /// Run as the parent process of one process task; started by the agent.
-    #[command(hide = true)]
-    Shim(ShimArgs),
     /// Act for the tasks of an agent that has ended; started by the agent.
     #[command(hide = true)]
     Standby,
@@ -507,13 +504,6 @@ An app in /shop gets it as an environment variable with
         /// Its options, as JSON.
         options: String,
     },
-}
-
-#[derive(Debug, Args)]
-pub struct ShimArgs {
-    /// File with the specification of the task.
-    #[arg(long)]
-    pub spec: PathBuf,
 }
 
 /// Options of verbs that list something.

@@ -207,7 +207,6 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         | Verb::Completions { .. }
         | Verb::Complete { .. }
         | Verb::Reference
-        | Verb::Shim(_)
         | Verb::ServeIngress { .. }
         | Verb::Standby => anyhow::bail!("this verb does not talk to a master"),
     }
