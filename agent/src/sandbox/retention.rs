@@ -19,6 +19,8 @@ pub const SANDBOXES_KEPT_MAX: usize = 200;
 pub const SANDBOX_AGE_MILLIS_MAX: u64 = 7 * 24 * 3600 * 1000;
 /// Number of sandboxes of each app that are deleted last.
 const NEWEST_OF_APP: usize = 3;
+/// Time for which the sandbox of a run is spared while the disk is only low on space, so that its results can be collected.
+const COLLECTION_MILLIS: u64 = 10 * 60 * 1000;
 /// Number of failures of a job that outlast its successes.
 const PREFERRED_MAX: usize = SANDBOXES_KEPT_MAX / 2;
 
@@ -118,11 +120,17 @@ impl SandboxRetention {
         let expired =
             oldest.min_by_key(|(ended, rank, _)| (ended.0, *rank)).filter(|(ended, ..)| is_expired(ended.0));
         let next = expired.or_else(|| {
-            let candidates =
-                self.apps.iter().filter_map(|(app, of)| Some((of.least_wanted()?, of.rank(), app)));
-            let next = candidates.max_by_key(|(ended, rank, _)| (*rank, Reverse(ended.0)))?;
             let has_surplus =
                 self.apps.values().map(|app| app.ended.len()).sum::<usize>() > SANDBOXES_KEPT_MAX;
+            let spares_results = pressure == DiskPressure::Low && !has_surplus;
+            let is_spared = |(ended_at, sandbox): &(Timestamp, String)| {
+                spares_results && sandbox.contains("__") && now.millis_since(*ended_at) < COLLECTION_MILLIS
+            };
+            let candidates =
+                self.apps.iter().filter_map(|(app, of)| Some((of.least_wanted()?, of.rank(), app)));
+            let next = candidates
+                .filter(|(ended, ..)| !is_spared(ended))
+                .max_by_key(|(ended, rank, _)| (*rank, Reverse(ended.0)))?;
             let is_due = match pressure {
                 DiskPressure::None => has_surplus,
                 DiskPressure::Low => has_surplus || next.1 == NEWEST_OF_APP,
@@ -143,6 +151,17 @@ impl SandboxRetention {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_results_of_a_stopped_run_outlast_a_low_disk_for_a_while() {
+        let next = |millis, pressure| {
+            let mut retention = SandboxRetention::default();
+            retention.keep("train__1.instance-1._app.1".to_owned(), Timestamp::from_millis(0), true);
+            retention.next_deletion(Timestamp::from_millis(millis), pressure).is_some()
+        };
+        assert!(!next(1, DiskPressure::Low));
+        assert!(next(1, DiskPressure::Critical) && next(COLLECTION_MILLIS, DiskPressure::Low));
+    }
 
     fn sandbox(app: &str, n: usize) -> String {
         format!("{app}.instance-00000000-0000-0000-0000-{n:012x}._app.1")
