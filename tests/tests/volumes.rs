@@ -127,6 +127,7 @@ fn a_killed_client_a_broken_archive_and_a_full_disk_leave_a_volume_as_it_is() ->
         for (args, reason) in [
             (&["volumes", "restore", APP, "half.tar"][..], "incomplete"),
             (&["volumes", "restore", APP, "db.tar", "--to", "m3"], "space"),
+            (&["volumes", "restore", APP, "."], "is a directory"),
             (&["volumes", "move", APP, "--to", "m3"], "full"),
         ] {
             let said = refusal(&cluster, args)?;
@@ -134,6 +135,13 @@ fn a_killed_client_a_broken_archive_and_a_full_disk_leave_a_volume_as_it_is() ->
             assert_eq!(settle(&cluster)?, before, "{args:?}");
             assert_eq!(volume(&cluster)?["taskId"], task, "{args:?} has stopped the task");
         }
+
+        exec(&cluster, "rm data/large && echo saved > data/table")?;
+        cluster.run(&["volumes", "backup", APP, "db.tar.gz"])?;
+        assert!(fs::read(scratch.join("db.tar.gz"))?.starts_with(&[0x1f, 0x8b]));
+        wait_until("the next task", || exec(&cluster, "echo changed > data/table"))?;
+        cluster.run(&["volumes", "restore", APP, "db.tar.gz"])?;
+        assert_eq!(exec(&cluster, "cat data/table")?, "saved\n");
         Ok(())
     })
 }

@@ -40,6 +40,9 @@ pub struct CollectArgs {
 fn copy_end(text: &str) -> Result<CopyEnd, String> {
     match text.split_once(':').filter(|_| !text.starts_with('.')) {
         None if text.is_empty() => Err("the path is empty".to_owned()),
+        None if text == "-" => {
+            Err("for a pipe, use `clusterctl exec`; a file of this name is ./-".to_owned())
+        }
         None => Ok(CopyEnd::Local(text.to_owned())),
         Some(("", _)) => Err("name an app, a run or a task before the colon".to_owned()),
         Some((id, "")) => Ok(CopyEnd::InTask { id: id.to_owned(), path: ".".to_owned() }),

@@ -1,7 +1,7 @@
 //! `clusterctl volumes`: lists persistent volumes, backs them up, restores them and moves them.
 
 use std::fs::File;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use api::{VolumeInfo, VolumeList};
 use client::{MasterClient, Method};
+use flate2::Compression;
+use flate2::bufread::MultiGzDecoder;
+use flate2::write::GzEncoder;
 use futures_util::{StreamExt, stream};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
@@ -127,7 +130,7 @@ fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a Volum
     match volumes.iter().filter(is_named).collect::<Vec<_>>()[..] {
         [volume] => Ok(volume),
         [] => bail!(
-            "{name} has no persistent volume; `clusterctl volumes` lists them. An app gets its volumes when its first task \
+            "nothing named {name} has a persistent volume; `clusterctl volumes` lists them. An app gets its volumes when its first task \
              is placed"
         ),
         [first, ..] => bail!(
@@ -179,7 +182,14 @@ async fn backup(
     let path = format!("{}/backup?live={live}", path_of(volume));
     let archive = master.transfer(Method::POST, &path, TransferBody::default).await?;
     let progress = TransferProgress::new("receiving", None);
+    let suffix = file.as_deref().and_then(Path::extension);
+    let compresses = suffix.is_some_and(|suffix| suffix == "gz" || suffix == "tgz");
     let saving = progress.counting(archive).read_by(move |archive| match unfinished {
+        Some(file) if compresses => {
+            // The task may be stopped meanwhile.
+            let mut file = GzEncoder::new(file, Compression::fast());
+            io::copy(archive, &mut file).and_then(|_| file.finish()?.commit(true))
+        }
         Some(mut file) => io::copy(archive, &mut file).and_then(|_| file.commit(true)),
         None => io::copy(archive, &mut io::stdout().lock()).and_then(|_| io::stdout().flush()),
     });
@@ -208,10 +218,16 @@ async fn restore(master: &MasterClient, path: &str, file: &str) -> anyhow::Resul
     if found.is_none() && io::stdin().is_terminal() {
         bail!("an archive is not read from a terminal: redirect standard input from a file");
     }
+    if found.as_ref().is_some_and(std::fs::Metadata::is_dir) {
+        bail!("{file} is a directory: give a tar archive, as `clusterctl volumes backup` writes it");
+    }
     let size = found.filter(std::fs::Metadata::is_file).map(|found| found.len());
     // A master that refuses the archive may close the connection, which must not kill this process.
     let _broken = signal(SignalKind::pipe())?;
-    let (progress, is_read) = (TransferProgress::new("sending", size), Arc::new(AtomicBool::new(false)));
+    let (progress, is_read) = (
+        TransferProgress::new("sending", size.filter(|_| !file.ends_with("gz"))),
+        Arc::new(AtomicBool::new(false)),
+    );
     let archive = || {
         let (file, is_read) = (file.to_owned(), is_read.clone());
         let send = move |out: &mut dyn Write| {
@@ -221,8 +237,8 @@ async fn restore(master: &MasterClient, path: &str, file: &str) -> anyhow::Resul
                 ));
             }
             match file.as_str() {
-                "-" => io::copy(&mut io::stdin().lock(), out).map(drop),
-                file => io::copy(&mut File::open(file)?, out).map(drop),
+                "-" => copy_uncompressed(io::stdin().lock(), out),
+                file => copy_uncompressed(File::open(file)?, out),
             }
         };
         // Nothing is read for a master that cannot be reached.
@@ -230,6 +246,15 @@ async fn restore(master: &MasterClient, path: &str, file: &str) -> anyhow::Resul
         progress.counting(TransferBody::from_stream(parts))
     };
     Ok(master.transfer_json(Method::POST, path, archive).await?)
+}
+
+/// Copies an archive, which may be compressed with gzip.
+fn copy_uncompressed(archive: impl Read, out: &mut dyn Write) -> io::Result<()> {
+    let mut archive = BufReader::with_capacity(256 << 10, archive);
+    match archive.fill_buf()? {
+        [0x1f, 0x8b, ..] => io::copy(&mut MultiGzDecoder::new(archive), out).map(drop),
+        _ => io::copy(&mut archive, out).map(drop),
+    }
 }
 
 /// Waits for the end of a transfer unless `detach`, and says where the volume is. `before` is the volume before the transfer.
@@ -330,7 +355,7 @@ mod tests {
         for (name, position) in [("/db", 0), ("db", 0), ("2b3c4d5e", 2), (volumes[1].task_id.as_str(), 1)] {
             assert_eq!(choose(&volumes, name).unwrap().task_id, volumes[position].task_id, "{name}");
         }
-        for (name, part) in [("/kv", "such as 1a2b3c4d"), ("/web", "has no persistent volume")] {
+        for (name, part) in [("/kv", "such as 1a2b3c4d"), ("/web", "nothing named /web has")] {
             assert!(choose(&volumes, name).unwrap_err().to_string().contains(part), "{name}");
         }
     }

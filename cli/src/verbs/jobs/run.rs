@@ -44,6 +44,9 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     // Caught, so that a write to a closed connection or pipe fails, and does not end this program before it has tried again or
     // has stopped the run.
     let _broken = signal(SignalKind::pipe())?;
+    if let Some(file) = args.results.collect_to.as_ref().filter(|path| path.exists() && !path.is_dir()) {
+        return Err(anyhow!("--collect-to: {} is not a directory", file.display()));
+    }
     let env = parameters_of(args).env;
     if let Err(wrong) = spec::job::check_parameters(&env) {
         return Err(anyhow!("--env: {}", text(wrong.list.first().map(|violation| &violation.message))));
@@ -333,6 +336,14 @@ fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
         true => format!("the command has failed: {reason} (`--name JOB` keeps the run and its log)"),
         false => format!("{run} has failed: {reason}"),
     });
+    if let (Some(_), [command], None) = (&args.image, &args.command[..], ended.exit_code.flatten())
+        && command.contains(' ')
+    {
+        terminal::print_error(&format!(
+            "With --image no shell reads the command. For one: sh -c {}",
+            quote(command)
+        ));
+    }
     let code = ended.exit_code.flatten().and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
     ExitCode::from(code.unwrap_or(1))
 }

@@ -32,7 +32,8 @@ pub async fn run(master: &MasterClient, args: CpArgs) -> anyhow::Result<ExitCode
         (CopyEnd::InTask { id, path }, CopyEnd::Local(destination)) => {
             let task = find_task(master, id, container).await?;
             let (dir, top) = local_target(path, destination)?;
-            let archive = master.download(&task.files_path(path)).await?;
+            let archive = master.download(&task.files_path(path)).await;
+            let archive = archive.with_context(|| format!("cannot copy from {id}"))?;
             let open = move || ConfinedDir::open(&dir.canonicalize()?);
             let unpacked = unpack(progress.counting(archive), open, top).await;
             unpacked.with_context(|| format!("the copy in {destination} is incomplete"))?
