@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn all_runs_of_a_job_count_as_one_app() {
         let mut sandboxes = kept(&["report__1", "report__2", "report__3", "report__4", "report__5", "a"]);
-        assert_eq!(deleted(&mut sandboxes, 100, DiskPressure::Low), [0, 1]);
+        assert_eq!(deleted(&mut sandboxes, COLLECTION_MILLIS as usize + 100, DiskPressure::Low), [0, 1]);
     }
 
     #[test]

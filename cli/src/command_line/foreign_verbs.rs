@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn hidden_verbs_are_not_suggested() {
-        let error = error_of("clusterctl cp");
+        let error = error_of("clusterctl complet");
         assert!(error.contains("'completions'") && !error.contains("'complete'"), "{error}");
     }
 

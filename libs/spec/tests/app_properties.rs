@@ -14,6 +14,11 @@ static DOCUMENTS: LazyLock<Vec<Value>> = LazyLock::new(|| {
     crate::conformance::cases().into_iter().map(|(_, document)| document).chain(extended()).collect()
 });
 
+/// The valid ones among them.
+static VALID: LazyLock<Vec<Value>> = LazyLock::new(|| {
+    DOCUMENTS.iter().filter(|document| create(document, &features("prod")).is_ok()).cloned().collect()
+});
+
 /// Returns documents with every field that Marathon does not have. An app with `indexed` has no canaries.
 fn extended() -> [Value; 2] {
     let strategy = json!({"autoRevert": true, "canary": 1, "canarySeconds": 60, "minHealthySeconds": 10});
@@ -122,7 +127,7 @@ fn mutate(value: &mut Value, turns: &[prop::sample::Index], with: Value) {
 
 /// Returns a document of the suite with fields of another one merged into it, then changed at some places.
 fn mutant() -> impl Strategy<Value = Value> {
-    let document = || prop::sample::select(&**DOCUMENTS);
+    let document = || prop_oneof![prop::sample::select(&**DOCUMENTS), prop::sample::select(&**VALID)];
     let change = (prop::collection::vec(any::<prop::sample::Index>(), 1..5), json_value());
     let borrowed = prop::collection::vec(any::<prop::sample::Index>(), 0..4);
     (document(), document(), borrowed, prop::collection::vec(change, 0..3)).prop_map(

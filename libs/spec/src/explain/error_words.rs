@@ -47,6 +47,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("devices", r#"{"fpga": 1}"#),
     ("docker", r#"{"image": "nginx:1.27"}"#),
     ("env", r#"{"MODE": "fast"}"#),
+    ("files", r#"[{"source": "app.conf", "target": "conf/app.conf"}]"#),
     ("labels", r#"{"team": "shop"}"#),
     ("networks", r#"[{"mode": "container/bridge"}]"#),
     ("parameters", r#"[{"key": "shm-size", "value": "1g"}]"#),
@@ -77,6 +78,7 @@ const APP_EXAMPLES: &[(&str, &str)] = &[
     ("upgradeStrategy", r#"{"minimumHealthCapacity": 0.5, "maximumOverCapacity": 0.5}"#),
 ];
 const JOB_EXAMPLES: &[(&str, &str)] = &[
+    ("array", r#"{"indexes": "0-299"}"#),
     ("artifacts", r#"[{"uri": "https://example.com/site.tar.gz"}]"#),
     ("constraints", r#"[{"attribute": "rack", "operator": "IS", "value": "a"}]"#),
     ("dependencies", r#"[{"id": "prod.import"}]"#),

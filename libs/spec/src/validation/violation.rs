@@ -65,7 +65,7 @@ impl Violation {
 
     /// Creates the one for the field `name` at `path`, which `subject` does not have there. It names the one of the `known`
     /// fields that was probably meant, also if another program calls it so, or the `place` where the subject has a field of this name.
-    /// Otherwise it says what takes the place of a field of Docker Compose.
+    /// For a field of Docker Compose it says what takes its place.
     pub(crate) fn unknown_field(
         path: String,
         name: &str,
@@ -81,8 +81,8 @@ impl Violation {
             _ => similar.map(|known| format!("\"{known}\"")),
         };
         let meant = fields_called(name, known).or(meant);
-        let instead = || without_field(name).filter(|_| subject == "an app").map(|text| format!("; {text}"));
-        let advice = meant.map(|meant| format!("{MEANT}{meant}?")).or_else(instead).unwrap_or_default();
+        let instead = without_field(name).filter(|_| subject == "an app").map(|text| format!("; {text}"));
+        let advice = instead.or_else(|| meant.map(|meant| format!("{MEANT}{meant}?"))).unwrap_or_default();
         Self::new(path, format!("is not a field of {subject}{advice}"))
     }
 

@@ -133,7 +133,7 @@ pub enum Advice {
 
     #[error(
         "start the agent again with its data directory. If the data is lost or not needed, `clusterctl kill --wipe {0}` starts \
-         the task elsewhere without it, and `clusterctl volumes restore` does so with a backup"
+         the task elsewhere without it, and `clusterctl volumes restore {0} FILE --to HOST` does so with a backup"
     )]
     RestartAgent(TaskId),
     #[error(

@@ -1,6 +1,7 @@
 //! Decides which agents hold a tree, which trees have to be copied or checked, and which can be forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use spec::app::App;
 use spec::ids::{AgentId, GroupId, TreeId, TreeKey};
@@ -10,8 +11,8 @@ use spec::time::Timestamp;
 
 use super::versions::KeptDefinition;
 use super::{Agent, Presence, State, TREE_COPIES, TreeRecord};
+use crate::feasibility::condition::AgentCondition;
 use crate::feasibility::speaks;
-use crate::observed_conditions::AgentConditions;
 
 /// The version of the protocol from which agents have a store.
 const STORE_SINCE: u16 = 9;
@@ -111,7 +112,11 @@ impl State {
 
     /// Returns the agents that should hold a tree, the best first; later ones stand in for those that fail. Apart from its present
     /// holders, all trees of a top-level group prefer the same agents (rendezvous hashing), so a new tree finds most of its blocks.
-    pub fn holder_candidates(&self, key: &TreeKey, conditions: &AgentConditions) -> Vec<AgentId> {
+    pub fn holder_candidates(
+        &self,
+        key: &TreeKey,
+        conditions: &BTreeMap<AgentId, Arc<AgentCondition>>,
+    ) -> Vec<AgentId> {
         let holders = self.store.trees.get(key).map_or([].as_slice(), |record| record.holders.as_slice());
         let top_level = hash_of(0, key.group.as_str().split('/').nth(1).unwrap_or_default());
         let rank = |agent: &Agent| {

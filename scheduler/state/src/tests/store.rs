@@ -211,7 +211,7 @@ fn a_snapshot_keeps_the_store_and_a_restore_has_it_checked() {
     use_store(&mut test);
     assert_eq!(State::restore(test.state.snapshot()).unwrap().store, test.state.store);
     test.advance(7 * 86_400_000);
-    upload(&mut test, &key("/shop", 101));
+    upload(&mut test, &key("/media", 101));
     assert_eq!(due(&test), 0);
     test.state.store.doubt_all();
     assert_eq!(due(&test), 1);
