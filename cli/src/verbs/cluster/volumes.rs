@@ -219,7 +219,7 @@ async fn restore(master: &MasterClient, path: &str, file: &str) -> anyhow::Resul
         bail!("an archive is not read from a terminal: redirect standard input from a file");
     }
     if found.as_ref().is_some_and(std::fs::Metadata::is_dir) {
-        bail!("{file} is a directory: give a tar archive, as `clusterctl volumes backup` writes it");
+        bail!("{file} is a directory: give the tar archive of a backup");
     }
     let size = found.filter(std::fs::Metadata::is_file).map(|found| found.len());
     // A master that refuses the archive may close the connection, which must not kill this process.

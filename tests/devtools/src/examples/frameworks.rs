@@ -35,7 +35,8 @@ pub fn run(cluster: &ExampleCluster) -> anyhow::Result<()> {
     std::fs::copy(mpi::program(), code.join("allreduce"))?;
     for (command, size) in [("./allreduce", 3), ("mpirun -n 6 ./allreduce", 6)] {
         let sums = [format!("{size} processes: all sums are right")];
-        expect_lines(cluster, "--framework mpi --instances 3", &code, command, sums)?;
+        // Debian 12's MPICH can hang in `MPI_Finalize` if a process calls it while another one still communicates.
+        expect_lines(cluster, "--framework mpi --instances 3 -e PAUSE=0.4", &code, command, sums)?;
     }
 
     let command = format!("{} train.py", ps_lite::MXNET.interpreter().display());
