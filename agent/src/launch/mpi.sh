@@ -46,6 +46,28 @@ mpiexec() {
 }
 mpirun() { mpiexec "$@"; }
 
+# Runs a command without mpirun, on every instance. An mpirun in a script would repeat the whole computation there, so one that
+# fails comes first in PATH. It leaves a file, since the script may ignore its exit code.
+guarded_command=$(cat <<'END'
+guard=$MESOS_SANDBOX/.gantry-mpi
+mkdir -p "$guard" 2>/dev/null || exec /bin/sh -c "$GANTRY_COMMAND"
+cat >"$guard/mpirun" <<'GUARD'
+#!/bin/sh
+echo "${0##*/} cannot be called from a script, which runs on every instance." \
+    "Remove it from the script, or move it into the command: './prepare.sh && mpirun ./solver'" >&2
+: >"${0%/*}/called"
+exit 2
+GUARD
+chmod +x "$guard/mpirun"
+ln -sf mpirun "$guard/mpiexec"
+PATH=$guard:$PATH /bin/sh -c "$GANTRY_COMMAND"
+status=$?
+[ ! -e "$guard/called" ] || status=2
+rm -rf "$guard"
+exit "$status"
+END
+)
+
 if [ "$GANTRY_RANK" != 0 ]; then
     run_proxy
     exit
@@ -59,5 +81,5 @@ esac
 run_proxy &
 case " $GANTRY_COMMAND" in
 *[[:space:]\;\&\(]mpirun\ * | *[[:space:]\;\&\(]mpiexec\ *) eval "$GANTRY_COMMAND" ;;
-*) mpiexec /bin/sh -c "$GANTRY_COMMAND" ;;
+*) mpiexec /bin/sh -c "$guarded_command" ;;
 esac

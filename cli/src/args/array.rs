@@ -12,11 +12,12 @@ pub struct ArrayArgs {
     /// run at once. --retries and --time apply to each index, and `clusterctl logs --index` prints the output.
     #[arg(long, value_name = "INDEXES", value_parser = array_option, conflicts_with_all = DEFINED, conflicts_with = "instances")]
     pub array: Option<ArrayOption>,
-    /// Run the command once for each line of this file that is not empty, which it finds in GANTRY_LINE; - reads standard input.
+    /// Run the command once for each line of this file that is not blank, which it finds in GANTRY_LINE; - reads standard input.
     /// Add --array %8 to run at most 8 at once.
     #[arg(long, value_name = "FILE", conflicts_with_all = DEFINED, conflicts_with = "instances")]
     pub each_line: Option<String>,
     /// Run only the indexes that failed or did not finish in the last run of the job, which --job, --name or the file names.
+    /// Repeat any --env that applied to that run only.
     #[arg(long, requires = "named")]
     pub failed: bool,
 }

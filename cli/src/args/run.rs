@@ -24,7 +24,7 @@ Exits with the exit code of the last task, and with 1 if there is none. Ctrl-C s
 terminal.
 
 A file or a pipe gets every byte of the output unchanged, and a slow reader slows the command down. If any output cannot be \
-delivered, the reason is printed and the exit code is not 0.";
+delivered, the reason is printed and the exit code is not 0, unless a later attempt has replaced that task.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]

@@ -35,6 +35,22 @@ fn parameters_apply_to_one_run_of_a_saved_job() {
 }
 
 #[test]
+fn a_rerun_refuses_moved_lines_and_keeps_the_logs_of_earlier_successes() {
+    let cluster = CliCluster::new();
+    let run = |options: &[&str], lines: &str| {
+        let command = ["--", "echo $GANTRY_LINE; [ $GANTRY_LINE != bad ]"];
+        cluster.run(&[&["run", "--name", "el", "--cpus", "0.01"][..], options, &command[..]].concat(), lines)
+    };
+    run(&["--each-line", "-"], "a\0b\n").expect_exit(1, &[], &["NUL"]);
+    run(&["--each-line", "-"], "good\n \nbad\n").expect_exit(1, &["1 of 2 indexes succeeded"], &[]);
+    run(&["--failed"], "").expect_exit(1, &[], &["--array or --each-line"]);
+    let rerun = ["--each-line", "-", "--failed"];
+    run(&rerun, "bad\ngood\n").expect_exit(1, &[], &["the line of index 0 differs"]);
+    run(&rerun, "good\nfixed\n").expect_exit(0, &["2 of 2 indexes succeeded (1 earlier)"], &[]);
+    cluster.run(&["logs", "el", "--index", "0"], "").expect_exit(0, &["good"], &[]);
+}
+
+#[test]
 fn a_pipeline_is_followed_to_its_end_and_fails_with_any_part() {
     let cluster = CliCluster::new();
     for job in

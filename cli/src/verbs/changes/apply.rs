@@ -128,7 +128,8 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         let changes_something =
             !changed.is_empty() || !removed.is_empty() || !changed_jobs.is_empty() || change.changes_groups();
         if changes_something && !args.yes && !confirm("make these changes? (y or n)").await? {
-            terminal::print_error("nothing was changed");
+            let images = if push { ", except that pushed images stay in the cluster" } else { "" };
+            terminal::print_error(&format!("nothing was changed{images}"));
             return Ok(ExitCode::FAILURE);
         }
     }

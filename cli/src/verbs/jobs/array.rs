@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use api::{ArrayInfo, RunDetails, RunTaskInfo};
 use client::{MasterClient, StatusCode};
 use futures_util::{StreamExt, stream};
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::collect::{DOWNLOADS_MAX, download};
 use super::run_output::FollowedRun;
-use super::run_path;
+use super::{job_id, last_run, run_id, run_path};
 use crate::args::{ArrayArgs, CollectArgs, Output, RunArgs};
 use crate::host::text_file;
 use crate::output::shell::quote;
@@ -31,6 +31,8 @@ use crate::verbs::logs::{RESUME_MAX, RESUME_PAUSE};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of ranges of failed indexes that a summary names.
 const RANGES_SHOWN: usize = 20;
+/// Number of indexes that are named when they have not delivered a result.
+const MISSING_SHOWN: usize = 5;
 const BAR: &str = "[{bar:24}] {pos}/{len}, {msg}, {elapsed}";
 
 /// Makes the job of a command an array, if the options ask for one.
@@ -41,12 +43,45 @@ pub fn add_array(job: &mut Value, args: &ArrayArgs) -> anyhow::Result<()> {
     let (indexes, max_parallel) = args.array.clone().map_or((None, None), |it| (it.indexes, it.max_parallel));
     let mut lines = Vec::new();
     if let Some(file) = &args.each_line {
-        lines.extend(text_file::read(file)?.lines().filter(|line| !line.is_empty()).map(str::to_owned));
+        let content = text_file::read(file)?;
+        ensure!(
+            !content.contains('\0'),
+            "{} has a NUL byte, which a variable cannot hold",
+            text_file::shown_name(file)
+        );
+        lines.extend(content.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned));
         ensure!(!lines.is_empty(), "{} has no lines", text_file::shown_name(file));
     }
     ensure!(indexes.is_some() || !lines.is_empty(), "--array needs indexes, as in 0-299%8, or --each-line");
     job["array"] = json!(JobArray { indexes, lines, max_parallel });
     Ok(())
+}
+
+/// Fails unless the indexes of `job` stand for the same lines as those of the saved job, since `--failed` goes by index.
+pub async fn check_same_lines(master: &MasterClient, job: &Value) -> anyhow::Result<()> {
+    let id = job_id(job)?;
+    let Some(saved) = master.get_optional::<Value>(&format!("/v1/jobs/{id}")).await? else { return Ok(()) };
+    let [saved, new] = [&saved, job].map(|job| job["array"]["lines"].as_array().cloned().unwrap_or_default());
+    if saved == new {
+        return Ok(());
+    }
+    let Some(last) = last_run(master, id).await?.as_deref().and_then(run_id) else { return Ok(()) };
+    let last: RunDetails = master.get(&run_path(&last)).await?;
+    if let Some(index) = changed_index(&saved, &new, &last.array.unwrap_or_default().failed_indexes) {
+        bail!(
+            "the line of index {index} differs from that in the saved job {id}. With --failed, only the lines of failed \
+             indexes may change: restore the others and their order, or leave out --failed to run all lines"
+        );
+    }
+    Ok(())
+}
+
+/// Returns the first index whose line was added or removed, or has changed although the index has not failed.
+fn changed_index(saved: &[Value], new: &[Value], failed: &[u32]) -> Option<usize> {
+    (0..saved.len().max(new.len())).find(|&index| {
+        let lines = saved.get(index).zip(new.get(index));
+        lines.is_none_or(|(saved, new)| saved != new && !failed.contains(&(index as u32)))
+    })
 }
 
 /// Shows the progress of an array until it has ended, collects results on the way, and prints a summary.
@@ -153,12 +188,21 @@ struct IndexResults<'a> {
     done: BTreeSet<String>,
     /// For each path, the number of successful indexes that have delivered it.
     found: Vec<u32>,
+    /// For each path, the names of the successful indexes that do not have it.
+    missing: Vec<Vec<String>>,
     has_failed: bool,
 }
 
 impl<'a> IndexResults<'a> {
     fn new(args: &'a CollectArgs) -> Self {
-        Self { args, done: BTreeSet::new(), found: vec![0; args.collect.len()], has_failed: false }
+        let paths = args.collect.len();
+        Self {
+            args,
+            done: BTreeSet::new(),
+            found: vec![0; paths],
+            missing: vec![Vec::new(); paths],
+            has_failed: false,
+        }
     }
 
     /// Fetches the results of the indexes that have ended for good since the last call. Returns what went wrong.
@@ -180,7 +224,7 @@ impl<'a> IndexResults<'a> {
         let new: Vec<_> = ended.filter(|(name, _)| self.done.insert((*name).clone())).collect();
         let root = args.collect_to.as_deref().unwrap_or(Path::new("."));
         let progress = &TransferProgress::hidden();
-        for (path, found) in args.collect.iter().zip(&mut self.found) {
+        for ((path, found), missing) in args.collect.iter().zip(&mut self.found).zip(&mut self.missing) {
             let asked = &shown_path(path);
             let downloads = new.iter().rev().map(|&(name, task)| async move {
                 let source = LogTask::new(task.id.clone(), task.agent_id.clone());
@@ -193,6 +237,7 @@ impl<'a> IndexResults<'a> {
             let results: Vec<_> = stream::iter(downloads).buffer_unordered(DOWNLOADS_MAX).collect().await;
             for (name, task, result) in results {
                 match result {
+                    Ok(None) if is_success(task) => missing.push(name.clone()),
                     Ok(None) => {}
                     Ok(Some(skipped)) => {
                         *found += u32::from(is_success(task));
@@ -209,12 +254,15 @@ impl<'a> IndexResults<'a> {
     /// Says what was collected. Returns whether every successful index has delivered every path.
     fn report(&self, array: &ArrayInfo) -> bool {
         let expected = array.succeeded - array.skipped;
-        for (path, found) in self.args.collect.iter().zip(&self.found) {
+        for ((path, found), missing) in self.args.collect.iter().zip(&self.found).zip(&self.missing) {
             let rest =
                 if *found < expected { "; the others left none, or their sandboxes are deleted" } else { "" };
+            let more = if missing.len() > MISSING_SHOWN { ", ..." } else { "" };
+            let names = missing[..missing.len().min(MISSING_SHOWN)].join(", ");
+            let names = if names.is_empty() { names } else { format!(" ({names}{more})") };
             let path = shown_path(path);
             terminal::print_error(&format!(
-                "collected {path} from {found} of {expected} successful indexes{rest}"
+                "collected {path} from {found} of {expected} successful indexes{rest}{names}"
             ));
         }
         !self.has_failed && self.found.iter().all(|found| *found >= expected)
@@ -224,6 +272,14 @@ impl<'a> IndexResults<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rerun_may_change_only_the_lines_of_failed_indexes() {
+        let lines = |letters: &str| letters.chars().map(|letter| json!(letter)).collect::<Vec<_>>();
+        let changed =
+            ["abc", "axc", "bac", "ab", "abcd"].map(|new| changed_index(&lines("abc"), &lines(new), &[1]));
+        assert_eq!(changed, [None, None, Some(0), Some(2), Some(3)]);
+    }
 
     #[test]
     fn a_summary_names_the_failed_indexes_as_ranges() {

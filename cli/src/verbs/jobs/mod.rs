@@ -117,6 +117,14 @@ pub async fn last_run(master: &MasterClient, job: &str) -> anyhow::Result<Option
     Ok(run)
 }
 
+/// Returns the ended runs of a job that came before this one, the latest first.
+pub async fn runs_before(master: &MasterClient, run: &RunId) -> anyhow::Result<Vec<RunId>> {
+    let job = find_job(master, run.job.as_str()).await?;
+    let ended = job.as_ref().map(ended_runs).unwrap_or_default();
+    let later = ended.iter().position(|other| other.id == run.name()).map_or(0, |own| own + 1);
+    Ok(ended.iter().skip(later).filter_map(|other| run_id(&format!("{}/{}", run.job, other.id))).collect())
+}
+
 fn is_enabled(schedule: &ScheduleInfo) -> bool {
     schedule.schedule["enabled"] != false
 }

@@ -87,6 +87,15 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     if args.array.is_array() {
         require_0_4(master, "a job array").await?;
     }
+    if args.array.failed {
+        ensure!(
+            args.command.is_empty() || args.array.is_array(),
+            "with a command, --failed also needs the --array or --each-line of the failed run. To repeat the saved command: \
+             clusterctl run --job {} --failed",
+            job_id(&job)?
+        );
+        array::check_same_lines(master, &job).await?;
+    }
     let mut files = LocalFiles::default();
     files.add(&mut job, args.file.as_deref().unwrap_or_default()).await?;
     if let Some(directory) = &args.workdir {

@@ -39,6 +39,10 @@ const CONFIRMED_BYTES: u64 = OUTPUT_SPOOL_BYTES_MAX / 8;
 /// Interval at which the agent is told that this program is still there, and after which a silent stream is opened again: its
 /// master may hang.
 const HEARTBEAT: Duration = Duration::from_secs(20);
+/// Time for an agent to answer when its task seems lost and has a replacement, whose output waits meanwhile.
+const LOST_AGENT_WAIT: Duration = Duration::from_secs(2);
+/// Interval at which the masters are asked why only some instances of a run are running.
+const WAIT_REASON_INTERVAL: Duration = Duration::from_secs(5);
 /// The least that remains of the log of a process, and of a container, once a part of it was dropped.
 const PROCESS_BYTES_KEPT_MIN: usize = 8 << 20;
 const CONTAINER_BYTES_KEPT_MIN: usize = 512 << 10;
@@ -50,7 +54,7 @@ const FAILED_LOG_LINES: u32 = 50;
 pub struct FollowedRun {
     /// The run, as the masters describe it.
     pub ended: RunDetails,
-    /// Whether all its output was delivered. If not, the reason was printed.
+    /// Whether all output of the last attempts was delivered. If not, the reason was printed.
     pub is_complete: bool,
     /// The last task that was started of each instance.
     pub last_tasks: Vec<LogTask>,
@@ -84,7 +88,7 @@ pub async fn follow(
     };
     let print = |task: LogTask| async move { (printer.print_task(&task).await, task) };
     let (mut printing, mut watching) = (FuturesUnordered::new(), std::pin::pin!(printer.watch()));
-    let (mut is_watching, mut is_complete) = (true, true);
+    let (mut is_watching, mut is_complete, mut incomplete) = (true, true, BTreeSet::new());
     loop {
         while printing.len() < 2 * TASKS_MAX {
             let Some((task, _)) = printer.queue.borrow_mut().begin_next() else { break };
@@ -93,7 +97,9 @@ pub async fn follow(
         tokio::select! {
             Some((printed, task)) = printing.next() => {
                 printer.queue.borrow_mut().end(task.instance_id());
-                is_complete &= printed?;
+                if !printed? {
+                    incomplete.insert(task.id);
+                }
             }
             watched = &mut watching, if is_watching => {
                 is_complete &= watched?;
@@ -101,7 +107,9 @@ pub async fn follow(
             }
             () = printer.changed.notified(), if is_watching => {}
             else => {
-                let last_tasks = printer.last_tasks.take().into_values().collect();
+                let last_tasks: Vec<LogTask> = printer.last_tasks.take().into_values().collect();
+                // For an attempt that was replaced, the warning is enough.
+                is_complete &= !last_tasks.iter().any(|task| incomplete.contains(&task.id));
                 return Ok(FollowedRun { ended: printer.run.take(), is_complete, last_tasks });
             }
         }
@@ -164,6 +172,23 @@ fn retries(run: &RunDetails) -> Vec<(String, String)> {
         Some((task.id.clone(), format!("{name} {how} on {host}: {message}; attempt {} begins", number + 1)))
     };
     run.tasks.iter().filter_map(retry).collect()
+}
+
+/// Whether a task has failed without an exit code, as those of a lost agent do, and its instance has a later attempt.
+fn is_lost_and_replaced(run: &RunDetails, id: &str) -> bool {
+    let (instance, number) = split_task_id(id);
+    let mut attempts = run.tasks.iter().map(|task| split_task_id(&task.id));
+    run.tasks
+        .iter()
+        .any(|task| task.id == id && task.status == "TASK_FAILED" && task.exit_code.flatten().is_none())
+        && attempts.any(|other| other.0 == instance && other.1 > number)
+}
+
+/// Whether some instances of a run are running, and others have yet to start.
+fn is_partly_started(run: &RunDetails) -> bool {
+    run.instances
+        .as_ref()
+        .is_some_and(|all| (1..all.total.saturating_sub(all.succeeded) as usize).contains(&all.running))
 }
 
 /// Returns a message for each eviction from a run that is not among the attempts `told`, and adds it to them.
@@ -234,6 +259,7 @@ impl RunPrinter<'_> {
     async fn watch(&self) -> anyhow::Result<bool> {
         let (mut answered_at, mut evictions, mut waits) =
             (Instant::now(), BTreeSet::new(), WaitNotes::default());
+        let mut reason_due_at = Instant::now() + WAIT_REASON_INTERVAL;
         loop {
             let run = match self.master.get::<RunDetails>(&run_path(self.id)).await {
                 Ok(run) => run,
@@ -251,6 +277,11 @@ impl RunPrinter<'_> {
             let (is_over, size) = (run.completed_at.is_some(), run.tasks.len());
             let is_queued_again =
                 !evictions.is_empty() && run.tasks.iter().all(|task| task.completed_at.is_some());
+            let is_partial = is_partly_started(&run);
+            let is_held_up = is_partial && answered_at >= reason_due_at;
+            if is_held_up || !is_partial {
+                reason_due_at = answered_at + WAIT_REASON_INTERVAL;
+            }
             for message in new_evictions(&run, &mut evictions) {
                 print_note(message).await;
             }
@@ -258,7 +289,9 @@ impl RunPrinter<'_> {
             if is_over {
                 break;
             }
-            if is_queued_again && let Ok(Some(message)) = waits.next(self.master, self.id).await {
+            if (is_queued_again || is_held_up)
+                && let Ok(Some(message)) = waits.next(self.master, self.id).await
+            {
                 print_note(message).await;
             }
             sleep(POLL_INTERVAL * (1 + size.min(200) as u32 / 50)).await;
@@ -407,7 +440,13 @@ impl RunPrinter<'_> {
         let (task, mut needed_at) = (output.task, Instant::now());
         loop {
             let position = progress.position.get();
-            let error = match self.master.stream(&spool_path(task, position, true), "*/*").await {
+            let path = spool_path(task, position, true);
+            let opened = tokio::select! {
+                biased;
+                opened = self.master.stream(&path, "*/*") => opened,
+                () = self.wait_for_replacement(task) => return Err(anyhow!("its agent does not answer")),
+            };
+            let error = match opened {
                 Ok(response) => {
                     if self.print_stream(response, output, progress).await? {
                         return match output.decoder.is_within_record() {
@@ -433,6 +472,14 @@ impl RunPrinter<'_> {
             }
             sleep(RESUME_PAUSE).await;
             self.master.fail_over();
+        }
+    }
+
+    /// Returns when a task seems lost and has a replacement, but not before its agent has had time to answer.
+    async fn wait_for_replacement(&self, task: &LogTask) {
+        sleep(LOST_AGENT_WAIT).await;
+        while !is_lost_and_replaced(&self.run.borrow(), &task.id) {
+            sleep(RESUME_PAUSE).await;
         }
     }
 
@@ -503,6 +550,17 @@ impl RunPrinter<'_> {
 mod tests {
     use super::*;
     use crate::verbs::testing::typed;
+
+    #[test]
+    fn a_task_is_given_up_only_without_an_exit_code_and_with_a_replacement() {
+        let run: RunDetails = typed!({"tasks": [
+            {"id": "a._app.1", "status": "TASK_FAILED"},
+            {"id": "a._app.2", "status": "TASK_FAILED", "exitCode": 3},
+            {"id": "a._app.3", "status": "TASK_FAILED"},
+        ]});
+        let given_up = ["a._app.1", "a._app.2", "a._app.3"].map(|id| is_lost_and_replaced(&run, id));
+        assert_eq!(given_up, [true, false, false]);
+    }
 
     #[test]
     fn attempts_that_the_masters_do_not_list_are_printed_before_the_next_one() {

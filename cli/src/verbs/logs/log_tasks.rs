@@ -11,7 +11,7 @@ use api::{
 };
 use client::{MasterClient, StatusCode, app_path};
 use futures_util::{StreamExt, stream};
-use spec::ids::TaskId;
+use spec::ids::{RunId, TaskId};
 use spec::job::{ArrayIndexes, index_name};
 use spec::limits::ARRAY_ATTEMPTS_KEPT_MAX;
 use spec::limits::GANG_ATTEMPTS_KEPT_MAX;
@@ -23,7 +23,7 @@ use crate::output::terminal;
 use crate::verbs::apps::status::status_path;
 use crate::verbs::containers::{is_started, state_of};
 use crate::verbs::ids::{short_task, url_segment};
-use crate::verbs::jobs::{run_id, run_path};
+use crate::verbs::jobs::{run_id, run_path, runs_before};
 
 /// Number of tasks whose logs are printed at once. Each takes two connections, and a process may have about 1,000 files.
 pub const TASKS_MAX: usize = 200;
@@ -231,20 +231,38 @@ pub fn latest_tasks(run: &RunDetails) -> Vec<LogTask> {
     latest.into_values().collect()
 }
 
-/// Returns the id of the latest task of an index in the run `id`.
+/// Returns the id of the latest task of an index in the run `id`, or in the earlier run in which it has succeeded.
 pub async fn task_of_index(master: &MasterClient, id: &str, index: u32) -> anyhow::Result<String> {
     let not_array = || anyhow::anyhow!("{id} is not the run of a job array, so it has no indexes");
-    let run: RunDetails = master.get(&run_path(&run_id(id).ok_or_else(not_array)?)).await?;
-    let indexes = &run.array.as_ref().ok_or_else(not_array)?.indexes;
+    let own = run_id(id).ok_or_else(not_array)?;
+    let run: RunDetails = master.get(&run_path(&own)).await?;
+    let array = run.array.as_ref().ok_or_else(not_array)?;
+    let indexes = &array.indexes;
     let has_index = indexes.parse::<ArrayIndexes>()?.position_of(index).is_some();
     anyhow::ensure!(has_index, "{id} has no index {index}, only {indexes}");
     let name = Some(index_name(index));
-    let task = latest_tasks(&run).into_iter().find(|task| task.instance == name);
-    task.map(|task| task.id).ok_or_else(|| {
+    let mut task = latest_tasks(&run).into_iter().find(|task| task.instance == name).map(|task| task.id);
+    if task.is_none() && array.skipped > 0 {
+        task = earlier_success(master, &own, index).await?;
+    }
+    task.ok_or_else(|| {
         anyhow::anyhow!(
             "index {index} has not started in {id}, or is not among the last {ARRAY_ATTEMPTS_KEPT_MAX} tasks, which the run remembers"
         )
     })
+}
+
+/// Returns the id of the task with which an index has succeeded in the runs that a run with `--failed` continues.
+async fn earlier_success(master: &MasterClient, rerun: &RunId, index: u32) -> anyhow::Result<Option<String>> {
+    let name = Some(index_name(index));
+    for id in runs_before(master, rerun).await? {
+        let Some(run) = master.get_optional::<RunDetails>(&run_path(&id)).await? else { break };
+        let success = run.tasks.iter().find(|task| task.instance == name && task.status == "TASK_FINISHED");
+        if success.is_some() || run.array.as_ref().is_none_or(|array| array.skipped == 0) {
+            return Ok(success.map(|task| task.id.clone()));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the latest tasks of the restarted instances of a run whose earlier logs are searched, and whether all agents are
