@@ -8,6 +8,7 @@ mod port_filter;
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{LazyLock, Mutex, Once, PoisonError};
 use std::thread::sleep;
@@ -330,7 +331,9 @@ fn enable_controllers(name: &Path) -> io::Result<()> {
 fn with_groups_below(directory: PathBuf) -> Vec<PathBuf> {
     let (mut groups, mut next) = (vec![directory], 0);
     while let Some(group) = groups.get(next) {
-        let entries = fs::read_dir(group).into_iter().flatten().flatten();
+        // A group has dozens of files to list, but seldom a directory, each of which adds to its two links.
+        let may_have_groups = fs::metadata(group).is_ok_and(|found| found.nlink() != 2);
+        let entries = may_have_groups.then(|| fs::read_dir(group)).into_iter().flatten().flatten().flatten();
         let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         let below: Vec<PathBuf> = below.map(|entry| entry.path()).collect();
         groups.extend(below);

@@ -197,7 +197,9 @@ pub(super) async fn execute(
     let prepared = task_dir.clone();
     let prepare = blocking(move || {
         // An earlier launch of the same task may have left files or processes.
-        prepared.remove(&plan.spec.task)?;
+        if prepared.path().exists() || Cgroup::new(cgroup_name(&plan.spec.task)).exists() {
+            prepared.remove(&plan.spec.task)?;
+        }
         prepare(prepared.path(), &plan).map_err(|error| failed("preparing the task failed", &error))
     });
     let started = match prepare.await {

@@ -50,8 +50,7 @@ pub async fn run(options: &ArrayBenchArgs) -> anyhow::Result<()> {
     leader.wait_for_agents(1)?;
 
     let array = json!({"indexes": format!("1-{}", options.tasks), "maxParallel": options.parallel});
-    let job =
-        json!({"id": "sweep", "array": array, "run": {"cpus": 1, "mem": 32, "disk": 0, "args": ["true"]}});
+    let job = json!({"id": "sweep", "array": array, "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "true"}});
     leader.request_ok("POST", "/v1/jobs", &job)?;
     let began = Instant::now();
     let started = leader.request_ok("POST", "/v1/jobs/sweep/runs", &Value::Null)?;
