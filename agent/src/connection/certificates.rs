@@ -380,7 +380,7 @@ mod tests {
         };
         // Otherwise the agent asks it for a certificate, and gets no answer.
         let refuses_removed = async |dialer: &MasterDialer| {
-            let error = dialer.connect(removed).await.err().expect("no session");
+            let error = dialer.connect(removed).await.expect_err("no session");
             error.to_string().contains("a CA that this agent does not know")
         };
         let [used, new] = [0, 1].map(|_| JoinToken::generate(NodeRole::Agent, earlier.record().key));
