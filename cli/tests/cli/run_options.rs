@@ -41,7 +41,7 @@ fn a_rerun_refuses_moved_lines_and_keeps_the_logs_of_earlier_successes() {
         let command = ["--", "echo $GANTRY_LINE; [ $GANTRY_LINE != bad ]"];
         cluster.run(&[&["run", "--name", "el", "--cpus", "0.01"][..], options, &command[..]].concat(), lines)
     };
-    run(&["--each-line", "-"], "a\0b\n").expect_exit(1, &[], &["NUL"]);
+    run(&["--each-line", "-"], "./a\0./b\0").expect_exit(1, &[], &["neither UTF-8 nor UTF-16"]);
     run(&["--each-line", "-"], "good\n \nbad\n").expect_exit(1, &["1 of 2 indexes succeeded"], &[]);
     run(&["--failed"], "").expect_exit(1, &[], &["--array or --each-line"]);
     let rerun = ["--each-line", "-", "--failed"];

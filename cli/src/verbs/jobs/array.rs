@@ -44,11 +44,6 @@ pub fn add_array(job: &mut Value, args: &ArrayArgs) -> anyhow::Result<()> {
     let mut lines = Vec::new();
     if let Some(file) = &args.each_line {
         let content = text_file::read(file)?;
-        ensure!(
-            !content.contains('\0'),
-            "{} has a NUL byte, which a variable cannot hold",
-            text_file::shown_name(file)
-        );
         lines.extend(content.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned));
         ensure!(!lines.is_empty(), "{} has no lines", text_file::shown_name(file));
     }

@@ -142,7 +142,7 @@ async fn begin_move(api: &ApiContext, claim: &VolumeClaim, to: Option<AgentId>) 
     begin(api, claim, VolumeTransferKind::Move, Some(to)).await.map(drop)
 }
 
-const NO_TARGET: &str = "No other agent can take the task with its volumes. `clusterctl volumes move --to HOST` says why one cannot";
+const NO_TARGET: &str = "No other agent can take the task with its volumes. `clusterctl volumes move APP --to HOST` says why one cannot";
 
 fn chosen_target(api: &ApiContext, claim: &VolumeClaim) -> Option<AgentId> {
     let cluster = api.cluster.unrestricted();
