@@ -22,8 +22,6 @@ use crate::tree::Tree;
 
 const MANIFESTS: &str = "trees";
 const BLOCKS: &str = "blocks";
-/// Size from which a block is sent to the disk at once. Smaller ones are better written together, by the final sync.
-const WRITTEN_EARLY_BYTES_MIN: usize = 256 << 10;
 
 /// The trees on one machine.
 #[derive(Debug)]
@@ -198,10 +196,6 @@ impl BlockStore {
         self.check_room(data.len() as u64)?;
         let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&self.root))?;
         file.as_file_mut().write_all(data)?;
-        if data.len() >= WRITTEN_EARLY_BYTES_MIN {
-            // Linux starts to write the pages, and keeps them since they are dirty. The disk then works while more blocks arrive.
-            let _only_advice = rustix::fs::fadvise(file.as_file(), 0, None, rustix::fs::Advice::DontNeed);
-        }
         if exists {
             // It is damaged, but another transfer may have repaired it meanwhile.
             file.as_file().sync_data()?;
