@@ -1,0 +1,1 @@
+//! A WireGuard interface, in the kernel or in a process.
