@@ -1,1 +1,7 @@
 //! Reads Compose projects, and translates them into definitions.
+
+mod error;
+mod project;
+
+pub use error::ComposeError;
+pub use project::{Options, Project, is_compose_file, load, project_name};
