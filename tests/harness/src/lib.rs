@@ -22,7 +22,9 @@ pub use host::daemon::{
     Daemon, MasterAddresses, add_agent_args, add_master_args, free_address, join_addresses,
 };
 pub use host::engine_relay::{EngineRelay, RelayMode};
+pub use host::net_namespace::NetNamespace;
 pub use host::small_disk::SmallDisk;
+pub use host::wireguard_go::WireguardGo;
 pub use host::{cargo, docker, packages, process_memory, prometheus, python, side_by_side, stop};
 
 /// Maximum time to wait for a condition. It is generous because CI machines are small and shared.
