@@ -57,21 +57,7 @@ pub struct TunnelPeer {
     /// The UDP address on which it listens.
     pub endpoint: SocketAddr,
     /// The addresses behind it: packets for them go to it, and it may send from no others.
-    #[serde(with = "subnet_text")]
     pub subnet: Ipv4Net,
-}
-
-mod subnet_text {
-    use ipnet::Ipv4Net;
-    use serde::{Deserialize, Deserializer, Serializer, de};
-
-    pub fn serialize<S: Serializer>(subnet: &Ipv4Net, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(subnet)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Ipv4Net, D::Error> {
-        String::deserialize(input)?.parse().map_err(de::Error::custom)
-    }
 }
 
 /// What an interface is to do.

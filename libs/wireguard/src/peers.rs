@@ -117,11 +117,11 @@ impl PeerTable {
         }
     }
 
-    fn with_protocol<T>(&self, peer: &KnownPeer, action: impl FnOnce(&mut Tunn) -> T) -> T {
-        action(peer.lock().protocol.get_or_insert_with(|| {
+    fn protocol<'a>(&self, peer: &KnownPeer, sessions: &'a mut PeerSessions) -> &'a mut Tunn {
+        sessions.protocol.get_or_insert_with(|| {
             let (key, limiter) = (peer.config.public_key.into(), Some(self.no_limiter.clone()));
             Box::new(Tunn::new(self.secret.clone(), key, None, None, peer.number, limiter))
-        }))
+        })
     }
 
     /// Encrypts a packet of the interface for the peer that has its destination.
@@ -130,7 +130,8 @@ impl PeerTable {
         if let Some((_, peer)) = self.by_subnet.range(..=destination).next_back()
             && peer.config.subnet.contains(&destination)
         {
-            peer.deliver(&self.with_protocol(peer, |protocol| protocol.encapsulate(packet, buffer)), sink);
+            let result = self.protocol(peer, &mut peer.lock()).encapsulate(packet, buffer);
+            peer.deliver(&result, sink);
         }
     }
 
@@ -162,28 +163,33 @@ impl PeerTable {
             && matches!(packet, Packet::PacketData(_))
             && let Some(peer) = self.by_endpoint.get(&from)
         {
-            let greeting = self.with_protocol(peer, |protocol| match protocol.time_since_last_handshake() {
-                None => protocol.format_handshake_initiation(buffer, false),
-                Some(_) => TunnResult::Done,
-            });
-            peer.deliver(&greeting, sink);
+            let mut sessions = peer.lock();
+            let protocol = self.protocol(peer, &mut sessions);
+            if protocol.time_since_last_handshake().is_none() {
+                peer.deliver(&protocol.format_handshake_initiation(buffer, false), sink);
+            }
         }
     }
 
     /// Returns whether the datagram was the peer's.
     fn decrypt(&self, peer: &KnownPeer, datagram: &[u8], buffer: &mut [u8], sink: &impl PacketSink) -> bool {
-        let result = self.with_protocol(peer, |protocol| protocol.decapsulate(None, datagram, buffer));
-        let is_accepted = !matches!(result, TunnResult::Err(_));
-        peer.deliver(&result, sink);
-        // Packets may have waited for this session. A responder can use it only after the first data, which is often empty.
-        if matches!(result, TunnResult::WriteToNetwork(_) | TunnResult::Done) {
-            self.with_protocol(peer, |protocol| {
-                while protocol.time_since_last_handshake().is_some()
-                    && peer.deliver(&protocol.decapsulate(None, &[], buffer), sink)
-                {}
-            });
+        let mut sessions = peer.lock();
+        match self.protocol(peer, &mut sessions).decapsulate(None, datagram, buffer) {
+            TunnResult::Err(_) => return false,
+            // The kernel takes long over a packet, and the other direction need not wait for that.
+            packet @ TunnResult::WriteToTunnelV4(..) => {
+                drop(sessions);
+                peer.deliver(&packet, sink);
+                sessions = peer.lock();
+            }
+            other => _ = peer.deliver(&other, sink),
         }
-        is_accepted
+        // Packets that have waited for this session go before new ones. A responder can use it only after the first data.
+        let protocol = self.protocol(peer, &mut sessions);
+        while protocol.time_since_last_handshake().is_some()
+            && peer.deliver(&protocol.decapsulate(None, &[], buffer), sink)
+        {}
+        true
     }
 
     /// Repeats handshakes, renews and expires sessions, and sends keepalives. It is due a few times a second.
