@@ -80,12 +80,16 @@ pub(crate) struct IngressHandle {
 impl IngressHandle {
     /// Starts the supervisor, if the agent is to run an ingress.
     pub(crate) fn start(choice: &IngressChoice, data_dir: &Path) -> Option<Self> {
-        let (IngressChoice::Process(options) | IngressChoice::Embedded(options)) = choice else {
+        let (IngressChoice::Process(options)
+        | IngressChoice::OnDemand(options)
+        | IngressChoice::Embedded(options)) = choice
+        else {
             return None;
         };
         let supervisor = IngressSupervisor {
             options: IngressOptions { dir: data_dir.join(DIR), build: build(), ..options.clone() },
             is_embedded: matches!(choice, IngressChoice::Embedded(_)),
+            is_on_demand: matches!(choice, IngressChoice::OnDemand(_)),
             log: data_dir.join(LOG_FILE),
             client: client(data_dir),
             embedded: None,
@@ -126,6 +130,7 @@ fn build() -> String {
 struct IngressSupervisor {
     options: IngressOptions,
     is_embedded: bool,
+    is_on_demand: bool,
     log: PathBuf,
     client: IngressClient,
     /// The ingress, if it runs in this process.
@@ -158,6 +163,8 @@ impl IngressSupervisor {
                 reported_at = Instant::now();
             }
             let pause = if report.draining.is_empty() { CHECK_INTERVAL } else { 4 * SHORT_CHECK_INTERVAL };
+            // Only a table can give an idle agent something to do.
+            let pause = if report.is_idle() { Duration::MAX } else { pause };
             last = report;
             is_input_new = match timeout(pause, receiver.changed()).await {
                 Ok(Err(_)) => return,
@@ -175,10 +182,23 @@ impl IngressSupervisor {
         };
         let IngressStatus { listeners, mut problems, draining, ejected, .. } = status;
         problems.extend(error.map(|error| IngressProblem::Process { error }));
-        IngressReport { version: input.version, listeners, problems, draining, ejected, ..Default::default() }
+        IngressReport {
+            version: input.version,
+            is_on_demand: self.is_on_demand,
+            listeners,
+            problems,
+            draining,
+            ejected,
+            ..Default::default()
+        }
     }
 
     async fn update(&mut self, table: Option<&Arc<Vec<u8>>>) -> io::Result<IngressStatus> {
+        if self.is_on_demand && !self.is_needed(table).await? {
+            let _none_runs = self.client.stop().await;
+            (self.applied, self.failed_start) = (None, None);
+            return Ok(IngressStatus::default());
+        }
         let status = match self.client.status().await {
             Ok(status) if status.options == self.options => {
                 self.failed_start = None;
@@ -197,6 +217,14 @@ impl IngressSupervisor {
         let status = self.client.apply(&serde_json::from_slice::<RoutingTable>(table)?).await?;
         self.applied = Some(table.clone());
         Ok(status)
+    }
+
+    /// Whether ports are published. Until the leader says so, the process of an earlier run goes on, unless it was a whole ingress.
+    async fn is_needed(&self, table: Option<&Arc<Vec<u8>>>) -> io::Result<bool> {
+        Ok(match table {
+            Some(table) => !serde_json::from_slice::<RoutingTable>(table)?.ports.is_empty(),
+            None => self.client.status().await.is_ok_and(|status| status.options.http.is_none()),
+        })
     }
 
     /// Starts an ingress, unless that has just failed, and waits until it serves.
@@ -254,16 +282,18 @@ impl IngressSupervisor {
 
     /// Adds the traffic to a report, unless a frame could not hold it.
     async fn message(&self, mut report: IngressReport) -> AgentMessage {
-        if !report.listeners.is_empty() {
-            report.traffic = self.client.traffic().await.unwrap_or_default();
+        if !report.listeners.is_empty()
+            && let Ok(traffic) = self.client.traffic().await
+        {
+            (report.traffic, report.traffic_at_millis) = (traffic, Some(system::clock::now().millis()));
             report.traffic.retain(|_, traffic| traffic.requests() + traffic.connections + traffic.errors > 0);
         }
         let encode =
             |report: &IngressReport| serde_json::to_vec(report).expect("the keys of its maps are strings");
         let json = Some(encode(&report)).filter(|json| json.len() < FRAME_BYTES_MAX / 2);
-        AgentMessage::Ingress(
-            json.unwrap_or_else(|| encode(&IngressReport { traffic: Default::default(), ..report })),
-        )
+        AgentMessage::Ingress(json.unwrap_or_else(|| {
+            encode(&IngressReport { traffic: Default::default(), traffic_at_millis: None, ..report })
+        }))
     }
 
     async fn limit_log(&self) {

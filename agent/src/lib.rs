@@ -4,7 +4,8 @@
 //! protocol with the leader. [`task`] says what a runtime has to do, and [`runtimes`] do it. [`launch`] prepares tasks,
 //! [`probes`] check them, [`sandbox`] and [`storage`] keep their files. [`host`] knows the machine, and [`monitoring`]
 //! measures it. [`resolver`] answers the DNS queries of tasks. [`standby`] does that while the agent does not run, and ends
-//! tasks that must not run without a leader for long. [`ingress_supervisor`] runs the load balancer.
+//! tasks that must not run without a leader for long. [`ingress_supervisor`] runs the load balancer, and [`network`] sets up
+//! the cluster network.
 //! [`agent_loop`] connects these parts and decides nothing itself.
 
 pub mod agent_loop;
@@ -17,6 +18,7 @@ pub mod ingress_supervisor;
 pub mod launch;
 pub mod monitoring;
 pub mod mutants;
+pub mod network;
 pub mod options;
 pub mod probes;
 pub mod resolver;

@@ -62,6 +62,8 @@ pub struct AgentOptions {
     pub search_domains: Vec<String>,
     /// Whether the agent runs an ingress.
     pub ingress: IngressChoice,
+    /// The agent's part in the cluster network, if it takes any.
+    pub network: Option<NetworkChoice>,
     /// The address at which the agent shows its metrics, if it does.
     pub metrics: Option<SocketAddr>,
     /// Docker's socket; `None` for `DOCKER_HOST` or the default path.
@@ -107,6 +109,7 @@ impl AgentOptions {
             forwarding: ForwardSettings::default(),
             search_domains: Vec::new(),
             ingress: IngressChoice::Off,
+            network: None,
             metrics: None,
             docker_socket: None,
             shim: ShimCommand::of_this_program(),
@@ -185,8 +188,21 @@ pub enum IngressChoice {
     Off,
     /// In a process of its own, which outlives the agent.
     Process(IngressOptions),
+    /// In such a process, but only for published ports, and while there are any.
+    OnDemand(IngressOptions),
     /// In the agent's process.
     Embedded(IngressOptions),
+}
+
+/// How an agent takes part in the cluster network, once that is enabled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NetworkChoice {
+    /// It sets up the machine, unless another agent has started first.
+    Auto,
+    /// It leaves that to another agent of the machine.
+    Shared,
+    /// It uses only Docker's own networks, which need no root and give short names on one machine.
+    PerGroup,
 }
 
 /// The behaviour of simulated tasks. It is determined by the seed and the task id.

@@ -91,6 +91,10 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             agent::ingress_supervisor::run_process(&options)?;
             Ok(ExitCode::SUCCESS)
         }
+        Verb::WireguardTunnel { interface, control_socket } => {
+            agent::network::run_tunnel(&interface, &control_socket)?;
+            Ok(ExitCode::SUCCESS)
+        }
         Verb::Completions { shell } => {
             print!("{}", completion::script(shell));
             Ok(ExitCode::SUCCESS)
@@ -124,6 +128,7 @@ fn works_unread(verb: &Verb) -> bool {
         verb,
         Verb::Standby
             | Verb::ServeIngress { .. }
+            | Verb::WireguardTunnel { .. }
             | Verb::Dev(_)
             | Verb::Master(_)
             | Verb::Agent(_)

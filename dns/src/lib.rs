@@ -23,6 +23,7 @@ pub mod zone;
 
 pub use forward::Upstream;
 pub use forward::machine::{address_towards, has_address};
+pub use forward::network_names::{NetworkName, NetworkNames};
 pub use forward::resolv_conf::ClusterServers;
 pub use forward::settings::{ForwardSettings, ForwardZone, IpNetwork, ResolverList};
 pub use metrics::DnsMetrics;

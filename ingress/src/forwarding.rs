@@ -29,7 +29,8 @@ pub async fn forward_tcp(dataplane: &Dataplane, mut client: TcpStream, port: u16
     loop {
         let backend = {
             let routing = dataplane.routing.load();
-            let Some(LivePort { counters, balancer }) = routing.ports.get(&(PortTransport::Tcp, port)) else {
+            let Some(LivePort { counters, balancer, .. }) = routing.ports.get(&(PortTransport::Tcp, port))
+            else {
                 return Ok(());
             };
             counters.connections.add(failed.is_empty().into());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -188,12 +188,14 @@ fn wanted(dataplane: &Dataplane) -> Vec<ListenAddress> {
     let (options, routing) = (&dataplane.options, dataplane.routing.load());
     let ports = routing
         .ports
-        .keys()
-        .copied()
-        .chain(routing.route_ports.keys().map(|&port| (PortTransport::Tcp, port)));
-    let ports = ports.map(|(transport, port)| {
+        .iter()
+        .map(|(key, live)| {
+            (*key, if live.is_loopback { Ipv4Addr::LOCALHOST.into() } else { options.port_ip })
+        })
+        .chain(routing.route_ports.keys().map(|&port| ((PortTransport::Tcp, port), options.port_ip)));
+    let ports = ports.map(|((transport, port), ip)| {
         let kind = if transport == PortTransport::Udp { ListenerKind::Udp } else { ListenerKind::Tcp };
-        (kind, Some((options.port_ip, port).into()))
+        (kind, Some(SocketAddr::new(ip, port)))
     });
     let all =
         [(ListenerKind::Http, options.http), (ListenerKind::Https, options.https)].into_iter().chain(ports);

@@ -59,6 +59,8 @@ impl AsRef<HttpRoute> for LiveRoute {
 
 /// A forwarded port in effect.
 pub struct LivePort {
+    /// See [`routes::PortRoute::is_loopback`].
+    pub is_loopback: bool,
     pub counters: Arc<TrafficCounters>,
     pub balancer: Balancer,
 }
@@ -118,7 +120,7 @@ impl TableCompiler {
             unrouted: self.counters(""),
         };
         for mut route in table.routes {
-            let LivePort { counters, balancer } =
+            let LivePort { counters, balancer, .. } =
                 self.balance(&route.app, &route.backends, PortTransport::Tcp, workers);
             if let Some(port) = route.port {
                 routing.route_ports.entry(port).or_insert(routing.routes.len());
@@ -129,7 +131,10 @@ impl TableCompiler {
                 .push(LiveRoute { settings: Arc::new(RouteSettings { route, counters }), balancer });
         }
         for port in table.ports {
-            let live = || self.balance(&port.app, &port.backends, port.transport, workers);
+            let live = || LivePort {
+                is_loopback: port.is_loopback,
+                ..self.balance(&port.app, &port.backends, port.transport, workers)
+            };
             routing.ports.entry((port.transport, port.port)).or_insert_with(live);
         }
         routing
@@ -152,7 +157,11 @@ impl TableCompiler {
             let slot = self.backends.entry((transport, address)).or_default();
             (weight.into(), revive(slot, || Backend::new(address, transport, workers)))
         });
-        LivePort { balancer: Balancer::new(backends.collect(), counters.total()), counters }
+        LivePort {
+            balancer: Balancer::new(backends.collect(), counters.total()),
+            counters,
+            is_loopback: false,
+        }
     }
 
     fn certificates(&mut self, certificates: BTreeMap<String, PemCertificate>) -> HostMap<Arc<CertifiedKey>> {

@@ -16,7 +16,7 @@ use master::context::keys::KeysError;
 use master::context::options::MasterOptions;
 use master::context::{CommandError, MasterContext};
 use master::dns_zone::{self, ZoneOutputs};
-use master::leader::{control_driver, problem_reporter};
+use master::leader::{control_driver, load_driver, problem_reporter};
 use master::quorum::membership::{self, Membership};
 use master::quorum::peers::{self, JoinError, PeerTransport, Peers, ReportForwarder};
 use master::quorum::{disk_reports, leader_probe};
@@ -170,6 +170,7 @@ impl Master {
         tasks.spawn(proposer::run(receivers.commands, cluster.clone(), log.clone(), shutdown.clone()));
         tasks.spawn(assign_cluster_id(cluster.clone(), shutdown.clone()));
         tasks.spawn(control_driver::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(load_driver::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(problem_reporter::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(route_certificates::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::volume_transfers::run(cluster.clone(), shutdown.clone()));
@@ -296,6 +297,7 @@ fn serve_dns(
         masters: Vec::new(),
     };
     let upstream = dns::Upstream::new(&cluster.options.forwarding, servers);
+    upstream.set_network_names(Arc::new(dns_zone::service_names::ServiceNames(cluster.clone())));
     // A master starts its DNS server once.
     let _ = cluster.dns_metrics.set(upstream.metrics().clone());
     let serve_stale = cluster.options.dns_stale;

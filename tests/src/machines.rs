@@ -99,6 +99,13 @@ impl TestMachine {
         Ok(())
     }
 
+    /// Stops its Engine, which ends the containers, and starts it again.
+    pub fn restart_engine(&mut self) -> anyhow::Result<()> {
+        self.engine.take().context("the machine has no Engine")?.stop()?;
+        self.start_engine()?;
+        self.wait_for_engine()
+    }
+
     fn wait_for_engine(&mut self) -> anyhow::Result<()> {
         let socket = self.docker_socket();
         let engine = self.engine.as_mut().context("the machine has no Engine")?;
@@ -216,7 +223,7 @@ impl SeparateMachines {
         let mut command = machine.command(programs_dir()?.join("clusterctl"));
         add_agent_args(&mut command, "auto", &Path::new(DISK).join("agent"), machine.ip, &masters);
         command.args(["--hostname", &machine.name, "--cpus", "8", "--mem", "8192"]);
-        command.args(["--no-resolver", "--gc-disk-headroom", "0"]).args(&self.agent_args);
+        command.args(["--gc-disk-headroom", "0"]).args(&self.agent_args);
         machine.agent = machine.start("agent", &mut command)?;
         Ok(())
     }

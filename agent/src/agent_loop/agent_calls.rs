@@ -107,6 +107,7 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
             volume_calls::answer(context.disk.volumes(), call, context.is_volume_in_use, body).await
         }
         AgentCall::MeasureVolumes => volume_calls::measure(context.disk.volumes(), body).await,
+        AgentCall::ProbeNetwork(machines) => crate::network::probe(machines).await,
         AgentCall::Store(key, call) => context.trees.answer(key, call, body).await,
         AgentCall::WriteFiles(at) => {
             let runtime = context.runtime.ok_or_else(|| not_running(&at.task))?;

@@ -359,6 +359,7 @@ impl AgentLoop {
             true => self.disk.volumes().path(&request.volume_key()),
             false => PathBuf::new(),
         };
+        let shared_volumes = self.disk.volumes().shared_directories(&request.shared_volumes);
         let LaunchRequest { task, runtime: kind, app, host_ports, devices, has_data, image, .. } = request;
         if kind == RuntimeKind::Process {
             // As with Mesos' executor, programs that a command starts have to be found.
@@ -382,6 +383,7 @@ impl AgentLoop {
             sandbox,
             volumes,
             has_data,
+            shared_volumes,
             image,
             resolvers,
             devices,

@@ -410,6 +410,11 @@ impl AgentLoop {
                     ingress.on_part(&part);
                 }
             }
+            ConnectionEvent::Message(MasterMessage::Network(part)) => {
+                if let Some(network) = self.network.as_mut().filter(|network| network.has_leader()) {
+                    network.on_part(&part);
+                }
+            }
             ConnectionEvent::Message(MasterMessage::CloseStream { stream }) => {
                 drop(self.task_streams.remove(&stream));
             }
@@ -457,10 +462,19 @@ impl AgentLoop {
         if let Some(ingress) = self.ingress.as_mut().filter(|ingress| ingress.has_leader()) {
             ingress.set_leader(None);
         }
+        if let Some(network) = self.network.as_mut().filter(|network| network.has_leader()) {
+            network.set_leader(None);
+        }
     }
 
-    /// Lets the supervisor of the ingress report to the leader, once a session is open.
-    pub(super) fn connect_ingress(&mut self) {
+    /// Lets the supervisors of the ingress and the network report to the leader, once a session is open.
+    pub(super) fn connect_supervisors(&mut self) {
+        if self.network.as_ref().is_some_and(|network| !network.has_leader())
+            && let Some(leader) = self.outgoing()
+            && let Some(network) = &mut self.network
+        {
+            network.set_leader(Some(leader));
+        }
         if self.ingress.as_ref().is_some_and(|ingress| !ingress.has_leader())
             && let Some(leader) = self.outgoing()
             && let Some(ingress) = &mut self.ingress

@@ -59,6 +59,7 @@ use crate::ingress_supervisor::{self, IngressHandle};
 use crate::monitoring::metrics;
 use crate::monitoring::usage::{MachineMeter, SentUsage, of_whole_tasks};
 use crate::monitoring::usage_history::UsageHistory;
+use crate::network::{self, NetworkHandle};
 use crate::options::{AgentOptions, DEFAULT_PORTS, IngressChoice, ResolverChoice, RuntimeChoice};
 use crate::resolver::{self, TaskResolver};
 use crate::runtimes::process::proc;
@@ -188,6 +189,7 @@ async fn run_with(
     if options.kill_tasks_on_exit {
         ingress_supervisor::stop(disk.root()).await;
         remove_tasks::remove_all_tasks(&registry, &disk).await;
+        network::remove(&options, registry.get(RuntimeKind::Docker)).await;
     }
     ended
 }
@@ -213,6 +215,7 @@ struct AgentLoop {
     registry: RuntimeRegistry,
     resolver: TaskResolver,
     ingress: Option<IngressHandle>,
+    network: Option<NetworkHandle>,
     core: Core,
     clock_jumps: JumpDetector,
     operations: Operations,
@@ -305,6 +308,10 @@ impl AgentLoop {
         let mut resolver =
             resolver::start(choice, &options.forwarding, last, bridge, standby, end.clone()).await;
         resolver.addresses.search = options.search_domains.clone();
+        let network = (!hollow)
+            .then(|| NetworkHandle::start(&options, registry.get(RuntimeKind::Docker), bridge))
+            .flatten();
+        network.iter().for_each(|network| resolver.set_network_names(network.names()));
         if let Some(address) = options.metrics {
             let served = metrics::serve(address, resolver.metrics().clone(), end.clone()).await;
             served.map_err(|source| AgentError::Metrics { address, source })?;
@@ -367,6 +374,7 @@ impl AgentLoop {
             registry,
             resolver,
             ingress,
+            network,
             core,
             clock_jumps: JumpDetector::new(std::time::Instant::now(), clock::now()),
             operations,
@@ -384,7 +392,7 @@ impl AgentLoop {
         let connect = self.leader.connect();
         self.perform(vec![connect])?;
         loop {
-            self.connect_ingress();
+            self.connect_supervisors();
             self.connect_leader_client();
             match self.next_action(&mut events).await {
                 LoopAction::Stop => {
@@ -422,6 +430,9 @@ impl AgentLoop {
                     self.maintain();
                     self.resolver.retry_bridge().await;
                     self.resolver.probe_bridge(self.registry.get(RuntimeKind::Docker));
+                    if let Some(network) = &self.network {
+                        network.set_docker(self.registry.get(RuntimeKind::Docker), self.registry.bridge);
+                    }
                     // The standby process may have been killed.
                     self.resolver.update_standby().await;
                 }
@@ -577,7 +588,8 @@ impl AgentLoop {
         let dns = self.resolver.condition(engine.dns, has_commands);
         let lacks_limits = self.registry.all().any(|runtime| !runtime.has_limits());
         let limits = engine.limits.or_else(|| lacks_limits.then(|| NO_LIMITS.to_owned()));
-        self.leader.set_conditions(MachineConditions { dns, limits, ..now });
+        let network = self.network.as_ref().and_then(NetworkHandle::problem);
+        self.leader.set_conditions(MachineConditions { dns, limits, network, ..now });
     }
 
     /// Rotates logs, checks disk limits and the machine, and deletes an unused image.

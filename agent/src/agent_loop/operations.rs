@@ -29,7 +29,7 @@ use tracing::{debug, info, warn};
 use super::agent_calls::ArrivedCall;
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
-use super::task_trees::{fetch_files, fetch_image};
+use super::task_trees::{fetch_files, fetch_image, seed_volumes};
 use crate::core::AgentIdentity;
 use crate::core::MeasuredMemory;
 use crate::core::checks::probe_spec::ProbeSpec;
@@ -222,6 +222,8 @@ impl Operations {
             with_room(collector.as_ref(), runtime.storage_dirs().first().map(PathBuf::as_path), pull).await?;
             let copy = || fetch_files(&*runtime, &launch, &trees, bytes_max, &progress);
             with_room(collector.as_ref(), Some(disk.root()), copy).await?;
+            let seed = || seed_volumes(&*runtime, &launch, &trees);
+            with_room(collector.as_ref(), Some(disk.root()), seed).await?;
             Ok(AgentEvent::Fetched(launch.task))
         });
         self.spawn(async move { drop(events.send(fetching.await).await) });
@@ -594,7 +596,7 @@ async fn make_sandbox(
     let (disk, app) = (disk.clone(), launch.app.clone());
     let (sandbox, volumes) = (launch.sandbox.clone(), launch.volumes.clone());
     let (task, may_change_runtime) = (launch.task.of_container(0), !launch.no_new_privs);
-    let part = launch.part.clone();
+    let (part, shared) = (launch.part.clone(), launch.shared_volumes.clone());
     let cancelled = CancellationToken::new();
     let _cancels = cancelled.clone().drop_guard();
     let making = move || -> io::Result<FetchUsers> {
@@ -611,6 +613,7 @@ async fn make_sandbox(
                 .try_for_each(|mount| disk.sandboxes().create_volume(&part.volumes, &mount.name))?;
         }
         disk.volumes().create(&volumes, &app, owner)?;
+        disk.volumes().create_shared(&app, &shared, owner)?;
         if app.has_persistent_volumes()
             && let Some(last) = disk.volumes().record_runtime(&volumes, kind, may_change_runtime)?
         {

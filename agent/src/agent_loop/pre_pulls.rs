@@ -60,6 +60,7 @@ impl AgentLoop {
         // What only a task needs: its data is in use, and its secrets were not sent.
         app.env.clear();
         app.secrets.clear();
+        app.shared_volumes.clear();
         app.container.iter_mut().for_each(|container| container.volumes.clear());
         let instance = InstanceId { owner: app.id.clone().into(), uuid: Uuid::new_v4() };
         let request = LaunchRequest {
@@ -73,6 +74,7 @@ impl AgentLoop {
             devices: Vec::new(),
             volumes: None,
             has_data: false,
+            shared_volumes: Vec::new(),
             image: None,
             instance: None,
         };

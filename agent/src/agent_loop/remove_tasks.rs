@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use spec::protocol::KILL_GRACE_MILLIS;
+use spec::runtime::RuntimeKind;
 use tracing::{info, warn};
 
 use super::{AgentError, RuntimeRegistry, open};
 use crate::options::AgentOptions;
 use crate::storage::data_dir::DataDir;
 use crate::task::{ObservedTask, RunStatus, Runtime, Signal};
-use crate::{ingress_supervisor, standby};
+use crate::{ingress_supervisor, network, standby};
 
 /// Time between SIGTERM and SIGKILL, whatever `taskKillGracePeriodSeconds` says: `clusterctl dev` waits for it
 /// when it ends.
@@ -27,6 +28,7 @@ pub async fn remove_everything(options: AgentOptions) -> Result<(), AgentError> 
     ingress_supervisor::stop(disk.root()).await;
     let registry = RuntimeRegistry::detect(&options, &identity.data_dir_id.to_string(), disk.root()).await;
     if remove_all_tasks(&registry, &disk).await && !has_missing_runtime(&registry, &disk)? {
+        network::remove(&options, registry.get(RuntimeKind::Docker)).await;
         return Ok(());
     }
     Err(AgentError::TasksLeft(disk.root().to_owned()))

@@ -1,4 +1,5 @@
-//! The steps of a launch that take something from the cluster's store: a pushed image, and `files`.
+//! The steps of a launch that take something from the cluster's store: a pushed image, `files`, and the first content of
+//! shared volumes.
 
 use std::io;
 
@@ -8,7 +9,7 @@ use spec::runtime::RuntimeKind;
 use transfer::TransferBody;
 
 use crate::sandbox::FetchUsers;
-use crate::sandbox::task_files::write_files;
+use crate::sandbox::task_files::{needs_seed, write_files, write_seed};
 use crate::task::{FilesUser, LaunchSpec, ProgressFn, Runtime, RuntimeError};
 use crate::trees::TreeCache;
 
@@ -63,12 +64,39 @@ pub(super) async fn fetch_files(
             let user = of_image.map_or_else(|| user_of_machine(kind, user.as_deref()), Ok)?;
             write_files(&sandbox, &files, position, &found.tree, user, &mut &found)
         };
-        let written = tokio::task::spawn_blocking(write).await;
-        written
-            .unwrap_or_else(|error| Err(io::Error::other(error)))
-            .map_err(|error| failure(&error, &what))?;
+        blocking(write).await.map_err(|error| failure(&error, &what))?;
     }
     Ok(())
+}
+
+/// Writes its `tree` into each shared volume of a launch that has one and is empty.
+pub(super) async fn seed_volumes(
+    runtime: &dyn Runtime,
+    launch: &LaunchSpec,
+    trees: &TreeCache,
+) -> Result<(), RuntimeError> {
+    for (mount, place) in launch.shared_mounts() {
+        let Some(tree) = mount.tree else { continue };
+        let what = format!("the first content of the volume {}", mount.name);
+        let (place, kind, user) = (place.clone(), runtime.kind(), launch.app.user.clone());
+        let asked = place.clone();
+        let is_due = blocking(move || needs_seed(&asked)).await.map_err(|error| failure(&error, &what))?;
+        if is_due {
+            let of_image = runtime.files_user(launch).await?;
+            let found =
+                trees.fetch(launch.app.id.as_str(), tree).await.map_err(|error| failure(&error, &what))?;
+            let write = move || {
+                let user = of_image.map_or_else(|| user_of_machine(kind, user.as_deref()), Ok)?;
+                write_seed(&place, &found.tree, user, &mut &found)
+            };
+            blocking(write).await.map_err(|error| failure(&error, &what))?;
+        }
+    }
+    Ok(())
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
 /// Returns the owner of the sandbox.

@@ -17,7 +17,7 @@ use spec::protocol::{
 };
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::volumes::{SharedCopy, VolumeKey};
 
 use super::Core;
 use super::effect::Effect;
@@ -78,6 +78,9 @@ pub struct TaskCheckpoint {
     /// Its persistent volumes, if they do not follow from its id.
     #[serde(default)]
     pub volumes: Option<VolumeKey>,
+    /// Its shared volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_volumes: Vec<SharedCopy>,
     /// When the masters have placed it, if they have said so.
     #[serde(default)]
     pub staged_at: Option<Timestamp>,
@@ -121,7 +124,7 @@ impl Core {
             (task.report.exit, task.report.fault) = (checkpoint.exit, checkpoint.fault);
             task.has_disk_limit = checkpoint.has_disk_limit;
             task.has_rights = checkpoint.has_rights;
-            task.set_extras(checkpoint.image, checkpoint.peers);
+            task.set_extras(checkpoint.image, checkpoint.peers, checkpoint.shared_volumes);
             (task.identity, task.term_at) = (checkpoint.identity, checkpoint.term_at);
             (task.devices, task.volumes) = (checkpoint.devices.into(), checkpoint.volumes.map(Box::new));
             (task.staged_at, task.kill_reason) = (checkpoint.staged_at, checkpoint.kill_reason);

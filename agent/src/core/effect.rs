@@ -15,7 +15,7 @@ use spec::protocol::{GangPeers, InstanceIdentity, TaskRights};
 use spec::runtime::RuntimeKind;
 use spec::template::TemplateContainer;
 use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::volumes::{SharedCopy, VolumeKey};
 
 use super::checkpoint::TaskCheckpoint;
 use crate::core::leader::discovery::ConnectAttempt;
@@ -84,6 +84,8 @@ pub struct LaunchRequest {
     pub volumes: Option<VolumeKey>,
     /// Whether its persistent volumes have to exist already, since an earlier task has run with them.
     pub has_data: bool,
+    /// Its shared volumes.
+    pub shared_volumes: Vec<SharedCopy>,
     /// The image to run, whatever its tag means now.
     pub image: Option<Box<ImagePin>>,
     /// The definition of the whole task, if this is one of its containers. Ports and devices are those of the whole task.

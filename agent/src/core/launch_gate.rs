@@ -19,7 +19,7 @@ use std::ops::Bound;
 
 use spec::app::App;
 use spec::devices::DeviceId;
-use spec::ids::{InstanceId, Owner, TaskId};
+use spec::ids::{AppId, InstanceId, Owner, TaskId};
 use spec::limits::{FETCHES_MAX, FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 use spec::protocol::TaskState;
 use spec::resources::Resources;
@@ -46,7 +46,8 @@ pub(super) struct HeldResources {
 /// Whether each launch of the app fetches something. A missing image is only noticed when a task is started.
 pub(super) fn fetches_always(app: &App) -> bool {
     let docker = app.container.as_ref().and_then(|container| container.docker.as_ref());
-    !app.fetch.is_empty() || !app.files.is_empty() || docker.is_some_and(|docker| docker.force_pull_image)
+    let has_files = !app.files.is_empty() || app.shared_volumes.iter().any(|volume| volume.tree.is_some());
+    !app.fetch.is_empty() || has_files || docker.is_some_and(|docker| docker.force_pull_image)
 }
 
 impl LocalTask {
@@ -91,7 +92,11 @@ impl LocalTask {
         // A task whose definition is unknown may have volumes.
         let has_volumes = self.app.as_ref().is_none_or(|app| app.has_persistent_volumes());
         let volumes = has_volumes.then(|| Exclusive::Volumes(self.volume_key()));
-        ports.chain(devices).chain(volumes)
+        let stops_first =
+            |app: &App| !app.shared_volumes.is_empty() && app.upgrade_strategy.maximum_over_capacity == 0.0;
+        let shared =
+            self.app.as_deref().filter(|app| stops_first(app)).map(|app| Exclusive::Shared(app.id.clone()));
+        ports.chain(devices).chain(volumes).chain(shared)
     }
 }
 
@@ -102,6 +107,8 @@ enum Exclusive {
     Device(DeviceId),
     /// The persistent volumes of an instance.
     Volumes(VolumeKey),
+    /// The shared volumes of an app whose old tasks end before new ones start.
+    Shared(AppId),
 }
 
 impl fmt::Display for Exclusive {
@@ -110,6 +117,7 @@ impl fmt::Display for Exclusive {
             Self::Port(port) => write!(f, "port {port}"),
             Self::Device(device) => write!(f, "device {device}"),
             Self::Volumes(_) => f.write_str("the volumes of its instance"),
+            Self::Shared(_) => f.write_str("the shared volumes of its app"),
         }
     }
 }

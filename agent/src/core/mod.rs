@@ -414,13 +414,13 @@ impl Core {
 
     /// The keys under which the tasks of this agent may have persistent volumes.
     pub fn volumes_in_use(&self) -> BTreeSet<VolumeKey> {
-        self.tasks.values().map(|task| task.volume_key()).collect()
+        self.tasks.values().flat_map(|task| task.volume_keys()).collect()
     }
 
     /// Whether a task of this instance, or with these volumes, may still run.
     pub fn may_write_to(&self, volumes: &VolumeKey, instance: &spec::ids::InstanceId) -> bool {
         let mut running = self.tasks.values().filter(|task| !task.has_ended() || task.may_run);
-        running.any(|task| task.id().instance == *instance || task.volume_key() == *volumes)
+        running.any(|task| task.id().instance == *instance || task.volume_keys().any(|key| key == *volumes))
     }
 
     /// The tasks that may have files on this machine, and the keys under which they may have persistent volumes.

@@ -256,6 +256,7 @@ impl ConditionMonitor {
             memory: self.memory.clone(),
             dns: None,
             limits: None,
+            network: None,
             processes: self.processes.as_ref().map(|(_, text)| text.clone()),
         }
     }

@@ -72,7 +72,8 @@ pub fn environment(input: &EnvInput<'_>) -> BTreeMap<String, String> {
     }
     let mut prefixed = ports(&task_ports);
     prefixed.insert("HOST".to_owned(), input.hostname.to_owned());
-    env.extend(prefixed.into_iter().map(|(name, value)| (format!("{}{name}", input.prefix), value)));
+    let prefixed = prefixed.into_iter().filter(|_| !input.app.plain_env);
+    env.extend(prefixed.map(|(name, value)| (format!("{}{name}", input.prefix), value)));
     env.extend(own);
     env
 }

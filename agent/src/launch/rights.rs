@@ -52,7 +52,7 @@ pub(crate) fn apply(
     let mut violations = rights.policy.violations(&request.app);
     violations.extend(rights.policy.raised_limits(&request.app));
     violations.extend(rights.policy.joined_containers(&request.app));
-    violations.extend(rights.policy.taken_names(&request.app));
+    violations.extend(rights.policy.taken_names_since_0_4(&request.app));
     violations.extend(rights.policy.changed_mounts(&request.app));
     violations.extend(rights.policy.many_log_files(&request.app));
     if let Some(violation) = violations.into_iter().next() {
@@ -346,6 +346,7 @@ mod tests {
             devices: Vec::new(),
             volumes: None,
             has_data: false,
+            shared_volumes: Vec::new(),
             image: None,
             instance: None,
         }

@@ -207,7 +207,7 @@ fn is_missing_loopback(address: IpAddr) -> bool {
 
 /// Runs a command in the task. Notes in `has_started` when the runtime has started it.
 async fn exec(
-    command: &str,
+    command: &[String],
     task: &TaskId,
     runtime: &dyn Runtime,
     has_started: &mut bool,

@@ -263,7 +263,7 @@ async fn each_kind_of_probe_has_its_result() {
     assert_eq!(probed(ProbeAction::Connect(listener.local_addr().unwrap())).await, ProbeResult::Passed(None));
     assert_eq!(cause(probed(ProbeAction::Impossible("no port".into())).await), "no port");
     let simulated = "the task is simulated and runs no commands";
-    assert_eq!(cause(probed(ProbeAction::Command("true".into())).await), simulated);
+    assert_eq!(cause(probed(ProbeAction::Command(vec!["true".into()])).await), simulated);
     assert_eq!(probed(ProbeAction::AlwaysPasses).await, ProbeResult::Passed(None));
 }
 

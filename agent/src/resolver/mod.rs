@@ -150,6 +150,11 @@ impl TaskResolver {
         self.upstream.metrics()
     }
 
+    /// Has the names of the cluster network answered, too.
+    pub(crate) fn set_network_names(&self, names: Arc<dyn dns::NetworkNames>) {
+        self.upstream.set_network_names(names);
+    }
+
     /// Returns what the agent needs to find names of the cluster itself. `None` before it has been in one.
     pub fn cluster_names(&self) -> Option<ClusterNames> {
         let cluster = self.cluster.borrow().clone()?;

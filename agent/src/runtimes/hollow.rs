@@ -313,6 +313,7 @@ mod tests {
             devices: Vec::new(),
             has_raw_sockets: true,
             has_data: false,
+            shared_volumes: Vec::new(),
             image: None,
             no_new_privs: false,
             part: None,

@@ -1,14 +1,45 @@
-//! Writes a task's copies of `files` into its sandbox.
+//! Writes a task's copies of `files` into its sandbox, and the first content of a shared volume.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::{fs, io};
 
 use blobs::{BlockSource, Tree, TreeEntry, TreeEntryKind, WriteOptions};
 use spec::app::TaskFiles;
 use spec::protocol::LogFile;
 
 use super::log::written_names;
-use crate::task::FilesUser;
+use crate::task::{FilesUser, SharedDirectory};
+
+/// A file beside a shared volume while its first content is incomplete. No volume can have this name.
+const SEEDING: &str = ".seeding";
+
+/// Whether a shared volume is empty, or has only a part of its first content.
+pub(crate) fn needs_seed(place: &SharedDirectory) -> io::Result<bool> {
+    // In this order, since the marker is there before the first file and until after the last.
+    Ok(fs::read_dir(place.path())?.next().is_none() || place.parent.join(SEEDING).try_exists()?)
+}
+
+/// Writes the first content of a shared volume, unless another task has done so meanwhile.
+pub(crate) fn write_seed(
+    place: &SharedDirectory,
+    tree: &Tree,
+    user: FilesUser,
+    source: &mut impl BlockSource,
+) -> io::Result<()> {
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _held = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    if tree.is_file() {
+        return Err(io::Error::other("its source has to be a directory"));
+    }
+    if !needs_seed(place)? {
+        return Ok(());
+    }
+    fs::write(place.parent.join(SEEDING), "")?;
+    let files = TaskFiles { target: place.name.clone(), tree: tree.id(), read_only: false };
+    write_files(&place.parent, &files, 0, tree, user, source)?;
+    fs::remove_file(place.parent.join(SEEDING))
+}
 
 /// Adds the copy of the entry at this position of `files` to a sandbox. It replaces files of the same names.
 pub(crate) fn write_files(
@@ -61,7 +92,6 @@ fn in_sandbox(files: &TaskFiles, position: usize, tree: &Tree, user: FilesUser) 
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     use blobs::ScanMode;

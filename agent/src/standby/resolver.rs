@@ -61,6 +61,7 @@ impl StandbyResolver {
         let own: Vec<SocketAddr> = own.iter().map(|sockets| SocketAddr::new(sockets.ip, 53)).collect();
         let servers = dns::ClusterServers { own, masters: self.masters.clone() };
         let upstream = Upstream::new(&self.forwarding, move || servers.clone());
+        upstream.set_network_names(crate::network::saved_names(data_dir));
         let cluster = ServedCluster { id: self.cluster, domain: self.domain };
         let answers = data_dir.join(ANSWERS_FILE);
         let last = LastAnswers::read(&answers);

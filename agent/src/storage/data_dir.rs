@@ -488,6 +488,7 @@ pub(crate) mod tests {
             devices: vec!["GPU-1".into()],
             volumes: None,
             staged_at: None,
+            shared_volumes: Vec::new(),
             kill_reason: "".into(),
             health: Vec::new(),
             readiness: Vec::new(),

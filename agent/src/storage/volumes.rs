@@ -9,10 +9,10 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
 
 use ring::digest;
-use spec::app::App;
+use spec::app::{App, SharedVolume};
 use spec::hex;
 use spec::runtime::RuntimeKind;
-use spec::volumes::VolumeKey;
+use spec::volumes::{SharedCopy, VolumeKey};
 use system::files;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +21,7 @@ use crate::host::user::NUMBERS;
 use crate::host::user::UnixUser;
 use crate::runtimes::docker::remove_if_denied;
 use crate::sandbox::ConfinedDir;
+use crate::task::SharedDirectory;
 
 /// The directory of all volumes, in the agent's data directory.
 pub(crate) const DIR: &str = "volumes";
@@ -75,15 +76,51 @@ impl Volumes {
             if !matches!(Path::new(path).components().collect::<Vec<_>>()[..], [Component::Normal(_)]) {
                 return Err(io::Error::other(format!("volume `{path}`: its path must be a single name")));
             }
-            files::make_dir(&self.root, files::PRIVATE)?;
-            files::make_dir(directory, files::PRIVATE)?;
-            let volume = directory.join(path);
-            match fs::create_dir(&volume) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
-                created => created?,
+            self.create_one(directory, path, owner)?;
+        }
+        Ok(())
+    }
+
+    fn create_one(&self, directory: &Path, name: &str, owner: Option<&UnixUser>) -> io::Result<()> {
+        files::make_dir(&self.root, files::PRIVATE)?;
+        files::make_dir(directory, files::PRIVATE)?;
+        let volume = directory.join(name);
+        match fs::create_dir(&volume) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            created => created?,
+        }
+        fs::set_permissions(&volume, fs::Permissions::from_mode(MODE))?;
+        owner.map_or(Ok(()), |owner| owner.chown(&volume))
+    }
+
+    /// Returns where these shared volumes are.
+    pub fn shared_directories(&self, copies: &[SharedCopy]) -> Vec<SharedDirectory> {
+        let places = copies.iter().filter_map(|SharedCopy { key, has_data }| {
+            let name = key.shared_name().filter(|name| SharedVolume::is_name(name))?.to_owned();
+            Some(SharedDirectory { name, parent: self.path(key), has_data: *has_data })
+        });
+        places.collect()
+    }
+
+    /// Creates the new shared volumes of an app at these places. Fails if one that should have data is not there.
+    pub fn create_shared(
+        &self,
+        app: &App,
+        places: &[SharedDirectory],
+        owner: Option<&UnixUser>,
+    ) -> io::Result<()> {
+        for SharedVolume { name, .. } in &app.shared_volumes {
+            let place = places.iter().find(|place| place.name == *name);
+            let place =
+                place.ok_or_else(|| io::Error::other(format!("its shared volume {name} was deleted")))?;
+            if place.has_data && !place.path().try_exists()? {
+                return Err(io::Error::other(format!(
+                    "its shared volume {name} is missing: mount its disk or put back {}, or restore a backup. To go on without the \
+                     data, remove its apps and then the volume",
+                    place.path().display()
+                )));
             }
-            fs::set_permissions(&volume, fs::Permissions::from_mode(MODE))?;
-            owner.map_or(Ok(()), |owner| owner.chown(&volume))?;
+            self.create_one(&place.parent, name, owner)?;
         }
         Ok(())
     }

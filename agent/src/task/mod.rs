@@ -4,6 +4,7 @@
 //! called, and lists the tasks that exist. Tasks outlive the agent: they are found again by files on disk or
 //! by the labels of containers.
 
+mod container_network;
 pub mod task_key;
 pub mod timed_log;
 
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use spec::app::{App, VolumeMount};
+use spec::app::{App, SharedVolume, VolumeMount};
 use spec::devices::DeviceId;
 use spec::exec::TerminalSize;
 use spec::fault::TaskFault;
@@ -33,6 +34,8 @@ use spec::time::Timestamp;
 use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 
 use crate::host::{machine, reserve_files};
+
+pub use container_network::{CLUSTER_BRIDGE, ContainerNetwork};
 
 /// Everything needed to start one task.
 #[derive(Clone, Debug)]
@@ -57,6 +60,8 @@ pub struct LaunchSpec {
     pub volumes: PathBuf,
     /// Whether these volumes have been used before, so that they must not be created again.
     pub has_data: bool,
+    /// Where its shared volumes are.
+    pub shared_volumes: Vec<SharedDirectory>,
     /// The image to run, whatever its tag means now.
     pub image: Option<Box<ImagePin>>,
     /// DNS servers for the task.
@@ -70,6 +75,29 @@ pub struct LaunchSpec {
     pub no_new_privs: bool,
     /// What else a container needs that is one of several in its task.
     pub part: Option<Box<TaskPart>>,
+}
+
+/// The place of a shared volume on this machine.
+#[derive(Clone, Debug)]
+pub struct SharedDirectory {
+    /// Its name in the definition.
+    pub name: String,
+    /// The directory that contains it under that name.
+    pub parent: PathBuf,
+    /// Whether it has been used before, so that it must not be created again.
+    pub has_data: bool,
+}
+
+impl SharedDirectory {
+    /// Returns the directory of the volume.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.parent.join(&self.name)
+    }
+
+    /// Returns what a mount shows of the volume.
+    pub(crate) fn source(&self, mount: &SharedVolume) -> PathBuf {
+        mount.sub_path.iter().fold(self.path(), |path, part| path.join(part))
+    }
 }
 
 /// What the definition of one container does not say of its place in a task with several.
@@ -92,6 +120,12 @@ pub struct TaskPart {
 }
 
 impl LaunchSpec {
+    /// Returns its mounts of shared volumes, each with the place of the volume.
+    pub(crate) fn shared_mounts(&self) -> impl Iterator<Item = (&SharedVolume, &SharedDirectory)> {
+        let place = |name: &str| self.shared_volumes.iter().find(|place| place.name == name);
+        self.app.shared_volumes.iter().filter_map(move |mount| Some((mount, place(&mount.name)?)))
+    }
+
     /// Returns its mounts of ephemeral volumes, each with the directory on the machine.
     pub(crate) fn ephemeral_mounts(&self) -> impl Iterator<Item = (PathBuf, &VolumeMount)> {
         self.part
@@ -317,10 +351,9 @@ impl ExecSession {
     }
 }
 
-/// Returns the request to run a shell command in a task.
-pub(crate) fn shell_request(task: &TaskId, command: &str) -> OpenExec {
-    let command = ["/bin/sh", "-c", command].map(str::to_owned).to_vec();
-    OpenExec { stream: 0, task: task.clone(), command, terminal: None, has_input: false }
+/// Returns the request to run the program of a check in a task.
+pub(crate) fn check_request(task: &TaskId, command: &[String]) -> OpenExec {
+    OpenExec { stream: 0, task: task.clone(), command: command.to_vec(), terminal: None, has_input: false }
 }
 
 /// What a command writes, and how it ends.
@@ -393,6 +426,16 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// The file of the network namespace of any task that runs behind the default bridge.
     async fn bridge_namespace(&self) -> Option<PathBuf> {
         None
+    }
+
+    /// Sets how containers join the cluster network, and creates or repairs what they need for it.
+    async fn set_container_network(&self, _network: ContainerNetwork) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Removes what was created for the network of this cluster.
+    async fn remove_container_networks(&self, _cluster: uuid::Uuid) -> Result<(), String> {
+        Ok(())
     }
 
     /// Lists every task of this agent that exists, running or ended, and is not removed yet.
@@ -470,12 +513,12 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Runs a shell command inside the task's container or environment. Returns its exit code, and the last line that it has
     /// written; empty if there is none. When the future is dropped, the command is killed.
     async fn exec(&self, task: &TaskId, command: &str) -> Result<(i32, String), RuntimeError> {
-        self.start_check(task, command).await?.last_line().await
+        self.start_check(task, &["/bin/sh", "-c", command].map(str::to_owned)).await?.last_line().await
     }
 
-    /// Starts a shell command as [`Self::exec`] does, for a caller that has to know whether it has started.
-    async fn start_check(&self, task: &TaskId, command: &str) -> Result<ExecSession, RuntimeError> {
-        self.open_exec(&shell_request(task, command)).await
+    /// Starts a program as [`Self::exec`] starts the shell, for a caller that has to know whether it has started.
+    async fn start_check(&self, task: &TaskId, command: &[String]) -> Result<ExecSession, RuntimeError> {
+        self.open_exec(&check_request(task, command)).await
     }
 
     /// Starts a command of a client inside the task's container or environment, with the rights of the task.

@@ -165,7 +165,10 @@ pub struct PolicyArgs {
     /// Allow routes to take this TCP or UDP port on the ingress machines, or a range such as 10000-10100; * allows all.
     #[arg(long, value_name = "PORT")]
     pub route_port: Vec<String>,
-    /// Replace the lists of these six options instead of adding to them. '' is an empty list.
+    /// Let the containers of this top-level group connect to the group's containers on the cluster network; * allows all.
+    #[arg(long, value_name = "GROUP")]
+    pub reachable_from: Vec<String>,
+    /// Replace the lists of these seven options instead of adding to them. '' is an empty list.
     #[arg(long)]
     pub replace: bool,
     /// Highest `priority` that apps, pods and jobs in the group may have; `none` removes the limit.

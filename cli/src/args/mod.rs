@@ -3,6 +3,7 @@
 mod access;
 mod agents;
 mod array;
+mod compose;
 mod copy;
 mod daemon;
 mod framework;
@@ -11,6 +12,7 @@ mod jobs;
 mod machine;
 mod masters;
 mod names;
+mod network;
 mod quotas;
 mod routes;
 mod run;
@@ -26,6 +28,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use scheduler::api::EVENT_TYPES;
 use spec::time::Timestamp;
 
+pub use self::compose::{ComposeVerb, ConfigFormat, ProjectArgs, UpArgs};
 pub use self::routes::{AcmeVerb, RoutesArgs};
 pub use access::{
     AuditArgs, CreateTokenArgs, LoginArgs, PolicyArgs, PolicyVerb, SecretVerb, TokenRole, TokenVerb,
@@ -39,6 +42,7 @@ pub use jobs::JobsArgs;
 pub use machine::{InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT};
 pub use masters::{BackupArgs, MastersVerb, RecoverArgs, RestoreArgs};
 pub use names::{ForwardArgs, MesosDnsArgs, ZoneArgs};
+pub use network::NetworkVerb;
 pub use quotas::{QuotaArgs, QuotaVerb};
 pub use run::RunArgs;
 pub use spec::protocol::LogFile;
@@ -169,6 +173,17 @@ A master that lost its data directory joins again under its old name and replace
                       stops waiting (130), but the deployment continues."
     )]
     Deploy(DeployArgs),
+    /// Run a Docker Compose project on the cluster.
+    #[command(
+        after_help = "Example:\n  clusterctl compose up\n  clusterctl compose -f compose.yaml -f production.yaml -p shop up\n\nThe \
+                      project becomes a group and each service an app, so all other subcommands work on them."
+    )]
+    Compose {
+        #[command(flatten)]
+        project: ProjectArgs,
+        #[command(subcommand)]
+        verb: ComposeVerb,
+    },
     /// Apply the JSON and YAML files in a folder and wait until they are deployed.
     #[command(
         after_help = "Example:\n  clusterctl apply shop --plan\n  clusterctl apply shop --prune\n\nThe files hold \
@@ -418,6 +433,12 @@ A master that lost its data directory joins again under its old name and replace
         #[command(subcommand)]
         verb: CaVerb,
     },
+    /// Show, enable or test the private network between containers, and its service addresses.
+    #[command(after_help = "Example:\n  clusterctl network enable")]
+    Network {
+        #[command(subcommand)]
+        verb: Option<NetworkVerb>,
+    },
     /// Get certificates for routes automatically, from Let's Encrypt or another ACME authority.
     #[command(after_help = "Example:\n  clusterctl acme enable --email ops@example.com")]
     Acme {
@@ -504,6 +525,9 @@ An app in /shop gets it as an environment variable with
         /// Its options, as JSON.
         options: String,
     },
+    /// Serve the tunnel of the cluster network on a machine whose kernel has no WireGuard; started by the agent.
+    #[command(hide = true)]
+    WireguardTunnel { interface: String, control_socket: PathBuf },
 }
 
 /// Options of verbs that list something.
@@ -534,7 +558,7 @@ pub struct WaitArgs {
 #[derive(Debug, Args)]
 pub struct DeployArgs {
     /// JSON or YAML file with an app, a pod, a group, or an array of apps and pods; - reads standard input. A group is replaced:
-    /// if the file lists its apps or groups, the others are removed.
+    /// if the file lists its apps or groups, the others are removed. A Compose file is deployed as by `clusterctl compose up`.
     pub file: String,
     #[command(flatten)]
     pub change: ChangeArgs,

@@ -59,6 +59,9 @@ pub enum VolumesVerb {
         #[arg(long)]
         detach: bool,
     },
+    /// Delete a shared volume with its data. No app may mount it.
+    #[command(after_help = "Example:\n  clusterctl volumes remove /shop/db_data")]
+    Remove(VolumeArg),
     /// Stop a backup, a restore or a move. The data stays as it is.
     #[command(after_help = "Example:\n  clusterctl volumes cancel /db")]
     Cancel(VolumeArg),
@@ -71,7 +74,7 @@ pub enum VolumesVerb {
 
 #[derive(Debug, Args)]
 pub struct VolumeArg {
-    /// The id of an app or a job with one instance, or the id of a volume as `clusterctl volumes` shows it.
+    /// The id of an app or a job with one instance, the path of a shared volume, or the id of a volume as `clusterctl volumes` shows it.
     #[arg(value_name = "APP|VOLUME")]
     pub volume: String,
 }

@@ -11,7 +11,11 @@ use super::settings::verb_place;
 /// Verbs of other programs, with what takes their place.
 const FOREIGN_VERBS: &[(&[&str], &str)] = &[
     (&["ps", "ls", "list", "get"], "`clusterctl apps` lists apps, and `clusterctl tasks` their tasks"),
-    (&["up", "create", "update", "set"], "`clusterctl deploy FILE` creates or changes apps"),
+    (
+        &["up"],
+        "`clusterctl compose up` runs a Compose project, and `clusterctl deploy FILE` creates or changes apps",
+    ),
+    (&["create", "update", "set"], "`clusterctl deploy FILE` creates or changes apps"),
     (&["plan", "diff", "validate"], "`clusterctl deploy FILE --plan` shows what would change"),
     (
         &["down", "rm", "delete", "purge"],

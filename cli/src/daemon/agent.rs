@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use agent::options::{AgentOptions, CapacityOptions, HollowOptions, ResolverChoice, RuntimeChoice};
+use agent::options::{
+    AgentOptions, CapacityOptions, HollowOptions, NetworkChoice, ResolverChoice, RuntimeChoice,
+};
 use anyhow::{Context, ensure};
 use system::open_files;
 use tokio::net::lookup_host;
@@ -140,6 +142,7 @@ fn options(args: AgentArgs, masters: Vec<SocketAddr>) -> anyhow::Result<AgentOpt
         usage_interval: args.usage_interval,
         resolver: resolver(args.no_resolver, args.resolver_ip),
         standby_process: true,
+        network: Some(NetworkChoice::Auto),
         forwarding: forward_settings(&args.forwarding, None)?,
         search_domains: args.search.domains,
         metrics: args.metrics,

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use agent::options::{AgentOptions, CapacityOptions, IngressChoice, parse_ports};
+use agent::options::{AgentOptions, CapacityOptions, IngressChoice, NetworkChoice, parse_ports};
 use anyhow::{Context, ensure};
 use dns::ForwardSettings;
 use futures_util::future::{join_all, select_all};
@@ -83,9 +83,16 @@ async fn run_cluster(
     } else {
         None
     };
+    let has_network = agent::network::is_available();
     for (number, ports) in (0..).zip(ports) {
         let join_token = token.clone();
-        let options = AgentOptions { join_token, ..agent_options(args, ports, data_dir, number, &masters)? };
+        let network = Some(match (has_network, number) {
+            (true, 0) => NetworkChoice::Auto,
+            (true, _) => NetworkChoice::Shared,
+            (false, _) => NetworkChoice::PerGroup,
+        });
+        let options =
+            AgentOptions { join_token, network, ..agent_options(args, ports, data_dir, number, &masters)? };
         agents.spawn(agent::agent_loop::run(options, shutdown.clone()));
     }
     let failed = select_all(masters.iter().map(|master| Box::pin(master.failed())));
@@ -219,6 +226,7 @@ fn master_setup(
             join_token,
             socket: args.tls.then(|| data_dir.master_dir(number).join(tls::SOCKET_FILE)),
             docs: docs_file,
+            is_network_on_demand: true,
             routing_scope: if has_ingress(args) {
                 RoutingScope::WithLocalhost
             } else {

@@ -17,7 +17,12 @@ const DEV_HTTPS_PORT: u16 = 7443;
 pub fn of_agent(args: &AgentArgs) -> anyhow::Result<IngressChoice> {
     let given = args.ingress_http.or(args.ingress_https);
     if !args.ingress && given.is_none() && !args.ingress_access_log {
-        return Ok(IngressChoice::Off);
+        // Several agents on one machine have addresses of the loopback interface.
+        let port_ip = if args.ip.is_loopback() { args.ip } else { Ipv4Addr::UNSPECIFIED.into() };
+        return Ok(match args.runtime {
+            RuntimeArg::Hollow => IngressChoice::Off,
+            _ => IngressChoice::OnDemand(IngressOptions { port_ip, ..IngressOptions::default() }),
+        });
     }
     // Whoever names one address does not mean all addresses for the other protocol.
     let at = |port| SocketAddr::new(given.map_or(Ipv4Addr::UNSPECIFIED.into(), |given| given.ip()), port);
@@ -75,11 +80,13 @@ mod tests {
             choice(&format!("agent --masters m:1 --data-dir d --ip 10.0.0.1 {flags}")).map(|choice| {
                 match choice {
                     IngressChoice::Process(it) => format!("{} {}", it.http.unwrap(), it.https.unwrap()),
+                    IngressChoice::OnDemand(it) => format!("published ports on {}", it.port_ip),
                     other => format!("{other:?}"),
                 }
             })
         };
-        assert_eq!(addresses("").unwrap(), "Off");
+        assert_eq!(addresses("").unwrap(), "published ports on 0.0.0.0");
+        assert_eq!(addresses("--runtime hollow").unwrap(), "Off");
         assert_eq!(addresses("--ingress").unwrap(), "0.0.0.0:80 0.0.0.0:443");
         assert_eq!(addresses("--ingress-https 10.0.0.1:8443").unwrap(), "10.0.0.1:80 10.0.0.1:8443");
         assert!(

@@ -57,6 +57,7 @@ pub async fn run(args: MasterArgs) -> anyhow::Result<ExitCode> {
             docs: docs_file,
             label: args.rest.label,
             routing_scope: scheduler::state::RoutingScope::Declared,
+            is_network_on_demand: false,
         },
         data_dir: args.data_dir,
         start: start(args.bootstrap, args.join),

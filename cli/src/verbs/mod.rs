@@ -10,6 +10,7 @@ mod access;
 mod apps;
 mod changes;
 mod cluster;
+mod compose;
 mod containers;
 pub mod ids;
 mod jobs;
@@ -28,13 +29,13 @@ use client::MasterClient;
 use self::access::{login, tokens};
 use self::apps::{deployments, status};
 use self::changes::{apply, deploy};
-use self::cluster::{agents, backup, ca, events, masters, quotas, volumes};
+use self::cluster::{agents, backup, ca, events, masters, network, quotas, volumes};
 use self::listing::{read_known, show};
 use self::tasks::{exec, top};
 use self::uploads::images;
 use crate::args::{
-    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, DeploymentsArgs, ImagesVerb, JobsArgs, MastersVerb, Output,
-    PolicyVerb, QueueArgs, QuotaVerb, TokenVerb, Verb, VolumesVerb,
+    AcmeVerb, AgentsVerb, CaVerb, ClientArgs, ComposeVerb, DeploymentsArgs, ImagesVerb, JobsArgs,
+    MastersVerb, NetworkVerb, Output, PolicyVerb, QueueArgs, QuotaVerb, TokenVerb, Verb, VolumesVerb,
 };
 use crate::connection;
 use crate::host::ended_by_signal::StopSignals;
@@ -93,6 +94,7 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Tasks { .. }
         | Verb::Top
         | Verb::Routes(_)
+        | Verb::Network { verb: None | Some(NetworkVerb::Status | NetworkVerb::Check) }
         | Verb::Acme { verb: AcmeVerb::Show }
         | Verb::Queue(QueueArgs { retry: None, .. })
         | Verb::Versions { .. }
@@ -110,7 +112,9 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Ca { verb: CaVerb::Show }
         | Verb::Jobs(JobsArgs { start: None, save: None, remove: None, .. })
         | Verb::Deployments(DeploymentsArgs { cancel: None, retry: None, .. }) => None,
+        Verb::Compose { verb, .. } if !matches!(verb, ComposeVerb::Up(_) | ComposeVerb::Down { .. }) => None,
         Verb::Deploy(_)
+        | Verb::Compose { .. }
         | Verb::Apply(_)
         | Verb::Scale { .. }
         | Verb::Restart { .. }
@@ -124,6 +128,10 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
 
 async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Result<ExitCode> {
     match verb {
+        Verb::Compose { project, verb } => return compose::run(master, output, project, verb).await,
+        Verb::Deploy(args) if ::compose::is_compose_file(args.file.as_ref()) => {
+            return compose::deploy_file(master, output, args.file.as_ref(), args.change).await;
+        }
         Verb::Deploy(args) => return deploy::run(master, output, args).await,
         Verb::Apply(args) => return apply::run(master, output, args).await,
         Verb::Scale { app, instances, wait } => {
@@ -156,6 +164,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             show(output, list.watch, async || read_known(master, &read).await).await?;
         }
         Verb::Routes(args) => routes::run(master, output, args).await?,
+        Verb::Network { verb } => network::run(master, output, verb.unwrap_or(NetworkVerb::Status)).await?,
         Verb::Acme { verb } => routes::acme(master, output, verb).await?,
         Verb::Top => top::run(master, output).await?,
         Verb::Kill { task, scale, wipe } => tasks::kill(master, output, &task, scale, wipe).await?,
@@ -208,6 +217,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         | Verb::Complete { .. }
         | Verb::Reference
         | Verb::ServeIngress { .. }
+        | Verb::WireguardTunnel { .. }
         | Verb::Standby => anyhow::bail!("this verb does not talk to a master"),
     }
     Ok(ExitCode::SUCCESS)

@@ -46,12 +46,30 @@ fn the_commands_that_pages_show_are_valid() {
         agent.as_str(),
         "/ui/masters",
         "/ui/events",
+        "/ui/app/t/good?tab=versions",
+        "/ui/secrets",
+        "/ui/quotas",
+        "/ui/tokens",
+        "/ui/network",
     ] {
         let page = cluster.cluster.exchange("GET", path, b"").unwrap();
         assert_eq!(page.status, 200, "{path}: {}", page.body);
         shown.extend(commands(&page.body));
     }
-    for verb in ["scale", "restart", "remove", "kill", "deployments", "jobs", "agents", "masters"] {
+    for verb in [
+        "scale",
+        "restart",
+        "remove",
+        "kill",
+        "deployments",
+        "jobs",
+        "agents",
+        "masters",
+        "secret",
+        "quota",
+        "token",
+        "network",
+    ] {
         let command = format!("clusterctl {verb} ");
         assert!(shown.iter().any(|line| line.starts_with(&command)), "{command} is missing in {shown:?}");
     }

@@ -14,6 +14,7 @@ mod forward_clients;
 pub(crate) mod in_flight;
 mod loop_detection;
 pub(crate) mod machine;
+pub(crate) mod network_names;
 pub(crate) mod resolv_conf;
 pub(crate) mod settings;
 
@@ -22,7 +23,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -38,6 +39,7 @@ use crate::forward::cache::{Cache, TTL_MAX};
 use crate::forward::forward_clients::ForwardClients;
 use crate::forward::in_flight::InFlight;
 use crate::forward::loop_detection::LoopDetector;
+use crate::forward::network_names::NetworkNames;
 use crate::forward::resolv_conf::{ClusterServers, ResolvConf};
 use crate::forward::settings::{ForwardSettings, ForwardZone, ResolverList};
 use crate::lock;
@@ -96,6 +98,7 @@ struct UpstreamInner {
     /// Domains with resolvers of their own.
     zones: Vec<(Name, Arc<[SocketAddr]>)>,
     clients: ForwardClients,
+    network: OnceLock<Arc<dyn NetworkNames>>,
     /// Limits the queries that wait for resolvers.
     limiter: Arc<Limiter>,
     in_flight: Arc<InFlight>,
@@ -179,6 +182,7 @@ impl Upstream {
             source,
             zones: settings.zones.iter().filter_map(zone).collect(),
             clients: ForwardClients::new(settings.clients.clone()),
+            network: OnceLock::new(),
             limiter: Limiter::new(FORWARD_LIMITS),
             in_flight: Arc::default(),
             answers: Mutex::new(Cache::new(STALE_MAX)),
@@ -201,7 +205,16 @@ impl Upstream {
 
     /// Whether questions of this client are forwarded.
     pub(crate) fn serves(&self, client: IpAddr) -> bool {
-        self.0.clients.contains(client)
+        self.network_names().is_some_and(|names| names.has_client(client)) || self.0.clients.contains(client)
+    }
+
+    /// Has the names of the cluster network answered instead of forwarded. Only the first call counts.
+    pub fn set_network_names(&self, names: Arc<dyn NetworkNames>) {
+        let _set_before = self.0.network.set(names);
+    }
+
+    pub(crate) fn network_names(&self) -> Option<&dyn NetworkNames> {
+        self.0.network.get().map(|names| &**names)
     }
 
     /// Returns a slot for a question that has to wait for resolvers, if need be that of the oldest question of the client which

@@ -35,6 +35,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::forward::Upstream;
+use crate::forward::network_names::{self, NetworkName};
 use crate::lock;
 use crate::metrics::{DnsMetrics, ResponseCounts};
 use crate::net::client::{frame, read_frame, secure_random};
@@ -162,6 +163,11 @@ impl WaitingQuery {
     async fn answer(self, handler: &impl Handler, busy: Option<WorkGuard>) -> Vec<u8> {
         let Self { query, packet, via, client, source, slot } = self;
         let busy = busy.filter(|_| source == AnswerSource::Cluster);
+        if let Some(names) = handler.upstream().network_names()
+            && let Some(reply) = network_names::find_soon(names, &query, client).await.reply(&query, via)
+        {
+            return reply;
+        }
         let mut reply = handler.ask(source, &query, &packet, via, client, slot).await;
         drop(busy);
         if reply.is_none() && source == AnswerSource::Cluster {
@@ -186,7 +192,11 @@ fn handle_packet(
         Err(QueryError::Ignore) => return PacketAction::Ignore,
         Err(QueryError::Respond(code)) => return PacketAction::Reply(packet::error(packet, code)),
     };
-    if let Some(reply) = handler.answer_now(&query, packet, via, client) {
+    let reply = match handler.upstream().network_names().map(|it| network_names::find(it, &query, client)) {
+        None | Some(NetworkName::Other) => handler.answer_now(&query, packet, via, client),
+        Some(found) => found.reply(&query, via),
+    };
+    if let Some(reply) = reply {
         return PacketAction::Reply(reply);
     }
     let source = handler.source(&query);

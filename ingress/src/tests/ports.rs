@@ -6,7 +6,13 @@ use tokio::net::UdpSocket;
 use super::*;
 
 fn port_table(transport: PortTransport, addresses: &[SocketAddr]) -> RoutingTable {
-    let port = PortRoute { app: "/app".into(), port: 0, transport, backends: backends(addresses) };
+    let port = PortRoute {
+        app: "/app".into(),
+        port: 0,
+        transport,
+        backends: backends(addresses),
+        ..PortRoute::default()
+    };
     RoutingTable { ports: vec![port], ..RoutingTable::default() }
 }
 

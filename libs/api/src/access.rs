@@ -123,6 +123,9 @@ described_objects! {
         /// Ports of the ingresses that routes may take: `5432`, `10000-10100` or `*`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub route_ports: Option<Vec<String>>,
+        /// Other top-level groups whose containers may connect to those of this group on the cluster network, or `*`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reachable_from: Option<Vec<String>>,
         /// The highest `priority` of its apps, pods and jobs.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub max_priority: Option<i32>,

@@ -45,6 +45,9 @@ described_objects! {
         /// Extension: how often tasks were started again after a failure.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub restarts: Option<u32>,
+        /// Extension: the instances that have exited and stay without a task because of `restart`, if there are any.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub finished: Option<FinishedInstances>,
         /// Extension: the last failure of any kind.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub last_failure: Option<FailureInfo>,
@@ -63,6 +66,13 @@ described_objects! {
         pub tasks_stats: Option<TaskStatsByVersion>,
         #[serde(skip_serializing_if = "Option::is_none")]
         pub tasks: Option<Vec<TaskInfo>>,
+    }
+
+    /// The instances of an app that are not started again.
+    pub struct FinishedInstances {
+        /// Those whose task has exited with 0.
+        pub succeeded: u32,
+        pub failed: u32,
     }
 
     /// A list of apps.

@@ -2,7 +2,10 @@
 
 use spec::Timestamp;
 
-use crate::{ContainerState, EvictionInfo, Keyword, RouteInfo, UsageInfo, WaitInfo};
+use crate::{
+    AutoscaleStatus, ContainerState, EvictionInfo, FinishedInstances, Keyword, RouteInfo, SizeSuggestion,
+    UsageInfo, WaitInfo,
+};
 
 described_objects! {
     /// The size of the cluster, and its problems.
@@ -31,6 +34,23 @@ described_objects! {
         pub problems: Vec<ProblemInfo>,
         /// Number of further problems.
         pub problems_left_out: usize,
+        /// The same problems grouped by their causes, worst first.
+        pub causes: Vec<CauseInfo>,
+        /// Number of further causes.
+        pub causes_left_out: usize,
+    }
+
+    /// A problem with those that follow from it, such as a lost machine with the apps that had tasks there.
+    #[schemars(rename = "Cause")]
+    pub struct CauseInfo {
+        /// The worst severity of all of them.
+        #[schemars(extend("enum" = ["critical", "warning", "notice"]))]
+        pub severity: Keyword,
+        pub problem: ProblemInfo,
+        /// The problems that follow from it, worst first. One that has several causes is listed with each.
+        pub affects: Vec<ProblemInfo>,
+        /// Number of further ones.
+        pub affects_left_out: usize,
     }
 
     /// How many of all work.
@@ -80,6 +100,9 @@ described_objects! {
         /// Tasks that ran on agents which do not answer now, if there are any.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub tasks_silent: Option<usize>,
+        /// The instances that have exited and stay without a task because of `restart`, if there are any.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub finished: Option<FinishedInstances>,
         /// Absent without health checks.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub tasks_healthy: Option<usize>,
@@ -134,6 +157,12 @@ described_objects! {
         /// The version that a rollback rolls back to.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub rollback: Option<Timestamp>,
+        /// How its instances follow its load, if it has `autoscale`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub autoscale: Option<AutoscaleStatus>,
+        /// A better size for its tasks, if what they use is far from what they reserve.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub suggestion: Option<SizeSuggestion>,
     }
 
     /// How a task is doing.

@@ -10,12 +10,16 @@ described_objects! {
         pub volumes: Vec<VolumeInfo>,
     }
 
-    /// The persistent volumes of one instance.
+    /// The persistent volumes of one instance, or a shared volume.
     pub struct VolumeInfo {
-        /// The latest task that has used them. In a path, the id of any task of the instance names them.
+        /// The latest task that has used them. In a path, the id of any task of the instance names them. A shared volume has an
+        /// id of this form for itself.
         pub task_id: String,
-        /// The id of the app or the job.
+        /// The id of the app, of the job, or of the shared volume, such as `/shop/db_data`.
         pub owner: String,
+        /// Only of a shared volume: the apps that mount it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub shared_by: Option<Vec<String>>,
         /// The index of the instance, or its name in a job, if it has one.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub instance: Option<String>,

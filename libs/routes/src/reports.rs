@@ -18,6 +18,8 @@ pub const LATENCY_BOUNDS_MICROS: [u64; 13] = [
 pub struct IngressReport {
     /// The version of the last table of this session that the agent has passed on; 0 before the first.
     pub version: u64,
+    /// Whether the agent only serves published ports, and runs an ingress only while there are any.
+    pub is_on_demand: bool,
     /// The sockets on which the ingress listens.
     pub listeners: Vec<ListenAddress>,
     /// What it cannot do.
@@ -28,9 +30,16 @@ pub struct IngressReport {
     pub ejected: BTreeSet<SocketAddr>,
     /// The counters of the apps that have had traffic, by id. Requests without a route are under the empty id.
     pub traffic: BTreeMap<String, AppTraffic>,
+    /// When they were read, in milliseconds by the agent's clock; `None` if the report lacks them.
+    pub traffic_at_millis: Option<u64>,
 }
 
 impl IngressReport {
+    /// Whether the agent runs an ingress only on demand, and has nothing to do for it.
+    pub fn is_idle(&self) -> bool {
+        self.is_on_demand && self.listeners.is_empty() && self.problems.is_empty()
+    }
+
     /// Whether the ingress listens for plain HTTP, where ACME challenges are answered.
     pub fn serves_http(&self) -> bool {
         self.listeners.iter().any(|listener| listener.kind == ListenerKind::Http)

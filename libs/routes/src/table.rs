@@ -104,6 +104,10 @@ pub struct PortRoute {
     pub port: u16,
     /// What is forwarded.
     pub transport: PortTransport,
+    /// Whether the ingress listens only on 127.0.0.1.
+    pub is_loopback: bool,
+    /// Whether agents without an ingress of their own serve it too.
+    pub is_published: bool,
     /// The tasks that are ready.
     pub backends: Vec<WeightedBackend>,
 }

@@ -39,13 +39,13 @@ pub mod image_pull {
     pub use crate::task::image_pull::*;
 }
 
-pub use app::{devices, pod, routing};
+pub use app::{cluster_network, devices, pod, routing};
 pub use explain::{document_hints, error_words, field_change};
 pub use primitives::{hex, lru, random, resources, tagged, time};
 pub use streams::{log_frame, log_time, run_output, usage_history};
 pub use task::{agent_text, fault, image, port_conflict, runtime, task_ports, template, volumes};
 pub use validation::{features, field, repeated_fields, violation};
-pub use wire::exec;
+pub use wire::{exec, network};
 
 pub use app::App;
 pub use ids::{AgentId, AppId, DeploymentId, GroupId, InstanceId, JobId, KeyId, RunId, TaskId, TreeId};

@@ -409,6 +409,11 @@ limits! {
     /// wait for longer than clients do. 503 beyond.
     DNS_LOOKUPS_WAITING_PER_ADDRESS_MAX: usize = 64;
 
+    // The cluster network.
+    /// Apps on the cluster network and names of service addresses together. Every agent gets all of them with each change. Further
+    /// ones get no address, and a warning says so.
+    NETWORK_ADDRESSES_MAX: usize = 20_000;
+
     // Tasks of one agent.
 
     /// Tasks that an agent has, including those that wait for their launch. Further ones fail.

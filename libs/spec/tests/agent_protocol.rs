@@ -278,6 +278,7 @@ fn agent_streams() -> Vec<AgentMessage> {
         limits: None,
         is_disk_silent: false,
         processes: None,
+        network: None,
     };
     vec![
         agent_v1().swap_remove(1),

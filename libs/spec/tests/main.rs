@@ -13,3 +13,4 @@ mod pods;
 mod priorities;
 mod roles;
 mod routes;
+mod service_fields;

@@ -19,6 +19,8 @@ pub enum AgentCall {
     Volume(crate::VolumeCall),
     /// Takes a JSON list of the keys of volumes, and answers with the bytes that each takes on disk.
     MeasureVolumes,
+    /// Answers with the [`Reachability`](spec::network::Reachability) of each of these machines on the cluster network, as JSON.
+    ProbeNetwork(Vec<std::net::Ipv4Addr>),
 }
 
 /// What an agent asks of the leader.

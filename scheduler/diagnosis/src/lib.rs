@@ -9,4 +9,5 @@ pub mod measured;
 pub mod pipeline;
 pub mod problems;
 pub mod reasons;
+pub mod right_sizing;
 pub mod waits;

@@ -1,8 +1,10 @@
 //! Decides what should happen next: [`control`] compares what is wanted with what exists and yields commands, [`queue`]
-//! orders what waits, [`placement`] chooses agents for tasks, and [`preemption`] finds room for those that do not fit. Pure.
+//! orders what waits, [`placement`] chooses agents for tasks, [`preemption`] finds room for those that do not fit, and
+//! [`autoscaling`] adapts the instances of apps to their load. Pure.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod autoscaling;
 pub mod control;
 pub mod placement;
 pub mod preemption;

@@ -74,6 +74,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         trust: _,
         certificates: _,
         store: _,
+        network: _,
         access: _,
         apps,
         groups,
@@ -183,6 +184,7 @@ fn tasks_on_cordoned_agents(state: &State, applied: &AppliedEntry) -> Vec<String
     let returns = |task: &Task| {
         let stopped = state.claim_of(task).and_then(|claim| claim.copies.stopped_incarnation);
         stopped.is_some_and(|stopped| stopped.saturating_add(1) == task.id.incarnation)
+            || state.shared_claims(&task.app).any(|claim| claim.copies.stopped_incarnation.is_some())
     };
     let wrong = placed.filter(|task| state.agents.get(&task.agent).is_some_and(|agent| is_cordoned(agent)));
     let wrong = wrong.filter(|task| !returns(task));

@@ -24,6 +24,10 @@ const LINKER_SEGMENT: usize = 3;
 const DOCUMENTS: [&str; 6] =
     ["backup.md", "cluster.md", "high-availability.md", "security.md", "troubleshooting.md", "upgrades.md"];
 
+/// The directory with the packages of npm that the web UI has built in, and their names, versions and licences.
+const VENDOR: &str = "scheduler/ui/vendor";
+const VENDORED: [(&str, &str, &str); 1] = [("uplot", "1.6.32", "MIT")];
+
 /// Options of `cargo xtask release`.
 #[derive(clap::Args)]
 pub struct ReleaseArgs {
@@ -94,7 +98,7 @@ fn version(metadata: &Value) -> anyhow::Result<String> {
     version.map(str::to_owned).context("cargo metadata does not contain this program")
 }
 
-/// Returns the crates that the program is built from, in the format CycloneDX.
+/// Returns the crates and scripts that the program is built from, in the format CycloneDX.
 fn components(metadata: &Value, version: &str) -> Value {
     let by_id: BTreeMap<&str, &Value> =
         packages(metadata).filter_map(|package| Some((package["id"].as_str()?, package))).collect();
@@ -116,6 +120,10 @@ fn components(metadata: &Value, version: &str) -> Value {
                 .collect();
             json!({"type": "library", "name": name, "version": version, "purl": purl, "licenses": licenses})
         })
+        .chain(VENDORED.map(|(name, version, license)| {
+            let (purl, licenses) = (format!("pkg:npm/{name}@{version}"), json!([{"expression": license}]));
+            json!({"type": "library", "name": name, "version": version, "purl": purl, "licenses": licenses})
+        }))
         .collect();
     json!({
         "bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
@@ -159,6 +167,13 @@ fn build_package(program: &Path, out: &Path, version: &str) -> anyhow::Result<Pa
         copy(&cargo::root().join("docs").join(name), &tree.join("usr/share/doc/gantry").join(name), 0o644)?;
     }
     copy(&cargo::root().join("LICENSE"), &tree.join("usr/share/doc/gantry/copyright"), 0o644)?;
+    for license in VENDORED.map(|(name, ..)| format!("{name}-LICENSE")) {
+        copy(
+            &cargo::root().join(VENDOR).join(&license),
+            &tree.join("usr/share/doc/gantry").join(&license),
+            0o644,
+        )?;
+    }
     // What Prometheus and Grafana load.
     let monitoring = cargo::root().join("contrib");
     run_command(Command::new("cp").arg("-rT").arg(monitoring).arg(tree.join("usr/share/gantry")))?;
@@ -169,7 +184,7 @@ fn build_package(program: &Path, out: &Path, version: &str) -> anyhow::Result<Pa
     };
     let control = format!(
         "Package: gantry\nVersion: {version}\nArchitecture: {machine}\nMaintainer: The Gantry authors <gantry@localhost>\n\
-         Section: admin\nPriority: optional\nDescription: Cluster scheduler for containers and processes\n \
+         Depends: nftables, iproute2\nSection: admin\nPriority: optional\nDescription: Cluster scheduler for containers and processes\n \
          Masters, agents and the command line in one program. Start a cluster with\n `clusterctl init`, and add machines with `clusterctl join`.\n"
     );
     write(&tree.join("DEBIAN/control"), control.as_bytes(), 0o644)?;
@@ -253,6 +268,16 @@ mod tests {
     }
 
     #[test]
+    fn each_vendored_package_is_listed_and_has_its_licence() {
+        let files = fs::read_dir(cargo::root().join(VENDOR)).unwrap();
+        let files: BTreeSet<String> =
+            files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
+        let listed =
+            VENDORED.map(|(name, version, _)| [format!("{name}-{version}.tgz"), format!("{name}-LICENSE")]);
+        assert_eq!(files, listed.into_iter().flatten().collect());
+    }
+
+    #[test]
     fn only_what_is_built_into_the_program_is_listed() {
         let package = |name: &str| json!({"id": name, "name": name, "version": "1.0.0", "license": "MIT", "source": "r"});
         let needs = |name: &str, kind: Value| json!({"pkg": name, "dep_kinds": [{"kind": kind}]});
@@ -268,7 +293,7 @@ mod tests {
         let listed = components(&metadata, "1.0.0");
         let names: Vec<&str> =
             listed["components"].as_array().unwrap().iter().filter_map(|one| one["name"].as_str()).collect();
-        assert_eq!(names, [PROGRAM, "deep", "used"]);
+        assert_eq!(names, [PROGRAM, "deep", "used", "uplot"]);
         assert_eq!(listed["components"][1]["purl"], "pkg:cargo/deep@1.0.0");
     }
 }

@@ -425,6 +425,7 @@ impl SimCluster {
             limits: None,
             is_disk_silent: false,
             processes: None,
+            network: None,
         };
         self.machines[agent].set_conditions(conditions, &mut self.bus);
         let millis = self.bus.between(2_000, 20_000);

@@ -60,8 +60,8 @@ pub enum ProbeAction {
     Http(HttpProbe),
     /// Opens a TCP connection.
     Connect(SocketAddr),
-    /// Runs a shell command inside the task's container or environment.
-    Command(String),
+    /// Runs a program with its arguments inside the task's container or environment.
+    Command(Vec<String>),
     /// The check cannot be run, for this reason: every probe fails.
     Impossible(String),
     /// Every probe succeeds: the task is hollow.
@@ -235,7 +235,12 @@ fn health_action(check: &HealthCheck, endpoints: &TaskEndpoints<'_>) -> Result<P
     use HealthProtocol as P;
     if check.protocol == P::Command {
         let command = check.command.as_ref().ok_or("the check has no command")?;
-        return Ok(ProbeAction::Command(command.value.clone()));
+        let in_shell = || ["/bin/sh", "-c", &command.value].map(str::to_owned).into();
+        return Ok(ProbeAction::Command(if command.argv.is_empty() {
+            in_shell()
+        } else {
+            command.argv.clone()
+        }));
     }
     let index = usize::try_from(check.port_index.unwrap_or(0)).unwrap_or(usize::MAX);
     let port = check.port.map_or(PortRef::Index(index), PortRef::Number);

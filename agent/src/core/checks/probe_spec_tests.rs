@@ -57,7 +57,7 @@ fn reached(probe: &ProbeAction) -> String {
     match probe {
         ProbeAction::Http(http) => http.url(),
         ProbeAction::Connect(target) => format!("tcp {target}"),
-        ProbeAction::Command(command) => format!("sh {command}"),
+        ProbeAction::Command(command) => command.join(" ").replace("/bin/sh -c", "sh"),
         ProbeAction::Impossible(why) => format!("no: {why}"),
         ProbeAction::AlwaysPasses => "passes".to_owned(),
     }

@@ -54,6 +54,7 @@ impl LocalTask {
             devices: self.devices.to_vec(),
             volumes: self.volumes.as_deref().cloned(),
             has_data: self.has_data,
+            shared_volumes: self.shared_volumes().to_vec(),
             image: self.image(),
             instance,
         };
@@ -102,8 +103,9 @@ impl LocalTask {
         self.phase = Phase::Running;
         self.timer = None;
         (self.retries, self.may_run) = (0, false);
-        // It is not launched again.
-        (self.rights, self.extras) = (None, None);
+        // It is not launched again, but its volumes must not be deleted or copied under it.
+        self.rights = None;
+        self.set_extras(None, None, self.shared_volumes().to_vec());
         let changed = self.report.addresses != found.addresses || self.report.image != found.image;
         (self.report.addresses, self.report.image) = (found.addresses, found.image);
         // A recovered task has started in the future if the clock was set back since.

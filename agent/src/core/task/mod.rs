@@ -41,7 +41,7 @@ use spec::protocol::{
 };
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::volumes::{SharedCopy, VolumeKey};
 
 use self::exit::truncate_message;
 use super::checkpoint::{TaskCheckpoint, TaskStage};
@@ -164,6 +164,7 @@ pub(super) struct LocalTask {
 pub(super) struct LaunchExtras {
     image: Option<Box<ImagePin>>,
     peers: Option<Arc<GangPeers>>,
+    shared_volumes: Vec<SharedCopy>,
 }
 
 impl LocalTask {
@@ -229,11 +230,27 @@ impl LocalTask {
         (self.host_ports, self.identity) = (assignment.host_ports.into(), assignment.identity);
         (self.devices, self.volumes) = (assignment.devices.into(), assignment.volumes.map(Box::new));
         (self.staged_at, self.has_data) = (assignment.staged_at, assignment.has_data);
-        self.set_extras(assignment.image, assignment.peers);
+        self.set_extras(assignment.image, assignment.peers, assignment.shared_volumes);
     }
 
-    pub(super) fn set_extras(&mut self, image: Option<Box<ImagePin>>, peers: Option<Arc<GangPeers>>) {
-        self.extras = (image.is_some() || peers.is_some()).then(|| Box::new(LaunchExtras { image, peers }));
+    pub(super) fn set_extras(
+        &mut self,
+        image: Option<Box<ImagePin>>,
+        peers: Option<Arc<GangPeers>>,
+        shared_volumes: Vec<SharedCopy>,
+    ) {
+        let has_any = image.is_some() || peers.is_some() || !shared_volumes.is_empty();
+        self.extras = has_any.then(|| Box::new(LaunchExtras { image, peers, shared_volumes }));
+    }
+
+    /// See [`RunTask::shared_volumes`].
+    pub(super) fn shared_volumes(&self) -> &[SharedCopy] {
+        self.extras.as_ref().map_or(&[], |extras| &extras.shared_volumes)
+    }
+
+    /// The keys of all volumes that the task may have.
+    pub(super) fn volume_keys(&self) -> impl Iterator<Item = VolumeKey> {
+        self.shared_volumes().iter().map(|copy| copy.key.clone()).chain([self.volume_key()])
     }
 
     /// See [`RunTask::image`].
@@ -409,6 +426,7 @@ impl LocalTask {
             term_at: self.term_at,
             devices: self.devices.to_vec(),
             volumes: self.volumes.as_deref().cloned(),
+            shared_volumes: self.shared_volumes().to_vec(),
             staged_at: self.staged_at,
             kill_reason: self.kill_reason.clone(),
             health: self.report.health.clone(),

@@ -208,6 +208,7 @@ fn a_launch_still_waits_after_an_agent_restart() {
         devices: Vec::new(),
         volumes: None,
         staged_at: None,
+        shared_volumes: Vec::new(),
         kill_reason: "".into(),
         health: Vec::new(),
         readiness: Vec::new(),

@@ -155,6 +155,9 @@ pub(super) async fn start_container(
     let step = tokio::spawn(async move {
         let mut starting = pin!(async {
             if let Some(filler) = filler {
+                // Two tasks may have the same new volume.
+                static FILLING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+                let _turn = FILLING.lock().await;
                 discard(&api, &create(&api, &name, filler).await?).await;
             }
             create_and_start(&api, &name, body, ports, relay, created).await

@@ -87,8 +87,9 @@ impl EngineTraits {
 /// Lets the engine label the sandbox and the volumes of the task for containers. Other directories keep their labels, because
 /// programs of the machine may depend on them.
 fn relabel_own_binds(launch: &LaunchSpec, body: &mut ContainerCreateBody) {
+    let shared = launch.shared_volumes.iter().map(|place| &place.parent);
     let ephemeral = launch.part.iter().map(|part| &part.volumes);
-    let own: Vec<_> = [&launch.sandbox, &launch.volumes].into_iter().chain(ephemeral).collect();
+    let own: Vec<_> = [&launch.sandbox, &launch.volumes].into_iter().chain(ephemeral).chain(shared).collect();
     for bind in host(body).binds.iter_mut().flatten() {
         let source = Path::new(bind.split(':').next().unwrap_or_default());
         let is_own = own.iter().any(|dir| dir.is_absolute() && source.starts_with(dir));

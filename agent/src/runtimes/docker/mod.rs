@@ -4,6 +4,7 @@
 //! labels identify task and agent. What this module keeps in memory only saves requests.
 
 mod client_config;
+mod cluster_network;
 mod container;
 mod copy;
 mod create;
@@ -66,8 +67,8 @@ use super::task_locks::TaskLocks;
 use super::task_meter::TaskMeter;
 use crate::runtimes::cgroup::UsageReading;
 use crate::task::{
-    ExecSession, Exit, FilesUser, ImageArchive, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus,
-    Runtime, RuntimeError, Signal,
+    ContainerNetwork, ExecSession, Exit, FilesUser, ImageArchive, LaunchSpec, LogStream, ObservedTask,
+    ProgressFn, RunStatus, Runtime, RuntimeError, Signal,
 };
 
 /// Maximum number of containers that are inspected at the same time when the agent recovers its tasks.
@@ -94,6 +95,7 @@ pub struct DockerRuntime {
     /// Where the Engine keeps images and containers; the first one has the images.
     storage_dirs: Vec<PathBuf>,
     logs: log::ContainerLogs,
+    container_network: tokio::sync::watch::Sender<ContainerNetwork>,
 }
 
 /// The properties of a container that do not change while it runs.
@@ -130,6 +132,9 @@ impl DockerRuntime {
             meter: TaskMeter::default(),
             memory_kills: Mutex::default(),
             data_dir_id: data_dir_id.to_owned(),
+            container_network: tokio::sync::watch::Sender::new(ContainerNetwork::Unavailable(
+                "this agent has not set up the cluster network".to_owned(),
+            )),
             exec_transport,
             publish_on: vec![Ipv4Addr::LOCALHOST.into()],
             api,
@@ -316,6 +321,7 @@ impl DockerRuntime {
         container::unless_silent(&mut silence, self.check_login(launch)).await?;
         container::unless_silent(&mut silence, mesos::adapt(&self.images, &launch.app, &mut body)).await?;
         container::unless_silent(&mut silence, self.adapt_to_engine(launch, &mut body)).await?;
+        container::unless_silent(&mut silence, self.join_cluster_network(launch, &mut body)).await?;
         // Podman ignores the options of an anonymous volume.
         let filler = if self.engine.is_podman { None } else { new_volumes::filler(launch, &body).await };
         self.images.on_used(&create::image_of(&launch.app)?.image);
@@ -437,6 +443,20 @@ impl Runtime for DockerRuntime {
             }
         }
         None
+    }
+
+    async fn set_container_network(&self, network: ContainerNetwork) -> Result<(), String> {
+        self.container_network.send_replace(network.clone());
+        let ContainerNetwork::Bridge { cluster, subnet, mtu } = network else { return Ok(()) };
+        match self.keep_bridge_network(cluster, subnet, mtu).await {
+            // An Engine that is away is a condition of its own.
+            Ok(()) | Err(RuntimeError::Unavailable(_)) => Ok(()),
+            Err(error) => Err(format!("Docker has not created the cluster network: {error}")),
+        }
+    }
+
+    async fn remove_container_networks(&self, cluster: uuid::Uuid) -> Result<(), String> {
+        self.remove_networks(cluster).await.map_err(|error| error.to_string())
     }
 
     async fn list(&self) -> Result<Vec<ObservedTask>, RuntimeError> {

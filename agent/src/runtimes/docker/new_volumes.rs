@@ -1,4 +1,4 @@
-//! Gives a new persistent volume what the image has where it is mounted: files, owner and mode, as a new Docker volume gets them.
+//! Gives a new persistent or shared volume what the image has where it is mounted: files, owner and mode, as a new Docker volume gets them.
 //!
 //! The Engine does the copying, since only it has the rights and knows how it maps users. It fills the volumes of a container when
 //! it creates it, so the directories become Docker volumes of a container that is removed again without being started. The task's
@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
+use std::path::Path;
 
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig,
@@ -30,14 +31,15 @@ pub(super) async fn filler(launch: &LaunchSpec, body: &ContainerCreateBody) -> O
             continue;
         }
         let dir = launch.volumes.join(host_path);
-        let is_new = match tokio::fs::read_dir(&dir).await {
-            Ok(mut entries) => matches!(entries.next_entry().await, Ok(None)),
-            Err(error) => {
-                error.kind() == ErrorKind::NotFound && tokio::fs::create_dir_all(&dir).await.is_ok()
-            }
-        };
-        if is_new {
+        if is_empty(&dir).await == Some(true) {
             mounts.push(as_volume(dir.to_str()?, container_path));
+        }
+    }
+    for (mount, place) in launch.shared_mounts().filter(|(mount, _)| !mount.no_copy && mount.tree.is_none()) {
+        let dir = place.source(mount);
+        // Another task may be filling a new one. This one then waits for its turn, and the Engine leaves the content alone.
+        if is_empty(&dir).await.is_some_and(|is_empty| is_empty || !place.has_data) {
+            mounts.push(as_volume(dir.to_str()?, &mount.target));
         }
     }
     (!mounts.is_empty()).then(|| ContainerCreateBody {
@@ -48,6 +50,17 @@ pub(super) async fn filler(launch: &LaunchSpec, body: &ContainerCreateBody) -> O
         host_config: Some(HostConfig { mounts: Some(mounts), ..HostConfig::default() }),
         ..ContainerCreateBody::default()
     })
+}
+
+/// Whether a directory is empty; `None` if it is none. A missing one is created.
+async fn is_empty(dir: &Path) -> Option<bool> {
+    match tokio::fs::read_dir(dir).await {
+        Ok(mut entries) => Some(entries.next_entry().await.ok()?.is_none()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            tokio::fs::create_dir_all(dir).await.ok().map(|()| true)
+        }
+        Err(_) => None,
+    }
 }
 
 /// An anonymous volume whose content is in a directory of the machine, and stays there when the volume is removed.

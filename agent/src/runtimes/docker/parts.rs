@@ -147,6 +147,7 @@ mod tests {
             devices: Vec::new(),
             volumes: None,
             has_data: false,
+            shared_volumes: Vec::new(),
             image: None,
             instance: Some(instance),
         };

@@ -40,6 +40,10 @@ pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), St
         let mode = if mount.read_only { VolumeMode::Ro } else { VolumeMode::Rw };
         binds.push(bind(text(&source)?, &inside(&mount.mount_path), mode)?);
     }
+    for (mount, place) in launch.shared_mounts() {
+        let mode = if mount.read_only { VolumeMode::Ro } else { VolumeMode::Rw };
+        binds.push(bind(text(&place.source(mount))?, &mount.target, mode)?);
+    }
     for (position, files) in launch.app.files.iter().enumerate() {
         // Other copies are already at their targets in the sandbox.
         if files.read_only || files.path().is_absolute() {
@@ -66,6 +70,11 @@ pub(super) fn check_links(launch: &LaunchSpec) -> Result<(), RuntimeError> {
                 .and_then(|base| base.check_no_link(Path::new(host_path)));
             checked.map_err(|error| RuntimeError::Failed(format!("volume `{host_path}`: {error}")))?;
         }
+    }
+    for (mount, place) in launch.shared_mounts() {
+        let Some(part) = &mount.sub_path else { continue };
+        let checked = ConfinedDir::open(&place.path()).and_then(|base| base.check_no_link(Path::new(part)));
+        checked.map_err(|error| RuntimeError::Failed(format!("volume `{}`: {error}", mount.name)))?;
     }
     Ok(())
 }

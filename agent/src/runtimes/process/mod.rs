@@ -39,7 +39,7 @@ use crate::sandbox::task_view::TaskView;
 use crate::task::task_key::task_key;
 use crate::task::{
     ExecSession, Exit, LaunchSpec, LogStream, ObservedTask, ProgressFn, RunStatus, Runtime, RuntimeError,
-    Signal, not_running, shell_request,
+    Signal, check_request, not_running,
 };
 
 /// The control group of the shims and of the standby process. It is separate from the agent's service, so
@@ -331,8 +331,8 @@ impl Runtime for ProcessRuntime {
     }
 
     /// Many checks may run out of time at once, so only their process groups are killed.
-    async fn start_check(&self, task: &TaskId, command: &str) -> Result<ExecSession, RuntimeError> {
-        self.run_command(&shell_request(task, command), KillScope::ProcessGroup).await
+    async fn start_check(&self, task: &TaskId, command: &[String]) -> Result<ExecSession, RuntimeError> {
+        self.run_command(&check_request(task, command), KillScope::ProcessGroup).await
     }
 
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {

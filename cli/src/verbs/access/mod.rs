@@ -17,7 +17,7 @@ use crate::output::table::{age, paint, print_done, print_json, table, text};
 use crate::output::terminal;
 
 /// The fields of a policy and the options that set them.
-const SETTINGS: [(&str, &str); 15] = [
+const SETTINGS: [(&str, &str); 16] = [
     ("allowRoot", "root"),
     ("allowPrivileged", "privileged"),
     ("allowHostNamespaces", "host-namespaces"),
@@ -27,6 +27,7 @@ const SETTINGS: [(&str, &str); 15] = [
     ("fetch", "fetch"),
     ("networks", "network"),
     ("routePorts", "route-port"),
+    ("reachableFrom", "reachable-from"),
     ("maxPriority", "max-priority"),
     ("maxTasks", "max-tasks"),
     ("maxCpus", "max-cpus"),
@@ -118,6 +119,7 @@ fn policy_change(args: &PolicyArgs) -> Map<String, Value> {
         ("fetch", &args.fetch),
         ("networks", &args.network),
         ("routePorts", &args.route_port),
+        ("reachableFrom", &args.reachable_from),
     ];
     let lists = lists.into_iter().filter(|(_, given)| !given.is_empty()).map(|(field, given)| {
         let given: Value = given.iter().filter(|entry| !entry.is_empty()).cloned().collect();

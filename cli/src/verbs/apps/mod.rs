@@ -174,7 +174,10 @@ fn deployment_state(app: &ListedApp, stopped: &BTreeSet<&String>) -> String {
 
 fn running_tasks(app: &ListedApp) -> String {
     let (running, wanted) = (running_count(app), app.definition.instances);
-    paint(if running == wanted { GREEN } else { YELLOW }, &format!("{running}/{wanted}"))
+    match app.finished.as_ref().map_or(0, |finished| u64::from(finished.succeeded)) {
+        done if done >= wanted.max(1) => paint(GREEN, "completed"),
+        done => paint(if running + done == wanted { GREEN } else { YELLOW }, &format!("{running}/{wanted}")),
+    }
 }
 
 /// Returns how many tasks run on agents that answer. Marathon's number contains all that ran when their agent was last heard.

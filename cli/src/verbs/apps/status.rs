@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use api::{
-    AppOutline, AppStatus, ClusterStatus, FailureInfo, RunningDeployment, Share, VersionStatus, VolumesStatus,
+    AppOutline, AppStatus, AutoscaleDecision, AutoscaleStatus, AutoscaleTarget, CauseInfo, ClusterStatus,
+    FailureInfo, ProblemInfo, RunningDeployment, Share, SizeSuggestion, VersionStatus, VolumesStatus,
 };
 use client::MasterClient;
 use serde::de::DeserializeOwned;
@@ -31,6 +32,10 @@ use crate::verbs::tasks::{ports, state};
 const LOG_LINES: u32 = 5;
 /// Number of problems that are shown. They come with several lines each, and the worst must not leave the screen.
 const PROBLEMS_SHOWN: usize = 20;
+/// Number of effects that are shown of a problem.
+const EFFECTS_SHOWN: usize = 10;
+/// Number of decisions of the autoscaler that are shown.
+const DECISIONS_SHOWN: usize = 3;
 /// Number of versions that are shown of an app.
 const VERSIONS_SHOWN: usize = 3;
 /// Number of characters that are shown of the image or the command of a version.
@@ -134,14 +139,19 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
         String::new(),
     ];
     let mut rows = table(&["PROBLEM", "WHERE", "SINCE"]);
-    let problems = &status.problems;
-    for problem in problems.iter().take(PROBLEMS_SHOWN) {
+    let (causes, causes_left_out) = causes(status);
+    for CauseInfo { severity, problem, affects, affects_left_out } in causes.iter().take(PROBLEMS_SHOWN) {
         // Programs see how bad it is if the app does not serve.
-        let severity = if problem.unknown { "unknown" } else { &*problem.severity };
+        let severity = if problem.unknown { "unknown" } else { &**severity };
         let style = if severity == "critical" { RED } else { YELLOW };
         let place = format!("{} {}", problem.kind, problem.name);
         rows.add_row([paint(style, severity), place, age(problem.since, now)]);
         rows.add_note(&problem.reason);
+        for ProblemInfo { kind, name, reason, .. } in affects.iter().take(EFFECTS_SHOWN) {
+            rows.add_note(&format!("affects {kind} {name}: {reason}"));
+        }
+        let further = affects.len().saturating_sub(EFFECTS_SHOWN) + affects_left_out;
+        rows.add_note(&left_out(further, "that it affects").unwrap_or_default());
         rows.add_note(&format!("more: {}", problem.command));
     }
     let none = match is_copy {
@@ -149,8 +159,43 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
         false => paint(GREEN, "no problems"),
     };
     lines.extend(rows.lines(&[2], &none));
-    let further = problems.len().saturating_sub(PROBLEMS_SHOWN) + status.problems_left_out;
+    let further = causes.len().saturating_sub(PROBLEMS_SHOWN) + causes_left_out;
     lines.extend(left_out(further, "problems; `clusterctl status --output json` has up to 100"));
+    lines
+}
+
+/// Returns the problems by their causes, and the number of further ones. Masters of 0.3 do not group them.
+fn causes(status: &ClusterStatus) -> (Vec<CauseInfo>, usize) {
+    let alone = |problem: &ProblemInfo| CauseInfo {
+        severity: problem.severity.clone(),
+        problem: problem.clone(),
+        ..CauseInfo::default()
+    };
+    match status.causes.is_empty() {
+        true => (status.problems.iter().map(alone).collect(), status.problems_left_out),
+        false => (status.causes.clone(), status.causes_left_out),
+    }
+}
+
+fn suggestion_line(SizeSuggestion { cpus, mem, reason }: &SizeSuggestion) -> String {
+    let fields = [("cpus", cpus), ("mem", mem)].into_iter();
+    let fields: Vec<_> =
+        fields.filter_map(|(name, value)| Some(format!("\"{name}\": {}", (*value)?))).collect();
+    format!("suggestion: {}, since {reason}", fields.join(", "))
+}
+
+/// Shows the targets of the autoscaler, what holds it back, and its latest decisions.
+fn autoscale_lines(autoscale: &AutoscaleStatus, now: Timestamp) -> Vec<String> {
+    let AutoscaleStatus { min, max, targets, held, decisions } = autoscale;
+    let targets = targets.iter().map(|AutoscaleTarget { metric, target, measured }| {
+        let measured = measured.map_or_else(|| "unknown".to_owned(), |measured| measured.to_string());
+        format!("; {metric} is {measured}, target {target}")
+    });
+    let mut lines = vec![format!("autoscale: {min} to {max} instances{}", targets.collect::<String>())];
+    lines.extend(held.iter().map(|held| format!("  held: {held}")));
+    lines.extend(decisions.iter().take(DECISIONS_SHOWN).map(|AutoscaleDecision { at, from, to, reason }| {
+        format!("  {} ago from {from} to {to}: {reason}", age(*at, now))
+    }));
     lines
 }
 
@@ -169,15 +214,19 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
     let is_stopped = status.deployment.as_ref().is_some_and(|deployment| deployment.stopped);
     // Tasks that fail again and again may all run for the moment.
     let is_down = status.down_since.is_some();
-    let style = match *running == *instances as usize && !is_stopped {
+    let (succeeded, failed) = status.finished.as_ref().map_or((0, 0), |it| (it.succeeded, it.failed));
+    let style = match *running + succeeded as usize == *instances as usize && !is_stopped {
         _ if is_down => RED,
         true => GREEN,
         false => YELLOW,
     };
-    let unknown = unknown_tasks(status.tasks_silent);
+    let mut others = unknown_tasks(status.tasks_silent);
+    for (count, end) in [(succeeded, "completed"), (failed, "failed")].iter().filter(|it| it.0 > 0) {
+        others += &format!(", {count} {end}");
+    }
     let tasks = match is_down {
-        true => format!("0 of {instances} tasks serve, {running} running{unknown}"),
-        false => format!("{running} of {instances} tasks running{unknown}"),
+        true => format!("0 of {instances} tasks serve, {running} running{others}"),
+        false => format!("{running} of {instances} tasks running{others}"),
     };
     let healthy = status.tasks_healthy.map(|count| format!(", {count} healthy"));
     let has_old = *running > 0 && versions.iter().any(|version| version.current && version.tasks == 0);
@@ -198,6 +247,7 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
     lines.extend(warnings.map(|warning| format!("warning: {warning}")));
     lines.extend(status.waits.iter().map(|wait| format!("waits: {}", wait_line(wait, now))));
     lines.extend(status.deployment.iter().map(|deployment| deployment_line(deployment, now)));
+    lines.extend(status.suggestion.iter().map(suggestion_line));
     let mut section = |rows: Vec<String>| {
         lines.push(String::new());
         lines.extend(rows);
@@ -205,6 +255,9 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
     section(task_lines(status, now));
     if definition.pod.is_object() {
         section(container_lines(status, definition));
+    }
+    if let Some(autoscale) = &status.autoscale {
+        section(autoscale_lines(autoscale, now));
     }
     if !status.routes.is_empty() {
         section(route_lines(&status.routes, now));
@@ -488,6 +541,16 @@ mod tests {
     }
 
     #[test]
+    fn instances_that_are_not_started_again_are_counted() {
+        let status = typed!({"app": "/migrate", "instances": 3, "finished": {"succeeded": 2, "failed": 1}});
+        let lines = plain(&app_lines(&status, &AppOutline::default(), &[], Timestamp::default()));
+        assert!(
+            lines.starts_with("/migrate: 0 of 3 tasks running, 2 completed, 1 failed, version"),
+            "{lines}"
+        );
+    }
+
+    #[test]
     fn an_app_without_instances_says_how_to_start_it() {
         for (instances, is_said) in [(0, true), (1, false)] {
             let status = typed!({"app": "/web", "instances": instances, "tasksRunning": 0});
@@ -646,6 +709,41 @@ mod tests {
         );
         assert_eq!(lines.matches("critical").count(), PROBLEMS_SHOWN);
         assert!(lines.contains("and 5 more problems; "), "{lines}");
+    }
+
+    #[test]
+    fn a_dead_machine_is_one_entry_with_what_it_affects() {
+        let agent = json!({"severity": "warning", "kind": "agent", "name": "n1", "reason": "it is lost"});
+        let app =
+            json!({"severity": "critical", "kind": "app", "name": "/web", "reason": "0 of 1 tasks serve"});
+        let cause = json!({"severity": "critical", "problem": agent, "affects": vec![&app; EFFECTS_SHOWN + 1],
+            "affectsLeftOut": 4});
+        let lines = plain(&cluster_lines(
+            &typed!({"problems": [agent, app], "causes": [cause]}),
+            Timestamp::default(),
+            false,
+        ));
+        assert_eq!((lines.matches("critical").count(), lines.matches("warning").count()), (1, 0), "{lines}");
+        assert!(lines.contains("  it is lost\n  affects app /web: 0 of 1 tasks serve\n"), "{lines}");
+        assert!(lines.contains("  and 5 more that it affects\n  more: "), "{lines}");
+    }
+
+    #[test]
+    fn the_status_of_an_app_has_its_autoscaling_and_a_better_size() {
+        let decision = json!({"at": "2020-01-01T00:00:00.000Z", "from": 2, "to": 6, "reason": "it was busy"});
+        let targets = json!([{"metric": "cpuPercent", "target": 70, "measured": 91.5},
+            {"metric": "requestsPerSecond", "target": 50}]);
+        let status = typed!({"app": "/web", "suggestion": {"cpus": 0.2, "mem": 160.0, "reason": "it used little"},
+            "autoscale": {"min": 2, "max": 6, "targets": targets, "held": "it has its maximum", "decisions": [decision]}});
+        let now = "2020-01-01T00:00:42.000Z".parse().unwrap();
+        let lines = plain(&app_lines(&status, &AppOutline::default(), &[], now));
+        for part in [
+            "suggestion: \"cpus\": 0.2, \"mem\": 160, since it used little\n",
+            "autoscale: 2 to 6 instances; cpuPercent is 91.5, target 70; requestsPerSecond is unknown, target 50\n",
+            "  held: it has its maximum\n  42s ago from 2 to 6: it was busy\n",
+        ] {
+            assert!(lines.contains(part), "{part:?} is missing in\n{lines}");
+        }
     }
 
     #[test]

@@ -22,9 +22,8 @@ use crate::verbs::uploads::images::LocalImages;
 use crate::verbs::wait::{AcceptedChange, wait_for_deployment};
 use crate::verbs::{jobs, routes};
 
-/// Where people find how to write what they have for Docker Compose.
-const FROM_COMPOSE: &str =
-    "the page /docs/from-compose of each master shows how the services of a compose.yaml become apps";
+/// What to do with a Compose file that comes from standard input, or is among definitions.
+const FROM_COMPOSE: &str = "deploy it with `clusterctl compose -f FILE up`";
 
 /// Deploys a document and waits until its apps run.
 pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> anyhow::Result<ExitCode> {

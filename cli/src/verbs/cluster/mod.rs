@@ -5,5 +5,6 @@ pub mod backup;
 pub mod ca;
 pub mod events;
 pub mod masters;
+pub mod network;
 pub mod quotas;
 pub mod volumes;

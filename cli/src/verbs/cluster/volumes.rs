@@ -58,6 +58,15 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             let answer = master.call(Method::POST, &format!("{}/revert", path_of(&volume)), None).await?;
             finish(master, output, &volume, answer, false).await
         }
+        VolumesVerb::Remove(volume) => {
+            let volume = find(master, &volume.volume).await?;
+            let answer: Value = master.call(Method::DELETE, &path_of(&volume), None).await?;
+            if output == Output::Json {
+                return print_json(&answer);
+            }
+            terminal::print(&format!("the volume {} is deleted", volume.owner));
+            Ok(())
+        }
         VolumesVerb::Cancel(volume) => {
             let volume = find(master, &volume.volume).await?;
             let answer = master.call(Method::POST, &format!("{}/cancel", path_of(&volume)), None).await?;
@@ -84,10 +93,13 @@ fn volume_lines(volumes: Vec<VolumeInfo>) -> Vec<String> {
             name_of(volume),
             volume.container_paths.join(","),
             volume.host.clone(),
-            volume.size.to_string(),
+            text(volume.shared_by.is_none().then_some(volume.size)),
             text(volume.used_bytes.map(|bytes| bytes.div_ceil(1 << 20))),
             paint(style, &volume.state),
         ]);
+        if let Some(apps) = volume.shared_by.as_ref().filter(|apps| !apps.is_empty()) {
+            rows.add_note(&format!("mounted by {}", apps.join(", ")));
+        }
         rows.add_note(&activity(volume));
         if let Some(failure) = &volume.failure {
             rows.add_note(&paint(YELLOW, failure));
@@ -127,6 +139,11 @@ fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a Volum
         let is_owner = volume.owner == name || volume.owner.strip_prefix('/') == Some(name);
         is_owner || volume.task_id == name || short_task(&volume.task_id) == name
     };
+    let is_mounted = |volume: &&VolumeInfo| volume.shared_by.iter().flatten().any(|app| app == name);
+    if let Some(shared) = volumes.iter().find(is_mounted).filter(|_| !volumes.iter().any(|it| is_named(&it)))
+    {
+        bail!("{name} mounts shared volumes: name one of these, such as {}", shared.owner);
+    }
     match volumes.iter().filter(is_named).collect::<Vec<_>>()[..] {
         [volume] => Ok(volume),
         [] => bail!(
@@ -301,7 +318,7 @@ async fn await_transfer(master: &MasterClient, output: Output, before: &VolumeIn
                     "the task of {name} has not become healthy on {}: `clusterctl status {}` says why. `clusterctl volumes \
                  revert {}` goes back to the earlier copy",
                     volume.host,
-                    volume.owner,
+                    volume.shared_by.iter().flatten().next().unwrap_or(&volume.owner),
                     short_task(&volume.task_id)
                 )
             }

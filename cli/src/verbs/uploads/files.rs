@@ -1,21 +1,24 @@
-//! Replaces each `source` in the `files` of a document by the id of its content, and uploads that. The id is a hash, so a plan needs
-//! no upload, and files that have not changed give the same definition.
+//! Replaces each `source` or `content` in the `files` and `sharedVolumes` of a document by the id of its content, and uploads that. The
+//! id is a hash, so a plan needs no upload, and files that have not changed give the same definition.
 
 use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use blobs::{Scan, ScanMode};
 use client::MasterClient;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use spec::ids::{GroupId, TreeId, TreeKey};
 
 use super::parts::parts_of;
 use crate::host::text_file::shown_name;
 use crate::output::terminal;
 
-/// An entry of `files` that names a local path.
+/// An entry of `files` or `sharedVolumes` that names a local path.
 #[derive(Debug)]
 pub struct LocalSource {
     /// The file or directory.
@@ -28,15 +31,23 @@ pub struct LocalSource {
 
 /// Returns the local paths that the document in `file` names. They are relative to its directory.
 pub fn sources_of(document: &Value, file: &str) -> Vec<LocalSource> {
-    let (directory, mut found) = (Path::new(file).parent().unwrap_or(Path::new("")), Vec::new());
+    let directory = Path::new(file).parent().unwrap_or(Path::new(""));
+    let entries = ["files", "sharedVolumes"].into_iter().flat_map(|list| entries_of(document, list));
+    let source = |(pointer, group): (String, GroupId)| {
+        let path = directory.join(document.pointer(&pointer)?["source"].as_str()?);
+        Some(LocalSource { path, pointer, group })
+    };
+    entries.filter_map(source).collect()
+}
+
+/// Returns the JSON pointers of the entries in all lists of this name, each with the group that contains its app or job.
+fn entries_of(document: &Value, list: &str) -> Vec<(String, GroupId)> {
+    let mut found = Vec::new();
     for part in parts_of(document) {
-        let list = format!("{}/files", part.pointer);
-        for (n, entry) in document.pointer(&list).and_then(Value::as_array).into_iter().flatten().enumerate()
-        {
-            let Some(source) = entry["source"].as_str() else { continue };
-            let (pointer, group) = (format!("{list}/{n}"), part.owner.parent().unwrap_or_else(GroupId::root));
-            found.push(LocalSource { path: directory.join(source), pointer, group });
-        }
+        let list = format!("{}/{list}", part.pointer);
+        let count = document.pointer(&list).and_then(Value::as_array).map_or(0, Vec::len);
+        let group = part.owner.parent().unwrap_or_else(GroupId::root);
+        found.extend((0..count).map(|n| (format!("{list}/{n}"), group.clone())));
     }
     found
 }
@@ -53,6 +64,14 @@ pub struct LocalFiles {
 impl LocalFiles {
     /// Reads the sources of the document in `file`, and puts their ids in their place.
     pub async fn add(&mut self, document: &mut Value, file: &str) -> anyhow::Result<()> {
+        for (pointer, group) in entries_of(document, "files") {
+            let Some(entry) = document.pointer_mut(&pointer).and_then(Value::as_object_mut) else { continue };
+            if entry.contains_key("content") {
+                self.add_content(entry, group)
+                    .await
+                    .with_context(|| format!("{}: {pointer}", shown_name(file)))?;
+            }
+        }
         for LocalSource { path, pointer, group } in sources_of(document, file) {
             let Some(entry) = document.pointer_mut(&pointer).and_then(Value::as_object_mut) else { continue };
             let at = || format!("{}: {pointer}/source", shown_name(file));
@@ -62,6 +81,8 @@ impl LocalFiles {
                 Some(scan) => scan.clone(),
                 None => scan(&path, ScanMode::Plain).await.with_context(at)?,
             };
+            let is_volume = pointer.contains("/sharedVolumes/");
+            ensure!(!(scan.tree.is_file() && is_volume), "{}: must be a directory", at());
             let target = entry.get("target").and_then(Value::as_str).unwrap_or_default();
             let is_directory = target == "." || target.ends_with('/');
             ensure!(
@@ -72,6 +93,30 @@ impl LocalFiles {
             self.scans.insert(path.clone(), scan.clone());
             entry.insert("tree".to_owned(), json!(self.remember(group, path, scan)));
         }
+        Ok(())
+    }
+
+    /// Replaces `content` and `mode` by the id of such a file.
+    async fn add_content(&mut self, entry: &mut Map<String, Value>, group: GroupId) -> anyhow::Result<()> {
+        ensure!(
+            !entry.contains_key("source") && !entry.contains_key("tree"),
+            "has `content`, so it takes no `source` or `tree`"
+        );
+        let (content, mode) = (entry.remove("content").unwrap_or_default(), entry.remove("mode"));
+        let content = content.as_str().context("`content` must be a string")?;
+        let mode = mode.map_or(Some(0o644), |mode| u32::from_str_radix(mode.as_str()?, 8).ok());
+        let mode = mode.filter(|mode| (0o400..=0o777).contains(mode));
+        let mode = mode.context(r#"`mode` must be an octal string from "0400" to "0777""#)?;
+        // The directory is private, and the scan keeps the file open when that is removed.
+        let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
+        let path = directory.path().join("content");
+        let mut file = std::fs::File::create(&path)?;
+        file.write_all(content.as_bytes())?;
+        file.set_permissions(Permissions::from_mode(mode))?;
+        let target = entry.get("target").and_then(Value::as_str).unwrap_or_default();
+        ensure!(target != "." && !target.ends_with('/'), "is a file, so `target` must include its name");
+        let tree = self.remember(group, target.into(), scan(&path, ScanMode::Plain).await?);
+        entry.insert("tree".to_owned(), json!(tree));
         Ok(())
     }
 
@@ -153,5 +198,25 @@ mod tests {
         let (mut read_back, mut files) = (first.clone(), LocalFiles::default());
         files.add(&mut read_back, &file).await.unwrap();
         assert!(read_back == first && files.uploads.is_empty());
+    }
+
+    #[tokio::test]
+    async fn content_and_its_mode_become_a_file() {
+        let tree = async |entry: Value| {
+            let mut app = json!({"id": "/web", "cmd": "true", "files": [entry]});
+            LocalFiles::default().add(&mut app, "web.json").await.map(|()| app["files"][0].take())
+        };
+        let first = tree(json!({"content": "1", "target": "a"})).await.unwrap();
+        assert!(first.as_object().unwrap().len() == 2 && first["tree"].is_string(), "{first}");
+        assert_eq!(tree(json!({"content": "1", "target": "a", "mode": "0644"})).await.unwrap(), first);
+        assert_ne!(tree(json!({"content": "1", "target": "a", "mode": "0755"})).await.unwrap(), first);
+        assert_ne!(tree(json!({"content": "2", "target": "a"})).await.unwrap(), first);
+        for wrong in [
+            json!({"content": 1}),
+            json!({"content": "", "mode": 644}),
+            json!({"content": "", "source": "a"}),
+        ] {
+            assert!(tree(wrong).await.is_err());
+        }
     }
 }

@@ -336,6 +336,10 @@ impl DeploymentWatch {
         if status.has_outdated_tasks() {
             return Some(WaitResult::Cancelled);
         }
+        let has_failed = |app: &ListedApp| app.finished.as_ref().is_some_and(|finished| finished.failed > 0);
+        if let Some((app, _)) = status.apps.iter().find(|(_, app)| app.as_ref().is_some_and(has_failed)) {
+            return Some(WaitResult::Exited { app: app.clone() });
+        }
         self.await_tasks(&status, worst, now)
     }
 
@@ -533,7 +537,7 @@ impl DeploymentStatus {
     fn runs_all(&self, change: &AcceptedChange) -> bool {
         self.all_reach(change, |app| {
             let starting = app.tasks_staged.filter(|_| app.definition.per_agent).unwrap_or(0);
-            let present = app.tasks_running.unwrap_or(0) + starting;
+            let present = done_or_running(app) + starting;
             let left_out = app.agents_without_room.filter(|_| present > 0).unwrap_or(0);
             present + u64::from(left_out) >= app.definition.instances
         })
@@ -575,7 +579,12 @@ pub fn app_version(app: Option<&ListedApp>) -> Option<Timestamp> {
 
 /// Whether an app has as many running tasks as it wants.
 pub fn runs_all_tasks(app: &ListedApp) -> bool {
-    app.tasks_running.unwrap_or(0) >= app.definition.instances
+    done_or_running(app) >= app.definition.instances
+}
+
+/// Returns how many instances of an app run, or have exited with 0 for good.
+fn done_or_running(app: &ListedApp) -> u64 {
+    app.tasks_running.unwrap_or(0) + app.finished.as_ref().map_or(0, |finished| u64::from(finished.succeeded))
 }
 
 /// Whether a deployment waits for a decision. The result of the wait names the choices.
@@ -624,6 +633,11 @@ pub enum WaitResult {
         /// Id of that app.
         app: String,
     },
+    /// The deployment was complete, and a task has failed that `restart` does not start again.
+    Exited {
+        /// Id of its app.
+        app: String,
+    },
     /// A failure of a new task has stopped the deployment.
     Stopped {
         /// Id of the app.
@@ -659,6 +673,7 @@ impl WaitResult {
     fn failed_app(&self) -> Option<&String> {
         match self {
             Self::Unstable { app }
+            | Self::Exited { app }
             | Self::Stopped { app, .. }
             | Self::Blocked { app }
             | Self::Failing { app, .. } => Some(app),
@@ -728,6 +743,7 @@ fn result_word(end: &WaitResult) -> (&'static str, bool) {
         WaitResult::Replaced => ("replaced", false),
         WaitResult::Incomplete => ("incomplete", false),
         WaitResult::Unstable { .. } => ("unstable", false),
+        WaitResult::Exited { .. } => ("exited", false),
         WaitResult::Stopped { .. } => ("stopped", false),
         WaitResult::Blocked { .. } => ("blocked", false),
         WaitResult::Reverted => ("reverted", false),
@@ -815,6 +831,11 @@ impl DeploymentReport {
                 "tasks of {unstable} end soon after they have started. They are started again until you deploy a \
                  corrected file; to see the failures: clusterctl status {app}"
             ),
+            WaitResult::Exited { app } => {
+                format!(
+                    "a task of {app} has failed, and its `restart` starts no other one. Deploying again runs it once more"
+                )
+            }
             WaitResult::Stopped { app, reason } => format!(
                 "the release of {app} is stopped: {reason}. Old tasks stay, and those that have ended start \
                  again. To roll back: clusterctl deployments --cancel {id}; to try again: clusterctl deployments \

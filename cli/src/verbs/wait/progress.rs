@@ -203,6 +203,9 @@ fn status_line(app: Option<&ListedApp>, waits: Option<&str>) -> String {
     if app.definition.per_agent {
         line.push_str(", one per agent");
     }
+    if let Some(succeeded @ 1..) = app.finished.as_ref().map(|finished| finished.succeeded) {
+        line.push_str(&format!(", {succeeded} completed"));
+    }
     if let Some(staged @ 1..) = app.tasks_staged {
         line.push_str(&format!(", {staged} staged"));
     }

@@ -96,6 +96,8 @@ const OTHER_FIELDS: &[Field] = &[
         Text,
         "The local path, relative to the definition. `clusterctl` uploads it, and sends `tree` in its place.",
     ),
+    Field("files[].content", Text, "The text of a file, in place of `source`. `clusterctl` uploads it."),
+    Field("files[].mode", Text, "The permissions of `content` in octal digits; `0644` without it."),
     Field("files[].tree", Text, "The id of the upload, which is a hash of its content."),
     Field(
         "files[].target",
@@ -103,6 +105,26 @@ const OTHER_FIELDS: &[Field] = &[
         "Required. The path in the task. A relative one is in the sandbox; an absolute one needs an image.",
     ),
     Field("files[].readOnly", Flag, "Whether the task may only read its copy."),
+    Field(
+        "sharedVolumes[]",
+        Object,
+        "Volumes that belong to the app's group and outlive its apps. All apps that mount one run on its machine. Marathon does not have this field.",
+    ),
+    Field("sharedVolumes[].name", Text, "Required. The name of the volume in the group."),
+    Field("sharedVolumes[].target", Text, "Required. The absolute path in the container."),
+    Field("sharedVolumes[].readOnly", Flag, "Whether the task may only read it."),
+    Field(
+        "sharedVolumes[].subPath",
+        Text,
+        "The part of the volume that is mounted; all of it without this field.",
+    ),
+    Field("sharedVolumes[].noCopy", Flag, "An empty volume does not get what the image has at `target`."),
+    Field(
+        "sharedVolumes[].source",
+        Text,
+        "A local directory with which a new volume begins. `clusterctl` uploads it, and sends `tree` in its place.",
+    ),
+    Field("sharedVolumes[].tree", Text, "The id of that upload."),
     Field("fetch[]", Object, "Files to download into the task's directory before the start."),
     Field(
         "fetch[].uri",
@@ -123,6 +145,35 @@ const OTHER_FIELDS: &[Field] = &[
     Field("executorResources.mem", Number, "Memory in MiB."),
     Field("executorResources.disk", Number, "Disk in MiB."),
     // How much, and where.
+    Field(
+        "autoscale",
+        Object,
+        "Lets the leader set `instances` by the load. It needs at least one target. Changing it restarts no task. Marathon does not have this field.",
+    ),
+    Field("autoscale.min", Integer, "Required. The fewest instances, at least 1."),
+    Field("autoscale.max", Integer, "Required. The most instances."),
+    Field("autoscale.cpuPercent", Integer, "The CPU that each instance should use, in percent of `cpus`."),
+    Field("autoscale.memPercent", Integer, "The memory that each instance should use, in percent of `mem`."),
+    Field(
+        "autoscale.requestsPerSecond",
+        Integer,
+        "The requests that each instance should get from the load balancer.",
+    ),
+    Field(
+        "restart",
+        Object,
+        "What follows when a task exits by itself; without this field it is always started again. Marathon does not have this field.",
+    ),
+    Field(
+        "restart.policy",
+        Choice(&["NEVER", "ON_FAILURE"]),
+        "Required. `ON_FAILURE` starts the task again unless it has exited with 0.",
+    ),
+    Field(
+        "restart.attempts",
+        Integer,
+        "Most restarts for each instance with `ON_FAILURE`; no limit without it.",
+    ),
     Field("resourceLimits", Object, "Lets a task use more than is reserved for it."),
     Field("resourceLimits.cpus", AnyOf(&["number", "string"]), "Cores, or `unlimited`."),
     Field("resourceLimits.mem", AnyOf(&["number", "string"]), "Memory in MiB, or `unlimited`."),
@@ -255,6 +306,11 @@ const OTHER_FIELDS: &[Field] = &[
     ),
     Field("routes[].tcpPort", Integer, "A port of the load balancer whose TCP connections are forwarded."),
     Field("routes[].udpPort", Integer, "A port of the load balancer whose UDP datagrams are forwarded."),
+    Field(
+        "routes[].publish",
+        Choice(&["all", "loopback"]),
+        "Every agent listens on `tcpPort` or `udpPort`, also without `--ingress`: on all its addresses, or on 127.0.0.1.",
+    ),
     // Checks.
     Field("healthChecks[]", Object, "Checks that say whether a task works. One that fails them is replaced."),
     Field(
@@ -268,6 +324,11 @@ const OTHER_FIELDS: &[Field] = &[
         "What HTTP asks for, `/` without it; a status from 200 to 399 is healthy.",
     ),
     Field("healthChecks[].command.value", Text, "The command of `COMMAND`, which runs in the task."),
+    Field(
+        "healthChecks[].command.argv[]",
+        Text,
+        "In place of `value`: a program with its arguments, which needs no shell. Marathon does not have this field.",
+    ),
     Field("healthChecks[].portIndex", Integer, "Which of the task's ports is asked, from 0."),
     Field(
         "healthChecks[].port",
@@ -370,7 +431,7 @@ const OTHER_FIELDS: &[Field] = &[
     Field(
         "upgradeStrategy.imageHealthCheck",
         Flag,
-        "Without `healthChecks`, new tasks have to pass their image's `HEALTHCHECK` if the old ones did; `false` turns that off. Marathon does not have this field.",
+        "Without `healthChecks`, new tasks have to pass their image's `HEALTHCHECK` if the old ones did. With `true` they always have to, with `false` never. Marathon does not have this field.",
     ),
     Field(
         "unreachableStrategy",

@@ -7,6 +7,7 @@
 //! several apps and the groups around them, and [`pod`] those of pods. [`routing`] derives the routes of a definition.
 
 mod advice;
+pub mod cluster_network;
 mod context;
 pub mod devices;
 pub mod fields;
@@ -99,6 +100,14 @@ pub fn update(
         let message =
             "cannot be set: with perAgent there is one instance on each agent that meets the constraints";
         return Err(invalid("/instances", message));
+    }
+    if let Some((bounds, instances)) = current.autoscale.zip(raw.instances).filter(|_| only_scales()) {
+        let (min, max) = (bounds.min, bounds.max);
+        let message = format!("must be 0, or from {min} to {max}: these are min and max of autoscale");
+        return match instances == 0 || (min..=max).contains(&instances) {
+            true => defined(App { instances, ..current.clone() }),
+            false => Err(invalid("/instances", message)),
+        };
     }
     if current.is_pod() {
         return match only_scales() {
@@ -214,6 +223,11 @@ fn complete_app(
     // Only a partial update has the field. One that replaces no task for another reason, such as scaling, keeps the images.
     let updated = current.filter(|_| raw.pushed_images.is_some());
     let mut app = normalize::finish(raw)?;
+    // A document does not take back what the autoscaler has decided. It can only suspend the app, or start it.
+    if let Some(bounds) = app.autoscale.filter(|_| app.instances > 0) {
+        let running = current.map(|current| current.instances).filter(|instances| *instances > 0);
+        app.instances = running.unwrap_or(app.instances).min(bounds.max).max(bounds.min);
+    }
     let found = app.find_pushed_images(|name| context.pushed_image(app.id.as_str(), name));
     if found != app.pushed_images && updated.is_none_or(|current| app.replaces_tasks_of(current)) {
         app.pushed_images = found;

@@ -78,6 +78,11 @@ impl RawApp {
         self.container.as_ref().is_some_and(RawContainer::has_persistent_volumes)
     }
 
+    /// Whether the app mounts volumes of its group.
+    pub(super) fn has_shared_volumes(&self) -> bool {
+        self.shared_volumes.as_ref().is_some_and(|volumes| !volumes.is_empty())
+    }
+
     /// Whether the app has volumes of an external storage system.
     pub(super) fn has_external_volumes(&self) -> bool {
         let volumes = self.container.iter().flat_map(|container| &container.volumes);

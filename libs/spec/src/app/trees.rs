@@ -1,4 +1,4 @@
-//! What a definition takes from the cluster's store: `files`, and images that were pushed.
+//! What a definition takes from the cluster's store: `files`, the first content of volumes, and images that were pushed.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,9 @@ impl App {
     pub fn trees(&self) -> impl Iterator<Item = TreeId> {
         let of_containers = self.pod.iter().flat_map(|pod| pod.all_containers()).flat_map(|it| &it.files);
         let files = self.files.iter().chain(of_containers).map(|files| files.tree);
-        files.chain(self.pushed_images.values().copied())
+        files
+            .chain(self.shared_volumes.iter().filter_map(|volume| volume.tree))
+            .chain(self.pushed_images.values().copied())
     }
 
     /// Returns the names of the images of all containers.

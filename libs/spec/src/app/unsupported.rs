@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 
+use super::cluster_network::{SERVICE_DOMAIN, SERVICE_LABEL_PREFIX, ServiceLabel};
 use crate::validation::violation::{Violation, shortened};
 
 /// Number of warnings for one definition.
@@ -11,11 +12,7 @@ const WARNINGS_MAX: usize = 8;
 const MEM_MIN: f64 = 6.0;
 
 /// Prefixes of labels that parts of DC/OS read, with their warnings.
-const LABELS: [(&str, &str); 3] = [
-    (
-        "VIP_",
-        "has no effect: there are no virtual IPs. Clients use the app's DNS name and port, which `clusterctl status APP` shows",
-    ),
+const LABELS: [(&str, &str); 2] = [
     (
         "edgelb.",
         "has no effect: there is no Edge-LB. The built-in load balancer serves the \"routes\" of an app",
@@ -30,8 +27,8 @@ const NO_ZOOKEEPER: &str =
 const ADDRESSES: [(&str, &str); 7] = [
     (
         ".thisdcos.directory",
-        "has a name in thisdcos.directory (l4lb, autoip), which does not resolve here. Use the DNS name and port of that app, \
-         which `clusterctl status APP` shows",
+        "has a name in thisdcos.directory that does not resolve here: only those in marathon.l4lb.thisdcos.directory do. Use the \
+         DNS name and port of that app, which `clusterctl status APP` shows",
     ),
     ("leader.mesos:5050", NO_MESOS),
     ("master.mesos:5050", NO_MESOS),
@@ -126,7 +123,13 @@ fn warning(parent: &str, key: &str, value: &Value) -> Option<&'static str> {
         ("fetch" | "artifacts", "uri") | ("", "uris") if has_other_scheme(text) => {
             "cannot be fetched, so no task will start: use https://, http:// or a path on the agent"
         }
-        _ => label.or_else(|| ADDRESSES.iter().find(|(address, _)| text.contains(address)))?.1,
+        ("labels", _) if key.starts_with(SERVICE_LABEL_PREFIX) && ServiceLabel::parse(text).is_none() => {
+            "has no effect: a service address needs a name and a port, such as /db:5432"
+        }
+        _ => {
+            let rest = || text.split(SERVICE_DOMAIN);
+            label.or_else(|| ADDRESSES.iter().find(|(address, _)| rest().any(|it| it.contains(address))))?.1
+        }
     })
 }
 
@@ -144,24 +147,24 @@ mod tests {
 
     #[test]
     fn each_part_that_the_cluster_does_not_honour_gets_one_warning() {
-        let vip = json!([{"port": 0}, {"labels": {"VIP_0": "/db:5432", "VIP_1": "/db:1"}}]);
-        let l4lb = "db.marathon.l4lb.thisdcos.directory:5432";
+        let vip = json!([{"port": 0}, {"labels": {"VIP_0": "10.0.0.1:80", "VIP_1": "/db:1"}}]);
+        let autoip = "db.marathon.autoip.dcos.thisdcos.directory:5432";
         for (definition, path, cause) in [
             (json!({"cpus": null}), "/cpus", "1 CPU"),
             (json!({"mem": 0.5}), "/mem", "write 512"),
-            (json!({"portDefinitions": vip}), "/portDefinitions(1)/labels/VIP_0", "no virtual IPs"),
+            (json!({"portDefinitions": vip}), "/portDefinitions(1)/labels/VIP_0", "a name and a port"),
             (
                 json!({"container": {"docker": {"portMappings": vip}}}),
                 "/container/docker/portMappings(1)/labels/VIP_0",
-                "no virtual IPs",
+                "a name and a port",
             ),
             (
                 json!({"labels": {"edgelb.expose": "a", "edgelb.template": "b"}}),
                 "/labels/edgelb.expose",
                 "load balancer",
             ),
-            (json!({"env": {"DB": l4lb}}), "/env/DB", "does not resolve"),
-            (json!({"run": {"args": ["-h", l4lb]}}), "/run/args/1", "does not resolve"),
+            (json!({"env": {"DB": autoip}}), "/env/DB", "does not resolve"),
+            (json!({"run": {"args": ["-h", autoip]}}), "/run/args/1", "does not resolve"),
             (json!({"cmd": "serve zk://master.mesos:2181/x"}), "/cmd", "ZooKeeper"),
             (json!({"uris": ["hdfs://a/b"]}), "/uris(0)", "no task will start"),
             (json!({"executor": "/bin/own"}), "/executor", "no task will start"),
@@ -173,7 +176,7 @@ mod tests {
             );
         }
         let ordinary = json!({"cpus": 0.1, "mem": 32, "disk": 0, "cmd": null, "executor": "", "uris": ["/a", "https://a"],
-            "env": {"HAPROXY_USER": "a", "DB": "db.marathon.mesos"}, "labels": {"mem": "0.5"}});
+            "env": {"HAPROXY_USER": "a", "DB": "db.marathon.l4lb.thisdcos.directory"}, "labels": {"mem": "0.5"}});
         assert_eq!(unsupported_fields(&ordinary), []);
     }
 }

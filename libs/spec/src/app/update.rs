@@ -16,10 +16,18 @@ pub(super) fn merge(current: &App, mut update: RawApp) -> RawApp {
     // A strategy that becomes disabled has no time to keep.
     let is_disabled = update.unreachable_strategy == Some(UnreachableStrategy::Disabled);
     let stop_after_seconds = current.unreachable_strategy.stop_after_seconds().filter(|_| !is_disabled);
-    let needs_default =
-        has_default_strategy(current) && (update.indexed.is_some() || update.stop_after_seconds.is_some());
+    let needs_default = has_default_strategy(current)
+        && (update.indexed.is_some()
+            || update.stop_after_seconds.is_some()
+            || update.shared_volumes.is_some());
     let unreachable_strategy = Some(current.unreachable_strategy).filter(|_| !needs_default);
+    // An app that begins to write to a shared volume must not do so with two tasks by default.
+    let gets_volumes = current.shared_volumes.is_empty() && update.shared_volumes.is_some();
+    let is_rolling = current.upgrade_strategy.minimum_health_capacity == 1.0
+        && current.upgrade_strategy.maximum_over_capacity == 1.0;
+    let upgrade_strategy = Some(current.upgrade_strategy).filter(|_| !(gets_volumes && is_rolling));
     RawApp {
+        upgrade_strategy: update.upgrade_strategy.or(upgrade_strategy),
         release: update.release.or(current.upgrade_strategy.release),
         stop_after_seconds: update.stop_after_seconds.or(stop_after_seconds),
         unreachable_strategy: update.unreachable_strategy.or(unreachable_strategy),
@@ -30,8 +38,7 @@ pub(super) fn merge(current: &App, mut update: RawApp) -> RawApp {
 /// Whether Marathon's part of `unreachableStrategy` is the default. An update may change fields on which that depends.
 fn has_default_strategy(app: &App) -> bool {
     let strategy = app.unreachable_strategy;
-    let default =
-        unreachable_strategy(app.has_persistent_volumes(), app.indexed, strategy.stop_after_seconds());
+    let default = unreachable_strategy(app.has_local_data(), app.indexed, strategy.stop_after_seconds());
     strategy.with_stop_after(None) == default
 }
 

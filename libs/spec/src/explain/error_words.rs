@@ -52,11 +52,14 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("networks", r#"[{"mode": "container/bridge"}]"#),
     ("parameters", r#"[{"key": "shm-size", "value": "1g"}]"#),
     ("portDefinitions", r#"[{"port": 0}]"#),
+    ("restart", r#"{"policy": "ON_FAILURE"}"#),
     ("secrets", r#"{"password": {"source": "db/password"}}"#),
     ("volumes", r#"[{"containerPath": "/data", "hostPath": "/srv/data", "mode": "RW"}]"#),
 ];
 const APP_EXAMPLES: &[(&str, &str)] = &[
     ("acceptedResourceRoles", r#"["*"]"#),
+    ("argv", r#"["/bin/check", "-q"]"#),
+    ("autoscale", r#"{"min": 2, "max": 10, "cpuPercent": 70}"#),
     ("constraints", r#"[["hostname", "UNIQUE"]]"#),
     ("container", r#"{"docker": {"image": "nginx:1.27"}}"#),
     ("dependencies", r#"["/shop/db"]"#),
@@ -74,6 +77,7 @@ const APP_EXAMPLES: &[(&str, &str)] = &[
     ("routes", r#"[{"host": "shop.example.com"}]"#),
     ("resourceLimits", r#"{"mem": 512}"#),
     ("seccomp", r#"{"profileName": "default"}"#),
+    ("sharedVolumes", r#"[{"name": "data", "target": "/data"}]"#),
     ("unreachableStrategy", r#"{"inactiveAfterSeconds": 60, "expungeAfterSeconds": 120}"#),
     ("upgradeStrategy", r#"{"minimumHealthCapacity": 0.5, "maximumOverCapacity": 0.5}"#),
 ];
@@ -86,7 +90,6 @@ const JOB_EXAMPLES: &[(&str, &str)] = &[
     ("initContainers", r#"[{"name": "fetch", "exec": {"command": {"shell": "./download"}}}]"#),
     ("notice", r#"{"signal": "SIGUSR1"}"#),
     ("placement", r#"{"constraints": [{"attribute": "rack", "operator": "IS", "value": "a"}]}"#),
-    ("restart", r#"{"policy": "ON_FAILURE"}"#),
     ("roles", r#"[{"name": "worker", "instances": 2}]"#),
     ("run", r#"{"cmd": "date", "cpus": 0.1, "mem": 32, "disk": 0}"#),
     ("schedules", r#"[{"id": "daily", "cron": "0 3 * * *"}]"#),

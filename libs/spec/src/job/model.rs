@@ -15,6 +15,7 @@ use super::array::JobArray;
 use super::cron::{Cron, time_zone};
 use super::framework::Framework;
 use super::roles::{Notice, RoleSpec};
+pub use crate::app::RestartPolicy;
 use crate::app::{DockerParameter, EnvValue, Network, PodContainer, Secret, TaskFiles, Volume};
 use crate::ids::{JobId, TreeId};
 use crate::primitives::time::Timestamp;
@@ -230,14 +231,6 @@ pub struct RestartSpec {
     /// their places; 0 if they never do. A field of ours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_after_seconds: Option<u32>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum RestartPolicy {
-    #[default]
-    Never,
-    OnFailure,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,6 +52,8 @@ pub struct Policy {
     pub max_priority: Option<i32>,
     /// The ports of the load balancer that routes may take: numbers, or ranges such as `10000-10100`. Only masters judge them.
     pub route_ports: Option<Vec<String>>,
+    /// The other top-level groups whose containers may connect to those of this group on the cluster network.
+    pub reachable_from: Option<Vec<String>>,
 }
 
 crate::tagged_fields!(Policy {
@@ -65,6 +67,7 @@ crate::tagged_fields!(Policy {
     8 networks = None;
     9 max_priority = None;
     10 route_ports = None;
+    11 reachable_from = None;
 });
 crate::serde_as_tagged_fields!(Policy);
 
@@ -142,6 +145,9 @@ pub const SAFE_PARAMETERS: &[&str] = &[
     "workdir",
 ];
 
+/// The options with which a container chooses its names and addresses, the host name first.
+const NAME_PARAMETERS: [&str; 5] = ["hostname", "ip", "ip6", "net-alias", "network-alias"];
+
 /// The options of `tmpfs` that concern only the new file system, without their values.
 const TMPFS_OPTIONS: &[&str] = &[
     "",
@@ -196,6 +202,7 @@ impl Policy {
             networks: list(&self.networks, &outer.networks),
             max_priority: self.max_priority.or(outer.max_priority),
             route_ports: list(&self.route_ports, &outer.route_ports),
+            reachable_from: list(&self.reachable_from, &outer.reachable_from),
         }
     }
 
@@ -329,10 +336,19 @@ impl Policy {
     /// this policy does not list. With the name of another container it gets requests of that one. Engines since 25 answer to
     /// the host name as well.
     pub fn taken_names(&self, app: &App) -> Vec<Violation> {
+        self.chosen_names(app, &NAME_PARAMETERS)
+    }
+
+    /// Like [`Self::taken_names`], by the rules since 0.4: nobody resolves the host names of containers on the cluster network.
+    pub fn taken_names_since_0_4(&self, app: &App) -> Vec<Violation> {
+        let is_private = app.cluster_network().is_some() && networks_of_parameters(app).next().is_none();
+        self.chosen_names(app, &NAME_PARAMETERS[usize::from(is_private)..])
+    }
+
+    fn chosen_names(&self, app: &App, chosen: &[&str]) -> Vec<Violation> {
         let mut found = PolicyViolations { app: &app.id, list: Vec::new() };
         let has_neighbours = app.networks.iter().any(|network| network.mode == NetworkMode::Container)
             || networks_of_parameters(app).next().is_some();
-        let chosen = ["hostname", "ip", "ip6", "net-alias", "network-alias"];
         let is_chosen =
             |parameter: &&DockerParameter| has_neighbours && chosen.contains(&parameter.key.as_str());
         for parameter in docker_parameters(app).iter().filter(is_chosen) {
@@ -388,6 +404,10 @@ impl Policy {
                     &mut found,
                 );
             }
+        }
+        // A running task could replace that part by a link just before Docker mounts it for the next one.
+        if app.shared_volumes.iter().any(|volume| volume.sub_path.is_some()) {
+            self.check_permission("/sharedVolumes", Permission::AnyHostPath, "subPath", &mut found);
         }
         found.list
     }

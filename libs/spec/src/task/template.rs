@@ -148,6 +148,11 @@ impl<'a> Template<'a> {
         self.0.trees().next().is_some()
     }
 
+    /// Whether it has shared volumes, `plainEnv` or a check without a shell, which agents before protocol 9 do not know.
+    pub fn has_recent_fields(self) -> bool {
+        !self.0.shared_volumes.is_empty() || self.0.plain_env || self.0.has_check_without_shell()
+    }
+
     /// Returns the containers in the order in which they start. An app has one.
     pub fn containers(self) -> impl Iterator<Item = TemplateContainer<'a>> {
         let (instance, pod) = (self.0, self.0.pod.as_deref());

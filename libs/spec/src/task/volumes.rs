@@ -1,19 +1,33 @@
 //! Persistent local volumes: directories on an agent that outlive the tasks that use them. All volumes of an instance
-//! are together on one agent.
+//! are together on one agent. A shared volume belongs to a group, and is named by a path in it, such as `/shop/db_data`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::app::{App, PersistentVolume, Volume};
-use crate::ids::{InstanceId, JobId, Owner, TaskId};
+use crate::ids::{GroupId, InstanceId, JobId, Owner, TaskId};
 use crate::primitives::resources::Resources;
+
+/// Begins the owner in the key of a shared volume.
+const SHARED: &str = "shared:";
+
+/// Where an agent has a shared volume that a task mounts. It is a fixed structure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedCopy {
+    /// The key of the copy that tasks use.
+    pub key: VolumeKey,
+    /// Whether a task has run with it. If it is missing then, the launch fails instead of creating an empty one.
+    pub has_data: bool,
+}
 
 /// Names the volumes that belong together: those of one member of their owner. Both parts are plain text, so that other
 /// things than apps and other members than instances can have volumes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct VolumeKey {
-    /// What the volumes belong to: the id of an app, such as `/shop/db`, or that of a job after `job:`.
+    /// What the volumes belong to: the id of an app, such as `/shop/db`, that of a job after `job:`, or that of a shared volume
+    /// after `shared:`.
     pub owner: String,
     /// Distinguishes the members of the owner: the UUID of an instance; see [`Self::of_job`] for those of a job.
     pub member: String,
@@ -48,6 +62,21 @@ impl VolumeKey {
         Self::first_of(&format!("job:{job}"))
     }
 
+    /// Returns the lowest key of the shared volume with this id.
+    pub fn first_of_shared(id: &str) -> Self {
+        Self::first_of(&format!("{SHARED}{id}"))
+    }
+
+    /// Returns the id of the shared volume that has this key, if it is of one.
+    pub fn shared_id(&self) -> Option<&str> {
+        self.owner.strip_prefix(SHARED)
+    }
+
+    /// Returns the name of that volume in its group.
+    pub fn shared_name(&self) -> Option<&str> {
+        self.shared_id()?.rsplit('/').next()
+    }
+
     /// Returns the lowest key of an owner.
     pub fn first_of(owner: &str) -> Self {
         Self { owner: owner.to_owned(), member: String::new() }
@@ -75,6 +104,17 @@ impl App {
     /// Whether the tasks of the app have persistent volumes.
     pub fn has_persistent_volumes(&self) -> bool {
         self.persistent_volumes().next().is_some()
+    }
+
+    /// Whether the tasks can only run where their persistent or shared volumes are.
+    pub fn has_local_data(&self) -> bool {
+        self.has_persistent_volumes() || !self.shared_volumes.is_empty()
+    }
+
+    /// Returns the ids of the shared volumes that the tasks mount, each once.
+    pub fn shared_volume_ids(&self) -> BTreeSet<String> {
+        let group = || GroupId::of_app(&self.id).as_str().trim_end_matches('/').to_owned();
+        self.shared_volumes.iter().map(|volume| format!("{}/{}", group(), volume.name)).collect()
     }
 
     /// Returns the resources of a task and of its persistent volumes.

@@ -38,7 +38,7 @@ const OTHER_INNER_NAMES: [(&str, &str); 6] = [
 /// Fields of Docker Compose that apps have no field for, and what takes their place.
 pub(crate) const WITHOUT_FIELD: [(&str, &str); 2] = [
     ("build", "build the image before, and deploy with `--push`"),
-    ("restart", "an app is always started again, and work that ends is a job"),
+    ("restart", r#"leave it out to always restart, or write `{"policy": "ON_FAILURE"}`"#),
 ];
 /// Fields of Docker Compose, and the parameters of Docker that take their place.
 pub(crate) const AS_PARAMETERS: [(&str, &str); 15] = [

@@ -32,6 +32,8 @@ pub struct MachineConditions {
     pub is_disk_silent: bool,
     /// The machine can start no more processes. Earlier masters ignore it.
     pub processes: Option<String>,
+    /// The cluster network is enabled, and does not work on this machine. This keeps no new tasks away. Since version 9.
+    pub network: Option<String>,
 }
 
 tagged_fields!(MachineConditions {
@@ -42,6 +44,7 @@ tagged_fields!(MachineConditions {
     5 limits = None;
     6 is_disk_silent = false;
     7 processes = None;
+    8 network = None;
 });
 
 /// The resources and properties of an agent. It can get new [tagged fields](crate::primitives::tagged), like

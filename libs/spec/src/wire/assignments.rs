@@ -14,7 +14,7 @@ use crate::job::{Framework, InstanceIdentity, Notice};
 use crate::primitives::time::Timestamp;
 use crate::tagged_fields;
 use crate::task::image::ImagePin;
-use crate::task::volumes::VolumeKey;
+use crate::task::volumes::{SharedCopy, VolumeKey};
 
 /// The tasks that the agent has to run and to kill. `D` is the form of definitions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -70,6 +70,9 @@ pub struct RunTask {
     /// Where the instances of its gang are. Only sent of tasks that are about to be launched. Since version 9.
     #[serde(skip)]
     pub peers: Option<Arc<GangPeers>>,
+    /// The shared volumes that the task mounts. Since version 9.
+    #[serde(skip)]
+    pub shared_volumes: Vec<SharedCopy>,
 }
 
 tagged_fields!(RunTask {
@@ -84,6 +87,7 @@ tagged_fields!(RunTask {
     24 has_data = false;
     25 image = None;
     26 peers = None;
+    27 shared_volumes = Vec::new();
 });
 
 impl RunTask {
@@ -101,6 +105,7 @@ impl RunTask {
             has_data: false,
             image: None,
             peers: None,
+            shared_volumes: Vec::new(),
         }
     }
 

@@ -28,7 +28,8 @@
 //! * Version 8 encodes records as tagged fields, and added conditions, exec sessions, persistent volumes, devices, rights, histories
 //!   of usage and pre-pulls.
 //! * Version 9 added [`RunTask::image`], [`TaskReport::image`], [`AgentMessage::Ingress`], [`MasterMessage::Routes`],
-//!   [`MasterMessage::OpenTunnel`], [`AgentMessage::Renew`] and [`MasterMessage::Renewed`].
+//!   [`MasterMessage::OpenTunnel`], [`AgentMessage::Renew`], [`MasterMessage::Renewed`], [`AgentMessage::Network`] and
+//!   [`MasterMessage::Network`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
 //! data from the agent.
@@ -38,6 +39,7 @@ mod assignments;
 mod encoding;
 pub mod exec;
 mod fence;
+pub mod network;
 mod reports;
 mod requests;
 mod rights;
@@ -148,6 +150,9 @@ pub enum AgentMessage {
         /// When it was sent, by a clock of the agent.
         sent_millis: u64,
     },
+    /// A [`NetworkReport`](network::NetworkReport), as JSON. The first one of a session asks for [`MasterMessage::Network`].
+    /// Since version 9.
+    Network(Vec<u8>),
 }
 
 /// Why a log or an exec session was not opened, or ended early.
@@ -271,9 +276,11 @@ pub enum MasterMessage<D = JsonApp> {
         /// The time in the request, from which the leases count now.
         sent_millis: u64,
     },
+    /// A part of the [`NetworkTable`](network::NetworkTable), for an agent that has sent [`AgentMessage::Network`]. Since version 9.
+    Network(RoutesPart),
 }
 
-/// A part of a `RoutingTable` of `libs/routes`, as JSON. A table may be larger than a frame.
+/// A part of a `RoutingTable` of `libs/routes` or of a network table, as JSON. A table may be larger than a frame.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesPart {
     /// The version of the table, which grows within a session.
@@ -315,6 +322,7 @@ impl<D> MasterMessage<D> {
             Self::OpenTunnel { stream } => MasterMessage::OpenTunnel { stream },
             Self::Renewed { sent_millis } => MasterMessage::Renewed { sent_millis },
             Self::Routes(part) => MasterMessage::Routes(part),
+            Self::Network(part) => MasterMessage::Network(part),
             Self::PrePull(PrePull { stream, app, rights }) => {
                 MasterMessage::PrePull(PrePull { stream, app: form(app)?, rights })
             }

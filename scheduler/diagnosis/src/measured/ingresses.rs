@@ -18,6 +18,8 @@ pub struct IngressSummary {
     pub http: Option<SocketAddr>,
     /// Where it listens for HTTPS.
     pub https: Option<SocketAddr>,
+    /// Whether it only serves published ports.
+    pub is_on_demand: bool,
     /// What it cannot do. These are texts, so that a master of another release can read them.
     pub problems: Vec<String>,
 }
@@ -28,6 +30,7 @@ impl From<&IngressReport> for IngressSummary {
         Self {
             http: address(ListenerKind::Http),
             https: address(ListenerKind::Https),
+            is_on_demand: report.is_on_demand,
             problems: report.problems.iter().map(ToString::to_string).collect(),
         }
     }

@@ -1,5 +1,7 @@
 //! What masters measure and do not replicate.
 
 pub mod ingresses;
+pub mod load;
+pub mod load_history;
 pub mod master_status;
 pub mod usage;

@@ -20,9 +20,10 @@ const QUIET_MILLIS_MAX: u64 = 600_000;
 /// back.
 const TOGETHER_MILLIS: u64 = 60_000;
 
-/// Returns the last failure of an app whose tasks fail again and again, also while all of them run. A suspended app has none.
+/// Returns the last failure of an app whose tasks fail again and again, also while all of them run. A suspended or finished app has
+/// none.
 pub fn repeated_failure(entry: &AppEntry, now: Timestamp) -> Option<&TaskFailure> {
-    if entry.app.instances == 0 {
+    if entry.unfinished_instances() == 0 {
         return None;
     }
     let recent = entry.repeated_failures(UNSTABLE_MILLIS, now);

@@ -13,12 +13,16 @@ pub(super) fn problems(view: ClusterView<'_>) -> Vec<Problem> {
     match view.ingresses {
         None => Vec::new(),
         Some(ingresses) if ingresses.is_empty() => no_ingress(view).into_iter().collect(),
+        Some(ingresses) if ingresses.values().all(|ingress| ingress.is_on_demand) => {
+            [Vec::from_iter(no_ingress(view)), of_ingresses(view, ingresses), of_routes(view)].concat()
+        }
         Some(ingresses) => [of_ingresses(view, ingresses), of_routes(view), of_certificates(view)].concat(),
     }
 }
 
 fn no_ingress(ClusterView { state, agents, .. }: ClusterView<'_>) -> Option<Problem> {
-    let severities = state.routes(RoutingScope::Declared).map(|status| match status.route.origin {
+    let routes = state.routes(RoutingScope::Declared).filter(|status| status.route.options.publish.is_none());
+    let severities = routes.map(|status| match status.route.origin {
         RouteOrigin::Field(_) => Severity::Warning,
         _ => Severity::Notice,
     });

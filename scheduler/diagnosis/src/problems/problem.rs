@@ -71,6 +71,8 @@ pub enum ProblemCause {
     Processes,
     /// Tasks on a machine do not resolve names of the cluster.
     Dns,
+    /// The cluster network does not work on a machine.
+    Network,
     /// Tasks on a machine run without CPU and memory limits.
     Limits,
     /// An agent is cordoned or drained.
@@ -123,6 +125,7 @@ impl ProblemCause {
             Self::Memory => "memory is nearly exhausted",
             Self::Processes => "no more processes can be started",
             Self::Dns => "tasks do not see names of the cluster",
+            Self::Network => "the cluster network does not work",
             Self::Limits => "tasks run without CPU and memory limits",
             Self::Scheduling => "agent gets no new tasks",
             Self::Decision => "release is stopped",

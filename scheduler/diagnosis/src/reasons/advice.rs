@@ -141,6 +141,11 @@ pub enum Advice {
          {0}` starts the task elsewhere without it"
     )]
     CopyData(TaskId),
+    #[error(
+        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes restore {0} FILE --to HOST` \
+         goes on with a backup, and `clusterctl agents remove HOST --wipe` with empty volumes"
+    )]
+    SharedData(String),
     #[error("look at {part} on {host}: the data of the task is on this machine")]
     LookAtMachine { part: &'static str, host: String },
     #[error(

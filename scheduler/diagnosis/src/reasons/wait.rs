@@ -54,6 +54,13 @@ pub enum WaitReason {
     Failed { failure: String },
     #[error("the last task failed on {}: {failure}", .failure.host)]
     LastTaskFailed { failure: FailureReason },
+    #[error(
+        "a task failed on {}, and `restart` starts no other one: {failure}. To run it again: `clusterctl restart {app}`",
+        .failure.host
+    )]
+    NotRestarted { app: AppId, failure: FailureReason },
+    #[error("the task has to exit with 0 before the deployment continues")]
+    RunsToCompletion,
     #[error("{0}; the next one counts as serving when it has run well for {1} s")]
     NextIsWatched(Box<Self>, u64),
     #[error("the next launch is delayed after a failure: {0}")]

@@ -216,6 +216,9 @@ pub(super) fn for_old_tasks(entry: &AppEntry, report: &QueueReport, deployment: 
 /// Returns what a person has to do for the next task of an instance whose data is on a lost agent. `task` was the last one
 /// there.
 pub(super) fn for_lost_data(state: &State, agent: &AgentId, task: &TaskId) -> Advice {
+    if let Some(id) = state.tasks.get(task).and_then(|task| task.app.shared_volume_ids().pop_first()) {
+        return Advice::SharedData(id);
+    }
     match state.agents.get(agent).is_some_and(|agent| state.is_revoked(&agent.info)) {
         true => Advice::CopyData(task.clone()),
         false => Advice::RestartAgent(task.clone()),

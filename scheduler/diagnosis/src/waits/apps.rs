@@ -9,7 +9,7 @@ use state::{AppEntry, Deployment, State, TaskFailure};
 
 use super::advice;
 use super::drains::{drain_wait, replacement_wait};
-use super::pending::missing;
+use super::pending::{failed_instances, missing};
 use super::port_obstacles::failure_reason;
 use super::releases::{failure_wait, outdated, pre_pull_wait, promotion, stopped_wait};
 use super::tasks::task_waits;
@@ -108,7 +108,11 @@ pub fn app_waits_without_advice(
     let drained = drain_wait(state, id, reports);
     // The wait for a drain says what keeps new tasks away, and the old ones do not go on then.
     let held = pre_pull_wait(state, id, reports).filter(|_| drained.is_none());
-    let others = drained.into_iter().chain(held).chain(outdated(state, entry, now));
+    let others = drained
+        .into_iter()
+        .chain(held)
+        .chain(failed_instances(state, entry))
+        .chain(outdated(state, entry, now));
     let waits = failure.into_iter().chain(promotion).chain(missing).chain(tasks).chain(others).collect();
     complete(waits, |_| None)
 }
@@ -134,7 +138,8 @@ pub(super) fn step_waits(
     let examined = entry.filter(|_| reports.contains_key(app));
     let missing = examined.map(|entry| missing(state, entry, reports, now)).unwrap_or_default();
     let tasks = task_waits(state, app, promotion.is_some());
-    promotion.into_iter().chain(missing).chain(tasks).chain(pre_pull_wait(state, app, reports))
+    let failed = entry.and_then(|entry| failed_instances(state, entry));
+    promotion.into_iter().chain(missing).chain(failed).chain(tasks).chain(pre_pull_wait(state, app, reports))
 }
 
 /// Returns why tasks of an app are in the launch queue, and since when: they are not placed, or their agent has not confirmed

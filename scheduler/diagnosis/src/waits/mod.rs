@@ -11,6 +11,7 @@
 mod advice;
 mod apps;
 mod drains;
+mod network;
 mod pending;
 mod per_agent;
 mod port_obstacles;
@@ -28,6 +29,7 @@ pub use drains::{
     awaits_silent_agent, closed_agent, drain_ends_at, drain_wait, ends_late_because, stays_because,
     stays_if_drained,
 };
+pub use network::network_warning;
 pub use per_agent::unfit_agents;
 pub use port_obstacles::{
     blocked_upgrade, conflict_with_master, end_first_advice, has_port_by_number, may_be_blocked,

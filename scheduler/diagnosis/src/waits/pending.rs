@@ -2,6 +2,7 @@
 //! its deployment starts first.
 
 use planner::placement::placement_reason;
+use spec::app::App;
 use spec::ids::AppId;
 use spec::time::Timestamp;
 use state::feasibility::CapacityShortfall;
@@ -15,7 +16,7 @@ use super::port_obstacles::{PortObstacle, failure_reason};
 use super::room_holders::{blocked_by_old_tasks, is_room_kept};
 use super::tasks::{data_reason, task_waits};
 use super::wait::{QueueReports, Wait, WaitCause};
-use crate::reasons::WaitReason;
+use crate::reasons::{Advice, WaitReason};
 
 /// Maximum number of apps that are examined to find the one for which others wait. A step may have thousands, and as many
 /// may wait for it.
@@ -36,6 +37,9 @@ pub(super) fn missing(state: &State, entry: &AppEntry, reports: &QueueReports, n
     } as usize;
     if count == 0 {
         return Vec::new();
+    }
+    if let Some(wait) = for_shared_volume(state, &definition) {
+        return vec![Wait { count, ..wait }];
     }
     let data = lost_data(state, id, count);
     let count = count - data.as_ref().map_or(0, |wait| wait.count);
@@ -65,6 +69,32 @@ pub(super) fn missing(state: &State, entry: &AppEntry, reports: &QueueReports, n
         Wait { until, count, advice, ..Wait::new(id, cause, reason, since) }
     });
     data.into_iter().chain(held).chain(others).collect()
+}
+
+/// Returns the wait for a shared volume that a transfer holds, or whose agent is lost.
+fn for_shared_volume(state: &State, app: &App) -> Option<Wait> {
+    state.shared_claims(app).find_map(|claim| {
+        if let Some(held) = claim.copies.transfer.as_ref().filter(|transfer| transfer.is_held) {
+            return Some(Wait::new(
+                &app.id,
+                WaitCause::Start,
+                WaitReason::VolumesHeld(held.kind),
+                held.began_at,
+            ));
+        }
+        let lost = state.agents.get(&claim.agent).filter(|agent| agent.presence == Presence::Lost)?;
+        let wait = Wait::new(&app.id, WaitCause::Data, data_reason(state, &lost.id), lost.presence_since);
+        Some(Wait { advice: Some(Advice::SharedData(claim.shared_id()?.to_owned())), ..wait })
+    })
+}
+
+/// Returns the wait of instances that have failed for good, unless their stopped deployment says that.
+pub(super) fn failed_instances(state: &State, entry: &AppEntry) -> Option<Wait> {
+    let (id, count) = (&entry.app.id, entry.finished().failed.min(entry.app.instances) as usize);
+    let is_told = state.deployment_of(id).is_some_and(|deployment| deployment.is_stopped());
+    let last = entry.failures.last().filter(|_| count > 0 && !is_told)?;
+    let reason = WaitReason::NotRestarted { app: id.clone(), failure: failure_reason(state, last) };
+    Some(Wait { count, ..Wait::new(id, WaitCause::LaunchDelay, reason, last.at) })
 }
 
 /// Returns the wait of missing tasks whose volumes a backup, a restore or a move holds.

@@ -42,7 +42,7 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
          `clusterctl agents` lists the agents"
             .to_owned()
     });
-    let claims = || state.volume_claims(&entry.app.id);
+    let claims = || state.volume_claims(&entry.app.id).chain(state.shared_claims(&entry.app));
     let failed_transfer = claims().find_map(|claim| claim.recent_failure(state.now));
     let failed_transfer = failed_transfer.map(|failure| format!("its volumes are unchanged. {failure}"));
     let kept = claims().find(|claim| !claim.copies.previous.is_empty()).map(|claim| {
@@ -58,6 +58,7 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
         .chain(nowhere)
         .chain(failing)
         .chain(anonymous)
+        .chain(super::network::network_warning(state, &entry.app))
         .chain(missing_secret(state, entry).map(|reason| reason.to_string()))
         .collect()
 }

@@ -154,6 +154,9 @@ fn cause_of(state: &State, task: &Task) -> Option<(WaitCause, WaitReason, Timest
             let status = failed.and_then(|report| report.last_response.as_ref()).map(|(status, ..)| *status);
             (WaitCause::Readiness, WaitReason::NotReady { status }, since)
         }
+        Condition::Running if task.app.run_to_completion && !is_outdated(state, task) => {
+            (WaitCause::Watch, WaitReason::RunsToCompletion, since)
+        }
         Condition::Running => {
             // Nothing depends on whether an outdated one goes on serving.
             let watched_since = task.watched_since.filter(|_| !is_outdated(state, task))?;
@@ -236,7 +239,7 @@ fn health_reason(task: &Task) -> WaitReason {
         return WaitReason::NoHealthResult(first.unwrap_or_default());
     };
     let check = task.app.health_checks.get(result.check as usize);
-    let uncounted = check.filter(|_| result.consecutive_failures == 0);
+    let uncounted = check.filter(|_| result.consecutive_failures == 0 && !task.stays_unhealthy());
     WaitReason::Unhealthy {
         fault: agent_text::check_fault(&cause),
         cause,

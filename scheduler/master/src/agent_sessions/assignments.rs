@@ -9,7 +9,8 @@ use mutants::Mutant;
 use spec::app::{App, JsonApp};
 use spec::ids::{AgentId, TaskId};
 use spec::protocol::{Assignments, Fence, Hello, KILL_GRACE_MILLIS, KillTask, RunTask};
-use state::{AppliedEntry, Event, State, Task};
+use spec::volumes::SharedCopy;
+use state::{AppliedEntry, Event, State, Task, VolumeClaim};
 
 /// Maximum number of definitions sent at once; agents have fewer tasks.
 pub(super) const DEFINITIONS_MAX: usize = 65_536;
@@ -109,13 +110,20 @@ pub(super) fn without_composites(mut assignments: Assignments) -> Assignments {
 }
 
 /// Sets [`RunTask::has_data`] of the tasks whose persistent volumes have to exist already, and names the copy that a move or a
-/// restore has written.
+/// restore has written. Sets [`RunTask::shared_volumes`] too.
 pub(super) fn mark_tasks_with_data(state: &State, assignments: &mut Assignments) {
     if state.volumes.is_empty() {
         return;
     }
     for assignment in &mut assignments.to_run {
-        let claim = state.tasks.get(&assignment.task).and_then(|task| state.claim_of(task));
+        let Some(task) = state.tasks.get(&assignment.task) else { continue };
+        let shared = state.shared_claims(&task.app).filter(|claim| claim.is_mounted_by(task));
+        let copy = |claim: &Arc<VolumeClaim>| SharedCopy {
+            key: claim.directory(claim.copies.number),
+            has_data: claim.has_data,
+        };
+        assignment.shared_volumes = shared.map(copy).collect();
+        let claim = state.claim_of(task);
         assignment.has_data = claim.is_some_and(|claim| claim.has_data);
         if let Some(claim) = claim.filter(|claim| claim.copies.number != 0) {
             assignment.volumes = Some(claim.directory(claim.copies.number));

@@ -260,10 +260,11 @@ impl Connection {
                 session.on_received(now);
                 self.streams.on_more_input(stream, parts);
             }
-            AgentFrame::Message(message @ AgentMessage::Ingress(_)) => {
+            AgentFrame::Message(message @ (AgentMessage::Ingress(_) | AgentMessage::Network(_))) => {
+                let is_of_ingress = matches!(message, AgentMessage::Ingress(_));
                 session.on_message(message, now);
                 if let Some(agent) = session.agent() {
-                    server.ingress_feed.on_report(agent);
+                    if is_of_ingress { &server.ingress_feed } else { &server.network_feed }.on_report(agent);
                 }
             }
             AgentFrame::Message(message) => {

@@ -1,45 +1,21 @@
 //! Follows the state with the routing table, offers it to the sessions of agents that run an ingress, and publishes their
 //! reports. While there is no such session, it does nothing.
+//!
+//! Agents without an ingress of their own get a table with only the published ports, and so no keys. While there are no such ports,
+//! these agents are only remembered.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Instant;
 
 use routes::{IngressReport, RoutingTable};
 use spec::ids::AgentId;
 use state::State;
-use tokio::sync::Notify;
-use tokio::time::sleep;
 
 use super::AgentServer;
 use super::ingress_tables::LatestTable;
 use crate::context::MasterContext;
 use crate::route_certificates;
-
-/// Shortest time between two rounds. Entries and reports that come meanwhile are handled together.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// The pause is also this many times as long as the round, so that large tables take at most a fifth of a processor.
-const PAUSE_FACTOR: u32 = 4;
-/// Longest time between two rounds, in which sessions that have ended are noticed.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-
-/// The agents that have reported on their ingress since the last round.
-#[derive(Debug, Default)]
-pub(super) struct IngressFeed {
-    reported: Mutex<BTreeSet<AgentId>>,
-    wake: Notify,
-}
-
-impl IngressFeed {
-    pub(super) fn on_report(&self, agent: &AgentId) {
-        self.reported.lock().unwrap_or_else(PoisonError::into_inner).insert(agent.clone());
-        self.wake.notify_one();
-    }
-
-    fn take_reported(&self) -> BTreeSet<AgentId> {
-        std::mem::take(&mut self.reported.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
 
 /// Runs until the server's shutdown.
 pub(super) async fn run(server: &AgentServer) {
@@ -58,51 +34,69 @@ pub(super) async fn run(server: &AgentServer) {
 /// Runs until no ingress has a session.
 async fn feed(server: &AgentServer) {
     let AgentServer { cluster, registry, ingress_feed, .. } = server;
-    let (mut latest, mut built_at) = (LatestTable::default(), None);
+    let (mut tables, mut built_at, mut idle) = (<[LatestTable; 2]>::default(), None, BTreeSet::new());
     loop {
         // Only the end of the wait matters, so entries that the state below already has need not be read.
         let (mut entries, begun) = (cluster.subscribe(), Instant::now());
-        let reports = current_reports(server);
-        if reports.is_empty() {
+        let state = cluster.state();
+        let reports = current_reports(server, &mut idle, state.publishes_ports());
+        if reports.is_empty() && idle.is_empty() {
             return;
         }
-        let state = cluster.state();
-        if built_at.replace(state.index) != Some(state.index) {
+        if !reports.is_empty() && built_at.replace(state.index) != Some(state.index) {
             let (cluster, state) = (cluster.clone(), state.clone());
             let building = tokio::task::spawn_blocking(move || {
-                latest.replace(build_table(&cluster, &state), state.index);
-                latest
+                let whole = build_table(&cluster, &state);
+                let ports = whole.ports.iter().filter(|port| port.is_published).cloned().collect();
+                tables[1].replace(RoutingTable { ports, ..RoutingTable::default() }, state.index);
+                tables[0].replace(whole, state.index);
+                tables
             });
             let Ok(built) = building.await else { return };
-            latest = built;
+            tables = built;
         }
         drop(state);
-        for agent in reports.keys() {
+        let [whole, published] = &mut tables;
+        for (agent, report) in &reports {
+            let table = if report.is_on_demand { &published.encoded } else { &whole.encoded };
             registry
-                .with_session(agent, |connection| connection.update(|session| session.offer_table(&latest)));
+                .with_session(agent, |connection| connection.update(|session| session.offer_table(table)));
         }
-        let reached = latest.confirm(&reports);
-        cluster.ingress_backends.store(Arc::new(latest.backends(&reports)));
+        let (on_demand, own): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            reports.clone().into_iter().partition(|(_, report)| report.is_on_demand);
+        let reached = whole.confirm(&own);
+        published.confirm(&on_demand);
+        let mut backends = whole.backends(&own);
+        backends.draining.extend(published.backends(&on_demand).draining);
+        cluster.ingress_backends.store(if reports.is_empty() { Arc::default() } else { Arc::new(backends) });
         cluster.ingresses.store(Arc::new(reports));
-        cluster.ingress_index.send_replace(Some(reached));
-        sleep((begun.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
-        tokio::select! {
-            _ = entries.recv() => {}
-            () = ingress_feed.wake.notified() => {}
-            () = sleep(PAUSE_MAX) => {}
-        }
+        cluster.ingress_index.send_replace((!own.is_empty()).then_some(reached));
+        ingress_feed.pause(begun, entries.recv()).await;
     }
 }
 
-fn current_reports(server: &AgentServer) -> BTreeMap<AgentId, Arc<IngressReport>> {
+/// Returns the reports of the agents that need a table. `idle` are those that need one only while the cluster `publishes` ports.
+fn current_reports(
+    server: &AgentServer,
+    idle: &mut BTreeSet<AgentId>,
+    publishes: bool,
+) -> BTreeMap<AgentId, Arc<IngressReport>> {
     let mut agents = server.ingress_feed.take_reported();
+    if publishes {
+        agents.append(idle);
+    }
     agents.extend(server.cluster.ingresses.load().keys().cloned());
     let reports = agents.into_iter().filter_map(|agent| {
         let mut report = None;
         server.registry.with_session(&agent, |connection| {
             report = connection.update(|session| session.ingress_report());
         });
-        Some((agent, report?))
+        let report = report?;
+        if report.is_idle() && !publishes {
+            idle.insert(agent);
+            return None;
+        }
+        Some((agent, report))
     });
     reports.collect()
 }

@@ -1,5 +1,4 @@
-//! The routing tables that the leader gives to ingresses: their versions, their way through one session, and which backends are
-//! still in use. Pure.
+//! The routing tables that the leader gives to ingresses: their versions, and which backends are still in use. Pure.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -10,18 +9,14 @@ use std::sync::Arc;
 use planner::control::IngressBackends;
 use routes::{IngressReport, RoutingTable};
 use spec::ids::AgentId;
-use spec::protocol::RoutesPart;
 
-/// The size of a part. Assignments and heartbeats are sent between two parts.
-const PART_BYTES: usize = 256 * 1024;
+use super::table_parts::EncodedTable;
 
 /// The latest table.
 #[derive(Default)]
 pub(super) struct LatestTable {
-    /// 0 until there is a table.
-    version: u64,
+    pub(super) encoded: EncodedTable,
     table: RoutingTable,
-    json: Arc<Vec<u8>>,
     listed: Arc<BTreeSet<SocketAddr>>,
     /// The backends of earlier tables that some ingress may still have, each with the first version without it.
     removed: BTreeMap<SocketAddr, u64>,
@@ -32,24 +27,23 @@ pub(super) struct LatestTable {
 impl LatestTable {
     /// Takes the table of a log index. It is the next version unless nothing has changed.
     pub(super) fn replace(&mut self, table: RoutingTable, index: u64) {
-        if self.version == 0 || table != self.table {
+        if self.encoded.version == 0 || table != self.table {
             self.add_version(table);
         }
-        self.indexes.insert(self.version, index);
+        self.indexes.insert(self.encoded.version, index);
     }
 
     fn add_version(&mut self, table: RoutingTable) {
-        self.version += 1;
+        self.encoded.replace(&table);
         let listed: BTreeSet<_> = table.backends().collect();
-        self.removed.extend(self.listed.difference(&listed).map(|backend| (*backend, self.version)));
-        self.json = Arc::new(serde_json::to_vec(&table).expect("the keys of its maps are strings"));
+        self.removed.extend(self.listed.difference(&listed).map(|backend| (*backend, self.encoded.version)));
         (self.table, self.listed) = (table, Arc::new(listed));
     }
 
     /// Forgets the versions that none of the ingresses with these reports has any more. Returns the last log index whose table
     /// all of them have.
     pub(super) fn confirm(&mut self, reports: &BTreeMap<AgentId, Arc<IngressReport>>) -> u64 {
-        let oldest = reports.values().map(|report| report.version).min().unwrap_or(self.version);
+        let oldest = reports.values().map(|report| report.version).min().unwrap_or(self.encoded.version);
         self.removed.retain(|_, version| *version > oldest);
         self.indexes.retain(|version, _| *version >= oldest);
         self.indexes.get(&oldest).copied().unwrap_or(0)
@@ -62,50 +56,12 @@ impl LatestTable {
     }
 }
 
-/// What a session knows of its agent's ingress, and the table that it is sending.
-#[derive(Default)]
-pub(super) struct IngressSubscription {
-    pub(super) report: Arc<IngressReport>,
-    version: u64,
-    /// The table and how much of it was sent, until all of it is.
-    sending: Option<(Arc<Vec<u8>>, usize)>,
-}
-
-/// Leaves out the table, which has private keys.
-impl std::fmt::Debug for IngressSubscription {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("IngressSubscription").field("version", &self.version).finish_non_exhaustive()
-    }
-}
-
-impl IngressSubscription {
-    /// Begins to send the latest table if the agent lacks it. One that is under way is finished first, or a slow agent would
-    /// never get any while tables keep changing.
-    pub(super) fn offer(&mut self, latest: &LatestTable) {
-        if self.version < latest.version && self.sending.is_none() {
-            (self.version, self.sending) = (latest.version, Some((latest.json.clone(), 0)));
-        }
-    }
-
-    pub(super) fn has_part(&self) -> bool {
-        self.sending.is_some()
-    }
-
-    pub(super) fn next_part(&mut self) -> Option<RoutesPart> {
-        let (json, from) = self.sending.take()?;
-        let to = json.len().min(from + PART_BYTES);
-        let part =
-            RoutesPart { version: self.version, json: json[from..to].to_vec(), is_last: to == json.len() };
-        self.sending = (!part.is_last).then_some((json, to));
-        Some(part)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use routes::{HttpRoute, WeightedBackend};
 
     use super::*;
+    use crate::agent_sessions::table_parts::TableSubscription;
 
     fn address(port: u16) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, 1], port))
@@ -119,21 +75,22 @@ mod tests {
 
     #[test]
     fn a_large_table_arrives_whole_before_the_next_and_an_equal_one_is_not_sent() {
-        let (mut latest, mut subscription) = (LatestTable::default(), IngressSubscription::default());
+        let (mut latest, mut subscription) =
+            (LatestTable::default(), TableSubscription::<IngressReport>::default());
         latest.replace(table(1..20_000), 10);
-        subscription.offer(&latest);
+        subscription.offer(&latest.encoded);
         let mut parts = vec![subscription.next_part().unwrap()];
         latest.replace(table([1]), 20);
-        subscription.offer(&latest);
+        subscription.offer(&latest.encoded);
         parts.extend(std::iter::from_fn(|| subscription.next_part()));
         assert!(parts.len() > 1 && parts.iter().position(|part| part.is_last) == Some(parts.len() - 1));
         let json: Vec<u8> = parts.into_iter().flat_map(|part| part.json).collect();
         assert!(serde_json::from_slice::<RoutingTable>(&json).unwrap() == table(1..20_000));
 
-        subscription.offer(&latest);
+        subscription.offer(&latest.encoded);
         assert!(subscription.next_part().is_some_and(|part| part.version == 2 && part.is_last));
         latest.replace(table([1]), 30);
-        subscription.offer(&latest);
+        subscription.offer(&latest.encoded);
         assert!(!subscription.has_part());
     }
 

@@ -11,7 +11,8 @@
 //! `failure_detector` proposes to declare agents lost that have had no session for too long, and `leases` to replace
 //! tasks that their agents have ended meanwhile. `task_streams`
 //! passes logs and exec sessions of tasks between agents and clients. `ingress_feed` gives agents that run an ingress the
-//! routing table, in the versions and parts of `ingress_tables`. `tunnels` accepts the further connections that agents open for
+//! routing table, in the versions of `ingress_tables`, and `network_feed` gives all agents that of the cluster network; both are paced by
+//! `table_feed` and sent in `table_parts`. `tunnels` accepts the further connections that agents open for
 //! bulk data, and `leader_calls` answers what they ask on them.
 
 pub mod admission;
@@ -26,10 +27,13 @@ mod leader_calls;
 mod leases;
 mod log_shares;
 pub mod master_addresses;
+mod network_feed;
 mod registry;
 pub mod reports;
 pub mod rights;
 pub mod session;
+mod table_feed;
+mod table_parts;
 mod task_streams;
 mod tunnels;
 pub mod wire;
@@ -45,9 +49,9 @@ use crate::context::caller::CertifiedKey;
 use crate::context::{MasterContext, TaskStreamRequest};
 use crate::transport::frames::FrameBudget;
 use crate::transport::handshake::HandshakePermit;
-use ingress_feed::IngressFeed;
 use log_shares::LogShares;
 use registry::SessionRegistry;
+use table_feed::TableFeed;
 
 /// Serves the connections of agents to one master.
 pub struct AgentServer {
@@ -55,7 +59,8 @@ pub struct AgentServer {
     registry: SessionRegistry,
     log_shares: LogShares,
     frame_budget: FrameBudget,
-    ingress_feed: IngressFeed,
+    ingress_feed: TableFeed,
+    network_feed: TableFeed,
     shutdown: CancellationToken,
 }
 
@@ -69,18 +74,20 @@ impl AgentServer {
             registry,
             log_shares,
             frame_budget,
-            ingress_feed: IngressFeed::default(),
+            ingress_feed: TableFeed::default(),
+            network_feed: TableFeed::default(),
             shutdown,
         })
     }
 
-    /// Runs the dispatcher, the failure detector, the streams of tasks and the feed of ingresses until `shutdown`.
+    /// Runs the dispatcher, the failure detector, the streams of tasks and the feeds of tables until `shutdown`.
     pub async fn run(&self, streams: mpsc::Receiver<TaskStreamRequest>) {
         tokio::join!(
             dispatch::run(self),
             failure_detector::run(self),
             task_streams::run(self, streams),
-            ingress_feed::run(self)
+            ingress_feed::run(self),
+            network_feed::run(self)
         );
     }
 

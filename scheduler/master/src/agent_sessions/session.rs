@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use mutants::Mutant;
 use routes::IngressReport;
 use spec::ids::{AgentId, TaskId};
+use spec::network::NetworkReport;
 use spec::protocol::{
     AGENT_HEARTBEAT_MILLIS, AgentMessage, Assignments, Fence, Hello, LEADER_HEARTBEAT_MILLIS,
     MachineConditions, MasterMessage, RENEWALS_SINCE, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_0_3,
@@ -29,8 +30,8 @@ use uuid::Uuid;
 
 use super::admission::{self, AdmissionError};
 use super::failure_detector::SILENT_AFTER;
-use super::ingress_tables::{IngressSubscription, LatestTable};
 use super::leases::LeaseRenewal;
+use super::table_parts::{EncodedTable, TableSubscription};
 use super::{assignments, gang_peers, master_addresses, reports, rights};
 use crate::context::{CommandError, Leadership};
 use crate::transport::frames::SMALL_FRAME_BYTES;
@@ -225,7 +226,9 @@ pub struct AgentSession {
     /// The feature level at which the agent registers again, if a part of its description was left out.
     awaited_level: Option<FeatureLevel>,
     /// The agent's ingress, once it has reported one.
-    ingress: Option<Box<IngressSubscription>>,
+    ingress: Option<Box<TableSubscription<IngressReport>>>,
+    /// Its part in the cluster network, likewise.
+    network: Option<Box<TableSubscription<NetworkReport>>>,
 }
 
 impl AgentSession {
@@ -258,6 +261,7 @@ impl AgentSession {
             conditions: None,
             awaited_level: None,
             ingress: None,
+            network: None,
         };
         match first {
             AgentMessage::Hello(hello) => session.admit(hello, master, now),
@@ -531,6 +535,13 @@ impl AgentSession {
                     Err(_) => self.end(SessionEnd::UnexpectedMessage),
                 }
             }
+            AgentMessage::Network(json) => {
+                self.owes_reply = true;
+                match serde_json::from_slice(&json) {
+                    Ok(report) => self.network.get_or_insert_default().report = Arc::new(report),
+                    Err(_) => self.end(SessionEnd::UnexpectedMessage),
+                }
+            }
             AgentMessage::VolumesRemoved(volumes) => self.forget_volumes(volumes),
             AgentMessage::MissingDefinitions(_)
             | AgentMessage::StreamData { .. }
@@ -589,10 +600,15 @@ impl AgentSession {
     }
 
     /// Sends the routing table, if the agent runs an ingress and lacks this version.
-    pub(super) fn offer_table(&mut self, latest: &LatestTable) {
+    pub(super) fn offer_table(&mut self, latest: &EncodedTable) {
         if let Some(ingress) = &mut self.ingress {
             ingress.offer(latest);
         }
+    }
+
+    /// Returns the agent's part in the cluster network, once it has reported on it.
+    pub(super) fn network(&mut self) -> Option<&mut TableSubscription<NetworkReport>> {
+        self.network.as_deref_mut()
     }
 
     /// Handles a change of the agent's assignments.
@@ -726,6 +742,7 @@ impl AgentSession {
             None => {
                 let message = self.outgoing.pop_front().or_else(|| self.next_masters());
                 let message = message.or_else(|| self.next_definitions(state));
+                let message = message.or_else(|| self.network()?.next_part().map(MasterMessage::Network));
                 message.or_else(|| self.ingress.as_mut()?.next_part().map(MasterMessage::Routes))?
             }
         };
@@ -761,7 +778,8 @@ impl AgentSession {
     pub fn has_message(&self) -> bool {
         let is_waiting =
             !self.outgoing.is_empty() || !self.parts.is_empty() || !self.definitions_requested.is_empty();
-        let has_table = self.ingress.as_ref().is_some_and(|ingress| ingress.has_part());
+        let has_table = self.ingress.as_ref().is_some_and(|ingress| ingress.has_part())
+            || self.network.as_ref().is_some_and(|network| network.has_part());
         self.owes_reply || is_waiting || has_table || self.masters.is_some() && self.is_established()
     }
 

@@ -2,6 +2,7 @@
 //! It also has what is not replicated, such as measured usage and the reasons why tasks wait. It makes no decisions.
 
 mod agent_calls;
+pub mod app_loads;
 pub mod caller;
 pub mod connections;
 pub mod disk_guard;
@@ -38,6 +39,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use crate::context::app_loads::AppLoads;
 use crate::context::disk_guard::DiskGuard;
 use crate::context::keys::MasterTls;
 use crate::context::leader_probes::LeaderProbes;
@@ -269,6 +271,10 @@ pub struct MasterContext {
     /// Since when masters and agents have problems; maintained by the leader's `problem_reporter`.
     pub problem_times: ArcSwap<ProblemTimes>,
     usage: RwLock<UsageReports>,
+    /// The load of apps over time.
+    pub loads: AppLoads,
+    /// What connected agents have last said of the cluster network; maintained by the agent server of the leader.
+    pub network_reports: ArcSwap<BTreeMap<AgentId, Arc<spec::network::NetworkReport>>>,
     /// The last report of each connected agent that runs an ingress; maintained by the agent server of the leader.
     pub ingresses: ArcSwap<BTreeMap<AgentId, Arc<IngressReport>>>,
     /// The backends that they use, for the control loop.
@@ -341,7 +347,9 @@ impl MasterContext {
             queue: ArcSwap::default(),
             problem_times: ArcSwap::default(),
             usage: RwLock::default(),
+            loads: AppLoads::default(),
             ingresses: ArcSwap::default(),
+            network_reports: ArcSwap::default(),
             ingress_backends: ArcSwap::default(),
             ingress_index: watch::Sender::default(),
             agent_sessions: AtomicUsize::new(0),

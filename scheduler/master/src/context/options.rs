@@ -79,6 +79,8 @@ pub struct MasterOptions {
     pub label: Option<ClusterLabel>,
     /// Whether apps also have routes at `APP.localhost`, as in `clusterctl dev`.
     pub routing_scope: RoutingScope,
+    /// Whether the cluster network is enabled when an app first needs it, as in `clusterctl dev`.
+    pub is_network_on_demand: bool,
 }
 
 impl MasterOptions {
@@ -104,6 +106,7 @@ impl MasterOptions {
             docs: |_, _| None,
             label: None,
             routing_scope: RoutingScope::Declared,
+            is_network_on_demand: false,
         }
     }
 

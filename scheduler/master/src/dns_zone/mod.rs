@@ -2,6 +2,7 @@
 //! names that tasks share have those that are ready. The `dns` crate decides how a record looks.
 
 pub mod records;
+pub mod service_names;
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,5 +1,6 @@
 //! The loops that do their work while this master leads.
 
 pub mod control_driver;
+pub mod load_driver;
 pub mod problem_reporter;
 mod usage_feed;

@@ -73,9 +73,14 @@ pub async fn restore(transfer: ServedTransfer, archive: TransferBody) -> Transfe
 
 async fn unpack_and_switch(transfer: &ServedTransfer, archive: TransferBody) -> TransferResult<()> {
     let claim = transfer.claim()?;
-    let definition = transfer.cluster.state().definition_of_claim(&claim);
-    let definition = definition.ok_or_else(|| refused(VolumeRefusal::NoVolume))?;
-    let names = definition.persistent_volumes().map(|(name, _)| name.to_owned()).collect();
+    let names = match claim.key().shared_name() {
+        Some(name) => vec![name.to_owned()],
+        None => {
+            let definition = transfer.cluster.state().definition_of_claim(&claim);
+            let definition = definition.ok_or_else(|| refused(VolumeRefusal::NoVolume))?;
+            definition.persistent_volumes().map(|(name, _)| name.to_owned()).collect()
+        }
+    };
     let archive = transfer.counting(unless_silent(archive));
     transfer.call(&claim, target_of(&claim)?, VolumeAction::Unpack { names }, archive).await?;
     transfer.hold().await?;

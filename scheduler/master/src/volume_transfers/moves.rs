@@ -38,14 +38,19 @@ async fn move_and_switch(transfer: &ServedTransfer) -> TransferResult<()> {
 
 /// Has the target pull the images, so that the task is not stopped for that, nor for an image that cannot be had there.
 async fn pull_images(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> TransferResult<()> {
-    let app = transfer.cluster.state().app_of(&claim.task).map(|entry| entry.app.clone());
-    let Some(app) = app.filter(|app| app.template().containers().any(|it| it.definition().image().is_some()))
-    else {
-        return Ok(());
+    let apps: Vec<_> = {
+        let state = transfer.cluster.state();
+        let own = state.app_of(&claim.task).filter(|_| claim.shared_id().is_none());
+        own.into_iter().chain(state.apps_sharing(&claim)).map(|entry| entry.app.clone()).collect()
     };
-    let agent = target_of(&claim)?.agent.clone();
-    let (request, pulled) = pre_pull(transfer.cluster.clone(), PrePullRequest { agent, app }).await;
-    pulled.map_err(|error| transfer.on_agent(&request.agent, error.into()))
+    for app in apps {
+        if app.images().next().is_some() {
+            let agent = target_of(&claim)?.agent.clone();
+            let (request, pulled) = pre_pull(transfer.cluster.clone(), PrePullRequest { agent, app }).await;
+            pulled.map_err(|error| transfer.on_agent(&request.agent, error.into()))?;
+        }
+    }
+    Ok(())
 }
 
 async fn copy_while_running(transfer: &ServedTransfer) -> TransferResult<()> {

@@ -26,7 +26,7 @@ pub(super) fn due(state: &State, now: Timestamp, is_served: impl Fn(u64) -> bool
     for (key, claim) in &state.volumes {
         work.is_idle &= claim.copies.transfer.is_none() && claim.copies.previous.is_empty();
         let command = |id, step| VolumeCommand { volume: key.clone(), id, step };
-        let is_healthy = || state.tasks.get(&claim.task).is_some_and(|task| task.has_served(now));
+        let is_healthy = || state.has_working_tasks(claim, |task| task.has_served(now));
         match &claim.copies.transfer {
             Some(transfer) if !transfer.kind.needs_client() => moves.push((key, claim, transfer)),
             Some(transfer) if !is_served(transfer.id) => {

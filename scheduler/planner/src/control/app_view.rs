@@ -207,6 +207,19 @@ impl<'a> AppView<'a> {
         self.entry.map_or(0, |entry| self.state.allowed_placements(entry).count)
     }
 
+    /// Returns how many instances of the current definition should have a task: those that have not finished.
+    pub(super) fn unfinished_instances(&self, app: &App) -> u32 {
+        self.entry.map_or(app.instances, |entry| entry.unfinished_instances())
+    }
+
+    /// Whether the step of a deployment cannot be complete because of `restart`: tasks have yet to succeed, or one has failed for
+    /// good and stopped it.
+    pub(super) fn awaits_exits(&self, deployment: &Deployment) -> bool {
+        self.entry.is_some_and(|entry| {
+            entry.awaits_completion() || deployment.is_stopped() && entry.finished().failed > 0
+        })
+    }
+
     /// Returns the number of settled tasks that are up to date.
     pub(super) fn settled_current(&self) -> usize {
         self.settled.count - self.settled.outdated

@@ -180,6 +180,7 @@ pub fn reconcile(
     releases::request_resources(state, &mut memory.queue);
     let mut commands = builder.into_commands(placements, seed);
     postpone_refused(state, memory, &mut commands);
+    place_tasks::postpone_sharers(state, memory, &mut commands);
     successors::plan(state, memory, &commands, options);
     ReconcileResult { commands, next_due: memory.next_due(now) }
 }

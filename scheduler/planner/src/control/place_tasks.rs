@@ -1,13 +1,14 @@
 //! Decides whether missing tasks may be placed now, and queues them (marathon.md sections 5.5 and 1.7).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use spec::app::App;
-use spec::ids::{AppId, Owner, TaskId};
+use spec::ids::{AppId, GroupId, Owner, TaskId};
 use spec::resources::Resources;
 use spec::time::Timestamp;
 use state::agent_condition::AgentConditions;
-use state::{Agent, AppEntry, Presence, State, task_id_range};
+use state::{Agent, AppEntry, Command, Presence, State, task_id_range};
 
 use super::actions::AppActions;
 use super::app_view::AppView;
@@ -65,8 +66,8 @@ impl<'a> ReturnedAgents<'a> {
     /// Returns how many of the missing tasks of an app may be placed now: with those that are there already, these agents
     /// get their share of the instances, rounded up.
     fn share_of(&self, state: &State, app: &App, missing: u32) -> u32 {
-        // Tasks with persistent volumes go where their data is.
-        if app.has_persistent_volumes() {
+        // Tasks with volumes go where their data is.
+        if app.has_local_data() {
             return missing;
         }
         let is_current = |task: &TaskId| state.tasks.get(task).is_some_and(|task| task.is_current(app));
@@ -189,6 +190,26 @@ pub(super) fn record_result(state: &State, memory: &mut LeaderMemory, app: &App,
         }
     }
     memory.add_result(&app.id, result);
+}
+
+/// Leaves to the next pass the placements that may have to follow an earlier one to its agent, because that one creates a shared
+/// volume of their group.
+pub(super) fn postpone_sharers(state: &State, memory: &mut LeaderMemory, commands: &mut [Command]) {
+    let Some(Command::Place(placements)) = commands.last_mut() else { return };
+    let mut chosen = BTreeMap::new();
+    placements.retain(|placement| {
+        let app = state.app(&placement.app).and_then(|entry| entry.definition_at(placement.version));
+        let creates =
+            app.is_some_and(|app| app.shared_volume_ids().iter().any(|id| state.shared_claim(id).is_none()));
+        let stays = !creates
+            || *chosen.entry(GroupId::of_app(&placement.app)).or_insert_with(|| placement.agent.clone())
+                == placement.agent;
+        if !stays {
+            memory.queue.mark_dirty(&placement.app);
+            memory.queue.leaves_resources = true;
+        }
+        stays
+    });
 }
 
 /// Returns the time before which nothing is evicted, because agents that are not back yet may have room. The first agent was

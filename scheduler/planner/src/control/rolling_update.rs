@@ -55,7 +55,7 @@ pub(super) fn replace_tasks(
     let is_gone = |task: &&Arc<Task>| task.goal == Goal::Decommissioned && !task.is_active();
     let are_old_gone = view.settled.outdated == 0 && old_tasks(&view.unsettled, app).all(is_gone);
     let is_over = are_old_gone && count.new_ready == count.wanted && count.new == count.wanted;
-    actions.is_done = app.instances == 0 || is_over;
+    actions.is_done = app.instances == 0 || is_over && !view.awaits_exits(deployment);
 }
 
 /// Ends `count` of the old tasks that remain, those named first and the others in
@@ -101,7 +101,7 @@ fn blocks_port(app: &App, view: &AppView<'_>, task: &Task) -> bool {
 /// The numbers from which kills and starts are computed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct RolloutCounts {
-    /// N: the wanted number of tasks.
+    /// N: the wanted number of tasks. Instances that have finished want none.
     wanted: usize,
     /// Fewest healthy tasks: ceil(N * minimumHealthCapacity).
     healthy_min: usize,
@@ -128,7 +128,7 @@ struct RolloutCounts {
 impl RolloutCounts {
     /// Counts the tasks of an app. Settled ones are active, healthy and ready, and none of them is ending.
     fn of(app: &App, view: &AppView<'_>) -> Self {
-        let wanted = f64::from(app.instances);
+        let (wanted, unfinished) = (f64::from(app.instances), view.unfinished_instances(app));
         let (strategy, settled) = (app.upgrade_strategy, view.settled);
         let old = || old_tasks(&view.unsettled, app).filter(|task| remains(task));
         let new = || view.unsettled.iter().filter(|task| task.is_current(app));
@@ -136,11 +136,11 @@ impl RolloutCounts {
         let lacks_resources = view.lacks_resources(app);
         let unhealthy = old().filter(|task| !task.is_healthy()).map(|task| &***task);
         Self {
-            wanted: app.instances as usize,
+            wanted: unfinished as usize,
             healthy_min: if mutants::is_enabled(Mutant::IgnoreMinimum) {
                 0
             } else {
-                view.state.healthy_tasks_left_by_rollout(app) as usize
+                view.state.healthy_tasks_left_by_rollout(app).min(unfinished) as usize
             },
             total_max: (wanted * (1.0 + strategy.maximum_over_capacity)).floor() as usize,
             total: settled.count + view.unsettled.iter().filter(|task| task.is_active()).count(),

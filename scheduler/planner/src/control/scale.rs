@@ -48,7 +48,8 @@ pub(super) fn scale(view: &AppView<'_>, app: &Arc<App>, deployment: &Deployment,
         return;
     }
     let mut unsettled = view.unsettled.iter().filter(|task| task.fills_instance());
-    actions.is_done = filled == app.instances as usize
+    actions.is_done = (view.unfinished_instances(app) as usize..=app.instances as usize).contains(&filled)
+        && !view.awaits_exits(deployment)
         && unsettled.all(|task| started_before(task, deployment) || task.is_serving());
 }
 

@@ -203,6 +203,7 @@ impl WorkQueue {
             | Event::RunChanged { .. }
             | Event::RunEnded { .. }
             | Event::Evicted { .. }
+            | Event::Autoscaled { .. }
             | Event::QuotaChanged { .. } => {}
         }
     }

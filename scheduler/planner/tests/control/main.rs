@@ -1,6 +1,8 @@
 //! Tests of the control loop. This file has a simulated cluster: the real `reconcile`, the real
 //! `State::apply`, and agents that answer as the test configures them.
 
+mod autoscaling;
+mod causes;
 mod convergence;
 mod gangs;
 mod indexed;
@@ -14,9 +16,11 @@ mod properties;
 mod queue;
 mod reasons;
 mod releases;
+mod restart_policies;
 mod room;
 mod runs;
 mod settled;
+mod shared_volumes;
 mod single;
 mod unreachable;
 mod volumes;

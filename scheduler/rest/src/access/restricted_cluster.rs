@@ -255,6 +255,8 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         waiting_runs: cluster.waiting_runs.load_full(),
         standings: Arc::default(),
         volumes: Default::default(),
+        peaks: cluster.loads.peaks.load_full(),
+        autoscaling: cluster.loads.findings.load_full(),
         conditions: cluster.observed_conditions(),
         problem_times: cluster.problem_times.load_full(),
         certificates: cluster.tls.days_left(now()),

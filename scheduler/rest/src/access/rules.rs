@@ -115,7 +115,6 @@ mod tests {
         ("/ui/changes", View, Deploy, VISIBLE, VISIBLE),
         ("/ui/log-stream", View, Deploy, VISIBLE, VISIBLE),
         ("/ui/definition", View, Deploy, VISIBLE, VISIBLE),
-        ("/ui/assets/1/ui.css", View, Deploy, VISIBLE, VISIBLE),
         ("/docs/apps", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/openapi.json", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/plan/job", View, Deploy, VISIBLE, VISIBLE),
@@ -174,6 +173,7 @@ mod tests {
         ("/v2/apps/shop/web/versions", View, Deploy, APP, APP),
         ("/v2/apps/shop/web/versions/1", View, Deploy, APP, APP),
         ("/v1/status/shop/web", View, Deploy, APP, APP),
+        ("/v1/load/shop/web", View, Deploy, APP, APP),
         ("/v2/queue/shop/web/delay", View, Deploy, APP, APP),
         ("/v2/groups/shop/web", View, Deploy, VISIBLE, APP),
         ("/v2/agents", View, Operate, VISIBLE, CLUSTER),
@@ -210,6 +210,10 @@ mod tests {
         ("/v1/tokens-required", Admin, Admin, CLUSTER, CLUSTER),
         ("/v1/policies", View, Admin, VISIBLE, CLUSTER),
         ("/v1/policies/shop", View, Admin, VISIBLE, CLUSTER),
+        ("/v1/network", View, Admin, VISIBLE, CLUSTER),
+        ("/v1/network/enable", Admin, Admin, CLUSTER, CLUSTER),
+        ("/v1/network/disable", Admin, Admin, CLUSTER, CLUSTER),
+        ("/v1/network/check", Operate, Operate, CLUSTER, CLUSTER),
         ("/v1/quotas", View, Admin, VISIBLE, CLUSTER),
         ("/v1/quotas/shop", View, Admin, VISIBLE, CLUSTER),
         ("/v1/trees/0f4a/manifest", Deploy, Deploy, VISIBLE, VISIBLE),
@@ -266,7 +270,8 @@ mod tests {
     fn the_table_above_has_every_route() {
         let listed: Vec<_> = ROUTES.iter().map(|(path, ..)| RouteMatch::of("GET", path).route.path).collect();
         let paths = table::ROUTES.iter().map(|route| route.path);
-        assert_eq!(paths.filter(|path| !listed.contains(path)).collect::<Vec<_>>(), ["/ping"]);
+        let open = ["/ping", "/ui/sign-in", "/ui/sign-out", "/ui/assets/{version}/{file}"];
+        assert_eq!(paths.filter(|path| !listed.contains(path)).collect::<Vec<_>>(), open);
     }
 
     #[test]

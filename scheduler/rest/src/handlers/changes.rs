@@ -9,7 +9,7 @@ use axum::http::header;
 use axum::response::Response;
 use diagnosis::changes::deployment_conflicts::{LockHolder, LockedChange};
 use diagnosis::changes::removal_warnings;
-use diagnosis::waits::{blocked_upgrade, may_be_blocked};
+use diagnosis::waits::{blocked_upgrade, may_be_blocked, network_warning};
 use master::context::CommandError;
 use planner::placement::PlanOptions;
 use spec::app::App;
@@ -166,6 +166,11 @@ pub(crate) async fn deploy_validated<T>(
                 let (state, group) = (api.cluster.unrestricted().state(), api.cluster.token_group());
                 let mut warnings = shared_names(api, &created);
                 warnings.extend(stop_warnings(api, &state, &stopped));
+                if !api.cluster.options().is_network_on_demand {
+                    let of_app =
+                        |app: &Arc<App>| Some(format!("{}: {}", app.id, network_warning(&state, app)?));
+                    warnings.extend(changed.iter().find_map(of_app));
+                }
                 warnings.extend(change_warnings(&state, &group, &changed));
                 return Ok((AcceptedDeployment { id, version, warnings, removal }, computed_value));
             }

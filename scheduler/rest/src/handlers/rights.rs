@@ -161,7 +161,10 @@ pub(crate) async fn put_secret(api: &ApiContext, name: &str, value: &Bytes) -> A
             "Secrets are encrypted with the key of the cluster, which this master does not have: {way_out}"
         )));
     };
-    let sealed = key.seal(&secret_purpose(name), value);
+    let (state, purpose) = (api.cluster.unrestricted().state(), secret_purpose(name));
+    let known = state.access.secrets.get(name).map(|known| &known.sealed);
+    let same = known.filter(|sealed| key.open(&purpose, sealed).is_some_and(|text| text == *value));
+    let sealed = same.cloned().unwrap_or_else(|| key.seal(&purpose, value));
     let secret = SecretRecord { sealed, changed_at: Timestamp::default() };
     execute(api, AccessCommand::PutSecret { name: name.into(), secret }).await
 }

@@ -1,10 +1,12 @@
-//! Handlers of Gantry's own `/v1/status`: how the cluster or an app is doing, and why.
+//! Handlers of Gantry's own `/v1/status` and `/v1/load`: how the cluster or an app is doing, and why.
 
 use axum::response::Response;
+use diagnosis::measured::load_history::LoadHistory;
 use spec::ids::Owner;
 use system::clock::now;
 use views::json::app_status::{AppNaming, app_status};
 use views::json::cluster_status::cluster_status;
+use views::json::load::app_load;
 
 use crate::context::ApiContext;
 use crate::handlers::apps::app_or_404;
@@ -32,4 +34,12 @@ pub(crate) fn app(api: &ApiContext, path: &str) -> ApiResult {
     let (whole, token_group) = (api.cluster.unrestricted().state(), api.cluster.token_group());
     let naming = AppNaming { whole: &whole, zone: &api.cluster.options().zone, token_group: &token_group };
     Ok(response::ok(&app_status(&state, entry, &measured, &latest, naming, now())))
+}
+
+/// `GET /v1/load/{app}`.
+pub(crate) fn load(api: &ApiContext, path: &str) -> ApiResult {
+    let (state, master) = (api.cluster.state(), api.cluster.unrestricted());
+    let entry = app_or_404(&state, path)?;
+    let points = master.loads.history().points(&entry.app.id);
+    Ok(response::ok(&app_load(entry, &points, LoadHistory::step_millis(&master.state()), now())))
 }

@@ -60,7 +60,10 @@ fn find(api: &ApiContext, id: &str) -> ApiResult<Arc<VolumeClaim>> {
     let state = api.cluster.state();
     let claim = id.parse::<TaskId>().ok().and_then(|task| match task.run() {
         Some(run) => state.job_claims(&run.job).find(|claim| claim.task.instance == task.instance).cloned(),
-        None => state.volumes.get(&VolumeKey::of_instance(&task.instance)).cloned(),
+        None => {
+            let shared = || state.volumes.values().find(|claim| claim.task == task);
+            state.volumes.get(&VolumeKey::of_instance(&task.instance)).or_else(shared).cloned()
+        }
     });
     claim.ok_or_else(|| ApiError::not_found(format!("Task '{id}' has no persistent volumes")))
 }
@@ -175,9 +178,20 @@ pub(crate) async fn move_all_from(api: &ApiContext, agent: &AgentId) -> ApiResul
                 }
             }
         };
-        warnings.push(format!("the volumes of {} stay: {why}", claim.task.instance.owner.path()));
+        warnings.push(match claim.shared_id() {
+            Some(id) => format!("the volume {id} stays: {why}"),
+            None => format!("the volumes of {} stay: {why}", claim.task.instance.owner.path()),
+        });
     }
     Ok(warnings)
+}
+
+/// `DELETE /v1/volumes/{taskId}`.
+pub(crate) async fn remove(api: &ApiContext, id: &str) -> ApiResult {
+    let claim = find(api, id)?;
+    let command = VolumeCommand { volume: claim.key(), id: 0, step: VolumeStep::Delete };
+    changes::execute(api, Command::Volume(command)).await?;
+    describe(api, &VolumeClaim { is_released: true, ..VolumeClaim::clone(&claim) }, StatusCode::OK)
 }
 
 /// `POST /v1/volumes/{taskId}/revert`.

@@ -2,13 +2,14 @@
 //!
 //! Entries only yield event types that Marathon has, because its Python client fails on others (clients.md
 //! rule 19). Events without a counterpart (agents that register, launch delays, expunged tasks, all of jobs) are
-//! left out. Evictions are sent with `extensions=true`.
+//! left out. Evictions and decisions of the autoscaler are sent with `extensions=true`.
 
 use std::sync::Arc;
 
 use api::{
-    AppEvent, DeploymentEvent, EvictionEvent, GroupChangeEvent, InstanceChangedEvent, InstanceHealthEvent,
-    MissedEvents, PodEvent, StatusUpdateEvent, StreamEvent, SubscriberEvent, UnknownInstanceEvent,
+    AppEvent, AutoscaleEvent, DeploymentEvent, EvictionEvent, GroupChangeEvent, InstanceChangedEvent,
+    InstanceHealthEvent, MissedEvents, PodEvent, StatusUpdateEvent, StreamEvent, SubscriberEvent,
+    UnknownInstanceEvent,
 };
 use bytes::Bytes;
 use serde::Serialize;
@@ -29,7 +30,7 @@ use views::lookup::agent_hostname;
 use views::request::embed::FieldSet;
 
 /// The types of all events but `gantry_events_missed`, which only clients get that resume.
-pub const EVENT_TYPES: [&str; 23] = [
+pub const EVENT_TYPES: [&str; 24] = [
     "add_health_check_event",
     "api_post_event",
     "app_terminated_event",
@@ -41,6 +42,7 @@ pub const EVENT_TYPES: [&str; 23] = [
     "event_stream_attached",
     "event_stream_detached",
     "failed_health_check_event",
+    "gantry_app_autoscaled",
     "gantry_task_evicted",
     "group_change_success",
     "health_status_changed_event",
@@ -239,7 +241,15 @@ impl EventBuilder<'_> {
                 let fields = EvictionEvent { task_id, owner, eviction: eviction_info(eviction) };
                 vec![self.event("gantry_task_evicted", fields)]
             }
+            Event::Autoscaled { id, decision } if self.format.fields.is_extended() => {
+                let (from, to, reason) = (decision.from, decision.to, decision.reason_text());
+                vec![self.event(
+                    "gantry_app_autoscaled",
+                    AutoscaleEvent { app_id: id.to_string(), from, to, reason },
+                )]
+            }
             Event::DelayChanged { .. }
+            | Event::Autoscaled { .. }
             | Event::Evicted { .. }
             | Event::QuotaChanged { .. }
             | Event::TaskStartable { .. }

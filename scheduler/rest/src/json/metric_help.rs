@@ -28,6 +28,11 @@ const HELP: &[(&str, &str)] = &[
         "gantry_agents_held_back",
         "Agents that are overdue and not declared lost, because too many were lost lately or hardly any agent answers.",
     ),
+    (
+        "gantry_app_autoscale_limited",
+        "Whether the load of an app with `autoscale` asks for more instances than its `max` or a quota allows.",
+    ),
+    ("gantry_app_autoscale_max", "The most instances that an app with `autoscale` may have."),
     ("gantry_app_cpus", "CPU cores of an app: what its tasks have reserved, and what they use."),
     (
         "gantry_app_down",
@@ -180,6 +185,8 @@ const HELP: &[(&str, &str)] = &[
     ),
     ("gantry_snapshot_hold_seconds_max", "Longest time for which a snapshot held up the log's thread."),
     ("gantry_snapshots_total", "Snapshots that this master has begun."),
+    ("gantry_network_machines", "Machines that have a subnet of the cluster network."),
+    ("gantry_network_addresses", "Addresses of apps on the cluster network, and service addresses."),
     ("gantry_store_bytes", "Size of all uploaded trees. Blocks that they share count for each of them."),
     ("gantry_store_trees", "Uploaded directories, files and images."),
     (

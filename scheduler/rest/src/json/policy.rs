@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api::PolicyInfo;
 use schemars::schema_for;
 use serde_json::{Map, Value, json};
+use spec::ids::GroupId;
 use spec::limits::POLICY_BYTES_MAX;
 use spec::policy::{ALL, GroupLimits, Policy, port_range};
 use state::GroupPolicy;
@@ -14,7 +15,9 @@ use crate::responses::error::{ApiError, ApiResult};
 /// Describes a policy.
 pub(crate) fn policy_info(policy: &Policy, limits: &GroupLimits) -> PolicyInfo {
     let Policy { allow_root, allow_privileged, allow_host_namespaces, max_priority, .. } = *policy;
-    let Policy { host_paths, docker_parameters, images, fetch, networks, route_ports, .. } = policy.clone();
+    let Policy {
+        host_paths, docker_parameters, images, fetch, networks, route_ports, reachable_from, ..
+    } = policy.clone();
     let GroupLimits { tasks, cpus, mem, disk, gpus } = *limits;
     PolicyInfo {
         allow_root,
@@ -26,6 +29,7 @@ pub(crate) fn policy_info(policy: &Policy, limits: &GroupLimits) -> PolicyInfo {
         fetch,
         networks,
         route_ports,
+        reachable_from,
         max_priority,
         max_tasks: tasks,
         max_cpus: cpus,
@@ -67,6 +71,14 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
             "routePorts: '{entry}' is not a port, a range such as 10000-10100, or {ALL}"
         )));
     }
+    let is_top_level = |entry: &String| {
+        GroupId::parse(entry).is_ok_and(|it| it.as_str() == entry && (it.is_root() || it.is_top_level()))
+    };
+    if let Some(entry) = policy.reachable_from.iter().flatten().find(|it| *it != ALL && !is_top_level(it)) {
+        return Err(ApiError::unprocessable(format!(
+            "reachableFrom: '{entry}' is not a top-level group such as /shop, / for the apps in no group, or {ALL}"
+        )));
+    }
     Ok(GroupPolicy {
         policy: Policy {
             allow_root: policy.allow_root,
@@ -78,6 +90,7 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
             fetch: policy.fetch,
             networks: policy.networks,
             route_ports: policy.route_ports,
+            reachable_from: policy.reachable_from,
             max_priority: policy.max_priority,
         },
         limits: GroupLimits {

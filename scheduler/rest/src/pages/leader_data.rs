@@ -16,6 +16,7 @@ use spec::ids::Owner;
 use tokio::time::{Instant, timeout, timeout_at};
 use ui::{PageRoute, StateFreshness};
 use views::json::measured_agents::MeasuredAgents;
+use views::json::network::network_status;
 
 use crate::context::ApiContext;
 use crate::handlers::{masters, volumes};
@@ -42,6 +43,9 @@ pub(super) struct LeaderData {
     pub measured: MeasuredAgents,
     /// The masters; `None` for pages that do not show them, and while they cannot be asked.
     pub masters: Option<Vec<MasterStatus>>,
+    /// The cluster network, for its page.
+    #[serde(default)]
+    pub network: Option<api::NetworkStatus>,
 }
 
 impl LeaderData {
@@ -61,7 +65,11 @@ impl LeaderData {
             master::volume_transfers::measure(api.cluster.unrestricted(), LEADER_TIMEOUT / 2).await;
             measured.volumes = volumes::measurements(api);
         }
-        Self { index: api.cluster.unrestricted().state().index, measured, masters }
+        let network = (*route == PageRoute::Network).then(|| {
+            let reports = api.cluster.unrestricted().network_reports.load();
+            network_status(&api.cluster.state(), &reports, &measured.conditions)
+        });
+        Self { index: api.cluster.unrestricted().state().index, measured, masters, network }
     }
 
     /// Returns the data for a page that this master makes, and how its copy of the state compares with that of the leader.

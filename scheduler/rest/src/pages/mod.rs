@@ -9,6 +9,7 @@ pub(crate) mod changes;
 pub(crate) mod definition;
 pub(crate) mod leader_data;
 pub(crate) mod log_stream;
+pub(crate) mod sign_in;
 pub(crate) mod usage;
 
 use std::sync::Arc;
@@ -75,6 +76,7 @@ pub(super) async fn page(
         measured: &leader_data.measured,
         silent: &SilentTasks::of(&state, &leader_data.measured.conditions),
         masters: leader_data.masters.as_deref(),
+        network: leader_data.network.as_ref(),
         latest: &latest,
         options: ShownOptions {
             name: &options.name,

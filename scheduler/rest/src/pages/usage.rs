@@ -1,17 +1,19 @@
-//! `GET /ui/usage?app=ID` or `?task=ID&agent=ID`: charts of the CPU and memory of tasks over the last hour. Each agent
-//! keeps those of its tasks, and is asked only when a page shows them.
+//! `GET /ui/usage?app=ID` or `?task=ID&agent=ID`: charts of the last hour. The leader keeps the load of whole apps. Each agent
+//! keeps the CPU and memory of its tasks, and is asked only when a page shows them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use diagnosis::measured::load_history::LoadHistory;
 use futures_util::future::join_all;
 use master::context::StreamSource;
 use spec::ids::{AgentId, TaskId};
 use spec::usage_history::TaskUsageHistory;
 use state::State;
 use system::clock::now;
-use ui::{TaskLimits, usage_charts};
+use ui::{TaskLimits, load_charts, usage_charts};
+use views::json::load::app_load;
 
 use super::html_response;
 use crate::context::ApiContext;
@@ -30,7 +32,18 @@ pub(crate) async fn charts(api: &ApiContext, request: &ApiRequest) -> ApiResult 
     let (by_agent, limits, left_out) = asked_tasks(api, request)?;
     let answers = by_agent.into_iter().map(|(agent, tasks)| histories(api, agent, tasks));
     let histories: Vec<TaskUsageHistory> = join_all(answers).await.into_iter().flatten().collect();
-    Ok(html_response(StatusCode::OK, usage_charts(&histories, limits, left_out, now()).into_string()))
+    let mut charts = String::new();
+    if let (None, Some(app)) = (request.query.get("task"), request.query.get("app")) {
+        let (state, master) = (api.cluster.state(), api.cluster.unrestricted());
+        let entry = app_or_404(&state, app)?;
+        let points = master.loads.history().points(&entry.app.id);
+        let load = app_load(entry, &points, LoadHistory::step_millis(&master.state()), now());
+        charts = load_charts(&load, now()).into_string();
+    }
+    Ok(html_response(
+        StatusCode::OK,
+        charts + &usage_charts(&histories, limits, left_out, now()).into_string(),
+    ))
 }
 
 /// The tasks that are drawn by their agents, what each may use, and the number of further ones.

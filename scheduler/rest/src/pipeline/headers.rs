@@ -31,12 +31,19 @@ pub(super) fn with_own(api: &ApiContext, leadership: &Leadership, mut response: 
 }
 
 /// Sets the headers that are up to the master that the client has asked, also in a response of the leader.
-pub(super) fn add_for_client(request: &ApiRequest, target: &RouteMatch, response: &mut Response) {
+pub(super) fn add_for_client(
+    api: &ApiContext,
+    request: &ApiRequest,
+    target: &RouteMatch,
+    response: &mut Response,
+) {
+    if response.status() == StatusCode::UNAUTHORIZED && is_from_browser(&request.headers) {
+        pages::sign_in::invite(api, request, response);
+    }
     add_date(response.headers_mut());
     if target.route.topic == Topic::WebUi {
         pages::add_page_headers(request, &target.item, response);
     }
-    remove_challenge(request, response);
 }
 
 /// Adds the time of the cluster, unless the response comes from the leader and has this time already. Clients compare the times
@@ -46,20 +53,5 @@ fn add_date(headers: &mut HeaderMap) {
         && let Some(date) = now().to_http_date().and_then(|date| HeaderValue::try_from(date).ok())
     {
         headers.insert(header::DATE, date);
-    }
-}
-
-/// Removes the header that has a browser ask for a password, if a script of a page has sent one that is not valid. The browser
-/// would ask at each request of the script. The page says itself that the access token is not valid, and leads to the question.
-/// A request without credentials gets the header, since with it the browser sends those that it has.
-fn remove_challenge(request: &ApiRequest, response: &mut Response) {
-    if response.status() != StatusCode::UNAUTHORIZED {
-        return;
-    }
-    let headers = &request.headers;
-    let mut accepted = headers.get_all(header::ACCEPT).iter().filter_map(|kinds| kinds.to_str().ok());
-    let is_script = is_from_browser(headers) && !accepted.any(|kinds| kinds.contains("text/html"));
-    if is_script && headers.contains_key(header::AUTHORIZATION) {
-        response.headers_mut().remove(header::WWW_AUTHENTICATE);
     }
 }

@@ -51,7 +51,7 @@ async fn answer(api: Arc<ApiContext>, request: Request) -> Response {
         }
     };
     timer.finish(response.status());
-    headers::add_for_client(&request, &target, &mut response);
+    headers::add_for_client(&api, &request, &target, &mut response);
     api.compressor.compress(&request.headers, response)
 }
 

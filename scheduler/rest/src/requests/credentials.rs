@@ -1,6 +1,6 @@
 //! Reads the access token in the headers of a request.
 
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use identity::{AccessToken, TokenHash};
@@ -17,8 +17,7 @@ pub(crate) enum AuthenticationError {
     #[error("This cluster requires TLS: use https://")]
     NoTls,
     #[error(
-        "This cluster requires an access token: `clusterctl login` saves yours, and browsers take it as the password, with any \
-         name. {}",
+        "This cluster requires an access token: `clusterctl login` saves yours, and the web UI asks for it. {}",
         HOW_TO_CREATE
     )]
     NoToken,
@@ -51,6 +50,34 @@ pub(crate) fn token_hash(headers: &HeaderMap) -> Option<Result<TokenHash, Authen
         return Some(Err(AuthenticationError::UnknownForm));
     };
     Some(token.map(|token| token.hash()).ok_or(AuthenticationError::InvalidToken))
+}
+
+/// Returns the name of the cookie in which a browser keeps its token. Browsers send a cookie to all ports of a host, and clusters
+/// that are reached through tunnels differ only in their ports.
+pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    match host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok()) {
+        Some(port) => format!("gantry_token_{port}"),
+        None => "gantry_token".to_owned(),
+    }
+}
+
+/// Moves the token of a browser from its cookie to the header `Authorization`, where it is read and passed on to the leader like
+/// that of any client.
+pub(crate) fn adopt_cookie(headers: &mut HeaderMap) {
+    if !headers.contains_key(header::COOKIE) {
+        return;
+    }
+    let name = cookie_name(headers);
+    // The cookies of other programs on this host need not be ASCII.
+    let lists = headers.get_all(header::COOKIE).iter();
+    let mut cookies = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
+    let token =
+        cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+    if let Some(value) = token.and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", token].concat()).ok()) {
+        headers.insert(header::AUTHORIZATION, value);
+    }
+    headers.remove(header::COOKIE);
 }
 
 /// Returns the token in the credentials of HTTP basic authentication.

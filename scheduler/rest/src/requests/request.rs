@@ -21,7 +21,7 @@ use views::request::principal::Principal;
 use views::request::query_params::QueryParams;
 
 use crate::requests::cost::Cost;
-use crate::requests::credentials::{AuthenticationError, token_hash};
+use crate::requests::credentials::{AuthenticationError, adopt_cookie, token_hash};
 use crate::responses::error::{ApiError, ApiResult};
 use crate::transport::server::ClientConnection;
 
@@ -66,6 +66,7 @@ impl ApiRequest {
         let (mut parts, body) = request.into_parts();
         let mut query = QueryParams::parse(parts.uri.query().unwrap_or_default());
         query.hides_values = true;
+        adopt_cookie(&mut parts.headers);
         let request = Self {
             path: parts.uri.path().to_owned(),
             cost: Cost::Measured,

@@ -10,8 +10,8 @@ use ui::PageRoute;
 use super::Consistency::{Barrier, Leader, LeaderBarrier, Local, Log, OwnCopy, Redirected};
 use super::Precondition::{DryRun, IfMatch, IfNoneMatch};
 use super::description::Topic::{
-    Agents, Apps, Certificates, Deployments, Groups, Jobs, Masters, Other, Pods, Rights, Routes, Status,
-    Tasks, Uploads, Volumes, WebUi,
+    Agents, Apps, Certificates, Deployments, Groups, Jobs, Masters, Network, Other, Pods, Rights, Routes,
+    Status, Tasks, Uploads, Volumes, WebUi,
 };
 use super::matching::PathParameter;
 use super::matching::Segments::{Absolute, One, Relative};
@@ -21,7 +21,8 @@ use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
 use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
     agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters,
-    metrics, pods, queue, quotas, rejections, rights, status, task_files, tasks, trees, trust, volumes,
+    metrics, network, pods, queue, quotas, rejections, rights, status, task_files, tasks, trees, trust,
+    volumes,
 };
 use crate::requests::cost::Cost::{
     Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Transfer, Waiting,
@@ -525,6 +526,23 @@ pub(crate) static ROUTES: &[Route] = &[
             |call| Box::pin(async move { ingress::local_authority(call.api) }))
             .query(&[STALE]).returns::<api::LocalAuthorityInfo>(),
     ]),
+    Route::new(Network, "/v1/network", OF_SETTINGS, &[
+        read(Barrier, Long, "Shows the cluster network: its settings, machines and addresses.",
+            |call| Box::pin(async move { Ok(network::show(call.api)) })).returns::<api::NetworkStatus>(),
+    ]),
+    Route::new(Network, "/v1/network/enable", ADMINISTRATORS, &[
+        change("POST", Barrier, Measured, &[], "Turns on the cluster network and service addresses.",
+            |call| Box::pin(network::enable(call.api, call.request, call.body)))
+            .takes::<api::NetworkChange>().returns::<api::NetworkStatus>(),
+    ]),
+    Route::new(Network, "/v1/network/disable", ADMINISTRATORS, &[
+        change("POST", Barrier, Measured, &[], "Turns them off, unless a container is on the network.",
+            |call| Box::pin(network::disable(call.api))).returns::<api::NetworkStatus>(),
+    ]),
+    Route::new(Network, "/v1/network/check", always(Operate, Cluster), &[
+        change("POST", Barrier, Waiting, &[], "Tests the tunnel between every pair of machines.",
+            |call| Box::pin(network::check(call.api))).returns::<api::NetworkCheck>(),
+    ]),
     Route::new(Routes, "/v1/acme", OF_SETTINGS, &[
         read(Barrier, Measured, "Shows whether certificates are ordered, and from which authority.",
             |call| Box::pin(async move { Ok(ingress::acme(call.api)) })).query(&[STALE]).returns::<api::AcmeInfo>(),
@@ -542,6 +560,10 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Status, "/v1/status/{appId}", OF_APP, &[
         read(Barrier, Measured, "Says how an app is doing, and why.",
             |call| Box::pin(async move { status::app(call.api, call.id) })).query(&[STALE]).returns::<api::AppStatus>(),
+    ]),
+    Route::new(Status, "/v1/load/{appId}", OF_APP, &[
+        read(LeaderBarrier, Measured, "Shows the CPU, memory and traffic of an app within the last hour.",
+            |call| Box::pin(async move { status::load(call.api, call.id) })).returns::<api::AppLoad>(),
     ]),
     Route::new(Status, "/v2/events", VISIBLE, &[
         read(Redirected, EventStream, "Sends events as they happen. The request needs `Accept: text/event-stream`.",
@@ -639,6 +661,8 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Volumes, "/v1/volumes/{taskId}", OF_TASK, &[
         read(LeaderBarrier, Measured, "Shows the volumes of an instance.",
             |call| Box::pin(async move { volumes::get(call.api, call.id) })).returns::<api::VolumeInfo>(),
+        change("DELETE", Barrier, Measured, &[], "Deletes a shared volume that no app mounts, with its data.",
+            |call| Box::pin(volumes::remove(call.api, call.id))).returns::<api::VolumeInfo>(),
     ]),
     Route::new(Volumes, "/v1/volumes/{taskId}/backup", OF_TASK, &[
         change("POST", LeaderBarrier, Transfer, &[], "Sends a tar archive of the volumes, and stops the task meanwhile.",
@@ -828,7 +852,15 @@ pub(crate) static ROUTES: &[Route] = &[
         change("POST", Leader, Plan, &[], "Converts what was typed into an editor to strict JSON.",
             |call| Box::pin(async move { pages::definition::read(call.request, call.body) })),
     ]),
-    Route::new(WebUi, "/ui/assets/{version}/{file}", VISIBLE, &[
+    Route::new(WebUi, "/ui/sign-in", Anyone, &[
+        read(Local, Constant, "Asks for an access token.", |call| Box::pin(async move { Ok(pages::sign_in::show(call.api, call.request)) })),
+        change("POST", Local, Measured, &[], "Has the browser keep an access token in a cookie.",
+            |call| Box::pin(async move { pages::sign_in::accept(call.api, call.request, call.body) })),
+    ]),
+    Route::new(WebUi, "/ui/sign-out", Anyone, &[
+        change("POST", Local, Constant, &[], "Has the browser forget it.", |call| Box::pin(async move { Ok(pages::sign_in::sign_out(call.request)) })),
+    ]),
+    Route::new(WebUi, "/ui/assets/{version}/{file}", Anyone, &[
         read(Local, Constant, "Sends the style sheet, a script or the icon.",
             |call| Box::pin(async move { pages::asset(call.item) })),
     ]),

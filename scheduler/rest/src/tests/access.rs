@@ -104,25 +104,82 @@ async fn tokens_are_required_once_an_administrator_has_one() {
     }
 }
 
-/// A browser asks for a password whenever it gets this header, also for the script of a page.
-#[tokio::test]
-async fn a_wrong_token_of_a_page_has_no_browser_ask_for_another_one() {
-    let master = master_with_tokens().await;
-    for (authorization, accept, is_browser, is_asked) in [
-        ("Basic YTpi", "*/*", true, false),
-        ("Basic YTpi", "text/html,*/*;q=0.8", true, true),
-        ("Basic YTpi", "*/*", false, true),
-        ("", "*/*", true, true),
-    ] {
-        let mut request = request(authorization, ("GET", "/v2/apps"), &Value::Null);
-        request.headers_mut().insert("accept", accept.parse().unwrap());
-        if is_browser {
-            request.headers_mut().insert("accept-language", "en".parse().unwrap());
-        }
-        let refused = master.send(request).await;
-        let found = (refused.status.as_u16(), !refused.header("www-authenticate").is_empty());
-        assert_eq!(found, (401, is_asked), "{authorization} {accept} {is_browser}");
+/// Sends a request of a browser, which has `cookie`.
+async fn browse(
+    master: &TestMaster,
+    cookie: &str,
+    address: (&str, &str),
+    accept: &str,
+    form: &str,
+) -> TestResponse {
+    let mut request = request("", address, &Value::Null).map(|_| Body::from(form.to_owned()));
+    let cookies = format!("theme=gr\u{fc}n; {cookie}");
+    for (name, value) in [("accept", accept), ("accept-language", "en"), ("cookie", &cookies)] {
+        request.headers_mut().insert(name, value.parse().unwrap());
     }
+    master.send(request).await
+}
+
+/// A browser opens a dialog whenever it is asked for a password, also for the script of a page.
+#[tokio::test]
+async fn browsers_get_the_page_for_signing_in_and_other_clients_are_asked_for_a_password() {
+    let master = master_with_tokens().await;
+    let program = send(&master, "", ("GET", "/v2/apps"), &Value::Null).await;
+    assert_eq!(
+        (program.status.as_u16(), program.header("www-authenticate")),
+        (401, "Basic realm=\"Gantry\"")
+    );
+    for (accept, is_page) in [("*/*", false), ("text/html,*/*;q=0.8", true)] {
+        let refused = browse(&master, "", ("GET", "/ui/apps?q=a"), accept, "").await;
+        assert_eq!(
+            (refused.status.as_u16(), refused.header("www-authenticate")),
+            (401, "Bearer realm=\"Gantry\"")
+        );
+        assert_eq!(
+            refused.text.contains("name=\"next\" value=\"/ui/apps?q=a\""),
+            is_page,
+            "{}",
+            refused.text
+        );
+        assert!(
+            !refused.text.contains("concealed")
+                && refused.header("content-security-policy").contains("'none'")
+        );
+    }
+    assert_eq!(browse(&master, "", ("GET", &ui::asset_url("ui.css")), "*/*", "").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_browser_has_the_rights_of_the_token_that_it_signs_in_with() {
+    let master = master_with_tokens().await;
+    let ann = token(&master, "role=view&name=ann").await.replace("Bearer ", "");
+    let sign_in = async |form: String| browse(&master, "", ("POST", "/ui/sign-in"), "text/html", &form).await;
+    for wrong in
+        [String::new(), "token=guess".to_owned(), format!("token={}", identity::AccessToken::generate())]
+    {
+        let refused = sign_in(wrong).await;
+        assert_eq!((refused.status.as_u16(), refused.header("set-cookie")), (403, ""));
+    }
+    let cookie = format!("gantry_token_8080={ann}");
+    for (next, location) in [
+        ("/ui/map%3Fby%3Drack", "/ui/map?by=rack"),
+        ("//a.example", "/ui"),
+        ("/%5Ca.example", "/ui"),
+        ("/%09/a.example", "/ui"),
+        ("http://a.example", "/ui"),
+    ] {
+        let accepted = sign_in(format!("next={next}&token=+{ann}")).await;
+        assert_eq!((accepted.status.as_u16(), accepted.header("location")), (303, location));
+        assert_eq!(accepted.header("set-cookie"), format!("{cookie}; Path=/; HttpOnly; SameSite=Lax"));
+    }
+    let call = async |cookie: &str, address| browse(&master, cookie, address, "*/*", "").await;
+    assert_eq!(call(&cookie, ("GET", "/v1/whoami")).await.expect(200)["name"], "ann");
+    call(&cookie, ("DELETE", "/v2/apps/shop/web")).await.expect(403);
+    call(&cookie.replace("8080", "8081"), ("GET", "/v1/whoami")).await.expect(401);
+    assert_eq!(master.delete("/v1/tokens/ann").await.status, 204);
+    call(&cookie, ("GET", "/v1/whoami")).await.expect(401);
+    let signed_out = call(&cookie, ("POST", "/ui/sign-out")).await;
+    assert!(signed_out.header("set-cookie").starts_with("gantry_token_8080=; Max-Age=0;"));
 }
 
 #[tokio::test]
@@ -265,6 +322,7 @@ async fn reports_of_machines_are_only_for_clients_that_see_all_groups() {
         limits: report("limits"),
         is_disk_silent: false,
         processes: report("processes"),
+        network: None,
     };
     let (agent, condition) = (master.agent(1), AgentCondition { machine, ..AgentCondition::default() });
     master.cluster.set_agent_conditions([(agent.clone(), condition.into())].into());
@@ -317,12 +375,18 @@ async fn pages_show_only_the_group_of_the_token_and_why_a_change_is_refused() {
         let token = token(&master, &format!("role={role}&group=/shop&name={role}")).await;
         let get = async |path: &str| send(&master, &token, ("GET", path), &Value::Null).await;
         let pages = ["/ui", "/ui/apps", "/ui/jobs", "/ui/queue", "/ui/agents", "/ui/map", "/ui/events"];
-        for path in pages.into_iter().chain(["/ui/measured", "/ui/measured/queue"]) {
+        for path in pages.into_iter().chain([
+            "/ui/measured",
+            "/ui/measured/queue",
+            "/ui/secrets",
+            "/ui/quotas",
+            "/ui/network",
+        ]) {
             let page = get(path).await;
             assert_eq!(page.status, 200, "{path}");
             assert!(!page.text.contains("concealed"), "{path}: {}", page.text);
         }
-        let app = get("/ui/app/shop/web").await.text;
+        let app = get("/ui/app/shop/web?tab=definition").await.text;
         assert_eq!(app.contains(CANARY), sees_values, "{app}");
         assert_eq!(app.contains("this needs the role deploy"), !sees_values, "{app}");
         assert_eq!(get("/ui/app/concealed").await.status, 404);

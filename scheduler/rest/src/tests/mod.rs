@@ -19,6 +19,7 @@ mod ingress;
 mod jobs;
 mod leader_proxy;
 mod limits;
+mod load;
 mod masters;
 mod memory;
 mod metrics;

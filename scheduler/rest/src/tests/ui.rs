@@ -53,7 +53,7 @@ fn actions(page: &str) -> Vec<OfferedAction> {
         let mut body: Value = attribute(form, "data-body").map_or(json!({}), |body| body.parse().unwrap());
         for input in form.split("<input").skip(1).map(|input| input.split('>').next().unwrap()) {
             let (name, value) = (attribute(input, "name"), attribute(input, "value"));
-            let (Some(name), Some(value)) = (name, value) else { continue };
+            let (Some(name), Some(value)) = (name, value.filter(|value| !value.is_empty())) else { continue };
             match attribute(input, "data-in").as_deref() {
                 Some("query") => url = format!("{url}?{name}={value}"),
                 _ => body[name] = value.parse::<u64>().unwrap().into(),
@@ -128,6 +128,10 @@ async fn each_link_and_each_action_of_a_page_has_a_route() {
         "/ui/queue",
         "/ui/routes",
         "/ui/volumes",
+        "/ui/secrets",
+        "/ui/quotas",
+        "/ui/tokens",
+        "/ui/network",
     ];
     let more =
         ["/ui/agents", &agent, &task, "/ui/map", "/ui/masters", "/ui/events", "/ui/new-app", "/ui/new-job"];
@@ -207,11 +211,11 @@ async fn the_page_of_an_app_whose_change_has_failed_says_so_and_shows_what_serve
     let mut master = TestMaster::new(1).await;
     master.app("/web", json!({})).await;
     master.task("/web", 1, TaskState::Running).await;
-    let page = master.get("/ui/app/web").await.text;
+    let page = master.get("/ui/app/web?tab=versions").await.text;
     assert!(page.contains("badge green\">current<") && !page.contains("badge grey\">old<"), "{page}");
     master.put("/v2/apps/web", json!({"cmd": "broken"})).await.expect(200);
     master.task("/web", 1, TaskState::Failed).await;
-    let page = master.get("/ui/app/web").await.text;
+    let page = master.get("/ui/app/web?tab=versions").await.text;
     for part in [
         "badge orange\">change failed<",
         "<code>sleep 1000</code> <span class=\"badge grey\">old<",
@@ -450,7 +454,7 @@ async fn a_drained_agent_comes_before_the_apps_that_wait_for_it_with_a_link_to_i
     act(&master, &format!("/ui/agent/{agent}"), "POST", "/drain").await;
     master.cluster.queue_reports.store(queue_reports(agent.clone(), Reason::AgentMaintenance));
     let page = master.get("/ui").await.text;
-    let [drained, app] = ["It could take tasks of 1 app", ">app /web<"].map(|text| page.find(text));
+    let [drained, app] = ["class=\"affected\"", ">app /web<"].map(|text| page.find(text));
     assert!(drained.is_some() && drained < app, "{page}");
     let link =
         format!("</code> (or a button on <a href=\"/ui/agent/{agent}\">the page of node-1</a>) resumes it");
@@ -824,8 +828,8 @@ async fn agents_are_asked_for_the_usage_that_a_page_shows() {
     let response = soon(asking).await.unwrap().unwrap();
     let body = http_body_util::BodyExt::collect(response.into_body()).await.unwrap().to_bytes();
     let charts = String::from_utf8(body.to_vec()).unwrap();
-    assert!(charts.contains("CPU, 0 to 2.2: at most 1.5 of 2 reserved"), "{charts}");
-    assert_eq!(charts.matches("<polyline").count(), 4, "two in each chart");
+    assert!(charts.contains("at most 1.5 of 2 reserved"), "{charts}");
+    assert_eq!(charts.matches("&quot;tone&quot;").count(), 4, "two in each chart");
 }
 
 #[tokio::test]

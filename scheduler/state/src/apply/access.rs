@@ -104,6 +104,7 @@ impl ApplyContext<'_> {
 
     fn put_secret(&mut self, name: Arc<str>, secret: SecretRecord) -> Result<(), RefusalReason> {
         let (changed_at, sharing_group) = (self.state.now, self.sharing_group());
+        let keeps_time = self.state.feature_level().since_0_4();
         let secrets = &mut self.state.access.secrets;
         if name.len() > ID_BYTES_MAX || secret_group(&name).is_none() {
             return Err(AccessRefusal::InvalidSecret(name).into());
@@ -116,7 +117,10 @@ impl ApplyContext<'_> {
         } else if is_new && secrets.len() >= SECRETS_MAX {
             return Err(AccessRefusal::TooManySecrets(SECRETS_MAX).into());
         }
-        secrets.insert(name, Arc::new(SecretRecord { changed_at, ..secret }));
+        // Encryption never gives the same bytes twice, so these are the ones that the leader has found unchanged.
+        if !(keeps_time && secrets.get(&name).is_some_and(|known| known.sealed == secret.sealed)) {
+            secrets.insert(name, Arc::new(SecretRecord { changed_at, ..secret }));
+        }
         Ok(())
     }
 }

@@ -149,6 +149,9 @@ impl ApplyContext<'_> {
         let mut apps =
             prepared.changed.iter().map(|changed| &changed.app.id).chain(&prepared.removed).chain(cancelled);
         apps.try_for_each(|app| self.check_path(app.as_str()))?;
+        // A token may be for the path of one app, whose shared volumes belong to the group around it.
+        let mut sharing = prepared.changed.iter().filter(|changed| !changed.app.shared_volumes.is_empty());
+        sharing.try_for_each(|changed| self.check_path(GroupId::of_app(&changed.app.id).as_str()))?;
         for (id, before) in &*prepared.deployment.groups {
             let is_new =
                 before.is_none() && id.contains(self.requester.as_ref().map_or("/", |by| by.group.as_str()));
@@ -296,10 +299,10 @@ impl State {
 
     /// Returns the policy that agents apply to the tasks of a definition with this id. Those of 0.3 know no priorities or routes.
     pub fn policy_of(&self, app: &AppId) -> Policy {
-        Policy { max_priority: None, route_ports: None, ..self.whole_policy_of(app) }
+        Policy { max_priority: None, route_ports: None, reachable_from: None, ..self.whole_policy_of(app) }
     }
 
-    fn whole_policy_of(&self, app: &AppId) -> Policy {
+    pub(crate) fn whole_policy_of(&self, app: &AppId) -> Policy {
         if self.access.policies.is_empty() {
             return Policy::default();
         }
@@ -327,7 +330,10 @@ impl State {
         if self.feature_level().since_0_3() {
             found.extend(policy.raised_limits(definition));
             found.extend(policy.joined_containers(definition));
-            found.extend(policy.taken_names(definition));
+            found.extend(match self.feature_level().since_0_4() {
+                true => policy.taken_names_since_0_4(definition),
+                false => policy.taken_names(definition),
+            });
             found.extend(policy.changed_mounts(definition));
             found.extend(policy.many_log_files(definition));
         }

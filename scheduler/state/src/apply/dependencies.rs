@@ -256,6 +256,10 @@ impl State {
         }
         let (serving, wanted) =
             (self.serving_now(dependency), self.effective_definition(dependency).instances as usize);
+        if dependency.app.run_to_completion {
+            return dependency.awaits_completion();
+        }
+        let serving = serving + dependency.finished().succeeded as usize;
         serving < wanted && (serving == 0 || dependency.stable_version.is_none())
     }
 }

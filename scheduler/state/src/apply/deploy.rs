@@ -411,8 +411,12 @@ pub(super) fn prepare_deploy(
     external_volumes::check(&target, &changed, token_group)?;
     route_claims::check(state, &changed, &deploy.remove, token_group)?;
     let conflicts = conflicts(state, &steps);
-    if !deploy.force && !conflicts.is_empty() {
-        return Err(RefusalReason::Locked(conflicts));
+    if !deploy.force {
+        let holds = |id: &DeploymentId| state.deployments.get(id).is_none_or(|it| !state.is_autoscaling(it));
+        let holders: Vec<DeploymentId> = conflicts.iter().copied().filter(holds).collect();
+        if !holders.is_empty() {
+            return Err(RefusalReason::Locked(holders));
+        }
     }
     let remainders = deployments::remainders(state, &conflicts, &steps);
     let originals = originals(state, &changed, &deploy.remove);
@@ -563,6 +567,19 @@ impl ChangedApp {
             None if !has_image(&current) => ChangeKind::Upgraded,
             None => compare(Arc::make_mut(&mut app), &entry.app),
         };
+        // Instances that have failed for good get another chance. A stopped deployment gives them that when it is retried.
+        if kind == ChangeKind::Unchanged
+            && entry.finished().failed > 0
+            && state.deployment_of(&app.id).is_none()
+        {
+            return Self::restart(entry, version);
+        }
+        // A rollback or a revert brings back a definition with the instances of its time.
+        if let Some(bounds) = app.autoscale.filter(|_| app.instances > 0 && entry.app.instances > 0)
+            && matches!(kind, ChangeKind::Upgraded | ChangeKind::RolledBack(_))
+        {
+            Arc::make_mut(&mut app).instances = entry.app.instances.min(bounds.max).max(bounds.min);
+        }
         let restores = match kind {
             _ if !state.feature_level().since_0_4() => None,
             ChangeKind::RolledBack(config_version) => Some(config_version),

@@ -19,12 +19,17 @@ impl State {
 }
 
 /// Copies the result of the image's check into a task. It only holds up a task that a release watches, and only if the tasks
-/// before it passed: many images have a check that never does, for example because it asks a fixed port.
+/// before it passed: many images have a check that never does, for example because it asks a fixed port. With
+/// `imageHealthCheck: true` every task has to pass it once.
 pub(super) fn update_image_check(task: &mut Task, health: &ImageHealth, stable_passes: bool) {
-    let is_required =
-        task.watched_since.is_some() && (stable_passes || task.image_check != ImageCheck::NotAwaited);
+    let is_awaited = task.image_check != ImageCheck::NotAwaited;
+    // Docker's check is `starting` only until its first verdict.
+    let is_first = is_awaited || matches!(health, ImageHealth::Starting(_));
+    let is_required = task.watched_since.is_some() && (stable_passes || is_awaited)
+        || task.app.upgrade_strategy.release.image_health_check == Some(true) && is_first;
     task.image_check = match health {
         ImageHealth::Starting(_) if is_required => ImageCheck::Awaited,
+        ImageHealth::Unhealthy(_) if is_required && task.stays_unhealthy() => ImageCheck::Awaited,
         ImageHealth::Unhealthy(_) if is_required => ImageCheck::Failed,
         _ => ImageCheck::NotAwaited,
     };
@@ -73,7 +78,11 @@ impl ApplyContext<'_> {
             && !entry.has_stable_config()
             && !self.state.tasks_of(&entry.app.id).any(is_running);
         if is_unproven && let Some(entry) = self.entry_of(&failed.id) {
+            let finished = entry.finished();
             entry.inputs.retain(|inputs| inputs.config != config);
+            if finished != Default::default() {
+                entry.put_inputs(TaskInputs { finished, ..TaskInputs::new(config, config) });
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 mod access;
 mod agents;
 mod arrays;
+mod autoscaling;
 mod backoff;
 mod certificates;
 mod client_commands;
@@ -19,6 +20,7 @@ mod images;
 mod instance_indexes;
 mod jobs;
 mod masters;
+mod network;
 mod placements;
 mod releases;
 mod reports;
@@ -128,6 +130,8 @@ impl ApplyContext<'_> {
             Command::ForgetVolumes { agent, volumes } => Ok(self.forget_volumes(&agent, &volumes)),
             Command::Volume(command) => self.apply_volume_command(command),
             Command::ExpireLeases { tasks } => Ok(self.expire_leases(&tasks)),
+            Command::Autoscale { id, app, decision } => self.autoscale(id, &app, decision),
+            Command::Network(command) => self.apply_network_command(command),
             Command::Store(command) => self.apply_store_command(command),
             Command::Trust(command) => self.apply_trust_command(command),
             Command::Access(command) => self.apply_access_command(command),

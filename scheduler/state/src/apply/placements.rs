@@ -52,6 +52,10 @@ impl ApplyContext<'_> {
                     let identity = self.app_identity(&task, &mut shared.indexes);
                     let task = Arc::new(Task { devices, identity, ..task });
                     self.claim_volumes(&task);
+                    if self.claim_shared_volumes(&task) {
+                        // Further tasks have to follow this one.
+                        shared.requirements.clear();
+                    }
                     self.state.insert_task(task.clone());
                     if let Some(counts) = shared.task_counts.get_mut(&(&placement.app, task.app.version))
                         && let Some(agent) = self.state.agents.get(&task.agent)

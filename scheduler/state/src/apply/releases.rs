@@ -115,14 +115,17 @@ impl ApplyContext<'_> {
         let AppPhase::Changing(_, deployment) = self.state.phase(app) else { return };
         let is_watched = task.watched_since.is_some() && deployment.release(app).is_some();
         let entry = self.state.app(app).filter(|entry| is_watched && !task.is_outdated(&entry.app));
-        if entry.is_none_or(|entry| self.state.tolerates_failures(entry)) {
+        // The attempts of a task that runs to completion are not over yet, or its last one stops the deployment in any case.
+        if task.app.run_to_completion && failure.exit_code.is_some()
+            || entry.is_none_or(|entry| self.state.tolerates_failures(entry))
+        {
             return;
         }
         let stopped = Deployment { failure: Some(failure.clone()), ..Deployment::clone(deployment) };
         self.stop_deployment(app, stopped);
     }
 
-    fn stop_deployment(&mut self, app: &AppId, stopped: Deployment) {
+    pub(super) fn stop_deployment(&mut self, app: &AppId, stopped: Deployment) {
         let deployment = Arc::new(stopped);
         self.state.put_deployment(deployment.clone());
         // The delay was caused by the definition that is not started any more.
@@ -207,6 +210,12 @@ impl ApplyContext<'_> {
             return Err(RefusalReason::NotStopped(*id));
         }
         let deployment = Deployment { failure: None, ..Deployment::clone(found) };
+        let has_failed = |app: &&AppId| self.state.app(app).is_some_and(|entry| entry.finished().failed > 0);
+        let failed: Vec<AppId> =
+            deployment.current_actions().iter().map(|it| &it.app).filter(has_failed).cloned().collect();
+        for app in &failed {
+            self.entry_mut(app).into_iter().for_each(AppEntry::forget_failed_instances);
+        }
         self.continue_deployment(deployment);
         Ok(Outcome::Done)
     }

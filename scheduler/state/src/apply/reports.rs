@@ -114,6 +114,7 @@ impl ApplyContext<'_> {
         }
         if after.started_at != before.started_at {
             self.advance_delay(&after);
+            self.use_shared_volumes(&after);
         }
         if after.condition == Condition::Running && before.condition != Condition::Running {
             self.record_run_start(&after);

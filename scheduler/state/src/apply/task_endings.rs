@@ -3,6 +3,8 @@
 //! unreachable for too long. Then its resources are released, its instance waits for its next task if it is
 //! still wanted, and a failure is recorded in the app. What follows for the task of a run is decided in `runs`.
 
+mod restart_policy;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use spec::protocol::{TaskExit, TaskState};
 use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
 
+use self::restart_policy::InstanceFate;
 use super::ApplyContext;
 use crate::model::{
     Condition, Event, FailureCause, FailureKind, Goal, ImageCheck, KillReason, Outcome, PendingRestart,
@@ -208,12 +211,18 @@ impl ApplyContext<'_> {
         let Some(task) = self.state.remove_task(id) else {
             return;
         };
-        self.queue_restart(&task);
+        let fate = self.count_exit(&task, &ending);
+        if fate == InstanceFate::GoesOn {
+            self.queue_restart(&task);
+        }
         self.record_service(&task, ending.at);
         self.count_memory_kills(&task, ending.memory_kills);
         self.leave_volumes(&task, ending.exit.is_some());
-        if task.goal == Goal::Running {
+        if task.goal == Goal::Running && fate != InstanceFate::Succeeded {
             self.record_ending(&task, &ending);
+        }
+        if fate != InstanceFate::GoesOn {
+            self.finish_instance(&task, fate);
         }
         let (state, message, at) = (ending.state, ending.message.clone(), ending.at);
         self.emit(Event::TaskEnded { task: task.clone(), state, message, at });
@@ -419,10 +428,9 @@ impl ApplyContext<'_> {
 /// Returns Marathon's text; the cause is the agent's message, or else the last failure of a health check.
 fn unhealthy_message(task: &Task, message: &str) -> String {
     if task.image_check == ImageCheck::Failed {
-        return format!(
-            "The HEALTHCHECK of its image fails, which the tasks before it passed: {}",
-            &*task.progress
-        );
+        let is_required = task.app.upgrade_strategy.release.image_health_check == Some(true);
+        let why = if is_required { "which the app requires" } else { "which the tasks before it passed" };
+        return format!("The HEALTHCHECK of its image fails, {why}: {}", &*task.progress);
     }
     let failing = task.health.iter().filter(|health| !health.alive);
     let cause = failing.filter_map(|health| health.last_failure_cause.as_deref()).next();

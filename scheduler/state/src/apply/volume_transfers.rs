@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use spec::ids::AgentId;
+use spec::ids::{AgentId, TaskId};
 use spec::limits::PREVIOUS_VOLUME_COPIES_MAX;
 
 use super::ApplyContext;
 use super::reports::truncated;
 use crate::model::{
-    Goal, KillReason, Outcome, RefusalReason, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal,
+    Goal, KillReason, Outcome, RefusalReason, Task, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal,
     VolumeStep, VolumeTransfer, VolumeTransferKind,
 };
 
@@ -26,8 +26,9 @@ impl ApplyContext<'_> {
                 self.end_transfer(&mut claim, failure.as_deref());
                 self.replace_claim(claim);
             }
+            VolumeStep::Delete => self.delete_shared_volume(&claim)?,
             VolumeStep::DeletePrevious => {
-                let is_healthy = self.state.tasks.get(&claim.task).is_some_and(|task| task.is_serving());
+                let is_healthy = self.state.has_working_tasks(&claim, Task::is_serving);
                 if is_healthy && claim.copies.number == id && claim.copies.transfer.is_none() {
                     for copy in std::mem::take(&mut claim.copies.previous) {
                         self.release_copy(&claim, &copy);
@@ -86,17 +87,15 @@ impl ApplyContext<'_> {
     ) -> Result<(), VolumeRefusal> {
         self.state.check_transfer(&claim, &transfer)?;
         self.check_no_run(&claim)?;
-        let task = claim.task.clone();
-        let is_wanted = self.state.tasks.get(&task).is_some_and(|task| task.goal == Goal::Running);
-        let is_stopped = is_wanted && claim.job_key.is_none();
-        if is_stopped {
-            claim.copies.stopped_incarnation = Some(task.incarnation);
+        let is_wanted = |task: &&Arc<Task>| task.goal == Goal::Running && task.id.run().is_none();
+        let tasks = self.state.tasks_with_volumes(&claim).into_iter().filter(is_wanted);
+        let stopped: Vec<TaskId> = tasks.map(|task| task.id.clone()).collect();
+        if !stopped.is_empty() {
+            claim.copies.stopped_incarnation = Some(claim.task.incarnation);
         }
         claim.copies.transfer = Some(VolumeTransfer { is_held: true, ..transfer });
         self.replace_claim(claim);
-        if is_stopped {
-            self.set_goal(&task, Goal::Restarting, KillReason::VolumesHeld);
-        }
+        stopped.iter().for_each(|task| self.set_goal(task, Goal::Restarting, KillReason::VolumesHeld));
         Ok(())
     }
 
@@ -111,7 +110,9 @@ impl ApplyContext<'_> {
             return Err(VolumeRefusal::InUse);
         }
         // A task on a lost agent is given up. If the agent returns, it is told to kill the task.
-        self.expunge(std::slice::from_ref(&claim.task));
+        let tasks: Vec<TaskId> =
+            self.state.tasks_with_volumes(&claim).iter().map(|task| task.id.clone()).collect();
+        self.expunge(&tasks);
         let claim = self.state.volumes.get(&claim.key()).cloned().ok_or(VolumeRefusal::NoVolume)?;
         let mut claim = Arc::unwrap_or_clone(claim);
         claim.copies.previous.push(claim.current_copy());
@@ -175,7 +176,7 @@ impl ApplyContext<'_> {
         self.replace_claim(claim);
     }
 
-    fn replace_claim(&mut self, claim: VolumeClaim) {
+    pub(super) fn replace_claim(&mut self, claim: VolumeClaim) {
         self.state.remove_claim(&claim.key());
         self.state.insert_claim(claim);
     }

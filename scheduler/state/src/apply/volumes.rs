@@ -1,5 +1,7 @@
 //! Claims the persistent volumes of tasks, and releases them.
 
+mod shared;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -119,6 +121,7 @@ impl ApplyContext<'_> {
     /// another agent may do better. `has_exited` says that its agent has reported an exit: a short task may end before it is
     /// reported running.
     pub(super) fn leave_volumes(&mut self, task: &Task, has_exited: bool) {
+        self.leave_shared_volumes(task, has_exited || task.started_at.is_some());
         let Some(claim) = self.state.claim_of(task).filter(|claim| claim.task == task.id) else { return };
         let (key, now) = (claim.key(), self.state.now);
         let has_data = claim.has_data || task.started_at.is_some() || has_exited;

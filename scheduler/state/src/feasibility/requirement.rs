@@ -78,8 +78,11 @@ impl Requirement {
                 RequirementKind::Attribute(constraint)
             }
         });
-        let protocol = (template.is_composite() || template.is_best_effort() || template.has_trees())
-            .then_some(CONTAINERS_SINCE);
+        let protocol = (template.is_composite()
+            || template.is_best_effort()
+            || template.has_trees()
+            || template.has_recent_fields())
+        .then_some(CONTAINERS_SINCE);
         let protocol =
             protocol.or(template.is_indexed().then_some(ROLES_SINCE)).map(RequirementKind::Protocol);
         let kinds = std::iter::once(role).chain(template.runtimes().map(RequirementKind::Runtime));
@@ -92,7 +95,7 @@ impl Requirement {
     }
 
     /// Returns what an instance with volumes requires besides.
-    pub(super) fn data_on(agent: &AgentId, hostname: &str) -> Self {
+    pub(crate) fn data_on(agent: &AgentId, hostname: &str) -> Self {
         let kind = RequirementKind::Data { agent: agent.clone(), hostname: hostname.to_owned() };
         Self { kind, pattern: OnceLock::new() }
     }
@@ -242,7 +245,7 @@ impl Requirement {
             RequirementKind::Protocol(CONTAINERS_SINCE) => {
                 let version = &info.version;
                 format!(
-                    "agents run pods, sidecars, init containers, best-effort runs, frameworks, and tasks with files or pushed images since version 0.4, this one has {version}: upgrade it"
+                    "agents run pods, sidecars, init containers, best-effort runs, frameworks, and tasks with files, pushed images, shared volumes, plainEnv or checks with argv since version 0.4, this one has {version}: upgrade it"
                 )
             }
             RequirementKind::Protocol(protocol) => {

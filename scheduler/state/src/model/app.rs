@@ -9,7 +9,8 @@ use spec::time::Timestamp;
 use uuid::Uuid;
 
 use super::{
-    Eviction, FailureCounts, TaskFailure, TaskInputs, TaskSummary, UnsettledTasks, Versions, stored_bytes,
+    Eviction, FailureCounts, ScaleDecision, TaskFailure, TaskInputs, TaskSummary, UnsettledTasks, Versions,
+    stored_bytes,
 };
 use crate::feasibility::AppTaskCounts;
 
@@ -59,6 +60,8 @@ pub struct AppEntry {
     pub restarts: u32,
     /// The latest evictions of tasks, the oldest first.
     pub evictions: Vector<Arc<Eviction>>,
+    /// The latest decisions of the autoscaler, the oldest first.
+    pub scale_decisions: Arc<[ScaleDecision]>,
     /// Derived: how many tasks the app has, by kind.
     pub task_summary: TaskSummary,
     /// Derived: the tasks per attribute value, for constraints that depend on them.
@@ -89,6 +92,7 @@ impl AppEntry {
             failure_counts: FailureCounts::default(),
             restarts: 0,
             evictions: Vector::new(),
+            scale_decisions: Arc::default(),
             task_summary: TaskSummary::default(),
             unsettled: UnsettledTasks::default(),
         }

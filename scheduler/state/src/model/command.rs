@@ -16,8 +16,9 @@ use uuid::Uuid;
 
 use super::{
     AccessCommand, AccessRefusal, CertificateCommand, ClientCommand, EvictionCause, FeatureLevel,
-    GroupCommand, GroupRefusal, JobCommand, JobRefusal, MasterInfo, ShareRefusal, State, StoreCommand,
-    StoreRefusal, TrustCommand, TrustRefusal, VolumeCommand, VolumeRefusal,
+    GroupCommand, GroupRefusal, JobCommand, JobRefusal, MasterInfo, NetworkCommand, NetworkRefusal,
+    ScaleDecision, ShareRefusal, State, StoreCommand, StoreRefusal, TrustCommand, TrustRefusal,
+    VolumeCommand, VolumeRefusal,
 };
 
 /// The decoded content of a log entry: commands, and the time and seed that `apply` uses for them.
@@ -120,6 +121,10 @@ pub enum Command {
     Store(StoreCommand),
     /// Removes tasks whose agents have surely ended them (`stopAfterSeconds`), whether or not these agents are declared lost.
     ExpireLeases { tasks: Vec<TaskId> },
+    /// Changes the cluster network.
+    Network(NetworkCommand),
+    /// Scales an app as the autoscaler has decided, by the deployment `id`. Refused if the app has changed since.
+    Autoscale { id: DeploymentId, app: AppId, decision: ScaleDecision },
 }
 
 impl Command {
@@ -390,6 +395,8 @@ pub enum RefusalReason {
     Volume(#[from] VolumeRefusal),
     #[error(transparent)]
     Store(#[from] StoreRefusal),
+    #[error(transparent)]
+    Network(#[from] NetworkRefusal),
 }
 
 impl RefusalReason {

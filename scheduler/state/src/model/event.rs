@@ -12,7 +12,9 @@ use spec::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, Owner, TaskId};
 use spec::protocol::TaskState;
 use spec::time::Timestamp;
 
-use super::{Agent, AppEntry, Deployment, EndedRun, Eviction, KeptVersion, KillReason, Run, State, Task};
+use super::{
+    Agent, AppEntry, Deployment, EndedRun, Eviction, KeptVersion, KillReason, Run, ScaleDecision, State, Task,
+};
 use crate::feasibility::Reason;
 
 /// All events that one log entry caused, in order.
@@ -104,6 +106,8 @@ pub enum Event {
     Evicted { eviction: Arc<Eviction> },
     /// The quota of a group was set or removed.
     QuotaChanged { group: GroupId },
+    /// The autoscaler has changed the number of instances of an app. The events of its deployment come before.
+    Autoscaled { id: AppId, decision: ScaleDecision },
 }
 
 impl Event {

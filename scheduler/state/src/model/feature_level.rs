@@ -179,11 +179,14 @@ impl Command {
             {
                 FeatureLevel::LEVEL_16
             }
-            Command::Certificates(_) | Command::Store(_) => FeatureLevel::LEVEL_16,
+            Command::Autoscale { .. } => FeatureLevel::LEVEL_16,
+            Command::Certificates(_) | Command::Store(_) | Command::Network(_) => FeatureLevel::LEVEL_16,
             Command::Volume(_) | Command::ExpireLeases { .. } => FeatureLevel::LEVEL_16,
             Command::Evict { .. } | Command::Access(AccessCommand::SetQuota { .. }) => FeatureLevel::LEVEL_16,
             Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })
-                if set.policy.max_priority.is_some() || set.policy.route_ports.is_some() =>
+                if set.policy.max_priority.is_some()
+                    || set.policy.route_ports.is_some()
+                    || set.policy.reachable_from.is_some() =>
             {
                 FeatureLevel::LEVEL_16
             }

@@ -12,6 +12,7 @@ pub(crate) mod app;
 pub(crate) mod app_indexes;
 pub(crate) mod array;
 pub(crate) mod audit_log;
+pub(crate) mod autoscaling;
 pub(crate) mod certificate_plan;
 pub(crate) mod certificates;
 pub(crate) mod command;
@@ -31,6 +32,8 @@ pub(crate) mod job;
 pub(crate) mod job_command;
 pub(crate) mod master;
 pub(crate) mod mostly_empty;
+pub(crate) mod network;
+pub(crate) mod network_table;
 pub(crate) mod per_agent;
 pub(crate) mod queries;
 pub(crate) mod quotas;
@@ -64,6 +67,7 @@ pub use app::*;
 pub use app_indexes::AppsByName;
 pub use array::{ArrayProgress, IndexAttempts, PositionSet};
 pub use audit_log::*;
+pub use autoscaling::*;
 pub use certificate_plan::*;
 pub use certificates::*;
 pub use command::*;
@@ -82,6 +86,7 @@ pub use job::*;
 pub use job_command::*;
 pub use master::*;
 pub use mostly_empty::MostlyEmpty;
+pub use network::*;
 pub use queries::{TaskSummary, healthy_tasks_left_by_strategy, healthy_tasks_min, max_capacity};
 pub use queries::{resources_by_agent, task_id_range};
 pub use quotas::{Holdings, NO_MAXIMUM};
@@ -124,6 +129,8 @@ pub struct State {
     pub certificates: Arc<CertificateStore>,
     /// The uploaded trees and pushed images. The part that a client sees includes those of the groups around its own.
     pub store: TreeStore,
+    /// The cluster network, while it is enabled. The part that a client sees has all of it, and queries leave out other groups.
+    pub network: Option<Arc<ClusterNetwork>>,
     /// Every app with a definition or with tasks still ending.
     pub apps: OrdMap<AppId, Arc<AppEntry>>,
     /// Every group. The root is only here if it has properties.

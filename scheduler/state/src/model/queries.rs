@@ -159,7 +159,10 @@ impl AppEntry {
 impl State {
     /// Returns what one task of `app` requires of an agent.
     pub fn requirements_of(&self, app: &App) -> Requirements {
-        let requirements = self.requirements_of_any_protocol(app);
+        let mut requirements = self.requirements_of_any_protocol(app);
+        if !app.shared_volumes.is_empty() {
+            self.require_shared_volumes(app, &mut requirements);
+        }
         // Agents of earlier versions refuse persistent volumes, and start tasks without their secrets. A cluster without
         // secrets has none to give.
         let gets_secrets = !app.secrets.is_empty() && !self.access.secrets.is_empty();
@@ -167,8 +170,9 @@ impl State {
         if needs_newer { requirements.for_newer_agents() } else { requirements }
     }
 
-    /// Like [`Self::requirements_of`], whether or not the agent knows persistent volumes and secrets.
-    fn requirements_of_any_protocol(&self, app: &App) -> Requirements {
+    /// Like [`Self::requirements_of`], whether or not the agent knows persistent volumes and secrets, and wherever shared
+    /// volumes are.
+    pub(super) fn requirements_of_any_protocol(&self, app: &App) -> Requirements {
         let mut requirements = Requirements::of(app);
         if !self.feature_level().since_0_3() {
             // Masters of 0.2 see a port for TCP and UDP twice, and only count GPUs.

@@ -250,6 +250,7 @@ impl State {
     /// these are read.
     pub(crate) fn allowed_without_claims(&self, entry: &AppEntry) -> AllowedPlacements {
         let mut allowed = self.allowed_by_count(entry);
+        allowed.count = entry.without_finished(&allowed.definition, allowed.count);
         if allowed.definition.indexed {
             let summary = self.counted_tasks(entry);
             // Also a task that is ending or unreachable still has its index. Surplus ones have indexes that are not wanted.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use routes::{
     BackendProtocol, HttpRoute, PathMatch, PortRoute, PortTransport, RoutingTable, WeightedBackend,
 };
-use spec::app::{App, PortSelector, Protocol};
+use spec::app::{App, PortSelector, Protocol, Publication};
 use spec::dns::names::unique_name;
 use spec::ids::{AppId, GroupId};
 use spec::routing::{AppRoute, RouteAddress, RouteOptions, RouteOrigin};
@@ -59,7 +59,11 @@ impl RouteObstacle {
             Self::OtherApp(Some(other)) => format!("{other} already has the route {address}"),
             Self::OtherApp(None) => format!("an app of another group already has the route {address}"),
             Self::MasterPort => {
-                format!("the masters use the port {}; choose another one", address.port().unwrap_or_default())
+                let port = address.port().unwrap_or_default();
+                format!(
+                    "the masters use the port {port}; choose another one. If it is that of their API, `--http` moves that, as in \
+                     `clusterctl dev --http 127.0.0.1:8070`"
+                )
             }
             Self::PortNotAllowed => {
                 let (group, port) = (GroupId::of_app(app), address.port().unwrap_or_default());
@@ -80,6 +84,14 @@ impl State {
             RoutingScope::WithLocalhost => self.apps.keys().collect(),
         };
         apps.into_iter().flat_map(move |app| self.routes_of(app, scope))
+    }
+
+    /// Whether a route asks all agents to listen on its port.
+    pub fn publishes_ports(&self) -> bool {
+        self.routing
+            .apps()
+            .flat_map(|app| self.routing.routes_of(app))
+            .any(|route| route.options.publish.is_some())
     }
 
     /// Returns the routes of an app.
@@ -125,25 +137,34 @@ impl State {
         })
     }
 
-    /// Returns the tasks that get the traffic of a route: those that serve. As in DNS, tasks on unresponsive or lost agents count
-    /// only if there are no others, since an agent may only be cut off from the masters.
+    /// Returns the tasks of an app that get traffic: those that serve. As in DNS, tasks on unresponsive or lost agents count only if
+    /// there are no others, since an agent may only be cut off from the masters.
+    pub(super) fn serving_tasks(&self, app: &AppId) -> Vec<&Task> {
+        let tasks = self.tasks_of(app).filter(|task| task.is_serving() || may_still_serve(task));
+        let (ready, doubtful): (Vec<&Task>, _) =
+            tasks.map(|task| &**task).partition(|task| self.is_sure(task));
+        if ready.is_empty() { doubtful } else { ready }
+    }
+
+    fn is_sure(&self, task: &Task) -> bool {
+        task.is_serving() && self.agents.get(&task.agent).is_some_and(|agent| !agent.names_withdrawn)
+    }
+
+    /// Returns the tasks that get the traffic of a route.
     pub fn backends(&self, app: &AppId, route: &AppRoute) -> Vec<RouteBackend<'_>> {
-        let (mut ready, mut doubtful) = (Vec::new(), Vec::new());
-        for task in self.tasks_of(app).filter(|task| task.is_serving() || may_still_serve(task)) {
-            let Some(agent) = self.agents.get(&task.agent) else { continue };
+        let backends = self.serving_tasks(app).into_iter().filter_map(|task| {
             // The task may run an earlier definition, with other ports.
             let ports = task_ports(&task.id, &task.app, &task.host_ports);
-            let Some(at) = route.port.find(ports.iter().map(|port| &port.declared)) else { continue };
+            let port = &ports[route.port.find(ports.iter().map(|port| &port.declared))?];
             // Unlike the address of a container, a host port can be reached from every machine.
-            let ip = match (ports[at].host, task.addresses.first()) {
-                (Some(_), _) => agent.info.ip,
-                (None, Some(own)) if !ports[at].lacks_host_port() => *own,
-                _ => continue,
+            let ip = match (port.host, task.addresses.first()) {
+                (Some(_), _) => self.agents.get(&task.agent)?.info.ip,
+                (None, Some(own)) if !port.lacks_host_port() => *own,
+                _ => return None,
             };
-            let list = if task.is_serving() && !agent.names_withdrawn { &mut ready } else { &mut doubtful };
-            list.push(RouteBackend { task, address: SocketAddr::new(ip, ports[at].published) });
-        }
-        if ready.is_empty() { doubtful } else { ready }
+            Some(RouteBackend { task, address: SocketAddr::new(ip, port.published) })
+        });
+        backends.collect()
     }
 
     /// Returns the routes and ports that the ingresses serve, without certificates and challenges. An entry of `routes` redirects
@@ -162,7 +183,10 @@ impl State {
                     continue;
                 }
             };
-            table.ports.push(PortRoute { app: app.to_string(), port, transport, backends });
+            let publish = route.options.publish;
+            let (is_published, is_loopback) = (publish.is_some(), publish == Some(Publication::Loopback));
+            let app = app.to_string();
+            table.ports.push(PortRoute { app, port, transport, is_loopback, is_published, backends });
         }
         table
     }

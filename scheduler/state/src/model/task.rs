@@ -261,9 +261,9 @@ impl Task {
         self.goal == Goal::Running && self.condition == Condition::Provisioned
     }
 
-    /// Whether another task can take over on another agent. Persistent volumes stay on their agent.
+    /// Whether another task can take over on another agent. Persistent and shared volumes stay on their agent.
     pub fn can_move(&self) -> bool {
-        self.app.residency.is_none()
+        self.app.residency.is_none() && self.app.shared_volumes.is_empty()
     }
 
     /// Whether another task has to take over on another agent.
@@ -347,10 +347,15 @@ impl Task {
 
     /// Returns the result of a health check that has failed too often for the task to go on.
     pub fn failed_check(&self) -> Option<&HealthReport> {
-        self.health.iter().filter(|result| !result.alive).find(|result| {
+        self.health.iter().filter(|result| !result.alive && !self.stays_unhealthy()).find(|result| {
             let check = self.app.health_checks.get(result.check as usize);
             check.is_some_and(|check| check.ends_task_after(result.consecutive_failures))
         })
+    }
+
+    /// Whether the task goes on however often its checks fail. A new one of a release does not: its end stops the release.
+    pub fn stays_unhealthy(&self) -> bool {
+        self.app.keep_unhealthy && self.watched_since.is_none()
     }
 
     /// Whether this is an instance of a role with health checks that runs and does not pass them.

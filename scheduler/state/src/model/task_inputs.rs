@@ -4,6 +4,8 @@
 //! restart or a change makes a new configuration, which resolves the tag again. Secrets and artifacts are read at each start, so a
 //! rollback can only name them.
 
+mod finished;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -12,6 +14,7 @@ use spec::ids::{GroupId, TreeId, TreeKey};
 use spec::image::{ImageHashes, ImagePin, pushed_name};
 use spec::time::Timestamp;
 
+pub use self::finished::FinishedCounts;
 use super::{AppEntry, Command, JobCommand, State, Task};
 
 /// The inputs of one configuration of an app.
@@ -29,6 +32,8 @@ pub struct TaskInputs {
     pub anonymous_volume: Option<String>,
     /// Whether a rollback has brought the configuration back.
     pub is_restored: bool,
+    /// The instances that `restart` leaves without a task.
+    pub finished: FinishedCounts,
 }
 
 impl TaskInputs {
@@ -40,6 +45,7 @@ impl TaskInputs {
             passes_image_check: false,
             anonymous_volume: None,
             is_restored: false,
+            finished: FinishedCounts::default(),
         }
     }
 }
@@ -85,7 +91,16 @@ impl AppEntry {
     /// Gives the current configuration the inputs of the earlier one that it restores, which may be the same one.
     pub(crate) fn restore_inputs(&mut self, earlier: Timestamp) {
         let inputs = self.inputs_of(earlier).cloned().unwrap_or_else(|| TaskInputs::new(earlier, earlier));
-        self.put_inputs(TaskInputs { config: self.app.config_version(), is_restored: true, ..inputs });
+        let (config, finished) = (self.app.config_version(), inputs.finished.without_failures());
+        self.put_inputs(TaskInputs { config, is_restored: true, finished, ..inputs });
+    }
+
+    /// Lets the instances of the current configuration that have failed for good run again.
+    pub(crate) fn forget_failed_instances(&mut self) {
+        let config = self.app.config_version();
+        for inputs in self.inputs.iter_mut().filter(|inputs| inputs.config == config) {
+            inputs.finished = inputs.finished.without_failures();
+        }
     }
 }
 

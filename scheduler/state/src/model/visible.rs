@@ -66,6 +66,7 @@ impl State {
             masters: self.masters.clone(),
             trust: self.trust.clone(),
             certificates: self.certificates.clone(),
+            network: self.network.clone(),
             store: TreeStore {
                 trees: filtered(visible.store.trees, &earlier.store.trees, &self.store.trees, |key| {
                     is_usable(&key.group)
@@ -227,6 +228,7 @@ fn visible_event(event: &Event, group: &GroupId) -> Option<Event> {
             return Some(Event::Evicted { eviction: visible_eviction(eviction, group) });
         }
         Event::Evicted { .. } => false,
+        Event::Autoscaled { id, .. } => group.contains(id.as_str()),
         Event::QuotaChanged { group: changed } => {
             group.contains(changed.as_str()) || changed.contains(group.as_str())
         }

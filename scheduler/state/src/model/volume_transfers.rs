@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::ids::{AgentId, RunId};
+use spec::ids::{AgentId, AppId, RunId};
 use spec::resources::Resources;
 use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
 
 use super::{Agent, Presence, State, VolumeClaim};
-use crate::feasibility::{Allocated, AppTaskCounts, Reason, VOLUME_TRANSFERS_SINCE, speaks};
+use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirements, VOLUME_TRANSFERS_SINCE, speaks};
 
 /// How long a failure is shown.
 const FAILURE_SHOWN_MILLIS: u64 = 24 * 3_600_000;
@@ -100,7 +100,7 @@ pub struct VolumeCopies {
     /// Why the last transfer has failed.
     pub failure: Option<String>,
     /// The incarnation of the last task that a transfer has stopped. Its successor may start on a cordoned agent, or else a backup
-    /// or a failed move would end in an outage.
+    /// or a failed move would end in an outage. A shared volume has a value here until one of the successors ends.
     pub stopped_incarnation: Option<u32>,
     /// Time of `failure`.
     pub failed_at: Timestamp,
@@ -148,6 +148,8 @@ pub enum VolumeStep {
     },
     /// Deletes the copies from before, if the task is healthy.
     DeletePrevious,
+    /// Deletes a shared volume that no app mounts.
+    Delete,
 }
 
 /// Why a [`VolumeCommand`] was refused.
@@ -172,6 +174,17 @@ pub enum VolumeRefusal {
     AgentLost(String),
     #[error("Agents copy volumes since version 0.4: upgrade the one on {0}")]
     OldAgent(String),
+    #[error(
+        "Only shared volumes are deleted by themselves. Those of an instance go with `clusterctl kill --wipe`, or with their app"
+    )]
+    NotShared,
+    #[error("{0} mounts the volume: remove that app or its mount first")]
+    Mounted(AppId),
+    #[error(
+        "An app mounts the volume together with {0}, and would be down while they are apart. Back up both, and restore them with \
+         `--to HOST`"
+    )]
+    NotAlone(String),
     #[error("The task cannot run on {host}: {}", .reason.text())]
     DoesNotFit { host: String, reason: Reason },
 }
@@ -214,21 +227,49 @@ impl VolumeClaim {
 
     /// Returns the name of the instance, such as `worker-2`, if it is of a job.
     pub fn job_instance(&self) -> Option<&str> {
-        self.job_key.as_ref()?.member.split('.').next()
+        self.job_key.as_ref().filter(|key| key.shared_id().is_none())?.member.split('.').next()
     }
 }
 
 impl State {
     /// Returns the definition from which the next task with these volumes starts; `None` if the job no longer has its role.
+    /// For a shared volume it is that of any of its apps.
     pub fn definition_of_claim(&self, claim: &VolumeClaim) -> Option<App> {
+        if claim.shared_id().is_some() {
+            return self.apps_sharing(claim).first().map(|entry| App::clone(&entry.app));
+        }
         let Some(run) = claim.task.run() else { return Some(App::clone(&self.app_of(&claim.task)?.app)) };
         let (job, (role, _)) = (&self.job(&run.job)?.job, claim.job_instance()?.rsplit_once('-')?);
         let position = job.roles.iter().position(|it| &*it.name == role)?;
         Some(job.role_definition(&RunId::lowest(run.job.clone()), position))
     }
 
-    /// Returns a function that checks whether the instance could run on another agent.
+    /// Returns a function that checks whether the instance, or the apps of a shared volume, could run on another agent.
     fn fit_of_claim(&self, claim: &VolumeClaim) -> Option<impl Fn(&Agent) -> Result<(), Reason> + use<>> {
+        let needs = match claim.shared_id() {
+            Some(_) => self.needs_of_sharing_apps(claim),
+            None => vec![self.needs_of_instance(claim)?],
+        };
+        Some(move |agent: &Agent| {
+            needs
+                .iter()
+                .try_for_each(|(required, counts)| required.check(agent.view(), counts, Allocated::Any))
+        })
+    }
+
+    /// Returns the requirements of each app of a shared volume, each with the resources of all their tasks.
+    fn needs_of_sharing_apps(&self, claim: &VolumeClaim) -> Vec<(Requirements, AppTaskCounts)> {
+        let tasks = self.tasks_with_volumes(claim);
+        let all = tasks.iter().fold(Resources::default(), |sum, task| sum.plus(&task.app.resources()));
+        let needs = self.apps_sharing(claim).into_iter().map(|entry| {
+            let mut required = self.requirements_of_any_protocol(&entry.app);
+            required.amounts.resources = required.amounts.resources.zip(&all, u64::max);
+            (required, AppTaskCounts::of(&entry.app))
+        });
+        needs.collect()
+    }
+
+    fn needs_of_instance(&self, claim: &VolumeClaim) -> Option<(Requirements, AppTaskCounts)> {
         let definition = self.definition_of_claim(claim)?;
         let requirements = match claim.job_key {
             Some(_) => self.requirements_of_instance(&definition),
@@ -243,7 +284,7 @@ impl State {
                 counts.add(&definition, &agent.info);
             }
         }
-        Some(move |agent: &Agent| requirements.check(agent.view(), &counts, Allocated::Any))
+        Some((requirements, counts))
     }
 
     /// Checks that the transfer can go on. Nothing is reserved on its target, so each step checks again.
@@ -264,6 +305,9 @@ impl State {
         let Some(target) = &transfer.target else { return Ok(()) };
         let agent = self.agent_not_lost(&target.agent)?;
         let host = || agent.info.hostname.clone();
+        if let Some(other) = self.volume_beside(claim).filter(|_| transfer.kind == VolumeTransferKind::Move) {
+            return Err(VolumeRefusal::NotAlone(other.to_owned()));
+        }
         match transfer.kind {
             VolumeTransferKind::Revert => Ok(()),
             VolumeTransferKind::Move if agent.id == claim.agent => Err(VolumeRefusal::AlreadyThere(host())),
@@ -296,13 +340,13 @@ impl State {
     pub fn is_at_rest(&self, claim: &VolumeClaim) -> bool {
         let held = claim.copies.transfer.as_ref().filter(|transfer| transfer.is_held);
         held.is_some_and(|transfer| {
-            !self.tasks.contains_key(&claim.task) || self.gives_up_task(claim, transfer)
+            self.tasks_with_volumes(claim).is_empty() || self.gives_up_task(claim, transfer)
         })
     }
 
     /// Whether a move has to wait before it stops the task, because another instance of the app has not come back from a transfer.
     pub fn awaits_other_instance(&self, claim: &VolumeClaim) -> bool {
-        let Some(entry) = self.app_of(&claim.task) else { return false };
+        let Some(entry) = self.app_of(&claim.task).filter(|_| claim.job_key.is_none()) else { return false };
         let serves = |claim: &VolumeClaim| self.tasks.get(&claim.task).is_some_and(|task| task.is_serving());
         let claims = || self.volume_claims(&entry.app.id);
         serves(claim)

@@ -12,6 +12,8 @@
 //! Each instance of a job with roles has a claim as well, by its name, such as `worker-2`. It outlives the run, and the next
 //! run of the job starts the instance there. A job does not always run, so the claim reserves only the size of the volumes.
 
+mod shared;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +44,7 @@ pub struct VolumeClaim {
     pub is_released: bool,
     /// The number of the instance, if the app gives them numbers.
     pub index: u32,
-    /// The key of the volumes, if they are of an instance of a job. The key of an app's volumes follows from the id of the
+    /// The key of the volumes, if they are of an instance of a job or shared. The key of an app's volumes follows from the id of the
     /// task.
     pub job_key: Option<Arc<VolumeKey>>,
     /// What backups, restores and moves have added.
@@ -133,7 +135,9 @@ impl State {
             Some(run) => format!("job {}", run.job),
             None => task.instance.owner.path(),
         };
-        claims.map(|claim| name(&claim.task)).collect()
+        claims
+            .map(|claim| claim.shared_id().map_or_else(|| name(&claim.task), |id| format!("volume {id}")))
+            .collect()
     }
 
     /// Returns the claims with which instances of an app may have tasks. Of an indexed app that was scaled down, the volumes

@@ -200,6 +200,7 @@ impl State {
     pub(crate) fn is_stable_after_step(&self, entry: &AppEntry, deployment: &Deployment) -> bool {
         deployment.release(&entry.app.id).is_some()
             || entry.has_stable_config()
+            || entry.has_succeeded()
             || !entry.has_failed()
             || self.has_served(&entry.app, self.now)
     }
@@ -266,7 +267,8 @@ impl State {
         let is_wanted = |task: &&Arc<Task>| matches!(task.goal, Goal::Running | Goal::Restarting);
         let is_served = |task: &Arc<Task>| !task.is_outdated(&entry.app) && task.has_served(now);
         entry.app.instances > 0
-            && entry.task_summary.current >= entry.app.instances
+            && !entry.awaits_completion()
+            && entry.task_summary.current.saturating_add(entry.finished().succeeded) >= entry.app.instances
             && self.tasks_of(&entry.app.id).filter(is_wanted).all(is_served)
     }
 
@@ -280,7 +282,12 @@ impl State {
     pub fn is_proven(&self, entry: &AppEntry, now: Timestamp) -> bool {
         let wanted =
             || entry.app.instances.saturating_sub(self.agents_without_room(entry).unwrap_or(0)).max(1);
-        entry.app.instances == 0 || self.have_served(entry, wanted(), 0, now) && !entry.may_fail_again(now)
+        let running = || wanted().saturating_sub(entry.finished().succeeded);
+        entry.app.instances == 0
+            || entry.has_succeeded()
+            || !entry.awaits_completion()
+                && self.have_served(entry, running(), 0, now)
+                && !entry.may_fail_again(now)
     }
 
     /// Whether the current version of an app works again at `now`, although its tasks have failed again and again: as many as wanted

@@ -35,14 +35,27 @@ fn history(level: FeatureLevel) -> TestState {
         share_cluster(&mut test);
         super::routing::use_routes(&mut test);
         super::certificates::use_certificates(&mut test);
+        super::network::use_network(&mut test);
         super::store::use_store(&mut test);
         super::store::use_uploads(&mut test);
         super::volume_transfers::use_transfers(&mut test);
+        use_autoscaling(&mut test);
         test.deploy(vec![app("/together", json!({"restartTogether": true}))]);
         let tasks = test.place("/together", 0, &[31_099]);
         test.run(Command::ExpireLeases { tasks });
     }
     test
+}
+
+fn use_autoscaling(test: &mut TestState) {
+    let autoscale = json!({"min": 1, "max": 9, "cpuPercent": 70});
+    test.deploy(vec![app("/scaled", json!({"autoscale": autoscale}))]);
+    let (first, replaces) = (deployment(test.deployments), test.entry("/scaled").app.version);
+    test.run(Command::CancelDeployment { id: first });
+    let reason = ScaleReason::Load { metric: ScaleMetric::Cpu, measured: 90, target: 70 };
+    let decision = ScaleDecision { replaces, version: Timestamp::default(), from: 3, to: 4, reason };
+    let command = Command::Autoscale { id: test.change(Vec::new()).id, app: id("/scaled"), decision };
+    assert!(matches!(test.run(command), Outcome::Deployed { .. }));
 }
 
 /// Pins the images of an app and of an attached run, lets a release wait for the check of an image, and misses a scheduled start.
@@ -232,6 +245,7 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
             level.since_0_4(),
         ),
         ("store", !state.store.images.is_empty(), level.since_0_4()),
+        ("network", state.network.is_some(), level.since_0_4()),
         ("certificates", !state.certificates.hosts.is_empty(), level.since_0_4()),
         ("routes", state.apps.values().any(|entry| !entry.app.routes.is_empty()), level.since_0_4()),
         ("claimed_at", !state.routing.claimed_at(&id("/late/web")).is_empty(), level.since_0_4()),

@@ -19,6 +19,7 @@ mod histories;
 mod jobs;
 mod kills;
 mod levels;
+mod network;
 mod per_agent;
 mod placements;
 mod pods;

@@ -52,13 +52,15 @@ fn condition(kind: &'static str, message: &str) -> ConditionInfo {
 }
 
 fn machine_conditions(machine: &MachineConditions) -> Vec<ConditionInfo> {
-    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes } = machine;
+    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network } =
+        machine;
     let conditions = [
         ("docker", docker),
         ("disk", disk),
         ("memory", memory),
         ("processes", processes),
         ("dns", dns),
+        ("network", network),
         ("limits", limits),
     ];
     conditions.into_iter().filter_map(|(kind, reason)| Some(condition(kind, reason.as_deref()?))).collect()

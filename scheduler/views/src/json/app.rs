@@ -51,6 +51,9 @@ pub fn app_info<'s>(
         info.agents_without_room = state.agents_without_room(entry);
         info.serves = state.other_serving_definition(entry).map(serving);
         info.proven = Some(state.is_proven(entry, now));
+        let finished = Some(entry.finished()).filter(|counts| counts.total() > 0);
+        info.finished =
+            finished.map(|it| api::FinishedInstances { succeeded: it.succeeded, failed: it.failed });
         info.restarts = Some(entry.restarts_after_failures());
         info.last_failure = entry.failures_of_tasks().next().map(|failure| failure_info(failure));
     }

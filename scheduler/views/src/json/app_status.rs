@@ -20,6 +20,7 @@ use state::{
 
 use super::deployment::wait_info;
 use super::ingress::routes_of_app;
+use super::load::{autoscale_status, size_suggestion};
 use super::measured_agents::MeasuredAgents;
 use super::shares::eviction_info;
 use super::task::{container_states, mesos_state, state_names};
@@ -77,12 +78,14 @@ pub fn app_status(
     warnings.extend(shared.into_iter().take(WARNINGS_MAX));
     let waits = app_waits(state, entry, &measured.queue_reports, now).into_iter();
     let waits = waits.map(|wait| wait.with_agent(state, &measured.conditions, now)).collect();
+    let finished = Some(entry.finished()).filter(|counts| counts.total() > 0);
     AppStatus {
         app: app.id.to_string(),
         version: app.version,
         instances: app.instances,
         tasks_running: running,
         tasks_silent: Some(silent).filter(|count| *count > 0),
+        finished: finished.map(|it| api::FinishedInstances { succeeded: it.succeeded, failed: it.failed }),
         tasks_healthy: (!app.health_checks.is_empty()).then_some(healthy),
         down_since: state.down_since(entry, now),
         address_notes: notes.unwrap_or_default(),
@@ -106,6 +109,8 @@ pub fn app_status(
         deployment: running_deployment(state, &app.id),
         versions,
         rollback: state.rollback_target(entry, now),
+        autoscale: autoscale_status(entry, measured),
+        suggestion: size_suggestion(entry, measured),
     }
 }
 

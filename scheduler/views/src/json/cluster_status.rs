@@ -1,9 +1,11 @@
 //! The JSON of Gantry's own `GET /v1/status`: the size of the cluster and what is not well in it, worst first. Each
 //! problem comes with the command that says more.
 
-use api::{ClusterStatus, ProblemInfo, Reserved, Share};
+use api::{CauseInfo, ClusterStatus, ProblemInfo, Reserved, Share};
 use diagnosis::measured::master_status::{MasterRole, MasterStatus};
-use diagnosis::problems::{ClusterView, Problem, ProblemKind, Severity, SilentTasks, problems};
+use diagnosis::problems::{
+    ClusterView, Problem, ProblemGroup, ProblemKind, Severity, SilentTasks, group_by_cause, problems,
+};
 use spec::resources::Resources;
 use spec::time::Timestamp;
 use state::{Agent, Condition, Gang, Presence, Run, State};
@@ -11,7 +13,7 @@ use state::{Agent, Condition, Gang, Presence, Run, State};
 use super::measured_agents::MeasuredAgents;
 use crate::lookup;
 
-/// Number of problems that are listed.
+/// Number of problems that are listed, and of causes.
 const PROBLEMS_MAX: usize = 100;
 
 /// Returns how many tasks of a run have to run: one or, with roles, each instance that has not ended with 0.
@@ -32,21 +34,21 @@ pub struct Exposure {
     pub requires_tls: bool,
 }
 
-/// Builds the status of the cluster as of `now`. Also returns the problems that it lists, with what only pages show of them.
+/// Builds the status of the cluster as of `now`. Also returns the causes that it lists, with what only pages show of them.
 pub fn cluster_status(
     state: &State,
     measured: &MeasuredAgents,
     masters: Option<&[MasterStatus]>,
     exposure: Exposure,
     now: Timestamp,
-) -> (ClusterStatus, Vec<Problem>) {
+) -> (ClusterStatus, Vec<ProblemGroup>) {
     let not_lost = || state.agents.values().filter(|agent| agent.presence == Presence::NotLost);
     let sum = |part: fn(&Agent) -> Resources| {
         not_lost().fold(Resources::default(), |sum, agent| sum.plus(&part(agent)))
     };
     let (reserved, capacity) = (sum(|agent| agent.reserved), sum(|agent| agent.info.capacity));
     let cores = |resources: &Resources| resources.cpus_milli as f64 / 1000.0;
-    let instances: usize = lookup::apps(state).map(|entry| entry.app.instances as usize).sum();
+    let instances: usize = lookup::apps(state).map(|entry| entry.unfinished_instances() as usize).sum();
     let conditions = measured.conditions.of_agents();
     let answers = |agent: &Agent| {
         conditions.get(&agent.id).is_none_or(|condition| !condition.is_silent_or_disconnected())
@@ -67,8 +69,10 @@ pub fn cluster_status(
         now,
     });
     let left_out = problems.len().saturating_sub(PROBLEMS_MAX);
+    let (mut groups, causes_left_out) = group_by_cause(state, &problems, PROBLEMS_MAX);
     problems.truncate(PROBLEMS_MAX);
-    problems.iter_mut().for_each(|problem| measured.problem_times.complete(problem));
+    let grouped = groups.iter_mut().flat_map(|group| group.effects.iter_mut().chain([&mut group.cause]));
+    problems.iter_mut().chain(grouped).for_each(|problem| measured.problem_times.complete(problem));
     let status = ClusterStatus {
         masters: members.map(|members| Share {
             up: members.clone().filter(|master| master.reachable != Some(false)).count(),
@@ -87,16 +91,31 @@ pub fn cluster_status(
         gpus: (capacity.gpus > 0).then_some(Reserved { reserved: reserved.gpus, capacity: capacity.gpus }),
         problems: problems.iter().map(problem_info).collect(),
         problems_left_out: left_out,
+        causes: groups.iter().map(cause_info).collect(),
+        causes_left_out,
     };
-    (status, problems)
+    (status, groups)
 }
 
-fn problem_info(problem: &Problem) -> ProblemInfo {
-    let severity = match problem.severity {
+fn cause_info(group: &ProblemGroup) -> CauseInfo {
+    CauseInfo {
+        severity: severity_name(group.severity).into(),
+        problem: problem_info(&group.cause),
+        affects: group.effects.iter().map(problem_info).collect(),
+        affects_left_out: group.effects_left_out,
+    }
+}
+
+fn severity_name(severity: Severity) -> &'static str {
+    match severity {
         Severity::Critical => "critical",
         Severity::Warning => "warning",
         Severity::Notice => "notice",
-    };
+    }
+}
+
+/// Returns a problem as the API shows it.
+pub fn problem_info(problem: &Problem) -> ProblemInfo {
     let kind = match problem.kind {
         ProblemKind::Master => "master",
         ProblemKind::Agent => "agent",
@@ -108,7 +127,7 @@ fn problem_info(problem: &Problem) -> ProblemInfo {
         ProblemKind::Store => "store",
     };
     ProblemInfo {
-        severity: severity.into(),
+        severity: severity_name(problem.severity).into(),
         unknown: problem.is_unknown,
         kind: kind.into(),
         name: problem.name.clone(),

@@ -102,7 +102,12 @@ fn route_infos(
             host.and_then(|host| needs.get(host)).map(|need| state.certificate_status(need, now));
         RouteInfo {
             app: status.app.to_string(),
-            url: url(route, certificate.as_ref(), front),
+            url: url(
+                route,
+                certificate.as_ref(),
+                front,
+                backends.first().and_then(|it| state.agents.get(&it.task.agent)).map(|agent| agent.info.ip),
+            ),
             backend_count: backends.len(),
             backends: texts(backends.iter().take(BACKENDS_SHOWN_MAX).map(|backend| backend.address)),
             certificate: certificate.map(|status| RouteCertificateInfo {
@@ -117,14 +122,21 @@ fn route_infos(
 }
 
 /// Returns a URL that works in a browser as it is, so a host with a certificate of the local CA gets plain HTTP if it can.
+/// `machine` is the address of any agent, for a port that all of them publish.
 fn url(
     route: &AppRoute,
     certificate: Option<&HostCertificateStatus>,
     front: Option<(&Agent, &IngressSummary)>,
+    machine: Option<IpAddr>,
 ) -> String {
     let at_port = |scheme: &str, port: u16| {
         let ip =
             front.and_then(|(agent, ingress)| Some(reachable_ip(agent, ingress.http.or(ingress.https)?)));
+        let ip = match route.options.publish {
+            Some(spec::app::Publication::Loopback) => Some(IpAddr::from([127, 0, 0, 1])),
+            Some(spec::app::Publication::All) => ip.or(machine),
+            None => ip,
+        };
         match ip {
             Some(ip) => format!("{scheme}://{}", SocketAddr::new(ip, port)),
             None => format!("{scheme}://INGRESS:{port}"),

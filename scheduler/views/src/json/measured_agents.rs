@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use api::{SchedulingInfo, UsageInfo};
 use diagnosis::measured::ingresses::IngressSummaries;
+use diagnosis::measured::load_history::UsePeaks;
 use diagnosis::measured::usage::UsageReport;
 use diagnosis::problems::ProblemTimes;
 use diagnosis::waits::QueueReports;
+use planner::autoscaling::ScaleFinding;
 use planner::placement::{QueueReport, RunReasons};
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, KeyId, TaskId};
+use spec::ids::{AgentId, AppId, KeyId, TaskId};
 use spec::protocol::{ResourceUsage, Usage};
 use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
@@ -49,6 +51,12 @@ pub struct MeasuredAgents {
     /// What is known of persistent volumes, by their keys; only for the page that shows them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, VolumeMeasurement>,
+    /// What the tasks of each app have used at most.
+    #[serde(default)]
+    pub peaks: Arc<BTreeMap<AppId, UsePeaks>>,
+    /// What the autoscaler has found for each app with `autoscale`.
+    #[serde(default)]
+    pub autoscaling: Arc<BTreeMap<AppId, ScaleFinding>>,
     /// Days left of certificates, by key. Pages do not show them.
     #[serde(skip)]
     pub certificates: BTreeMap<KeyId, u64>,
@@ -77,7 +85,10 @@ impl MeasuredAgents {
             })
             .collect();
         let waiting_runs = self.waiting_runs.iter().filter(|(run, _)| state.runs.contains_key(*run));
+        let shown = app.and_then(|path| state.app_by_path(path)).map(|entry| &entry.app.id);
         Self {
+            peaks: only_of(&self.peaks, shown),
+            autoscaling: only_of(&self.autoscaling, shown),
             usage: usage.collect(),
             queue_reports: Arc::new(reports),
             waiting_runs: Arc::new(waiting_runs.map(|(run, reason)| (run.clone(), reason.clone())).collect()),
@@ -101,6 +112,10 @@ impl MeasuredAgents {
         let Some(usage) = self.usage.get(agent) else { return BTreeMap::new() };
         usage.tasks().into_iter().map(|(id, measured)| (id, used(measured, usage.at))).collect()
     }
+}
+
+fn only_of<T: Clone>(all: &BTreeMap<AppId, T>, app: Option<&AppId>) -> Arc<BTreeMap<AppId, T>> {
+    Arc::new(app.and_then(|app| Some((app.clone(), all.get(app)?.clone()))).into_iter().collect())
 }
 
 /// Returns whether an agent gets new tasks and keeps those that it has.

@@ -1,6 +1,6 @@
 //! The JSON of `GET /v1/volumes`: where persistent volumes are, how full they are, and their transfers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{VolumeInfo, VolumeList, VolumeTransferInfo};
 use serde::{Deserialize, Serialize};
@@ -28,23 +28,32 @@ pub fn volume_list(state: &State, measured: &BTreeMap<String, VolumeMeasurement>
     VolumeList { volumes: volumes.collect() }
 }
 
-/// Describes the volumes of one instance.
+/// Describes the volumes of one instance, or a shared volume.
 pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasurement) -> VolumeInfo {
     let host = |agent: &AgentId| agent_hostname(state.agents.get(agent).map(AsRef::as_ref), agent).to_owned();
-    let definition = state.definition_of_claim(claim);
+    let definition = state.definition_of_claim(claim).filter(|_| claim.shared_id().is_none());
+    let (apps, key) = (state.apps_sharing(claim), claim.key());
+    let mounts = apps.iter().flat_map(|entry| &entry.app.shared_volumes);
+    let mounts = mounts.filter(|mount| key.shared_name() == Some(&mount.name));
+    let targets: BTreeSet<&str> = mounts.map(|mount| mount.target.as_str()).collect();
     let volumes = || definition.iter().flat_map(|app| app.persistent_volumes());
     let index = definition.as_ref().filter(|app| app.indexed).map(|_| claim.index.to_string());
     let is_lost = state.agents.get(&claim.agent).is_none_or(|agent| agent.presence == Presence::Lost);
     VolumeInfo {
         task_id: claim.task.to_string(),
-        owner: claim.task.run().map_or_else(|| claim.task.instance.owner.path(), |run| run.job.to_string()),
+        owner: match (claim.shared_id(), claim.task.run()) {
+            (Some(id), _) => id.to_owned(),
+            (_, Some(run)) => run.job.to_string(),
+            _ => claim.task.instance.owner.path(),
+        },
+        shared_by: claim.shared_id().map(|_| texts(apps.iter().map(|entry| &entry.app.id))),
         instance: claim.job_instance().map(str::to_owned).or(index),
         host: host(&claim.agent),
         agent_id: claim.agent.to_string(),
-        container_paths: texts(volumes().map(|(path, _)| path)),
+        container_paths: texts(volumes().map(|(path, _)| path).chain(targets)),
         size: volumes().map(|(_, volume)| volume.size).fold(0, u64::saturating_add),
         used_bytes: measured.used_bytes,
-        state: match state.tasks.contains_key(&claim.task) {
+        state: match !state.tasks_with_volumes(claim).is_empty() {
             _ if claim.is_released => "released",
             _ if is_lost => "lost",
             true => "used",

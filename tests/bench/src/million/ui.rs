@@ -1,6 +1,7 @@
 //! `cargo xtask bench ui`: the web UI of a large cluster. Measures time and size of its pages on the leader and on another
 //! master, and with a browser (`tests/ui/measure.mjs`) when the first page is painted and what an idle tab costs.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -87,7 +88,9 @@ async fn measure_pages(name: &str, master: SocketAddr, options: &UiArgs) -> anyh
     let mut rest = RestConnection::open(master).await?;
     let app = format!("/ui/app{}", app_id(options.size.apps / 2));
     let lists = ["/ui", "/ui/apps", "/ui/apps?group=/bench", "/ui/apps?q=app-001", "/ui/agents", "/ui/queue"];
-    let others = [app.as_str(), "/ui/map?by=rack", "/ui/masters", "/ui/events"];
+    let charts = format!("/ui/usage?app={}", app_id(options.size.apps / 2));
+    let others =
+        [app.as_str(), &charts, "/ui/map?by=rack", "/ui/quotas", "/ui/secrets", "/ui/masters", "/ui/events"];
     let mut faults = Vec::new();
     for path in lists.into_iter().chain(others) {
         let (mut times, mut page) = (Vec::new(), String::new());
@@ -104,7 +107,7 @@ async fn measure_pages(name: &str, master: SocketAddr, options: &UiArgs) -> anyh
         }
         if path == "/ui" {
             let mut first = bytes;
-            for file in loaded_files(&page) {
+            for file in loaded_files(&page).collect::<BTreeSet<_>>() {
                 first += get(&mut rest, file).await?.len();
             }
             println!("{name}: the first page has {first} bytes with its files");

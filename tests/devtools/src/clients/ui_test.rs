@@ -31,6 +31,9 @@ pub struct UiTestArgs {
     /// Only make the pictures of the documentation, in this folder: `docs/images`.
     #[arg(long, value_name = "DIR", conflicts_with = "short")]
     pictures: Option<PathBuf>,
+    /// Only these steps of `tests/ui/run.mjs`, in this order. Most need `deploy` before them.
+    #[arg(conflicts_with_all = ["short", "pictures"])]
+    steps: Vec<String>,
 }
 
 /// Runs the command.
@@ -39,20 +42,24 @@ pub fn run(options: &UiTestArgs) -> anyhow::Result<ExitCode> {
     cargo::build(&["clusterctl"], Profile::Dev)?;
     match &options.pictures {
         Some(folder) => make_pictures(folder)?,
-        None => run_steps(options.short)?,
+        None => run_chosen_steps(options.short, &options.steps)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Runs the steps on a cluster, all or the most important ones.
 pub fn run_steps(is_short: bool) -> anyhow::Result<()> {
+    run_chosen_steps(is_short, &[])
+}
+
+fn run_chosen_steps(is_short: bool, steps: &[String]) -> anyhow::Result<()> {
     let pictures = scratch_dir("ui-test")?;
     let (http, https) = (free_address()?.to_string(), free_address()?.to_string());
     let ingress = ["--ingress-http", &http, "--ingress-https", &https];
     let agents: [(&str, &str, &[&str]); 2] = [("agent-1", "process", &ingress), ("agent-2", "process", &[])];
     run_on_cluster(
         "run.mjs",
-        json!({"pictures": pictures, "short": is_short, "ingress": https}),
+        json!({"pictures": pictures, "short": is_short, "steps": steps, "ingress": https}),
         &agents,
         2,
     )?;
@@ -63,9 +70,18 @@ pub fn run_steps(is_short: bool) -> anyhow::Result<()> {
 fn make_pictures(folder: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(folder)?;
     let simulated = ["--hollow", "4", "--hollow-racks", "2", "--cpus", "8", "--mem", "16384"];
+    let dying = ["--hostname", "node-9", "--attributes", "rack:r1", "--cpus", "8", "--mem", "16384"];
+    let (http, https) = (free_address()?.to_string(), free_address()?.to_string());
     let real = ["--hostname", "worker", "--attributes", "rack:r2", "--cpus", "8", "--mem", "16384"];
-    let agents = [("node", "hollow", &simulated[..]), ("agent-1", "process", &real[..])];
-    run_on_cluster("pictures.mjs", json!({"pictures": std::path::absolute(folder)?}), &agents, 5)?;
+    let real = [&real[..], &["--ingress-http", &http, "--ingress-https", &https]].concat();
+    let agents =
+        [("node", "hollow", &simulated[..]), ("dying", "hollow", &dying), ("agent-1", "process", &real)];
+    run_on_cluster(
+        "pictures.mjs",
+        json!({"pictures": std::path::absolute(folder)?, "ingress": http}),
+        &agents,
+        6,
+    )?;
     println!("the pictures are in {}: look at each", folder.display());
     Ok(())
 }
@@ -88,7 +104,7 @@ fn run_on_cluster(
         masters.push(join_master(&cluster, number)?);
     }
     let agents = agents.iter().map(|(name, runtime, more)| cluster.agent_with(name, runtime, more));
-    let _agents = agents.collect::<anyhow::Result<Vec<Daemon>>>()?;
+    let agents = agents.collect::<anyhow::Result<Vec<Daemon>>>()?;
     wait_for("all masters and agents", || {
         let (masters, agents) = (cluster.get("/v2/masters")?, cluster.get("/v2/agents")?);
         let voters = count(&masters["masters"], |master| master["role"] == "voter");
@@ -99,6 +115,9 @@ fn run_on_cluster(
     let addresses =
         masters.iter().map(|(master, at)| json!({"url": format!("http://{}", at.http), "pid": master.pid()}));
     options["masters"] = addresses.collect();
+    options["agentPids"] = agents.iter().map(Daemon::pid).collect();
+    options["clusterctl"] = json!(cluster.clusterctl(&[])?.get_program().to_string_lossy());
+    options["home"] = json!(cluster.path("home"));
     run_script(script, options)
         .with_context(|| format!("the end of the first master's log:\n{}", masters[0].0.last_lines()))
 }

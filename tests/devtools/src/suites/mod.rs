@@ -70,6 +70,8 @@ fn existing_path(path: &str) -> std::io::Result<PathBuf> {
 
 /// Programs that the commands in the documentation use.
 pub const DOCUMENTED_PROGRAMS: [PackagedProgram; 2] = [("curl", "curl"), ("dig", "bind9-dnsutils")];
+/// What agents need for the cluster network.
+const NETWORK_PROGRAMS: [PackagedProgram; 2] = [("nft", "nftables"), ("ip", "iproute2")];
 /// The certificate authority of the tests of ACME.
 pub const ACME_PROGRAMS: [PackagedProgram; 1] = [("pebble", "pebble")];
 
@@ -188,8 +190,14 @@ fn phase<'a>(name: &'a str, run: impl FnOnce() -> anyhow::Result<()> + Send + 'a
 fn install(part: Option<TestPart>, is_full: bool) -> anyhow::Result<()> {
     let has_examples = matches!(part, None | Some(TestPart::Examples));
     let has_clients = has_examples || part == Some(TestPart::Clients);
-    let mut programs =
-        [&namespace::PROGRAMS[..], &DOCUMENTED_PROGRAMS, &ACME_PROGRAMS, &release::PROGRAMS].concat();
+    let mut programs = [
+        &namespace::PROGRAMS[..],
+        &DOCUMENTED_PROGRAMS,
+        &ACME_PROGRAMS,
+        &NETWORK_PROGRAMS,
+        &release::PROGRAMS,
+    ]
+    .concat();
     let mut others: Vec<ParallelPart<'_>> = Vec::new();
     let mut missing = Vec::new();
     if docker::ping().is_err() {

@@ -57,6 +57,7 @@ pub(crate) fn launch(fields: Value) -> LaunchSpec {
         devices: Vec::new(),
         has_raw_sockets: true,
         has_data: false,
+        shared_volumes: Vec::new(),
         image: None,
         no_new_privs: false,
         part: None,

@@ -1,6 +1,8 @@
 //! Parses the values of `docker run` options as Docker's client does. Pure.
 
-use bollard::models::{DeviceMapping, Mount, MountTmpfsOptions, MountType, ResourcesUlimits};
+use bollard::models::{
+    DeviceMapping, Mount, MountTmpfsOptions, MountType, MountVolumeOptionsDriverConfig, ResourcesUlimits,
+};
 pub(super) use spec::app::docker_size as bytes;
 
 /// Parses `key=value`; the key must not be empty.
@@ -96,13 +98,22 @@ pub(super) fn publish(text: &str) -> Result<PublishedPort, String> {
 /// common.
 pub(super) fn mount(text: &str) -> Result<Mount, String> {
     let mut mount = Mount { typ: Some(MountType::VOLUME), ..Mount::default() };
-    for field in text.split(',') {
+    for field in &csv_fields(text) {
         let (key, value) = field.split_once('=').unwrap_or((field, "true"));
         match key {
             "type" => mount.typ = Some(mount_type(value)?),
             "source" | "src" => mount.source = Some(value.to_owned()),
             "target" | "destination" | "dst" => mount.target = Some(value.to_owned()),
             "readonly" | "ro" => mount.read_only = Some(boolean(value)?),
+            "volume-nocopy" => mount.volume_options.get_or_insert_default().no_copy = Some(boolean(value)?),
+            "volume-driver" => volume_driver(&mut mount).name = Some(value.to_owned()),
+            "volume-opt" => {
+                let (key, value) = pair(value)?;
+                volume_driver(&mut mount)
+                    .options
+                    .get_or_insert_default()
+                    .insert(key.to_owned(), value.to_owned());
+            }
             "tmpfs-size" => {
                 mount.tmpfs_options.get_or_insert_with(MountTmpfsOptions::default).size_bytes =
                     Some(bytes(value)?);
@@ -111,6 +122,26 @@ pub(super) fn mount(text: &str) -> Result<Mount, String> {
         }
     }
     if mount.target.is_none() { Err("target is required".to_owned()) } else { Ok(mount) }
+}
+
+fn volume_driver(mount: &mut Mount) -> &mut MountVolumeOptionsDriverConfig {
+    mount.volume_options.get_or_insert_default().driver_config.get_or_insert_default()
+}
+
+/// Splits a line of CSV: quotes protect commas, and a doubled quote between them stands for itself.
+fn csv_fields(text: &str) -> Vec<String> {
+    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        match character {
+            '"' if is_quoted && characters.next_if_eq(&'"').is_some() => field.push('"'),
+            '"' if is_quoted || field.is_empty() => is_quoted = !is_quoted,
+            ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            _ => field.push(character),
+        }
+    }
+    fields.push(field);
+    fields
 }
 
 fn mount_type(text: &str) -> Result<MountType, String> {

@@ -94,10 +94,14 @@ pub enum IpProtocol {
     V6,
 }
 
-/// A shell command.
+/// The command of a health check.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CheckCommand {
+    /// A command for the shell. With `argv`, the same for clients that do not know that.
     pub value: String,
+    /// A program with its arguments. An extension.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub argv: Vec<String>,
 }
 
 /// An informational check (1.7+), which never kills a task. Kept as Marathon writes it.
@@ -146,6 +150,17 @@ pub struct ExecCheck {
 pub enum ExecCommand {
     Shell { shell: String },
     Argv { argv: Vec<String> },
+}
+
+impl ExecCommand {
+    /// Returns it as a command for the shell.
+    pub(in crate::app) fn for_shell(&self) -> String {
+        let quoted = |word: &String| format!("'{}'", word.replace('\'', r"'\''"));
+        match self {
+            Self::Shell { shell } => shell.clone(),
+            Self::Argv { argv } => argv.iter().map(quoted).collect::<Vec<_>>().join(" "),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

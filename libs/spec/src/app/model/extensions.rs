@@ -3,7 +3,7 @@
 //! requests with `extensions=true`.
 //!
 //! They say how tasks are replaced, ended and reached. A change of them alone replaces no task. The checksums of artifacts,
-//! `devices`, `files`, `pushedImages`, `indexed`, `perAgent` and `initContainers` are exceptions: they say what the tasks run, and with what. So is `stopAfterSeconds`: agent and
+//! `argv` of checks, `initContainers` and the rows of the kind `Run` are exceptions: they say what the tasks run, and with what. So is `stopAfterSeconds`: agent and
 //! leader have to know the same value for a task, that of the definition from which it was started.
 
 use std::borrow::Cow;
@@ -38,6 +38,7 @@ impl App {
             || is_stopped
             || has_checksum
             || has_init
+            || self.has_check_without_shell()
             || self.trees().next().is_some()
     }
 
@@ -65,6 +66,7 @@ impl App {
         app.pod.iter_mut().flat_map(|pod| &mut pod.containers).for_each(|it| it.files.clear());
         let of_pod = app.pod.iter_mut().flat_map(|pod| &mut pod.containers).flat_map(|it| &mut it.artifacts);
         app.fetch.iter_mut().chain(of_pod).for_each(|artifact| artifact.sha256 = None);
+        app.health_checks.iter_mut().flat_map(|check| &mut check.command).for_each(|it| it.argv.clear());
         app.unreachable_strategy = app.unreachable_strategy.with_stop_after(None);
         Cow::Owned(app)
     }

@@ -12,9 +12,11 @@ mod checks;
 mod container;
 mod extensions;
 mod files;
+mod lifecycle;
 mod network;
 mod pod;
 mod route;
+mod shared_volumes;
 mod strategies;
 mod written;
 
@@ -23,9 +25,11 @@ pub use checks::*;
 pub use container::*;
 pub(super) use extensions::ExtensionKind;
 pub use files::TaskFiles;
+pub use lifecycle::*;
 pub use network::*;
 pub use pod::*;
 pub use route::*;
+pub use shared_volumes::SharedVolume;
 pub use strategies::*;
 
 use std::sync::Arc;
@@ -328,6 +332,11 @@ impl App {
     /// Whether the result of the image's own `HEALTHCHECK` counts.
     pub fn heeds_image_check(&self) -> bool {
         self.health_checks.is_empty() && self.upgrade_strategy.release.image_health_check != Some(false)
+    }
+
+    /// Whether a health check runs a program without a shell.
+    pub fn has_check_without_shell(&self) -> bool {
+        self.health_checks.iter().filter_map(|check| check.command.as_ref()).any(|it| !it.argv.is_empty())
     }
 
     /// Whether the command, a variable or a check names one of the ports that a task gets.

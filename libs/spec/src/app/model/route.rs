@@ -20,6 +20,8 @@ pub struct RouteDefinition {
     #[serde(skip_serializing_if = "is_default")]
     pub udp_port: Option<u16>,
     #[serde(skip_serializing_if = "is_default")]
+    pub publish: Option<Publication>,
+    #[serde(skip_serializing_if = "is_default")]
     pub port: PortSelector,
     #[serde(skip_serializing_if = "is_default")]
     pub strip_prefix: bool,
@@ -33,6 +35,14 @@ pub struct RouteDefinition {
     pub timeout_seconds: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
     pub certificate: Option<String>,
+}
+
+/// The addresses on which every agent listens for a forwarded port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Publication {
+    All,
+    Loopback,
 }
 
 /// One of the ports that an app declares.

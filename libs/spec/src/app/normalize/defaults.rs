@@ -107,7 +107,14 @@ fn strategies(raw: &mut RawApp) {
         });
     }
     let alone = raw.residency.is_some() || raw.has_external_volumes() || raw.indexed == Some(true);
-    let (over, healthy) = if alone { (0.0, 0.5) } else { (1.0, 1.0) };
+    let shared = raw.shared_volumes.as_deref().unwrap_or_default();
+    let (over, healthy) = match alone {
+        // Few programs can share their files with a second copy of themselves.
+        _ if shared.iter().any(|volume| !volume.read_only) => (0.0, 0.0),
+        true => (0.0, 0.5),
+        false => (1.0, 1.0),
+    };
+    let resident = resident || !shared.is_empty();
     let upgrade = raw.upgrade_strategy.get_or_insert_with(|| UpgradeStrategy::new(over, healthy));
     // No agent has room for a second one. Many documents name Marathon's default, so another number is no error.
     if raw.per_agent == Some(true) {

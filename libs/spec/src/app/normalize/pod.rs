@@ -82,7 +82,10 @@ fn health_check(check: &PodHealthCheck, endpoints: &[PodEndpoint], first_port: u
     let position = endpoints.iter().position(|known| Some(&known.name) == endpoint);
     HealthCheck {
         protocol,
-        command: check.exec.as_ref().map(|exec| CheckCommand { value: for_shell(&exec.command) }),
+        command: check
+            .exec
+            .as_ref()
+            .map(|exec| CheckCommand { value: exec.command.for_shell(), argv: Vec::new() }),
         delay_seconds: check.delay_seconds,
         grace_period_seconds: check.grace_period_seconds,
         ignore_http1xx: None,
@@ -93,13 +96,5 @@ fn health_check(check: &PodHealthCheck, endpoints: &[PodEndpoint], first_port: u
         port: None,
         port_index: position.map(|position| (first_port + position) as u32),
         timeout_seconds: check.timeout_seconds,
-    }
-}
-
-fn for_shell(command: &ExecCommand) -> String {
-    let quoted = |word: &String| format!("'{}'", word.replace('\'', r"'\''"));
-    match command {
-        ExecCommand::Shell { shell } => shell.clone(),
-        ExecCommand::Argv { argv } => argv.iter().map(quoted).collect::<Vec<_>>().join(" "),
     }
 }

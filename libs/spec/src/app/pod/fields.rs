@@ -129,6 +129,7 @@ const AS_IN_APPS: &[(&str, &str)] = &[
     ("labels", "labels"),
     ("role", "role"),
     ("linuxInfo.ipcInfo", "container.linuxInfo.ipcInfo"),
+    ("autoscale", "autoscale"),
     ("perAgent", "perAgent"),
     ("priority", "priority"),
     ("indexed", "indexed"),

@@ -53,6 +53,7 @@ fn keep_extensions(raw: &mut RawApp, current: &App, keeps_init_containers: bool)
     raw.priority = raw.priority.or(Some(current.priority));
     raw.pushed_images = Some(current.pushed_images.clone());
     raw.routes.get_or_insert_with(|| current.routes.clone());
+    raw.autoscale = raw.autoscale.or(current.autoscale);
     raw.per_agent = raw.per_agent.or(Some(current.per_agent));
     raw.task_kill_delay_seconds = raw.task_kill_delay_seconds.or(current.task_kill_delay_seconds);
 }
@@ -101,6 +102,7 @@ pub fn document(app: &App) -> Value {
         "role": app.role,
         "linuxInfo": pod.linux_info,
         "legacySharedCgroups": pod.legacy_shared_cgroups,
+        "autoscale": app.autoscale,
         "perAgent": app.per_agent,
         "priority": (app.priority != 0).then_some(app.priority),
         "indexed": app.indexed,

@@ -55,7 +55,15 @@ pub(crate) fn health_checks_of_role(list: &Value) -> Result<Vec<HealthCheck>, Ve
 }
 
 fn command(node: JsonNode<'_>) -> Option<CheckCommand> {
-    Some(CheckCommand { value: node.object()?.required("value", JsonNode::text)? })
+    let command = node.object()?;
+    match command.optional("argv", texts).filter(|argv| !argv.is_empty()) {
+        Some(argv) => {
+            // Responses have both.
+            command.optional("value", JsonNode::text);
+            Some(CheckCommand { value: ExecCommand::Argv { argv: argv.clone() }.for_shell(), argv })
+        }
+        None => Some(CheckCommand { value: command.required("value", JsonNode::text)?, argv: Vec::new() }),
+    }
 }
 
 pub(in crate::app) fn check(node: JsonNode<'_>) -> Option<Check> {

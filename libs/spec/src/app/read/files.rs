@@ -1,8 +1,8 @@
-//! Parses `files`.
+//! Parses `files` and `sharedVolumes`.
 
 use super::grammar::*;
 use super::json::JsonNode;
-use crate::app::model::TaskFiles;
+use crate::app::model::{SharedVolume, TaskFiles};
 use crate::ids::TreeId;
 
 pub(in crate::app) fn files(node: JsonNode<'_>) -> Option<Vec<TaskFiles>> {
@@ -15,13 +15,30 @@ fn entry(node: JsonNode<'_>) -> Option<TaskFiles> {
     let target = entry.required("target", short_text);
     let read_only = entry.optional("readOnly", JsonNode::flag) == Some(true);
     let (source, tree) = (entry.optional("source", JsonNode::text), entry.optional("tree", tree));
+    let for_client = ["content", "mode"].map(|name| entry.optional(name, JsonNode::text).map(|_| name));
     if source.is_some() {
         return entry.field_error("source", TaskFiles::SOURCE_MESSAGE);
+    }
+    if let Some(name) = for_client.into_iter().flatten().next() {
+        return entry.field_error(name, "becomes an upload: send the definition with clusterctl");
     }
     if entry.get("tree").is_none() {
         return entry.field_error("source", "is missing");
     }
     Some(TaskFiles { target: target?, tree: tree?, read_only })
+}
+
+pub(in crate::app) fn shared_volume(node: JsonNode<'_>) -> Option<SharedVolume> {
+    let entry = node.object()?;
+    entry.describes("an entry of sharedVolumes");
+    let flag = |name| entry.optional(name, JsonNode::flag) == Some(true);
+    let (name, target) = (entry.required("name", short_text), entry.required("target", short_text));
+    let (read_only, no_copy) = (flag("readOnly"), flag("noCopy"));
+    let (sub_path, tree) = (entry.optional("subPath", short_text), entry.optional("tree", tree));
+    if entry.optional("source", JsonNode::text).is_some() {
+        return entry.field_error("source", TaskFiles::SOURCE_MESSAGE);
+    }
+    Some(SharedVolume { name: name?, target: target?, read_only, sub_path, no_copy, tree })
 }
 
 fn tree(node: JsonNode<'_>) -> Option<TreeId> {

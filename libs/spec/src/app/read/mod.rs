@@ -8,6 +8,7 @@ pub(super) mod files;
 pub(super) mod grammar;
 pub(super) mod group;
 pub(super) mod json;
+pub(super) mod lifecycle;
 pub(super) mod network;
 pub(super) mod pod;
 pub(super) mod route;
@@ -66,7 +67,8 @@ fn is_flat(document: &Value) -> bool {
     let is_known = |(name, value): (&String, &Value)| {
         // Labels have any names.
         let has_fields = has_objects(value) && !(value.is_object() && name == "labels");
-        !has_fields && FIELD_NAMES.contains(name.as_str())
+        // `restart` is unknown as a text.
+        !has_fields && name != "restart" && FIELD_NAMES.contains(name.as_str())
     };
     document.as_object().is_some_and(|fields| fields.iter().all(is_known))
 }
@@ -91,6 +93,7 @@ fn read(document: &Value, id: impl Fn(&JsonObject<'_>) -> Option<String>) -> Res
 /// Fields of `GET /v2/apps` that clients send back with a changed definition.
 const RESPONSE_FIELDS: &[&str] = &[
     "deployments",
+    "finished",
     "lastFailure",
     "lastTaskFailure",
     "proven",

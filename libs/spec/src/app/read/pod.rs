@@ -108,6 +108,7 @@ pub(super) fn pod(node: JsonNode<'_>, id: Option<&str>) -> Option<RawApp> {
         executor_resources: object.optional("executorResources", executor_resources),
         instances: object.optional("scaling", scaling),
         labels: object.optional("labels", labels),
+        autoscale: object.optional("autoscale", lifecycle::autoscale),
         per_agent: object.optional("perAgent", JsonNode::flag),
         priority: object.optional("priority", JsonNode::priority),
         role: object.optional("role", non_empty),

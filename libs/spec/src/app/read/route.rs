@@ -2,8 +2,11 @@
 
 use super::grammar::*;
 use super::json::JsonNode;
-use crate::app::model::{PortSelector, RouteDefinition};
+use crate::app::model::{PortSelector, Publication, RouteDefinition};
 use crate::limits::ROUTE_TIMEOUT_SECONDS_MAX;
+
+const PUBLICATIONS: &[(&str, Publication)] =
+    &[("all", Publication::All), ("loopback", Publication::Loopback)];
 
 pub(in crate::app) fn routes(node: JsonNode<'_>) -> Option<Vec<RouteDefinition>> {
     node.list(route)
@@ -19,6 +22,7 @@ fn route(node: JsonNode<'_>) -> Option<RouteDefinition> {
         path: route.optional("path", JsonNode::text),
         tcp_port: listened("tcpPort"),
         udp_port: listened("udpPort"),
+        publish: route.optional("publish", |node| node.choice(PUBLICATIONS)),
         port: route.optional("port", selector).unwrap_or_default(),
         strip_prefix: flag("stripPrefix"),
         http_only: flag("httpOnly"),

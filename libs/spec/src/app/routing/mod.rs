@@ -9,7 +9,7 @@ use std::fmt;
 
 use self::labels::LabelReader;
 pub(super) use self::labels::is_routing_label;
-use super::model::{App, PortSelector, RouteDefinition};
+use super::model::{App, PortSelector, Publication, RouteDefinition};
 use crate::limits::ROUTE_PATH_BYTES_MAX;
 use crate::validation::violation::Violation;
 
@@ -89,6 +89,8 @@ pub struct RouteOptions {
     pub timeout_seconds: Option<u32>,
     /// The name of the secret with the certificate and its key.
     pub certificate: Option<String>,
+    /// Where all agents listen for a forwarded port; without it only those with an ingress do.
+    pub publish: Option<Publication>,
 }
 
 impl AppRouting {
@@ -119,13 +121,14 @@ impl RouteDefinition {
     }
 
     fn route(&self, index: usize) -> AppRoute {
-        let Self { strip_prefix, http_only, sticky, http2, timeout_seconds, .. } = *self;
+        let Self { strip_prefix, http_only, sticky, http2, timeout_seconds, publish, .. } = *self;
         let options = RouteOptions {
             strip_prefix,
             http_only,
             sticky,
             http2,
             timeout_seconds,
+            publish,
             certificate: self.certificate.clone(),
             ..RouteOptions::default()
         };

@@ -142,7 +142,7 @@ fn write(app: &App, out: &mut Vec<u8>) -> Result<(), Error> {
 impl App {
     /// Whether a field is set that masters of 0.3.0 cannot store.
     pub fn has_fields_after_0_3(&self) -> bool {
-        self.stored_bytes_after(LAST_TAG_OF_0_3) > 0
+        self.stored_bytes_after(LAST_TAG_OF_0_3) > 0 || self.has_check_without_shell()
     }
 
     /// Returns the size of the fields with higher tags than `last` in the binary form.

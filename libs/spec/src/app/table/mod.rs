@@ -52,6 +52,8 @@ app_fields! {
         read |node| node.set(JsonNode::text), stored plain, shown List(Text), after "constraints[][]";
     /// The program's arguments, in place of `cmd`; for a container those of its image's own program.
     3 args "args": omitted Vec<String>, read texts, stored plain, shown List(Text), after "cmd";
+    /// The bounds and targets by which the leader sets `instances`.
+    50 autoscale "autoscale": optional Autoscale, read lifecycle::autoscale, stored json, extension Rollout;
     /// The pause grows by this factor with each failure.
     #[serde(serialize_with = "whole_as_integer")]
     20 backoff_factor "backoffFactor": always f64 = 1.15, read |node| node.number(1.0, f64::MAX),
@@ -99,6 +101,9 @@ app_fields! {
     /// Number of tasks; 0 suspends the app.
     4 instances "instances": always u32 = 1, read count, stored plain, shown One(Integer), after "tty";
     also ip_address: Option<RawIpAddress> = |app| app.optional("ipAddress", network::ip_address);
+    /// A running task that fails its health checks gets no traffic, but is not replaced.
+    51 keep_unhealthy "keepUnhealthy": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
+        after "healthChecks[].ipProtocol", extension Run;
     /// Which tasks end first when the app is scaled down.
     24 kill_selection "killSelection": always KillSelection = KillSelection::YoungestFirst,
         read |node| node.choice(KILL_SELECTIONS), stored plain,
@@ -117,6 +122,9 @@ app_fields! {
         read |node| node.list(network::network), stored networks;
     /// Runs one instance on every agent that meets the constraints, also on agents that join later. The masters set `instances`.
     43 per_agent "perAgent": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "indexed",
+        extension Run;
+    /// Leaves out `$HOST`, `$PORT` and the other variables of ports, which many images read as their own settings.
+    52 plain_env "plainEnv": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "env.*.secret",
         extension Run;
     /// The containers of a pod, which only its own kind of document sets.
     42 pod "pod": optional Box<Pod>, read pod::in_app, stored json;
@@ -141,6 +149,8 @@ app_fields! {
     35 residency "residency": optional Residency, read residency, stored json;
     36 resource_limits "resourceLimits": optional ResourceLimits, read limits, stored json,
         from RawLimits: finish::limits, update::limits;
+    /// What follows when a task exits by itself; without it, the next task.
+    53 restart "restart": optional AppRestart, read lifecycle::restart, stored json, extension Run;
     /// When a task ends, all tasks of the apps in this group that have this field start again.
     49 restart_together "restartTogether": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "priority", extension Rollout;
@@ -149,7 +159,13 @@ app_fields! {
         shown One(Text), after "acceptedResourceRoles[]";
     /// The addresses at which the load balancer serves the tasks.
     46 routes "routes": omitted Vec<RouteDefinition>, read route::routes, stored json, extension Rollout;
+    /// A deployment waits until the tasks have exited with 0, and so do the apps that depend on this one. It needs `restart`.
+    54 run_to_completion "runToCompletion": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
+        after "restart.attempts", extension Run;
     37 secrets "secrets": omitted BTreeMap<String, Secret>, read |node| node.map(secret), stored json;
+    /// The volumes of the app's group that its tasks mount.
+    55 shared_volumes "sharedVolumes": omitted Vec<SharedVolume>,
+        read |node| node.list(super::read::files::shared_volume), stored json, extension Run;
     // Our field of `unreachableStrategy`, which is `None` if it contains only this. 0 is the same as none.
     also stop_after_seconds: Option<u32> = stop_after;
     /// Time from leaving DNS to SIGTERM; a second more than names may be cached without it.

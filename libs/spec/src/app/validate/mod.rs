@@ -4,12 +4,14 @@
 mod checks;
 mod container;
 mod deprecated;
+mod lifecycle;
 mod network;
 mod placement;
 mod pod;
 mod resources;
 mod routes;
 mod secrets;
+mod shared_volumes;
 mod strategies;
 mod uri;
 mod volume;
@@ -91,6 +93,8 @@ pub(super) fn complete(subject: ValidationInput<'_>) -> Vec<Violation> {
     identity(subject, &mut found);
     container::container(subject, &mut found);
     volume::volumes(subject, &mut found);
+    shared_volumes::shared_volumes(subject, &mut found);
+    lifecycle::lifecycle(subject, &mut found);
     network::networks(subject, &mut found);
     network::ports(subject, &mut found);
     routes::routes(subject, &mut found);

@@ -38,6 +38,7 @@ pub(super) fn complete(subject: ValidationInput<'_>, pod: &Pod) -> Vec<Violation
     routes::routes(subject, &mut found);
     placement::constraints(subject, &mut found);
     strategies::of_service(subject, &mut found);
+    lifecycle::lifecycle(subject, &mut found);
     let info = pod.linux_info.as_ref();
     let message = "Seccomp configuration on executor level is not supported";
     found.require(info.is_none_or(|info| info.seccomp.is_none()), "/linuxInfo/seccomp", message);

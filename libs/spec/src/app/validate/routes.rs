@@ -28,10 +28,16 @@ pub(super) fn routes(subject: ValidationInput<'_>, found: &mut Findings) {
 
 fn http_options(at: &str, route: &RouteDefinition, found: &mut Findings) {
     let Some(host) = &route.host else {
-        let RouteDefinition { tcp_port, udp_port, port, .. } = route.clone();
-        let is_plain = *route == RouteDefinition { tcp_port, udp_port, port, ..RouteDefinition::default() };
-        return found.require(is_plain, at, "forwards TCP or UDP, so its only other field is port");
+        let RouteDefinition { tcp_port, udp_port, port, publish, .. } = route.clone();
+        let is_plain =
+            *route == RouteDefinition { tcp_port, udp_port, port, publish, ..RouteDefinition::default() };
+        return found.require(
+            is_plain,
+            at,
+            "forwards TCP or UDP, so its only other fields are port and publish",
+        );
     };
+    found.require(route.publish.is_none(), format!("{at}/publish"), "is only for tcpPort and udpPort");
     let message =
         "must be a host name such as shop.example.com or *.example.com, without a scheme, port or path";
     found.require(is_host(host), format!("{at}/host"), message);

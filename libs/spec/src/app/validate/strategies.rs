@@ -109,6 +109,8 @@ fn single_instance(subject: ValidationInput<'_>, found: &mut Findings) {
     }
     let one = subject.app.instances.unwrap_or(1) <= 1;
     found.require(one, "/", "Single instance app may only have one instance");
+    let message = "is not for an app that may have only one instance, because of its label";
+    found.require(subject.app.autoscale.is_none(), "/autoscale", message);
     let Some(strategy) = subject.app.upgrade_strategy else {
         return;
     };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use diagnosis::measured::usage::UsageReport;
 use diagnosis::problems::{SilentCounts, SilentTasks, repeated_failure, serving_count};
+use planner::autoscaling::{ScaleFinding, ScaleHold};
 use spec::ids::{AgentId, AppId};
 use spec::limits::{METRICS_APPS_MAX, METRICS_USAGE_TASKS_MAX};
 use spec::protocol::ResourceUsage;
@@ -77,7 +78,9 @@ impl AppMetrics {
     /// Adds the metrics, but for `gantry_metrics_left_out`, which agents have as well.
     pub(super) fn add_to(&self, samples: &mut Samples) {
         let gauges: [AppMetric<MeasuredApp, f64>; 6] = [
-            ("gantry_app_instances", |app| f64::from(app.entry.app.instances)),
+            ("gantry_app_instances", |app| {
+                f64::from(app.entry.app.instances.saturating_sub(app.entry.finished().succeeded))
+            }),
             ("gantry_app_tasks_running", |app| app.running as f64),
             ("gantry_app_tasks_healthy", |app| app.healthy as f64),
             ("gantry_app_down", |app| f64::from(u8::from(app.is_down))),
@@ -104,6 +107,23 @@ impl AppMetrics {
             }
         }
         self.add_resources(samples);
+    }
+
+    /// Adds the metrics of the apps with `autoscale`.
+    pub(super) fn add_autoscaling(&self, samples: &mut Samples, findings: &BTreeMap<AppId, ScaleFinding>) {
+        let scaled = || self.apps.iter().filter_map(|app| Some((app, app.entry.app.autoscale?)));
+        for (app, autoscale) in scaled() {
+            samples.gauge_with("gantry_app_autoscale_max", &[app.label()], f64::from(autoscale.max));
+        }
+        for (app, _) in scaled() {
+            let hold = findings.get(&app.entry.app.id).and_then(|finding| finding.hold.as_ref());
+            let is_limited = matches!(hold, Some(ScaleHold::Maximum(_) | ScaleHold::Quota(..)));
+            samples.gauge_with(
+                "gantry_app_autoscale_limited",
+                &[app.label()],
+                f64::from(u8::from(is_limited)),
+            );
+        }
     }
 
     fn add_resources(&self, samples: &mut Samples) {
@@ -143,7 +163,8 @@ impl MeasuredApp {
             entry: entry.clone(),
             running: (settled + running).saturating_sub(silent.running),
             healthy: (settled + healthy).saturating_sub(silent.healthy),
-            is_down: entry.app.instances > 0 && serving_count(state, entry, silent, now) == 0,
+            is_down: entry.app.instances > entry.finished().succeeded
+                && serving_count(state, entry, silent, now) == 0,
             is_failing: repeated_failure(entry, now).is_some(),
             is_stopped: is_stopped(state, entry),
             used,

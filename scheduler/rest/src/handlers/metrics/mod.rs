@@ -74,6 +74,7 @@ pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
     let mut samples = collect(api, &state, &counts, &masters);
     if let Some((apps, agents, shares, ingresses)) = details {
         apps.add_to(&mut samples);
+        apps.add_autoscaling(&mut samples, &master.loads.findings.load());
         agents.add_to(&mut samples);
         shares.add_to(&mut samples, &state);
         let claims = || state.volumes.values();
@@ -122,6 +123,7 @@ fn collect(api: &ApiContext, state: &State, counts: &StateCounts, masters: &[Mas
     samples.gauge("gantry_leader_cut_off", f64::from(u8::from(is_cut_off)));
     add_certificates(&mut samples, state, &master.tls, leadership.leading);
     add_store(&mut samples, state);
+    add_network(&mut samples, state);
     add_log_counters(&mut samples, &api.counters);
     add_requests(&mut samples, &api.counters);
     samples
@@ -200,6 +202,12 @@ fn add_apps(samples: &mut Samples, state: &State, counts: &StateCounts) {
         let labels = [("job_id", id.as_str()), ("run", &*run)];
         samples.gauge_with("gantry_job_skipped_starts", &labels, skipped.in_a_row as f64);
     }
+}
+
+fn add_network(samples: &mut Samples, state: &State) {
+    let network = state.network.as_deref();
+    samples.gauge("gantry_network_machines", network.map_or(0, |it| it.members.len()) as f64);
+    samples.gauge("gantry_network_addresses", network.map_or(0, |it| it.addresses.len()) as f64);
 }
 
 fn add_store(samples: &mut Samples, state: &State) {

@@ -28,8 +28,8 @@ use crate::model::versions::KeptDefinition;
 use crate::model::{
     Agent, AppEntry, Condition, Deployment, DeploymentStep, Eviction, EvictionCause, FailureCause,
     FeatureLevel, Gang, Goal, Group, GroupOriginals, ImageCheck, JobEntry, KeptVersion, MasterInfo,
-    Originals, Presence, QueueCounters, Release, RootChange, Run, RunInfo, Scheduling, State, StopReason,
-    Task, TaskFailure, TaskInputs, TrustStore, Versions, VolumeClaim,
+    Originals, Presence, QueueCounters, Release, RootChange, Run, RunInfo, ScaleDecision, Scheduling, State,
+    StopReason, Task, TaskFailure, TaskInputs, TrustStore, Versions, VolumeClaim,
 };
 
 /// One record. Records are written in this order, as many of each kind as the header says.
@@ -62,6 +62,8 @@ pub(super) enum SnapshotRecord {
     Certificates(CertificatesRecord),
     /// Written after those if the store has trees.
     Store(StoreRecord),
+    /// Written after those if the cluster network is enabled.
+    Network(Arc<crate::model::ClusterNetwork>),
 }
 
 /// A record that no release has written, and that cannot be read.
@@ -259,6 +261,8 @@ pub(super) struct AppRecord {
     pub(super) evictions: Vector<Arc<Eviction>>,
     #[serde(skip)]
     pub(super) claimed_at: ClaimTimes,
+    #[serde(skip)]
+    pub(super) scale_decisions: Vec<ScaleDecision>,
 }
 
 spec::tagged_fields!(AppRecord {
@@ -284,6 +288,7 @@ spec::tagged_fields!(AppRecord {
     30 containers = Vec::new();
     31 evictions = Vector::new();
     32 claimed_at = ClaimTimes::new();
+    33 scale_decisions = Vec::new();
 });
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -546,6 +551,7 @@ pub(super) fn snapshot_records(
     let headers = headers.chain(access.map(SnapshotRecord::Access));
     let headers = headers.chain(certificates::records(&state.certificates).map(SnapshotRecord::Certificates));
     let headers = headers.chain(store::records(&state.store).map(SnapshotRecord::Store));
+    let headers = headers.chain(state.network.clone().map(SnapshotRecord::Network));
     let headers = headers.chain(job_header.map(SnapshotRecord::JobHeader)).chain(groups);
     let headers = headers.chain(volumes_records(state).map(SnapshotRecord::Volumes));
     headers.chain(agents).chain(apps).chain(root_changes).chain(jobs).chain(tasks).chain(deployments)
@@ -695,6 +701,7 @@ impl AppRecord {
             served_until: entry.served_until,
             claimed_at: if format.since_0_4() { claimed_at } else { ClaimTimes::new() },
             evictions: entry.evictions.clone(),
+            scale_decisions: entry.scale_decisions.to_vec(),
         }
     }
 }

@@ -176,6 +176,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
             state.masters = masters.into_iter().map(entry).collect();
         }
         SnapshotRecord::Trust(trust) => state.trust = trust,
+        SnapshotRecord::Network(network) => state.network = Some(network),
         SnapshotRecord::Agent(record) => {
             let agent = agent(record);
             state.count_capacity(&agent, true);
@@ -274,6 +275,7 @@ fn entry(record: AppRecord) -> Result<AppEntry, SnapshotError> {
         failure_counts: record.failure_counts.into(),
         restarts: record.restarts,
         evictions: record.evictions,
+        scale_decisions: record.scale_decisions.into(),
         ..AppEntry::new(current)
     })
 }

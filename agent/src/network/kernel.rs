@@ -1,0 +1,138 @@
+//! Brings the kernel of this machine in line with a network table, and repairs it. All calls block.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::sync::Arc;
+
+use spec::network::{Ipv4Net, NetworkSettings, NetworkTable, TunnelKey, machine_address};
+use wireguard::{PrivateKey, Tunnel, TunnelBackend, TunnelConfig, TunnelPeer};
+
+use super::rules::{self, Ruleset};
+use super::{TUNNEL, links, netfilter};
+
+/// The socket of the tunnel's process, in the agent's data directory.
+const SOCKET_FILE: &str = "tunnel.sock";
+
+/// The part of the cluster network that is in the kernel of this machine.
+pub(super) struct KernelNetwork {
+    key: PrivateKey,
+    tunnel: Tunnel,
+    /// The address of the machine from which it reaches others.
+    own: IpAddr,
+    installed: Option<InstalledNetwork>,
+}
+
+/// What was set up last.
+struct InstalledNetwork {
+    table: Arc<NetworkTable>,
+    rules: Ruleset,
+    /// How many rules the kernel had then. It has fewer after a firewall has flushed them.
+    rule_count: usize,
+    state: KernelState,
+}
+
+/// How the network is doing on this machine, once its containers can join it.
+#[derive(Clone, Debug)]
+pub(super) struct KernelState {
+    pub(super) subnet: Ipv4Net,
+    pub(super) mtu: u32,
+    /// `None` while there is no other machine.
+    pub(super) tunnel: Option<Result<TunnelBackend, String>>,
+}
+
+impl KernelNetwork {
+    pub(super) fn new(key: PrivateKey, data_dir: &Path, own: IpAddr) -> Self {
+        let command = ["/proc/self/exe", "wireguard-tunnel"].map(Into::into).to_vec();
+        let tunnel =
+            Tunnel { interface: TUNNEL.to_owned(), control_socket: data_dir.join(SOCKET_FILE), command };
+        Self { key, tunnel, own, installed: None }
+    }
+
+    pub(super) fn public_key(&self) -> TunnelKey {
+        self.key.public()
+    }
+
+    /// Applies what differs from the last table. With `checks_all` it also repairs what others have changed. `engine_bridge` is the
+    /// machine's address on Docker's default bridge.
+    pub(super) fn update(
+        &mut self,
+        table: &Arc<NetworkTable>,
+        subnet: Ipv4Net,
+        engine_bridge: Option<Ipv4Addr>,
+        checks_all: bool,
+    ) -> io::Result<KernelState> {
+        // After a failure everything is set up anew.
+        let before = self.installed.take();
+        let is_same = |it: &InstalledNetwork| !checks_all && it.table.machines == table.machines;
+        let state = match &before {
+            Some(before) if is_same(before) => before.state.clone(),
+            _ => self.set_up_links(table, subnet)?,
+        };
+        let local = |table: &'_ NetworkTable| -> Vec<Ipv4Addr> {
+            table.containers.keys().copied().filter(|address| subnet.contains(address)).collect()
+        };
+        if checks_all || before.as_ref().is_none_or(|it| local(&it.table) != local(table)) {
+            links::allow_hairpins()?;
+        }
+        let rule_count = netfilter::count_rules(rules::TABLE)?;
+        let before = before.filter(|it| it.rule_count == rule_count && it.state.subnet == subnet);
+        let (rules, rule_count) = match before {
+            Some(before) if Arc::ptr_eq(&before.table, table) => (before.rules, rule_count),
+            before => {
+                let rules = Ruleset::of(table, subnet, engine_bridge.unwrap_or(machine_address(subnet)));
+                (
+                    install(rules, before.map(|it| it.rules), table.settings)?,
+                    netfilter::count_rules(rules::TABLE)?,
+                )
+            }
+        };
+        self.installed =
+            Some(InstalledNetwork { table: table.clone(), rules, rule_count, state: state.clone() });
+        if checks_all {
+            // Only now that our rules keep strangers out.
+            links::pass_iptables(table.settings.pool, true)?;
+        }
+        Ok(state)
+    }
+
+    fn set_up_links(&self, table: &NetworkTable, subnet: Ipv4Net) -> io::Result<KernelState> {
+        links::load_bridge_filter()?;
+        let others = table.machines.iter().filter(|machine| machine.subnet != subnet);
+        let peers: Vec<_> = others
+            .map(|it| TunnelPeer { public_key: it.key, endpoint: it.endpoint, subnet: it.subnet })
+            .collect();
+        let config = TunnelConfig { private_key: self.key.clone(), port: table.settings.port, peers };
+        let tunnel = match config.peers.is_empty() {
+            true => self.tunnel.remove().map(|()| None)?,
+            false => Some(self.tunnel.ensure(&config).map_err(|error| error.to_string())),
+        };
+        Ok(KernelState { subnet, mtu: links::set_up(table.settings, subnet, self.own)?, tunnel })
+    }
+
+    /// Removes all that a network with these settings has left.
+    pub(super) fn remove(&mut self, settings: NetworkSettings) -> io::Result<()> {
+        self.installed = None;
+        self.tunnel.remove()?;
+        if links::find_program("nft").is_none() || links::find_program("ip").is_none() {
+            return Ok(());
+        }
+        links::pass_iptables(settings.pool, false)?;
+        links::remove_bridge()?;
+        links::run("nft", &["-f", "-"], rules::DELETION).map(drop)
+    }
+}
+
+fn install(mut rules: Ruleset, before: Option<Ruleset>, settings: NetworkSettings) -> io::Result<Ruleset> {
+    let transaction = rules.transaction(before.as_ref());
+    if !transaction.is_empty() {
+        links::run("nft", &["-f", "-"], &transaction)?;
+    }
+    if before.is_none_or(|before| rules.drops_udp_backend(&before)) {
+        let services = settings.services();
+        netfilter::forget_udp_flows(|called, backend| {
+            services.contains(called.ip()) && !rules.has_udp_target(called, backend)
+        })?;
+    }
+    Ok(rules)
+}

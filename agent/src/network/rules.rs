@@ -1,0 +1,297 @@
+//! The nftables table of a machine, and the changes that lead from one version to the next. Pure.
+//!
+//! Addresses, backends and containers are elements of maps, so a packet takes the same few lookups however many there are, and a
+//! change touches only its own elements. One chain serves all addresses with the same number of backends.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use spec::network::{Ipv4Net, NetworkTable};
+use spec::policy::ALL;
+
+use super::{BRIDGE, TUNNEL};
+
+/// The name of the table.
+pub(super) const TABLE: &str = "gantry";
+/// Deletes the table, whether or not it exists.
+pub(super) const DELETION: &str = "table ip gantry\ndelete table ip gantry\n";
+/// The bridges of Docker's and Podman's own networks.
+const ENGINE_BRIDGES: &str = r#""docker0", "br-*", "podman*", "cni-podman*""#;
+/// Unused chains and sets that may pile up before the table is written anew.
+const UNUSED_PARTS_MAX: usize = 500;
+
+/// The contents of the table.
+#[derive(Debug, Default)]
+pub(super) struct Ruleset {
+    /// What depends only on the pool.
+    base: String,
+    /// Declarations that elements refer to: sets and maps, and then chains.
+    parts: BTreeSet<(PartKind, String)>,
+    /// By the names of their sets: the keys, each with the value in a map or an empty text.
+    elements: BTreeMap<String, BTreeMap<String, String>>,
+    /// The UDP flows that the rules set up: the address that is called, and a backend.
+    udp_targets: BTreeSet<UdpTarget>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum PartKind {
+    Set,
+    Chain,
+}
+
+/// An address that clients call, and a backend of it. Both ports are 0 for the address of an app, which keeps the port.
+pub(super) type UdpTarget = (SocketAddrV4, SocketAddrV4);
+
+impl Ruleset {
+    /// Returns the rules of the machine with this subnet. Backends at loopback addresses, as in `clusterctl dev`, are reached at
+    /// `loopback_as`, because to a container a loopback address is the container itself.
+    pub(super) fn of(table: &NetworkTable, subnet: Ipv4Net, loopback_as: Ipv4Addr) -> Self {
+        let mut rules = Self { base: base(table), ..Self::default() };
+        for app in table.apps.iter().filter(|app| !app.backends.is_empty()) {
+            rules.add_app(app.address, &app.backends);
+        }
+        let reachable = |it: &SocketAddrV4| match it.ip().is_loopback() {
+            true => SocketAddrV4::new(loopback_as, it.port()),
+            false => *it,
+        };
+        for service in &table.services {
+            for (protocol, ports) in [("tcp", &service.tcp), ("udp", &service.udp)] {
+                for (port, backends) in ports {
+                    let backends: Vec<_> = backends.iter().map(reachable).collect();
+                    rules.add_port(protocol, SocketAddrV4::new(service.address, *port), &backends);
+                }
+            }
+        }
+        rules.add_containers(table, subnet);
+        rules
+    }
+
+    fn put(&mut self, set: &str, key: String, value: String) {
+        self.elements.entry(set.to_owned()).or_default().insert(key, value);
+    }
+
+    // Each number of backends has a map of its own, since nft 1.0 cannot add a rule for such a map that exists already.
+    fn add_app(&mut self, address: Ipv4Addr, backends: &[Ipv4Addr]) {
+        let (name, count) = (format!("app_{}", backends.len()), backends.len());
+        if !self.elements.contains_key(&name) {
+            let key = format!("ip daddr . numgen random mod {count}");
+            self.parts.insert((PartKind::Set, format!("map {name} {{ typeof {key} : ip daddr; }}")));
+            self.parts.insert((PartKind::Chain, format!("chain {name} {{ dnat to {key} map @{name}; }}")));
+        }
+        for (nth, backend) in backends.iter().enumerate() {
+            self.put(&name, format!("{address} . {nth}"), backend.to_string());
+            self.udp_targets.insert((SocketAddrV4::new(address, 0), SocketAddrV4::new(*backend, 0)));
+        }
+        self.put("apps", address.to_string(), format!("goto {name}"));
+    }
+
+    fn add_port(&mut self, protocol: &str, called: SocketAddrV4, backends: &[SocketAddrV4]) {
+        let (name, count) = (format!("{protocol}_{}", backends.len()), backends.len());
+        if !self.elements.contains_key(&name) {
+            let key = format!("ip daddr . {protocol} dport . numgen random mod {count}");
+            let map = format!("map {name} {{ typeof {key} : ip daddr . {protocol} dport; }}");
+            let rule = format!("meta l4proto {protocol} dnat ip addr . port to {key} map @{name}");
+            self.parts
+                .extend([(PartKind::Set, map), (PartKind::Chain, format!("chain {name} {{ {rule}; }}"))]);
+        }
+        let (address, port) = (called.ip(), called.port());
+        for (nth, backend) in backends.iter().enumerate() {
+            self.put(
+                &name,
+                format!("{address} . {port} . {nth}"),
+                format!("{} . {}", backend.ip(), backend.port()),
+            );
+            self.udp_targets.extend((protocol == "udp").then_some((called, *backend)));
+        }
+        self.put("ports", format!("{address} . {protocol} . {port}"), format!("goto {name}"));
+    }
+
+    /// A connection is judged on the machine of its destination, which needs only the groups that may call its own containers.
+    fn add_containers(&mut self, table: &NetworkTable, subnet: Ipv4Net) {
+        let mut callers: BTreeMap<&str, String> = BTreeMap::new();
+        for (address, container) in table.containers.range(subnet.network()..=subnet.broadcast()) {
+            self.put("hairpins", format!("{address} . {address}"), String::new());
+            let groups: BTreeSet<&str> =
+                container.reachable_from.iter().chain([&container.group]).map(String::as_str).collect();
+            if groups.contains(ALL) {
+                self.put("containers", address.to_string(), "accept".to_owned());
+                continue;
+            }
+            let mut checks = String::new();
+            for group in &groups {
+                let set = callers.entry(group).or_insert_with(|| name_of("group", group));
+                checks += &format!("ip saddr @{set} accept; ");
+            }
+            let chain = name_of("callers", &groups);
+            self.parts.insert((PartKind::Chain, format!("chain {chain} {{ {checks}drop; }}")));
+            self.put("containers", address.to_string(), format!("goto {chain}"));
+        }
+        self.parts
+            .extend(callers.values().map(|set| (PartKind::Set, format!("set {set} {{ type ipv4_addr; }}"))));
+        for (address, container) in &table.containers {
+            if let Some(set) = callers.get(container.group.as_str()) {
+                self.put(set, address.to_string(), String::new());
+            }
+        }
+    }
+
+    /// Returns one transaction for `nft -f` that installs these rules in place of those that are `installed`, or of any. Chains
+    /// and sets that are not used any more stay, and count as a part of these rules from now on.
+    pub(super) fn transaction(&mut self, installed: Option<&Self>) -> String {
+        let is_usable =
+            |it: &&Self| it.base == self.base && it.parts.len() < self.parts.len() + UNUSED_PARTS_MAX;
+        let (installed, empty) = (installed.filter(is_usable), Self::default());
+        let mut text = if installed.is_some() { String::new() } else { format!("{DELETION}{}", self.base) };
+        let before = installed.unwrap_or(&empty);
+        let new_parts: String =
+            self.parts.difference(&before.parts).map(|(_, part)| format!("{part}\n")).collect();
+        if !new_parts.is_empty() {
+            text += &format!("table ip {TABLE} {{\n{new_parts}}}\n");
+        }
+        for (verb, from, other) in [("delete", before, &*self), ("add", &*self, before)] {
+            for (set, elements) in &from.elements {
+                let other = other.elements.get(set);
+                let differing =
+                    elements.iter().filter(|(key, value)| other.and_then(|it| it.get(*key)) != Some(value));
+                let listed = differing.map(|(key, value)| match verb == "add" && !value.is_empty() {
+                    true => format!("{key} : {value}"),
+                    false => key.clone(),
+                });
+                let listed = listed.collect::<Vec<_>>().join(", ");
+                if !listed.is_empty() {
+                    text += &format!("{verb} element ip {TABLE} {set} {{ {listed} }}\n");
+                }
+            }
+        }
+        self.parts.extend(before.parts.iter().cloned());
+        text
+    }
+
+    /// Whether these rules lack a UDP backend that `earlier` ones had.
+    pub(super) fn drops_udp_backend(&self, earlier: &Self) -> bool {
+        !earlier.udp_targets.is_subset(&self.udp_targets)
+    }
+
+    /// Whether the rules would still send UDP packets for `called` to `backend`.
+    pub(super) fn has_udp_target(&self, called: SocketAddrV4, backend: SocketAddrV4) -> bool {
+        let any_port = |address: SocketAddrV4| SocketAddrV4::new(*address.ip(), 0);
+        [(called, backend), (any_port(called), any_port(backend))]
+            .iter()
+            .any(|it| self.udp_targets.contains(it))
+    }
+}
+
+/// Names a chain or a set without any text of users. The name need only be the same within one process.
+fn name_of(kind: &str, value: &impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    format!("{kind}_{:016x}", hasher.finish())
+}
+
+/// The forward chain drops rather than refuses what it does not know: a container that has just started is in the next table, and
+/// its connection succeeds when TCP repeats it.
+fn base(table: &NetworkTable) -> String {
+    let (pool, services) = (table.settings.pool, table.settings.services());
+    format!(
+        r#"table ip {TABLE} {{
+map apps {{ type ipv4_addr : verdict; }}
+map ports {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
+map containers {{ type ipv4_addr : verdict; }}
+set hairpins {{ type ipv4_addr . ipv4_addr; }}
+chain translate {{
+    ip daddr . meta l4proto . th dport vmap @ports
+    ip daddr vmap @apps
+}}
+chain refuse {{
+    meta l4proto tcp reject with tcp reset
+    reject
+}}
+chain prerouting {{
+    type nat hook prerouting priority -110;
+    ip daddr {services} iifname {{ "{BRIDGE}", {ENGINE_BRIDGES} }} goto translate
+}}
+chain output {{
+    type nat hook output priority -110;
+    ip daddr {services} goto translate
+}}
+chain untranslated {{
+    type filter hook output priority -10;
+    ip daddr {services} goto refuse
+}}
+chain forward {{
+    type filter hook forward priority -10;
+    ip saddr {pool} iifname != {{ "{BRIDGE}", "{TUNNEL}" }} drop
+    oifname "{TUNNEL}" tcp flags syn tcp option maxseg size set rt mtu
+    ct state established,related accept
+    ip saddr {pool} oifname {{ {ENGINE_BRIDGES} }} ct status ! dnat drop comment "containers of other networks"
+    ip daddr != {pool} accept
+    ip daddr {services} iifname {{ "{BRIDGE}", {ENGINE_BRIDGES} }} goto refuse
+    ip saddr != {pool} ct status dnat accept comment "published ports, and service addresses"
+    ip saddr != {pool} drop comment "strangers"
+    oifname "{TUNNEL}" accept
+    ip saddr & 0.0.1.255 == 0.0.0.1 accept comment "machines"
+    ip daddr vmap @containers
+    drop
+}}
+chain postrouting {{
+    type nat hook postrouting priority 90;
+    ip saddr {pool} ip daddr != {pool} oifname != "lo" masquerade
+    ip saddr != {pool} oifname "{TUNNEL}" masquerade
+    ip saddr . ip daddr @hairpins masquerade
+}}
+}}
+"#
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn rules(containers: Value, backends: Value) -> Ruleset {
+        let table = json!({"cluster": uuid::Uuid::nil(), "settings": {"pool": "10.208.0.0/12", "port": 1}, "machines": [],
+            "containers": containers, "apps": [],
+            "services": [{"address": "10.223.0.1", "name": "db", "udp": {"53": backends}}]});
+        let table = serde_json::from_value(table).unwrap();
+        Ruleset::of(&table, "10.208.0.0/23".parse().unwrap(), Ipv4Addr::new(172, 17, 0, 1))
+    }
+
+    #[test]
+    fn a_change_touches_only_its_own_elements() {
+        let mut first = rules(json!({}), json!(["10.0.0.1:31000", "10.0.0.2:31000"]));
+        assert!(first.transaction(None).starts_with(DELETION));
+        let mut second = rules(json!({}), json!(["10.0.0.1:31000", "127.0.0.1:31005"]));
+        assert_eq!(
+            second.transaction(Some(&first)),
+            "delete element ip gantry udp_2 { 10.223.0.1 . 53 . 1 }\n\
+             add element ip gantry udp_2 { 10.223.0.1 . 53 . 1 : 172.17.0.1 . 31005 }\n"
+        );
+        assert!(second.drops_udp_backend(&first));
+        let called = "10.223.0.1:53".parse().unwrap();
+        assert!(second.has_udp_target(called, "10.0.0.1:31000".parse().unwrap()));
+        assert!(!second.has_udp_target(called, "10.0.0.2:31000".parse().unwrap()));
+    }
+
+    #[test]
+    fn a_chain_that_is_used_again_is_not_declared_twice() {
+        let [one, two] = [json!(["10.0.0.1:1"]), json!(["10.0.0.1:1", "10.0.0.2:1"])];
+        let (first, mut second, mut third) =
+            (rules(json!({}), one.clone()), rules(json!({}), two), rules(json!({}), one));
+        assert!(second.transaction(Some(&first)).contains("chain udp_2"));
+        assert!(!third.transaction(Some(&second)).contains("chain"));
+    }
+
+    #[test]
+    fn a_machine_knows_only_the_groups_that_may_call_its_containers() {
+        let containers = json!({"10.208.0.2": {"group": "/a", "reachable_from": ["/b\"; flush ruleset"]},
+            "10.208.2.2": {"group": "/a"}, "10.208.2.3": {"group": "/c"}});
+        let text = rules(containers, json!(["10.0.0.1:1"])).transaction(None);
+        assert!(text.contains("{ 10.208.0.2, 10.208.2.2 }") && !text.contains("10.208.2.3"), "{text}");
+        assert!(!text.contains("flush"), "{text}");
+    }
+}

@@ -1,0 +1,193 @@
+//! The Docker networks behind the cluster network, and how a container joins one.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use bollard::models::{ContainerCreateBody, Ipam, IpamConfig, NetworkCreateRequest};
+use bollard::query_parameters::ListNetworksOptionsBuilder;
+use spec::cluster_network::{NETWORK_NAMES, top_level_group};
+use spec::network::{Ipv4Net, machine_address};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use super::create::host;
+use super::{DockerRuntime, errors};
+use crate::sandbox::ConfinedDir;
+use crate::task::{CLUSTER_BRIDGE, ContainerNetwork, LaunchSpec, RuntimeError};
+
+/// Docker's name for the network on the bridge. It is none of [`NETWORK_NAMES`], which stay free for networks of users.
+const NETWORK: &str = "gantry-cluster";
+/// The labels of our networks: the id of the cluster, and the subnet on the bridge.
+const CLUSTER_LABEL: &str = "gantry.cluster";
+const SUBNET_LABEL: &str = "gantry.subnet";
+/// How long a launch waits for the network, which may just have been enabled, and how often it looks.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+const WAIT_STEP: Duration = Duration::from_millis(100);
+/// The container's `resolv.conf`, in its sandbox.
+const RESOLVER_FILE: &str = ".resolv.conf";
+const RESOLVER_PATH: &str = "/etc/resolv.conf";
+
+/// Locked while a network is created. Engines before 25 accept a name twice.
+static CREATING: Mutex<()> = Mutex::const_new(());
+
+impl DockerRuntime {
+    /// Returns the labels of a network; `None` if it does not exist.
+    async fn network_labels(&self, name: &str) -> Result<Option<HashMap<String, String>>, RuntimeError> {
+        match self.api.inspect_network(name, None).await {
+            Ok(network) => Ok(Some(network.labels.unwrap_or_default())),
+            Err(error) if errors::is_status(&error, 404) => Ok(None),
+            Err(error) => Err(errors::runtime_error(error)),
+        }
+    }
+
+    /// Creates the network on the bridge, in place of one with another subnet.
+    pub(super) async fn keep_bridge_network(
+        &self,
+        cluster: Uuid,
+        subnet: Ipv4Net,
+        mtu: u32,
+    ) -> Result<(), RuntimeError> {
+        let labels = texts([(CLUSTER_LABEL, &cluster.to_string()), (SUBNET_LABEL, &subnet.to_string())]);
+        match self.network_labels(NETWORK).await? {
+            Some(found) if found == labels => return Ok(()),
+            Some(_) => self.api.remove_network(NETWORK).await.map_err(errors::runtime_error)?,
+            None => {}
+        }
+        let (subnet, gateway) = (Some(subnet.to_string()), Some(machine_address(subnet).to_string()));
+        let mut request = NetworkCreateRequest {
+            name: NETWORK.to_owned(),
+            ipam: Some(Ipam {
+                config: Some(vec![IpamConfig { subnet, gateway, ..Default::default() }]),
+                ..Default::default()
+            }),
+            labels: Some(labels),
+            options: Some(texts([
+                ("com.docker.network.bridge.name", CLUSTER_BRIDGE),
+                ("com.docker.network.driver.mtu", &mtu.to_string()),
+                // Our rules masquerade only what leaves the pool, since containers are told apart by their addresses.
+                ("com.docker.network.bridge.enable_ip_masquerade", "false"),
+                // Docker 28 drops what is routed to a container otherwise. Our rules keep strangers out.
+                (GATEWAY_MODE, "nat-unprotected"),
+            ])),
+            ..Default::default()
+        };
+        if self.api.create_network(request.clone()).await.is_ok() {
+            return Ok(());
+        }
+        // Docker 27 knows the option, but not that value.
+        request.options.get_or_insert_default().remove(GATEWAY_MODE);
+        self.api.create_network(request).await.map(drop).map_err(errors::runtime_error)
+    }
+
+    pub(super) async fn remove_networks(&self, cluster: Uuid) -> Result<(), bollard::errors::Error> {
+        let filters = HashMap::from([("label", vec![format!("{CLUSTER_LABEL}={cluster}")])]);
+        let options = ListNetworksOptionsBuilder::default().filters(&filters).build();
+        for id in self.api.list_networks(Some(options)).await?.into_iter().filter_map(|network| network.id) {
+            match self.api.remove_network(&id).await {
+                // Another agent of the machine was quicker.
+                Err(error) if errors::is_status(&error, 404) => {}
+                removed => removed?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts a container on the cluster network if it names that, unless Docker has a network of that name.
+    pub(super) async fn join_cluster_network(
+        &self,
+        launch: &LaunchSpec,
+        body: &mut ContainerCreateBody,
+    ) -> Result<(), RuntimeError> {
+        let Some(named) = host(body).network_mode.clone().filter(|it| NETWORK_NAMES.contains(&it.as_str()))
+        else {
+            return Ok(());
+        };
+        if self.network_labels(&named).await?.is_some() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + WAIT_MAX;
+        let network = loop {
+            match self.network_for(launch).await {
+                Err(RuntimeError::Failed(_)) if Instant::now() < deadline => sleep(WAIT_STEP).await,
+                found => break found?,
+            }
+        };
+        let endpoints =
+            body.networking_config.get_or_insert_default().endpoints_config.get_or_insert_default();
+        let mut endpoint = endpoints.remove(&named).unwrap_or_default();
+        if network != NETWORK {
+            endpoint.aliases.get_or_insert_default().extend(launch.app.short_names());
+        }
+        endpoints.insert(network.clone(), endpoint);
+        host(body).network_mode = Some(network.clone());
+        if network == NETWORK { use_agent_resolver(launch, body).await } else { Ok(()) }
+    }
+
+    /// Returns the name of the Docker network for a container.
+    async fn network_for(&self, launch: &LaunchSpec) -> Result<String, RuntimeError> {
+        let current = self.container_network.borrow().clone();
+        match current {
+            ContainerNetwork::Unavailable(reason) => Err(RuntimeError::Failed(reason)),
+            ContainerNetwork::Bridge { cluster, .. } | ContainerNetwork::Shared { cluster } => {
+                let labels = self.network_labels(NETWORK).await?.unwrap_or_default();
+                match labels.get(CLUSTER_LABEL) == Some(&cluster.to_string()) {
+                    true => Ok(NETWORK.to_owned()),
+                    false => Err(RuntimeError::Failed(NO_NETWORK.to_owned())),
+                }
+            }
+            ContainerNetwork::PerGroup { cluster } => {
+                let name = format!(
+                    "gantry-{:.8}{}",
+                    cluster.to_string(),
+                    top_level_group(&launch.app.id).replace('/', "_")
+                );
+                let _one_at_a_time = CREATING.lock().await;
+                if self.network_labels(&name).await?.is_none() {
+                    let labels = Some(texts([(CLUSTER_LABEL, &cluster.to_string())]));
+                    let request = NetworkCreateRequest { name: name.clone(), labels, ..Default::default() };
+                    self.api.create_network(request).await.map_err(errors::runtime_error)?;
+                }
+                Ok(name)
+            }
+        }
+    }
+}
+
+const GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
+const NO_NETWORK: &str = "the cluster network is not set up on this machine, or another cluster has it: `clusterctl network` shows its state";
+
+fn texts<const N: usize>(pairs: [(&str, &str); N]) -> HashMap<String, String> {
+    pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+}
+
+/// Has the container ask the agent alone. Docker's own resolver would answer with the host names of other groups' containers, and
+/// masters know no short names, while musl takes the first answer of any server. Docker's still serves programs that name 127.0.0.11.
+async fn use_agent_resolver(launch: &LaunchSpec, body: &mut ContainerCreateBody) -> Result<(), RuntimeError> {
+    let host = host(body);
+    let Some(agent) = launch.resolvers.bridge.map(|ip| ip.to_string()) else { return Ok(()) };
+    let is_mounted = host.binds.iter().flatten().any(|bind| bind.split(':').nth(1) == Some(RESOLVER_PATH));
+    if is_mounted || host.dns.iter().flatten().next() != Some(&agent) {
+        return Ok(());
+    }
+    // With `ndots:0` a short name is tried before any search domain.
+    let options = host.dns_options.get_or_insert_with(|| vec!["ndots:0".to_owned()]).join(" ");
+    let search =
+        host.dns_search.iter().flatten().fold(String::new(), |all, domain| format!("{all} {domain}"));
+    let search = if search.is_empty() { search } else { format!("search{search}\n") };
+    let text = format!("nameserver {agent}\n{search}options {options}\n");
+    host.dns = Some(vec![agent]);
+    let sandbox = launch.sandbox.clone();
+    host.binds
+        .get_or_insert_default()
+        .push(format!("{}:{RESOLVER_PATH}", sandbox.join(RESOLVER_FILE).display()));
+    let write =
+        move || ConfinedDir::open(&sandbox)?.write_atomic(Path::new(RESOLVER_FILE), 0o644, text.as_bytes());
+    let written =
+        tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+    written
+        .map(drop)
+        .map_err(|error| RuntimeError::of_io(&error, format!("writing resolv.conf failed: {error}")))
+}

@@ -1,0 +1,106 @@
+//! `clusterctl network`: shows, enables, disables and tests the cluster network.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use api::{NetworkChange, NetworkCheck, NetworkStatus};
+use client::{MasterClient, Method};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::args::{GREEN, NetworkVerb, Output, RED, YELLOW};
+use crate::output::table::{paint, table, text};
+use crate::verbs::listing::{Listing, parse};
+
+const PATH: &str = "/v1/network";
+const TOO_OLD: &str = "these masters have no cluster network; upgrade them to 0.4 or later";
+/// How long `enable` waits for the machines, and how often it asks.
+const SETUP_MAX: Duration = Duration::from_secs(15);
+const SETUP_STEP: Duration = Duration::from_millis(200);
+
+/// Runs a verb below `network`.
+pub async fn run(master: &MasterClient, output: Output, verb: NetworkVerb) -> anyhow::Result<()> {
+    let before = master.get_optional(PATH).await?.context(TOO_OLD)?;
+    let status = match verb {
+        NetworkVerb::Status => before,
+        NetworkVerb::Enable { pool, port } => {
+            let change = json!(NetworkChange { pool, port });
+            let _: Value = master.call(Method::POST, &format!("{PATH}/enable"), Some(&change)).await?;
+            after_setup(master).await?
+        }
+        NetworkVerb::Disable => master.call(Method::POST, &format!("{PATH}/disable"), None).await?,
+        NetworkVerb::Check => return check(master, output).await,
+    };
+    Listing::of(output, status, status_lines)?.print()
+}
+
+/// Returns the status once every machine is ready or has a problem.
+async fn after_setup(master: &MasterClient) -> anyhow::Result<Value> {
+    let deadline = Instant::now() + SETUP_MAX;
+    loop {
+        let answer = master.get(PATH).await?;
+        let machines = parse::<NetworkStatus>(&answer)?.machines;
+        if machines.iter().all(|it| it.ready || it.problem.is_some()) || Instant::now() >= deadline {
+            return Ok(answer);
+        }
+        sleep(SETUP_STEP).await;
+    }
+}
+
+async fn check(master: &MasterClient, output: Output) -> anyhow::Result<()> {
+    let answer = master.call(Method::POST, &format!("{PATH}/check"), None).await?;
+    let has_passed = parse::<NetworkCheck>(&answer)?.problems.is_empty();
+    let lines = |check: NetworkCheck| match check.machines {
+        _ if !has_passed => check.problems,
+        0 | 1 => vec!["there is no second machine on the network, so no tunnel to test".to_owned()],
+        count => vec![format!("all {count} machines reach each other")],
+    };
+    Listing::of(output, answer, lines)?.print()?;
+    ensure!(has_passed, "the cluster network does not work between all machines");
+    Ok(())
+}
+
+fn status_lines(status: NetworkStatus) -> Vec<String> {
+    if !status.enabled {
+        let how = match status.on_demand {
+            true => "it is enabled when an app first needs it",
+            false => "`clusterctl network enable` turns it on",
+        };
+        return vec![format!("The cluster network is disabled; {how}")];
+    }
+    let mut machines = table(&["MACHINE", "SUBNET", "TUNNEL", "STATE"]);
+    for machine in &status.machines {
+        let state = match (machine.ready, &machine.problem) {
+            (true, _) => paint(GREEN, "ready"),
+            (false, Some(_)) => paint(RED, "not ready"),
+            (false, None) => paint(YELLOW, "starting"),
+        };
+        machines.add_row([
+            machine.host.clone(),
+            text(machine.subnet.as_ref()),
+            text(machine.tunnel.as_ref()),
+            state,
+        ]);
+        machine.problem.iter().for_each(|problem| machines.add_note(problem));
+    }
+    let mut addresses = table(&["NAME", "ADDRESS", "PORTS", "TASKS", "SHORT NAMES"]);
+    for it in status.addresses {
+        let ports = if it.short_names.is_empty() { it.ports.join(" ") } else { "all".to_owned() };
+        let tasks = if it.backend_count == 0 { paint(RED, "0") } else { it.backend_count.to_string() };
+        addresses.add_row([it.name, it.address, ports, tasks, it.short_names.join(" ")]);
+    }
+    let (pool, port) = (text(status.pool), text(status.port));
+    [
+        vec![
+            format!("The cluster network is enabled, with the pool {pool} and UDP port {port}"),
+            String::new(),
+        ],
+        machines.lines(&[], "no machine has a subnet"),
+        vec![String::new()],
+        addresses.lines(
+            &[3],
+            r#"no addresses; add "networks": [{"mode": "container", "name": "gantry"}] to an app"#,
+        ),
+    ]
+    .concat()
+}

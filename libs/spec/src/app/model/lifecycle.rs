@@ -1,0 +1,46 @@
+//! How many tasks an app has over time: `autoscale`, and `restart`. `fields` describes each field.
+
+use serde::{Deserialize, Serialize};
+
+use super::is_default;
+
+/// The bounds of `instances`, and the load that each instance should have. At least one target is set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Autoscale {
+    pub min: u32,
+    pub max: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cpu_percent: Option<u32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mem_percent: Option<u32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub requests_per_second: Option<u32>,
+}
+
+/// Whether a task that has failed is started again. One that has succeeded never is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum RestartPolicy {
+    #[default]
+    Never,
+    OnFailure,
+}
+
+/// What follows when a task of an app exits by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppRestart {
+    pub policy: RestartPolicy,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub attempts: Option<u32>,
+}
+
+impl AppRestart {
+    /// Returns how many restarts each instance may have.
+    pub fn restarts_max(self) -> u32 {
+        match self.policy {
+            RestartPolicy::Never => 0,
+            RestartPolicy::OnFailure => self.attempts.unwrap_or(u32::MAX),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Rules about `autoscale`, `restart` and `runToCompletion`.
+
+use super::{Findings, ValidationInput};
+use crate::app::model::{Autoscale, RestartPolicy};
+
+pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
+    let app = subject.app;
+    app.autoscale.into_iter().for_each(|bounds| autoscale(subject, bounds, found));
+    let message = "needs the field restart, since a task that is always started again never completes";
+    found.require(app.run_to_completion != Some(true) || app.restart.is_some(), "/runToCompletion", message);
+    let Some(restart) = app.restart else { return };
+    let has_attempts = restart.attempts.is_some() && restart.policy == RestartPolicy::Never;
+    found.require(!has_attempts, "/restart/attempts", "is only for the policy ON_FAILURE");
+    for (name, is_set) in [
+        ("perAgent", app.per_agent == Some(true)),
+        ("indexed", app.indexed == Some(true)),
+        ("restartTogether", app.restart_together == Some(true)),
+        ("autoscale", app.autoscale.is_some()),
+    ] {
+        found.require(
+            !is_set,
+            "/restart",
+            format!("cannot be combined with {name}, whose tasks always restart"),
+        );
+    }
+}
+
+fn autoscale(subject: ValidationInput<'_>, bounds: Autoscale, found: &mut Findings) {
+    let (app, Autoscale { min, max, cpu_percent, mem_percent, requests_per_second }) = (subject.app, bounds);
+    found.require(min <= max, "/autoscale/max", format!("must be at least min, which is {min}"));
+    let message = "needs at least one of cpuPercent, memPercent and requestsPerSecond";
+    found.require(cpu_percent.or(mem_percent).or(requests_per_second).is_some(), "/autoscale", message);
+    for (name, target, field, reserved) in
+        [("cpuPercent", cpu_percent, "cpus", app.cpus), ("memPercent", mem_percent, "mem", app.mem)]
+    {
+        let message = format!("is a share of {field}, which must then be above 0");
+        found.require(target.is_none() || reserved != Some(0.0), format!("/autoscale/{name}"), message);
+    }
+    let has_volumes = app.has_persistent_volumes() || app.has_external_volumes() || app.has_shared_volumes();
+    found.require(
+        !has_volumes,
+        "/autoscale",
+        "cannot be combined with persistent, external or shared volumes",
+    );
+    let message = "cannot be combined with perAgent, which has one instance on each agent";
+    found.require(app.per_agent != Some(true), "/autoscale", message);
+}

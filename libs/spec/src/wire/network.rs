@@ -1,0 +1,192 @@
+//! The cluster network between the leader and the agents: its addresses, the table that agents follow, and their reports. Tables
+//! and reports travel as JSON, so a new field needs a default.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+
+pub use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+/// The pools that are tried unless the operator names one. The second is reserved for tests of networks (RFC 2544).
+pub const DEFAULT_POOLS: [Ipv4Net; 2] = [
+    Ipv4Net::new_assert(Ipv4Addr::new(10, 208, 0, 0), 12),
+    Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15),
+];
+/// The UDP port of the tunnels by default. It is not WireGuard's usual one, which a VPN of the machine may have.
+pub const DEFAULT_TUNNEL_PORT: u16 = 51_830;
+/// The prefix length of a machine's subnet, which has room for the 500 tasks of an agent.
+pub const SUBNET_PREFIX: u8 = 23;
+
+/// A WireGuard public key.
+pub type TunnelKey = [u8; 32];
+
+/// What the operator has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkSettings {
+    /// All addresses: the subnets of machines, and in the last sixteenth those of apps and services.
+    pub pool: Ipv4Net,
+    /// The UDP port of the tunnels.
+    pub port: u16,
+}
+
+impl NetworkSettings {
+    /// Checks that the pool is a usable range of addresses, and that there is a port.
+    pub fn check(&self) -> Result<(), String> {
+        let Self { pool, port } = *self;
+        let first_byte = pool.network().octets()[0];
+        if !(8..=20).contains(&pool.prefix_len()) {
+            Err(format!("the pool {pool} must have a prefix length from 8 to 20"))
+        } else if pool != pool.trunc() {
+            Err(format!("the pool {pool} does not begin at its first address: write {}", pool.trunc()))
+        } else if matches!(first_byte, 0 | 127 | 224..) {
+            Err(format!("the pool {pool} has addresses that are not routed"))
+        } else if port == 0 {
+            Err("the port of the tunnels cannot be 0".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the range of the addresses of apps and services.
+    pub fn services(&self) -> Ipv4Net {
+        Ipv4Net::new_assert(self.pool.broadcast(), self.pool.prefix_len().min(28) + 4).trunc()
+    }
+
+    /// Returns the subnets that machines can get.
+    pub fn subnets(&self) -> impl Iterator<Item = Ipv4Net> + use<> {
+        let services = self.services();
+        let all = self.pool.subnets(SUBNET_PREFIX).into_iter().flatten();
+        all.take_while(move |subnet| subnet.broadcast() < services.network())
+    }
+
+    /// Returns the first of these routes that has addresses of the pool.
+    pub fn overlap(&self, routes: &[Ipv4Net]) -> Option<Ipv4Net> {
+        routes.iter().copied().find(|route| self.pool.contains(route) || route.contains(&self.pool))
+    }
+}
+
+/// Returns the address that a machine has in its subnet.
+pub fn machine_address(subnet: Ipv4Net) -> Ipv4Addr {
+    Ipv4Addr::from(u32::from(subnet.network()) + 1)
+}
+
+/// Everything that an agent needs for the network. The leader sends `null` while the network is not enabled.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkTable {
+    /// The id of the cluster.
+    pub cluster: Uuid,
+    /// The pool and the port.
+    pub settings: NetworkSettings,
+    /// The machines that have a subnet.
+    pub machines: Vec<NetworkMachine>,
+    /// The containers on the network, by their addresses.
+    pub containers: BTreeMap<Ipv4Addr, NetworkContainer>,
+    /// The apps on the network. If two of a group have the same name, it means the first.
+    pub apps: Vec<AppAddress>,
+    /// The addresses of `VIP_n` labels.
+    pub services: Vec<ServiceAddress>,
+}
+
+/// One end of the tunnels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkMachine {
+    /// Its key, by which it also finds itself in the table.
+    pub key: TunnelKey,
+    /// Where others reach it.
+    pub endpoint: SocketAddr,
+    /// The addresses of its containers.
+    pub subnet: Ipv4Net,
+}
+
+/// Whom a container belongs to, and who may connect to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkContainer {
+    /// Its top-level group.
+    pub group: String,
+    /// The other top-level groups that its policy lets in; `*` stands for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reachable_from: Vec<String>,
+}
+
+/// The lasting address of an app, for all ports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppAddress {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The top-level group in which the names are known.
+    pub group: String,
+    /// The short names.
+    pub names: Vec<String>,
+    /// The containers that get the connections.
+    pub backends: Vec<Ipv4Addr>,
+}
+
+/// The address of a name in `VIP_n` labels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceAddress {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The name, without the domain.
+    pub name: String,
+    /// The tasks that get the connections to each TCP port.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tcp: BTreeMap<u16, Vec<SocketAddrV4>>,
+    /// The same for UDP.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub udp: BTreeMap<u16, Vec<SocketAddrV4>>,
+}
+
+/// What an agent says of its machine. Its problems are in [`MachineConditions::network`](super::MachineConditions::network).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkReport {
+    /// Its key, if it asks for a subnet. Of several agents on a machine only one does.
+    pub key: Option<TunnelKey>,
+    /// The networks that the machine has routes to, which the pool must avoid.
+    pub routes: Vec<Ipv4Net>,
+    /// Whether it has set up the network.
+    pub is_ready: bool,
+    /// Whether its tunnel is the kernel's; `None` while it has none.
+    pub has_kernel_tunnel: Option<bool>,
+}
+
+/// How well one machine reaches another through the tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reachability {
+    /// Packets of the full size pass.
+    Reached,
+    /// Only small packets pass.
+    OnlySmallPackets,
+    /// Nothing passes.
+    Unreached,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(pool: &str) -> NetworkSettings {
+        NetworkSettings { pool: pool.parse().unwrap(), port: DEFAULT_TUNNEL_PORT }
+    }
+
+    #[test]
+    fn subnets_and_service_addresses_divide_the_pool() {
+        for (pool, services, subnets) in
+            [("10.208.0.0/12", "10.223.0.0/16", 1920), ("192.168.16.0/20", "192.168.31.0/24", 7)]
+        {
+            let settings = settings(pool);
+            assert_eq!((settings.check(), settings.services().to_string()), (Ok(()), services.to_owned()));
+            assert_eq!(settings.subnets().count(), subnets);
+        }
+    }
+
+    #[test]
+    fn a_pool_is_refused_if_it_is_unusable_or_overlaps_a_route() {
+        for pool in ["10.0.0.0/24", "10.0.0.0/7", "10.208.0.1/12", "127.0.0.0/8", "224.0.0.0/8"] {
+            assert!(settings(pool).check().is_err(), "{pool}");
+        }
+        let overlaps = |route: &str| settings("10.208.0.0/12").overlap(&[route.parse().unwrap()]).is_some();
+        assert!(overlaps("10.0.0.0/8") && overlaps("10.210.1.0/24") && !overlaps("10.0.0.0/16"));
+    }
+}

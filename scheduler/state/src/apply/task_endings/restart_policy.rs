@@ -1,0 +1,61 @@
+//! Decides whether an instance whose task has exited gets another one, if its app has the field `restart`.
+
+use spec::protocol::TaskState;
+
+use super::Ending;
+use crate::apply::ApplyContext;
+use crate::model::{AppPhase, Deployment, Goal, Task, TaskInputs};
+
+/// What the end of a task means for its instance.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum InstanceFate {
+    GoesOn,
+    Succeeded,
+    Failed,
+}
+
+impl ApplyContext<'_> {
+    /// Counts the exit of a task. Ends that its program has not chosen, such as kills and failed launches, never finish an instance.
+    pub(super) fn count_exit(&mut self, task: &Task, ending: &Ending) -> InstanceFate {
+        let has_exited = task.goal == Goal::Running
+            && task.fills_instance()
+            && ending.exit.is_some()
+            && !ending.unhealthy
+            && matches!(ending.state, TaskState::Finished | TaskState::Failed);
+        let Some(restart) = task.app.restart.filter(|_| has_exited) else { return InstanceFate::GoesOn };
+        let (config, now) = (task.app.config_version(), self.state.now);
+        let Some(entry) = self.entry_of(&task.id).filter(|entry| !entry.is_removed) else {
+            return InstanceFate::GoesOn;
+        };
+        let mut inputs = entry.inputs_of(config).cloned().unwrap_or_else(|| TaskInputs::new(config, now));
+        let counts = &mut inputs.finished;
+        let (count, fate) = match ending.state {
+            TaskState::Finished => (&mut counts.succeeded, InstanceFate::Succeeded),
+            _ if counts.retried < restart.restarts_max().saturating_mul(task.app.instances) => {
+                (&mut counts.retried, InstanceFate::GoesOn)
+            }
+            _ => (&mut counts.failed, InstanceFate::Failed),
+        };
+        *count = count.saturating_add(1);
+        entry.put_inputs(inputs);
+        fate
+    }
+
+    /// Follows the end of an instance, after its failure was recorded. A deployment that waits for a failed one is stopped.
+    pub(super) fn finish_instance(&mut self, task: &Task, fate: InstanceFate) {
+        let Some(entry) = self.state.app_of(&task.id).filter(|entry| !task.is_outdated(&entry.app)).cloned()
+        else {
+            return;
+        };
+        let id = &entry.app.id;
+        match (fate, self.state.phase(id)) {
+            (InstanceFate::Failed, AppPhase::Changing(_, deployment)) if !deployment.is_stopped() => {
+                let stopped =
+                    Deployment { failure: entry.failures.last().cloned(), ..Deployment::clone(deployment) };
+                self.stop_deployment(id, stopped);
+            }
+            (InstanceFate::Succeeded, _) if entry.has_succeeded() => self.clear_delay(id),
+            _ => {}
+        }
+    }
+}

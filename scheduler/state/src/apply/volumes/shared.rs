@@ -1,0 +1,89 @@
+//! Creates shared volumes with the first task that mounts them, notes when they have data, and deletes them.
+
+use std::sync::Arc;
+
+use spec::ids::{AppId, GroupId, InstanceId, TaskId};
+use spec::resources::Resources;
+use spec::volumes::VolumeKey;
+
+use crate::apply::ApplyContext;
+use crate::model::{Task, VolumeClaim, VolumeCopies, VolumeRefusal};
+
+impl ApplyContext<'_> {
+    /// Creates the missing shared volumes of a task that is about to be added, on its agent. Returns whether there were any.
+    pub(in crate::apply) fn claim_shared_volumes(&mut self, task: &Task) -> bool {
+        let mut ids = task.app.shared_volume_ids();
+        ids.retain(|id| self.state.shared_claim(id).is_none());
+        for id in &ids {
+            // Tokens of the group see what is at a path in it.
+            let path = GroupId::of_app(&task.app.id).join("volume").ok();
+            let owner =
+                path.and_then(|path| AppId::parse(path.as_str()).ok()).unwrap_or_else(|| task.app.id.clone());
+            let instance = InstanceId { owner: owner.into(), uuid: self.ids.generate() };
+            // An agent that still deletes an earlier volume of this name leaves the new one alone.
+            let key = VolumeKey { member: instance.uuid.to_string(), ..VolumeKey::first_of_shared(id) };
+            self.state.insert_claim(VolumeClaim {
+                task: TaskId { instance, incarnation: 1 },
+                agent: task.agent.clone(),
+                reserved: Resources::default(),
+                has_data: false,
+                used_at: task.staged_at,
+                is_released: false,
+                index: 0,
+                job_key: Some(Arc::new(key)),
+                copies: VolumeCopies::default(),
+            });
+        }
+        !ids.is_empty()
+    }
+
+    /// Notes that a task has run with its shared volumes.
+    pub(in crate::apply) fn use_shared_volumes(&mut self, task: &Task) {
+        for claim in self.mounted_claims(task).into_iter().filter(|claim| !claim.has_data) {
+            self.replace_claim(VolumeClaim { has_data: true, ..claim });
+        }
+    }
+
+    /// Follows the removal of a task. Volumes with which no task has run are given up, since another agent may do better.
+    pub(super) fn leave_shared_volumes(&mut self, task: &Task, has_run: bool) {
+        for mut claim in self.mounted_claims(task) {
+            claim.has_data |= has_run;
+            let is_busy = claim.copies.transfer.is_some();
+            claim.copies.stopped_incarnation.take_if(|_| !is_busy);
+            if claim.has_data || is_busy || !self.state.tasks_with_volumes(&claim).is_empty() {
+                self.replace_claim(claim);
+            } else {
+                self.release_volumes(&claim.key());
+            }
+        }
+    }
+
+    /// Deletes a shared volume. Its agent does so once the last task with it has ended.
+    pub(in crate::apply) fn delete_shared_volume(
+        &mut self,
+        claim: &VolumeClaim,
+    ) -> Result<(), VolumeRefusal> {
+        let id = claim.shared_id().ok_or(VolumeRefusal::NotShared)?;
+        if let Some(transfer) = &claim.copies.transfer {
+            return Err(VolumeRefusal::Busy(transfer.kind));
+        }
+        // Until a deployment is complete, an app may go back to the definition before.
+        let group = claim.task.app().map_or_else(GroupId::root, GroupId::of_app);
+        let user = self.state.apps_in(group.as_str()).find(|entry| {
+            [Some(&entry.app), entry.stable_definition()]
+                .into_iter()
+                .flatten()
+                .any(|app| app.shared_volume_ids().contains(id))
+        });
+        if let Some(entry) = user {
+            return Err(VolumeRefusal::Mounted(entry.app.id.clone()));
+        }
+        self.release_volumes(&claim.key());
+        Ok(())
+    }
+
+    fn mounted_claims(&self, task: &Task) -> Vec<VolumeClaim> {
+        let claims = self.state.shared_claims(&task.app).filter(|claim| claim.is_mounted_by(task));
+        claims.map(|claim| VolumeClaim::clone(claim)).collect()
+    }
+}

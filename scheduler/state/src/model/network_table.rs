@@ -1,0 +1,131 @@
+//! Derives from the state the table of the cluster network: its machines, its containers, and the tasks behind each address.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+
+use spec::app::{App, Protocol};
+use spec::cluster_network::{ServiceLabel, top_level_group};
+use spec::ids::AppId;
+use spec::network::{AppAddress, NetworkContainer, NetworkMachine, NetworkTable, ServiceAddress};
+use spec::task_ports::task_ports;
+
+use super::{AddressName, ClusterNetwork, Condition, Goal, State, Task};
+
+impl ClusterNetwork {
+    /// Returns the address of a task on the network. A Docker network with one of its names has other addresses.
+    pub fn address_of(&self, task: &Task) -> Option<Ipv4Addr> {
+        let address = task.addresses.iter().copied().find_map(ipv4)?;
+        (task.app.cluster_network().is_some() && self.settings.pool.contains(&address)).then_some(address)
+    }
+}
+
+fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+    if let IpAddr::V4(address) = address { Some(address) } else { None }
+}
+
+impl State {
+    /// Returns the table that agents follow; `None` while the network is not enabled.
+    pub fn network_table(&self) -> Option<NetworkTable> {
+        let network = self.network.as_deref()?;
+        let machines = network.members.iter().filter_map(|(id, member)| {
+            let agent = self.agents.get(id).filter(|agent| !self.is_revoked(&agent.info))?;
+            let endpoint = SocketAddr::new(agent.info.ip, network.settings.port);
+            Some(NetworkMachine { key: member.key, endpoint, subnet: member.subnet })
+        });
+        let (mut apps, mut services) = (Vec::new(), BTreeMap::new());
+        for app in self.definitions() {
+            apps.extend(self.app_address(network, app).map(|address| (app.id.as_str(), address)));
+            self.add_service_backends(network, app, &mut services);
+        }
+        // Of two apps with the same name, the one that is nearer to the top-level group has it.
+        apps.sort_by_key(|(id, _)| id.matches('/').count());
+        Some(NetworkTable {
+            cluster: self.cluster_id,
+            settings: network.settings,
+            machines: machines.collect(),
+            containers: self.network_containers(network),
+            apps: apps.into_iter().map(|(_, address)| address).collect(),
+            services: services.into_values().collect(),
+        })
+    }
+
+    fn network_containers(&self, network: &ClusterNetwork) -> BTreeMap<Ipv4Addr, NetworkContainer> {
+        let mut tasks: Vec<_> =
+            self.tasks.values().filter_map(|task| Some((network.address_of(task)?, task))).collect();
+        // Docker gives an address to the next container before the end of the last one is reported.
+        tasks.sort_by_key(|(_, task)| task.staged_at);
+        let mut of_apps: BTreeMap<&AppId, NetworkContainer> = BTreeMap::new();
+        let containers = tasks.into_iter().map(|(address, task)| {
+            let container = of_apps.entry(&task.app.id).or_insert_with(|| NetworkContainer {
+                group: top_level_group(&task.app.id).to_owned(),
+                reachable_from: self.whole_policy_of(&task.app.id).reachable_from.unwrap_or_default(),
+            });
+            (address, container.clone())
+        });
+        containers.collect()
+    }
+
+    /// While no task is ready, those that run get the connections: programs call themselves and each other as they start.
+    fn app_address(&self, network: &ClusterNetwork, app: &App) -> Option<AppAddress> {
+        app.cluster_network()?;
+        let address = network.address_for(&app.id, &AddressName::App(app.id.clone()))?;
+        let mut tasks = self.serving_tasks(&app.id);
+        if tasks.is_empty() {
+            let runs = |task: &&Task| task.goal == Goal::Running && task.condition == Condition::Running;
+            tasks = self.tasks_of(&app.id).map(|task| &**task).filter(runs).collect();
+        }
+        let backends = tasks.into_iter().filter_map(|task| network.address_of(task)).collect();
+        Some(AppAddress {
+            address,
+            group: top_level_group(&app.id).to_owned(),
+            names: app.short_names(),
+            backends,
+        })
+    }
+
+    fn add_service_backends(
+        &self,
+        network: &ClusterNetwork,
+        app: &App,
+        services: &mut BTreeMap<String, ServiceAddress>,
+    ) {
+        let mut names = Vec::new();
+        for ServiceLabel { name, .. } in app.service_labels() {
+            if let Some(address) = network.address_for(&app.id, &AddressName::Service(name.clone())) {
+                let (tcp, udp) = Default::default();
+                services.entry(name.clone()).or_insert(ServiceAddress {
+                    address,
+                    name: name.clone(),
+                    tcp,
+                    udp,
+                });
+                names.push(name);
+            }
+        }
+        if names.is_empty() {
+            return;
+        }
+        for task in self.serving_tasks(&app.id) {
+            let machine = self.agents.get(&task.agent).and_then(|agent| ipv4(agent.info.ip));
+            // The task may run an earlier definition, with other ports.
+            for port in task_ports(&task.id, &task.app, &task.host_ports) {
+                let backend = match (network.address_of(task), port.host) {
+                    (Some(own), _) => Some(SocketAddrV4::new(own, port.declared_port())),
+                    (None, Some(host_port)) => machine.map(|ip| SocketAddrV4::new(ip, host_port)),
+                    (None, None) => None,
+                };
+                for label in ServiceLabel::of(&port.declared).filter(|label| names.contains(&label.name)) {
+                    let Some((service, backend)) = services.get_mut(&label.name).zip(backend) else {
+                        continue;
+                    };
+                    if port.declared.protocol != Protocol::Udp {
+                        service.tcp.entry(label.port).or_default().push(backend);
+                    }
+                    if port.declared.protocol != Protocol::Tcp {
+                        service.udp.entry(label.port).or_default().push(backend);
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Shared volumes: they belong to a group, any of its apps may mount them, and they stay until somebody deletes them.
+//!
+//! Each has a claim that reserves nothing. Its `task` is an id of its own that no task has, its `job_key` is its key, and its
+//! `used_at` is the time of its creation. So it is stored, shown, guarded and copied like the volumes of an instance.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use spec::app::App;
+use spec::ids::{AgentId, GroupId};
+use spec::volumes::VolumeKey;
+
+use super::VolumeClaim;
+use crate::feasibility::{Requirement, RequirementKind, Requirements};
+use crate::model::{AppEntry, State, Task};
+
+impl VolumeClaim {
+    /// Returns the id of the shared volume, such as `/shop/db_data`, if this is the claim of one.
+    pub fn shared_id(&self) -> Option<&str> {
+        self.job_key.as_ref()?.shared_id()
+    }
+
+    /// Whether a task mounts this shared volume, and not an earlier one of the same name.
+    pub fn is_mounted_by(&self, task: &Task) -> bool {
+        let mounts = |id: &str| task.app.shared_volume_ids().contains(id);
+        task.agent == self.agent && task.staged_at >= self.used_at && self.shared_id().is_some_and(mounts)
+    }
+}
+
+impl State {
+    /// Returns the claim of the shared volume with this id.
+    pub fn shared_claim(&self, id: &str) -> Option<&Arc<VolumeClaim>> {
+        let (_, claim) = self.volumes.range(VolumeKey::first_of_shared(id)..).next()?;
+        (claim.shared_id() == Some(id)).then_some(claim)
+    }
+
+    /// Returns the claims of those shared volumes of a definition that exist.
+    pub fn shared_claims(&self, app: &App) -> impl Iterator<Item = &Arc<VolumeClaim>> + use<'_> {
+        app.shared_volume_ids().into_iter().filter_map(|id| self.shared_claim(&id))
+    }
+
+    /// Returns the tasks that use the volumes of a claim, of whatever kind.
+    pub fn tasks_with_volumes(&self, claim: &VolumeClaim) -> Vec<&Arc<Task>> {
+        match claim.shared_id() {
+            Some(_) => self.tasks_on(&claim.agent).filter(|task| claim.is_mounted_by(task)).collect(),
+            None => self.tasks.get(&claim.task).into_iter().collect(),
+        }
+    }
+
+    /// Returns the apps whose definitions mount a shared volume; none for other claims.
+    pub fn apps_sharing(&self, claim: &VolumeClaim) -> Vec<&Arc<AppEntry>> {
+        let Some((id, app)) = claim.shared_id().zip(claim.task.app()) else { return Vec::new() };
+        let apps = self.apps_in(GroupId::of_app(app).as_str());
+        apps.filter(|entry| entry.app.shared_volume_ids().contains(id)).collect()
+    }
+
+    /// Whether the volumes of a claim have tasks, all of these pass `is_well`, and none has failed and waits for its restart.
+    pub fn has_working_tasks(&self, claim: &VolumeClaim, is_well: impl Fn(&Task) -> bool) -> bool {
+        let tasks = self.tasks_with_volumes(claim);
+        let is_complete =
+            |entry: &&Arc<AppEntry>| entry.pending_restarts.is_empty() && entry.finished().failed == 0;
+        !tasks.is_empty()
+            && tasks.iter().all(|task| is_well(task))
+            && self.apps_sharing(claim).iter().all(is_complete)
+    }
+
+    /// Returns the other apps that have to run on the machine of this one, and the volumes of all of them.
+    fn connected_to(&self, app: &App) -> (Vec<&App>, BTreeSet<String>) {
+        let apps = self.apps_in(GroupId::of_app(&app.id).as_str()).map(|entry| &*entry.app);
+        let others = apps.filter(|other| other.id != app.id && !other.shared_volumes.is_empty());
+        let mut left: Vec<_> = others.map(|other| (other, other.shared_volume_ids())).collect();
+        let (mut connected, mut ids) = (Vec::new(), app.shared_volume_ids());
+        while let Some(at) = left.iter().position(|(_, theirs)| !theirs.is_disjoint(&ids)) {
+            let (other, theirs) = left.swap_remove(at);
+            connected.push(other);
+            ids.extend(theirs);
+        }
+        (connected, ids)
+    }
+
+    /// Adds what its shared volumes require of the agent of a task.
+    pub(crate) fn require_shared_volumes(&self, app: &App, requirements: &mut Requirements) {
+        let mut claims: Vec<_> = self.shared_claims(app).collect();
+        requirements.ignores_cordon = claims.iter().any(|claim| claim.copies.stopped_incarnation.is_some());
+        if claims.iter().any(|claim| claim.is_held()) {
+            requirements.of_agent.push(RequirementKind::HeldData.into());
+        }
+        if claims.is_empty() {
+            // This task decides where all the others run.
+            let (apps, ids) = self.connected_to(app);
+            claims.extend(ids.iter().find_map(|id| self.shared_claim(id)));
+            let theirs = apps
+                .into_iter()
+                .filter(|_| claims.is_empty())
+                .flat_map(|it| Requirement::all_of(it.template()));
+            let is_of_machine = |it: &Requirement| matches!(it.kind, RequirementKind::Attribute(_));
+            requirements.of_agent.extend(theirs.filter(is_of_machine));
+        }
+        for agent in claims.iter().map(|claim| &claim.agent).collect::<BTreeSet<&AgentId>>() {
+            let hostname = self.agents.get(agent).map_or(agent.as_str(), |agent| &agent.info.hostname);
+            requirements.of_agent.push(Requirement::data_on(agent, hostname));
+        }
+    }
+
+    /// Returns another volume that an app mounts together with this shared one, and that is on the same agent.
+    pub(crate) fn volume_beside(&self, claim: &VolumeClaim) -> Option<&str> {
+        let mut others =
+            self.apps_sharing(claim).into_iter().flat_map(|entry| self.shared_claims(&entry.app));
+        others.find(|other| other.task != claim.task && other.agent == claim.agent)?.shared_id()
+    }
+}

@@ -1,0 +1,71 @@
+//! The subnets and addresses of the cluster network, and its table.
+
+use std::collections::BTreeMap;
+
+use spec::network::{DEFAULT_POOLS, NetworkSettings};
+
+use super::*;
+
+const SETTINGS: NetworkSettings = NetworkSettings { pool: DEFAULT_POOLS[0], port: 1 };
+
+fn with_service(id: &str, label: &str) -> App {
+    app(id, json!({"portDefinitions": [{"port": 0, "labels": {"VIP_0": label}}]}))
+}
+
+/// Assigns what the leader would, with one key for each agent.
+fn assign(test: &mut TestState) {
+    let keys: BTreeMap<_, _> = test.state.agents.keys().cloned().zip((1..).map(|n| [n; 32])).collect();
+    while let Some(update) = test.state.network_update(&keys) {
+        test.run(Command::Network(NetworkCommand::Update(update)));
+    }
+}
+
+/// Leaves a network with machines and an address in the state.
+pub(super) fn use_network(test: &mut TestState) {
+    assert_eq!(test.run(Command::Network(NetworkCommand::Enable(SETTINGS))), Outcome::Done);
+    test.deploy(vec![with_service("/vip/db", "/db:5432")]);
+    assign(test);
+}
+
+fn service(test: &TestState) -> (String, Vec<u16>) {
+    let service = test.state.network_table().unwrap().services.pop().unwrap();
+    (service.address.to_string(), service.tcp.into_values().flatten().map(|it| it.port()).collect())
+}
+
+#[test]
+fn a_service_address_has_the_serving_tasks_of_the_group_that_asked_first() {
+    let mut test = TestState::new(2);
+    use_network(&mut test);
+    test.deploy(vec![with_service("/other/db", "db:5432")]);
+    assign(&mut test);
+    let tasks = [test.place("/vip/db", 0, &[31_000]), test.place("/other/db", 1, &[31_001])].concat();
+    assert_eq!(service(&test), ("10.223.0.1".to_owned(), vec![]));
+    tasks.iter().for_each(|task| test.report_state(task, TaskState::Running));
+    assert_eq!(service(&test), ("10.223.0.1".to_owned(), vec![31_000]));
+
+    // Clients that remember the address must not reach the other group.
+    test.remove("/vip/db");
+    assign(&mut test);
+    assert_eq!(service(&test), ("10.223.0.2".to_owned(), vec![31_001]));
+}
+
+#[test]
+fn a_lost_agent_keeps_its_subnet_until_it_is_forgotten() {
+    let mut test = TestState::new(2);
+    use_network(&mut test);
+    let subnets = |test: &TestState| -> Vec<String> {
+        test.state.network_table().unwrap().machines.iter().map(|it| it.subnet.to_string()).collect()
+    };
+    let id = test.state.agents.keys().next().unwrap().clone();
+    test.run(Command::MarkAgentLost { id: id.clone() });
+    assert_eq!(subnets(&test), ["10.208.0.0/23", "10.208.2.0/23"]);
+    test.run(Command::ForgetAgent { id });
+    assert_eq!(subnets(&test), ["10.208.2.0/23"]);
+    assert_eq!(State::restore(test.state.snapshot()).unwrap().network, test.state.network);
+
+    let other = NetworkCommand::Enable(NetworkSettings { pool: DEFAULT_POOLS[1], ..SETTINGS });
+    assert_eq!(
+        test.run(Command::Network(other)),
+        Outcome::Refused(NetworkRefusal::OtherPool(SETTINGS.pool).into())
+    );
+}

@@ -1,0 +1,174 @@
+//! The network between machines that have a Docker Engine each.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use gantry_tests::in_namespace;
+use gantry_tests::machines::{MACHINES, SeparateMachines};
+use harness::{Daemon, wait_until};
+
+use super::*;
+
+fn on(host: &str, mut app: Value) -> Value {
+    app["constraints"] = json!([["hostname", "IS", host]]);
+    app
+}
+
+fn shell(cluster: &SeparateMachines, machine: usize, script: &str) -> anyhow::Result<String> {
+    output(cluster.machines[machine].command("sh").args(["-ec", script]))
+}
+
+fn ask(cluster: &SeparateMachines, from: &str, address: &str) -> anyhow::Result<String> {
+    answering(cluster.run(&["exec", from, "--", "peer", "ask", address]))
+}
+
+/// Starts the cluster, and gives it the image.
+fn start(cluster: &mut SeparateMachines) -> anyhow::Result<()> {
+    cluster.start()?;
+    build_image(&[])?;
+    cluster.run(&["images", "push", IMAGE]).map(drop)
+}
+
+#[test]
+fn groups_reach_only_their_own_containers_through_tunnels_that_repair_themselves() -> anyhow::Result<()> {
+    harness::packages::ensure_programs(&[("tcpdump", "tcpdump")])?;
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        for (index, name) in MACHINES.iter().enumerate() {
+            shell(&cluster, index, "ip link set eth0 mtu 1400; iptables -P FORWARD DROP")?;
+            output(Command::new("ip").args(["link", "set", &format!("to-{name}"), "mtu", "1400"]))?;
+        }
+        start(&mut cluster)?;
+        let refusal = cluster.run(&["network", "enable", "--pool", "10.96.0.0/12"]).unwrap_err().to_string();
+        assert!(refusal.contains("overlaps the route to 10.99.0.0/24"), "{refusal}");
+        assert_eq!(cluster.run(&["network", "enable"])?.matches(" ready").count(), 3);
+
+        let mut checked = on("m2", server("/shop/db"));
+        checked["healthChecks"] = json!([{"protocol": "MESOS_TCP", "port": 5432, "intervalSeconds": 1}]);
+        let apps = [
+            checked,
+            on("m1", server("/shop/web")),
+            on("m2", server("/blog/db")),
+            on("m3", server("/blog/web")),
+        ];
+        deploy(&cluster, &apps)?;
+        let (capture, log) = (scratch.join("capture"), scratch.join("tcpdump.log"));
+        let mut tcpdump = Command::new("tcpdump");
+        // The masters of this cluster have no TLS, and pass on what `exec` prints.
+        tcpdump.args(["-i", "to-m2", "--immediate-mode", "-U", "-Z", "root", "-w"]).arg(&capture);
+        let mut tcpdump = Daemon::start(tcpdump.arg("not (tcp port 5050 or tcp port 8080)"), &log)?;
+        tcpdump.wait_until("the capture", || Ok(fs::metadata(&capture)?))?;
+        assert_eq!(wait_until("db", || ask(&cluster, "/shop/web", "db:5432"))?, "/shop/db");
+        assert_eq!(wait_until("db", || ask(&cluster, "/blog/web", "db:5432"))?, "/blog/db");
+        tcpdump.stop()?;
+        let captured = fs::read(&capture)?;
+        assert!(captured.len() > 1000 && !String::from_utf8_lossy(&captured).contains("/shop/db"));
+        cluster.run(&["exec", "/shop/web", "--", "peer", "ask", "db:5432", "100000000"])?;
+
+        let own = cluster.app("/blog/db")?["tasks"][0]["ipAddresses"][0]["ipAddress"].clone();
+        let blog = [address_of(&cluster, "/blog/db")?, own.as_str().context("no address")?.to_owned()];
+        // This test's own namespace is a host on the machines' link.
+        output(Command::new("ip").args([
+            "route",
+            "add",
+            "10.208.0.0/12",
+            "via",
+            &cluster.machines[1].ip.to_string(),
+        ]))?;
+        for address in blog.map(|address| format!("{address}:5432")) {
+            assert_eq!(ask(&cluster, "/blog/web", &address)?, "/blog/db");
+            assert!(
+                ask(&cluster, "/shop/web", &address).is_err() && ask(&cluster, "/shop/db", &address).is_err()
+            );
+            assert!(output(Command::new(programs_dir()?.join("peer")).args(["ask", &address])).is_err());
+        }
+
+        shell(&cluster, 1, "nft flush ruleset; iptables -P FORWARD DROP; ip link delete gantry-wg")?;
+        wait_until("the repair", || ask(&cluster, "/shop/web", "db:5432"))?;
+        cluster.machines[0].restart_engine()?;
+        wait_until("a container after Docker's restart", || ask(&cluster, "/shop/web", "db:5432"))?;
+
+        assert!(cluster.run(&["network", "check"])?.contains("all 3 machines"));
+        shell(&cluster, 2, "iptables -I INPUT -s 10.99.0.10 -p udp --dport 51830 -j DROP")?;
+        let blocked = cluster.run(&["network", "check"]).unwrap_err().to_string();
+        assert!(blocked.contains("allow UDP port 51830") && !blocked.contains("m2"), "{blocked}");
+
+        let (peer, db) = (programs_dir()?.join("peer"), address_of(&cluster, "/shop/db")?);
+        let from_m3 =
+            |cluster: &SeparateMachines| shell(cluster, 2, &format!("{} ask {db}:5432", peer.display()));
+        from_m3(&cluster)?;
+        cluster.machines[2].agent = None;
+        cluster.request_ok("DELETE", "/v2/apps/blog/web", &Value::Null)?;
+        wait_until("the removal of m3", || cluster.run(&["agents", "remove", "m3"]))?;
+        wait_for("m3 to lose its access", || Ok(from_m3(&cluster).is_err()))?;
+        cluster.start_agent(2)?;
+
+        cluster.remove_all()?;
+        cluster.run(&["network", "disable"])?;
+        cluster.machines.iter().try_for_each(|machine| {
+            wait_until("a clean machine", || {
+                let left = traces(machine.command("sh"))?;
+                ensure!(left.is_empty(), left);
+                Ok(())
+            })
+        })
+    })
+}
+
+#[test]
+fn a_service_address_fails_no_connection_in_an_update_or_without_agents_and_masters() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        start(&mut cluster)?;
+        let mut api = service("/api", "api")?;
+        api["instances"] = json!(2);
+        fs::write(scratch.join("api.json"), api.to_string())?;
+        assert!(cluster.run(&["deploy", "api.json"])?.contains("clusterctl network enable"));
+        assert_eq!(traces(cluster.machines[0].command("sh"))?, "");
+        cluster.run(&["network", "enable"])?;
+
+        // A task of each network mode calls all of them, also itself.
+        let mapping =
+            |name: &str| json!([{"containerPort": 5432, "labels": {"VIP_0": format!("/{name}:80")}}]);
+        let (mut private, mut bridged) = (on("m1", server("/private")), on("m2", server("/bridged")));
+        (private["container"]["portMappings"], bridged["container"]["portMappings"]) =
+            (mapping("private"), mapping("bridged"));
+        bridged["networks"] = json!([{"mode": "container/bridge"}]);
+        deploy(&cluster, &[private, bridged])?;
+        let peer = programs_dir()?.join("peer").display().to_string();
+        for name in ["api", "private", "bridged"] {
+            for (from, peer) in [("/api", &*peer), ("/private", "peer"), ("/bridged", "peer")] {
+                let address = format!("{name}.{DOMAIN}:80");
+                let ask = || answering(cluster.run(&["exec", from, "--", peer, "ask", &address]));
+                assert_eq!(wait_until(&format!("{name} from {from}"), ask)?, format!("/{name}"));
+            }
+        }
+
+        let poller = |protocol: &str| {
+            let script = format!("exec {peer} poll {protocol} api.{DOMAIN}:80");
+            on("m3", json!({"id": format!("/{protocol}"), "cmd": script, "cpus": 0.1, "mem": 32}))
+        };
+        deploy(&cluster, &[poller("tcp"), poller("udp")])?;
+        let disk = cluster.machines[2].disk.clone();
+        let answers = |protocol: &str| -> anyhow::Result<Vec<String>> {
+            let pattern = format!("cat agent/sandboxes/*{protocol}*/stdout");
+            Ok(output(Command::new("sh").args(["-c", &pattern]).current_dir(&disk))?
+                .lines()
+                .map(str::to_owned)
+                .collect())
+        };
+        cluster.run(&["restart", "/api"])?;
+        let (replaced_at, tasks) = (Instant::now(), cluster.running_tasks()?);
+        let is_current = |answer: &String| tasks.iter().any(|task| answer.ends_with(task));
+        wait_for("UDP to follow", || Ok(answers("udp")?.last().is_some_and(is_current)))?;
+        assert!(replaced_at.elapsed() < Duration::from_secs(5));
+
+        cluster.machines.iter_mut().for_each(|machine| (machine.master, machine.agent) = (None, None));
+        let before = answers("tcp")?.len();
+        wait_for("further connections", || Ok(answers("tcp")?.len() > before + 100))?;
+        let failures: Vec<_> =
+            answers("tcp")?.into_iter().filter(|answer| !answer.starts_with("/api ")).collect();
+        assert_eq!(failures, [""; 0]);
+        Ok(())
+    })
+}
