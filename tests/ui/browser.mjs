@@ -63,14 +63,19 @@ export async function close() {
   if (errors.length > 0) throw new Error(`errors in pages:\n${errors.join('\n')}`);
 }
 
-/** Opens an action by its name, fills its fields, and sends it. */
-export async function send(page, name, fields = {}) {
-  // What is searched within an element must not name that element.
-  const summary = page.locator('summary', { hasText: new RegExp(`^${name}$`) });
-  const action = page.locator('details.action', { has: summary }).first();
+/** Opens an action by its name, in a page or in a part of it, fills its fields, and returns it. */
+export async function fill(within, name, fields = {}) {
+  const action = within.locator(`details.action:has(> summary:text-is("${name}"))`).first();
+  await action.waitFor({ state: 'attached' });
+  if (!await action.isVisible()) await within.locator('.menu > summary').click();
   await action.locator('summary').click();
   for (const [label, value] of Object.entries(fields)) await action.getByLabel(label).fill(value);
-  await action.locator('button[type=submit]').click();
+  return action;
+}
+
+/** Like `fill`, and sends the action. */
+export async function send(within, name, fields = {}) {
+  await (await fill(within, name, fields)).locator('button[type=submit]').click();
 }
 
 /** Like `send`, for an action that is accepted. */

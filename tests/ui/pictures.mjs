@@ -2,12 +2,13 @@
 // their tasks, so these can have any image; the one in the rack `r2` runs commands.
 
 import { statSync } from 'node:fs';
+import { get } from 'node:http';
 
-import { close, openProfile, options, rest, until } from './browser.mjs';
-import { changeDocument } from './steps.mjs';
+import { close, openProfile, options, pause, rest, until } from './browser.mjs';
+import { changeDocument } from './looks.mjs';
 
 /** The documentation shows pictures in about this width, so that their text can be read. */
-const VIEWPORT = { width: 1000, height: 750 };
+const VIEWPORT = { width: 1120, height: 720 };
 /** The pictures are a part of the program. */
 const BYTES_MAX = 100_000;
 
@@ -24,7 +25,11 @@ const command = (id, cmd, more) => ({
   id, cmd, cpus: 0.1, mem: 64, portDefinitions: [], constraints: [['rack', 'IS', 'r2']], ...more,
 });
 /** Returns an app whose releases wait for a person. */
-const web = (version) => container('/shop/web', `shop/web:${version}`, 3, { upgradeStrategy: { canary: 1 } });
+const web = (version) => container('/shop/web', `shop/web:${version}`, 3, {
+  portDefinitions: [{ port: 0 }],
+  routes: [{ host: 'shop.example.com' }],
+  upgradeStrategy: { canary: 1 },
+});
 
 const REQUESTS = ['GET /orders 200 12 ms', 'POST /orders 201 31 ms', 'GET /orders/4711 200 8 ms', 'GET /orders/4712 404 3 ms'];
 const WRITE_REQUESTS = REQUESTS.map((line) => `echo "${line}"; sleep 1; `).join('');
@@ -42,19 +47,52 @@ const REPORT = {
 
 /** The pages by the names of their pictures, each with an element that has to be there. */
 const PAGES = {
-  overview: ['/ui', '.problems >> text=promotion'],
   apps: ['/ui/apps?group=/shop', 'text=promotion'],
   app: ['/ui/app/shop/web', 'text=promotion'],
   'app-that-fails': ['/ui/app/shop/payments', '.last-lines:not(:empty)'],
+  metrics: ['/ui/app/shop/api?tab=metrics', 'figure canvas'],
   logs: ['/ui/logs/shop/orders', `.log pre div:nth-of-type(${3 * REQUESTS.length})`],
+  'new-app': ['/ui/new-app?group=/shop', '.plan'],
   'edit-app': ['/ui/edit-app/shop/cart', '#document'],
   job: ['/ui/job/report', 'text=succeeded'],
+  queue: ['/ui/queue', 'text=maximum'],
   agents: ['/ui/agents', 'text=reserved'],
   map: ['/ui/map?by=rack', 'text=rack r2'],
   masters: ['/ui/masters', 'text=leader'],
+  overview: ['/ui', '.affected'],
 };
 
+const SERVER = "require('http').createServer((_, answer) => setTimeout(() => answer.end(), 5 + 20 * Math.random())).listen(process.env.PORT0)";
+const API = command('/shop/api', undefined, {
+  args: [process.execPath, '-e', SERVER],
+  cpus: 0.25,
+  mem: 128,
+  portDefinitions: [{ port: 0 }],
+  healthChecks: [{ protocol: 'MESOS_HTTP', path: '/', delaySeconds: 0, intervalSeconds: 2, timeoutSeconds: 1, maxConsecutiveFailures: 60 }],
+  routes: [{ host: 'api.example.com', httpOnly: true }],
+  autoscale: { min: 1, max: 4, requestsPerSecond: 20 },
+});
+/** Requests a second for the charts, each for half a minute. */
+const RATES = [6, 8, 7, 25, 50, 62, 55, 48];
+
+async function sendLoad() {
+  for (const rate of RATES) {
+    for (const end = Date.now() + 30_000; Date.now() < end; await pause(1000 / rate)) {
+      get(`http://${options.ingress}/`, { headers: { host: API.routes[0].host } }, (answer) => answer.resume());
+    }
+  }
+}
+
+async function fillForm(page) {
+  const fields = { Name: '/shop/blog', Image: 'ghost:5', Port: '2368', Domain: 'blog.example.com', Variables: 'NODE_ENV=production' };
+  for (const [label, value] of Object.entries(fields)) await page.getByLabel(new RegExp(`^${label}`)).fill(value);
+  await page.locator('.plan', { hasText: 'is new' }).waitFor();
+}
+
+await rest('PATCH', '/v1/quotas/shop', { guarantee: { cpus: 20, mem: 40960 } });
+await rest('PATCH', '/v1/quotas/research', { guarantee: { cpus: 3 }, maximum: { cpus: 6, mem: 16384 } });
 await rest('PUT', '/v2/apps', [
+  API,
   web('2.4'),
   container('/shop/cart', 'shop/cart:1.8', 3),
   container('/shop/search', 'shop/search:7.1', 4, { cpus: 2, mem: 4096 }),
@@ -62,7 +100,9 @@ await rest('PUT', '/v2/apps', [
   command('/shop/orders', `${WRITE_REQUESTS}exec sleep 1000000`, { instances: 3 }),
 ]);
 await until('the apps', async () => (await rest('GET', '/v2/deployments')).length === 0);
+await sendLoad();
 await rest('PUT', '/v2/apps/shop/web', web('2.5'));
+await rest('POST', '/v2/apps', container('/research/train', 'research/train:4', 5, { cpus: 1.5 }));
 const fail = 'echo "cannot reach the database at db:5432" >&2; sleep 2; exit 3';
 await rest('POST', '/v2/apps', command('/shop/payments', fail, { backoffSeconds: 300 }));
 await rest('POST', '/v1/jobs', REPORT);
@@ -71,9 +111,13 @@ await rest('POST', '/v1/jobs/report/runs');
 const profile = await openProfile({ viewport: VIEWPORT });
 const page = await profile.newPage();
 for (const [name, [url, awaited]] of Object.entries(PAGES)) {
+  // It shows a machine that has died.
+  if (name === 'overview') process.kill(options.agentPids[1], 'SIGKILL');
   await page.goto(url);
   await page.locator(awaited).first().waitFor();
   if (name === 'edit-app') await changeDocument(page);
+  if (name === 'new-app') await fillForm(page);
+  if (name === 'metrics') await page.locator('.u-over').nth(2).hover({ position: { x: 250, y: 60 } });
   // Ages would differ each time.
   await page.locator('main time:not([data-until])').evaluateAll((times) => {
     for (const time of times.filter((one) => !one.closest('[data-key=age]'))) time.textContent = '5 min';

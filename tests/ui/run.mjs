@@ -2,25 +2,28 @@
 // whole form takes minutes, so it goes on and finds all failures.
 
 import { close, openProfile, options } from './browser.mjs';
+import * as formSteps from './forms.mjs';
+import * as lookSteps from './looks.mjs';
 import { useRoutes } from './routes.mjs';
 import * as pageSteps from './steps.mjs';
 
-const steps = { ...pageSteps, useRoutes };
+const steps = { ...pageSteps, ...formSteps, ...lookSteps, useRoutes };
 const SHORT = [
   'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'findCause', 'repair', 'runCommand', 'tellTrouble',
-  'readLogs', 'findInLog', 'useRoutes', 'lookAtSome',
+  'readLogs', 'findInLog', 'useRoutes', 'deployByForm', 'lookAtSome',
 ];
 const FULL = [
-  'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'openTabs', 'findCause', 'repair', 'upgrade', 'goBack',
-  'changeOneOfTwo', 'scaleTooFar', 'scaleByKeyboard', 'followLogs', 'tellTrouble', 'masterReturns', 'readLogs', 'findInLog',
-  'drain', 'runJob', 'waitAtMaximum', 'runCommand', 'readEnded', 'manyTabs', 'manyLogs', 'missNothing', 'useRoutes', 'lookAtAll',
-  'loseLeader', 'signIn',
+  'lookAtEmpty', 'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'openTabs', 'findCause', 'repair', 'upgrade',
+  'goBack', 'changeOneOfTwo', 'scaleTooFar', 'scaleByKeyboard', 'followLogs', 'tellTrouble', 'masterReturns', 'readLogs', 'findInLog',
+  'drain', 'runJob', 'waitAtMaximum', 'runCommand', 'readEnded', 'manyTabs', 'manyLogs', 'missNothing', 'useRoutes', 'deployByForm',
+  'keepSecret', 'setQuota', 'followLoad', 'loseMachine', 'lookAtAll', 'lookAtMany', 'loseLeader', 'signIn',
 ];
 
 const profile = await openProfile();
 const page = await profile.newPage();
 const failed = [];
-for (const name of options.short ? SHORT : FULL) {
+const usual = options.short ? SHORT : FULL;
+for (const name of options.steps.length > 0 ? options.steps : usual) {
   console.log(`web UI: ${name}`);
   try {
     await steps[name](page);

@@ -3,22 +3,23 @@
 
 import { rmSync, writeFileSync } from 'node:fs';
 
-import { accessibilityFindings, act, openProfile, options, pause, rest, send, until } from './browser.mjs';
+import { act, openProfile, options, pause, rest, send, until } from './browser.mjs';
 
-const WEB = '/ui/app/shop/web';
-const BROKEN = '/ui/app/shop/broken';
+export const WEB = '/ui/app/shop/web';
+export const BROKEN = '/ui/app/shop/broken';
+const DOCUMENT = '/ui/new-app?as=document';
 
 const repeat = (line) => `while true; do echo "${line}"; sleep 0.3; done`;
-const app = (id, cmd, more) => ({ id, cmd, cpus: 0.1, mem: 32, portDefinitions: [], ...more });
+export const app = (id, cmd, more) => ({ id, cmd, cpus: 0.1, mem: 32, portDefinitions: [], ...more });
 
 function check(condition, message) {
   if (!condition) throw new Error(message);
 }
 
-const serves = (page, count) => page.locator('main > header').getByText(`${count} of ${count} serve`).waitFor();
+export const serves = (page, count) => page.locator('main > header').getByText(`${count} of ${count} serve`).waitFor();
 
 /** Waits until `/shop/web` can be changed again. Deployments of other apps may never end. */
-async function deploymentsEnd(master = options.masters[0]) {
+export async function deploymentsEnd(master = options.masters[0]) {
   const isOfWeb = ({ affectedApps }) => affectedApps.includes('/shop/web');
   const deployments = () => rest('GET', '/v2/deployments', undefined, master);
   await until('deployments to end', async () => !(await deployments()).some(isOfWeb));
@@ -43,6 +44,7 @@ export async function recover(page) {
 export async function deploy(page) {
   await page.goto('/ui/apps');
   await page.getByRole('link', { name: 'New app' }).click();
+  await page.getByRole('link', { name: 'JSON or YAML' }).click();
   // As a block of the documentation is pasted.
   const written = '{"id": "/shop/web", "cmd": "true", "memory": 32}';
   await page.locator('#document').fill(`cat > web.json <<'END'\n${written}\nEND\nclusterctl deploy web.json\n`);
@@ -102,7 +104,7 @@ export async function keepExisting(page) {
   const plans = [];
   const planned = /\/v1\/plan\?/;
   await page.route(planned, (route) => { plans.push(route); });
-  await page.goto('/ui/new-app');
+  await page.goto(DOCUMENT);
   await until('the first plan', () => plans.length === 1);
   await page.locator('#document').fill(JSON.stringify(app('/shop/web', 'true')));
   const answered = page.waitForResponse(planned);
@@ -126,6 +128,7 @@ export async function keepExisting(page) {
   check(cmd !== 'true', 'the app was replaced');
   await page.goto('/ui/apps');
   await page.getByRole('link', { name: 'New app' }).click();
+  await page.getByRole('link', { name: 'JSON or YAML' }).click();
   await page.locator('.plan', { hasText: '/shop/web has' }).waitFor();
   const typed = '{\n  "id": "/shop/typed"\n  "cmd": "true"\n}';
   await page.locator('#document').fill(typed);
@@ -141,7 +144,7 @@ export async function keepExisting(page) {
 export async function deployGroup(page) {
   const group = (...ids) => ({ id: '/pasted', apps: ids.map((id) => app(id, 'exec sleep 1000')) });
   const change = async (document, plan) => {
-    await page.goto('/ui/new-app');
+    await page.goto(DOCUMENT);
     await save(page, document, plan);
   };
   await change(group('one', 'two'), '/pasted/two is new');
@@ -213,9 +216,7 @@ export async function repair(page) {
   await serves(page, 1);
   await page.locator('#deployment').waitFor({ state: 'detached' });
   // Who has removed an app is led to the others.
-  await page.locator('summary', { hasText: /^Remove$/ }).click();
-  await page.getByLabel('Type /shop/stuck to confirm').fill('/shop/stuck');
-  await page.locator('details.action[open] button[type=submit]').click();
+  await send(page, 'Remove', { 'Type /shop/stuck to confirm': '/shop/stuck' });
   await page.waitForURL(/\/ui\/apps\?group=/);
   await page.locator('#notice', { hasText: '/shop/stuck was removed' }).waitFor();
 }
@@ -371,7 +372,7 @@ export async function followLogs(page) {
 /** A page whose token was revoked says so, an editor keeps what was typed then, and a log says which machine it waits for. An
  *  editor goes on when the master is back, and another page says then which change was not made. */
 export async function tellTrouble(page) {
-  await page.goto('/ui/new-app');
+  await page.goto(DOCUMENT);
   const button = page.getByRole('button', { name: 'Deploy' });
   await page.locator('.plan', { hasText: 'is new' }).waitFor();
   const requests = /\/v[12]\//;
@@ -391,7 +392,7 @@ export async function tellTrouble(page) {
   await page.unroute(requests);
 
   const refresh = () => page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
-  await page.goto(WEB);
+  await page.goto(`${WEB}?tab=metrics`);
   const all = /./;
   // Another program has the address while the master is restarted.
   await page.route(all, (route) => route.fulfill({ body: 'hello from v1' }));
@@ -400,11 +401,11 @@ export async function tellTrouble(page) {
   await send(page, 'Restart');
   const notMade = page.locator('#notice', { hasText: 'Restart: not made' });
   await notMade.waitFor();
-  await Promise.all([page.waitForRequest(`**${WEB}`), refresh()]);
+  await Promise.all([page.waitForRequest(page.url()), refresh()]);
   await page.unroute(all);
   // The first answer has been shown when the second one comes.
-  await Promise.all([page.waitForResponse(`**${WEB}`), refresh()]);
-  await Promise.all([page.waitForResponse(`**${WEB}`), refresh()]);
+  await Promise.all([page.waitForResponse(page.url()), refresh()]);
+  await Promise.all([page.waitForResponse(page.url()), refresh()]);
   check(await notMade.isVisible(), 'the page no longer says that the change was not made');
   // The master hangs, and does not come back.
   const held = [];
@@ -761,7 +762,7 @@ export async function loseLeader() {
   const other = options.masters.find((master) => master !== killed);
   const listening = await openListeningProfile();
   const lost = await listening.newPage();
-  await lost.goto(`${killed.url}/ui/new-app`);
+  await lost.goto(`${killed.url}${DOCUMENT}`);
   const profile = await openProfile({ baseURL: other.url });
   const tabs = await eightTabs(profile);
   process.kill(killed.pid, 'SIGKILL');
@@ -773,121 +774,5 @@ export async function loseLeader() {
   await deploymentsEnd(other);
   await act(tabs[0], 'Scale', { Instances: '2' });
   for (const tab of tabs) await serves(tab, 2);
-  await profile.close();
-}
-
-/** Where tokens are required, a person signs in with one. A person who may only look reads why changes are refused, and sees the
- *  changes of others. This is the last step, since the other steps have no token. */
-export async function signIn(page) {
-  await page.context().close();
-  const asked = (master) => rest('GET', '/v2/leader', undefined, master).then(() => master, () => null);
-  const master = (await Promise.all(options.masters.map(asked))).find(Boolean);
-  const open = async (role) => {
-    const { token } = await rest('POST', `/v1/tokens?role=${role}&name=${role}-test`, undefined, master);
-    return openProfile({ baseURL: master.url, httpCredentials: { username: 'ann', password: token } });
-  };
-  await deploymentsEnd(master);
-  // Tokens can be required when there is an administrator.
-  const [, ...profiles] = [await open('admin'), await open('deploy'), await open('view')];
-  await rest('PUT', '/v1/tokens-required', undefined, master);
-  const [deployer, viewer] = await Promise.all(profiles.map((profile) => profile.newPage()));
-  await viewer.goto(WEB);
-  await viewer.locator('.caller', { hasText: 'view-test' }).waitFor();
-  await viewer.locator('.refused', { hasText: /^Scale \(/ }).waitFor();
-  await deployer.goto(WEB);
-  await act(deployer, 'Scale', { Instances: '3' });
-  await serves(viewer, 3);
-  await runCommand(deployer);
-}
-
-/** Returns the addresses of all kinds of pages. */
-async function allPages() {
-  const { tasks: [{ id, slaveId }] } = await rest('GET', '/v2/apps/shop/web/tasks');
-  return {
-    overview: '/ui',
-    apps: '/ui/apps?group=/shop',
-    app: WEB,
-    'app-that-fails': BROKEN,
-    logs: '/ui/logs/shop/web',
-    task: `/ui/task/${id}`,
-    'edit-app': '/ui/edit-app/shop/web',
-    routes: '/ui/routes',
-    volumes: '/ui/volumes',
-    jobs: '/ui/jobs',
-    job: '/ui/job/report',
-    'edit-job': '/ui/edit-job/report',
-    queue: '/ui/queue',
-    agents: '/ui/agents',
-    agent: `/ui/agent/${slaveId}`,
-    map: '/ui/map',
-    masters: '/ui/masters',
-    events: '/ui/events',
-    missing: '/ui/none',
-    docs: '/docs',
-    'docs-api': '/docs/api',
-    'docs-fields': '/docs/fields',
-    'docs-troubleshooting': '/docs/troubleshooting',
-    'docs-search': '/docs/search?q=deploy',
-  };
-}
-
-/** What the pages load by themselves, and pictures must show. */
-const LOADED = {
-  logs: '.log pre .source-2',
-  task: '.log pre div',
-  'app-that-fails': '.last-lines:not(:empty)',
-  'docs-api': 'details.try',
-};
-
-/** Has an editor show what a document would change. */
-export async function changeDocument(page) {
-  const text = page.locator('#document');
-  await text.fill(JSON.stringify({ ...JSON.parse(await text.inputValue()), instances: 5 }, null, 2));
-  await page.locator('.plan', { hasText: 'instances: ' }).waitFor();
-}
-
-/** Opens every page in light and dark, wide and narrow. Keeps a picture of each, and checks it for people who need a
- *  screen reader, a keyboard or contrast. */
-export async function lookAtAll() {
-  const findings = [];
-  const pages = Object.entries(await allPages());
-  const sizes = { wide: { width: 1280, height: 600 }, narrow: { width: 375, height: 740 } };
-  for (const colorScheme of ['light', 'dark']) {
-    for (const [size, viewport] of Object.entries(sizes)) {
-      // The checks are a script that the pages themselves would refuse.
-      const profile = await openProfile({ colorScheme, viewport, bypassCSP: true });
-      const page = await profile.newPage();
-      for (const [name, url] of pages) {
-        const view = `${name}-${colorScheme}-${size}`;
-        await page.goto(url);
-        await page.getByText(/^(Checking\.\.\.|The agents? (is|are) asked\.)$/).waitFor({ state: 'detached' });
-        if (LOADED[name]) await page.locator(LOADED[name]).first().waitFor();
-        if (name === 'edit-app') await changeDocument(page);
-        // The browser fails at pictures of pages that are much longer.
-        const fullPage = await page.evaluate(() => document.documentElement.scrollHeight < 16_384);
-        await page.screenshot({ path: `${options.pictures}/${view}.png`, fullPage });
-        findings.push(...(await accessibilityFindings(page)).map((finding) => `${view}: ${finding}`));
-        // Neither the page nor one of its tables. Those of the documentation may have to be scrolled, but not on a phone.
-        const excess = await page.evaluate((tables) => {
-          const parts = [document.documentElement, ...document.querySelectorAll(tables)];
-          return Math.max(...parts.map((part) => part.scrollWidth - part.clientWidth));
-        }, size === 'narrow' ? '.scroll, main table' : '.scroll');
-        if (excess > 0) findings.push(`${view}: it is ${excess} pixels wider than the screen`);
-      }
-      await profile.close();
-    }
-  }
-  check(findings.length === 0, `findings:\n${findings.join('\n')}`);
-}
-
-/** Checks a few pages for accessibility. */
-export async function lookAtSome() {
-  const profile = await openProfile({ bypassCSP: true });
-  const page = await profile.newPage();
-  for (const url of ['/ui', '/ui/apps?group=/shop', WEB, BROKEN, '/ui/agents']) {
-    await page.goto(url);
-    const findings = await accessibilityFindings(page);
-    check(findings.length === 0, `${url}:\n${findings.join('\n')}`);
-  }
   await profile.close();
 }

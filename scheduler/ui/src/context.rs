@@ -27,6 +27,8 @@ pub struct PageContext<'a> {
     pub silent: &'a SilentTasks,
     /// The masters; `None` while they cannot be asked.
     pub masters: Option<&'a [MasterStatus]>,
+    /// The cluster network; `None` for pages that do not show it, and if the leader did not answer.
+    pub network: Option<&'a api::NetworkStatus>,
     /// The latest entries of the log with events, the newest first; empty for pages that do not need them.
     pub latest: &'a [Arc<AppliedEntry>],
     /// The options of the master that makes the page.

@@ -3,8 +3,9 @@
 //!
 //! Filters, orders and pages of lists are parts of the query, so a browser never holds the whole cluster. The script of all
 //! pages (`ui.js`) asks for the page again when something on it has changed, and puts the differences into place; a worker
-//! (`changes.js`) hears of changes for all tabs. Some pages load another script after it: `output.js` shows logs and the output
-//! of commands, and `editor.js` checks and sends documents. Changes are sent to the REST API (`parts::action`): the UI can do nothing
+//! (`changes.js`) hears of changes for all tabs. Some pages load other scripts after it: `output.js` shows logs and the output
+//! of commands, `editor.js` checks and sends documents, `form.js` writes one from a form, and `charts.js` draws with uPlot.
+//! Changes are sent to the REST API (`parts::action`): the UI can do nothing
 //! that another client could not do.
 //!
 //! `pages` has the pages, `parts` their frame and what they share, and `route` their addresses. [`Viewer`] says
@@ -22,8 +23,10 @@ mod topics;
 
 pub use context::{PageContext, ShownOptions, StateFreshness, Viewer};
 pub use pages::log_view::LOG_TASKS_MAX;
+pub use pages::sign_in::SignInPage;
 pub use pages::{agents_with_shown_tasks, render};
-pub use parts::charts::{TaskLimits, usage_charts};
-pub use parts::layout::{Page, asset, asset_url};
+pub use parts::assets::{asset, asset_url};
+pub use parts::charts::{TaskLimits, load_charts, usage_charts};
+pub use parts::layout::Page;
 pub use route::PageRoute;
 pub use topics::Topics;

@@ -2,8 +2,10 @@
 
 mod apps;
 mod jobs;
+mod load;
 mod pages;
 mod pods;
+mod resources;
 mod routes;
 mod shares;
 
@@ -65,6 +67,7 @@ fn page_with(
         measured,
         silent: &SilentTasks::default(),
         masters: Some(&[]),
+        network: None,
         latest: &[Arc::new(entry)],
         options: ShownOptions {
             name: "m1",
@@ -153,6 +156,10 @@ fn every_value_is_escaped() {
         "/ui/apps".to_owned(),
         format!("/ui/apps{query}"),
         "/ui/app/shop/web".to_owned(),
+        "/ui/app/shop/web?tab=versions".to_owned(),
+        "/ui/app/shop/web?tab=definition".to_owned(),
+        format!("/ui/new-app{}", query.replace("q=", "group=")),
+        format!("/ui/map{}", query.replace("q=", "group=")),
         format!("/ui/app/{HOSTILE}"),
         format!("/ui/logs/shop/web{}", query.replace("q=", "find=")),
         format!("/ui/task/{task}"),
@@ -470,7 +477,7 @@ fn a_version_whose_release_has_failed_is_marked_after_the_app_has_gone_back() {
         })]
         .into();
     });
-    let html = page(&state, "/ui/app/web");
+    let html = page(&state, "/ui/app/web?tab=versions");
     assert!(html.contains("Its tasks have failed. Deploys the definition"), "{html}");
 }
 
@@ -507,11 +514,14 @@ fn a_new_app_begins_in_the_group_that_was_open() {
 fn a_new_app_is_a_container_where_agents_run_some_or_when_a_person_chooses_that() {
     let mut state = cluster(&[("a", "")]);
     let is_container = |state: &State, address: &str| page(state, address).contains("containerPort");
-    assert!(!is_container(&state, "/ui/new-app"));
+    assert!(!is_container(&state, "/ui/new-app?as=document"));
     assert!(is_container(&state, "/ui/new-app?example=container"));
     let agent = state.agents.get_mut(&AgentId::new("a")).map(Arc::make_mut).unwrap();
     Arc::make_mut(&mut agent.info).runtimes.docker = None;
-    assert!(is_container(&state, "/ui/new-app") && !is_container(&state, "/ui/new-app?example=command"));
+    assert!(
+        is_container(&state, "/ui/new-app?as=document")
+            && !is_container(&state, "/ui/new-app?example=command")
+    );
 }
 
 #[test]
@@ -624,7 +634,7 @@ fn a_version_without_a_changed_field_says_so() {
             entry.versions.push(Arc::new(App { version, ..App::clone(&entry.app) }));
         }
     });
-    let html = page(&state, "/ui/app/web");
+    let html = page(&state, "/ui/app/web?tab=versions");
     assert!(html.contains("No field has changed") && !html.contains("0 changed fields"), "{html}");
 }
 
@@ -643,7 +653,7 @@ fn a_return_to_an_earlier_version_says_what_it_changes() {
         entry.versions.push(earlier);
         entry.versions.push(current);
     });
-    let html = page(&state, "/ui/app/web");
+    let html = page(&state, "/ui/app/web?tab=versions");
     for part in [
         "<p>Changes image: shop:2 -&gt; shop:1. The number of tasks stays 1. The version",
         "again, which changes image: shop:2 -&gt; shop:1. The number of tasks stays 1.",

@@ -45,7 +45,10 @@ impl Topics {
     fn add_event(&mut self, event: &Event) {
         match event {
             Event::AppRemoved { app } => self.add_name("app", &app.id),
-            Event::AppPut { id, .. } | Event::AppGone { id } | Event::DelayChanged { id } => {
+            Event::AppPut { id, .. }
+            | Event::Autoscaled { id, .. }
+            | Event::AppGone { id }
+            | Event::DelayChanged { id } => {
                 self.add_name("app", id);
             }
             // The changed apps have events of their own, but a group may be empty.

@@ -117,6 +117,8 @@ function checkDocument(form) {
   const { document: text } = form.elements;
   const parts = ['.plan', '.warning', '[type=submit]', '.command code'];
   const [output, warning, button, command] = parts.map((part) => form.querySelector(part));
+  /** The fields of the short form, if that writes the document. */
+  const fields = [...form.querySelectorAll('.fields [name]')];
   const [line, name] = [command.textContent, button.textContent];
   let [timer, checks, plan] = [0, 0, null];
   /** The strict JSON of the text that `plan` is about. */
@@ -125,21 +127,33 @@ function checkDocument(form) {
   let isSent = false;
 
   /** Keeps what was typed, and what it was based on. */
-  const keep = () => keepInTab(DRAFT, { typed: text.value, dataset: { ...form.dataset } });
+  const keep = () => {
+    const values = fields.map(({ value }) => value);
+    keepInTab(DRAFT, { typed: text.value, values, dataset: { ...form.dataset } });
+  };
   const draft = keptInTab(DRAFT);
   if (draft && draft.typed !== text.value) {
     text.value = draft.typed;
     Object.assign(form.dataset, draft.dataset);
+    fields.forEach((field, number) => { field.value = draft.values?.[number] ?? field.value; });
+    form.dispatchEvent(new Event('input'));
     const run = () => {
       keepInTab(DRAFT, null);
       location.reload();
     };
-    say('This is what you have typed before.', '', { label: 'Begin anew', run });
+    if (!draft.isOfForm) say('This is what you have typed before.', '', { label: 'Begin anew', run });
   }
 
   async function check() {
     const number = ++checks;
     clearTimeout(timer);
+    const wrong = form.querySelector('.fields :invalid');
+    if (wrong) {
+      output.classList.remove('error');
+      [output.textContent, warning.textContent] = [`${wrong.labels[0].firstChild.data}: ${wrong.validationMessage}`, ''];
+      [button.textContent, button.disabled] = [name, true];
+      return;
+    }
     const typed = text.value;
     const read = await call('POST', '/ui/definition', JSON.stringify({ text: typed }));
     // A leader of an earlier release lacks this address, and takes strict JSON only.
@@ -220,7 +234,10 @@ function checkDocument(form) {
     notice.querySelector('button').before(field);
   }
 
-  text.addEventListener('input', () => {
+  form.querySelector('[data-continue]')?.addEventListener('click', ({ target: { pathname, search } }) => {
+    keepInTab(`gantry-draft ${pathname}${search}`, { typed: text.value, dataset: {}, isOfForm: true });
+  });
+  form.addEventListener('input', () => {
     const pasted = text.value.match(SHELL_COMMAND);
     if (pasted) text.value = pasted[2];
     keep();

@@ -81,7 +81,7 @@ function listed(names) {
   return names.length <= 5 ? names.join(', ') : `${names.slice(0, 4).join(', ')} and ${names.length - 4} others`;
 }
 
-/** Leads to the browser's question for an access token. Editors keep what was typed. */
+/** Leads to the page that takes an access token, and from there back to this one. Editors keep what was typed. */
 const signInAgain = { label: 'Sign in again', run: () => location.reload() };
 
 /** Sends a change. `done` gets the answer if it was accepted, and `refused` is called if it was not. Offers what to do if a
@@ -361,7 +361,7 @@ async function update() {
       sayNotCurrent(explain(JSON.parse(text)), ...(response.status === 401 ? [signInAgain] : []));
       return response.status < 500;
     }
-    const list = main.querySelector('header .quiet a');
+    const list = main.querySelector('.crumb a');
     if (response.status === 404 && hasRemoved && list) {
       keepInTab(REMOVED, main.querySelector('h1').textContent);
       location.href = list.href;
@@ -468,6 +468,7 @@ async function loadPart(part) {
   const text = await loaded(part.dataset.load);
   if (text === null) return;
   part.replaceChildren(...new DOMParser().parseFromString(text, 'text/html').body.childNodes);
+  document.dispatchEvent(new Event('part-loaded'));
 }
 
 /** The functions that fill parts of the page, by the selectors of these parts. Scripts that are loaded later add others. */
@@ -488,8 +489,8 @@ document.addEventListener('toggle', ({ target }) => {
   loadParts();
   if (!target.matches('details.action[open]')) return;
   // It may open below the edge of the window.
-  target.querySelector('form').scrollIntoView({ block: 'nearest' });
-  const field = target.querySelector('input');
+  target.querySelector('.sheet').scrollIntoView({ block: 'nearest' });
+  const field = target.querySelector('input, textarea');
   field?.focus({ preventScroll: true });
   // What is typed replaces the old value.
   field?.select();
@@ -497,10 +498,15 @@ document.addEventListener('toggle', ({ target }) => {
 
 // ---- Actions and filters ----
 
-/** Shows the `clusterctl` line of an action with what is in its fields. */
+/** Whether a field that had a value is empty now. */
+const isCleared = ({ value, defaultValue }) => value === '' && Boolean(defaultValue);
+
+/** Shows the `clusterctl` line of an action with what is in its fields: the same rule as `command_line` in action.rs. */
 function showCommand(form) {
-  const value = (whole, name) => form.elements[name]?.value ?? whole;
-  const [code, text] = [form.querySelector('.command code'), form.dataset.command.replace(/\{(\w+)\}/g, value)];
+  const value = (_, name) => form.elements.namedItem(name).value || name.toUpperCase();
+  const given = [...form.querySelectorAll('[data-option]')].filter((field) => field.value || isCleared(field));
+  const options = given.map((field) => ` ${field.dataset.option} ${field.value || 'none'}`).join('');
+  const [code, text] = [form.querySelector('.command code'), form.dataset.command.replace(/\{(\w+)\}/g, value) + options];
   // A line that a person has selected to copy it stays selected.
   if (code.textContent !== text) code.textContent = text;
 }
@@ -513,6 +519,34 @@ async function questionOf({ dataset: { question: url } }) {
   return new DOMParser().parseFromString(text, 'text/html').getElementById('question')?.textContent;
 }
 
+/** Returns the address and the body of an action, with what is in its fields. */
+function requestOf(form) {
+  const url = new URL(form.dataset.url, location.origin);
+  const body = JSON.parse(form.dataset.body ?? '{}');
+  let raw = null;
+  for (const field of form.querySelectorAll('[data-in]')) {
+    const { name, value, dataset: { in: place } } = field;
+    if (value === '' && !isCleared(field)) continue;
+    const [key, inner] = name.split('.');
+    const number = value === '' ? null : Number(value);
+    if (place === 'query') url.searchParams.set(name, value);
+    else if (place === 'path') url.pathname += value.replace(/^\/+/, '');
+    else if (place === 'text') raw = value;
+    else body[key] = inner ? { ...body[key], [inner]: number } : number;
+  }
+  return { url, body, text: form.dataset.method === 'DELETE' ? undefined : raw ?? JSON.stringify(body) };
+}
+
+/** Shows a new access token. The masters keep only its hash. */
+function showToken({ name, token }) {
+  const copy = { label: 'Copy', run: ({ target }) => navigator.clipboard.writeText(token).then(() => { target.textContent = 'Copied'; }) };
+  // Browsers have no clipboard for pages without TLS.
+  say(`The token of ${name} is shown only this once: `, '', ...(navigator.clipboard ? [copy] : []), { label: 'Hide', run: () => say('') });
+  const code = document.createElement('code');
+  code.textContent = token;
+  notice.firstChild.after(code);
+}
+
 async function sendAction(form) {
   const typed = form.querySelector('[data-expected]');
   if (typed && typed.value !== typed.dataset.expected) {
@@ -520,20 +554,16 @@ async function sendAction(form) {
     typed.reportValidity();
     return;
   }
-  const url = new URL(form.dataset.url, location.origin);
-  const body = JSON.parse(form.dataset.body ?? '{}');
-  for (const input of form.querySelectorAll('[data-in]')) {
-    if (input.dataset.in === 'query') url.searchParams.set(input.name, input.value);
-    else body[input.name] = Number(input.value);
-  }
+  const { url, body, text } = requestOf(form);
   const details = form.closest('details');
+  const outer = details.closest('.menu') ?? details;
   const { method } = form.dataset;
-  const text = method === 'DELETE' ? undefined : JSON.stringify(body);
-  sender = details.querySelector(':focus-visible') && details.querySelector('summary');
-  details.open = false;
+  sender = details.querySelector(':focus-visible') && outer.querySelector('summary');
+  [details.open, outer.open] = [false, false];
   // Otherwise the next Tab would begin at the top of the page.
   sender?.focus({ preventScroll: true });
-  const done = () => {
+  const done = ({ json }) => {
+    if (json.token) showToken(json);
     // Its fields follow the page again: another person may change the same.
     form.reset();
     if (method === 'DELETE') hasRemoved = true;
@@ -578,13 +608,14 @@ document.addEventListener('input', (event) => {
   }
 });
 
-const openActions = () => document.querySelectorAll('details.action[open]');
+const openActions = () => document.querySelectorAll('details:is(.action, .menu)[open]');
 document.addEventListener('click', (event) => {
   for (const details of openActions()) if (!details.contains(event.target)) details.open = false;
 });
 document.addEventListener('keydown', (event) => {
   if (event.key !== 'Escape') return;
-  for (const details of openActions()) {
+  // A menu comes last, and keeps the focus.
+  for (const details of [...openActions()].reverse()) {
     details.open = false;
     details.querySelector('summary').focus();
   }
@@ -601,4 +632,8 @@ loadParts();
 setInterval(updateTimes, 5000);
 // What tasks use changes without an event.
 setInterval(refresh, 15000);
-setInterval(() => { if (!document.hidden) main.querySelectorAll('[data-load]').forEach(loadPart); }, 60000);
+// A chart stays while a person reads its values.
+setInterval(() => { if (!document.hidden) main.querySelectorAll('[data-load]:not(:has(.plot:hover))').forEach(loadPart); }, 20000);
+// On a phone the navigation is wider than the screen.
+const pages = document.querySelector('body > header nav');
+pages.scrollLeft = (pages.querySelector('[aria-current]')?.offsetLeft ?? 0) - pages.clientWidth / 3;

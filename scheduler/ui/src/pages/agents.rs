@@ -16,12 +16,13 @@ use views::json::measured_agents::scheduling;
 use super::app::task_badge;
 use super::overview::{amounts, memory_amounts};
 use crate::context::PageContext;
-use crate::parts::action::{Action, FieldTarget, actions};
+use crate::parts::action::{Action, FieldTarget, buttons};
 use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{
     TableColumn, TableRow, age, badge, cores, count, list_page, list_status, memory_of_bytes, select,
     sentence, sentence_with, table, until,
 };
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, segment, task_url};
 
@@ -63,9 +64,16 @@ pub(super) fn conditions(
     let silent = context.measured.conditions.silent_seconds(&agent.id);
     let silent = silent.map(|seconds| ("red", "silent", format!("no answer for {seconds} s")));
     let machine = context.measured.conditions.machine(&agent.id).cloned().unwrap_or_default();
-    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes } = machine;
-    let machine =
-        [("docker", docker), ("disk", disk), ("memory", memory), ("processes", processes), ("dns", dns)];
+    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network } =
+        machine;
+    let machine = [
+        ("docker", docker),
+        ("disk", disk),
+        ("memory", memory),
+        ("processes", processes),
+        ("dns", dns),
+        ("network", network),
+    ];
     let machine = machine.into_iter().filter_map(|(part, reason)| Some(("orange", part, reason?)));
     let limits = limits.map(|reason| ("grey", "no limits", reason));
     let closed = match agent.scheduling {
@@ -127,7 +135,7 @@ pub(super) fn list_page_of_agents(context: &PageContext<'_>) -> Page {
     }
     let shown = list_page(&agents, "/ui/agents", query);
     let content = html! {
-        h1 data-key="title" { "Agents" }
+        (PageHeading::named("Agents"))
         form.filter data-key="filter" action="/ui/agents" data-live {
             label {
                 "Filter "
@@ -198,23 +206,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     let info = &agent.info;
     let runtimes = [("Docker", &info.runtimes.docker), ("Processes", &info.runtimes.process)];
     let content = html! {
-        header data-key="title" {
-            p.quiet { a href="/ui/agents" { "Agents" } }
-            h1 { (info.hostname) }
-            // What the list says last is its scheduling.
-            @let is_closed = agent.presence == Presence::NotLost && agent.scheduling != Scheduling::Eligible;
-            @let since = if is_closed { agent.scheduling_since } else { agent.presence_since };
-            p {
-                (condition_list(context, agent))
-                @if is_closed && agent.is_draining() {
-                    " (the drain began " (age(since, context.now)) " ago)"
-                } @else {
-                    " since " (age(since, context.now))
-                }
-            }
-            (drain_deadline(context, agent))
-        }
-        (actions(context.principal, &agent_actions(context, agent)))
+        (heading(context, agent))
         section data-key="machine" {
             (cpu_amounts(context, agent))
             (mem_amounts(context, agent))
@@ -233,6 +225,24 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
         (tasks(context, agent))
     };
     Page::new(info.hostname.as_str(), format!("agent:{id}"), content)
+}
+
+fn heading(context: &PageContext<'_>, agent: &Agent) -> PageHeading {
+    // What the list says last is its scheduling.
+    let is_closed = agent.presence == Presence::NotLost && agent.scheduling != Scheduling::Eligible;
+    let since = age(if is_closed { agent.scheduling_since } else { agent.presence_since }, context.now);
+    PageHeading {
+        crumb: html! { a href="/ui/agents" { "Agents" } },
+        name: html! { (agent.info.hostname) },
+        state: html! {
+            p {
+                (condition_list(context, agent))
+                @if is_closed && agent.is_draining() { " (the drain began " (since) " ago)" } @else { " since " (since) }
+            }
+        },
+        tools: buttons(context.principal, &agent_actions(context, agent)),
+        below: drain_deadline(context, agent),
+    }
 }
 
 /// Says when the tasks that a drained agent still has are ended.

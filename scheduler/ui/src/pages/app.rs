@@ -25,21 +25,23 @@ use views::lookup::{StateContext, agent_hostname, missing_dependencies};
 use views::request::query_params::QueryParams;
 
 use super::agents::sentence_with_links;
-use super::apps::AppSummary;
+use super::app_heading::{AppActions, AppTab, heading};
 use super::containers;
+use super::load::{autoscaling, right_sizing};
 use super::log_view::{last_ended, last_lines};
 use super::overview::progress;
 use super::queue::retry;
 use super::shares::{eviction_list, standing_note};
 use super::task::port_links;
 use crate::context::PageContext;
-use crate::parts::action::{Action, FieldTarget, actions};
+use crate::parts::action::{Action, FieldTarget, buttons};
+use crate::parts::charts::CHART_FILES;
 use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{
     TableColumn, TableRow, age, badge, cores, count, list_page, memory_of_bytes, sentence, table, until,
 };
 use crate::parts::layout::Page;
-use crate::route::{agent_url, app_url, edit_url, group_url, logs_url, task_url};
+use crate::route::{agent_url, app_url, edit_url, task_url};
 
 /// The columns of the list of tasks.
 const TASK_COLUMNS: [TableColumn; 8] = [
@@ -73,14 +75,26 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
     let Some(entry) = id.as_ref().and_then(|id| context.state.app(id)) else {
         return Page::missing(&format!("The app {path}"));
     };
-    let (id, offered) = (&entry.app.id, app_actions(context, entry));
-    let content = html! {
-        (title(context, entry))
-        (actions(context.principal, &offered))
-        (waits(context, entry, offered))
-        @let has_present_failure = present_failure(entry).is_some();
+    let (id, tab) = (&entry.app.id, AppTab::of(context));
+    let (content, files): (_, &[&str]) = match tab {
+        AppTab::Metrics => (metrics(entry), &CHART_FILES),
+        AppTab::Versions => (versions(context, entry), &[]),
+        AppTab::Definition => (definition(context, entry), &[]),
+        AppTab::Overview | AppTab::Logs => (overview(context, entry), &["output.js"]),
+    };
+    Page::new(id.as_str(), format!("app:{id}"), html! { (heading(context, entry, tab)) (content) })
+        .loading(files)
+}
+
+fn overview(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
+    let (id, has_present_failure) = (&entry.app.id, present_failure(entry).is_some());
+    html! {
+        (warnings(context, entry))
+        (waits(context, entry, app_actions(context, entry).into_all()))
         @if has_present_failure { (failures(context, entry)) }
         (deployment(context, id))
+        (right_sizing(context, entry))
+        (autoscaling(context, entry))
         (tasks(context, entry))
         @if entry.app.is_pod() {
             @let current = context.state.tasks_of(id).filter(|task| !task.is_outdated(&entry.app));
@@ -93,57 +107,49 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
                 (eviction_list(entry.evictions.iter(), context.now))
             }
         }
-        section data-key="usage" aria-labelledby="usage" {
-            h2 #usage { "CPU and memory" }
-            div data-own data-load={ "/ui/usage?app=" (id) } { p.quiet { "The agents are asked." } }
-        }
         (super::routes::of_app(context, id))
-        (versions(context, entry))
-        section data-key="definition" {
-            details {
-                summary { "Definition" }
-                pre tabindex="0" { code { (pretty(&document(context, &entry.app))) } }
+        @if let Some((address, record)) = address_of(context.whole, &entry.app, context.options.zone) {
+            @let port = assumed_port(context.state, &entry.app);
+            section data-key="address" aria-labelledby="address" {
+                h2 #address { "Address in the cluster" }
+                p { (sentence(&address_notes(&address, record.as_deref(), port.as_deref()).join(" "))) }
             }
         }
-    };
-    Page::new(id.as_str(), format!("app:{id}"), content)
+    }
 }
 
-fn title(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
-    let (id, summary) = (&entry.app.id, AppSummary::of(context, entry));
-    let group = id.groups().last().unwrap_or("/");
-    let other = context.state.other_serving_definition(entry);
-    let (zone, token_group) = (context.options.zone, &context.principal.token_group);
-    let shared = shared_names(context.whole, std::slice::from_ref(id), token_group, &zone.domain);
+fn metrics(entry: &AppEntry) -> Markup {
     html! {
-        header data-key="title" {
-            p.quiet { a href=(group_url(group)) { "Apps in " (group) } }
-            h1 { (id) }
-            p {
-                (summary.health.badge()) (containers::kind_badges(&entry.app)) " " (summary.bar()) " "
-                code { (shortened(&runs(other.unwrap_or(&entry.app)))) }
-                @if other.is_some() { " " (badge("grey", "old")) }
-            }
-            @if let Some((address, record)) = address_of(context.whole, &entry.app, zone) {
-                @let port = assumed_port(context.state, &entry.app);
-                p.quiet { (sentence(&address_notes(&address, record.as_deref(), port.as_deref()).join(" "))) }
-            }
+        div data-key="usage" data-own data-load={ "/ui/usage?app=" (entry.app.id) } { p.quiet { "The agents are asked." } }
+    }
+}
+
+fn definition(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
+    html! {
+        section data-key="definition" aria-label="Definition" {
+            pre tabindex="0" { code { (pretty(&document(context, &entry.app))) } }
+        }
+    }
+}
+
+/// Says what in the definition of an app may not do what its author expects.
+fn warnings(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
+    let (zone, token_group) = (context.options.zone, &context.principal.token_group);
+    let shared = shared_names(context.whole, std::slice::from_ref(&entry.app.id), token_group, &zone.domain);
+    let missing = missing_dependencies(context.state, &entry.app, token_group);
+    html! {
+        div.notice.warning data-key="warnings" {
             @for warning in shared.iter().take(SHARED_NAMES_SHOWN) { p { (warning) "." } }
             @for warning in diagnosis::waits::input_warnings(context.state, entry) { p { (sentence(&warning)) } }
-            @let missing = missing_dependencies(context.state, &entry.app, token_group);
             @for path in missing.take(DEPENDENCIES_SHOWN) {
                 p { "It depends on " code { (path) } ", which does not exist, and starts without it." }
-            }
-            p {
-                a.button href=(logs_url(id)) { "Logs" } " "
-                a.button href=(edit_url(id)) { "Edit" }
             }
         }
     }
 }
 
 /// Returns what can be done with an app.
-fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> Vec<Action> {
+pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppActions {
     let (id, instances) = (&entry.app.id, entry.app.instances);
     let url = format!("/v2/apps{id}");
     // While a release is stopped, people scale what serves.
@@ -167,27 +173,30 @@ fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> Vec<Action> {
         format!("clusterctl scale {id} {{instances}}"),
     );
     let scaling = replacing_stopped(context.state, id, scaling);
-    let mut offered = vec![scaling.with_field(FieldTarget::Body, "instances", "Instances", instances)];
+    // The agents or the load decide the number of tasks of some apps. The latter can be suspended.
+    let is_counted = !entry.app.per_agent;
+    let scaling = scaling.with_field(FieldTarget::Body, "instances", "Instances", instances);
+    let scaling = Some(scaling).filter(|_| is_counted && entry.app.autoscale.is_none());
+    let mut usual = Vec::new();
     if instances > 0 {
         let gap = gap_text(&entry.app);
         let effect = format!("Replaces every task, within the bounds of its upgrade strategy.{gap}");
         let command = format!("clusterctl restart {id}");
-        offered.push(Action::new("Restart", effect, "POST", format!("{url}/restart"), command));
+        usual.extend(scaling);
+        usual.push(Action::new("Restart", effect, "POST", format!("{url}/restart"), command));
         let kept = if has_data(context.state, &entry.app) { "and the data are" } else { "is" };
         let effect = format!("Ends its {}. The definition {kept} kept.", count(instances as usize, "task"));
-        offered.push(scale("Suspend", effect, 0));
+        usual.extend(is_counted.then(|| scale("Suspend", effect, 0)));
     } else {
         let before = entry.versions.iter().rev().map(|app| app.instances).find(|instances| *instances > 0);
         let (instances, as_before) = before.map_or((1, ""), |before| (before, ", as many as it had"));
         let effect = format!("Starts {}{as_before}.", count(instances as usize, "task"));
-        offered.push(scale("Resume", effect, instances));
+        usual.extend(is_counted.then(|| scale("Resume", effect, instances)).into_iter().chain(scaling));
     }
-    if entry.app.per_agent {
-        // Its agents decide the number of tasks.
-        offered.retain(|action| !action.url.starts_with(&scaled));
-    }
+    let mut usual = usual.into_iter();
+    let mut offered = AppActions { main: usual.next(), others: usual.collect(), ..AppActions::default() };
     let dependents = dependents(context.state, id.as_str());
-    offered.push(Action::removal(
+    offered.others.push(Action::removal(
         "Remove",
         &format!("Ends all tasks and deletes the app with its versions.{dependents}"),
         format!("{url}?force=false"),
@@ -195,11 +204,10 @@ fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> Vec<Action> {
         id.as_str(),
         has_data(context.state, &entry.app),
     ));
-    // The next ones come and go, and those before them must not move under the mouse.
     if context.state.deployment_of(id).is_some_and(|deployment| deployment.has_canaries(id)) {
         let effect = "Lets the new tasks replace the old ones.";
         let command = format!("clusterctl promote {id}");
-        offered.push(Action::new("Promote", effect, "POST", format!("{url}/promote"), command));
+        offered.timely.push(Action::new("Promote", effect, "POST", format!("{url}/promote"), command));
     }
     if let Some(earlier) =
         context.state.rollback_target(entry, context.now).and_then(|version| entry.definition_at(version))
@@ -207,9 +215,9 @@ fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> Vec<Action> {
         let (version, changes) = (earlier.version, changes_by_rollback(context, entry, earlier));
         let effect =
             format!("Changes {changes} The version {version} is the last one that worked and differs.");
-        offered.push(rollback(context.state, id, "Roll back", effect, &version.to_string()));
+        offered.rollback = Some(rollback(context.state, id, "Roll back", effect, &version.to_string()));
     }
-    offered.extend(retry(context, entry));
+    offered.timely.splice(..0, retry(context, entry));
     offered
 }
 
@@ -372,10 +380,12 @@ fn deployment(context: &PageContext<'_>, app: &AppId) -> Markup {
     let offered = deployment_actions(context, deployment);
     html! {
         section data-key="deployment" aria-labelledby="deployment" {
-            h2 #deployment { "Deployment" }
-            p { (progress(deployment, context.now)) }
+            div.row {
+                h2 #deployment { "Deployment" }
+                p { (progress(deployment, context.now)) }
+                div.tools { (buttons(context.principal, &offered)) }
+            }
             @if !waits.is_empty() { p { "It waits for:" } (wait_list(context, app, &waits, &offered)) }
-            (actions(context.principal, &offered))
         }
     }
 }
@@ -639,8 +649,7 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
     };
     let verdicts = context.state.version_verdicts(entry, context.now);
     html! {
-        section data-key="versions" aria-labelledby="versions" {
-            h2 #versions { "Versions" }
+        section data-key="versions" aria-label="Versions" {
             ul.versions {
                 @for (number, app) in newest.iter().enumerate().take(VERSIONS_SHOWN) {
                     @let version = app.version.to_string();
@@ -660,8 +669,10 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
                             @let changed = changes_by_rollback(context, entry, app);
                             @let effect = format!("{warning}Deploys the definition of {version} again, which changes \
                                 {changed}");
-                            (rollback(context.state, id, "Roll back to this", effect, &version).render(context.principal))
-                            a href={ (edit_url(id)) "?version=" (version) } { "Edit from this" }
+                            div.actions {
+                                (rollback(context.state, id, "Roll back to this", effect, &version).render(context.principal))
+                                a.button href={ (edit_url(id)) "?version=" (version) } { "Edit from this" }
+                            }
                         }
                     }
                 }
@@ -700,7 +711,7 @@ fn change_list(changes: &[FieldChange]) -> Markup {
 }
 
 /// Cuts a text to a length that fits a line or two.
-fn shortened(text: &str) -> String {
+pub(super) fn shortened(text: &str) -> String {
     let mut short: String = text.chars().take(VALUE_CHARS_MAX).collect();
     if short.len() < text.len() {
         short.push_str("...");

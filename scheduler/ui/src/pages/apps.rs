@@ -19,12 +19,13 @@ use super::app::{dependents, has_data, present_waits};
 use super::containers::kind_badges;
 use super::task::owner_link;
 use crate::context::PageContext;
-use crate::parts::action::{Action, actions};
+use crate::parts::action::Action;
 use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{
     TableColumn, TableRow, age, badge, bar, cores, count, list_page, list_status, memory, select, sentence,
     table,
 };
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::{app_url, group_url, segment, task_url};
 
@@ -46,12 +47,14 @@ pub(super) enum AppHealth {
     /// A deployment changes it.
     Changing,
     Running,
+    /// All its instances have exited with 0, and are not to start again.
+    Completed,
     /// It should have no tasks.
     Suspended,
 }
 
 impl AppHealth {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Down,
         Self::Unknown,
         Self::Degraded,
@@ -60,6 +63,7 @@ impl AppHealth {
         Self::ChangeFailed,
         Self::Changing,
         Self::Running,
+        Self::Completed,
         Self::Suspended,
     ];
 
@@ -73,6 +77,7 @@ impl AppHealth {
             Self::ChangeFailed => "change failed",
             Self::Changing => "changing",
             Self::Running => "running",
+            Self::Completed => "completed",
             Self::Suspended => "suspended",
         }
     }
@@ -83,7 +88,7 @@ impl AppHealth {
             Self::Unknown | Self::Degraded | Self::Draining | Self::Failing | Self::ChangeFailed => "orange",
             Self::Changing => "blue",
             Self::Running => "green",
-            Self::Suspended => "grey",
+            Self::Completed | Self::Suspended => "grey",
         };
         badge(colour, self.name())
     }
@@ -98,9 +103,14 @@ pub(super) struct AppSummary<'s> {
     pub health: AppHealth,
 }
 
+/// Returns how many tasks of an app should serve. Instances that have succeeded for good need none.
+fn wanted(entry: &AppEntry) -> usize {
+    entry.app.instances.saturating_sub(entry.finished().succeeded) as usize
+}
+
 impl<'s> AppSummary<'s> {
     pub(super) fn of(context: &PageContext<'s>, entry: &'s Arc<AppEntry>) -> Self {
-        let (state, id, wanted) = (context.state, &entry.app.id, entry.app.instances as usize);
+        let (state, id, wanted) = (context.state, &entry.app.id, wanted(entry));
         let serving = serving_count(state, entry, &context.silent.of_app(id), context.now);
         let (deployment, reports) = (state.deployment_of(id), &context.measured.queue_reports);
         // A new task that has not started yet is no trouble; one that failed, or that finds no agent, is.
@@ -123,6 +133,7 @@ impl<'s> AppSummary<'s> {
             }
             Some(deployment) if deployment.is_stopped() => AppHealth::ChangeFailed,
             Some(_) => AppHealth::Changing,
+            None if entry.has_succeeded() => AppHealth::Completed,
             None if wanted == 0 => AppHealth::Suspended,
             None if drain_wait(state, id, reports).is_some() => AppHealth::Draining,
             None if state.keeps_old_definition(entry) => AppHealth::ChangeFailed,
@@ -134,12 +145,15 @@ impl<'s> AppSummary<'s> {
 
     /// Returns how many tasks serve, are there and do not serve, and are missing.
     pub(super) fn bar(&self) -> Markup {
-        let (wanted, total) = (self.entry.app.instances as usize, self.entry.task_summary.total as usize);
+        let (wanted, total) = (wanted(self.entry), self.entry.task_summary.total as usize);
         let starting = total.saturating_sub(self.serving);
         // Old tasks end only after the new ones serve.
         let more = self.serving.saturating_sub(wanted);
         let more = if more > 0 { format!(", and {more} more for now") } else { String::new() };
-        let text = format!("{} of {wanted} serve{more}", self.serving.min(wanted));
+        let text = match self.health {
+            AppHealth::Completed => format!("{} done", count(self.entry.app.instances as usize, "instance")),
+            _ => format!("{} of {wanted} serve{more}", self.serving.min(wanted)),
+        };
         let parts = [("serving", self.serving as f64), ("starting", starting as f64)];
         html! { (bar(None, wanted as f64, &parts)) span { (text) } }
     }
@@ -160,7 +174,7 @@ impl GroupSummary {
 
     fn add(&mut self, app: &AppSummary<'_>) {
         self.apps += 1;
-        let wanted = app.entry.app.instances as usize;
+        let wanted = wanted(app.entry);
         self.serving += app.serving.min(wanted);
         self.wanted += wanted;
         self.health = self.health.min(app.health);
@@ -181,10 +195,12 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let rows = rows(context, &group);
     let shown = list_page(&rows, "/ui/apps", query);
     let content = html! {
-        (breadcrumb(&group))
-        @if group != "/" && context.state.has_group(&group) {
-            (actions(context.principal, &[removal(context.state, &group)]))
-        }
+        (PageHeading { name: breadcrumb(&group), ..PageHeading::default() }.with_tools(html! {
+            @if group != "/" && context.state.has_group(&group) {
+                (removal(context.state, &group).render(context.principal))
+            }
+            a.button.primary href={ "/ui/new-app" @if group != "/" { "?group=" (group) } } { "New app" }
+        }))
         form.filter data-key="filter" action="/ui/apps" data-live {
             input type="hidden" name="group" value=(group);
             label {
@@ -214,8 +230,6 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             @if !rows.is_empty() { (table(&COLUMNS, shown.items.iter().map(|row| table_row(context, row)))) }
         }
         (shown.links)
-        @let below = if group == "/" { String::new() } else { format!("?group={group}") };
-        p data-key="new" { a.button href={ "/ui/new-app" (below) } { "New app" } }
     };
     Page::new(if group == "/" { "Apps" } else { group.as_str() }, "app:", content)
 }
@@ -283,11 +297,9 @@ fn breadcrumb(group: &str) -> Markup {
     let ends = group.match_indices('/').map(|(at, _)| at).skip(1).chain([group.len()]);
     let groups = ends.map(|end| &group[..end]).filter(|path| *path != "/");
     html! {
-        h1 data-key="title" {
-            a href="/ui/apps" { "Apps" }
-            @for path in groups {
-                " / " a href=(group_url(path)) { (path.rsplit('/').next().unwrap_or_default()) }
-            }
+        a href="/ui/apps" { "Apps" }
+        @for path in groups {
+            " / " a href=(group_url(path)) { (path.rsplit('/').next().unwrap_or_default()) }
         }
     }
 }
@@ -384,7 +396,8 @@ fn group_row(id: &str, group: &GroupSummary) -> TableRow {
 
 fn app_row(context: &PageContext<'_>, summary: &AppSummary<'_>) -> TableRow {
     let (app, entry) = (&summary.entry.app, summary.entry);
-    let needs_reason = !matches!(summary.health, AppHealth::Running | AppHealth::Suspended);
+    let needs_reason =
+        !matches!(summary.health, AppHealth::Running | AppHealth::Completed | AppHealth::Suspended);
     let waits = needs_reason.then(|| present_waits(context, entry));
     let state = html! {
         (summary.health.badge())

@@ -1,4 +1,5 @@
-//! The editors of apps and jobs: the definition itself, in JSON or YAML, never a form that rebuilds it from the fields that it knows.
+//! The editors of apps and jobs: the definition itself, in JSON or YAML. Only a new app has a short form as well, since a form would
+//! lose the fields that it does not know.
 //! While the person types, the script asks the REST API what the document would change (`/v1/plan`, or a dry run for a group),
 //! and shows the answer or what is wrong.
 
@@ -14,8 +15,10 @@ use views::lookup::StateContext;
 
 use super::app::{document, pretty};
 use crate::context::{PageContext, Viewer};
+use crate::parts::heading::{PageHeading, tabs};
 use crate::parts::layout::Page;
 use crate::parts::short_document::shortened;
+use crate::route::segment;
 
 /// What a new app may begin with, by its name in the query and on the page.
 const CONTAINER: &str = "container";
@@ -33,17 +36,22 @@ struct Editor {
     /// The `clusterctl` command that sends the document.
     command: &'static str,
     help: Markup,
+    tabs: Markup,
+    /// The fields of the short form, if that writes the document.
+    form: Option<Markup>,
 }
 
 /// Returns the editor of an app, with what a rollback to the `version` in the query would deploy; without an id that of a new
 /// one, in the `group` in the query, or in that of the client's token.
 pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
-    let mut others = html! {};
+    let (mut others, mut ways, mut form) = (html! {}, html! {}, None);
     let (title, edited, document) = match path {
         None => {
             let mut agents = context.state.agents.values();
             let default =
                 if agents.any(|agent| agent.info.runtimes.docker.is_none()) { CONTAINER } else { COMMAND };
+            let is_form =
+                context.query.get("as") != Some("document") && context.query.get("example").is_none();
             let example = context.query.get("example").unwrap_or(default);
             let other = if example == CONTAINER { COMMAND } else { CONTAINER };
             let url = format!("/ui/new-app?{}", context.query.with("example", Some(other)));
@@ -51,7 +59,16 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
                 " Begin with " a href=(url) { "a " (other) } ". " a href="/docs/from-compose" { "From Docker Compose" } "."
             };
             let group = context.query.get("group").unwrap_or(context.principal.token_group.as_str());
-            ("New app".to_owned(), None, new_app(context.state, group, example == CONTAINER))
+            let document = new_app(context.state, group, example == CONTAINER);
+            let [form_url, document_url] = [None, Some("document")].map(|way| {
+                let query = context.query.get("group").map(|group| format!("group={}", segment(&group)));
+                let query: Vec<String> =
+                    query.into_iter().chain(way.map(|way| format!("as={way}"))).collect();
+                format!("/ui/new-app{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"))
+            });
+            form = is_form.then(|| short_form(document["id"].as_str().unwrap_or_default(), &document_url));
+            ways = tabs([("Form", form_url, is_form), ("JSON or YAML", document_url, !is_form)]);
+            ("New app".to_owned(), None, document)
         }
         Some(path) => {
             let entry = AppId::parse(path).ok().and_then(|id| context.state.app(&id).map(Arc::clone));
@@ -85,7 +102,14 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
                 let instances = [&document["instances"], &document["scaling"]["instances"]];
                 Some(((!app.per_agent).then(|| instances.map(Value::clone)), app))
             };
-            (title, edited, shortened(document(context, &app), read))
+            let mut document = shortened(document(context, &app), read);
+            // The page of an app suggests these.
+            for name in ["cpus", "mem"].into_iter().filter(|_| !app.is_pod()) {
+                if let Some(amount) = context.query.get(name).and_then(|text| text.parse().ok()) {
+                    document[name] = Value::Number(amount);
+                }
+            }
+            (title, edited, document)
         }
     };
     let editor = Editor {
@@ -98,6 +122,8 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
             "An app, " a href="/docs/pods" { "a pod" } ", an array of them, or " a href="/docs/groups" { "a group" } ", in JSON or YAML. "
             a href="/docs/apps" { "What an app may say" } "." (others)
         },
+        tabs: ways,
+        form,
     };
     editor.page(context.principal)
 }
@@ -122,6 +148,8 @@ pub(super) fn job_page(context: &PageContext<'_>, id: Option<&str>) -> Page {
         document,
         command: "clusterctl jobs --save FILE",
         help: html! { "A job with its schedules, in JSON or YAML. " a href="/docs/fields#job" { "What a job may say" } "." },
+        tabs: html! {},
+        form: None,
     };
     editor.page(context.principal)
 }
@@ -147,6 +175,37 @@ fn new_app(state: &State, group: &str, is_container: bool) -> Value {
     })
 }
 
+/// Returns the fields from which `form.js` writes a document. `editor_url` leads to where that can be changed further.
+fn short_form(id: &str, editor_url: &str) -> Markup {
+    let line = |name: &str, value: &str, example: &str| {
+        html! {
+            input type="text" name=(name) value=(value) placeholder=(example) required[!value.is_empty()] autocomplete="off"
+                autocapitalize="off" spellcheck="false";
+        }
+    };
+    html! {
+        div.fields {
+            label.half { "Name" (line("app", id, "/shop/web")) }
+            label.half { "Image" (line("image", "", "nginx:1.27")) }
+            label { "Command" (line("cmd", "", "that of the image")) }
+            label.half { "Port in the container" input type="number" name="port" min="1" max="65535" placeholder="none"; }
+            label.half { "Domain" (line("domain", "", "shop.example.com")) }
+            label {
+                "Variables"
+                textarea name="variables" rows="3" placeholder="NAME=value, one on each line" autocapitalize="off"
+                    spellcheck="false" {}
+            }
+            label.third { "CPUs" input type="number" name="cpus" min="0" step="any" value="0.1" required; }
+            label.third { "Memory, MiB" input type="number" name="mem" min="1" value="128" required; }
+            label.third { "Instances" input type="number" name="instances" min="0" value="1" required; }
+        }
+        p.quiet {
+            "Without an image the command runs as a process, and finds its port in " code { "$PORT" } ". For health checks, "
+            "volumes and secrets, " a href=(editor_url) data-continue { "continue in JSON" } "."
+        }
+    }
+}
+
 fn new_job(group: &GroupId) -> Value {
     // The jobs of the group `/shop` have ids like `shop.report`.
     let path = format!("{}/report", group.as_str().trim_end_matches('/'));
@@ -158,30 +217,45 @@ fn new_job(group: &GroupId) -> Value {
 impl Editor {
     fn page(&self, principal: Viewer<'_>) -> Page {
         let refusal = principal.refusal("PUT", if self.kind == "app" { "/v2/apps" } else { "/v1/jobs" });
-        let content = html! {
-            h1 data-key="title" { (self.title) }
-            // The masters refuse the plan, too, and record that. So the script leaves the document alone.
-            form.editor data-key="editor" data-own data-editor=[refusal.is_none().then_some(self.kind)]
-                data-edited=[self.edited.as_ref().map(|(id, _)| id)]
-                data-tag=[self.edited.as_ref().and_then(|(_, tag)| tag.as_ref())] {
-                p { (self.help) }
-                @if let Some(reason) = &refusal {
-                    p.refused { "You can neither check nor deploy documents: " (reason) "." }
-                }
-                label for="document" { "Document" }
-                textarea #document name="document" spellcheck="false" autocomplete="off" wrap="off"
-                    readonly[refusal.is_some()] {
-                    // Browsers drop a line break at the beginning.
-                    "\n" (pretty(&self.document))
-                }
-                p.notice.warning role="status" {}
-                // It is in view at once, and covers nothing of the plan on a phone.
-                button type="submit" disabled { @if self.kind == "app" { "Deploy" } @else { "Save" } }
-                div.plan role="status" aria-live="polite" {}
-                p.command { "The same: " code { (self.command) } }
+        let document = html! {
+            textarea #document name="document" aria-label="Document" spellcheck="false" autocomplete="off" wrap="off"
+                readonly[refusal.is_some() || self.form.is_some()] {
+                // Browsers drop a line break at the beginning.
+                "\n" (pretty(&self.document))
             }
         };
+        let content = html! {
+            (PageHeading { below: self.tabs.clone(), ..PageHeading::named(&self.title) })
+            @if let Some(reason) = &refusal {
+                p.notice data-key="refused" { "You can neither check nor deploy documents: " (reason) "." }
+            }
+            // The masters refuse the plan, too, and record that. So the script leaves the document alone.
+            form.editor.columns data-key="editor" data-own data-editor=[refusal.is_none().then_some(self.kind)]
+                data-edited=[self.edited.as_ref().map(|(id, _)| id)]
+                data-tag=[self.edited.as_ref().and_then(|(_, tag)| tag.as_ref())] {
+                div.card {
+                    @if let Some(form) = &self.form {
+                        (form)
+                        details { summary { "The document that this form writes" } (document) }
+                    } @else {
+                        (document)
+                        p.quiet { (self.help) }
+                    }
+                }
+                div.card {
+                    div.row {
+                        h2 { "Plan" }
+                        // It is in view at once, however long the plan is.
+                        div.tools { button.primary type="submit" disabled { @if self.kind == "app" { "Deploy" } @else { "Save" } } }
+                    }
+                    p.notice.warning role="status" {}
+                    div.plan role="status" aria-live="polite" {}
+                    p.command { "The same: " code { (self.command) } }
+                }
+            }
+        };
+        let files: &[&str] = if self.form.is_some() { &["form.js", "editor.js"] } else { &["editor.js"] };
         // An editor must not change under the hands of the person who types.
-        Page::new(self.title.as_str(), "", content)
+        Page::new(self.title.as_str(), "", content).loading(files)
     }
 }

@@ -11,6 +11,7 @@ use super::shares::eviction_line;
 use super::task::owner_link;
 use crate::context::PageContext;
 use crate::parts::elements::{age, badge, list_status, sentence};
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, task_url};
 
@@ -30,7 +31,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         events.filter(|(.., line)| wanted.is_empty() || visible_text(line).to_lowercase().contains(&wanted));
     let events: Vec<_> = events.take(EVENTS_MAX).collect();
     let content = html! {
-        h1 data-key="title" { "Events" }
+        (PageHeading::named("Events"))
         form.filter data-key="filter" action="/ui/events" data-live {
             label { "Filter " input type="search" name="q" value=(text) placeholder="id or word"; }
             button type="submit" { "Show" }
@@ -43,7 +44,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                 }
             }
         }
-        p.quiet data-key="more" {
+        p.quiet.note data-key="more" {
             "Since this master has started; the latest " (EVENTS_MAX) ". "
             code { "clusterctl events" } " prints them as they happen."
         }
@@ -66,6 +67,7 @@ fn event_line(event: &Event) -> Option<Markup> {
         Event::AppPut { id, created, .. } => {
             html! { (app(id)) @if *created { " was created" } @else { " was changed" } }
         }
+        Event::Autoscaled { id, decision } => html! { (app(id)) " was scaled " (decision) },
         Event::AppRemoved { app: definition } => html! { (definition.id) " was removed" },
         Event::TaskPlaced { task } => html! { (task_link(task)) " was placed" },
         Event::TaskStartable { task } => html! { (task_link(task)) " starts" },
@@ -87,7 +89,7 @@ fn event_line(event: &Event) -> Option<Markup> {
         },
         Event::Evicted { eviction } => html! { (owner_link(&eviction.task)) ": " (eviction_line(eviction)) },
         Event::QuotaChanged { group } => {
-            html! { a href="/ui/queue#quotas" { "The quota of " (group) } " was set or removed" }
+            html! { a href="/ui/quotas" { "The quota of " (group) } " was set or removed" }
         }
         Event::AgentJoined { agent } => html! { (agent_link(agent)) " has registered" },
         Event::AgentLost { agent } => html! { (agent_link(agent)) " is " (badge("red", "lost")) },

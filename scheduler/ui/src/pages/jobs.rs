@@ -16,11 +16,12 @@ use super::array_grid::array_grid;
 use super::log_view::last_lines;
 use super::shares::{eviction_list, priority_badge, standing_note};
 use crate::context::PageContext;
-use crate::parts::action::{Action, actions};
+use crate::parts::action::{Action, menu};
 use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{
     TableColumn, TableRow, age, badge, count, list_page, list_status, sentence, table, until,
 };
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::{job_url, segment, task_url};
 
@@ -40,7 +41,7 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
     jobs.sort_by_key(|entry| (entry.job.id.as_str() != text, !has_failed(entry)));
     let shown = list_page(&jobs, "/ui/jobs", context.query);
     let content = html! {
-        h1 data-key="title" { "Jobs" }
+        (PageHeading::named("Jobs").with_tools(html! { a.button.primary href="/ui/new-job" { "New job" } }))
         form.filter data-key="filter" action="/ui/jobs" data-live {
             label { "Filter " input type="search" name="q" value=(text); }
             button type="submit" { "Show" }
@@ -50,7 +51,6 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
             @if !jobs.is_empty() { (table(&COLUMNS, shown.items.iter().map(|entry| job_row(context, entry)))) }
         }
         (shown.links)
-        p data-key="new" { a.button href="/ui/new-job" { "New job" } }
     };
     Page::new("Jobs", "job:", content)
 }
@@ -112,13 +112,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     let active: Vec<&Arc<Run>> = context.state.runs_of(id).collect();
     let shown = list_page(&active, &job_url(id), context.query);
     let content = html! {
-        header data-key="title" {
-            p.quiet { a href="/ui/jobs" { "Jobs" } }
-            h1 { (id) }
-            @if let Some(text) = &entry.job.description { p { (text) } }
-            p { a.button href={ "/ui/edit-job/" (segment(id)) } { "Edit" } (job_badges(&entry.job)) }
-        }
-        (actions(context.principal, &job_actions(context.state, &entry.job)))
+        (heading(context, &entry.job))
         section data-key="schedules" aria-labelledby="schedules" {
             h2 #schedules { "Schedules" }
             @if entry.job.schedules.is_empty() { p { "It runs only on request." } }
@@ -170,10 +164,26 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
             }
         }
     };
-    Page::new(id.as_str(), format!("job:{id}"), content)
+    Page::new(id.as_str(), format!("job:{id}"), content).loading(&["output.js"])
 }
 
-fn job_actions(state: &State, job: &Job) -> Vec<Action> {
+fn heading(context: &PageContext<'_>, job: &Job) -> PageHeading {
+    let (start, others) = job_actions(context.state, job);
+    PageHeading {
+        crumb: html! { a href="/ui/jobs" { "Jobs" } },
+        name: html! { (job.id) },
+        state: job_badges(job),
+        tools: html! {
+            a.button href={ "/ui/edit-job/" (segment(&job.id)) } { "Edit" }
+            (start.main().render(context.principal))
+            (menu(context.principal, &others))
+        },
+        below: html! { @if let Some(text) = &job.description { p.quiet { (text) } } },
+    }
+}
+
+/// Returns the action that starts a run, and the others.
+fn job_actions(state: &State, job: &Job) -> (Action, Vec<Action>) {
     let id = &job.id;
     let url = format!("/v1/jobs/{}", segment(id));
     let start = Action::new(
@@ -202,7 +212,7 @@ fn job_actions(state: &State, job: &Job) -> Vec<Action> {
             format!("clusterctl run --job {id} --failed"),
         )
     });
-    [start].into_iter().chain(repeat).chain([removal]).collect()
+    (start, repeat.into_iter().chain([removal]).collect())
 }
 
 /// Returns an active run. The last lines of its last failure are hidden at first unless `is_open`.

@@ -9,11 +9,12 @@ use views::request::query_params::QueryParams;
 
 use super::agents::sentence_with_links;
 use super::app::{failure_item, present_failure, present_waits, start_number};
+use super::app_heading::{AppTab, heading};
 use super::containers;
 use crate::context::PageContext;
 use crate::parts::elements::{age, count, select};
 use crate::parts::layout::Page;
-use crate::route::{app_url, segment, task_url};
+use crate::route::{segment, task_url};
 
 /// Number of tasks whose logs are on one page.
 pub const LOG_TASKS_MAX: usize = 50;
@@ -34,25 +35,9 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
     let waits = if has_started { Vec::new() } else { present_waits(context, entry) };
     let ended = last_ended(context, entry);
     let content = html! {
-        header data-key="title" {
-            p.quiet { a href=(app_url(id)) { (id) } }
-            h1 { "Logs of " (id) }
-            p.quiet {
-                (count(tasks, "task")) ". "
-                @if tasks > LOG_TASKS_MAX {
-                    "The logs of " (LOG_TASKS_MAX) " are here. The others are on the pages of their tasks."
-                } @else {
-                    @if tasks == 0 {
-                        @if ended.0.is_empty() { "None is known that has ended. " }
-                        @else { "The lines are those of the last ones, which have ended. " }
-                    }
-                    "New ones are added."
-                }
-            }
-            (ended)
-        }
+        (heading(context, entry, AppTab::Logs))
         @if let Some(wait) = waits.first() {
-            p data-key="wait" { "No task runs: " (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) }
+            p.notice.warning data-key="wait" { "No task runs: " (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) }
         }
         @if let Some(failure) = present_failure(entry) {
             // While old tasks go on, the log has nothing of the new ones that have failed.
@@ -60,9 +45,22 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
             section data-key="failure" { (failure_item(context, entry, failure, is_stopped)) }
         }
         (log_view(context.query, &containers::names(&entry.app), &format!("app={id}"), &format!("clusterctl logs --follow {id}")))
+        p.quiet data-key="sources" {
+            (count(tasks, "task")) ". "
+            @if tasks > LOG_TASKS_MAX {
+                "The logs of " (LOG_TASKS_MAX) " are here. The others are on the pages of their tasks."
+            } @else {
+                @if tasks == 0 {
+                    @if ended.0.is_empty() { "None is known that has ended. " }
+                    @else { "The lines are those of the last ones, which have ended. " }
+                }
+                "New ones are added."
+            }
+        }
+        (ended)
     };
     // The log follows by itself; only the number of tasks and the last failure can change.
-    Page::new(format!("Logs of {id}"), format!("app:{id}"), content)
+    Page::new(format!("Logs of {id}"), format!("app:{id}"), content).loading(&["output.js"])
 }
 
 /// Names the tasks of an app that have ended last, with links to their logs.

@@ -4,23 +4,22 @@ use diagnosis::measured::master_status::{self, MasterStatus, role_name};
 use maud::html;
 
 use crate::context::PageContext;
-use crate::parts::action::Action;
+use crate::parts::action::{Action, actions};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableColumn, TableRow, badge, memory_of_bytes, table};
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
 /// The columns of the list.
-const COLUMNS: [TableColumn; 9] = [
+const COLUMNS: [TableColumn; 7] = [
     Text("Name"),
     Text("Role"),
     Text("State"),
     Text("Disk"),
-    Text("REST"),
-    Text("Agents and masters"),
-    Text("DNS"),
+    Text("Addresses"),
     Text("Version"),
-    Text("Change"),
+    Text("Actions"),
 ];
 
 /// Returns the page.
@@ -28,7 +27,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let mut masters: Vec<&MasterStatus> = context.masters.unwrap_or_default().iter().collect();
     masters.sort_by_key(|master| master.name());
     let content = html! {
-        h1 data-key="title" { "Masters" }
+        (PageHeading::named("Masters"))
         section data-key="masters" {
             @if context.masters.is_some() {
                 (table(&COLUMNS, masters.into_iter().map(|master| row(context, master))))
@@ -79,20 +78,23 @@ fn row(context: &PageContext<'_>, master: &MasterStatus) -> TableRow {
         }
         @if master.commit_time.is_some_and(master_status::is_slow) { " " (badge("orange", "slow")) }
     };
-    let change = html! {
-        @if !master.leader { (transfer.render(context.principal)) }
-        (removal.confirmed_by(&name).render(context.principal))
+    let offered: Vec<Action> =
+        (!master.leader).then_some(transfer).into_iter().chain([removal.confirmed_by(&name)]).collect();
+    let addresses = html! {
+        @if let Some(info) = info {
+            div { span.quiet { "REST " } (info.http) }
+            div { span.quiet { "Agents and masters " } (info.rpc) }
+            div { span.quiet { "DNS " } (info.dns) }
+        }
     };
     let cells = vec![
         html! { (name) },
         role,
         state,
         disk,
-        html! { @if let Some(info) = info { (info.http) } },
-        html! { @if let Some(info) = info { (info.rpc) } },
-        html! { @if let Some(info) = info { (info.dns) } },
+        addresses,
         html! { @if let Some(info) = info { (info.version) } },
-        change,
+        actions(context.principal, &offered),
     ];
     TableRow { key: master.id.to_string(), cells }
 }

@@ -2,20 +2,26 @@
 
 mod agents;
 mod app;
+mod app_heading;
 mod apps;
 mod array_grid;
 mod containers;
 mod editor;
 mod events;
 mod jobs;
+mod load;
 pub(crate) mod log_view;
 mod map;
 mod masters;
+mod network;
 pub(crate) mod overview;
 mod queue;
 mod routes;
+mod secrets;
 mod shares;
+pub(crate) mod sign_in;
 mod task;
+mod tokens;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -56,8 +62,12 @@ pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
         PageRoute::Queue => queue::page(context),
         PageRoute::Routes => routes::page(context),
         PageRoute::Volumes => volumes::page(context),
+        PageRoute::Secrets => secrets::page(context),
+        PageRoute::Quotas => shares::page(context),
+        PageRoute::Tokens => tokens::page(context),
         PageRoute::Agents => agents::list_page_of_agents(context),
         PageRoute::Agent(id) => agents::page(context, id),
+        PageRoute::Network => network::page(context),
         PageRoute::Map => map::page(context),
         PageRoute::Masters => masters::page(context),
         PageRoute::Events => events::page(context),

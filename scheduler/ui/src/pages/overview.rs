@@ -1,11 +1,10 @@
-//! The first page: what is not well, worst first; running deployments; what is reserved and used; who leads.
+//! The first page: what is not well, by cause and worst first; running deployments; what is reserved and used; who leads.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::ClusterStatus;
-use diagnosis::problems::{Problem, ProblemCause, ProblemKind, Severity};
-use diagnosis::waits::{closed_agent, deployment_waits};
+use diagnosis::problems::{Problem, ProblemCause, ProblemGroup, ProblemKind, Severity};
+use diagnosis::waits::deployment_waits;
 use maud::{Markup, html};
 use spec::ids::{AgentId, AppId};
 use spec::time::Timestamp;
@@ -14,12 +13,16 @@ use views::json::cluster_status::cluster_status;
 
 use super::agents::{drain_deadline, sentence_with_links};
 use crate::context::{PageContext, StateFreshness};
-use crate::parts::elements::{age, badge, bar, cores, count, memory, sentence};
+use crate::parts::elements::{age, badge, bar, cores, count, empty, memory, sentence};
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::{app_url, segment};
 
 /// Number of problems and of deployments that are listed. The first page has to stay small.
 const LISTED_MAX: usize = 30;
+/// Number of problems that are listed below their causes: in all, and of one.
+const EFFECTS_MAX: usize = 30;
+const EFFECTS_OF_CAUSE_MAX: usize = 8;
 /// Number of apps that are named of a deployment.
 const APPS_NAMED_MAX: usize = 3;
 
@@ -28,33 +31,26 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let PageContext { state, measured, masters, now, .. } = *context;
     let (status, listed) = cluster_status(state, measured, masters, context.options.exposure, now);
     let content = html! {
-        h1 data-key="title" { "Overview" }
+        (PageHeading::named("Overview").with_tools(html! { a.button.primary href="/ui/new-app" { "New app" } }))
+        (counts(context, &status))
         (problems(context, &status, &listed))
-        (deployments(context))
-        (capacity(context, &status))
+        div.columns data-key="more" { (deployments(context)) (capacity(context, &status)) }
     };
     Page::new("Overview", "app: job: agent: master:", content)
 }
 
-fn problems(context: &PageContext<'_>, status: &ClusterStatus, listed: &[Problem]) -> Markup {
-    let left_out = status.problems_left_out + status.problems.len().saturating_sub(LISTED_MAX);
+fn problems(context: &PageContext<'_>, status: &ClusterStatus, listed: &[ProblemGroup]) -> Markup {
+    let left_out = status.causes_left_out + listed.len().saturating_sub(LISTED_MAX);
     let is_current = context.freshness == StateFreshness::Current;
-    let closed = closed_agents(context, listed);
-    let awaited = |problem: &Problem| {
-        let agent = closed.get(problem.agent.as_str());
-        agent.filter(|_| problem.cause == ProblemCause::Scheduling).copied()
-    };
-    // The cause comes before the apps.
-    let mut shown: Vec<&Problem> = listed.iter().collect();
-    shown.sort_by_key(|problem| {
-        let severity = awaited(problem).map_or(problem.severity, |agent| agent.severity);
-        (severity, problem.kind)
-    });
+    let with_effects = listed.iter().take(LISTED_MAX).filter(|group| !group.effects.is_empty()).count();
+    let effects_shown = (EFFECTS_MAX / with_effects.max(1)).min(EFFECTS_OF_CAUSE_MAX);
     html! {
         section data-key="problems" aria-labelledby="problems" {
-            h2 #problems { "What is not well" }
+            h2 #problems { "Problems" }
             @if is_current && status.apps == 0 && context.state.jobs.is_empty() {
-                p { "There are no apps yet. " a href="/ui/new-app" { "New app" } }
+                (empty("There are no apps yet", html! {
+                    a href="/ui/new-app" { "Deploy an image" } ", or " a href="/docs/from-compose" { "a Compose file" } "."
+                }))
             } @else if status.problems.is_empty() {
                 @if is_current {
                     p.good { "Everything runs as it is defined." }
@@ -63,9 +59,7 @@ fn problems(context: &PageContext<'_>, status: &ClusterStatus, listed: &[Problem
                 }
             }
             ul.problems {
-                @for problem in shown.into_iter().take(LISTED_MAX) {
-                    (problem_item(context, problem, awaited(problem)))
-                }
+                @for group in listed.iter().take(LISTED_MAX) { (cause_item(context, group, effects_shown)) }
             }
             @if left_out > 0 {
                 p { "And " (count(left_out, "further problem")) ". " code { "clusterctl status" } " lists them." }
@@ -74,38 +68,51 @@ fn problems(context: &PageContext<'_>, status: &ClusterStatus, listed: &[Problem
     }
 }
 
-/// The apps with problems that lack a cordoned or drained agent.
-#[derive(Clone, Copy, Debug)]
-struct ClosedAgent {
-    apps: usize,
-    /// The severity of the worst of these problems.
-    severity: Severity,
-}
-
-/// Returns the cordoned and drained agents that could take missing tasks of these apps, by their ids.
-fn closed_agents<'s>(context: &PageContext<'s>, problems: &[Problem]) -> BTreeMap<&'s str, ClosedAgent> {
-    let mut found = BTreeMap::new();
-    for problem in problems.iter().filter(|problem| problem.kind == ProblemKind::App) {
-        let Ok(app) = AppId::parse(&problem.name) else { continue };
-        let report = context.measured.queue_reports.get(&app);
-        let Some(agent) = report.and_then(|report| closed_agent(context.state, &app, report)) else {
-            continue;
-        };
-        // The worst problems are the first ones.
-        let new = ClosedAgent { apps: 0, severity: problem.severity };
-        found.entry(agent.id.as_str()).or_insert(new).apps += 1;
+/// Returns a cause with the first `effects_shown` of the problems that it explains.
+fn cause_item(context: &PageContext<'_>, group: &ProblemGroup, effects_shown: usize) -> Markup {
+    let ProblemGroup { severity, cause, effects, effects_left_out } = group;
+    let agent = || context.state.agents.get(&AgentId::new(cause.agent.as_str()));
+    let drained = (cause.cause == ProblemCause::Scheduling).then(agent).flatten();
+    let more = effects_left_out + effects.len().saturating_sub(effects_shown);
+    html! {
+        li data-key=(problem_key(cause)) {
+            p.head {
+                (problem_name(cause, *severity))
+                @if let Some(since) = cause.since { " " span.quiet { "since " (age(since, context.now)) } }
+            }
+            p { (sentence_with_links(context.state, &cause.reason.to_string(), &cause.reason.commands())) }
+            @if let Some(agent) = drained { (drain_deadline(context, agent)) }
+            @if !effects.is_empty() {
+                ul.affected aria-label="What it affects" {
+                    @for effect in effects.iter().take(effects_shown) {
+                        li data-key=(problem_key(effect)) {
+                            (problem_name(effect, effect.severity)) " " span.quiet { (sentence(&effect.reason)) }
+                        }
+                    }
+                    @if more > 0 { li.quiet { "and " (more) " more" } }
+                }
+            }
+            p.command { code { (cause.command) } }
+        }
     }
-    found
 }
 
-fn problem_item(context: &PageContext<'_>, problem: &Problem, awaited: Option<ClosedAgent>) -> Markup {
-    let (class, severity) = match problem.severity {
+fn problem_key(problem: &Problem) -> String {
+    format!("{} {} {} {}", kind_name(problem.kind), problem.name, problem.agent, problem.cause.text())
+}
+
+fn problem_name(problem: &Problem, severity: Severity) -> Markup {
+    let (class, word) = match severity {
         _ if problem.is_unknown => ("orange", "unknown"),
         Severity::Critical => ("red", "critical"),
         Severity::Warning => ("orange", "warning"),
         Severity::Notice => ("grey", "notice"),
     };
-    let kind = match problem.kind {
+    html! { (badge(class, word)) " " a href=(problem_url(problem)) { (kind_name(problem.kind)) " " (problem.name) } }
+}
+
+fn kind_name(kind: ProblemKind) -> &'static str {
+    match kind {
         ProblemKind::Master => "master",
         ProblemKind::Agent => "agent",
         ProblemKind::Deployment => "deployment",
@@ -114,19 +121,6 @@ fn problem_item(context: &PageContext<'_>, problem: &Problem, awaited: Option<Cl
         ProblemKind::Access => "access",
         ProblemKind::Route => "route",
         ProblemKind::Store => "store",
-    };
-    let agent = || context.state.agents.get(&AgentId::new(problem.agent.as_str()));
-    let drained = (problem.cause == ProblemCause::Scheduling).then(agent).flatten();
-    html! {
-        li data-key={ (kind) " " (problem.name) " " (problem.agent) " " (problem.cause.text()) } {
-            (badge(class, severity)) " "
-            a href=(problem_url(problem)) { (kind) " " (problem.name) }
-            @if let Some(since) = problem.since { " " span.quiet { "since " (age(since, context.now)) } }
-            p { (sentence_with_links(context.state, &problem.reason.to_string(), &problem.reason.commands())) }
-            @if let Some(agent) = awaited { p { "It could take tasks of " (count(agent.apps, "app")) " that wait." } }
-            @if let Some(agent) = drained { (drain_deadline(context, agent)) }
-            p.command { code { (problem.command) } }
-        }
     }
 }
 
@@ -147,7 +141,7 @@ fn deployments(context: &PageContext<'_>) -> Markup {
     html! {
         section data-key="deployments" aria-labelledby="deployments" {
             h2 #deployments { "Deployments" }
-            @if running.is_empty() { p { "None is running." } }
+            @if running.is_empty() { p.quiet { "None is running." } }
             ul {
                 @for deployment in running.values().take(LISTED_MAX) { (deployment_item(context, deployment)) }
             }
@@ -190,6 +184,43 @@ pub(crate) fn progress(deployment: &Deployment, now: Timestamp) -> Markup {
     }
 }
 
+/// Returns the tiles with the numbers of apps, tasks, agents and masters.
+fn counts(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
+    let masters = context.masters.unwrap_or_default();
+    // Only the leader knows which masters are reachable.
+    let is_reach_known = masters.iter().any(|master| master.reachable.is_some());
+    let leader = masters.iter().find(|master| master.leader);
+    let leader = leader.and_then(|master| master.info.as_ref()).map(|info| info.name.as_str());
+    html! {
+        dl.tiles data-key="counts" {
+            div { dt { "Apps" } dd { a href="/ui/apps" { b { (status.apps) } } } }
+            div {
+                dt { "Tasks" }
+                dd {
+                    b { (status.tasks.up) } " of " (status.tasks.total) " run"
+                    @if let Some(silent) = status.tasks_silent { ", " (silent) " unknown" }
+                }
+            }
+            div {
+                dt { "Agents" }
+                dd { a href="/ui/agents" { b { (status.agents.up) } " of " (status.agents.total) " connected" } }
+            }
+            div {
+                dt { "Masters" @if let Some(leader) = leader { ", " (leader) " leads" } }
+                dd {
+                    a href="/ui/masters" {
+                        @match status.masters {
+                            Some(masters) if is_reach_known => { b { (masters.up) } " of " (masters.total) " reachable" }
+                            Some(masters) => { (count(masters.total, "member")) }
+                            None => { "not known" }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
 fn capacity(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
     let not_lost = context.state.agents.values().filter(|agent| agent.presence == Presence::NotLost);
     let reports: Vec<_> = not_lost.map(|agent| context.measured.machine_usage(&agent.id)).collect();
@@ -199,43 +230,9 @@ fn capacity(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
         .iter()
         .flatten()
         .fold((0.0, 0), |(cpus, mem_bytes), used| (cpus + used.cpus, mem_bytes + used.mem_bytes));
-    let masters = context.masters.unwrap_or_default();
-    // Only the leader knows which masters are reachable.
-    let is_reach_known = masters.iter().any(|master| master.reachable.is_some());
-    let leader = masters.iter().find(|master| master.leader);
-    let leader = leader.and_then(|master| master.info.as_ref()).map(|info| info.name.as_str());
     html! {
         section data-key="capacity" aria-labelledby="capacity" {
-            h2 #capacity { "Cluster" }
-            dl.facts {
-                div {
-                    dt { "Tasks" }
-                    dd {
-                        (status.tasks.up) " of " (status.tasks.total) " run"
-                        @if let Some(silent) = status.tasks_silent { ", " (silent) " unknown" }
-                    }
-                }
-                div { dt { "Apps" } dd { a href="/ui/apps" { (status.apps) } } }
-                div {
-                    dt { "Agents" }
-                    dd { a href="/ui/agents" { (status.agents.up) " of " (status.agents.total) " connected" } }
-                }
-                div {
-                    dt { "Masters" }
-                    dd {
-                        a href="/ui/masters" {
-                            @match status.masters {
-                                Some(masters) if is_reach_known => {
-                                    (masters.up) " of " (masters.total) " reachable"
-                                }
-                                Some(masters) => { (count(masters.total, "member")) }
-                                None => { "not known" }
-                            }
-                        }
-                        @if let Some(leader) = leader { ", " (leader) " leads" }
-                    }
-                }
-            }
+            h2 #capacity { "Capacity" }
             (amounts("CPUs", status.cpus.reserved, is_use_known.then_some(cpus), status.cpus.capacity, cores))
             (memory_amounts(status.mem.reserved, is_use_known.then_some(mem_bytes), status.mem.capacity))
             @if is_use_known && missing > 0 {

@@ -14,13 +14,14 @@ use super::shares::{quota_section, standing_note};
 use crate::context::PageContext;
 use crate::parts::action::Action;
 use crate::parts::elements::TableColumn::{Number, Text};
-use crate::parts::elements::{TableColumn, TableRow, age, list_page, sentence, table};
+use crate::parts::elements::{TableColumn, TableRow, age, empty, list_page, sentence, table};
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::{app_url, job_url};
 
 /// The columns of the list.
 const COLUMNS: [TableColumn; 5] =
-    [Text("App or job"), Number("Tasks"), Text("Reason"), Text("Since"), Text("Change")];
+    [Text("App or job"), Number("Tasks"), Text("Reason"), Text("Since"), Text("Actions")];
 
 /// An app or a run that waits.
 enum QueueEntry<'s> {
@@ -55,9 +56,9 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     });
     let shown = list_page(&waiting, "/ui/queue", context.query);
     let content = html! {
-        h1 data-key="title" { "Queue" }
+        (PageHeading::named("Queue"))
         section data-key="queue" {
-            @if waiting.is_empty() { p { "No task waits for an agent." } } @else {
+            @if waiting.is_empty() { (empty("No task waits for an agent.", html! {})) } @else {
                 (table(&COLUMNS, shown.items.iter().map(|entry| row(context, &waits, entry))))
             }
         }

@@ -7,7 +7,8 @@ use views::json::ingress::{route_list, routes_of_app};
 
 use crate::context::PageContext;
 use crate::parts::elements::TableColumn::Text;
-use crate::parts::elements::{TableRow, badge, list_page, sentence, table, until};
+use crate::parts::elements::{TableRow, badge, empty, list_page, sentence, table, until};
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
@@ -19,10 +20,12 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let list = route_list(context.state, &GroupId::root(), context.measured, context.now);
     let shown = list_page(&list.routes, "/ui/routes", context.query);
     let content = html! {
-        h1 data-key="title" { "Routes" }
+        (PageHeading::named("Routes"))
         section data-key="routes" {
             @if list.routes.is_empty() {
-                p { (sentence("No app has `routes` yet. See `/docs/load-balancing`.")) }
+                (empty("No routes yet", html! {
+                    "A route gives an app a URL. " a href="/docs/load-balancing" { "Put an app on a domain" }
+                }))
             } @else {
                 (route_table(context, shown.items))
                 (shown.links)
@@ -61,9 +64,13 @@ fn route_table(context: &PageContext<'_>, routes: &[RouteInfo]) -> Markup {
     table(&columns, routes.iter().map(|route| route_row(context, route)))
 }
 
+/// Whether a browser can open a route.
+pub(super) fn is_link(route: &RouteInfo) -> bool {
+    route.url.starts_with("http") && !route.url.contains('*') && route.problem.is_none()
+}
+
 fn route_row(context: &PageContext<'_>, route: &RouteInfo) -> TableRow {
-    let is_link = route.url.starts_with("http") && !route.url.contains('*') && route.problem.is_none();
-    let url = html! { @if is_link { a href=(route.url) { (route.url) } } @else { (route.url) } };
+    let url = html! { @if is_link(route) { a href=(route.url) { (route.url) } } @else { (route.url) } };
     let backends = html! {
         @if let Some(problem) = &route.problem {
             (badge("red", "not served")) " " (sentence(problem))

@@ -1,8 +1,8 @@
-//! The parts of pages that show how a full cluster is shared: priorities, places in the queue, evictions and quotas.
+//! How a full cluster is shared: the page of quotas, and the parts of pages with priorities, places in the queue and evictions.
 
 use std::sync::Arc;
 
-use api::{PartialAmounts, QuotaInfo, StandingInfo};
+use api::{PartialAmounts, QuotaInfo, QuotaList, StandingInfo};
 use maud::{Markup, html};
 use spec::ids::GroupId;
 use spec::time::Timestamp;
@@ -10,12 +10,62 @@ use state::{Eviction, short_task};
 use views::json::shares::{eviction_info, quota_list};
 
 use crate::context::PageContext;
+use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, actions};
 use crate::parts::elements::TableColumn::{Number, Text};
-use crate::parts::elements::{ROWS_MAX, TableColumn, TableRow, age, badge, cores, memory, table, until};
+use crate::parts::elements::{
+    ROWS_MAX, TableRow, age, badge, bar, cores, empty, legend, list_page, memory, table, until,
+};
+use crate::parts::heading::PageHeading;
+use crate::parts::layout::Page;
 use crate::route::task_url;
 
-const QUOTA_COLUMNS: [TableColumn; 6] =
-    [Text("Group"), Number("Share"), Text("CPUs"), Text("Memory"), Text("Disk"), Text("GPUs")];
+/// A resource that quotas limit.
+struct QuotaResource {
+    name: &'static str,
+    amount: fn(&PartialAmounts) -> Option<f64>,
+    format: fn(f64) -> String,
+    /// The guarantee and the maximum in a form: the field of the body, its label, and the option of `clusterctl`.
+    fields: [(&'static str, &'static str, &'static str); 2],
+}
+
+const RESOURCES: [QuotaResource; 4] = [
+    QuotaResource {
+        name: "CPUs",
+        amount: |amounts| amounts.cpus,
+        format: cores,
+        fields: [
+            ("guarantee.cpus", "Guaranteed CPUs", "--guarantee-cpus"),
+            ("maximum.cpus", "Maximum CPUs", "--max-cpus"),
+        ],
+    },
+    QuotaResource {
+        name: "Memory",
+        amount: |amounts| amounts.mem.map(|mem| mem as f64),
+        format: |mem| memory(mem as u64),
+        fields: [
+            ("guarantee.mem", "Guaranteed MiB", "--guarantee-mem"),
+            ("maximum.mem", "Maximum MiB", "--max-mem"),
+        ],
+    },
+    QuotaResource {
+        name: "Disk",
+        amount: |amounts| amounts.disk.map(|disk| disk as f64),
+        format: |disk| memory(disk as u64),
+        fields: [
+            ("guarantee.disk", "Guaranteed disk, MiB", "--guarantee-disk"),
+            ("maximum.disk", "Maximum disk, MiB", "--max-disk"),
+        ],
+    },
+    QuotaResource {
+        name: "GPUs",
+        amount: |amounts| amounts.gpus.map(|gpus| gpus as f64),
+        format: cores,
+        fields: [
+            ("guarantee.gpus", "Guaranteed GPUs", "--guarantee-gpus"),
+            ("maximum.gpus", "Maximum GPUs", "--max-gpus"),
+        ],
+    },
+];
 
 /// Returns a badge for a priority, unless it is the default.
 pub(super) fn priority_badge(priority: i32) -> Markup {
@@ -63,40 +113,126 @@ pub(super) fn eviction_line(eviction: &Eviction) -> Markup {
 
 /// Returns what groups hold, with their guarantees and maxima. Of many groups, those with the largest shares are shown.
 pub(super) fn quota_section(context: &PageContext<'_>) -> Markup {
-    let mut groups = quota_list(context.state, &GroupId::root()).quotas;
-    groups.sort_by(|one, other| other.share.total_cmp(&one.share));
+    let QuotaList { capacity, mut quotas } = quota_list(context.state, &GroupId::root());
+    quotas.sort_by(|one, other| other.share.total_cmp(&one.share));
     html! {
-        @if !groups.is_empty() {
+        @if !quotas.is_empty() {
             section data-key="quotas" aria-labelledby="quotas" {
-                h2 #quotas { "Shares and quotas" }
-                (table(&QUOTA_COLUMNS, groups.iter().take(ROWS_MAX).map(quota_row)))
-                @if groups.len() > ROWS_MAX {
-                    p { code { "clusterctl quota list" } " lists all " (groups.len()) " groups." }
+                div.row {
+                    h2 #quotas { "Shares and quotas" }
+                    div.tools { a href="/ui/quotas" { "All quotas" } }
                 }
-                p.quiet {
-                    "A group's share is the largest fraction that it holds of any resource. See "
-                    a href="/docs/priorities#quotas" { "Quotas" } "."
-                }
+                (quota_table(&quotas[..quotas.len().min(ROWS_MAX)], &capacity, None))
             }
         }
     }
 }
 
-fn quota_row(quota: &QuotaInfo) -> TableRow {
-    let cell = |amount: fn(&PartialAmounts) -> Option<String>| {
-        html! {
-            (amount(&quota.used).unwrap_or_default()) " in use"
-            @if let Some(guarantee) = amount(&quota.guarantee) { ", " (guarantee) " guaranteed" }
-            @if let Some(maximum) = amount(&quota.maximum) { ", at most " (maximum) }
+/// Returns the page on which quotas are set.
+pub(super) fn page(context: &PageContext<'_>) -> Page {
+    let QuotaList { capacity, quotas } = quota_list(context.state, &GroupId::root());
+    let shown = list_page(&quotas, "/ui/quotas", context.query);
+    let group = ActionField::new(FieldTarget::Path, FieldInput::Line("/research"), "group", "Group");
+    let new = Action::new(
+        "New quota",
+        QUOTA_EFFECT,
+        "PATCH",
+        "/v1/quotas/".to_owned(),
+        "clusterctl quota set {group}".to_owned(),
+    );
+    let new = with_amounts(new.with(group), None).main();
+    let content = html! {
+        (PageHeading::named("Quotas").with_tools(new.render(context.principal)))
+        section data-key="quotas" {
+            @if quotas.is_empty() {
+                (empty("No quotas yet", html! {
+                    "A quota guarantees a group resources, or caps what it holds. "
+                    a href="/docs/priorities#quotas" { "How quotas work" }
+                }))
+            } @else {
+                (quota_table(shown.items, &capacity, Some(context)))
+            }
         }
+        (shown.links)
     };
-    let cells = vec![
-        html! { (quota.group) },
-        html! { (format!("{:.0}%", quota.share * 100.0)) },
-        cell(|amounts| amounts.cpus.map(cores)),
-        cell(|amounts| amounts.mem.map(memory)),
-        cell(|amounts| amounts.disk.map(memory)),
-        cell(|amounts| amounts.gpus.map(|gpus| gpus.to_string())),
+    Page::new("Quotas", "app: job: agent:", content)
+}
+
+const QUOTA_EFFECT: &str = "An empty field sets no limit. Lowering a maximum stops no task.";
+
+/// Adds a field for each amount of a quota.
+fn with_amounts(mut action: Action, quota: Option<&QuotaInfo>) -> Action {
+    for (number, resource) in RESOURCES.iter().enumerate() {
+        let present = [quota.map(|quota| &quota.guarantee), quota.map(|quota| &quota.maximum)];
+        let input = if number == 0 { FieldInput::Amount } else { FieldInput::Count };
+        for ((name, label, option), present) in resource.fields.into_iter().zip(present) {
+            let value =
+                present.and_then(resource.amount).map(|amount| amount.to_string()).unwrap_or_default();
+            action = action.with(
+                ActionField::new(FieldTarget::Body, input, name, label).with_value(value).optional(option),
+            );
+        }
+    }
+    action
+}
+
+/// Returns a table of groups. With a `context` it offers to change their quotas.
+fn quota_table(quotas: &[QuotaInfo], capacity: &PartialAmounts, context: Option<&PageContext<'_>>) -> Markup {
+    // Most clusters give out neither disk nor GPUs.
+    let matters = |resource: &QuotaResource, quota: &QuotaInfo| {
+        (resource.amount)(&quota.used) > Some(0.0)
+            || [&quota.guarantee, &quota.maximum].into_iter().find_map(resource.amount).is_some()
+    };
+    let (always, others) = RESOURCES.split_at(2);
+    let others = others.iter().filter(|resource| quotas.iter().any(|quota| matters(resource, quota)));
+    let resources: Vec<&QuotaResource> = always.iter().chain(others).collect();
+    let mut columns = vec![Text("Group"), Number("Share")];
+    columns
+        .extend(resources.iter().map(|resource| Text(resource.name)).chain(context.map(|_| Text("Actions"))));
+    let row = |quota: &QuotaInfo| {
+        let mut cells = vec![html! { (quota.group) }, html! { (format!("{:.0}%", quota.share * 100.0)) }];
+        cells.extend(resources.iter().map(|resource| quota_cell(resource, quota, capacity)));
+        cells.extend(context.map(|context| actions(context.principal, &quota_actions(context, quota))));
+        TableRow { key: quota.group.clone(), cells }
+    };
+    let colours = [
+        ("serving", "in use, guaranteed"),
+        ("reserved", "in use, beyond that"),
+        ("spare", "guaranteed, not in use"),
     ];
-    TableRow { key: quota.group.clone(), cells }
+    html! {
+        (table(&columns, quotas.iter().map(row)))
+        (legend(colours.map(|(class, meaning)| (class, html! { (meaning) }))))
+        p.quiet.note {
+            "A bar ends at the group's maximum, or else at what the cluster has. A group's share is the largest fraction that it "
+            "holds of any resource of the cluster."
+        }
+    }
+}
+
+fn quota_cell(resource: &QuotaResource, quota: &QuotaInfo, capacity: &PartialAmounts) -> Markup {
+    let QuotaResource { amount, format, .. } = *resource;
+    let (used, guarantee, maximum) =
+        (amount(&quota.used).unwrap_or(0.0), amount(&quota.guarantee), amount(&quota.maximum));
+    let within = used.min(guarantee.unwrap_or(0.0));
+    let parts =
+        [("serving", within), ("reserved", used - within), ("spare", guarantee.unwrap_or(0.0) - within)];
+    html! {
+        (bar(None, maximum.or(amount(capacity)).unwrap_or(0.0), &parts))
+        span {
+            (format(used)) " in use"
+            @if let Some(guarantee) = guarantee { ", " (format(guarantee)) " guaranteed" }
+            @if let Some(maximum) = maximum { ", at most " (format(maximum)) }
+        }
+    }
+}
+
+fn quota_actions(context: &PageContext<'_>, quota: &QuotaInfo) -> Vec<Action> {
+    let (group, url) = (&quota.group, format!("/v1/quotas{}", quota.group));
+    let change =
+        Action::new("Change", QUOTA_EFFECT, "PATCH", url.clone(), format!("clusterctl quota set {group}"));
+    let has_quota = GroupId::parse(group).is_ok_and(|group| context.state.quotas().contains_key(&group));
+    let effect = "The maxima of the groups around it still apply.";
+    let removal = Action::new("Remove", effect, "DELETE", url, format!("clusterctl quota remove {group}"));
+    [with_amounts(change, Some(quota))].into_iter().chain(has_quota.then_some(removal)).collect()
 }

@@ -17,8 +17,10 @@ use super::app::{silence, task_badge};
 use super::containers;
 use super::log_view::{log_view, output_files};
 use crate::context::PageContext;
-use crate::parts::action::{Action, actions};
+use crate::parts::action::{Action, buttons};
+use crate::parts::charts::CHART_FILES;
 use crate::parts::elements::{age, badge, cores, count, memory, memory_of_bytes, sentence, until};
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, segment};
 
@@ -47,30 +49,30 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     let definition = task.map(|task| &task.app).or_else(|| Some(&context.state.app_of(&id)?.app));
     let names = definition.map(|app| containers::names(app)).unwrap_or_default();
     let content = html! {
-        header data-key="title" {
-            p.quiet { (owner_link(&id)) }
-            h1 { "Task " (short_task(&id)) }
-            p.quiet { code { (id) } }
-        }
+        (PageHeading {
+            crumb: owner_link(&id),
+            name: html! { "Task " (short_task(&id)) },
+            state: html! {},
+            tools: html! { @if let Some(task) = task { (buttons(context.principal, &task_actions(task))) } },
+            below: html! { p.command { code { (id) } } },
+        })
         @if let Some(task) = task { (running(context, task)) (containers::section(&task.app, &[task])) }
         @if let Some(end) = &end { (ended(context, end)) }
         @if task.is_none() && end.is_none() {
             p data-key="forgotten" { "The task has ended. Its log is below, as long as an agent has it." }
         }
-        @if agent.is_some() {
-            section data-key="usage" aria-labelledby="usage" {
-                h2 #usage { "CPU and memory" }
-                div data-own data-load={ "/ui/usage?" (source) } { p.quiet { "The agent is asked." } }
-            }
-        }
-        h2 data-key="log-title" { "Log" }
         (log_view(context.query, &names, &source, &format!("clusterctl logs --follow {id}")))
-        @if let Some(agent) = agent { (output_files(&id, agent, &names)) }
+        @if let Some(agent) = agent {
+            (output_files(&id, agent, &names))
+            div data-key="usage" data-own data-load={ "/ui/usage?" (source) } { p.quiet { "The agent is asked." } }
+        }
         @if task.is_some() { (command_form(context, &id, &names)) }
     };
     let topic = id.app().map_or_else(String::new, |app| format!("app:{app}"));
     let topic = id.run().map_or(topic, |run| format!("job:{}", run.job));
     Page::new(format!("Task {}", short_task(&id)), topic, content)
+        .loading(&["output.js"])
+        .loading(&CHART_FILES)
 }
 
 fn task_end<'s>(context: &PageContext<'s>, id: &TaskId) -> Option<TaskEnd<'s>> {
@@ -155,7 +157,6 @@ fn running(context: &PageContext<'_>, task: &Task) -> Markup {
             @if !task.health.is_empty() {
                 ul { @for result in task.health.iter() { (health_result(result, context.now)) } }
             }
-            (actions(context.principal, &task_actions(task)))
         }
     }
 }

@@ -7,16 +7,20 @@ use views::json::volumes::volume_list;
 use crate::context::PageContext;
 use crate::parts::action::{Action, actions};
 use crate::parts::elements::TableColumn::Text;
-use crate::parts::elements::{TableRow, badge, list_page, memory, memory_of_bytes, sentence, table};
+use crate::parts::elements::{TableRow, badge, empty, list_page, memory, memory_of_bytes, sentence, table};
+use crate::parts::heading::PageHeading;
 use crate::parts::layout::Page;
 use crate::route::segment;
+
+/// Number of apps that are named of a shared volume.
+const SHARERS_SHOWN: usize = 5;
 
 /// Returns the page.
 pub(super) fn page(context: &PageContext<'_>) -> Page {
     let list = volume_list(context.state, &context.measured.volumes);
     let shown = list_page(&list.volumes, "/ui/volumes", context.query);
     let columns = [
-        Text("App or job"),
+        Text("Volume of"),
         Text("Paths"),
         Text("Host"),
         Text("Size"),
@@ -25,10 +29,12 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         Text("Actions"),
     ];
     let content = html! {
-        h1 data-key="title" { "Volumes" }
+        (PageHeading::named("Volumes"))
         section data-key="volumes" {
             @if list.volumes.is_empty() {
-                p { (sentence("No app or job has a persistent volume yet. See `/docs/volumes`.")) }
+                (empty("No volumes yet", html! {
+                    "A volume keeps data when its task ends. " a href="/docs/volumes" { "How to add one" }
+                }))
             } @else {
                 (table(&columns, shown.items.iter().map(|volume| row(context, volume))))
                 (shown.links)
@@ -47,13 +53,22 @@ fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
         format!("/ui/job/{}", segment(owner))
     };
     let cells = vec![
-        html! { a href=(link) { (owner) } @if let Some(instance) = &volume.instance { " " (instance) } },
+        match &volume.shared_by {
+            None => {
+                html! { a href=(link) { (owner) } @if let Some(instance) = &volume.instance { " " (instance) } }
+            }
+            Some(apps) => html! {
+                (owner) " " (badge("grey", "shared"))
+                @for app in apps.iter().take(SHARERS_SHOWN) { p.note { a href={ "/ui/app" (app) } { (app) } } }
+                @if apps.len() > SHARERS_SHOWN { p.note { "and " (apps.len() - SHARERS_SHOWN) " more" } }
+            },
+        },
         html! { (volume.container_paths.join(", ")) },
         html! { a href={ "/ui/agent/" (segment(&volume.agent_id)) } { (volume.host) } },
-        html! { (memory(volume.size)) },
+        html! { @if volume.shared_by.is_none() { (memory(volume.size)) } },
         html! { @if let Some(bytes) = volume.used_bytes { (memory_of_bytes(bytes)) } },
         state_of(volume),
-        actions(context.principal, &action_for(volume)),
+        actions(context.principal, action_for(volume).iter().chain(&removal(volume))),
     ];
     TableRow { key: task_id.clone(), cells }
 }
@@ -77,6 +92,14 @@ fn state_of(volume: &VolumeInfo) -> Markup {
         }
         @if let Some(failure) = &volume.failure { p { (badge("orange", "warning")) " " (sentence(failure)) } }
     }
+}
+
+/// Returns what deletes a shared volume that no app mounts. Other volumes go with their apps.
+fn removal(volume: &VolumeInfo) -> Option<Action> {
+    volume.shared_by.as_ref().filter(|apps| apps.is_empty())?;
+    let (effect, url) =
+        ("Deletes the volume with all its data.", format!("/v1/volumes/{}", segment(&volume.task_id)));
+    Some(Action::removal("Remove", effect, url, "clusterctl volumes remove", &volume.owner, false))
 }
 
 fn action_for(volume: &VolumeInfo) -> Option<Action> {

@@ -24,16 +24,22 @@ pub(crate) struct Action {
     /// Address of the page that says in `#question` what the person has to confirm before the action is sent, if anything. It is
     /// only asked for then, since to find that takes long.
     pub question_url: Option<String>,
+    /// Whether it is the main action of its page.
+    pub is_main: bool,
 }
 
 /// A field of an action.
 #[derive(Clone, Debug)]
 pub(crate) struct ActionField {
+    /// With dots it names a field within an object of the body.
     pub name: &'static str,
     pub label: String,
     /// The value that the field begins with.
     pub value: String,
     pub target: FieldTarget,
+    pub input: FieldInput,
+    /// The option of `clusterctl` for a field that may stay empty. Such a field is then not sent, or as `null` if it had a value.
+    pub option: Option<&'static str>,
 }
 
 /// What a field is for.
@@ -41,10 +47,27 @@ pub(crate) struct ActionField {
 pub(crate) enum FieldTarget {
     /// A number in the JSON body.
     Body,
-    /// A number in the query.
+    /// A parameter of the query.
     Query,
+    /// The end of the address.
+    Path,
+    /// The whole body, as it is typed.
+    Text,
     /// The name of what is removed, which the person has to type. It is not sent.
     Confirmation,
+}
+
+/// What a person can put into a field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FieldInput {
+    Count,
+    /// A number that may have a fraction.
+    Amount,
+    /// A line, with an example.
+    Line(&'static str),
+    Lines,
+    /// One of these values, each with its text.
+    Choice(&'static [(&'static str, &'static str)]),
 }
 
 impl Action {
@@ -65,6 +88,7 @@ impl Action {
             fields: Vec::new(),
             command,
             question_url: None,
+            is_main: false,
         }
     }
 
@@ -73,15 +97,25 @@ impl Action {
         Self { body: Some(body), ..self }
     }
 
-    /// Adds a field.
+    /// Makes it the main action of its page.
+    pub fn main(self) -> Self {
+        Self { is_main: true, ..self }
+    }
+
+    /// Adds a field for a whole number.
     pub fn with_field(
-        mut self,
+        self,
         target: FieldTarget,
         name: &'static str,
         label: impl Into<String>,
         value: impl ToString,
     ) -> Self {
-        self.fields.push(ActionField { name, label: label.into(), value: value.to_string(), target });
+        self.with(ActionField::new(target, FieldInput::Count, name, label).with_value(value))
+    }
+
+    /// Adds any field.
+    pub fn with(mut self, field: ActionField) -> Self {
+        self.fields.push(field);
         self
     }
 
@@ -108,64 +142,127 @@ impl Action {
         Self::new(label, format!("{effect}{data}"), "DELETE", url, command).confirmed_by(name)
     }
 
-    /// Returns the button with its form, or the reason why the client may not do it.
+    /// Returns the button with its form, or with the reason why the client may not do it.
     pub fn render(&self, principal: Viewer<'_>) -> Markup {
-        if let Some(reason) = principal.refusal(self.method, &self.url) {
-            return html! { span.refused title=(reason) { (self.label) " (" (reason) ")" } };
-        }
+        let refusal = principal.refusal(self.method, &self.url);
         let is_removal = self.fields.iter().any(|field| field.target == FieldTarget::Confirmation);
         // The query may change while a person types into a field.
         let path = self.url.split('?').next().unwrap_or_default();
         html! {
             details.action data-key={ (self.method) " " (path) " " (self.label) } {
-                summary.button.danger[is_removal] { (self.label) }
-                form data-method=(self.method) data-url=(self.url) data-command=(self.command)
-                    data-body=[self.body.as_ref()] data-question=[self.question_url.as_ref()] {
-                    p { (self.effect) }
-                    @for field in &self.fields { (field.render()) }
-                    p.command { code { (self.command_line()) } }
-                    button.danger[is_removal] type="submit" { (self.label) }
+                @if let Some(reason) = refusal {
+                    summary.button.refused { (self.label) }
+                    p.sheet { "You cannot do this: " (reason) "." }
+                } @else {
+                    summary.button.danger[is_removal].primary[self.is_main] { (self.label) }
+                    form.sheet data-method=(self.method) data-url=(self.url) data-command=(self.command)
+                        data-body=[self.body.as_ref()] data-question=[self.question_url.as_ref()] {
+                        p { (self.effect) }
+                        @if !self.fields.is_empty() { div.fields { @for field in &self.fields { (field.render()) } } }
+                        p.command { code { (self.command_line()) } }
+                        button.primary.danger[is_removal] type="submit" { (self.label) }
+                    }
                 }
             }
         }
     }
 
-    /// Returns the line for `clusterctl` with the first values of the fields.
+    /// Returns the line for `clusterctl` with the first values of the fields. `showCommand` in ui.js has the same rule.
     fn command_line(&self) -> String {
-        let insert = |line: String, field: &ActionField| line.replace(&field.placeholder(), &field.value);
-        self.fields.iter().fold(self.command.clone(), insert)
+        self.fields.iter().fold(self.command.clone(), |line, ActionField { name, value, option, .. }| match (
+            option,
+            value.as_str(),
+        ) {
+            (Some(_), "") => line,
+            (Some(option), value) => format!("{line} {option} {value}"),
+            (None, "") => line.replace(&format!("{{{name}}}"), &name.to_uppercase()),
+            (None, value) => line.replace(&format!("{{{name}}}"), value),
+        })
     }
 }
 
+/// What may be typed as the end of an address. Browsers resolve segments of dots, which would lead to another route.
+const PATH_PATTERN: &str = r"(?!(.*\/)?\.+(\/|$))[\w.\/\-]+";
+
 impl ActionField {
-    fn placeholder(&self) -> String {
-        format!("{{{}}}", self.name)
+    /// Creates an empty field that has to be filled.
+    pub fn new(target: FieldTarget, input: FieldInput, name: &'static str, label: impl Into<String>) -> Self {
+        Self { name, label: label.into(), value: String::new(), target, input, option: None }
+    }
+
+    /// Sets the value that it begins with.
+    pub fn with_value(self, value: impl ToString) -> Self {
+        Self { value: value.to_string(), ..self }
+    }
+
+    /// Lets it stay empty. `option` is its name on the command line.
+    pub fn optional(self, option: &'static str) -> Self {
+        Self { option: Some(option), ..self }
     }
 
     fn render(&self) -> Markup {
+        let Self { name, label, value, option, .. } = self;
+        let place = match self.target {
+            FieldTarget::Body => "body",
+            FieldTarget::Query => "query",
+            FieldTarget::Path => "path",
+            FieldTarget::Text => "text",
+            FieldTarget::Confirmation => {
+                return html! {
+                    label { (label) input type="text" autocomplete="off" spellcheck="false" required data-expected=(value); }
+                };
+            }
+        };
+        let is_required = option.is_none();
+        let is_number = matches!(self.input, FieldInput::Count | FieldInput::Amount);
         html! {
-            label {
-                (self.label)
-                @match self.target {
-                    FieldTarget::Confirmation => {
-                        input type="text" autocomplete="off" spellcheck="false" required data-expected=(self.value);
+            label.half[is_number && !is_required] {
+                (label)
+                @match self.input {
+                    FieldInput::Count | FieldInput::Amount => {
+                        input type="number" min="0" step=[(self.input == FieldInput::Amount).then_some("any")]
+                            required[is_required] name=(name) value=(value) data-in=(place) data-option=[option];
                     }
-                    FieldTarget::Body => {
-                        input type="number" min="0" required name=(self.name) value=(self.value) data-in="body";
+                    FieldInput::Line(example) => {
+                        input type="text" autocomplete="off" autocapitalize="off" spellcheck="false" placeholder=(example)
+                            pattern=[(self.target == FieldTarget::Path).then_some(PATH_PATTERN)]
+                            title=[(self.target == FieldTarget::Path).then_some("Letters, digits and the characters -_./")]
+                            required[is_required] name=(name) value=(value) data-in=(place) data-option=[option];
                     }
-                    FieldTarget::Query => {
-                        input type="number" min="0" required name=(self.name) value=(self.value) data-in="query";
+                    FieldInput::Lines => {
+                        textarea rows="3" autocomplete="off" autocapitalize="off" spellcheck="false" required name=(name)
+                            data-in=(place) {}
+                    }
+                    FieldInput::Choice(choices) => {
+                        select name=(name) data-in=(place) data-option=[option] {
+                            @for (choice, text) in choices { option value=(choice) selected[choice == value] { (text) } }
+                        }
                     }
                 }
             }
         }
     }
+}
+
+/// Returns a button that opens a list of actions.
+pub(crate) fn menu<'a>(principal: Viewer<'_>, actions: impl IntoIterator<Item = &'a Action>) -> Markup {
+    html! {
+        details.menu data-key="menu" {
+            summary.button { "More" }
+            div { @for action in actions { (action.render(principal)) } }
+        }
+    }
+}
+
+/// Returns the buttons of actions.
+pub(crate) fn buttons<'a>(principal: Viewer<'_>, actions: impl IntoIterator<Item = &'a Action>) -> Markup {
+    html! { @for action in actions { (action.render(principal)) } }
 }
 
 /// Returns a row of actions.
 pub(crate) fn actions<'a>(principal: Viewer<'_>, actions: impl IntoIterator<Item = &'a Action>) -> Markup {
     html! {
-        div.actions data-key="actions" { @for action in actions { (action.render(principal)) } }
+        div.actions data-key="actions" { (buttons(principal, actions)) }
     }
 }
 

@@ -1,19 +1,22 @@
-//! Charts of CPU and memory over the last hour, drawn as SVG. Each line is a task, so that one that differs from the
-//! others is seen.
+//! Charts over the last hour. Each is a `figure` with a caption in words and its numbers as JSON, which `charts.js` draws.
 
+use std::collections::BTreeMap;
+
+use api::AppLoad;
 use maud::{Markup, html};
+use serde_json::{Value, json};
 use spec::time::Timestamp;
 use spec::usage_history::{HISTORY_MILLIS, SAMPLE_MILLIS, TaskUsageHistory, UsageSample};
 use state::short_task;
 
-use super::elements::{cores, count, memory_of_bytes};
+use super::elements::{cores, count, empty, memory_of_bytes};
 
-/// Width of a chart in its own units. The page scales it.
-const WIDTH: f64 = 600.0;
-/// Height of a chart in the units of its width.
-const HEIGHT: f64 = 120.0;
-/// Samples that are further apart are not connected: meanwhile the agent had no leader, or the task did not run.
-const GAP_MILLIS: u64 = 4 * SAMPLE_MILLIS;
+/// The files that a page with charts loads.
+pub(crate) const CHART_FILES: [&str; 3] = ["uplot.css", "uplot.js", "charts.js"];
+/// Number of colours that lines have. The last one of the style sheet is grey.
+const TONES: usize = 7;
+/// Shortest time that a chart shows, in seconds.
+const SPAN_SECONDS_MIN: u64 = 300;
 
 /// What is reserved for one task.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,80 +32,190 @@ impl TaskLimits {
     }
 }
 
-/// Returns a chart of CPU and one of memory. `limits` are drawn as a line across; `left_out` tasks are not drawn.
+/// What the numbers of a chart count.
+#[derive(Clone, Copy, Debug)]
+enum ChartUnit {
+    Cores,
+    Bytes,
+    /// Events a second.
+    Rate,
+    Millis,
+    Count,
+}
+
+impl ChartUnit {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cores => "cores",
+            Self::Bytes => "bytes",
+            Self::Rate => "rate",
+            Self::Millis => "millis",
+            Self::Count => "count",
+        }
+    }
+
+    /// Rounds up, so that a small use does not look like none.
+    fn format(self, amount: f64) -> String {
+        match self {
+            Self::Cores => cores(((amount * 1000.0).round() as u64).div_ceil(10) as f64 / 100.0),
+            Self::Bytes => memory_of_bytes(amount as u64),
+            Self::Rate => format!("{}/s", cores(amount)),
+            Self::Millis => format!("{} ms", cores(amount)),
+            Self::Count => cores(amount),
+        }
+    }
+}
+
+/// A line of a chart, with a value for each of its times.
+struct ChartLine {
+    name: String,
+    /// The number of its colour.
+    tone: usize,
+    values: Vec<Option<f64>>,
+}
+
+impl ChartLine {
+    fn highest(&self) -> f64 {
+        self.values.iter().flatten().copied().fold(0.0, f64::max)
+    }
+}
+
+/// What charts that are shown together have in common.
+struct ChartFrame<'a> {
+    /// In seconds, ascending.
+    times: &'a [u64],
+    marks: Vec<Value>,
+    now: Timestamp,
+}
+
+impl ChartFrame<'_> {
+    /// Returns a chart. `reserved` is drawn as a dashed line, unless the others would be flat beside it.
+    fn chart(
+        &self,
+        name: &str,
+        summary: &str,
+        unit: ChartUnit,
+        lines: &[ChartLine],
+        reserved: Option<Vec<Option<f64>>>,
+    ) -> Markup {
+        let highest = lines.iter().map(ChartLine::highest).fold(0.0, f64::max);
+        let is_near =
+            |values: &Vec<Option<f64>>| values.iter().flatten().any(|limit| *limit <= highest * 4.0);
+        let lines =
+            lines.iter().map(|line| json!({"name": line.name, "tone": line.tone, "values": line.values}));
+        let now = self.now.millis() / 1000;
+        let marked = self.marks.iter().filter_map(|mark| mark["at"].as_u64());
+        let first =
+            self.times.iter().copied().chain(marked).fold(now.saturating_sub(SPAN_SECONDS_MIN), u64::min);
+        let data = json!({
+            "unit": unit.name(),
+            "times": self.times,
+            "span": [first, now],
+            "lines": lines.collect::<Vec<_>>(),
+            "reserved": reserved.filter(|values| highest > 0.0 && is_near(values)),
+            "marks": self.marks,
+        });
+        html! {
+            figure data-chart=(data) {
+                figcaption { strong { (name) } " " span.quiet { (summary) } }
+                div.plot {}
+                @if !self.marks.is_empty() { p.mark.note.quiet {} }
+            }
+        }
+    }
+}
+
+/// Returns the charts of all tasks of an app together, with its changes marked. Those of requests need a route.
+pub fn load_charts(load: &AppLoad, now: Timestamp) -> Markup {
+    if load.times.is_empty() {
+        return html! {};
+    }
+    // A deployment begins a little before its first task is measured.
+    let marks = load.marks.iter().filter(|mark| mark.time + SPAN_SECONDS_MIN >= load.times[0]);
+    let marks = marks.map(|mark| json!({"at": mark.time, "kind": &*mark.kind, "text": mark.text})).collect();
+    let frame = ChartFrame { times: &load.times, marks, now };
+    let line = |name: &str, tone, values: &[Option<f64>]| ChartLine {
+        name: name.to_owned(),
+        tone,
+        values: values.to_vec(),
+    };
+    let bytes = |values: &[Option<f64>]| -> Vec<_> {
+        values.iter().map(|mib| mib.map(|mib| (mib * 1024.0).round() * 1024.0)).collect()
+    };
+    let chart = |name: &str, unit: ChartUnit, lines: &[ChartLine], reserved: Option<Vec<Option<f64>>>| {
+        let last = |values: &[Option<f64>]| values.last().copied().flatten().map(|value| unit.format(value));
+        let latest = last(&lines[0].values).map(|latest| match reserved.as_deref().and_then(last) {
+            Some(reserved) => format!("{latest} of {reserved} reserved, "),
+            None => format!("{latest}, "),
+        });
+        let summary = format!("{}peak {}", latest.unwrap_or_default(), unit.format(lines[0].highest()));
+        frame.chart(name, &summary, unit, lines, reserved)
+    };
+    let tasks: Vec<_> = load.tasks.iter().map(|tasks| tasks.map(f64::from)).collect();
+    let has_requests = load.requests.iter().any(Option::is_some);
+    html! {
+        div.charts {
+            (chart("CPU", ChartUnit::Cores, &[line("used", 0, &load.cpus)], Some(load.cpus_reserved.clone())))
+            (chart("Memory", ChartUnit::Bytes, &[line("used", 0, &bytes(&load.mem))], Some(bytes(&load.mem_reserved))))
+            @if has_requests {
+                (chart("Requests", ChartUnit::Rate, &[line("requests", 2, &load.requests)], None))
+                (chart("Errors", ChartUnit::Rate, &[line("errors", 4, &load.errors)], None))
+                @let lines = [line("95th percentile", 1, &load.latency_p95), line("median", 5, &load.latency_p50)];
+                (chart("Latency", ChartUnit::Millis, &lines, None))
+            }
+            (chart("Tasks", ChartUnit::Count, &[line("tasks", 5, &tasks)], None))
+        }
+        p.quiet.note.explains {
+            "All tasks together, for up to an hour. Solid lines mark deployments and dotted ones scaling: point at one to read it."
+            @if !has_requests { " Requests, errors and latency are measured for apps with " a href="/docs/load-balancing" { "routes" } "." }
+        }
+    }
+}
+
+/// Returns a chart of CPU and one of memory with a line for each task, so that one that differs from the others is seen.
+/// `left_out` tasks are not drawn.
 pub fn usage_charts(
     histories: &[TaskUsageHistory],
     limits: TaskLimits,
     left_out: usize,
     now: Timestamp,
 ) -> Markup {
-    if histories.is_empty() {
-        return html! {
-            p {
-                "Nothing was measured in the last hour. The first point comes half a minute after a task has started."
+    // The lines of a chart share their times, and each agent has its own.
+    let slot = |at: Timestamp| {
+        at.millis().max(now.millis().saturating_sub(HISTORY_MILLIS)).min(now.millis()) / SAMPLE_MILLIS
+    };
+    let Some(first) = histories.iter().flat_map(|history| &history.samples).map(|one| slot(one.at)).min()
+    else {
+        let help = html! { "The first point of a task comes half a minute after it has started." };
+        return html! { div.card { (empty("Nothing was measured in the last hour", help)) } };
+    };
+    let times: Vec<u64> = (first..=slot(now)).map(|slot| slot * SAMPLE_MILLIS / 1000).collect();
+    let frame = ChartFrame { times: &times, marks: Vec::new(), now };
+    let chart = |name: &str, unit: ChartUnit, limit: f64, amount: fn(&UsageSample) -> f64| {
+        let line = |(number, history): (usize, &TaskUsageHistory)| {
+            let mut found = BTreeMap::<u64, f64>::new();
+            for sample in &history.samples {
+                let highest = found.entry(slot(sample.at)).or_default();
+                *highest = highest.max(amount(sample));
             }
+            // Samples are a little more than a slot apart, so now and then a slot has none although the task ran.
+            let bridged = |slot: u64| found.get(&(slot + 1)).and(found.get(&slot.checked_sub(1)?));
+            let values = (first..=slot(now)).map(|slot| found.get(&slot).or_else(|| bridged(slot)).copied());
+            ChartLine { name: short_task(&history.task), tone: number % TONES, values: values.collect() }
         };
-    }
-    let cpus = |sample: &UsageSample| sample.highest.cpus_milli as f64 / 1000.0;
-    let mem_bytes = |sample: &UsageSample| sample.highest.mem_bytes as f64;
+        let lines: Vec<ChartLine> = histories.iter().enumerate().map(line).collect();
+        let highest = lines.iter().map(ChartLine::highest).fold(0.0, f64::max);
+        let summary = format!("at most {} of {} reserved", unit.format(highest), unit.format(limit));
+        frame.chart(name, &summary, unit, &lines, Some(vec![Some(limit); times.len()]))
+    };
     html! {
         div.charts {
-            (chart("CPU", histories, limits.cpus, now, cpus, used_cores))
-            (chart("Memory", histories, limits.mem_bytes, now, mem_bytes, |bytes| memory_of_bytes(bytes as u64)))
+            (chart("CPU per task", ChartUnit::Cores, limits.cpus, |one| one.highest.cpus_milli as f64 / 1000.0))
+            (chart("Memory per task", ChartUnit::Bytes, limits.mem_bytes, |one| one.highest.mem_bytes as f64))
         }
-        p.quiet {
-            "The last hour; each point is the highest use of half a minute. Of a task that has used up its memory within "
-            "seconds the highest may be missing. Where the use is near what is reserved, a dashed line shows the latter."
-            @if left_out > 0 { " " (count(left_out, "further task")) " are not drawn." }
-        }
-    }
-}
-
-/// Formats cores, rounded up, so that a small use does not look like none.
-fn used_cores(cpus: f64) -> String {
-    let millis = (cpus * 1000.0).round() as u64;
-    cores(millis.div_ceil(10) as f64 / 100.0)
-}
-
-fn chart(
-    name: &str,
-    histories: &[TaskUsageHistory],
-    limit: f64,
-    now: Timestamp,
-    amount: impl Fn(&UsageSample) -> f64,
-    format: impl Fn(f64) -> String,
-) -> Markup {
-    let all = || histories.iter().flat_map(|history| &history.samples);
-    let highest = all().map(&amount).fold(0.0, f64::max);
-    // Use far below the limit would be a flat line otherwise.
-    let is_low = highest > 0.0 && highest * 4.0 < limit;
-    let top = if is_low { highest * 2.0 } else { highest.max(limit) * 1.1 };
-    let top = top.max(f64::EPSILON);
-    let y = |value: f64| HEIGHT * (1.0 - value / top);
-    let x = |at: Timestamp| WIDTH * (1.0 - now.millis_since(at) as f64 / HISTORY_MILLIS as f64);
-    let point = |sample: &UsageSample| format!("{:.0},{:.1}", x(sample.at), y(amount(sample)));
-    let [top_text, highest_text, limit_text] = [top, highest, limit].map(format);
-    let text =
-        format!("{name}, 0 to {top_text}: at most {highest_text} of {limit_text} reserved for each task");
-    html! {
-        figure {
-            figcaption { (text) }
-            svg.chart viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none"
-                role="img" aria-label=(text) {
-                @if limit <= top && highest > 0.0 {
-                    line.limit x1="0" x2=(WIDTH) y1=(format!("{:.1}", y(limit))) y2=(format!("{:.1}", y(limit))) {}
-                }
-                @for history in histories {
-                    @for part in history.samples.chunk_by(|one, next| next.at.millis_since(one.at) < GAP_MILLIS) {
-                        // A line needs two points.
-                        @let single = part.first().filter(|_| part.len() == 1);
-                        @let end = single.map(|one| UsageSample { at: one.at.plus_millis(SAMPLE_MILLIS), ..*one });
-                        polyline points=(part.iter().chain(&end).map(&point).collect::<Vec<_>>().join(" ")) {
-                            title { "Task " (short_task(&history.task)) }
-                        }
-                    }
-                }
-            }
+        p.quiet.note.explains {
+            "Each point of a task is its highest use in half a minute. If it ran out of memory within seconds, that may be missing."
+            @if left_out > 0 { " Not drawn: " (count(left_out, "further task")) "." }
         }
     }
 }
@@ -113,31 +226,36 @@ mod tests {
 
     use super::*;
 
+    /// Returns the numbers of the charts in a part of a page.
+    fn charts_in(html: &Markup) -> Vec<Value> {
+        let attributes = html.0.split("data-chart=\"").skip(1).map(|rest| rest.split('"').next().unwrap());
+        attributes.map(|text| text.replace("&quot;", "\"").parse().unwrap()).collect()
+    }
+
     #[test]
     fn a_chart_has_a_line_for_each_task_and_a_gap_without_measurements() {
-        let sample = |minute: u64, cpus_milli| {
+        let sample = |second: u64, cpus_milli| {
             let highest = ResourceUsage { cpus_milli, mem_bytes: 1 << 20 };
-            UsageSample { at: Timestamp::from_millis(minute * 60_000), highest }
+            UsageSample { at: Timestamp::from_millis(second * 1000), highest }
         };
         let task = "web.instance-67e55044-10b1-11ea-9a9f-362b9e155667._app.1".parse().unwrap();
-        let samples = vec![sample(0, 500), sample(1, 1_000), sample(30, 250)];
-        let histories = [TaskUsageHistory { task, samples }];
+        let histories =
+            [TaskUsageHistory { task, samples: vec![sample(29, 500), sample(60, 1_000), sample(150, 250)] }];
         let limits = TaskLimits::new(1.0, 64.0);
-        let charts =
-            usage_charts(&histories, limits, 0, Timestamp::from_millis(HISTORY_MILLIS)).into_string();
-        assert_eq!(charts.matches("<polyline").count(), 4, "two parts in each chart: {charts}");
-        assert!(charts.contains(r#"points="300,92.7 305,92.7""#), "a single sample is seen: {charts}");
-        assert!(
-            charts.contains("CPU, 0 to 1.1: at most 1 of 1 reserved")
-                && charts.contains(r#"points="0,65.5 10,10.9""#)
+        let html = usage_charts(&histories, limits, 0, Timestamp::from_millis(185_000));
+        let [cpu, memory] = &charts_in(&html)[..] else { panic!("{html:?}") };
+        assert_eq!(cpu["times"], json!([0, 30, 60, 90, 120, 150, 180]));
+        let values = json!([0.5, 0.5, 1.0, null, null, 0.25, null]);
+        assert_eq!(cpu["lines"], json!([{"name": "67e55044", "tone": 0, "values": values}]));
+        assert_eq!(
+            (&cpu["reserved"][0], &memory["reserved"]),
+            (&json!(1.0), &Value::Null),
+            "memory is far below"
         );
-        assert!(charts.contains("Memory, 0 to 2 MiB: at most 1 MiB of 64 MiB reserved"), "{charts}");
-        assert_eq!([0.0, 0.004, 0.25].map(used_cores), ["0", "0.01", "0.25"]);
-        assert!(charts.contains("class=\"limit\""), "CPU is near its limit: {charts}");
-        let idle = [TaskUsageHistory { task: histories[0].task.clone(), samples: vec![sample(0, 0)] }];
-        let idle = usage_charts(&idle, limits, 0, Timestamp::default()).into_string();
-        assert!(!idle.contains("class=\"limit\""), "{idle}");
-        let none = usage_charts(&[], limits, 0, Timestamp::default()).into_string();
-        assert!(none.contains("Nothing was measured"));
+        assert!(
+            html.0.contains("at most 1 of 1 reserved") && html.0.contains("at most 1 MiB of 64 MiB reserved")
+        );
+        assert_eq!([0.0, 0.004, 0.25].map(|cpus| ChartUnit::Cores.format(cpus)), ["0", "0.01", "0.25"]);
+        assert!(usage_charts(&[], limits, 0, Timestamp::default()).0.contains("Nothing was measured"));
     }
 }

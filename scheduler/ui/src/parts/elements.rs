@@ -72,6 +72,22 @@ pub(crate) fn badge(class: &str, text: &str) -> Markup {
     html! { span.badge.(class) { (text) } }
 }
 
+/// Says that there is nothing to show, and how to get something.
+pub(crate) fn empty(title: &str, help: Markup) -> Markup {
+    html! { p.empty { strong { (title) } " " (help) } }
+}
+
+/// Returns what the colours of a picture stand for: each a class and its meaning.
+pub(crate) fn legend<'a>(entries: impl IntoIterator<Item = (&'a str, Markup)>) -> Markup {
+    html! {
+        p.legend data-key="legend" {
+            @for (class, meaning) in entries {
+                span { svg viewBox="0 0 1 1" aria-hidden="true" { rect.(class) width="1" height="1" {} } (meaning) }
+            }
+        }
+    }
+}
+
 /// Returns a horizontal bar of coloured parts, each a class and an amount. What they lack up to `total` stays empty. Without a
 /// `label` screen readers pass over it: then the text beside it says the same.
 pub(crate) fn bar(label: Option<&str>, total: f64, parts: &[(&str, f64)]) -> Markup {

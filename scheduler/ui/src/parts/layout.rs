@@ -1,54 +1,43 @@
 //! The frame of every page: title, navigation, search, the name of the client's access token, and how old the state is.
 
-use std::sync::LazyLock;
-
 use maud::{DOCTYPE, Markup, html};
 use spec::ids::TaskId;
+use spec::primitives::cluster_label::ClusterLabel;
 
-use super::elements::age;
+use super::assets::asset_url;
+use super::elements::{age, empty};
+use super::heading::PageHeading;
 use crate::context::{PageContext, StateFreshness};
 use crate::route::PageRoute;
 
-/// The files that pages load, with their content types. They are a part of the program.
-const ASSETS: [(&str, &str, &str); 6] = [
-    ("ui.css", "text/css; charset=utf-8", include_str!("../assets/ui.css")),
-    ("ui.js", "text/javascript; charset=utf-8", include_str!("../assets/ui.js")),
-    ("changes.js", "text/javascript; charset=utf-8", include_str!("../assets/changes.js")),
-    ("editor.js", "text/javascript; charset=utf-8", include_str!("../assets/editor.js")),
-    ("output.js", "text/javascript; charset=utf-8", include_str!("../assets/output.js")),
-    ("icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+/// A page of the navigation: its address, its name, and the path of its icon in a square of 16.
+type NavigationLink = (&'static str, &'static str, &'static str);
+
+/// The navigation, with the headings of its parts.
+#[rustfmt::skip]
+const NAVIGATION: [(&str, &[NavigationLink]); 4] = [
+    ("", &[
+        ("/ui", "Overview", "M1 8h3l2.5-5 3 10L12 8h3"),
+        ("/ui/apps", "Apps", "M2 5l6-3 6 3v6l-6 3-6-3zl6 3 6-3M8 8v6"),
+        ("/ui/jobs", "Jobs", "M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8M8 5v3l2 2"),
+        ("/ui/queue", "Queue", "M2 4h12M2 8h9M2 12h5"),
+        ("/ui/events", "Events", "M9 2L3 9h5l-1 5 6-7H8z"),
+    ]),
+    ("Resources", &[
+        ("/ui/routes", "Routes", "M2 8h4l3-4h5M6 8l3 4h5M12 2l2 2-2 2M12 10l2 2-2 2"),
+        ("/ui/volumes", "Volumes", "M3 4a5 2 0 1 0 10 0A5 2 0 1 0 3 4v8a5 2 0 0 0 10 0V4M3 8a5 2 0 0 0 10 0"),
+        ("/ui/secrets", "Secrets", "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2"),
+        ("/ui/quotas", "Quotas", "M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8M8 2v6h6"),
+    ]),
+    ("Cluster", &[
+        ("/ui/agents", "Agents", "M2 2h12v5H2zM2 9h12v5H2z"),
+        ("/ui/map", "Map", "M2 2h12v12H2zM7 2v12M7 7h7M2 10h5"),
+        ("/ui/network", "Network", "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3"),
+        ("/ui/masters", "Masters", "M3 13L2 4l4 3 2-4 2 4 4-3-1 9z"),
+        ("/ui/tokens", "Tokens", "M2 11a3 3 0 1 0 6 0 3 3 0 1 0-6 0M7 9l6-7M11 5l2 2"),
+    ]),
+    ("Help", &[("/docs", "Docs", "M8 4L2 3v9l6 1 6-1V3zv9")]),
 ];
-
-/// A checksum of the files, which is a part of their addresses: browsers keep them, and load them again after an upgrade.
-static FINGERPRINT: LazyLock<String> = LazyLock::new(|| {
-    let mut hasher = crc32fast::Hasher::new();
-    ASSETS.iter().for_each(|(_, _, text)| hasher.update(text.as_bytes()));
-    format!("{:08x}", hasher.finalize())
-});
-
-/// The pages of the navigation.
-const PAGES: [(&str, &str, PageRoute); 10] = [
-    ("/ui", "Overview", PageRoute::Overview),
-    ("/ui/apps", "Apps", PageRoute::Apps),
-    ("/ui/routes", "Routes", PageRoute::Routes),
-    ("/ui/jobs", "Jobs", PageRoute::Jobs),
-    ("/ui/queue", "Queue", PageRoute::Queue),
-    ("/ui/volumes", "Volumes", PageRoute::Volumes),
-    ("/ui/agents", "Agents", PageRoute::Agents),
-    ("/ui/map", "Map", PageRoute::Map),
-    ("/ui/masters", "Masters", PageRoute::Masters),
-    ("/ui/events", "Events", PageRoute::Events),
-];
-
-/// Returns the content type and the text of a file that pages load.
-pub fn asset(name: &str) -> Option<(&'static str, &'static str)> {
-    ASSETS.iter().find(|(known, ..)| *known == name).map(|(_, kind, text)| (*kind, *text))
-}
-
-/// Returns the address of a file that pages load.
-pub fn asset_url(name: &str) -> String {
-    format!("/ui/assets/{}/{name}", *FINGERPRINT)
-}
 
 /// Returns the page of the navigation that a page belongs to.
 fn section(route: &PageRoute) -> PageRoute {
@@ -63,19 +52,47 @@ fn section(route: &PageRoute) -> PageRoute {
     }
 }
 
-/// Returns the script that a page loads after that of all pages, if it has one.
-fn further_script(route: &PageRoute) -> Option<&'static str> {
-    match route {
-        PageRoute::EditApp(_) | PageRoute::EditJob(_) => Some("editor.js"),
-        PageRoute::App(_) | PageRoute::Logs(_) | PageRoute::Task(_) | PageRoute::Job(_) => Some("output.js"),
-        _ => None,
+/// Returns what all pages have in their `head`.
+pub(crate) fn head(title: &str, label: Option<&ClusterLabel>) -> Markup {
+    html! {
+        meta charset="utf-8";
+        meta name="viewport" content="width=device-width, initial-scale=1";
+        meta name="color-scheme" content="light dark";
+        title { (title) " - " (label.map_or("Gantry", |label| label.text.as_str())) }
+        link rel="icon" href=(asset_url("icon.svg"));
+        link rel="stylesheet" href=(asset_url("ui.css"));
+    }
+}
+
+/// Returns the names of the product and of the cluster.
+pub(crate) fn identity(label: Option<&ClusterLabel>) -> Markup {
+    html! {
+        div.identity {
+            a.brand href="/ui" { img src=(asset_url("icon.svg")) alt="" width="20" height="20"; "Gantry" }
+            @if let Some(label) = label { span.cluster.{ "label-" (label.colour) } { (label.text) } }
+        }
+    }
+}
+
+fn navigation(route: &PageRoute) -> Markup {
+    let section = section(route);
+    let is_shown = |url: &str| url.strip_prefix("/ui").is_some_and(|path| PageRoute::parse(path) == section);
+    html! {
+        nav aria-label="Main" {
+            @for (heading, links) in NAVIGATION {
+                @if !heading.is_empty() { span { (heading) } }
+                @for (url, name, icon) in links {
+                    a href=(url) aria-current=[is_shown(url).then_some("page")] {
+                        svg viewBox="0 0 16 16" aria-hidden="true" { path d=(icon) {} } (name)
+                    }
+                }
+            }
+        }
     }
 }
 
 /// Returns a whole page.
 pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -> String {
-    let section = section(route);
-    let label = context.options.label;
     let mut masters: Vec<_> = context.state.masters.values().collect();
     masters.sort_by(|one, other| one.info.name.cmp(&other.info.name));
     let search = context.query.get("q").filter(|_| *route == PageRoute::Apps).unwrap_or_default();
@@ -83,35 +100,27 @@ pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -
         (DOCTYPE)
         html lang="en" {
             head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                meta name="color-scheme" content="light dark";
-                title {
-                    (page.title) " - " (label.map_or("Gantry", |label| label.text.as_str()))
-                }
-                link rel="icon" href=(asset_url("icon.svg"));
-                link rel="stylesheet" href=(asset_url("ui.css"));
+                (head(&page.title, context.options.label))
                 script src=(asset_url("ui.js")) defer {}
-                @if let Some(script) = further_script(route) { script src=(asset_url(script)) defer {} }
+                @for file in &page.files {
+                    @if file.ends_with(".css") { link rel="stylesheet" href=(asset_url(file)); }
+                    @else { script src=(asset_url(file)) defer {} }
+                }
             }
             body {
                 a.skip href="#main" { "Skip to the content" }
                 header {
-                    a.brand href="/ui" { "Gantry" }
-                    @if let Some(label) = label {
-                        span.cluster.{ "label-" (label.colour) } { (label.text) }
-                    }
-                    nav aria-label="Main" {
-                        @for (url, name, target) in &PAGES {
-                            a href=(url) aria-current=[(*target == section).then_some("page")] { (name) }
-                        }
-                        a href="/docs" { "Docs" }
-                    }
+                    (identity(context.options.label))
                     form role="search" action="/ui/apps" {
                         input type="search" name="q" value=(search) placeholder="Find an app or a task"
                             aria-label="Find an app or a task";
                     }
-                    @if let Some(name) = context.principal.token() { span.caller { (name) } }
+                    (navigation(route))
+                    @if let Some(name) = context.principal.token() {
+                        form.session method="post" action="/ui/sign-out" {
+                            span.caller { (name) } button { "Sign out" }
+                        }
+                    }
                 }
                 noscript { p.notice { "Pages can be read without JavaScript. Changes, logs and charts need it." } }
                 div #messages {
@@ -178,40 +187,41 @@ pub struct Page {
     /// What the page shows, as prefixes of [`Topics`]. The page is asked for again when one of them changes.
     topics: String,
     content: Markup,
+    /// The files that it loads after those of all pages.
+    files: Vec<&'static str>,
     /// Whether what the address names exists.
     pub is_found: bool,
 }
 
 impl Page {
     pub(crate) fn new(title: impl Into<String>, topics: impl Into<String>, content: Markup) -> Self {
-        Self { title: title.into(), topics: topics.into(), content, is_found: true }
+        Self { title: title.into(), topics: topics.into(), content, files: Vec::new(), is_found: true }
+    }
+
+    /// Adds files that the page loads.
+    pub(crate) fn loading(mut self, files: &[&'static str]) -> Self {
+        self.files.extend(files);
+        self
+    }
+
+    /// Creates the page for what the client may not see.
+    pub(crate) fn refused(title: &str, reason: &str) -> Self {
+        let content = html! {
+            (PageHeading::named(title))
+            section data-key="refused" { (empty("You cannot see this page", html! { "Reason: " (reason) "." })) }
+        };
+        Self::new(title, "", content)
     }
 
     /// Creates the page for an address that names nothing.
     pub(crate) fn missing(what: &str) -> Self {
         let content = html! {
+            (PageHeading::named("Not found"))
             section data-key="missing" {
-                h1 { "Not found" }
                 p { (what) " does not exist. It may have been removed, or the address is wrong." }
                 p { a href="/ui/apps" { "All apps" } " " a href="/ui/jobs" { "All jobs" } " " a href="/ui" { "Overview" } }
             }
         };
         Self { is_found: false, ..Self::new("Not found", "app: job: agent:", content) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn files_are_found_by_name_and_are_small() {
-        // Some other pages load these.
-        let of_first_page = ASSETS.iter().filter(|(name, ..)| !["editor.js", "output.js"].contains(name));
-        let bytes: usize = of_first_page.map(|(_, _, text)| text.len()).sum();
-        assert!(bytes < 60_000, "{bytes} bytes: the first page has to stay below 100 kB");
-        assert_eq!(asset("ui.css").map(|(kind, _)| kind), Some("text/css; charset=utf-8"));
-        assert_eq!(asset("none"), None);
-        assert!(asset_url("ui.js").ends_with("/ui.js"));
     }
 }

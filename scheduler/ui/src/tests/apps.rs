@@ -75,7 +75,10 @@ fn an_app_that_crashes_again_and_again_says_what_to_do_between_the_starts_and_wh
     change_entry(&mut state, "/web", |entry| entry.delay = Some(delay));
     let html = page(&state, "/ui/app/web");
     assert!(html.contains("the next launch is delayed") && html.contains(advice), "{html}");
-    assert!(position(&html, ">Try now<") > position(&html, ">Remove<"), "{html}");
+    assert!(
+        position(&html, ">Try now<") < position(&html, ">Edit<"),
+        "the row ends at the right edge: {html}"
+    );
 }
 
 #[test]

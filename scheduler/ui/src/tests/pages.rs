@@ -19,6 +19,61 @@ fn pages_with_what_tasks_write_load_the_script_that_shows_it() {
     assert_eq!(count, 3, "the pages of the app, its log and its task");
 }
 
+#[test]
+fn only_pages_with_charts_load_their_library() {
+    let (state, task) = hostile_state();
+    let task = format!("/ui/task/{task}");
+    for (address, has_charts) in
+        [("/ui", false), ("/ui/app/shop/web", false), ("/ui/app/shop/web?tab=metrics", true), (&task, true)]
+    {
+        let html = page(&state, address);
+        assert_eq!([html.contains("/uplot.js\""), html.contains("/ui/usage?")], [has_charts; 2], "{address}");
+    }
+}
+
+#[test]
+fn the_map_draws_tasks_by_their_sizes_in_the_colours_of_their_groups() {
+    let mut state = cluster(&[("a", "")]);
+    for (id, cpus) in [("/shop/db", 2.0), ("/shop/web", 0.5), ("/lab/train", 1.0)] {
+        let definition = add_app(&mut state, app(id, json!({"cpus": cpus})));
+        add_task(&mut state, &definition, &AgentId::new("a"), &[]);
+    }
+    let block = |tone, from, width, title| {
+        format!("<rect class=\"tone-{tone}\" x=\"{from}\" width=\"{width}\" height=\"1\"><title>{title}<")
+    };
+    let html = page(&state, "/ui/map");
+    for block in [
+        block(0, 0, 250, "/lab/train: 1 CPUs"),
+        block(1, 250, 500, "/shop/db: 2 CPUs"),
+        block(1, 750, 125, "/shop/web: 0.5 CPUs"),
+    ] {
+        position(&html, &block);
+    }
+    let html = page(&state, "/ui/map?group=/shop");
+    position(&html, &block(1, 500, 125, "/shop/web: 0.5 CPUs"));
+    position(&html, &block(7, 625, 250, "/lab/train: 1 CPUs"));
+    position(&page(&state, "/ui/map?size=mem"), "/shop/db: 32 MiB");
+}
+
+/// The first page has to stay small, and people need the cause.
+#[test]
+fn a_lost_machine_is_one_problem_that_names_some_of_its_apps() {
+    let mut state = cluster(&[("a", ""), ("b", "")]);
+    for number in 0..40 {
+        let definition = add_app(&mut state, app(&format!("/app-{number}"), json!({"cpus": 0.01})));
+        let task = add_task(&mut state, &definition, &AgentId::new("a"), &[]);
+        update_task(&mut state, &task, |task| task.condition = Condition::Unreachable);
+    }
+    state.agents.get_mut(&AgentId::new("a")).map(Arc::make_mut).unwrap().presence = Presence::Lost;
+    let html = page(&state, "/ui");
+    assert_eq!(
+        (html.matches("class=\"head\"").count(), html.matches(">app /app-").count()),
+        (1, 8),
+        "{html}"
+    );
+    assert!(position(&html, ">agent a<") < position(&html, ">and 32 more<"));
+}
+
 /// Those of one task would stay beside the failure of the next one.
 #[test]
 fn the_last_lines_of_a_task_are_known_by_its_id() {

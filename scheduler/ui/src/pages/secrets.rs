@@ -1,0 +1,115 @@
+//! The page of secrets: their names, and what uses them. A value can be set, and is never shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+use spec::app::App;
+use state::{RoutingScope, SecretRecord, State, definitions_of};
+
+use crate::context::PageContext;
+use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, actions};
+use crate::parts::elements::TableColumn::Text;
+use crate::parts::elements::{TableRow, age, empty, list_page, table};
+use crate::parts::heading::PageHeading;
+use crate::parts::layout::Page;
+use crate::route::{app_url, job_url};
+
+/// Number of apps and jobs that are named of a secret.
+const USERS_SHOWN: usize = 5;
+
+/// The names and addresses of the apps and jobs that use a secret.
+type SecretUsers = BTreeSet<(String, String)>;
+
+/// Returns the page.
+pub(super) fn page(context: &PageContext<'_>) -> Page {
+    if let Some(reason) = context.principal.refusal("GET", "/v1/secrets") {
+        return Page::refused("Secrets", &reason);
+    }
+    let secrets: Vec<_> = context.state.access.secrets.iter().collect();
+    let (shown, users) = (list_page(&secrets, "/ui/secrets", context.query), users(context.state));
+    let effect = "Saves a secret, or replaces the one with this name. With the prefix shop/, only apps and jobs in /shop can use it.";
+    let command = "clusterctl secret put {name}".to_owned();
+    let name = ActionField::new(FieldTarget::Path, FieldInput::Line("shop/DB_PASSWORD"), "name", "Name");
+    let new = Action::new("New secret", effect, "PUT", "/v1/secrets/".to_owned(), command);
+    let content = html! {
+        (PageHeading::named("Secrets").with_tools(new.with(name).with(value()).main().render(context.principal)))
+        @if context.whole.trust.authority.is_none() {
+            p.notice.warning data-key="key" {
+                "Secrets are encrypted with the key of the cluster, and this cluster has none yet. "
+                code { "clusterctl ca init" } " creates one."
+            }
+        }
+        section data-key="secrets" {
+            @if secrets.is_empty() {
+                (empty("No secrets yet", html! {
+                    "Tasks get them as variables or files. " a href="/docs/secrets" { "How to use a secret" }
+                }))
+            } @else {
+                @let rows = shown.items.iter().map(|(name, secret)| row(context, name, secret, users.get(&***name)));
+                (table(&[Text("Name"), Text("Used by"), Text("Changed"), Text("Actions")], rows))
+            }
+        }
+        (shown.links)
+    };
+    Page::new("Secrets", "app: job:", content)
+}
+
+fn value() -> ActionField {
+    ActionField::new(FieldTarget::Text, FieldInput::Lines, "value", "Value")
+}
+
+/// Returns what uses each secret, by its name.
+fn users(state: &State) -> BTreeMap<String, SecretUsers> {
+    let mut found = BTreeMap::<String, SecretUsers>::new();
+    let mut add = |name: &str, path: &str, user: (String, String)| {
+        if state.secret_for(path, name).is_some() {
+            found.entry(name.trim_start_matches('/').to_owned()).or_default().insert(user);
+        }
+    };
+    for App { id, secrets, .. } in
+        state.apps.values().filter(|entry| !entry.is_removed).map(|entry| &*entry.app)
+    {
+        secrets.values().for_each(|secret| add(&secret.source, id.as_str(), (id.to_string(), app_url(id))));
+    }
+    for job in state.jobs.values().map(|entry| &*entry.job) {
+        for secret in definitions_of(job).iter().flat_map(|definition| definition.secrets.values()) {
+            add(&secret.source, &job.id.path(), (format!("job {}", job.id), job_url(&job.id)));
+        }
+    }
+    for need in state.certificate_needs(RoutingScope::Declared) {
+        if let Some(name) = &need.secret {
+            add(name, need.app.as_str(), (need.app.to_string(), app_url(&need.app)));
+        }
+    }
+    found
+}
+
+fn row(
+    context: &PageContext<'_>,
+    name: &str,
+    secret: &SecretRecord,
+    users: Option<&SecretUsers>,
+) -> TableRow {
+    let url = format!("/v1/secrets/{name}");
+    let effect = "Tasks get the new value when they next start.";
+    let change = Action::new("Change", effect, "PUT", url.clone(), format!("clusterctl secret put {name}"));
+    let effect = "Running tasks keep its value, and new ones that need it do not start.";
+    let removal = Action::removal("Remove", effect, url, "clusterctl secret remove", name, false);
+    let cells = vec![
+        html! { (name) },
+        users.map_or_else(|| html! { span.quiet { "nothing" } }, user_links),
+        html! { (age(secret.changed_at, context.now)) " ago" },
+        actions(context.principal, &[change.with(value()), removal]),
+    ];
+    TableRow { key: name.to_owned(), cells }
+}
+
+fn user_links(users: &SecretUsers) -> Markup {
+    html! {
+        @for (number, (name, url)) in users.iter().take(USERS_SHOWN).enumerate() {
+            @if number > 0 { ", " }
+            a href=(url) { (name) }
+        }
+        @if users.len() > USERS_SHOWN { " and " (users.len() - USERS_SHOWN) " more" }
+    }
+}
