@@ -33,6 +33,14 @@ pub struct Project {
     pub config: serde_json::Value,
     /// What Compose would warn about.
     pub warnings: Vec<String>,
+    /// The `x-` keys of each service.
+    pub extensions: BTreeMap<String, serde_json::Map<String, serde_json::Value>>,
+    /// The variables of the shell and of `.env`.
+    pub environment: BTreeMap<String, String>,
+    /// The services of inactive profiles.
+    pub disabled: Vec<String>,
+    /// The sources of bind mounts that were written as relative paths.
+    pub relative_sources: std::collections::BTreeSet<PathBuf>,
 }
 
 impl Project {

@@ -1,0 +1,148 @@
+//! What the cluster has of a project: `compose ps` lists it, and `compose down` removes it.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use api::{RouteList, SecretList, VolumeList};
+use client::{MasterClient, Method};
+use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id, is_external_volume};
+use serde_json::Value;
+
+use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
+use crate::output::table::{paint, print_done, table, text};
+use crate::output::terminal;
+use crate::verbs::apps::{self, below};
+use crate::verbs::ids::url_segment;
+use crate::verbs::listing::{Listing, parse, take_field};
+
+/// How a removal waits: it does not queue behind a deployment, which may never end.
+pub const REMOVAL: WaitArgs = WaitArgs { force: true, detach: false, timeout: Duration::from_secs(600) };
+
+/// The apps in the group of a project.
+pub struct DeployedProject {
+    pub group: String,
+    /// The apps that `up` has made, as the masters list them.
+    pub services: Vec<Value>,
+    has_other_apps: bool,
+}
+
+impl DeployedProject {
+    /// Fails if the group belongs to a project with a similar name.
+    pub async fn read(master: &MasterClient, project: &str) -> anyhow::Result<Self> {
+        let group = group_id(project);
+        let listed = master.get_optional(&format!("{}?embed=apps.counts", below(&group))).await?;
+        let apps: Vec<Value> = parse(&take_field(listed.unwrap_or_default(), "*"))?;
+        let is_service = |app: &Value| {
+            app["labels"][PROJECT_LABEL].is_string()
+                && id_of(app).rsplit_once('/').is_some_and(|(of, _)| of == group)
+        };
+        let (services, others): (Vec<_>, Vec<_>) = apps.into_iter().partition(is_service);
+        for owner in services.iter().filter_map(|app| app["labels"][PROJECT_LABEL].as_str()) {
+            ensure!(
+                owner == project,
+                "the group {group} belongs to the project {owner}: choose a name with -p"
+            );
+        }
+        Ok(Self { group, services, has_other_apps: !others.is_empty() })
+    }
+
+    /// Returns the ids of the group's shared volumes, by their names.
+    pub async fn volumes(&self, master: &MasterClient) -> anyhow::Result<BTreeMap<String, String>> {
+        let VolumeList { volumes, .. } = master.get("/v1/volumes").await?;
+        let own = volumes.into_iter().filter(|volume| volume.shared_by.is_some()).filter_map(|volume| {
+            let (_, name) = volume.owner.rsplit_once('/').filter(|(group, _)| *group == self.group)?;
+            Some((name.to_owned(), volume.task_id))
+        });
+        Ok(own.collect())
+    }
+}
+
+pub fn id_of(object: &Value) -> &str {
+    object["id"].as_str().unwrap_or_default()
+}
+
+/// Returns the name of the service that an app runs.
+pub fn service_of(app: &Value) -> &str {
+    app["labels"][SERVICE_LABEL].as_str().unwrap_or_default()
+}
+
+/// Lists the secrets that the caller may use.
+pub async fn secrets(master: &MasterClient) -> anyhow::Result<SecretList> {
+    Ok(master.get("/v1/secrets").await?)
+}
+
+/// Lists the services.
+pub async fn list(master: &MasterClient, output: Output, project: &str) -> anyhow::Result<Listing> {
+    let DeployedProject { group, services, .. } = DeployedProject::read(master, project).await?;
+    if output == Output::Json {
+        return Ok(Listing::Json(services.into()));
+    }
+    let routes: RouteList = master.get(&format!("/v1/routes?id={}", url_segment(&group))).await?;
+    let mut rows = table(&["SERVICE", "APP", "IMAGE", "STATE"]);
+    for app in &services {
+        let image = text(app["container"]["docker"]["image"].as_str());
+        rows.add_row([service_of(app).to_owned(), id_of(app).to_owned(), image, state(app)]);
+        let urls =
+            routes.routes.iter().filter(|route| route.app == id_of(app)).map(|route| route.url.as_str());
+        rows.add_note(&urls.collect::<Vec<_>>().join(" "));
+    }
+    Ok(Listing::Lines(rows.lines(&[], &format!("the project {project} is not deployed"))))
+}
+
+fn state(app: &Value) -> String {
+    let count = |value: &Value| value.as_u64().unwrap_or(0);
+    let (wanted, running) = (count(&app["instances"]), count(&app["tasksRunning"]));
+    let (succeeded, failed) = (count(&app["finished"]["succeeded"]), count(&app["finished"]["failed"]));
+    let others = [
+        (count(&app["tasksHealthy"]), "healthy", GREEN),
+        (count(&app["tasksUnhealthy"]), "unhealthy", RED),
+        (succeeded, "completed", GREEN),
+        (failed, "failed", RED),
+    ];
+    let has_ended = running == 0 && wanted > 0 && succeeded + failed >= wanted;
+    let style = if running + succeeded >= wanted { GREEN } else { YELLOW };
+    let running = (!has_ended).then(|| paint(style, &format!("{running}/{wanted} running")));
+    let others = others.into_iter().filter(|(count, ..)| *count > 0);
+    let others = others.map(|(count, word, style)| paint(style, &format!("{count} {word}")));
+    running.into_iter().chain(others).collect::<Vec<_>>().join(", ")
+}
+
+/// Removes the services, and then the volumes if that is asked for. Other apps in the group stay.
+pub async fn down(
+    master: &MasterClient,
+    output: Output,
+    project: &str,
+    deletes_volumes: bool,
+) -> anyhow::Result<ExitCode> {
+    let deployed = DeployedProject::read(master, project).await?;
+    let ids: Vec<String> = deployed.services.iter().map(|app| id_of(app).to_owned()).collect();
+    let exit = if ids.is_empty() {
+        print_done(output, &format!("the project {project} has no services in the cluster"))?;
+        ExitCode::SUCCESS
+    } else if deployed.has_other_apps {
+        apps::remove(master, output, &ids, false, &REMOVAL).await?
+    } else {
+        apps::remove_groups(master, output, std::slice::from_ref(&deployed.group), false, &REMOVAL).await?
+    };
+    if exit != ExitCode::SUCCESS {
+        return Ok(exit);
+    }
+    let mut kept = Vec::new();
+    for (name, key) in deployed.volumes(master).await? {
+        let id = format!("{}/{name}", deployed.group);
+        if !deletes_volumes || is_external_volume(&id) {
+            kept.push(id);
+            continue;
+        }
+        let deleted =
+            master.execute(Method::DELETE, &format!("/v1/volumes/{}", url_segment(&key)), None).await;
+        deleted.with_context(|| format!("the volume {id} is not deleted"))?;
+        terminal::print_error(&format!("the volume {id} is deleted"));
+    }
+    if !kept.is_empty() {
+        terminal::print_error(&format!("these volumes are kept: {}", kept.join(", ")));
+    }
+    Ok(exit)
+}

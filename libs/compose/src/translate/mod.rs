@@ -1,0 +1,127 @@
+//! Translates a project into apps of one group. Pure: what it has to know of local files and of the cluster is an argument.
+//!
+//! Each part takes the keys that it knows from a [`Setting`]. A key that none has taken is rejected, so none is dropped silently.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+mod builds;
+mod draft;
+mod lifecycle;
+mod names;
+mod networks;
+mod options;
+mod placement;
+mod ports;
+mod secrets;
+mod setting;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+pub use self::builds::ImageBuild;
+use self::draft::AppDraft;
+pub use self::names::{PROJECT_LABEL, SERVICE_LABEL, app_id, group_id, is_external_volume};
+pub use self::secrets::SecretOrigin;
+use self::setting::{KeyReview, Setting};
+use crate::project::Project;
+
+/// What a local path is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalPath {
+    /// It does not exist.
+    Absent,
+    /// A file of this many bytes.
+    File(u64),
+    /// A directory with nothing but the files that make Git keep it.
+    EmptyDirectory,
+    /// Any other directory.
+    Directory,
+    /// A socket, a pipe or a device.
+    Special,
+}
+
+/// What a translation has to know besides the project.
+pub struct Surroundings<'a> {
+    /// Says what a local path is.
+    pub local_path: &'a dyn Fn(&Path) -> LocalPath,
+    /// Whether the cluster can store secrets.
+    pub stores_secrets: bool,
+    /// The names of the shared volumes that the project's group has already.
+    pub volumes: BTreeSet<String>,
+}
+
+/// A project in the terms of Gantry.
+#[derive(Debug, Default)]
+pub struct Translation {
+    /// The definition of each service's app, by the name of the service.
+    pub apps: BTreeMap<String, Value>,
+    /// The images to build, in order.
+    pub builds: Vec<ImageBuild>,
+    /// The images that must come from the local Docker.
+    pub local_images: BTreeSet<String>,
+    /// The secrets to store, by their names in the cluster.
+    pub secrets: BTreeMap<String, SecretOrigin>,
+    /// The keys that have no effect, or another one than under Compose.
+    pub warnings: Vec<String>,
+}
+
+/// All that keeps a project from being deployed, each with its file, line and key.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.join("\n"))]
+pub struct Untranslatable(pub Vec<String>);
+
+/// Translates a project.
+pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<Translation, Untranslatable> {
+    let mut config = project.config.clone();
+    for (name, extensions) in &project.extensions {
+        if let Some(service) = config["services"].get_mut(name).and_then(Value::as_object_mut) {
+            service.extend(extensions.clone());
+        }
+    }
+    let review = KeyReview::new(project);
+    let root = review.root(&config);
+    let mut translation = Translation::default();
+    let mut drafts = begin_drafts(project, &root);
+    for draft in &mut drafts {
+        builds::read(project, &root, draft, &mut translation);
+        options::read(draft);
+        placement::read(draft);
+        ports::read(draft);
+        secrets::read(project, &root, surroundings, draft, &mut translation.secrets);
+    }
+    builds::order(&mut translation.builds);
+    networks::read(&root, &mut drafts);
+    storage::read(project, &root, surroundings, &mut drafts);
+    lifecycle::read(project, &root, &mut drafts);
+    // A declaration matters only to the services that use it.
+    ["name", "volumes", "secrets", "configs", "networks"].iter().for_each(|key| root.get(key).accept());
+    translation.apps = drafts.into_iter().map(|draft| (draft.name.clone(), draft.app)).collect();
+    root.reject_unread();
+    translation.warnings = review.finish().map_err(Untranslatable)?;
+    Ok(translation)
+}
+
+fn begin_drafts<'a>(project: &Project, root: &Setting<'a>) -> Vec<AppDraft<'a>> {
+    let mut owners = BTreeMap::new();
+    let begin = |(name, service): (String, Setting<'a>)| {
+        let id = app_id(&project.name, &name);
+        if id.ends_with('/') {
+            service.reject("needs a letter or a digit in its name");
+        } else if let Some(other) = owners.insert(id.clone(), name.clone()) {
+            service.reject(format!("would be the same app as {other}, {id}: rename one of them"));
+        }
+        let labels = json!({PROJECT_LABEL: project.name, SERVICE_LABEL: name});
+        let app = json!({"id": id, "labels": labels, "plainEnv": true, "container": {"type": "DOCKER"}});
+        AppDraft { name, service, app, writes_data: false }
+    };
+    let drafts: Vec<_> = root.get("services").entries().into_iter().map(begin).collect();
+    if drafts.is_empty() {
+        root.get("services").reject("has no service to run; --profile enables those that have `profiles`");
+    }
+    drafts
+}

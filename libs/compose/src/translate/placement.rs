@@ -1,0 +1,120 @@
+//! How many tasks a service has, what they reserve and may use, and on which machines they run.
+
+use serde_json::{Value, json};
+
+use super::draft::AppDraft;
+use super::names::literal_pattern;
+use super::setting::Setting;
+
+/// Cores that a service reserves unless it says otherwise. Dozens of services fit on a laptop.
+const CPUS: f64 = 0.05;
+/// Memory in MiB that it reserves likewise.
+const MEM: f64 = 64.0;
+
+pub(super) fn read(draft: &mut AppDraft<'_>) {
+    read_replicas(draft);
+    read_resources(draft);
+    let service = draft.service.clone();
+    let placement = service.at("deploy.placement");
+    for constraint in placement.get("constraints").items().iter().filter_map(read_constraint) {
+        draft.push("constraints", constraint);
+    }
+    placement.get("preferences").ignore("Gantry has only constraints, which must be met");
+    if let Some(max) = placement.get("max_replicas_per_node").count().filter(|max| *max > 0) {
+        draft.push("constraints", json!(["hostname", "MAX_PER", max.to_string()]));
+    }
+    let machines = service.get("x-machines").texts();
+    let machines: Vec<String> =
+        machines.iter().flat_map(|list| list.split(',')).map(|name| literal_pattern(name.trim())).collect();
+    if !machines.is_empty() {
+        draft.push("constraints", json!(["hostname", "LIKE", machines.join("|")]));
+    }
+}
+
+fn read_replicas(draft: &mut AppDraft<'_>) {
+    let service = draft.service.clone();
+    let (mode, replicas, scale) =
+        (service.at("deploy.mode"), service.at("deploy.replicas"), service.get("scale"));
+    match mode.text().as_deref() {
+        Some("global") => {
+            [replicas, scale]
+                .iter()
+                .for_each(|key| key.ignore("a global service has one task on each machine"));
+            return draft.set("perAgent", true);
+        }
+        None | Some("replicated" | "replicated-job") => {}
+        Some(_) => mode.refuse("the modes are replicated, replicated-job and global"),
+    }
+    draft.set("instances", replicas.count().or(scale.count()).unwrap_or(1));
+    if service.get("x-autoscale").is_set() {
+        draft.set("autoscale", service.get("x-autoscale").value.clone());
+    }
+}
+
+fn read_resources(draft: &mut AppDraft<'_>) {
+    let service = draft.service.clone();
+    let amount = |keys: &[&str]| {
+        let given: Vec<f64> = keys.iter().filter_map(|key| service.at(key).parsed("a number")).collect();
+        given.into_iter().find(|amount| *amount > 0.0)
+    };
+    let mib = |bytes: f64| (bytes / f64::from(1 << 20)).ceil();
+    let cpus_max = amount(&["deploy.resources.limits.cpus", "cpus"]);
+    let mem_max = amount(&["deploy.resources.limits.memory", "mem_limit"]).map(mib);
+    let cpus = amount(&["deploy.resources.reservations.cpus"]).unwrap_or(CPUS);
+    let mem = amount(&["deploy.resources.reservations.memory", "mem_reservation"]).map_or(MEM, mib);
+    draft.set("cpus", cpus_max.map_or(cpus, |max| max.min(cpus)));
+    draft.set("mem", mem_max.map_or(mem, |max| max.min(mem)));
+    draft.set("resourceLimits.mem", mem_max.map_or(json!("unlimited"), Value::from));
+    cpus_max.into_iter().for_each(|max| draft.set("resourceLimits.cpus", max));
+    service.get("memswap_limit").text().iter().for_each(|bytes| draft.parameter("memory-swap", bytes));
+    for gpus in service.get("gpus").items() {
+        read_gpus(draft, &gpus);
+    }
+    for device in service.at("deploy.resources.reservations.devices").items() {
+        match device.get("capabilities").texts().iter().any(|capability| capability == "gpu") {
+            true => read_gpus(draft, &device),
+            false => device.refuse("only GPUs can be reserved; `devices` passes other devices"),
+        }
+    }
+}
+
+fn read_gpus(draft: &mut AppDraft<'_>, request: &Setting<'_>) {
+    let (ids, count) = (request.get("device_ids").texts(), request.get("count").text());
+    let value = match count.filter(|count| count != "-1") {
+        _ if !ids.is_empty() => format!("device={}", ids.join(",")),
+        count => count.unwrap_or_else(|| "all".to_owned()),
+    };
+    draft.parameter("gpus", &value);
+    ["driver", "capabilities"].iter().for_each(|key| request.get(key).accept());
+    request.warn(
+        "passes the GPUs to Docker, but reserves none: add a constraint for the machines that have them",
+    );
+}
+
+fn read_constraint(setting: &Setting<'_>) -> Option<Value> {
+    let text = setting.text()?;
+    let (is_equal, (name, value)) = match (text.split_once("=="), text.split_once("!=")) {
+        (Some(parts), _) => (true, parts),
+        (_, Some(parts)) => (false, parts),
+        _ => {
+            setting.reject("must be like node.labels.disk == ssd");
+            return None;
+        }
+    };
+    let (name, value) = (name.trim(), value.trim());
+    let label = name.strip_prefix("node.labels.").or_else(|| name.strip_prefix("engine.labels."));
+    let attribute = match (name, label) {
+        (_, Some(label)) => label,
+        ("node.hostname", _) => "hostname",
+        ("node.platform.os", _) if is_equal == value.eq_ignore_ascii_case("linux") => return None,
+        ("node.role", _) => {
+            setting.ignore("any agent may run the service");
+            return None;
+        }
+        _ => {
+            setting.refuse("use node.hostname, or node.labels with the --attributes of agents");
+            return None;
+        }
+    };
+    Some(json!([attribute, if is_equal { "LIKE" } else { "UNLIKE" }, literal_pattern(value)]))
+}

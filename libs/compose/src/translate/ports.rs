@@ -1,0 +1,151 @@
+//! Published ports and domains, which both become routes.
+
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+
+use super::draft::AppDraft;
+use super::setting::Setting;
+
+const PORT: &str = "a port from 1 to 65535";
+
+pub(super) fn read(draft: &mut AppDraft<'_>) {
+    let service = draft.service.clone();
+    if !draft.has_network() {
+        draft.set("portDefinitions", json!([]));
+        service.get("expose").accept();
+        service.get("ports").ignore("with this network_mode nothing is published, as under Compose");
+        return ["x-routes", "x-ports"]
+            .iter()
+            .for_each(|key| service.get(key).refuse("it needs the project's network"));
+    }
+    draft.set("container.portMappings", json!([]));
+    service.get("ports").items().iter().for_each(|port| read_port(draft, port));
+    // All ports are open within the project. An exposed one is what a domain leads to unless it names another.
+    for exposed in service.get("expose").texts() {
+        exposed.trim_end_matches("/tcp").parse().into_iter().for_each(|port| _ = declare(draft, port, "tcp"));
+    }
+    service.get("x-routes").items().iter().for_each(|route| read_route(draft, route));
+    service.get("x-ports").items().iter().for_each(|port| read_uncloud_port(draft, port));
+    // The masters read Traefik's labels, and look for their ports among those of the app.
+    let labels = draft.app["labels"].as_object().into_iter().flatten();
+    let is_port = |key: &str| {
+        key == "traefik.port"
+            || key.starts_with("traefik.http.") && key.ends_with(".loadbalancer.server.port")
+    };
+    let labelled = labels.filter(|(key, _)| is_port(&key.to_ascii_lowercase()));
+    let labelled: Vec<u16> = labelled.filter_map(|(_, port)| port.as_str()?.parse().ok()).collect();
+    labelled.into_iter().for_each(|port| _ = declare(draft, port, "tcp"));
+}
+
+/// Gives the app a port of its container, and returns the name of that.
+fn declare(draft: &mut AppDraft<'_>, port: u16, protocol: &str) -> String {
+    let name = format!("{protocol}-{port}");
+    if !mappings(draft).iter().any(|mapping| mapping["name"] == name) {
+        draft.push(
+            "container.portMappings",
+            json!({"name": name, "containerPort": port, "protocol": protocol}),
+        );
+    }
+    name
+}
+
+fn mappings<'d>(draft: &'d mut AppDraft<'_>) -> &'d mut [Value] {
+    draft.field("container.portMappings").as_array_mut().map(Vec::as_mut_slice).unwrap_or_default()
+}
+
+fn read_port(draft: &mut AppDraft<'_>, port: &Setting<'_>) {
+    ["name", "app_protocol"].iter().for_each(|key| port.get(key).accept());
+    if port.get("mode").text().is_some_and(|mode| mode == "host") || draft.is_global() {
+        port.warn(
+            "is forwarded by every machine to any task; for the machine's own port, use `network_mode: host`",
+        );
+    }
+    let text = |key| port.get(key).text().unwrap_or_default();
+    let (address, published, protocol) = (text("host_ip"), text("published"), text("protocol"));
+    let Some(target) = port.get("target").parsed(PORT) else { return };
+    let first = published.split('-').next().unwrap_or_default();
+    if first != published {
+        port.warn(format!("publishes {first}, the first port of the range, for all tasks"));
+    }
+    publish(draft, port, &address, first, target, &protocol);
+}
+
+fn publish(
+    draft: &mut AppDraft<'_>,
+    at: &Setting<'_>,
+    address: &str,
+    port: &str,
+    target: u16,
+    protocol: &str,
+) {
+    let (protocol, key) = match protocol {
+        "" | "tcp" => ("tcp", "tcpPort"),
+        "udp" => ("udp", "udpPort"),
+        _ => return at.refuse("the protocols are tcp and udp"),
+    };
+    let scope = match address.trim_matches(['[', ']']).parse::<IpAddr>() {
+        _ if address.is_empty() => "all",
+        Ok(address) if address.is_unspecified() => "all",
+        Ok(address) if address.is_loopback() => "loopback",
+        _ => return at.refuse("machines have different addresses, so write 127.0.0.1 or none"),
+    };
+    if scope == "loopback" && address != "127.0.0.1" {
+        at.warn("is published on 127.0.0.1");
+    }
+    let name = declare(draft, target, protocol);
+    match port.parse::<u16>() {
+        Ok(port @ 1..) => draft.push("routes", json!({key: port, "port": name, "publish": scope})),
+        Err(_) if !port.is_empty() => at.reject(format!("must publish {PORT}")),
+        _ if scope == "loopback" => at.refuse("on 127.0.0.1 a published port needs a number"),
+        _ => mappings(draft)
+            .iter_mut()
+            .filter(|it| it["name"] == name)
+            .for_each(|it| it["hostPort"] = json!(0)),
+    }
+}
+
+/// Reads a host name, or a route whose `port` is the number of a port of the container. The masters check the other fields.
+fn read_route(draft: &mut AppDraft<'_>, setting: &Setting<'_>) {
+    let mut route = match setting.value {
+        Value::String(host) => json!({"host": host}),
+        Value::Object(_) => setting.value.clone(),
+        _ => return setting.reject("must be a host name, or a route such as {host: example.com, port: 80}"),
+    };
+    let protocol = if route["udpPort"].is_null() { "tcp" } else { "udp" };
+    let known = mappings(draft).iter().filter(|mapping| mapping["protocol"] == protocol);
+    let known: Vec<Value> = known.map(|mapping| mapping["name"].clone()).collect();
+    route["port"] = match (setting.get("port").parsed(PORT), &known[..]) {
+        (Some(port), _) => declare(draft, port, protocol).into(),
+        (None, [only]) => only.clone(),
+        _ => return setting.reject("needs `port`, the port on which the container listens"),
+    };
+    draft.push("routes", route);
+}
+
+/// Reads `HOST[/PATH]:PORT[/https]` or `[ADDRESS:]PORT:PORT[/udp]@host`.
+fn read_uncloud_port(draft: &mut AppDraft<'_>, setting: &Setting<'_>) {
+    const FORMS: &str = "must be like example.com:80/https or 127.0.0.1:5432:5432@host";
+    let text = setting.text().unwrap_or_default();
+    let Some((outside, inside)) = text.trim_end_matches("@host").rsplit_once(':') else {
+        return setting.reject(FORMS);
+    };
+    let (target, protocol) = inside.split_once('/').unwrap_or((inside, ""));
+    let Ok(target) = target.parse() else { return setting.reject(FORMS) };
+    let (address, port) = outside.rsplit_once(':').unwrap_or(("", outside));
+    if port.parse::<u16>().is_ok() {
+        return publish(draft, setting, address, port, target, protocol);
+    }
+    if !address.is_empty() || !["", "http", "https"].contains(&protocol) {
+        return setting.reject(FORMS);
+    }
+    let (host, path) = outside.split_at(outside.find('/').unwrap_or(outside.len()));
+    let mut route = json!({"host": host.to_ascii_lowercase(), "port": declare(draft, target, "tcp")});
+    if !path.is_empty() {
+        route["path"] = path.into();
+    }
+    if protocol == "http" {
+        route["httpOnly"] = true.into();
+    }
+    draft.push("routes", route);
+}

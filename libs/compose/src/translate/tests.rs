@@ -1,0 +1,244 @@
+//! Translates small projects, one for each rule.
+
+use std::fs;
+
+use super::*;
+use crate::{Options, load};
+
+/// The local paths that exist in every test.
+fn local_path(path: &Path) -> LocalPath {
+    match path.file_name().and_then(|name| name.to_str()) {
+        Some("app.conf" | "password.txt") => LocalPath::File(7),
+        Some("conf" | "pgdata" | "site") => LocalPath::Directory,
+        Some("empty") => LocalPath::EmptyDirectory,
+        _ => LocalPath::Absent,
+    }
+}
+
+fn in_cluster(text: &str, stores_secrets: bool, volumes: &[&str]) -> Result<Translation, Untranslatable> {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("compose.yaml"), text).unwrap();
+    let (directory, project_name) = (directory.path().to_owned(), Some("my_shop".to_owned()));
+    let environment = [("TOKEN".to_owned(), "abc".to_owned())].into();
+    let project = load(&Options { directory, project_name, environment, ..Options::default() }).unwrap();
+    let volumes = volumes.iter().map(|name| (*name).to_owned()).collect();
+    translate(&project, &Surroundings { local_path: &local_path, stores_secrets, volumes })
+}
+
+fn translated(text: &str) -> Translation {
+    in_cluster(text, true, &[]).unwrap()
+}
+
+/// Translates the service `web` with these keys besides its image.
+fn web(keys: &str) -> (Value, String) {
+    let mut translation = translated(&format!("services:\n  web: {{image: nginx, {keys}}}\n"));
+    (translation.apps.remove("web").unwrap(), translation.warnings.join("\n"))
+}
+
+fn parameters(app: &Value) -> Vec<String> {
+    let list = app["container"]["docker"]["parameters"].as_array().into_iter().flatten();
+    list.map(|it| format!("{}={}", it["key"].as_str().unwrap(), it["value"].as_str().unwrap())).collect()
+}
+
+fn capacities(app: &Value) -> [f64; 2] {
+    ["minimumHealthCapacity", "maximumOverCapacity"].map(|key| app["upgradeStrategy"][key].as_f64().unwrap())
+}
+
+#[test]
+fn a_service_has_the_defaults_of_compose() {
+    let (app, warnings) = web("");
+    assert_eq!((&app["id"], &app["instances"]), (&json!("/my-shop/web"), &json!(1)));
+    assert_eq!(app["resourceLimits"], json!({"mem": "unlimited"}));
+    assert_eq!(
+        (&app["restart"], &app["taskKillGracePeriodSeconds"]),
+        (&json!({"policy": "NEVER"}), &json!(10))
+    );
+    assert_eq!((capacities(&app), warnings.as_str()), ([1.0, 1.0], ""));
+}
+
+#[test]
+fn all_keys_that_cannot_be_honoured_are_rejected_at_once_with_their_lines() {
+    let text = "services:\n  a_b:\n    image: x\n    mac_address: 02:42:ac:11:00:02\n    ports: ['10.0.0.1:80:80']\n  a-b:\n    \
+                image: x\n    network_mode: service:a_b\n    blkio_config:\n      weight: 10\n      weight_device: [{path: /a, weight: 1}]\n";
+    let Untranslatable(errors) = in_cluster(text, true, &[]).unwrap_err();
+    for part in [
+        "compose.yaml:4: services.a_b.mac_address is not supported",
+        "compose.yaml:5: services.a_b.ports.0 is not supported",
+        "compose.yaml:8: services.a-b.network_mode is not supported",
+        "compose.yaml:11: services.a-b.blkio_config.weight_device is not supported",
+        "would be the same app as",
+    ] {
+        assert!(errors.iter().any(|error| error.contains(part)), "{part} is missing in {errors:#?}");
+    }
+    assert_eq!(errors.len(), 5, "{errors:#?}");
+}
+
+#[test]
+fn an_entrypoint_takes_the_command_as_further_arguments() {
+    let (app, _) = web(
+        "entrypoint: [sh, -c], command: ['echo 1'], user: '1:2', sysctls: {a.b: 1}, ulimits: {nofile: 9}",
+    );
+    assert_eq!(app["args"], json!(["-c", "echo 1"]));
+    assert_eq!(parameters(&app), ["entrypoint=sh", "sysctl=a.b=1", "user=1:2", "ulimit=nofile=9:9"]);
+    assert_eq!(parameters(&web("entrypoint: []").0), ["entrypoint="]);
+}
+
+#[test]
+fn a_service_keeps_all_its_names() {
+    let text = "services:\n  My_db: {image: x, container_name: pg, networks: {default: {aliases: [sql.local]}}}\n  \
+                web: {image: x, links: ['My_db:store']}\n";
+    let apps = translated(text).apps;
+    assert_eq!(apps["My_db"]["networks"][0]["labels"]["GANTRY_ALIASES"], "my_db,pg,sql.local,store");
+    assert_eq!(apps["web"]["dependencies"], json!(["/my-shop/my-db"]));
+}
+
+#[test]
+fn networks_that_separate_services_cause_a_warning() {
+    let text = "services:\n  a: {image: x, networks: [one]}\n  b: {image: x, networks: [NETWORK]}\nnetworks: {one: {}, two: {}}\n";
+    assert!(translated(&text.replace("NETWORK", "two")).warnings[0].contains("separate nothing"));
+    assert!(translated(&text.replace("NETWORK", "one")).warnings.is_empty());
+}
+
+#[test]
+fn ports_and_domains_become_routes() {
+    let (app, _) = web(
+        "ports: ['8000:80', '127.0.0.1:53:53/udp', '81'], x-ports: ['A.org/api:82/http'], x-routes: [{host: b.org, port: 80}]",
+    );
+    let routes = json!([
+        {"tcpPort": 8000, "port": "tcp-80", "publish": "all"},
+        {"udpPort": 53, "port": "udp-53", "publish": "loopback"},
+        {"host": "b.org", "port": "tcp-80"},
+        {"host": "a.org", "path": "/api", "port": "tcp-82", "httpOnly": true},
+    ]);
+    assert_eq!(app["routes"], routes);
+    assert_eq!(app["container"]["portMappings"][2]["hostPort"], 0);
+    assert_eq!(
+        web("expose: [3000], x-routes: a.org").0["routes"],
+        json!([{"host": "a.org", "port": "tcp-3000"}])
+    );
+    let (app, _) = web("labels: {traefik.http.services.a.loadbalancer.server.port: 90}");
+    assert_eq!(app["container"]["portMappings"][0]["containerPort"], 90);
+    assert!(in_cluster("services: {web: {image: x, x-routes: [a.org]}}", true, &[]).is_err());
+}
+
+#[test]
+fn existing_paths_are_shipped_and_data_becomes_volumes() {
+    let (app, warnings) = web(
+        "volumes: ['./app.conf:/a:ro', '../conf:/b', './new:/c', './new/x:/d', './empty:/e', './pgdata:/f']",
+    );
+    let files = app["files"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|file| (file["target"].clone(), file["readOnly"].clone()));
+    assert!(files.eq([(json!("/a"), json!(true)), (json!("/b"), json!(false))]));
+    let volumes = app["sharedVolumes"].as_array().unwrap();
+    assert!(
+        volumes.iter().map(|it| &it["name"]).eq(["dir.new", "dir.new", "dir.empty", "dir.pgdata"].iter())
+    );
+    assert!(
+        volumes[1]["subPath"] == "x" && volumes[2]["source"].is_null() && volumes[3]["source"].is_string()
+    );
+    assert!(
+        warnings.contains("whose changes are lost") && warnings.contains("into a new volume once"),
+        "{warnings}"
+    );
+    assert_eq!(capacities(&app), [0.0, 0.0]);
+}
+
+#[test]
+fn a_local_directory_never_takes_the_place_of_a_volume() {
+    let text = "services: {web: {image: x, volumes: ['./site:/srv']}}\n";
+    let volume = |translation: Translation| translation.apps["web"]["sharedVolumes"][0]["name"].clone();
+    assert_eq!(volume(translated(text)), Value::Null);
+    assert_eq!(volume(in_cluster(text, true, &["dir.site"]).unwrap()), "dir.site");
+    assert_eq!(volume(translated(&format!("{text}x-persistent: [./site]\n"))), "dir.site");
+}
+
+#[test]
+fn services_that_share_storage_share_their_constraints() {
+    let text = "services:\n  a: {image: x, volumes: ['data:/d'], x-machines: [m.1]}\n  b: {image: x, volumes: ['data:/d', '/srv/b:/b']}\n  \
+                c: {image: x, volumes: ['/srv/b/c:/c:ro']}\n  d: {image: x, volumes: ['/proc:/p']}\nvolumes: {data: {}}\n";
+    let apps = translated(text).apps;
+    assert_eq!(apps["a"]["sharedVolumes"], json!([{"name": "data", "target": "/d", "readOnly": false}]));
+    assert_eq!(apps["c"]["sharedVolumes"][0]["name"], "host.srv--b");
+    assert_eq!(apps["c"]["constraints"], json!([["hostname", "LIKE", r"m\.1"]]));
+    assert!(apps["d"]["constraints"].is_null() && apps["d"]["sharedVolumes"].is_null());
+}
+
+#[test]
+fn volumes_of_drivers_and_of_global_services_are_those_of_docker() {
+    let text = "services:\n  a: {image: x, volumes: ['nas:/n:ro']}\n  b: {image: x, volumes: ['own:/o'], deploy: {mode: global}}\n\
+                volumes:\n  own: {}\n  nas: {driver_opts: {o: 'addr=nas,soft'}}\n";
+    let apps = translated(text).apps;
+    let nas = r#"mount=type=volume,source=my_shop_nas,target=/n,readonly,volume-driver=local,"volume-opt=o=addr=nas,soft""#;
+    assert_eq!(parameters(&apps["a"]), [nas]);
+    assert_eq!(parameters(&apps["b"]), ["mount=type=volume,source=my_shop_own,target=/o"]);
+    assert!(in_cluster(&text.replace("nas:/n", "own:/n"), true, &[]).is_err());
+}
+
+#[test]
+fn conditions_decide_what_a_dependency_has_to_reach() {
+    let text = "services:\n  db: {image: x}\n  migrate: {image: x, restart: 'on-failure:2'}\n  web:\n    image: x\n    restart: always\n    \
+                depends_on: {db: {condition: service_healthy}, migrate: {condition: service_completed_successfully}}\n";
+    let apps = translated(text).apps;
+    assert_eq!(apps["db"]["upgradeStrategy"]["imageHealthCheck"], true);
+    assert_eq!(apps["migrate"]["runToCompletion"], true);
+    assert_eq!(apps["migrate"]["restart"], json!({"policy": "ON_FAILURE", "attempts": 2}));
+    assert!(apps["web"]["restart"].is_null() && apps["db"]["runToCompletion"].is_null());
+}
+
+#[test]
+fn a_health_check_replaces_no_task() {
+    let (app, _) = web("healthcheck: {test: [CMD, a, b], interval: 1500ms, start_period: 1m}");
+    let check = &app["healthChecks"][0];
+    assert_eq!((&app["keepUnhealthy"], &check["command"]), (&json!(true), &json!({"argv": ["a", "b"]})));
+    assert_eq!((&check["intervalSeconds"], &check["gracePeriodSeconds"]), (&json!(2), &json!(62)));
+    assert_eq!(
+        web("healthcheck: {test: a || b}").0["healthChecks"][0]["command"],
+        json!({"value": "a || b"})
+    );
+    assert_eq!(web("healthcheck: {disable: true}").0["upgradeStrategy"]["imageHealthCheck"], false);
+}
+
+#[test]
+fn an_update_replaces_as_many_tasks_at_a_time_as_it_says() {
+    for (replicas, parallelism) in [(1_u32, 1_u32), (3, 1), (3, 2), (7, 3), (10, 1), (100, 29)] {
+        let of = |order: &str| {
+            let update = format!("{{parallelism: {parallelism}, order: {order}}}");
+            capacities(&web(&format!("deploy: {{replicas: {replicas}, update_config: {update}}}")).0)
+        };
+        assert_eq!((of("stop-first")[0] * f64::from(replicas)).ceil(), f64::from(replicas - parallelism));
+        assert_eq!((of("start-first")[1] * f64::from(replicas)).floor(), f64::from(parallelism));
+    }
+}
+
+#[test]
+fn a_limit_caps_the_reservation() {
+    let (app, _) = web("mem_limit: 16m, cpus: 1.5");
+    assert_eq!((&app["mem"], &app["resourceLimits"]), (&json!(16.0), &json!({"mem": 16.0, "cpus": 1.5})));
+}
+
+#[test]
+fn secrets_stay_out_of_definitions_if_the_cluster_can_store_them() {
+    let text = "services: {web: {image: x, secrets: [token], configs: [{source: motd, mode: 0440}]}}\n\
+                secrets: {token: {environment: TOKEN}}\nconfigs: {motd: {content: hi}}\n";
+    let stored = translated(text);
+    assert_eq!(stored.secrets["my-shop/token"], SecretOrigin::Text("abc".to_owned()));
+    assert_eq!(stored.apps["web"]["container"]["volumes"][0]["containerPath"], "/run/secrets/token");
+    assert_eq!(
+        stored.apps["web"]["files"],
+        json!([{"target": "/motd", "content": "hi", "mode": "0440", "readOnly": true}])
+    );
+    let shipped = in_cluster(text, false, &[]).unwrap();
+    assert!(shipped.secrets.is_empty() && shipped.warnings[0].contains("clusterctl ca init"));
+    assert!(in_cluster(&text.replace("TOKEN", "UNSET"), true, &[]).is_err());
+}
+
+#[test]
+fn an_image_is_built_once_and_after_its_base() {
+    let text = "services:\n  a: {build: {context: ., args: {BASE: base}}}\n  b: {build: ., image: base}\n  c: {build: ., image: base}\n";
+    let builds = translated(text).builds;
+    assert!(builds.iter().map(|build| build.image.as_str()).eq(["base", "my_shop-a"]));
+    assert!(builds[1].args.contains(&"--build-arg=BASE=base".to_owned()));
+}

@@ -1,0 +1,220 @@
+//! Runs the projects in `projects/`, first under Docker Compose and then, unedited, on three machines.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use faults::network::NetworkNode;
+use gantry_tests::in_namespace;
+use gantry_tests::machines::{MACHINES, SeparateMachines};
+use harness::{RestClient, packages, wait_for, wait_until};
+
+use super::debian::{DebianSystem, fixture};
+use super::{failing, replaced_by, succeeding};
+
+const FLASK: DebianSystem = DebianSystem {
+    name: "flask",
+    packages: "gunicorn,python3-flask,python3-psycopg2,python3-redis,postgresql,redis-server",
+    images: &["postgres", "redis"],
+};
+const PROMETHEUS: DebianSystem = DebianSystem {
+    name: "prometheus",
+    packages: "prometheus,prometheus-node-exporter",
+    images: &["prometheus", "node-exporter"],
+};
+const WORDPRESS: DebianSystem = DebianSystem {
+    name: "wordpress",
+    packages: "wordpress,wordpress-theme-twentytwentythree,apache2,libapache2-mod-php,php-mysql,mariadb-server",
+    images: &["mariadb", "wordpress"],
+};
+
+/// A cluster, and the copy of a project that it runs.
+struct DeployedApplication<'a> {
+    cluster: SeparateMachines,
+    directory: &'a Path,
+}
+
+impl DeployedApplication<'_> {
+    fn compose(&self, args: &[&str]) -> anyhow::Result<Command> {
+        let mut command = self.cluster.clusterctl(&["compose"])?;
+        command.args(args).current_dir(self.directory);
+        Ok(command)
+    }
+
+    fn run(&self, args: &[&str]) -> anyhow::Result<String> {
+        succeeding(&mut self.compose(args)?)
+    }
+
+    fn ip(&self, machine: usize) -> IpAddr {
+        self.cluster.machines[machine].ip
+    }
+
+    /// Returns the arguments with which curl reaches a host name over HTTPS through the last machine, and checks its certificate.
+    fn https(&self, host: &str) -> anyhow::Result<Vec<String>> {
+        let ca = self.directory.with_file_name("ca.pem");
+        fs::write(&ca, self.cluster.run(&["routes", "--local-ca"])?)?;
+        Ok(vec![
+            "--cacert".into(),
+            ca.display().to_string(),
+            "--resolve".into(),
+            format!("{host}:443:{}", self.ip(2)),
+        ])
+    }
+}
+
+/// Lets `works` check the application under Compose, and hands it to `test` when it runs on three machines.
+fn with_application(
+    system: &DebianSystem,
+    works: impl Fn(IpAddr) -> anyhow::Result<()>,
+    test: impl FnOnce(DeployedApplication<'_>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    system.download()?;
+    packages::ensure_programs(&[("docker-compose", "docker-compose"), ("curl", "curl")])?;
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        system.build_images()?;
+        let project = fixture("projects").join(system.name);
+        let compose =
+            |args: &[&str]| succeeding(Command::new("docker-compose").args(args).current_dir(&project));
+        compose(&["up", "--detach"])?;
+        works(NetworkNode(u8::try_from(MACHINES.len())?).ip()).context("under Compose")?;
+        compose(&["down", "--volumes", "--timeout", "1"])?;
+
+        succeeding(Command::new("cp").arg("-r").arg(&project).arg(scratch))?;
+        cluster.agent_args.push("--ingress".to_owned());
+        cluster.start()?;
+        let application = DeployedApplication { cluster, directory: &scratch.join(system.name) };
+        let refusal = failing(&mut application.compose(&["up"])?)?;
+        ensure!(refusal.contains("clusterctl network enable"), "{refusal}");
+        application.cluster.run(&["network", "enable"])?;
+        application.run(&["up", "--build", "--push"])?;
+        let replaced = replaced_by(&application.cluster, || application.run(&["up"]))?;
+        ensure!(replaced.is_empty(), "the second `up` has replaced {replaced:?}");
+        test(application)
+    })
+}
+
+fn curl(url: &str, more: &[String]) -> anyhow::Result<String> {
+    succeeding(
+        Command::new("curl").args(["--fail", "-sS", "--noproxy", "*", "--max-time", "60", url]).args(more),
+    )
+}
+
+fn wait_for_text(url: &str, more: &[String], text: &str) -> anyhow::Result<()> {
+    wait_until(&format!("{text} at {url}"), || {
+        let answer = curl(url, more)?;
+        ensure!(answer.contains(text), "{answer}");
+        Ok(())
+    })
+}
+
+fn install_blog(site: &str, more: &[String]) -> anyhow::Result<()> {
+    let form = "weblog_title=Harbour&user_name=ann&admin_password=pw&admin_password2=pw&pw_weak=1&admin_email=a@example.com";
+    wait_for_text(&format!("{site}/wp-admin/install.php"), more, "WordPress")?;
+    curl(&format!("{site}/wp-admin/install.php?step=2"), &[more, &["--data".into(), form.into()]].concat())?;
+    wait_for_text(site, more, "<title>Harbour")
+}
+
+#[test]
+fn wordpress_serves_its_domain_and_keeps_its_data_until_the_volumes_are_deleted() -> anyhow::Result<()> {
+    let works = |ip| install_blog(&format!("http://{ip}:8000"), &[]);
+    with_application(&WORDPRESS, works, |blog| {
+        let (site, https) = ("https://blog.internal", blog.https("blog.internal")?);
+        install_blog(site, &https)?;
+        blog.run(&["down"])?;
+        blog.run(&["up"])?;
+        wait_for_text(site, &https, "<title>Harbour")?;
+        blog.run(&["down", "--volumes"])?;
+        blog.run(&["up"])?;
+        wait_for_text(&format!("{site}/wp-admin/install.php"), &https, "weblog_title")
+    })
+}
+
+fn scrapes(ip: IpAddr, job: &str) -> anyhow::Result<()> {
+    wait_for_text(
+        &format!("http://{ip}:9090/api/v1/query?query=node_load1"),
+        &[],
+        &format!(r#""job":"{job}""#),
+    )
+}
+
+#[test]
+fn prometheus_gets_its_configuration_and_an_exporter_on_each_machine() -> anyhow::Result<()> {
+    let works = |ip| scrapes(ip, "machines");
+    with_application(&PROMETHEUS, works, |monitor| {
+        (0..MACHINES.len()).try_for_each(|machine| works(monitor.ip(machine)))?;
+        let exporters =
+            monitor.cluster.tasks()?.into_iter().filter(|task| task["appId"] == "/prometheus/node-exporter");
+        let hosts: BTreeSet<String> = exporters.map(|task| task["host"].to_string()).collect();
+        assert_eq!(hosts.len(), MACHINES.len());
+
+        let file = monitor.directory.join("prometheus.yml");
+        fs::write(&file, fs::read_to_string(&file)?.replace("machines", "nodes"))?;
+        assert_eq!(replaced_by(&monitor.cluster, || monitor.run(&["up"]))?, ["/prometheus/prometheus"]);
+        scrapes(monitor.ip(0), "nodes")
+    })
+}
+
+fn stores_a_note(site: &str, more: &[String]) -> anyhow::Result<()> {
+    wait_for_text(site, more, "notes")?;
+    curl(site, &[more, &["--data".into(), "text=milk".into()]].concat())?;
+    wait_for_text(site, more, "milk")
+}
+
+#[test]
+fn flask_is_updated_without_a_failed_request_and_never_gets_an_empty_database() -> anyhow::Result<()> {
+    let works = |ip| stores_a_note(&format!("http://{ip}:8000"), &[]);
+    with_application(&FLASK, works, |mut notes| {
+        let (site, https) = ("https://notes.internal", notes.https("notes.internal")?);
+        stores_a_note(site, &https)?;
+
+        fs::write(notes.directory.join("release.txt"), "2")?;
+        let (is_over, port) = (AtomicBool::new(false), format!("http://{}:8000", notes.ip(0)));
+        let (replaced, requests) = std::thread::scope(|scope| {
+            let client = scope.spawn(|| {
+                let mut answers = Vec::new();
+                while !is_over.load(Ordering::Relaxed) {
+                    answers.extend([curl(site, &https), curl(&port, &[])]);
+                    std::thread::sleep(Duration::from_millis(50));
+                }
+                answers
+            });
+            let replaced = replaced_by(&notes.cluster, || notes.run(&["up", "--build"]));
+            is_over.store(true, Ordering::Relaxed);
+            (replaced, client.join().expect("the client does not panic"))
+        });
+        assert_eq!(replaced?, ["/flask/web", "/flask/worker"]);
+        let answers = requests.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+        for release in [r#""release":"1""#, r#""release":"2""#] {
+            assert!(answers.iter().any(|answer| answer.contains(release)), "no answer had {release}");
+        }
+
+        let schema = notes.directory.join("schema.sql");
+        fs::write(&schema, "ALTER TABLE missing ADD COLUMN a int")?;
+        fs::write(notes.directory.join("release.txt"), "3")?;
+        let failure = failing(&mut notes.compose(&["up", "--build"])?)?;
+        assert!(failure.contains("UndefinedTable"), "{failure}");
+        assert!(curl(site, &https)?.contains(r#""release":"2""#));
+        fs::write(&schema, "SELECT 1")?;
+        notes.run(&["up"])?;
+        wait_for_text(site, &https, r#""release":"3""#)?;
+
+        let database = || -> anyhow::Result<_> { Ok(notes.cluster.app("/flask/db")?["tasks"].take()) };
+        let before = database()?;
+        let lost = MACHINES.iter().position(|name| before[0]["host"] == *name).context("no database")?;
+        notes.cluster.destroy(lost)?;
+        notes.cluster.leader()?;
+        let database = || -> anyhow::Result<_> { Ok(notes.cluster.app("/flask/db")?["tasks"].take()) };
+        wait_for("the loss of the database", || Ok(database()?[0]["state"] != "TASK_RUNNING"))?;
+        // Not even a new deployment may start it elsewhere.
+        failing(&mut notes.compose(&["up", "--wait-timeout", "20s"])?)?;
+        let tasks = database()?;
+        assert!(tasks.as_array().into_iter().flatten().all(|task| task["host"] == MACHINES[lost]), "{tasks}");
+        Ok(())
+    })
+}

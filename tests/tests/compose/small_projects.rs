@@ -1,0 +1,123 @@
+//! Small projects under `clusterctl dev`, in namespaces of their own.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context;
+use gantry_tests::{in_namespace, start_engine};
+use harness::{DevCluster, DevOptions, RestClient, docker, programs_dir, wait_until};
+
+use super::{failing, replaced_by, succeeding};
+
+const SHOP: &str = r#"
+x-quick: &quick
+  image: gantry-test/shell
+  stop_grace_period: 0s
+  deploy: {update_config: {monitor: 0s}}
+services:
+  prepare:
+    <<: *quick
+    command: [sh, -c, 'cat /motd /run/secrets/token >> /data/log; . /check.sh']
+    volumes: ['./data:/data', './check.sh:/check.sh:ro']
+    configs: [motd]
+    secrets: [token]
+  web_server:
+    <<: *quick
+    command: peer serve 80 shop
+    volumes: ['./data:/data:ro', './app.conf:/app.conf:ro']
+    depends_on: {prepare: {condition: service_completed_successfully}}
+  idle:
+    <<: *quick
+    command: sleep 1000
+configs:
+  motd: {content: 'hello '}
+secrets:
+  token: {file: ./token}
+"#;
+
+fn start(scratch: &Path, runtime: &'static str) -> anyhow::Result<DevCluster> {
+    let options = DevOptions { runtime, http: 8080, ..DevOptions::default() };
+    DevCluster::start(&programs_dir()?, scratch, &options)
+}
+
+fn write_project(directory: &Path, files: &[(&str, &str)]) -> anyhow::Result<()> {
+    fs::create_dir_all(directory)?;
+    Ok(files.iter().try_for_each(|(name, text)| fs::write(directory.join(name), text))?)
+}
+
+#[test]
+fn a_project_replaces_only_what_has_changed_and_keeps_its_data() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        let programs = ["sh", "cat", "sleep"].map(|name| docker::which(name).context(name));
+        let programs = programs.into_iter().chain([Ok(programs_dir()?.join("peer"))]);
+        docker::create_image_of_programs(
+            "gantry-test/shell",
+            &programs.collect::<anyhow::Result<Vec<_>>>()?,
+        )?;
+        let (cluster, shop) = (start(scratch, "docker")?, scratch.join("shop"));
+        let ports = ("compose.override.yaml", "services: {web_server: {ports: ['8000:80']}}");
+        write_project(&shop, &[("compose.yaml", SHOP), ports, ("token", "a"), ("app.conf", "1")])?;
+        let run =
+            |line: &str| succeeding(cluster.clusterctl(&Vec::from_iter(line.split(' '))).current_dir(&shop));
+        run("ca init")?;
+
+        write_project(&shop, &[("check.sh", "echo the table is missing; exit 3")])?;
+        let failure = failing(cluster.clusterctl(&["deploy", "compose.yaml"]).current_dir(&shop))?;
+        assert!(failure.contains("the table is missing"), "{failure}");
+        assert_eq!(cluster.app("/shop/web-server")?["tasksRunning"], 0);
+
+        write_project(&shop, &[("check.sh", "echo prepared")])?;
+        run("deploy compose.yaml")?;
+        wait_until("the published port", || {
+            let answer =
+                succeeding(Command::new(programs_dir()?.join("peer")).args(["ask", "127.0.0.1:8000"]))?;
+            assert!(answer.starts_with("shop "), "{answer}");
+            Ok(())
+        })?;
+        let listed = run("compose ps")?;
+        assert!(listed.contains("1 completed") && listed.contains(":8000"), "{listed}");
+        assert!(run("compose logs prepare")?.contains("prepared"));
+        assert!(run("exec /shop/idle -- peer ask web_server:80")?.starts_with("shop "));
+        assert!(replaced_by(&cluster, || run("compose up -d"))?.is_empty());
+
+        write_project(&shop, &[("app.conf", "2"), ("token", "b")])?;
+        assert_eq!(replaced_by(&cluster, || run("compose up"))?, ["/shop/web-server"]);
+        let log = "exec /shop/web-server -- cat /app.conf /data/log";
+        assert_eq!(run(log)?, "2hello ahello ahello b");
+
+        assert!(run("compose down")?.contains("kept: /shop/dir.data"));
+        assert!(run("compose down --volumes")?.contains("/shop/dir.data is deleted"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_refused_project_changes_nothing_and_says_how_to_get_it_accepted() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        succeeding(Command::new("ip").args(["link", "set", "lo", "up"]))?;
+        let (cluster, shop) = (start(scratch, "process")?, scratch.join("shop"));
+        let text = "services:\n  a: {image: x, privileged: true}\n  b: {image: x, cap_add: [NET_ADMIN], volumes: ['/srv/b:/b']}\n";
+        write_project(&shop, &[("compose.yaml", text)])?;
+        let command = |line: &str| {
+            let mut command = cluster.clusterctl(&Vec::from_iter(line.split(' ')));
+            command.current_dir(&shop);
+            command
+        };
+        succeeding(&mut command("policy set / --strict"))?;
+        let refusal = failing(&mut command("compose up"))?;
+        let allowing = "policy set /shop --docker-parameter cap-add --host-path '/srv/b' --privileged yes";
+        for part in ["compose.yaml:2: services.a: ", "compose.yaml:3: services.b: ", allowing] {
+            assert!(refusal.contains(part), "{part} is missing in {refusal}");
+        }
+        succeeding(&mut command(&allowing.replace('\'', "")))?;
+        assert!(succeeding(&mut command("compose up --plan"))?.contains("/shop/b is new"));
+
+        write_project(&shop, &[("compose.yaml", "services: {web: {image: x, ports: ['8080:80']}}")])?;
+        let refusal = failing(&mut command("compose up"))?;
+        assert!(refusal.contains("--http"), "{refusal}");
+        assert_eq!(cluster.get("/v2/apps")?["apps"], serde_json::json!([]));
+        Ok(())
+    })
+}
