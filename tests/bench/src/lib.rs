@@ -7,6 +7,7 @@ mod jobs;
 mod masters;
 mod measurements;
 mod million;
+mod network;
 mod pack;
 pub mod place;
 mod proxies;
@@ -79,6 +80,8 @@ pub enum BenchCommand {
     Backlog(million::backlog::BacklogArgs),
     /// Upload of a directory to two agents, compared with `tar` through TLS, and again after one file has changed.
     Transfer(transfer::TransferBenchArgs),
+    /// Cost of a service address, delay of its changes, and throughput of the tunnel beside `wireguard-go`.
+    Network,
     /// Another benchmark with the programs of two builds in turn.
     Compare(compare::CompareArgs),
     /// Pages of the web UI of a large cluster: time, size, and the first one in a browser.
@@ -112,6 +115,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Urgent(options) => measure(million::urgent::run(options)),
         BenchCommand::Backlog(options) => measure(million::backlog::run(options)),
         BenchCommand::Transfer(options) => measure(transfer::run(options)),
+        BenchCommand::Network => network::run(),
         BenchCommand::Compare(options) => compare::run(options),
         BenchCommand::Ui(options) => measure(million::ui::run(options)),
     }

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use api::NetworkStatus;
 use harness::{
-    Daemon, MasterAddresses, NetNamespace, RestClient, add_agent_args, add_master_args, cargo, wait_for, wait_until,
+    Daemon, MasterAddresses, NetNamespace, RestClient, add_agent_args, add_master_args, cargo, wait_for,
+    wait_until,
 };
 use serde_json::{Map, Value, json};
 
@@ -37,13 +38,15 @@ pub(super) fn run() -> anyhow::Result<bool> {
     let clusterctl = || Command::new(measured_programs().join("clusterctl"));
     let mut master = clusterctl();
     add_master_args(&mut master, "master", &dir.join("master"), &MasterAddresses { http, rpc, dns });
-    let _master = client.enter(|| Daemon::start(master.args(["--bootstrap", "--insecure"]), &dir.join("master.log")))?;
+    let _master = client
+        .enter(|| Daemon::start(master.args(["--bootstrap", "--insecure"]), &dir.join("master.log")))?;
     let agent = |ip: IpAddr, data: &Path| {
         let mut agent = clusterctl();
         add_agent_args(&mut agent, "process", data, ip, &[rpc]).args(["--no-resolver", "--cpus", "8"]);
         Daemon::start(&mut agent, &data.with_extension("log"))
     };
-    let _agents = [client.enter(|| agent(CLIENT, &dir.join("a")))?, server.enter(|| agent(SERVER, &dir.join("b")))?];
+    let _agents =
+        [client.enter(|| agent(CLIENT, &dir.join("a")))?, server.enter(|| agent(SERVER, &dir.join("b")))?];
     client.enter(|| {
         http.wait_for_agents(2)?;
         http.request_ok("POST", "/v1/network/enable", &json!({}))?;
@@ -51,7 +54,9 @@ pub(super) fn run() -> anyhow::Result<bool> {
         http.remove_all()?;
         // That ends the processes of the tunnels.
         http.request_ok("POST", "/v1/network/disable", &Value::Null)?;
-        wait_for("the end of the network", || Ok(!(client.run("ip link")? + &server.run("ip link")?).contains("gantry")))?;
+        wait_for("the end of the network", || {
+            Ok(!(client.run("ip link")? + &server.run("ip link")?).contains("gantry"))
+        })?;
         measured
     })
 }
@@ -76,7 +81,8 @@ fn measure(master: SocketAddr, server: &NetNamespace) -> anyhow::Result<bool> {
                 connect(service, &listener).map(|_| service)
             })?;
             if times.is_none() {
-                let pairs = (0..CONNECTIONS).map(|_| Ok((connect(direct, &listener)?, connect(service, &listener)?)));
+                let pairs =
+                    (0..CONNECTIONS).map(|_| Ok((connect(direct, &listener)?, connect(service, &listener)?)));
                 let (direct, service) = pairs.collect::<anyhow::Result<(Vec<_>, Vec<_>)>>()?;
                 times = Some([direct, service].map(median));
             }
@@ -90,7 +96,8 @@ fn measure(master: SocketAddr, server: &NetNamespace) -> anyhow::Result<bool> {
             }
             delays.push(begun.elapsed().as_secs_f64());
         }
-        let ([direct, service], delay) = (times.context("no rounds")?, Duration::from_secs_f64(median(delays)));
+        let ([direct, service], delay) =
+            (times.context("no rounds")?, Duration::from_secs_f64(median(delays)));
         let overhead = service / direct - 1.0;
         println!(
             "{services:4} services: connect {direct:.1} µs directly, {service:.1} µs by a service address ({:+.1} %); a change takes {} ms",
