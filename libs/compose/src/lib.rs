@@ -1,8 +1,9 @@
 //! Reads Compose projects, and translates them into definitions.
 
 mod error;
+pub mod limits;
 mod project;
 pub mod translate;
 
 pub use error::ComposeError;
-pub use project::{Options, Project, is_compose_file, load, project_name};
+pub use project::{Options, Project, is_compose_file, load, load_from_memory, project_name};

@@ -1,0 +1,210 @@
+//! Reads a project as Compose does.
+//!
+//! `files` finds the files, and takes each through `yaml`, `variables` and `convert`, and `merge` lays them over each other.
+//! `complete` adds the defaults, `validate` checks the whole, and `print` writes it. `schema` has the keys for all of them.
+//! Only this module touches the disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use serde_json::{Map, Value};
+
+use crate::error::{ComposeError, Outcome};
+use crate::limits::{EXPANDED_BYTES_MAX, FILE_BYTES_MAX};
+use files::{FILE_NAMES, ProjectReader};
+use print::ConfigFormat;
+use tree::{ComposeItem, Position, SizeAllowance};
+
+mod complete;
+mod convert;
+mod files;
+mod merge;
+mod options;
+mod paths;
+mod print;
+mod schema;
+mod short;
+mod tree;
+mod units;
+mod validate;
+mod variables;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+pub use options::Options;
+
+/// A project with all its files merged and every short form written out.
+#[derive(Debug, Clone, Default)]
+pub struct Project {
+    /// The name of the project.
+    pub name: String,
+    /// The directory that relative paths started from.
+    pub directory: PathBuf,
+    /// What `docker compose config --format json` prints, but with `$` not doubled.
+    pub config: Value,
+    /// What is probably not meant as it was read, such as a variable that is not set.
+    pub warnings: Vec<String>,
+    /// The `x-` keys of each service that has any, which `config` lacks.
+    pub extensions: BTreeMap<String, Map<String, Value>>,
+    /// The variables of the shell and of `.env`, from which secrets and configs with `environment` take their values.
+    pub environment: BTreeMap<String, String>,
+    /// The services that are left out because their profiles are inactive.
+    pub disabled: Vec<String>,
+    /// The sources of bind mounts that were written as relative paths.
+    pub relative_sources: BTreeSet<PathBuf>,
+    tree: ComposeItem,
+}
+
+impl Project {
+    /// The text of `config --format json`.
+    pub fn to_json(&self) -> String {
+        print::json(&self.config)
+    }
+
+    /// The text of `config`.
+    pub fn to_yaml(&self) -> String {
+        print::yaml(&print::project(&self.tree, ConfigFormat::Yaml))
+    }
+
+    /// The file and line of a key, such as `compose.yaml:12`. An entry of a list is named by its index in `config`.
+    pub fn locate(&self, keys: &[&str]) -> Option<String> {
+        let item = keys.iter().try_fold(&self.tree, |item, key| {
+            item.entries().get(*key).or_else(|| item.items().get(key.parse::<usize>().ok()?))
+        })?;
+        (item.at.line > 0).then(|| format!("{}:{}", item.at.file, item.at.line))
+    }
+}
+
+/// Reads a project.
+pub fn load(options: &Options) -> Result<Project, ComposeError> {
+    read_project(
+        ProjectReader::new(&with_absolute_directory(options)?, &read_file, EXPANDED_BYTES_MAX),
+        options,
+    )
+}
+
+/// Reads a project from `files`, which are keyed by their absolute paths, and lets it expand to `bytes_max`.
+pub fn load_from_memory(
+    options: &Options,
+    files: &BTreeMap<PathBuf, Vec<u8>>,
+    bytes_max: usize,
+) -> Result<Project, ComposeError> {
+    let read = |path: &Path| files.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into());
+    read_project(ProjectReader::new(options, &read, bytes_max), options)
+}
+
+/// The name of a project. It needs no valid project, and no file at all if `-p` or `COMPOSE_PROJECT_NAME` gives the name.
+pub fn project_name(options: &Options) -> Result<String, ComposeError> {
+    let options = with_absolute_directory(options)?;
+    let mut reader = ProjectReader::new(&options, &read_file, EXPANDED_BYTES_MAX);
+    let files = reader.discover()?;
+    if let Some(name) = reader.given_name()? {
+        return Ok(name);
+    }
+    let documents = documents(&mut reader, &files)?;
+    reader.name(&documents)
+}
+
+/// Whether a file is Compose's rather than a definition: it has the key `services` or `include`. If it cannot be parsed,
+/// its lines and its name decide, so that the right reader reports the mistake.
+pub fn is_compose_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let has_usual_name = FILE_NAMES.contains(&name.as_ref());
+    // Reading a pipe would take its content away.
+    let bytes = path.is_file().then(|| read_file(path).ok()).flatten();
+    let Some(text) = bytes.and_then(|bytes| spec::reader::decode(&bytes).ok()) else { return has_usual_name };
+    match yaml::parse(
+        &text,
+        &Position::default(),
+        &mut SizeAllowance::new(EXPANDED_BYTES_MAX),
+        &mut Vec::new(),
+    ) {
+        Ok(documents) => {
+            let has = |key: &str| documents.iter().any(|document| document.entries().contains_key(key));
+            !has("id") && (has("services") || has("include") || has_usual_name)
+        }
+        Err(_) => has_usual_name || text.lines().any(|line| line.trim_end() == "services:"),
+    }
+}
+
+fn with_absolute_directory(options: &Options) -> Outcome<Options> {
+    let directory = std::path::absolute(Path::new(".").join(&options.directory))
+        .map_err(|error| ComposeError(format!("cannot find the working directory: {error}")))?;
+    Ok(Options { directory, ..options.clone() })
+}
+
+/// Reads at most one byte more than a file may have.
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    /// A command may read its project twice.
+    static STANDARD_INPUT: OnceLock<Result<Vec<u8>, io::ErrorKind>> = OnceLock::new();
+    fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        source.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+    if path == Path::new("-") {
+        return Ok(STANDARD_INPUT
+            .get_or_init(|| bounded(io::stdin()).map_err(|error| error.kind()))
+            .clone()?);
+    }
+    bounded(std::fs::File::open(path)?)
+}
+
+fn documents(reader: &mut ProjectReader<'_>, files: &[PathBuf]) -> Outcome<Vec<ComposeItem>> {
+    let Some(first) = files.first() else {
+        let directory = reader.scopes[0].directory.display();
+        return Err(ComposeError(format!(
+            "there is no compose.yaml in {directory} or above it; name a file with -f"
+        )));
+    };
+    let documents = reader.documents(files, 0, None)?;
+    if documents.iter().all(|document| document.entries().is_empty()) {
+        return Err(ComposeError(format!("{} is empty", first.display())));
+    }
+    Ok(documents)
+}
+
+fn read_project(mut reader: ProjectReader<'_>, options: &Options) -> Outcome<Project> {
+    let files = reader.discover()?;
+    let documents = documents(&mut reader, &files)?;
+    let name = reader.name(&documents)?;
+    let mut tree = reader.assemble(documents, &files)?;
+    convert::check_complete(&tree, &schema::PROJECT)?;
+
+    let profiles = if options.profiles.is_empty() {
+        reader.settings("COMPOSE_PROFILES", ",")
+    } else {
+        options.profiles.clone()
+    };
+    let disabled = complete::take_disabled(&mut tree, &profiles);
+    complete::fill_in(&mut tree, &name, &mut reader)?;
+    validate::validate(&tree, &disabled)?;
+    complete::remove_unused(&mut tree);
+
+    let mut environment = reader.scopes[0].variables.clone();
+    let sources = tree.entries_of("secrets").values().chain(tree.entries_of("configs").values());
+    for source in sources.filter_map(|source| source.get("environment")) {
+        // An included project has variables of its own.
+        let variable =
+            source.text().and_then(|name| reader.scopes[source.at.scope].variables.get_key_value(name));
+        environment.extend(variable.map(|(name, value)| (name.clone(), value.clone())));
+    }
+    let services = tree.entries_of("services").iter();
+    let extensions =
+        services.map(|(name, service)| (name.clone(), print::extensions(service, ConfigFormat::Json)));
+    Ok(Project {
+        name,
+        directory: reader.scopes[0].directory.clone(),
+        config: print::project(&tree, ConfigFormat::Json),
+        warnings: reader.tally.warnings,
+        extensions: extensions.filter(|(_, keys)| !keys.is_empty()).collect(),
+        environment,
+        disabled: disabled.into_keys().collect(),
+        relative_sources: reader.tally.relative_sources,
+        tree,
+    })
+}

@@ -1,0 +1,210 @@
+//! Interpolation of `$NAME` and `${NAME:-default}`, and the env files that define variables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use super::tree::{Position, SizeAllowance};
+use crate::error::{Outcome, excerpt};
+use crate::limits::{NESTING_MAX, VALUE_BYTES};
+
+pub(crate) type VariableMap = BTreeMap<String, String>;
+
+/// What reading a project accumulates.
+pub(super) struct ReadingTally {
+    pub allowance: SizeAllowance,
+    pub warnings: Vec<String>,
+    /// The variables that were already reported as unset.
+    unset: BTreeSet<String>,
+    /// The sources of bind mounts that were written as relative paths.
+    pub relative_sources: BTreeSet<PathBuf>,
+}
+
+impl ReadingTally {
+    pub fn new(bytes_max: usize) -> Self {
+        let allowance = SizeAllowance::new(bytes_max);
+        Self { allowance, warnings: Vec::new(), unset: BTreeSet::new(), relative_sources: BTreeSet::new() }
+    }
+
+    pub fn warn(&mut self, at: &Position, message: impl std::fmt::Display) {
+        self.warnings.push(format!("{at}: {message}"));
+    }
+
+    /// Replaces the variables in `text`. The first of the `sources` that has a variable decides.
+    pub fn interpolate(&mut self, text: &str, sources: &[&VariableMap], at: &Position) -> Outcome<String> {
+        self.expand(text, sources, at, 0)
+    }
+
+    fn expand(
+        &mut self,
+        text: &str,
+        sources: &[&VariableMap],
+        at: &Position,
+        depth: usize,
+    ) -> Outcome<String> {
+        if depth > NESTING_MAX {
+            return Err(at.error(format_args!("variables are nested more than {NESTING_MAX} deep")));
+        }
+        let (mut result, mut rest) = (String::new(), text);
+        while let Some((before, after)) = rest.split_once('$') {
+            result.push_str(before);
+            let (name, operation);
+            if let Some(braced) = after.strip_prefix('{') {
+                let Some(parts) = split_braced(braced) else {
+                    let forms = "write ${NAME}, ${NAME:-default} or ${NAME:?error}, or $$ for a dollar sign";
+                    let found = excerpt(&rest[before.len()..]);
+                    return Err(at.error(format_args!("{found:?} cannot be interpolated: {forms}")));
+                };
+                (name, operation, rest) = parts;
+            } else {
+                ((name, rest), operation) = (split_name(after), "");
+                if name.is_empty() {
+                    result.push('$');
+                    rest = after.strip_prefix('$').unwrap_or(after);
+                    continue;
+                }
+            }
+            let value = sources.iter().find_map(|source| source.get(name));
+            let counted = value.filter(|value| !(operation.starts_with(':') && value.is_empty()));
+            let operation = operation.strip_prefix(':').unwrap_or(operation);
+            let (operator, argument) = operation.split_at(operation.len().min(1));
+            match (operator, counted) {
+                ("-", None) | ("+", Some(_)) => result += &self.expand(argument, sources, at, depth + 1)?,
+                ("+", None) => {}
+                ("?", None) => {
+                    let reason = self.expand(argument, sources, at, depth + 1)?;
+                    let colon = if reason.is_empty() { "" } else { ": " };
+                    return Err(at.error(format_args!("the variable {name} needs a value{colon}{reason}")));
+                }
+                (_, Some(value)) => {
+                    self.allowance.spend(value.len(), at)?;
+                    result.push_str(value);
+                }
+                (_, None) => {
+                    if self.unset.insert(name.to_owned()) {
+                        self.warn(at, format_args!("the variable {name} is not set, so it is empty"));
+                    }
+                }
+            }
+        }
+        Ok(result + rest)
+    }
+
+    /// Adds the variables of an env file to `defined`. In values, those of `outer` take precedence over the file's own.
+    pub fn read_env_file(
+        &mut self,
+        text: &str,
+        file: &Position,
+        is_raw: bool,
+        outer: &[&VariableMap],
+        defined: &mut VariableMap,
+    ) -> Outcome {
+        let (mut at, mut rest, mut counted) = (Position { line: 1, ..file.clone() }, text, 0);
+        loop {
+            rest = rest.trim_start();
+            let offset = text.len() - rest.len();
+            at.line += text[counted..offset].matches('\n').count();
+            counted = offset;
+            if rest.is_empty() {
+                return Ok(());
+            }
+            let (line, next_lines) = rest.split_once('\n').unwrap_or((rest, ""));
+            if line.starts_with('#') {
+                rest = next_lines;
+                continue;
+            }
+            let separator = line.find(|c| c == '=' || (c == ':' && !is_raw));
+            let name = env_name(&line[..separator.unwrap_or(line.len())], is_raw, &at)?;
+            let at = Position { key: excerpt(name).into(), ..at.clone() };
+            let written = separator.map(|separator| &rest[separator + 1..]);
+            rest = next_lines;
+            let value = match written {
+                None => outer.iter().find_map(|source| source.get(name)).cloned(),
+                Some(written) if is_raw => written.split('\n').next().map(str::to_owned),
+                Some(written) => {
+                    let template;
+                    (template, rest) = env_value(written)
+                        .ok_or_else(|| at.error("the quote at the start of the value is not closed"))?;
+                    let sources: Vec<_> = outer.iter().copied().chain([&*defined]).collect();
+                    Some(self.interpolate(&template, &sources, &at)?)
+                }
+            };
+            if let Some(value) = value {
+                self.allowance.spend(VALUE_BYTES + name.len() + value.len(), &at)?;
+                defined.insert(name.to_owned(), value);
+            }
+        }
+    }
+}
+
+fn split_name(text: &str) -> (&str, &str) {
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        return ("", text);
+    }
+    text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()))
+}
+
+/// Splits what follows `${` into the name, the operator with its argument, and the text after the closing brace.
+fn split_braced(text: &str) -> Option<(&str, &str, &str)> {
+    let (name, rest) = split_name(text);
+    let has_operator = rest.strip_prefix(':').unwrap_or(rest).starts_with(['-', '+', '?']);
+    if name.is_empty() || !(has_operator || rest.starts_with('}')) {
+        return None;
+    }
+    // Braces pair up. If they cannot, the last one of the line closes.
+    let (mut open, mut end) = (1, None);
+    for (offset, byte) in rest.bytes().enumerate().take_while(|(_, byte)| *byte != b'\n') {
+        match byte {
+            b'{' => open += 1,
+            b'}' => (open, end) = (open - 1, Some(offset)),
+            _ => {}
+        }
+        if open == 0 {
+            break;
+        }
+    }
+    end.map(|end| (name, &rest[..end], &rest[end + 1..]))
+}
+
+fn env_name<'a>(written: &'a str, is_raw: bool, at: &Position) -> Outcome<&'a str> {
+    let exported = written.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']) && !is_raw);
+    let name = exported.unwrap_or(written).trim();
+    let is_allowed = |c: char| c.is_alphanumeric() || "_.-[]".contains(c) || (is_raw && !c.is_whitespace());
+    // The line is not quoted: it may be a part of a password.
+    match name.chars().find(|c| !is_allowed(*c)) {
+        Some(c) => Err(at.error(format_args!("expected NAME=value, but the name contains {c:?}"))),
+        None if name.is_empty() => Err(at.error("expected NAME=value, but the name is missing")),
+        None => Ok(name),
+    }
+}
+
+/// Reads a value as a template, with `$$` for each dollar sign that stays, and returns the text after it.
+fn env_value(text: &str) -> Option<(String, &str)> {
+    let text = text.trim_start_matches(|c: char| c.is_whitespace() && c != '\n');
+    let Some(quote) = text.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
+        let (line, rest) = text.split_once('\n').unwrap_or((text, ""));
+        return Some((line.split_once(" #").map_or(line, |(value, _)| value).trim_end().to_owned(), rest));
+    };
+    let (mut value, mut characters) = (String::new(), text[1..].chars());
+    loop {
+        match characters.next()? {
+            c if c == quote => break,
+            '\\' => match characters.next()? {
+                c if c == quote => value.push(c),
+                c if quote == '\'' => value.extend(['\\', c]),
+                '$' => value.push_str("$$"),
+                '0' if let Some(code) =
+                    characters.as_str().get(..3).and_then(|d| u8::from_str_radix(d, 8).ok()) =>
+                {
+                    value.push(char::from(code));
+                    characters.nth(2);
+                }
+                c => match "abfnrtv\\".find(c) {
+                    Some(index) => value.push(char::from(b"\x07\x08\x0c\n\r\t\x0b\\"[index])),
+                    None => value.extend(['\\', c]),
+                },
+            },
+            c => value.push(c),
+        }
+    }
+    Some((if quote == '\'' { value.replace('$', "$$") } else { value }, characters.as_str()))
+}
