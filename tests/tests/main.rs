@@ -5,6 +5,7 @@ mod app_documents;
 mod arrays;
 mod bad_input;
 mod certificates;
+mod compose;
 mod conformance;
 mod copying;
 mod diagnosis;
