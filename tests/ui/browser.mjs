@@ -39,7 +39,7 @@ export async function rest(method, path, body, master = options.masters[0]) {
   return text ? JSON.parse(text) : {};
 }
 
-const browser = await chromium.launch({ executablePath: options.browser, args: ['--no-sandbox'] });
+const browser = await chromium.launch({ executablePath: options.browser, args: ['--no-sandbox', '--disable-lcd-text'] });
 
 /** Errors of scripts, and loads that the content security policy has refused. */
 const errors = [];

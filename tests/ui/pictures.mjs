@@ -108,12 +108,15 @@ await rest('POST', '/v2/apps', command('/shop/payments', fail, { backoffSeconds:
 await rest('POST', '/v1/jobs', REPORT);
 await rest('POST', '/v1/jobs/report/runs');
 
-const profile = await openProfile({ viewport: VIEWPORT });
+const profile = await openProfile({ viewport: VIEWPORT, bypassCSP: true });
 const page = await profile.newPage();
+const tooLarge = [];
 for (const [name, [url, awaited]] of Object.entries(PAGES)) {
   // It shows a machine that has died.
   if (name === 'overview') process.kill(options.agentPids[1], 'SIGKILL');
   await page.goto(url);
+  // The font of a server without a desktop is wider than those that people see.
+  await page.addStyleTag({ content: 'body { font-family: Inter, system-ui; }' });
   await page.locator(awaited).first().waitFor();
   if (name === 'edit-app') await changeDocument(page);
   if (name === 'new-app') await fillForm(page);
@@ -125,6 +128,7 @@ for (const [name, [url, awaited]] of Object.entries(PAGES)) {
   const path = `${options.pictures}/ui-${name}.png`;
   await page.screenshot({ path });
   const { size } = statSync(path);
-  if (size > BYTES_MAX) throw new Error(`${path} has ${size} bytes, more than ${BYTES_MAX}`);
+  if (size > BYTES_MAX) tooLarge.push(`${path} has ${size} bytes`);
 }
 await close();
+if (tooLarge.length > 0) throw new Error(`more than ${BYTES_MAX} bytes:\n${tooLarge.join('\n')}`);

@@ -58,6 +58,17 @@ fn page_with(
     events: Vec<Event>,
     address: &str,
 ) -> String {
+    page_on(None, principal, state, measured, events, address)
+}
+
+fn page_on(
+    network: Option<&api::NetworkStatus>,
+    principal: &Principal,
+    state: &State,
+    measured: &MeasuredAgents,
+    events: Vec<Event>,
+    address: &str,
+) -> String {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let route = PageRoute::parse(path.strip_prefix("/ui").unwrap());
     let entry = AppliedEntry { index: 1, previous_index: 0, at: Timestamp::default(), events };
@@ -67,7 +78,7 @@ fn page_with(
         measured,
         silent: &SilentTasks::default(),
         masters: Some(&[]),
-        network: None,
+        network,
         latest: &[Arc::new(entry)],
         options: ShownOptions {
             name: "m1",

@@ -25,12 +25,13 @@
   const short = (value) => String(Number(value.toPrecision(3)));
   /** @type {Record<ChartData['unit'], (value: number) => string>} */
   const FORMATS = {
-    cores: short,
+    cores: (value) => `${short(value)} CPU`,
     count: short,
     bytes: (value) => (value < GIB ? `${short(value / MIB)} MiB` : `${short(value / GIB)} GiB`),
     rate: (value) => `${short(value)}/s`,
     millis: (value) => (value < 1000 ? `${short(value)} ms` : `${short(value / 1000)} s`),
   };
+  const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60].map((minutes) => minutes * 60);
   /** The steps of axes that are not decimal. */
   const STEPS = {
     bytes: Array.from({ length: 28 }, (_, power) => 2 ** (power + 18)),
@@ -73,7 +74,11 @@
     const { unit, times, span, lines, reserved } = chart;
     const [place, note] = ['.plot', '.mark'].map((part) => figure.querySelector(part));
     const format = FORMATS[unit];
-    const value = (_, amount) => (amount === null ? '–' : format(amount));
+    // Until the mouse points at a time, the legend has the latest values.
+    const value = (plot, pointed, number, at) => {
+      const amount = at === null ? plot.data[number].at(-1) : pointed;
+      return amount === null ? '–' : format(amount);
+    };
     const grid = { stroke: colour('line'), width: 1 };
     const axis = { stroke: colour('quiet'), font: '11px system-ui, sans-serif', grid, ticks: { show: false } };
     const series = lines.map(({ name, tone, values }) => {
@@ -97,10 +102,10 @@
       padding: [12, 12, 0, 0],
       scales: { x: { range: span }, y: { range: (_, __, highest) => [0, (highest || (unit === 'bytes' ? MIB : 1)) * 1.1] } },
       axes: [
-        { ...axis, size: 26, space: 70, values: (_, ticks) => ticks.map((at) => clock(at, span[1] - span[0] < 600 ? 'medium' : 'short')) },
-        { ...axis, size: 60, ...(unit in STEPS && { incrs: STEPS[unit] }), values: (_, ticks) => ticks.map(format) },
+        { ...axis, size: 26, space: 50, incrs: TIME_STEPS, values: (_, ticks) => ticks.map((at) => clock(at, 'short')) },
+        { ...axis, size: 68, ...(unit in STEPS && { incrs: STEPS[unit] }), values: (_, ticks) => ticks.map(format) },
       ],
-      series: [{ label: 'Time', value: (_, at) => (at === null ? '–' : clock(at, 'medium')) }, ...series, ...(reserved ? [limit] : [])],
+      series: [{ label: 'Time', value: (_, at) => clock(at ?? times.at(-1), 'medium') }, ...series, ...(reserved ? [limit] : [])],
       cursor: { y: false, drag: { x: false }, sync: { key: 'charts' }, focus: { prox: lines.length > NAMED_MAX ? 1e3 : -1 } },
       legend: { markers: { width: 0, fill: (plot, number) => plot.series[number].stroke() } },
       hooks: {

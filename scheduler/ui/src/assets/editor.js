@@ -13,10 +13,13 @@ const idOf = ({ app, job }) => app ?? job;
 /** Whether a change removes apps with persistent volumes. */
 const deletesData = ({ removed = [] }) => removed.some((app) => app.deletesData);
 
-/** Describes what a document would change. */
-function planText(plan) {
+/** Returns an element with a text. */
+const tagged = (tag, textContent) => Object.assign(document.createElement(tag), { textContent });
+
+/** Describes what a document would change, as texts and elements. */
+function planNodes(plan) {
   const shown = (value) => (value === undefined ? '(none)' : JSON.stringify(value));
-  const changed = ({ field, before, after }) => `  ${field}: ${shown(before)} -> ${shown(after)}`;
+  const changed = ({ field, before, after }) => [`  ${field}: `, tagged('del', shown(before)), ' -> ', tagged('ins', shown(after))];
   const parts = (plan.apps ?? [plan]).flatMap((part) => {
     const kind = part.created ? 'is new' : `has ${count(part.changes.length, 'changed field')}`;
     const keepsNumber = part.instances !== undefined && !part.created && part.changes.every(({ field }) => field !== 'instances');
@@ -24,16 +27,18 @@ function planText(plan) {
     const tasks = part.started === undefined ? [] : [`  new tasks: ${part.started}, replaced ones: ${part.replaced}`];
     const room = part.noRoom ? [`  no room for ${count(part.withoutRoom, 'new task')}: ${part.noRoom}`] : [];
     const evictions = (part.evictions ?? []).map((one) => `  evicts ${count(one.tasks, 'task')} of ${one.name ?? 'another group'}`);
-    return [`${idOf(part)} ${kind}`, ...part.changes.map(changed), ...number, ...tasks, ...room, ...evictions];
+    const risks = [...room, ...evictions].map((text) => tagged('em', text));
+    return [tagged('b', `${idOf(part)} ${kind}`), ...part.changes.map(changed), ...number, ...tasks, ...risks];
   });
   const removed = (plan.removed ?? []).map((part) => {
-    return `${part.app} is removed, with ${count(part.tasks, 'task')}${part.deletesData ? ' and its data' : ''}`;
+    return tagged('em', `${part.app} is removed, with ${count(part.tasks, 'task')}${part.deletesData ? ' and its data' : ''}`);
   });
   const groups = (plan.groups ?? []).flatMap((part) => {
     const change = (part.created && 'is new') || (part.removed && 'is removed') || 'changes';
-    return [`The group ${part.group} ${change}`, ...part.changes.map(changed)];
+    return [tagged('b', `The group ${part.group} ${change}`), ...part.changes.map(changed)];
   });
-  return [...parts, ...removed, ...groups].join('\n') || 'Nothing would change.';
+  const lines = [...parts, ...removed, ...groups];
+  return lines.length > 0 ? lines.flatMap((line) => ['\n', line].flat()).slice(1) : ['Nothing would change.'];
 }
 
 /** Returns the fields of a document; none if it is not JSON. */
@@ -178,9 +183,9 @@ function checkDocument(form) {
     command.textContent = deletesData(plan) ? `${line} --wipe` : line;
     output.classList.toggle('error', !answer.ok);
     const others = answer.status === 0 ? '\nOther masters do not have what you have typed: copy it before you go there.' : '';
-    const shown = answer.ok ? planText(plan) : errorText(text.value, plan) + others;
+    const shown = answer.ok ? planNodes(plan) : linked(errorText(text.value, plan) + others);
     // Screen readers read each change aloud.
-    if (output.textContent !== shown) output.replaceChildren(...linked(shown));
+    if (output.textContent !== shown.map((node) => node.textContent ?? node).join('')) output.replaceChildren(...shown);
     // Masters accept fields that they do not know, as Marathon does. Misspelt ones are refused here, as by the verb `deploy`.
     const warnings = [...(read.json.warnings ?? []), warningText(answer.warning)];
     warning.textContent = answer.ok ? warnings.filter(Boolean).join('\n') : '';

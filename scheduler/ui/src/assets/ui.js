@@ -377,7 +377,9 @@ async function update() {
     if (!main.dataset.topics) return true;
     // The master was upgraded, and this script may not fit its pages. What a person does or reads here must not vanish.
     const isUsed = heldElement() || notice.textContent || main.querySelector('.log');
-    if (scriptOf(page) !== scriptOf(document) && !isUsed) {
+    // What was not found exists now, and its page may need more scripts.
+    const hasAppeared = response.ok && main.querySelector('[data-key=missing]');
+    if (hasAppeared || (scriptOf(page) !== scriptOf(document) && !isUsed)) {
       location.reload();
       return true;
     }
@@ -596,7 +598,7 @@ document.addEventListener('submit', (event) => {
 let filterTimer = 0;
 document.addEventListener('input', (event) => {
   const { form } = event.target;
-  event.target.setCustomValidity?.('');
+  if (event.target.matches('[data-expected]')) event.target.setCustomValidity('');
   if (form?.dataset.command) showCommand(form);
   if (form && 'live' in form.dataset) {
     clearTimeout(filterTimer);

@@ -237,7 +237,7 @@ fn heading(context: &PageContext<'_>, agent: &Agent) -> PageHeading {
         state: html! {
             p {
                 (condition_list(context, agent))
-                @if is_closed && agent.is_draining() { " (the drain began " (since) " ago)" } @else { " since " (since) }
+                @if is_closed && agent.is_draining() { " (the drain began " (since) " ago)" } @else { " for " (since) }
             }
         },
         tools: buttons(context.principal, &agent_actions(context, agent)),

@@ -357,7 +357,7 @@ fn wait_list(context: &PageContext<'_>, app: &AppId, waits: &[Wait], offered: &[
                     @if wait.app != *app { a href=(app_url(&wait.app)) { (wait.app) } ": " }
                     (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) " "
                     span.quiet {
-                        "(" (count(wait.count, "task")) ", since " (age(wait.since, context.now))
+                        "(" (count(wait.count, "task")) ", for " (age(wait.since, context.now))
                         @if let Some(end) = wait.until.filter(|end| *end > context.now) {
                             ", ends " (until(end, context.now))
                         }

@@ -40,7 +40,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             (list_status(events.len(), "event", !text.is_empty()))
             ul.events {
                 @for (entry, number, line) in &events {
-                    li data-key={ (entry.index) "." (number) } { (age(entry.at, context.now)) " ago: " (line) }
+                    li data-key={ (entry.index) "." (number) } { span.quiet { (age(entry.at, context.now)) " ago" } " " span { (line) } }
                 }
             }
         }

@@ -230,7 +230,7 @@ fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_ope
         format!("clusterctl stop {id}"),
     );
     html! {
-        "Run " (id.name()) ", since " (age(run.info.created_at, context.now)) " "
+        "Run " (id.name()) ", created " (age(run.info.created_at, context.now)) " ago "
         @if let Some(result) = context.state.result_of(run) {
             (outcome(&result)) " "
         } @else if tasks.is_empty() {

@@ -20,6 +20,8 @@ use crate::route::{app_url, segment};
 
 /// Number of problems and of deployments that are listed. The first page has to stay small.
 const LISTED_MAX: usize = 30;
+/// Number of problems that are in view at first, so that a long list does not hide what follows it.
+const UNFOLDED_MAX: usize = 8;
 /// Number of problems that are listed below their causes: in all, and of one.
 const EFFECTS_MAX: usize = 30;
 const EFFECTS_OF_CAUSE_MAX: usize = 8;
@@ -59,10 +61,18 @@ fn problems(context: &PageContext<'_>, status: &ClusterStatus, listed: &[Problem
                 }
             }
             ul.problems {
-                @for group in listed.iter().take(LISTED_MAX) { (cause_item(context, group, effects_shown)) }
+                @for group in listed.iter().take(UNFOLDED_MAX) { (cause_item(context, group, effects_shown)) }
             }
-            @if left_out > 0 {
-                p { "And " (count(left_out, "further problem")) ". " code { "clusterctl status" } " lists them." }
+            @if listed.len() > UNFOLDED_MAX {
+                details {
+                    summary { (count(status.causes_left_out + listed.len() - UNFOLDED_MAX, "more problem")) }
+                    ul.problems {
+                        @for group in listed.iter().take(LISTED_MAX).skip(UNFOLDED_MAX) { (cause_item(context, group, effects_shown)) }
+                    }
+                    @if left_out > 0 {
+                        p { "And " (count(left_out, "further problem")) ". " code { "clusterctl status" } " lists them." }
+                    }
+                }
             }
         }
     }
@@ -78,7 +88,7 @@ fn cause_item(context: &PageContext<'_>, group: &ProblemGroup, effects_shown: us
         li data-key=(problem_key(cause)) {
             p.head {
                 (problem_name(cause, *severity))
-                @if let Some(since) = cause.since { " " span.quiet { "since " (age(since, context.now)) } }
+                @if let Some(since) = cause.since { " " span.quiet { "for " (age(since, context.now)) } }
             }
             p { (sentence_with_links(context.state, &cause.reason.to_string(), &cause.reason.commands())) }
             @if let Some(agent) = drained { (drain_deadline(context, agent)) }
@@ -180,7 +190,7 @@ pub(crate) fn progress(deployment: &Deployment, now: Timestamp) -> Markup {
         } @else {
             (badge("blue", "deploying")) " step " (deployment.current_step + 1) " of " (deployment.steps.len())
         }
-        " " span.quiet { "since " (age(since, now)) }
+        " " span.quiet { "for " (age(since, now)) }
     }
 }
 

@@ -131,7 +131,7 @@ fn running(context: &PageContext<'_>, task: &Task) -> Markup {
     html! {
         section data-key="task" {
             p {
-                (task_badge(task)) " since " (age(task.condition_since, context.now)) (silence(context, task))
+                (task_badge(task)) " for " (age(task.condition_since, context.now)) (silence(context, task))
                 @if let Some(reason) = task_reason(context.state, task) { ": " (sentence(&reason)) }
             }
             dl.facts {

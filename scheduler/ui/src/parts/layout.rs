@@ -112,7 +112,7 @@ pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -
                 header {
                     (identity(context.options.label))
                     form role="search" action="/ui/apps" {
-                        input type="search" name="q" value=(search) placeholder="Find an app or a task"
+                        input type="search" name="q" value=(search) placeholder="Search"
                             aria-label="Find an app or a task";
                     }
                     (navigation(route))

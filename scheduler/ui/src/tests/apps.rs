@@ -113,7 +113,7 @@ fn a_return_to_an_earlier_version_says_that_the_present_strategy_may_leave_no_ta
         entry.versions.push(Arc::new(earlier));
         entry.versions.push(current);
     });
-    let html = page(&state, "/ui/app/web");
+    let html = page(&state, "/ui/app/web?tab=versions");
     let text = "stays 1. The upgradeStrategy gets the smaller capacities of both versions. For a while there may be no task \
                 that serves.";
     assert!(html.contains(text), "{text} is missing in {html}");

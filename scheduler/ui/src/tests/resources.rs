@@ -1,4 +1,4 @@
-//! Tests of the pages of secrets and tokens.
+//! Tests of the pages of secrets, tokens and the network.
 
 use spec::ids::GroupId;
 use state::{AccessRole, SecretRecord};
@@ -45,4 +45,24 @@ fn secrets_and_tokens_are_listed_only_for_those_who_may_list_them() {
             "{role:?} {group}"
         );
     }
+}
+
+#[test]
+fn the_network_lists_machines_with_problems_first_and_offers_to_be_enabled() {
+    let shown = |network: &api::NetworkStatus| {
+        let (state, measured) = (cluster(&[]), MeasuredAgents::default());
+        page_on(Some(network), &Principal::local(), &state, &measured, Vec::new(), "/ui/network")
+    };
+    let machines = [
+        json!({"agent": "1", "host": "good", "subnet": "10.200.1.0/24", "ready": true, "tunnel": "kernel"}),
+        json!({"agent": "2", "host": "ill", "ready": false, "problem": HOSTILE}),
+    ];
+    let address = json!({"name": "/shop/db", "address": "10.200.0.7", "shortNames": ["db"], "ports": [], "backendCount": 1});
+    let network = json!({"enabled": true, "onDemand": false, "machines": machines, "addresses": [address]});
+    let network: api::NetworkStatus = serde_json::from_value(network).unwrap();
+    let html = shown(&network);
+    let order = [">ill<", ">good<", "10.200.1.0/24", "href=\"/ui/app/shop/db\"", "10.200.0.7"];
+    assert!(order.map(|part| position(&html, part)).is_sorted() && !html.contains(HOSTILE), "{html}");
+    assert!(!html.contains("/v1/network/enable"));
+    assert!(shown(&api::NetworkStatus { enabled: false, ..network }).contains("/v1/network/enable"));
 }
