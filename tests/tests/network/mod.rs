@@ -6,7 +6,7 @@ mod three_machines;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use harness::{RestClient, docker, programs_dir, wait_for};
+use harness::{RestClient, docker, programs_dir, wait_for, wait_until};
 use serde_json::{Value, json};
 
 const IMAGE: &str = "gantry-test/peer:latest";
@@ -38,7 +38,10 @@ fn deploy(cluster: &impl RestClient, apps: &[Value]) -> anyhow::Result<()> {
 }
 
 fn settle(cluster: &impl RestClient) -> anyhow::Result<()> {
-    wait_for("the end of all deployments", || Ok(cluster.get("/v2/deployments")? == json!([])))
+    wait_until("the end of all deployments", || {
+        ensure!(cluster.get("/v2/deployments")? == json!([]), cluster.get("/v1/status")?);
+        Ok(())
+    })
 }
 
 /// Returns the output of a command that succeeds; otherwise the error has its messages.

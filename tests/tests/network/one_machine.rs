@@ -5,7 +5,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
 use gantry_tests::{in_namespace, start_engine};
-use harness::{DevCluster, DevOptions, wait_until};
+use harness::{DevCluster, DevOptions};
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use gantry_tests::in_namespace;
 use gantry_tests::machines::{MACHINES, SeparateMachines};
-use harness::{Daemon, wait_until};
+use harness::Daemon;
 
 use super::*;
 

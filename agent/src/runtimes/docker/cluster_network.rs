@@ -172,8 +172,9 @@ async fn use_agent_resolver(launch: &LaunchSpec, body: &mut ContainerCreateBody)
     if is_mounted || host.dns.iter().flatten().next() != Some(&agent) {
         return Ok(());
     }
-    // With `ndots:0` a short name is tried before any search domain.
-    let options = host.dns_options.get_or_insert_with(|| vec!["ndots:0".to_owned()]).join(" ");
+    // With `ndots:0` a short name is tried before any search domain. Docker must not get that option, or its resolver
+    // passes on no name without a dot.
+    let options = host.dns_options.as_ref().map_or("ndots:0".to_owned(), |options| options.join(" "));
     let search =
         host.dns_search.iter().flatten().fold(String::new(), |all, domain| format!("{all} {domain}"));
     let search = if search.is_empty() { search } else { format!("search{search}\n") };
