@@ -19,7 +19,8 @@ pub(super) fn take_disabled(project: &mut ComposeItem, active: &[String]) -> Ite
         let profiles = service.items_of("profiles");
         let is_named =
             |name: &String| name == "*" || profiles.iter().any(|profile| profile.text() == Some(name));
-        profiles.is_empty() || active.iter().any(is_named)
+        // The empty profile is active when no other is.
+        profiles.is_empty() || active.iter().any(is_named) || (active.is_empty() && is_named(&String::new()))
     };
     let services = project.or_set("services", empty_map()).entries_mut();
     services.extract_if(.., |_, service| !is_enabled(service)).collect()

@@ -6,10 +6,11 @@ use std::fmt::Write;
 use serde_json::{Map, Value};
 
 use super::schema::{KeyShape, PORT, PROJECT, SOFT_AND_HARD};
-use super::tree::{ComposeItem, ItemContent};
+use super::tree::{ComposeItem, ItemContent, Position};
 use super::yaml::plain_scalar;
 
-/// Compose's two formats differ in content too: JSON has no `x-` keys below the top, and YAML no empty placeholders.
+/// Compose's two formats differ in content too: JSON has no `x-` keys below the top and no section `models`, and YAML no
+/// empty placeholders.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConfigFormat {
     Json,
@@ -19,6 +20,7 @@ pub(super) enum ConfigFormat {
 pub(super) fn project(project: &ComposeItem, format: ConfigFormat) -> Value {
     let mut printed = value(project, &PROJECT, format);
     if let (Value::Object(sections), ConfigFormat::Json) = (&mut printed, format) {
+        sections.remove("models");
         sections.extend(extensions(project, format));
         sections.sort_keys();
     }
@@ -85,7 +87,7 @@ fn field(item: Option<&ComposeItem>, shape: &KeyShape, format: ConfigFormat) -> 
     let Some(item) = item.filter(|item| !item.is_null()) else {
         return match shape.bare() {
             KeyShape::Command if is_kept && is_json => Some(Value::Null),
-            _ => (is_always && is_json).then(|| Map::new().into()),
+            _ => (is_always && is_json).then(|| value(&Position::default().map([]), shape, format)),
         };
     };
     let printed = value(item, shape, format);

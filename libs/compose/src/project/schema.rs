@@ -261,7 +261,7 @@ const WATCH: KeyShape = Object(&[
     ("path", Required(&Path)),
     ("action", Required(&Choice(&["rebuild", "sync", "restart", "sync+restart", "sync+exec"]))),
     ("target", Text),
-    ("exec", HOOK),
+    ("exec", Always(&HOOK)),
     ("include", TEXT_OR_TEXTS),
     ("ignore", TEXT_OR_TEXTS),
     ("initial_sync", Flag),
@@ -416,7 +416,7 @@ const MOUNT: KeyShape = Object(&[
 ]);
 
 const HOOK: KeyShape = Object(&[
-    ("command", Required(&Command)),
+    ("command", Required(&Kept(&Command))),
     ("user", Text),
     ("privileged", Flag),
     ("working_dir", Text),
