@@ -81,8 +81,11 @@ pub(crate) async fn remove(options: &AgentOptions, docker: Option<Arc<dyn Runtim
     let has_key = options.data_dir.join(KEY_FILE).exists();
     let (mut supervisor, _claim) =
         supervisor(options, if has_key { NetworkChoice::Auto } else { NetworkChoice::Shared });
-    // Containers of another agent on the machine may still use it, and that one removes it then.
-    if let Err(error) = supervisor.remove(&table, docker.as_deref()).await {
+    if let Some(docker) = docker {
+        // This fails while containers of another agent on the machine are in it, and that agent removes it then.
+        let _in_use = docker.remove_container_networks(table.cluster).await;
+    }
+    if let Err(error) = supervisor.remove(&table, None).await {
         warn!(error, "the cluster network was not removed from this machine");
     }
 }

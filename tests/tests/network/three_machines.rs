@@ -151,7 +151,7 @@ fn a_service_address_fails_no_connection_in_an_update_or_without_agents_and_mast
         deploy(&cluster, &[poller("tcp"), poller("udp")])?;
         let disk = cluster.machines[2].disk.clone();
         let answers = |protocol: &str| -> anyhow::Result<Vec<String>> {
-            let pattern = format!("cat agent/sandboxes/*{protocol}*/stdout");
+            let pattern = format!("cat agent/*sandboxes/*{protocol}*/stdout");
             Ok(output(Command::new("sh").args(["-c", &pattern]).current_dir(&disk))?
                 .lines()
                 .map(str::to_owned)
