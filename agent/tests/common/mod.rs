@@ -142,6 +142,7 @@ pub fn launch(task: &TaskId, sandbox: PathBuf, fields: Value) -> LaunchSpec {
         devices: Vec::new(),
         has_raw_sockets: true,
         has_data: false,
+        shared_volumes: Vec::new(),
         image: None,
         no_new_privs: false,
         part: None,

@@ -409,7 +409,7 @@ fn probe_spec(action: ProbeAction) -> ProbeSpec {
 
 #[tokio::test(start_paused = true)]
 async fn a_check_in_a_container_that_takes_too_long_fails_only_while_docker_answers() {
-    let spec = probe_spec(ProbeAction::Command("sleep 1000".to_owned()));
+    let spec = probe_spec(ProbeAction::Command(vec!["sleep".to_owned(), "1000".to_owned()]));
     for (docker, fails) in [
         (FakeRuntime::hung_docker(), false),
         (FakeRuntime::silent_docker(), false),
@@ -426,7 +426,7 @@ async fn a_process_is_checked_while_checks_in_containers_hang() {
     let (mut operations, mut events) = Operations::new();
     let (docker, process): (Arc<dyn Runtime>, Arc<dyn Runtime>) =
         (FakeRuntime::hung_docker(), FakeRuntime::new());
-    let hanging = probe_spec(ProbeAction::Command("true".to_owned()));
+    let hanging = probe_spec(ProbeAction::Command(vec!["true".to_owned()]));
     operations.start_checks(&docker, &task(1), vec![hanging; PROBES_MAX]);
     tokio::time::sleep(Duration::from_secs(1)).await;
     operations.start_checks(&process, &task(2), vec![probe_spec(ProbeAction::AlwaysPasses)]);

@@ -652,7 +652,6 @@ fn each_condition_that_keeps_tasks_away_says_what_to_do() {
         disk: report(),
         memory: report(),
         processes: report(),
-        network: report(),
         ..MachineConditions::default()
     };
     for machine in [all.clone(), MachineConditions { is_disk_silent: true, ..all }] {

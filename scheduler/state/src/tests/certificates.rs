@@ -190,7 +190,8 @@ fn a_bad_value_of_a_secret_leaves_the_last_certificate_in_use_and_its_removal_do
     let source = |changed_at| CertificateSource::Secret { name: name.to_owned(), changed_at };
     let put = |test: &mut TestState| {
         test.advance(1);
-        let secret = SecretRecord { sealed: vec![1], changed_at: Timestamp::default() };
+        let sealed = test.state.index.to_be_bytes().to_vec();
+        let secret = SecretRecord { sealed, changed_at: Timestamp::default() };
         test.run(Command::Access(AccessCommand::PutSecret { name: name.into(), secret }));
         let wanted = source(Some(now(test)));
         assert_eq!(work(test, &needs), [CertificateWork::Import(wanted.clone())]);

@@ -9,7 +9,7 @@ use super::*;
 const SETTINGS: NetworkSettings = NetworkSettings { pool: DEFAULT_POOLS[0], port: 1 };
 
 fn with_service(id: &str, label: &str) -> App {
-    app(id, json!({"portDefinitions": [{"port": 0, "labels": {"VIP_0": label}}]}))
+    app(id, json!({"portDefinitions": [{"port": 0, "protocol": "tcp", "labels": {"VIP_0": label}}]}))
 }
 
 /// Assigns what the leader would, with one key for each agent.
