@@ -108,8 +108,46 @@ fn a_new_app_waits_for_the_corrected_migration_too() {
     exit(&mut cluster, "/migrate", 1);
     deploy(&mut cluster, vec![shop(2, never()).remove(0), shop(1, never()).remove(1)]);
     assert_eq!(running(&cluster), ["/migrate 2"]);
+    exit(&mut cluster, "/migrate", 1);
+    assert!(running(&cluster).is_empty());
+    deploy(&mut cluster, vec![shop(3, never()).remove(0), shop(1, never()).remove(1)]);
+    assert_eq!(running(&cluster), ["/migrate 3"]);
     exit(&mut cluster, "/migrate", 0);
     assert_eq!(running(&cluster), ["/web 1"]);
+}
+
+#[test]
+fn a_change_of_only_the_dependent_app_does_not_overtake_a_migration_that_runs_or_has_failed() {
+    for has_failed in [false, true] {
+        let mut cluster = TestCluster::new(2, 1);
+        deploy(&mut cluster, shop(1, never()));
+        exit(&mut cluster, "/migrate", 0);
+        deploy(&mut cluster, shop(2, never()));
+        let first = cluster.ids(&app_id("/migrate"));
+        if has_failed {
+            exit(&mut cluster, "/migrate", 1);
+        }
+        deploy(&mut cluster, vec![shop(2, never()).remove(0), shop(3, never()).remove(1)]);
+        assert_eq!(running(&cluster), ["/migrate 2", "/web 1"]);
+        assert_eq!(cluster.ids(&app_id("/migrate")) != first, has_failed);
+        exit(&mut cluster, "/migrate", 0);
+        assert_eq!((running(&cluster), cluster.state.deployments.len()), (vec!["/web 3".to_owned()], 0));
+    }
+}
+
+#[test]
+fn a_rollback_after_a_failed_migration_runs_nothing_again() {
+    let mut cluster = TestCluster::new(2, 1);
+    deploy(&mut cluster, shop(1, never()));
+    exit(&mut cluster, "/migrate", 0);
+    let web = cluster.ids(&app_id("/web"));
+    deploy(&mut cluster, shop(2, never()));
+    exit(&mut cluster, "/migrate", 1);
+    let (id, deployment) = (stopped(&cluster).unwrap(), DeploymentId(uuid::Uuid::from_u128(77)));
+    cluster.apply(vec![Command::RevertDeployment { id, deployment }]);
+    cluster.run(10 * MINUTE);
+    assert_eq!((running(&cluster), cluster.state.deployments.len()), (vec!["/web 1".to_owned()], 0));
+    assert_eq!(cluster.ids(&app_id("/web")), web);
 }
 
 #[test]

@@ -247,6 +247,9 @@ impl State {
 
     /// Whether others have to wait for the app: it has never had all its tasks, or none of them serves now.
     fn is_awaited(&self, dependency: &AppEntry) -> bool {
+        if dependency.app.run_to_completion {
+            return dependency.awaits_completion();
+        }
         if dependency.stable_version.is_none()
             && let AppPhase::Paused(deployment) = self.phase(&dependency.app.id)
             && deployment.is_stopped()
@@ -256,9 +259,6 @@ impl State {
         }
         let (serving, wanted) =
             (self.serving_now(dependency), self.effective_definition(dependency).instances as usize);
-        if dependency.app.run_to_completion {
-            return dependency.awaits_completion();
-        }
         let serving = serving + dependency.finished().succeeded as usize;
         serving < wanted && (serving == 0 || dependency.stable_version.is_none())
     }

@@ -452,7 +452,20 @@ fn changed_apps(
 ) -> Result<Vec<ChangedApp>, RefusalReason> {
     let (first, last) = deploy.service_ports;
     let put = service_ports::assign(state, put, &(first..=last))?;
-    let put = put.into_iter().map(|app| ChangedApp::new(state, app, version));
+    // An unchanged app that `restart` has left unfinished is taken along, or those that depend on it would go ahead without it.
+    let takes_along = |kind, entry: &AppEntry| {
+        let is_free = deploy.force || state.deployment_of(&entry.app.id).is_none();
+        kind == ChangeKind::Unchanged && reverts.is_none() && is_free
+    };
+    let put = put.into_iter().map(|app| {
+        let changed = ChangedApp::new(state, app, version);
+        match &changed.before {
+            Some(entry) if entry.finished().failed > 0 && takes_along(changed.kind, entry) => {
+                ChangedApp::restart(entry, version)
+            }
+            _ => changed,
+        }
+    });
     let restarted = deploy.restart.iter().filter_map(|id| state.app(id));
     let mut changed: Vec<ChangedApp> =
         put.chain(restarted.map(|entry| ChangedApp::restart(entry, version))).collect();
@@ -471,7 +484,8 @@ fn changed_apps(
         for changed in &mut changed {
             let Some(entry) = &changed.before else { continue };
             let holder = state.deployment_of(&entry.app.id).filter(|holder| Some(holder.id) != reverts);
-            changed.has_outdated = has_outdated(state, deploy, entry, holder, changed.kind);
+            changed.has_outdated = has_outdated(state, deploy, entry, holder, changed.kind)
+                || entry.awaits_completion() && takes_along(changed.kind, entry);
             changed.stable_version = state.stable_when_replaced(entry);
             changed.is_stable_partial = state.is_partial_when_replaced(entry);
         }
@@ -529,7 +543,7 @@ pub(super) struct ChangedApp {
     pub(super) kind: ChangeKind,
     /// The app before the change; `None` if it did not exist.
     before: Option<Arc<AppEntry>>,
-    /// Whether outdated tasks are left that no other deployment replaces.
+    /// Whether outdated tasks are left that no other deployment replaces, or tasks whose completion no other one awaits.
     has_outdated: bool,
     /// Version of the definition from which missing tasks are started until the deployment reaches the step that changes the
     /// app.
@@ -567,13 +581,6 @@ impl ChangedApp {
             None if !has_image(&current) => ChangeKind::Upgraded,
             None => compare(Arc::make_mut(&mut app), &entry.app),
         };
-        // Instances that have failed for good get another chance. A stopped deployment gives them that when it is retried.
-        if kind == ChangeKind::Unchanged
-            && entry.finished().failed > 0
-            && state.deployment_of(&app.id).is_none()
-        {
-            return Self::restart(entry, version);
-        }
         // A rollback or a revert brings back a definition with the instances of its time.
         if let Some(bounds) = app.autoscale.filter(|_| app.instances > 0 && entry.app.instances > 0)
             && matches!(kind, ChangeKind::Upgraded | ChangeKind::RolledBack(_))
