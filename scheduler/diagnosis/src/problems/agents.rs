@@ -147,8 +147,9 @@ fn with_last_shortage(problem: Problem, agents: &ObservedConditions, agent: &Age
 
 /// Whether an agent is lost that has persistent volumes which instances may need, and no task that can start elsewhere.
 fn keeps_data(state: &State, agent: &Agent) -> bool {
-    // Volumes reserve resources, so most agents need no search.
-    let may_have = agent.presence == Presence::Lost && agent.reserved != Resources::default();
+    // All but shared volumes reserve resources, so most agents need no search.
+    let may_have = agent.presence == Presence::Lost
+        && (agent.reserved != Resources::default() || state.has_shared_volumes());
     let can_move = || state.tasks_on(&agent.id).any(|task| task.can_move());
     may_have && !can_move() && !state.owners_of_data_on(&agent.id).is_empty()
 }

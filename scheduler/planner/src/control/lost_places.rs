@@ -57,7 +57,7 @@ impl LostPlaces {
         }
         let had_served = task.had_served(now) && task.served_millis(now) >= Some(SERVED_MILLIS_MIN);
         // The resources of tasks with persistent volumes stay reserved for them.
-        if task.fills_instance() && had_served && !task.app.has_local_data() {
+        if task.fills_instance() && had_served && !task.app.has_persistent_volumes() {
             if self.resources.len() == RESOURCES_KEPT_MAX {
                 self.resources.pop_front();
             }
@@ -74,7 +74,7 @@ impl LostPlaces {
                     .into_iter()
                     .for_each(|app| self.add(app, &failure.agent));
             }
-            if entry.app.has_local_data() {
+            if entry.app.has_persistent_volumes() {
                 let claims = state.idle_claims(&entry.app.id);
                 claims.into_iter().for_each(|claim| self.add(&entry.app, &claim.agent));
             }

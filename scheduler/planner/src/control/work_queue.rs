@@ -46,6 +46,8 @@ pub struct WorkQueue {
     has_freed_resources: bool,
     /// Whether an agent has joined or is heard again since blocked apps were last tried, or volumes were released.
     has_new_agent: bool,
+    /// Whether an app with shared volumes has found no agent. The constraints of the other apps of these may be the reason.
+    has_blocked_sharer: bool,
     /// The released volumes at the last pass.
     released_volumes: OrdMap<AgentId, OrdSet<VolumeKey>>,
     /// The claims of volumes at the last pass.
@@ -160,6 +162,9 @@ impl WorkQueue {
             Event::TaskEnded { task, .. } | Event::TaskExpunged { task } => task.is_migrating,
             _ => false,
         };
+        if matches!(event, Event::AppPut { .. } | Event::AppRemoved { .. }) {
+            self.has_new_agent |= std::mem::take(&mut self.has_blocked_sharer);
+        }
         match event {
             Event::AppRemoved { app } => self.mark_dirty(&app.id),
             Event::AppPut { id, .. } | Event::AppGone { id } | Event::DelayChanged { id } => {
@@ -409,6 +414,7 @@ impl WorkQueue {
     pub(super) fn block(&mut self, app: &App, has_eligible_agent: bool) {
         let has_eligible_agent = has_eligible_agent || self.blocked.get(&app.id) == Some(&app.version);
         self.unblock(&app.id);
+        self.has_blocked_sharer |= !app.shared_volumes.is_empty();
         let blocked = if has_eligible_agent { &mut self.blocked } else { &mut self.without_agent };
         blocked.insert(app.id.clone(), app.version);
     }

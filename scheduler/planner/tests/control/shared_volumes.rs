@@ -124,6 +124,23 @@ fn apps_wait_for_a_lost_agent_even_if_they_change() {
 }
 
 #[test]
+fn an_app_starts_when_the_constraint_of_another_one_of_its_volume_is_corrected() {
+    let mut cluster = TestCluster::with_docker(3, 1);
+    cluster.answers_pre_pulls = true;
+    let dump = |host: &str| {
+        let fields = json!({"constraints": [["hostname", "IS", host]], "dependencies": ["/shop/db"]});
+        sharer("dump", &["data"], fields)
+    };
+    cluster.deploy(vec![sharer("db", &["data"], json!({})), dump("nowhere")]);
+    cluster.run(MINUTE);
+    assert!(cluster.state.tasks.is_empty());
+    cluster.change(vec![dump("a2")], |change| change.force = true);
+    cluster.run(2 * MINUTE);
+    let (agent, tasks) = only_agent(&cluster);
+    assert_eq!((cluster.state.agents[&agent].info.hostname.as_str(), tasks), ("a2", 2));
+}
+
+#[test]
 fn a_move_stops_all_apps_of_a_volume_and_starts_them_on_the_target() {
     let mut cluster = pair();
     let to = other_agent(&cluster);

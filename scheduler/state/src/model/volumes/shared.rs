@@ -34,6 +34,12 @@ impl State {
         (claim.shared_id() == Some(id)).then_some(claim)
     }
 
+    /// Whether any group has a shared volume.
+    pub fn has_shared_volumes(&self) -> bool {
+        let mut claims = self.volumes.range(VolumeKey::first_of_shared("")..);
+        claims.next().is_some_and(|(key, _)| key.shared_id().is_some())
+    }
+
     /// Returns the claims of those shared volumes of a definition that exist.
     pub fn shared_claims(&self, app: &App) -> impl Iterator<Item = &Arc<VolumeClaim>> + use<'_> {
         app.shared_volume_ids().into_iter().filter_map(|id| self.shared_claim(&id))
