@@ -144,7 +144,7 @@ struct IngressSupervisor {
 impl IngressSupervisor {
     async fn run(mut self, mut receiver: watch::Receiver<SupervisorInput>) {
         let (mut last, mut reported_at) = (IngressReport::default(), Instant::now());
-        let mut is_input_new = true;
+        let (mut is_input_new, mut is_unsent) = (true, false);
         loop {
             let input = receiver.borrow_and_update().clone();
             let report = self.check(&input).await;
@@ -154,17 +154,17 @@ impl IngressSupervisor {
                     warn!(%problem, "the ingress has a problem");
                 }
             }
-            if is_input_new || report != last || reported_at.elapsed() >= REPORT_INTERVAL {
-                if let Some(leader) = input.leader {
-                    // A report that finds no room is made up for by the next one.
-                    let _ = leader.try_send(self.message(report.clone()).await);
-                }
+            if is_input_new || is_unsent || report != last || reported_at.elapsed() >= REPORT_INTERVAL {
+                is_unsent = match input.leader {
+                    Some(leader) => leader.try_send(self.message(report.clone()).await).is_err(),
+                    None => false,
+                };
                 self.limit_log().await;
                 reported_at = Instant::now();
             }
             let pause = if report.draining.is_empty() { CHECK_INTERVAL } else { 4 * SHORT_CHECK_INTERVAL };
-            // Only a table can give an idle agent something to do.
-            let pause = if report.is_idle() { Duration::MAX } else { pause };
+            // Only a table can give an idle agent something to do, and it gets none before the leader has a report.
+            let pause = if report.is_idle() && !is_unsent { Duration::MAX } else { pause };
             last = report;
             is_input_new = match timeout(pause, receiver.changed()).await {
                 Ok(Err(_)) => return,

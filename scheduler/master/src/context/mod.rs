@@ -586,7 +586,7 @@ impl MasterContext {
         let mut reached = self.ingress_index.subscribe();
         // This handle has the sender, so that waiting cannot fail.
         let _reached = reached.wait_for(|reached| reached.is_none_or(|reached| reached >= index)).await;
-        self.ingresses.load().len()
+        self.ingresses.load().values().filter(|report| !report.is_on_demand).count()
     }
 
     /// Returns the ingresses without their traffic.
