@@ -8,6 +8,7 @@
 mod archive;
 mod certificates;
 mod cluster;
+mod compose_files;
 mod dns_messages;
 mod documents;
 mod groups;
@@ -38,6 +39,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "app", run: documents::app, examples: documents::examples },
     FuzzTarget { name: "job", run: documents::job, examples: documents::jobs },
     FuzzTarget { name: "deploy", run: documents::deploy, examples: documents::deployments },
+    FuzzTarget { name: "compose", run: compose_files::project, examples: compose_files::examples },
     FuzzTarget { name: "group", run: groups::group, examples: groups::examples },
     FuzzTarget { name: "rest", run: rest::requests, examples: rest::examples },
     FuzzTarget { name: "selector", run: documents::selector, examples: documents::selectors },
