@@ -44,7 +44,8 @@ fn a_service_address_has_the_serving_tasks_of_the_group_that_asked_first() {
     assert_eq!(service(&test), ("10.223.0.1".to_owned(), vec![31_000]));
 
     // Clients that remember the address must not reach the other group.
-    test.remove("/vip/db");
+    test.complete_all();
+    assert!(matches!(test.remove("/vip/db"), Outcome::Deployed { .. }));
     assign(&mut test);
     assert_eq!(service(&test), ("10.223.0.2".to_owned(), vec![31_001]));
 }
