@@ -138,6 +138,19 @@ export const followLoad = checked(async (page) => {
   await strict.close();
 });
 
+/** An app that is to run once is completed, which is no problem. */
+export const finishOnce = checked(async (page) => {
+  await rest('POST', '/v2/apps', app('/once/migrate', 'true', { restart: { policy: 'NEVER' } }));
+  await page.goto('/ui/apps?group=/once');
+  await row(page, '/once/migrate').getByText('completed').waitFor();
+  await page.getByRole('link', { name: '/once/migrate' }).click();
+  await page.locator('main > header').getByText('1 instance done').waitFor();
+  await checkBothThemes(page);
+  await page.goto('/ui');
+  assert.equal(await page.locator('.problems', { hasText: '/once/' }).count(), 0);
+  await rest('DELETE', '/v2/groups/once?force=true');
+});
+
 /** A machine that hangs is one problem, with the apps that it affects below it. The map has their tasks in the colour of their group. */
 export const loseMachine = checked(async (page) => {
   const there = { constraints: [['hostname', 'IS', 'agent-2']] };

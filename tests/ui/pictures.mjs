@@ -1,6 +1,7 @@
 // Makes the pictures of the documentation. `cargo xtask ui-test --pictures` starts a cluster for them. Most of its agents simulate
 // their tasks, so these can have any image; the one in the rack `r2` runs commands.
 
+import { execFileSync } from 'node:child_process';
 import { statSync } from 'node:fs';
 import { get } from 'node:http';
 
@@ -47,10 +48,10 @@ const REPORT = {
 
 /** The pages by the names of their pictures, each with an element that has to be there. */
 const PAGES = {
+  metrics: ['/ui/app/shop/api?tab=metrics', 'figure canvas'],
   apps: ['/ui/apps?group=/shop', 'text=promotion'],
   app: ['/ui/app/shop/web', 'text=promotion'],
   'app-that-fails': ['/ui/app/shop/payments', '.last-lines:not(:empty)'],
-  metrics: ['/ui/app/shop/api?tab=metrics', 'figure canvas'],
   logs: ['/ui/logs/shop/orders', `.log pre div:nth-of-type(${3 * REQUESTS.length})`],
   'new-app': ['/ui/new-app?group=/shop', '.plan'],
   'edit-app': ['/ui/edit-app/shop/cart', '#document'],
@@ -113,7 +114,10 @@ const page = await profile.newPage();
 const tooLarge = [];
 for (const [name, [url, awaited]] of Object.entries(PAGES)) {
   // It shows a machine that has died.
-  if (name === 'overview') process.kill(options.agentPids[1], 'SIGKILL');
+  if (name === 'overview') {
+    process.kill(options.agentPids[1], 'SIGKILL');
+    await pause(12_000);
+  }
   await page.goto(url);
   // The font of a server without a desktop is wider than those that people see.
   await page.addStyleTag({ content: 'body { font-family: Inter, system-ui; }' });
@@ -121,12 +125,9 @@ for (const [name, [url, awaited]] of Object.entries(PAGES)) {
   if (name === 'edit-app') await changeDocument(page);
   if (name === 'new-app') await fillForm(page);
   if (name === 'metrics') await page.locator('.u-over').nth(2).hover({ position: { x: 250, y: 60 } });
-  // Ages would differ each time.
-  await page.locator('main time:not([data-until])').evaluateAll((times) => {
-    for (const time of times.filter((one) => !one.closest('[data-key=age]'))) time.textContent = '5 min';
-  });
   const path = `${options.pictures}/ui-${name}.png`;
   await page.screenshot({ path });
+  execFileSync('pngquant', ['--nofs', '--force', '--output', path, path]);
   const { size } = statSync(path);
   if (size > BYTES_MAX) tooLarge.push(`${path} has ${size} bytes`);
 }

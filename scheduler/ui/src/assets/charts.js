@@ -80,7 +80,7 @@
       return amount === null ? '–' : format(amount);
     };
     const grid = { stroke: colour('line'), width: 1 };
-    const axis = { stroke: colour('quiet'), font: '11px system-ui, sans-serif', grid, ticks: { show: false } };
+    const axis = { stroke: colour('quiet'), font: `11px ${getComputedStyle(figure).fontFamily}`, grid, ticks: { show: false } };
     const series = lines.map(({ name, tone, values }) => {
       const stroke = colour(`tone-${tone}`);
       // A point between two gaps would not be seen as a line.
@@ -99,7 +99,7 @@
     const options = {
       width: place.clientWidth,
       height: HEIGHT,
-      padding: [12, 12, 0, 0],
+      padding: [12, 18, 0, 0],
       scales: { x: { range: span }, y: { range: (_, __, highest) => [0, (highest || (unit === 'bytes' ? MIB : 1)) * 1.1] } },
       axes: [
         { ...axis, size: 26, space: 50, incrs: TIME_STEPS, values: (_, ticks) => ticks.map((at) => clock(at, 'short')) },

@@ -568,7 +568,7 @@ fn tasks(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
     }
 }
 
-/// Says which persistent volumes an app has, and on which machines; nothing if it has none.
+/// Says which persistent volumes an app has and on which machines, and which shared ones it mounts.
 fn volumes(state: &State, app: &App) -> Markup {
     let sizes = app.persistent_volumes().map(|(path, volume)| format!("{path} ({} MiB)", volume.size));
     let sizes: Vec<String> = sizes.collect();
@@ -584,6 +584,12 @@ fn volumes(state: &State, app: &App) -> Markup {
                 @if agents.len() > DATA_AGENTS_SHOWN { " and others" }
                 @if !agents.is_empty() { "." }
                 " Such an app keeps the CPUs, memory and disk that it was created with."
+            }
+        }
+        @if !app.shared_volumes.is_empty() {
+            @let mounts = app.shared_volumes.iter().map(|volume| format!("{} at {}", volume.name, volume.target));
+            p data-key="shared" {
+                "It mounts " a href="/ui/volumes" { "shared volumes" } ": " (mounts.collect::<Vec<_>>().join(", ")) "."
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Tests of the pages of secrets, tokens and the network.
+//! Tests of the pages of secrets, tokens, volumes and the network.
 
 use spec::ids::GroupId;
 use state::{AccessRole, SecretRecord};
@@ -65,4 +65,13 @@ fn the_network_lists_machines_with_problems_first_and_offers_to_be_enabled() {
     assert!(order.map(|part| position(&html, part)).is_sorted() && !html.contains(HOSTILE), "{html}");
     assert!(!html.contains("/v1/network/enable"));
     assert!(shown(&api::NetworkStatus { enabled: false, ..network }).contains("/v1/network/enable"));
+}
+
+#[test]
+fn an_app_names_the_shared_volumes_that_it_mounts() {
+    let (mut state, volumes) = (cluster(&[]), json!([{"name": "cache", "target": "/data"}]));
+    let fields = json!({"container": {"docker": {"image": "redis:7"}}, "sharedVolumes": volumes});
+    add_app(&mut state, app("/shop/web", fields));
+    let html = page(&state, "/ui/app/shop/web");
+    assert!(html.contains("shared volumes</a>: cache at /data."), "{html}");
 }

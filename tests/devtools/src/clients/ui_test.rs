@@ -68,6 +68,7 @@ fn run_chosen_steps(is_short: bool, steps: &[String]) -> anyhow::Result<()> {
 }
 
 fn make_pictures(folder: &Path) -> anyhow::Result<()> {
+    packages::ensure_programs(&[("pngquant", "pngquant")])?;
     std::fs::create_dir_all(folder)?;
     let simulated = ["--hollow", "4", "--hollow-racks", "2", "--cpus", "8", "--mem", "16384"];
     let dying = ["--hostname", "node-9", "--attributes", "rack:r1", "--cpus", "8", "--mem", "16384"];
