@@ -71,14 +71,16 @@ struct KnownCauses<'a> {
     absent_hosts: BTreeMap<&'a str, usize>,
     /// The worst problem of Docker or of a disk on each host.
     faulty_hosts: BTreeMap<&'a str, usize>,
+    /// Hosts that are cordoned or drained.
+    closed_hosts: BTreeMap<&'a str, usize>,
     /// The worst problem of each app.
     apps: BTreeMap<&'a str, usize>,
 }
 
 impl<'a> KnownCauses<'a> {
     fn of(state: &'a State, problems: &'a [Problem]) -> Self {
-        let (absent, absent_hosts, faulty_hosts, apps) = Default::default();
-        let mut known = Self { state, cut_off: None, absent, absent_hosts, faulty_hosts, apps };
+        let (absent, absent_hosts, faulty_hosts, closed_hosts, apps) = Default::default();
+        let mut known = Self { state, cut_off: None, absent, absent_hosts, faulty_hosts, closed_hosts, apps };
         // The worst ones come last, and replace the others.
         for (at, problem) in problems.iter().enumerate().rev() {
             match (problem.kind, problem.cause) {
@@ -94,6 +96,9 @@ impl<'a> KnownCauses<'a> {
                     ProblemCause::Docker | ProblemCause::Disk | ProblemCause::SilentDisk,
                 ) => {
                     known.faulty_hosts.insert(&problem.name, at);
+                }
+                (_, ProblemCause::Scheduling) => {
+                    known.closed_hosts.insert(&problem.name, at);
                 }
                 (ProblemKind::App | ProblemKind::Deployment, _) => {
                     known.apps.insert(&problem.name, at);
@@ -151,9 +156,12 @@ impl<'a> KnownCauses<'a> {
                 own if own.is_empty() => Vec::from_iter(self.absent.values().copied().min()),
                 own => own,
             },
+            WaitReason::AgentClosed { host, .. } => {
+                let closed = self.closed_hosts.get(host.as_str()).copied();
+                self.absent_with_tasks(app).into_iter().chain(closed).collect()
+            }
             // The successors of lost tasks may find no place.
             WaitReason::Unplaced { .. }
-            | WaitReason::AgentClosed { .. }
             | WaitReason::SameAppHasPort(_)
             | WaitReason::OnSilentAgent { .. }
             | WaitReason::Lost { .. }

@@ -68,6 +68,19 @@ fn a_dead_machine_is_one_entry_with_its_apps_and_other_faults_stay_apart() {
 }
 
 #[test]
+fn a_drained_machine_is_as_bad_as_the_apps_that_wait_for_it() {
+    let mut cluster = TestCluster::new(1, 1);
+    let agent = cluster.state.agents.keys().next().unwrap().clone();
+    let change = SchedulingChange::Drain { timeout_millis: None };
+    cluster.apply(vec![Command::SetScheduling { agent, change }]);
+    cluster.deploy(vec![app("/web", json!({}))]);
+    cluster.run(2 * MINUTE);
+    assert_eq!(names(&cluster), ["a0: /web"]);
+    let group = grouped(&cluster, 1).0.remove(0);
+    assert_eq!((group.cause.severity, group.severity), (Severity::Notice, Severity::Critical));
+}
+
+#[test]
 fn an_app_that_waits_for_another_is_listed_with_that() {
     let mut cluster = TestCluster::new(1, 1);
     cluster.hanging.insert(app_id("/database"));
