@@ -1,6 +1,6 @@
 //! Reads the load of an app from the reports of agents and ingresses. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use planner::autoscaling::LoadReading;
@@ -35,7 +35,7 @@ pub struct TrafficRates {
 impl TrafficRates {
     /// Compares the counters of each ingress, by its own clock. `None` if none has reported at both moments.
     pub fn between(earlier: &IngressReports, later: &IngressReports, app: &str) -> Option<Self> {
-        let (mut rates, mut counted, none) = (Self::default(), 0, AppTraffic::default());
+        let (mut rates, mut counted, none) = (Self::default(), BTreeSet::new(), AppTraffic::default());
         for (agent, report) in later {
             let Some(before) = earlier.get(agent) else { continue };
             let times = report.traffic_at_millis.zip(before.traffic_at_millis);
@@ -52,10 +52,12 @@ impl TrafficRates {
                 *sum = sum
                     .saturating_add(count.saturating_sub(old.latency_buckets.get(at).copied().unwrap_or(0)));
             }
-            counted += 1;
+            counted.insert(agent);
         }
-        rates.is_partial = counted < earlier.len().max(later.len());
-        (counted > 0).then_some(rates)
+        // An ingress that runs on demand only forwards published ports, so it has no requests that could be missed.
+        let mut for_http = earlier.iter().chain(later).filter(|(_, it)| !it.is_on_demand).peekable();
+        rates.is_partial = for_http.peek().is_none() || for_http.any(|(agent, _)| !counted.contains(agent));
+        (!counted.is_empty()).then_some(rates)
     }
 
     /// Returns the time in milliseconds within which `share` of the requests were answered, interpolated within its bucket; `None`
@@ -184,6 +186,15 @@ mod tests {
             let rates = TrafficRates::between(&earlier, &reports(&later), "/web");
             assert_eq!(rates.map(|rates| (rates.requests, rates.is_partial)), expected, "{later:?}");
         }
+    }
+
+    #[test]
+    fn an_ingress_that_only_forwards_ports_is_not_missed() {
+        let mut later = reports(&[("a", Some(3_000), 520)]);
+        let on_demand = IngressReport { is_on_demand: true, ..IngressReport::default() };
+        later.insert(AgentId::new("ports"), Arc::new(on_demand));
+        let rates = TrafficRates::between(&reports(&[("a", Some(1_000), 500)]), &later, "/web").unwrap();
+        assert_eq!((rates.requests, rates.is_partial), (10.0, false));
     }
 
     #[test]
