@@ -162,6 +162,8 @@ const HELP: &[(&str, &str)] = &[
         "gantry_metrics_left_out",
         "Apps, agents, groups, and apps at an ingress (`traffic`) without metrics of their own, because there are too many.",
     ),
+    ("gantry_network_addresses", "Addresses of apps on the cluster network, and service addresses."),
+    ("gantry_network_machines", "Machines that have a subnet of the cluster network."),
     (
         "gantry_placements_dropped_total",
         "Placements that were no longer valid when they were applied, by reason.",
@@ -185,8 +187,6 @@ const HELP: &[(&str, &str)] = &[
     ),
     ("gantry_snapshot_hold_seconds_max", "Longest time for which a snapshot held up the log's thread."),
     ("gantry_snapshots_total", "Snapshots that this master has begun."),
-    ("gantry_network_machines", "Machines that have a subnet of the cluster network."),
-    ("gantry_network_addresses", "Addresses of apps on the cluster network, and service addresses."),
     ("gantry_store_bytes", "Size of all uploaded trees. Blocks that they share count for each of them."),
     ("gantry_store_trees", "Uploaded directories, files and images."),
     (
