@@ -70,7 +70,7 @@ fn the_network_lists_machines_with_problems_first_and_offers_to_be_enabled() {
 #[test]
 fn an_app_names_the_shared_volumes_that_it_mounts() {
     let (mut state, volumes) = (cluster(&[]), json!([{"name": "cache", "target": "/data"}]));
-    let fields = json!({"container": {"docker": {"image": "redis:7"}}, "sharedVolumes": volumes});
+    let fields = json!({"sharedVolumes": volumes});
     add_app(&mut state, app("/shop/web", fields));
     let html = page(&state, "/ui/app/shop/web");
     assert!(html.contains("shared volumes</a>: cache at /data."), "{html}");
