@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use faults::network::NetworkNode;
 use gantry_tests::in_namespace;
 use gantry_tests::machines::{MACHINES, SeparateMachines};
-use harness::{RestClient, packages, wait_for, wait_until};
+use harness::{RestClient, cargo, packages, programs_dir, wait_for, wait_until};
 
 use super::debian::{DebianSystem, fixture};
 use super::{failing, replaced_by, succeeding};
@@ -58,13 +58,12 @@ impl DeployedApplication<'_> {
     fn https(&self, host: &str) -> anyhow::Result<Vec<String>> {
         let ca = self.directory.with_file_name("ca.pem");
         fs::write(&ca, self.cluster.run(&["routes", "--local-ca"])?)?;
-        Ok(vec![
-            "--cacert".into(),
-            ca.display().to_string(),
-            "--resolve".into(),
-            format!("{host}:443:{}", self.ip(2)),
-        ])
+        Ok(https(&ca, host, self.ip(2)))
     }
+}
+
+fn https(ca: &Path, host: &str, ip: IpAddr) -> Vec<String> {
+    vec!["--cacert".into(), ca.display().to_string(), "--resolve".into(), format!("{host}:443:{ip}")]
 }
 
 /// Lets `works` check the application under Compose, and hands it to `test` when it runs on three machines.
@@ -216,5 +215,58 @@ fn flask_is_updated_without_a_failed_request_and_never_gets_an_empty_database() 
         let tasks = database()?;
         assert!(tasks.as_array().into_iter().flatten().all(|task| task["host"] == MACHINES[lost]), "{tasks}");
         Ok(())
+    })
+}
+
+/// Gives a machine system directories of its own, so that programs can be installed. The arguments are those programs.
+const BARE_MACHINE: &str = r#"
+for dir in /etc /var/lib /usr/local /root; do
+    mkdir -p "/run/disk$dir/new" "/run/disk$dir/work"
+    mount -t overlay -o "lowerdir=$dir,upperdir=/run/disk$dir/new,workdir=/run/disk$dir/work" gantry "$dir"
+done
+install -D "$0" /usr/local/bin/clusterctl
+install "$1" /usr/local/bin/systemctl
+"#;
+
+#[test]
+fn five_commands_take_bare_machines_to_flask_over_https() -> anyhow::Result<()> {
+    FLASK.download()?;
+    packages::ensure_programs(&[("curl", "curl")])?;
+    in_namespace(|scratch| {
+        let cluster = SeparateMachines::new(scratch)?;
+        let machines = &cluster.machines;
+        let systemctl = cargo::root().join("tests/devtools/src/suites/systemctl.sh");
+        for machine in machines {
+            let mut shell = machine.command("sh");
+            succeeding(
+                shell.args(["-ec", BARE_MACHINE]).arg(programs_dir()?.join("clusterctl")).arg(&systemctl),
+            )?;
+        }
+        // There is no registry, so the first machine has the project and its base images.
+        fs::remove_file("/run/docker.sock")?;
+        std::os::unix::fs::symlink(machines[0].docker_socket(), "/run/docker.sock")?;
+        FLASK.build_images()?;
+        succeeding(Command::new("cp").arg("-r").arg(fixture("projects/flask")).arg(&machines[0].disk))?;
+        let run = |machine: usize, line: &str| {
+            let mut command = machines[machine].command("sh");
+            command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin").env("HOME", "/root");
+            succeeding(command.env_remove("XDG_CONFIG_HOME").args(["-ec", line]))
+        };
+
+        let first = machines[0].ip;
+        let printed = run(0, &format!("clusterctl init --ip {first} --ingress"))?;
+        let token = printed.split_whitespace().find(|word| word.starts_with("gantry-master-"));
+        let token = token.with_context(|| format!("there is no token in {printed}"))?;
+        for machine in [1, 2] {
+            run(machine, &format!("clusterctl join {first} --token {token} --ingress"))?;
+        }
+        run(0, "clusterctl network enable")?;
+        run(0, "cd /run/disk/flask; clusterctl compose up --push")?;
+
+        let ca = scratch.join("ca.pem");
+        fs::write(&ca, run(0, "clusterctl routes --local-ca")?)?;
+        machines.iter().try_for_each(|machine| {
+            stores_a_note("https://notes.internal", &https(&ca, "notes.internal", machine.ip))
+        })
     })
 }

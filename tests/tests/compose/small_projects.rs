@@ -87,6 +87,15 @@ fn a_project_replaces_only_what_has_changed_and_keeps_its_data() -> anyhow::Resu
         let log = "exec /shop/web-server -- cat /app.conf /data/log";
         assert_eq!(run(log)?, "2hello ahello ahello b");
 
+        // The service that takes over the port of an orphan is refused until that may be removed.
+        let renamed = SHOP.replace("web_server:", "front:");
+        let ports = (ports.0, &*ports.1.replace("web_server", "front"));
+        write_project(&shop, &[("compose.yaml", &renamed), ports])?;
+        let refusal = failing(cluster.clusterctl(&["compose", "up"]).current_dir(&shop))?;
+        assert!(refusal.contains("--remove-orphans") && refusal.contains("8000"), "{refusal}");
+        assert_eq!(replaced_by(&cluster, || run("compose up --remove-orphans"))?, ["/shop/front"]);
+        assert!(!run("compose ps")?.contains("web_server"));
+
         assert!(run("compose down")?.contains("kept: /shop/dir.data"));
         assert!(run("compose down --volumes")?.contains("/shop/dir.data is deleted"));
         Ok(())

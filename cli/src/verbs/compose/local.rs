@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-use anyhow::{Context, ensure};
-use compose::translate::{ImageBuild, LocalPath, Surroundings, Translation};
+use anyhow::{Context, anyhow, ensure};
+use compose::translate::{ImageBuild, LocalPath, Surroundings, Translation, Untranslatable};
 use compose::{Options, Project};
 
-use crate::args::{ProjectArgs, YELLOW};
+use crate::args::{ProjectArgs, RED, YELLOW};
 use crate::host::local_docker;
 use crate::output::table::paint;
 use crate::output::terminal;
@@ -40,9 +40,22 @@ pub fn translate(
     volumes: BTreeSet<String>,
 ) -> anyhow::Result<Translation> {
     let surroundings = Surroundings { local_path: &local_path, stores_secrets, volumes };
-    let translation = compose::translate::translate(project, &surroundings)?;
+    let translation = compose::translate::translate(project, &surroundings)
+        .map_err(|Untranslatable(errors)| refusal(&errors, &[]))?;
     translation.warnings.iter().for_each(|warning| warn(warning));
     Ok(translation)
+}
+
+/// Prints each reason on a line of its own, and returns the error that ends the command.
+pub fn refusal(errors: &[String], commands: &[String]) -> anyhow::Error {
+    errors.iter().for_each(|error| terminal::print_error(&format!("{}: {error}", paint(RED, "error"))));
+    match commands {
+        [] => anyhow!("the project cannot be deployed, so nothing was changed"),
+        _ => anyhow!(
+            "nothing was changed. An administrator allows all of this with `{}`",
+            commands.join(" && ")
+        ),
+    }
 }
 
 pub fn warn(warning: &str) {

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use api::{DeploymentResult, NetworkStatus};
 use client::{ClientError, ErrorResponse, MasterClient, Method, StatusCode};
 use compose::Project;
 use compose::translate::{SecretOrigin, Translation};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::deployed::{self, DeployedProject, REMOVAL, id_of, service_of};
 use super::local;
@@ -69,26 +69,17 @@ pub async fn run(
         let service = service_of(app);
         !translation.apps.contains_key(service) && !project.disabled.iter().any(|name| name == service)
     };
-    let orphans: Vec<String> =
-        deployed.services.iter().filter(is_orphan).map(|app| id_of(app).to_owned()).collect();
+    let mut orphans: Vec<&Value> = deployed.services.iter().filter(is_orphan).collect();
     select(&mut translation, &args.services)?;
     let mut files = LocalFiles::default();
     for (service, app) in &mut translation.apps {
         files.add(app, &place(project, service)).await?;
     }
-    if !orphans.is_empty() && args.remove_orphans && !args.plan {
-        // They may hold the ports that their successors need.
-        ensure!(
-            apps::remove(master, Output::Table, &orphans, false, &REMOVAL).await? == ExitCode::SUCCESS,
-            "nothing was deployed"
-        );
-    } else if !orphans.is_empty() {
-        local::warn(&format!(
-            "the project no longer has {}; --remove-orphans removes them",
-            orphans.join(", ")
-        ));
+    if !orphans.is_empty() && !args.remove_orphans {
+        let ids: Vec<&str> = orphans.drain(..).map(id_of).collect();
+        local::warn(&format!("the project no longer has {}; --remove-orphans removes them", ids.join(", ")));
     }
-    check(master, project, &translation).await?;
+    check(master, project, &translation, &orphans).await?;
     for build in &translation.builds {
         if args.build || local::needs_build(build).await {
             match args.plan {
@@ -100,10 +91,17 @@ pub async fn run(
     send_images(master, &translation, args).await?;
     send_secrets(master, &mut translation, args.plan).await?;
     let document: Value = translation.apps.values().cloned().collect();
+    let orphans: Vec<String> = orphans.into_iter().map(|app| id_of(app).to_owned()).collect();
     if args.plan {
+        orphans.iter().for_each(|id| terminal::print_error(&format!("note: {id} would be removed")));
         return plan::show(master, output, Method::POST, format!("/v1/plan?{QUERY}"), &document).await;
     }
     files.upload(master).await?;
+    if !orphans.is_empty() {
+        // They go first, since they may hold the ports and names that their successors need.
+        let exit = apps::remove(master, output, &orphans, false, &REMOVAL).await?;
+        ensure!(exit == ExitCode::SUCCESS, "nothing was deployed");
+    }
     let answer: DeploymentResult =
         master.call(Method::PUT, &format!("/v2/apps?{QUERY}"), Some(&document)).await?;
     let ids = translation.apps.values().map(|app| id_of(app).to_owned()).collect();
@@ -160,8 +158,18 @@ fn remove_secrets(app: &mut Value, is_missing: impl Fn(&str) -> bool) {
     }
 }
 
-/// Fails with everything for which the masters would reject the project.
-async fn check(master: &MasterClient, project: &Project, translation: &Translation) -> anyhow::Result<()> {
+/// Fails with everything for which the masters would reject the project once the orphans are removed.
+async fn check(
+    master: &MasterClient,
+    project: &Project,
+    translation: &Translation,
+    orphans: &[&Value],
+) -> anyhow::Result<()> {
+    // A dry run cannot remove an app, but it can take its ports and names away.
+    let emptied = orphans.iter().map(|app| {
+        json!({"id": id_of(app), "instances": 0, "container": {"type": "DOCKER", "docker": {"image": image_of(app)}}})
+    });
+    let document = |apps: Vec<Value>| apps.into_iter().chain(emptied.clone()).collect::<Value>();
     let stored: BTreeSet<String> =
         deployed::secrets(master).await?.secrets.into_iter().map(|it| it.name).collect();
     let mut apps = translation.apps.clone();
@@ -184,25 +192,22 @@ async fn check(master: &MasterClient, project: &Project, translation: &Translati
         }
         remove_secrets(app, |name| !stored.contains(name));
     }
-    if let Some(refusal) = refusal_of(master, &apps.values().cloned().collect()).await? {
+    if let Some(refusal) = refusal_of(master, &document(apps.values().cloned().collect())).await? {
         // The masters do not say which app breaks a policy, and judge none while another one is not valid.
         let known = errors.len();
         for (service, mut app) in apps {
             app.as_object_mut().map(|app| app.remove("dependencies"));
-            let refusal = refusal_of(master, &app).await?.unwrap_or_default();
+            let refusal = refusal_of(master, &document(vec![app])).await?.unwrap_or_default();
             errors.extend(refusal.lines().map(|line| format!("{}: {line}", place(project, &service))));
         }
         if errors.len() == known {
-            errors.push(refusal);
+            errors.extend(refusal.lines().map(str::to_owned));
         }
     }
     if errors.is_empty() {
         return Ok(());
     }
-    let commands =
-        policy_commands(&errors).into_iter().map(|command| format!("To allow all of it: {command}"));
-    let lines: Vec<String> = errors.iter().cloned().chain(commands).collect();
-    bail!("the project cannot be deployed\n{}", lines.join("\n"))
+    Err(local::refusal(&errors, &policy_commands(&errors)))
 }
 
 async fn refusal_of(master: &MasterClient, document: &Value) -> anyhow::Result<Option<String>> {
@@ -280,8 +285,6 @@ async fn send_secrets(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -118,6 +118,9 @@ fn mounts_of<'a>(
             (setting.get("target").text().unwrap_or_default(), setting.get("read_only").flag());
         // It has no effect on Linux.
         setting.get("consistency").accept();
+        if matches!(source, MountSource::Named(_) | MountSource::Anonymous) {
+            setting.at("bind.selinux").ignore("it is for the paths of a machine, not for volumes");
+        }
         mounts.insert(target.clone(), ServiceMount { setting, user, source, target, is_read_only });
     }
     mounts.into_values().collect()

@@ -147,6 +147,14 @@ fn existing_paths_are_shipped_and_data_becomes_volumes() {
 }
 
 #[test]
+fn a_volume_with_an_selinux_label_causes_only_a_warning() {
+    let translation =
+        translated("services: {web: {image: x, volumes: ['data:/d:Z']}}\nvolumes: {data: {}}\n");
+    assert_eq!(translation.apps["web"]["sharedVolumes"][0]["name"], "data");
+    assert!(translation.warnings[0].contains("selinux is ignored"), "{:?}", translation.warnings);
+}
+
+#[test]
 fn a_local_directory_never_takes_the_place_of_a_volume() {
     let text = "services: {web: {image: x, volumes: ['./site:/srv']}}\n";
     let volume = |translation: Translation| translation.apps["web"]["sharedVolumes"][0]["name"].clone();

@@ -56,16 +56,7 @@ exec sleep infinity
 "#;
 
 /// Stands for `systemctl`.
-const SYSTEMCTL: &str = r#"#!/bin/sh
-[ "$1" = enable ] || exit 0
-unit=/etc/systemd/system/$3.service
-value() { sed -n "s/^$1=//p" "$unit"; }
-mkdir -p "/run/$(value RuntimeDirectory)"
-mkdir -p -m "$(value StateDirectoryMode)" "/var/lib/$(value StateDirectory)"
-input=$(value StandardInput)
-input=${input#file:}
-setsid sh -c "exec $(value ExecStart)" < "${input:-/dev/null}" > "/run/$3.log" 2>&1 &
-"#;
+const SYSTEMCTL: &str = include_str!("systemctl.sh");
 
 /// Checks the result on the first machine, and that a second `init` changes nothing there.
 const AFTERWARDS: &str = r#"
