@@ -1,17 +1,18 @@
 //! An app that follows its requests, on real processes behind an ingress, while the load steps up tenfold and back and the leader
 //! is killed. `GANTRY_HOLD_SECONDS` sets how long the high load lasts.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use api::{AppLoad, AppStatus};
 use faults::namespace::APP_GROUP;
-use harness::{Daemon, MasterAddresses, ProcessCluster, RestClient, add_master_args, wait_until};
+use harness::{ProcessCluster, RestClient, wait_until};
 use serde_json::json;
 
 use super::load::ShopLoad;
+use super::masters::{start_masters, token_option};
 use super::shop::{IngressAgent, deploy, local_ca, shop};
 
 /// A client sends 20 requests a second. At this target one instance is enough for one client, and ten need [`NEEDED`].
@@ -20,23 +21,6 @@ const NEEDED: usize = 4;
 const GROWTH_MAX: Duration = Duration::from_secs(30);
 /// The app shrinks after five minutes of low load.
 const SHRINKING: std::ops::Range<Duration> = Duration::from_secs(290)..Duration::from_secs(340);
-
-fn start_masters(cluster: &ProcessCluster) -> anyhow::Result<Vec<(SocketAddr, Daemon)>> {
-    let mut masters = vec![(cluster.at.http, cluster.master()?)];
-    for name in ["m2", "m3"] {
-        let (at, mut command) = (MasterAddresses::free()?, cluster.clusterctl(&[])?);
-        add_master_args(&mut command, name, &cluster.path(name), &at)
-            .arg(format!("--join={}", cluster.at.rpc));
-        masters.push((at.http, Daemon::start(&mut command, &cluster.path(&format!("{name}.log")))?));
-    }
-    wait_until("three voters", || {
-        let list = cluster.get("/v2/masters")?;
-        let masters = list["masters"].as_array().into_iter().flatten();
-        ensure!(masters.filter(|master| master["role"] == "voter").count() == 3, "{list}");
-        Ok(())
-    })?;
-    Ok(masters)
-}
 
 fn status(master: SocketAddr) -> anyhow::Result<AppStatus> {
     wait_until("the status", || master.read(&format!("/v1/status/{APP_GROUP}/shop")))
@@ -64,10 +48,10 @@ fn steps(master: SocketAddr) -> anyhow::Result<Vec<u32>> {
 #[test]
 fn an_app_follows_a_tenfold_load_without_failed_requests_or_oscillation() -> anyhow::Result<()> {
     let hold = Duration::from_secs(std::env::var("GANTRY_HOLD_SECONDS").map_or(Ok(45), |text| text.parse())?);
-    let cluster = ProcessCluster::new()?;
-    let mut masters = start_masters(&cluster)?;
+    let mut cluster = ProcessCluster::new()?;
+    let mut masters = start_masters(&mut cluster, Ipv4Addr::LOCALHOST)?;
     let agent = IngressAgent::new(&cluster)?;
-    let _daemon = agent.start(&[])?;
+    let _daemon = agent.start(&[&token_option(&cluster, "agent")?])?;
     let mut app = shop("first", 1)?;
     app["autoscale"] = json!({"min": 1, "max": 10, "requestsPerSecond": TARGET});
     deploy(&cluster, &app)?;

@@ -3,6 +3,7 @@
 mod acme;
 mod autoscaling;
 mod load;
+mod masters;
 mod one_machine;
 mod pebble;
 mod shop;

@@ -1,16 +1,16 @@
 //! Three machines with an ingress each, under 1,000 requests a second. Each agent has a network namespace; the masters, Pebble
 //! and the clients share another one. The test needs root.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use faults::network::{BridgeNetwork, NetworkNode};
 use gantry_tests::in_namespace;
-use harness::{Daemon, MasterAddresses, ProcessCluster, RestClient, add_master_args, wait_for, wait_until};
-use serde_json::Value;
+use harness::{ProcessCluster, RestClient, wait_for};
 
 use super::load::ShopLoad;
+use super::masters::{start_masters, token_option};
 use super::pebble::PebbleServer;
 use super::shop::{HOST, IngressAgent, deploy, local_ca, route_of, shop};
 
@@ -21,35 +21,6 @@ const CLIENTS: usize = 55;
 const FAILING_MAX: Duration = Duration::from_secs(2);
 /// The address of the bridge, at which the machines reach the masters.
 const BRIDGE: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
-/// ACME needs a cluster with a CA. With these options its API still answers plain HTTP.
-const TLS: [&str; 2] = ["--tls=prefer", "--insecure"];
-
-fn token_option(master: &impl RestClient, role: &str) -> anyhow::Result<String> {
-    let path = format!("/v1/join-tokens?role={role}");
-    let created = wait_until("a token", || master.request_ok("POST", &path, &Value::Null))?;
-    Ok(format!("--token={}", created["token"].as_str().context("no token")?))
-}
-
-/// Starts three masters, and returns them with the addresses of their APIs.
-fn start_masters(cluster: &mut ProcessCluster) -> anyhow::Result<Vec<(SocketAddr, Daemon)>> {
-    cluster.at.rpc.set_ip(BRIDGE.into());
-    cluster.master_args = TLS.map(str::to_owned).into();
-    let mut masters = vec![(cluster.at.http, cluster.master()?)];
-    for name in ["m2", "m3"] {
-        let (mut at, mut command) = (MasterAddresses::free()?, cluster.clusterctl(&[])?);
-        at.rpc.set_ip(BRIDGE.into());
-        add_master_args(&mut command, name, &cluster.path(name), &at).args(TLS);
-        command.args([format!("--join={}", cluster.at.rpc), token_option(cluster, "master")?]);
-        masters.push((at.http, Daemon::start(&mut command, &cluster.path(&format!("{name}.log")))?));
-    }
-    wait_until("three voters", || {
-        let list = cluster.get("/v2/masters")?;
-        let masters = list["masters"].as_array().into_iter().flatten();
-        ensure!(masters.filter(|master| master["role"] == "voter").count() == 3, "{list}");
-        Ok(())
-    })?;
-    Ok(masters)
-}
 
 fn has_backend_on(master: &impl RestClient, agent: &IngressAgent<'_>) -> anyhow::Result<bool> {
     Ok(route_of(master, HOST)?["backends"].to_string().contains(&format!("{}:", agent.http.ip())))
@@ -60,7 +31,7 @@ fn no_request_fails_during_changes_and_losses() -> anyhow::Result<()> {
     in_namespace(|scratch| {
         let network = BridgeNetwork::new((1..=3).map(|number| format!("agent-{number}")).collect())?;
         let mut cluster = ProcessCluster::new()?;
-        let mut masters = start_masters(&mut cluster)?;
+        let mut masters = start_masters(&mut cluster, BRIDGE)?;
         let agents = [0, 1, 2].map(|node| IngressAgent::on(&cluster, &network, NetworkNode(node)));
         let token = token_option(&cluster, "agent")?;
         let mut daemons = agents.iter().map(|it| it.start(&[&token])).collect::<anyhow::Result<Vec<_>>>()?;
