@@ -73,10 +73,12 @@ fn what_cannot_work_is_rejected_at_its_field() {
 fn an_app_that_writes_to_a_shared_volume_never_has_two_tasks_by_default() {
     let fields = json!({"sharedVolumes": mount(json!({}))});
     let plain = create(&json!({})).unwrap();
-    let Ok(AppUpdate::Define(updated)) = app::update(&plain, &fields, &Features::default()) else {
-        panic!("refused")
+    let reader = create(&json!({"sharedVolumes": mount(json!({"readOnly": true}))})).unwrap();
+    let updated = |app: &App| match app::update(app, &fields, &Features::default()) {
+        Ok(AppUpdate::Define(updated)) => *updated,
+        _ => panic!("refused"),
     };
-    for app in [create(&fields).unwrap(), *updated] {
+    for app in [create(&fields).unwrap(), updated(&plain), updated(&reader)] {
         assert_eq!(
             json!(app.upgrade_strategy),
             json!({"maximumOverCapacity": 0, "minimumHealthCapacity": 0})
@@ -84,7 +86,6 @@ fn an_app_that_writes_to_a_shared_volume_never_has_two_tasks_by_default() {
         assert_eq!(app.unreachable_strategy, UnreachableStrategy::Disabled);
         assert_eq!(Vec::from_iter(app.shared_volume_ids()), ["/shop/db_Data.1"]);
     }
-    let reader = create(&json!({"sharedVolumes": mount(json!({"readOnly": true}))})).unwrap();
     assert_eq!(reader.upgrade_strategy, plain.upgrade_strategy);
 }
 

@@ -22,10 +22,12 @@ pub(super) fn merge(current: &App, mut update: RawApp) -> RawApp {
             || update.shared_volumes.is_some());
     let unreachable_strategy = Some(current.unreachable_strategy).filter(|_| !needs_default);
     // An app that begins to write to a shared volume must not do so with two tasks by default.
-    let gets_volumes = current.shared_volumes.is_empty() && update.shared_volumes.is_some();
+    let writes = |volumes: &[SharedVolume]| volumes.iter().any(|volume| !volume.read_only);
+    let begins_to_write =
+        !writes(&current.shared_volumes) && update.shared_volumes.as_deref().is_some_and(writes);
     let is_rolling = current.upgrade_strategy.minimum_health_capacity == 1.0
         && current.upgrade_strategy.maximum_over_capacity == 1.0;
-    let upgrade_strategy = Some(current.upgrade_strategy).filter(|_| !(gets_volumes && is_rolling));
+    let upgrade_strategy = Some(current.upgrade_strategy).filter(|_| !(begins_to_write && is_rolling));
     RawApp {
         upgrade_strategy: update.upgrade_strategy.or(upgrade_strategy),
         release: update.release.or(current.upgrade_strategy.release),
