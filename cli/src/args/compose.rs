@@ -112,7 +112,7 @@ pub struct UpArgs {
     #[arg(long)]
     pub no_wait: bool,
     /// Maximum time to wait for the deployment.
-    #[arg(long, default_value = "10m", value_parser = super::duration, value_name = "TIME")]
+    #[arg(long, visible_alias = "timeout", default_value = "10m", value_parser = super::duration, value_name = "TIME")]
     pub wait_timeout: Duration,
     /// Stop waiting after this many failures of one service; 0 means no limit.
     #[arg(long, default_value_t = 3, value_name = "N")]
