@@ -5,7 +5,7 @@
 #[error("{0}")]
 pub struct ComposeError(pub(crate) String);
 
-pub(crate) type Outcome<T = ()> = Result<T, ComposeError>;
+pub(crate) type ComposeResult<T = ()> = Result<T, ComposeError>;
 
 /// Cuts a user's text to a length that fits a message.
 pub(crate) fn excerpt(text: &str) -> String {

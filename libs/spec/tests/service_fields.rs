@@ -40,7 +40,7 @@ fn each_field_is_stored_read_back_and_hidden_from_marathons_clients() {
 }
 
 #[test]
-fn what_cannot_work_is_rejected_at_its_field() {
+fn a_setting_that_cannot_work_is_rejected_at_its_field() {
     let never = json!({"policy": "NEVER"});
     let twice = json!([{"name": "a", "target": "/data"}, {"name": "b", "target": "/data/"}]);
     for (fields, path) in [

@@ -131,8 +131,9 @@ impl Autoscaler {
         for entry in state.apps.values().filter(|entry| !entry.is_removed) {
             let (id, Some(autoscale)) = (&entry.app.id, &entry.app.autoscale) else { continue };
             let (mut window, reading) = (before.remove(id).unwrap_or_default(), read(id));
-            let demands: Vec<_> =
-                targets(autoscale).filter_map(|it| demand(&entry.app, &reading, it)).collect();
+            let demands: Vec<_> = targets(autoscale)
+                .filter_map(|(metric, target)| demand(&entry.app, &reading, metric, target))
+                .collect();
             let (step, hold) = match obstacle(state, entry) {
                 Some(hold) => {
                     window = DemandWindow::default();
@@ -188,7 +189,7 @@ fn missing_data(entry: &AppEntry, autoscale: &Autoscale, reading: &LoadReading) 
     })
 }
 
-fn demand(app: &App, reading: &LoadReading, (metric, target): (ScaleMetric, u32)) -> Option<InstanceDemand> {
+fn demand(app: &App, reading: &LoadReading, metric: ScaleMetric, target: u32) -> Option<InstanceDemand> {
     let tasks = f64::from(reading.tasks);
     let (total, among) = match metric {
         ScaleMetric::Cpu => (reading.used.cpus_milli as f64 / 10.0 / app.cpus, tasks),

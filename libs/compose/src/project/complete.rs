@@ -7,7 +7,7 @@ use super::paths::{absolute, clean};
 use super::schema::RESOURCES;
 use super::tree::{ComposeItem, ItemContent, ItemMap};
 use super::variables::VariableMap;
-use crate::error::Outcome;
+use crate::error::ComposeResult;
 
 fn empty_map() -> ItemContent {
     ItemContent::Map(ItemMap::new())
@@ -26,7 +26,11 @@ pub(super) fn take_disabled(project: &mut ComposeItem, active: &[String]) -> Ite
     services.extract_if(.., |_, service| !is_enabled(service)).collect()
 }
 
-pub(super) fn fill_in(project: &mut ComposeItem, name: &str, reader: &mut ProjectReader<'_>) -> Outcome {
+pub(super) fn fill_in(
+    project: &mut ComposeItem,
+    name: &str,
+    reader: &mut ProjectReader<'_>,
+) -> ComposeResult {
     project.set("name", name);
     for (key, service) in project.or_set("services", empty_map()).entries_mut() {
         add_defaults(service, &format!("{name}-{key}"));
@@ -132,7 +136,7 @@ fn add_dependencies(service: &mut ComposeItem) {
     }
 }
 
-fn complete_build(service: &mut ComposeItem, reader: &mut ProjectReader<'_>) -> Outcome {
+fn complete_build(service: &mut ComposeItem, reader: &mut ProjectReader<'_>) -> ComposeResult {
     let Some(build) = service.get_mut("build") else { return Ok(()) };
     build.or_set("context", absolute(".", &reader.scopes[build.at.scope].directory, None));
     if build.get("dockerfile_inline").is_none() {
@@ -154,7 +158,7 @@ fn complete_build(service: &mut ComposeItem, reader: &mut ProjectReader<'_>) -> 
 }
 
 /// Gives the names without a value those of the project's variables.
-fn inherit(variables: &mut ComposeItem, reader: &mut ProjectReader<'_>) -> Outcome {
+fn inherit(variables: &mut ComposeItem, reader: &mut ProjectReader<'_>) -> ComposeResult {
     for (name, item) in variables.entries_mut().iter_mut().filter(|(_, item)| item.is_null()) {
         if let Some(value) = reader.scopes[item.at.scope].variables.get(name) {
             reader.tally.allowance.spend(value.len(), &item.at)?;
@@ -165,7 +169,7 @@ fn inherit(variables: &mut ComposeItem, reader: &mut ProjectReader<'_>) -> Outco
 }
 
 /// Folds `env_file` into `environment` and `label_file` into `labels`, whose own entries win.
-fn read_variables(service: &mut ComposeItem, reader: &mut ProjectReader<'_>) -> Outcome {
+fn read_variables(service: &mut ComposeItem, reader: &mut ProjectReader<'_>) -> ComposeResult {
     if let Some(environment) = service.get_mut("environment") {
         inherit(environment, reader)?;
     }

@@ -6,7 +6,7 @@ use super::schema::{KeyShape, PORT, PORT_IDENTITY, SOFT_AND_HARD};
 use super::tree::{ComposeItem, ItemContent, MergeTag};
 use super::variables::ReadingTally;
 use super::{merge, paths, short, units};
-use crate::error::{Outcome, excerpt, suggestion};
+use crate::error::{ComposeResult, excerpt, suggestion};
 use crate::limits::VALUE_BYTES;
 
 pub(super) struct FileConverter<'a> {
@@ -18,7 +18,7 @@ pub(super) struct FileConverter<'a> {
 
 impl FileConverter<'_> {
     /// Null passes, because a later file may leave a key empty that an earlier one has set.
-    pub fn convert(&mut self, item: &mut ComposeItem, shape: &KeyShape) -> Outcome {
+    pub fn convert(&mut self, item: &mut ComposeItem, shape: &KeyShape) -> ComposeResult {
         if item.is_null() {
             return Ok(());
         }
@@ -43,7 +43,7 @@ impl FileConverter<'_> {
         }
     }
 
-    fn map(&mut self, item: &mut ComposeItem, shape: &KeyShape) -> Outcome {
+    fn map(&mut self, item: &mut ComposeItem, shape: &KeyShape) -> ComposeResult {
         let ItemContent::Map(entries) = &mut item.content else { return Err(item.expected("a map")) };
         for (key, value) in entries {
             let Some(inner) = shape.of_key(key) else {
@@ -89,7 +89,7 @@ impl FileConverter<'_> {
         }
     }
 
-    fn list(&mut self, item: &mut ComposeItem, entry: &KeyShape, identity: Option<&[&str]>) -> Outcome {
+    fn list(&mut self, item: &mut ComposeItem, entry: &KeyShape, identity: Option<&[&str]>) -> ComposeResult {
         let ItemContent::List(items) = &mut item.content else { return Err(item.expected("a list")) };
         for item in items.iter_mut() {
             if item.is_null() {
@@ -103,7 +103,7 @@ impl FileConverter<'_> {
         Ok(())
     }
 
-    fn ports(&mut self, item: &mut ComposeItem) -> Outcome {
+    fn ports(&mut self, item: &mut ComposeItem) -> ComposeResult {
         let ItemContent::List(items) = &mut item.content else { return Err(item.expected("a list")) };
         for written in std::mem::take(items) {
             // A port has up to five keys.
@@ -120,7 +120,7 @@ impl FileConverter<'_> {
         self.list(item, &PORT, Some(PORT_IDENTITY))
     }
 
-    fn command(&mut self, item: &mut ComposeItem) -> Outcome {
+    fn command(&mut self, item: &mut ComposeItem) -> ComposeResult {
         let Some(line) = item.text() else { return self.list(item, &KeyShape::Text, None) };
         let (words, lost) = units::words(line).map_err(|reason| {
             item.at.error(format_args!("the command cannot be split into words: {reason}"))
@@ -136,7 +136,7 @@ impl FileConverter<'_> {
     }
 
     /// Strings are accepted for every type, since that is what interpolation yields.
-    fn scalar(&self, item: &ComposeItem, shape: &KeyShape) -> Outcome<ItemContent> {
+    fn scalar(&self, item: &ComposeItem, shape: &KeyShape) -> ComposeResult<ItemContent> {
         let text = || item.text().ok_or_else(|| item.expected("a string"));
         let parsed = |what: &str, parse: &dyn Fn(&str) -> Option<ItemContent>| {
             let text = match item.content {
@@ -192,7 +192,7 @@ impl FileConverter<'_> {
 }
 
 /// Checks what only holds once all files are merged: that no required key is missing, and no key is left without a value.
-pub(super) fn check_complete(item: &ComposeItem, shape: &KeyShape) -> Outcome {
+pub(super) fn check_complete(item: &ComposeItem, shape: &KeyShape) -> ComposeResult {
     if item.is_null() {
         let may_be_null =
             shape.layers().any(|layer| matches!(layer, KeyShape::Nullable(_) | KeyShape::Anything));

@@ -12,7 +12,7 @@ use super::schema::{KeyShape, PROJECT, RESOURCES, SERVICE};
 use super::tree::{ComposeItem, ItemContent, Position};
 use super::variables::{ReadingTally, VariableMap};
 use super::yaml;
-use crate::error::{ComposeError, Outcome, excerpt, suggestion};
+use crate::error::{ComposeError, ComposeResult, excerpt, suggestion};
 use crate::limits::{FILE_BYTES_MAX, FILE_READS_MAX, NESTING_MAX};
 
 /// In the order in which Compose looks for them.
@@ -71,7 +71,12 @@ impl<'a> ProjectReader<'a> {
     }
 
     /// Returns `None` if the file is missing and not required. `from` is the key that names the file.
-    fn text(&mut self, path: &Path, is_required: bool, from: Option<&Position>) -> Outcome<Option<String>> {
+    fn text(
+        &mut self,
+        path: &Path,
+        is_required: bool,
+        from: Option<&Position>,
+    ) -> ComposeResult<Option<String>> {
         let file = self.start_of(path, 0);
         let fail = |reason: String| {
             let message = format!("cannot read {}: {reason}", file.file);
@@ -102,7 +107,7 @@ impl<'a> ProjectReader<'a> {
         entry: &ComposeItem,
         outer: &[&VariableMap],
         defined: &mut VariableMap,
-    ) -> Outcome {
+    ) -> ComposeResult {
         let path = Path::new(entry.text().unwrap_or(entry.text_of("path")));
         let is_required = entry.flag_of("required") != Some(false);
         let text = self.text(path, is_required, Some(&entry.at))?.unwrap_or_default();
@@ -117,7 +122,7 @@ impl<'a> ProjectReader<'a> {
         files: &[PathBuf],
         are_required: bool,
         from: Option<&Position>,
-    ) -> Outcome {
+    ) -> ComposeResult {
         let mut defined = VariableMap::new();
         for path in files {
             let text = self.text(path, are_required, from)?.unwrap_or_default();
@@ -140,7 +145,7 @@ impl<'a> ProjectReader<'a> {
     }
 
     /// Returns the project's files, none if there are none, and sets its directory and its variables.
-    pub fn discover(&mut self) -> Outcome<Vec<PathBuf>> {
+    pub fn discover(&mut self) -> ComposeResult<Vec<PathBuf>> {
         let here = self.scopes[0].directory.clone();
         let resolve =
             |path: &PathBuf| if path == Path::new("-") { path.clone() } else { cleaned(&here.join(path)) };
@@ -193,7 +198,7 @@ impl<'a> ProjectReader<'a> {
     }
 
     /// Returns the name that `-p` or `COMPOSE_PROJECT_NAME` gives.
-    pub fn given_name(&self) -> Outcome<Option<String>> {
+    pub fn given_name(&self) -> ComposeResult<Option<String>> {
         let given = self.options.project_name.as_deref().filter(|name| !name.is_empty());
         match given.or(self.setting("COMPOSE_PROJECT_NAME")) {
             Some(name) if normalized_name(name) != name => Err(ComposeError(format!(
@@ -206,7 +211,7 @@ impl<'a> ProjectReader<'a> {
     }
 
     /// Returns the name of the project, and makes it a variable.
-    pub fn name(&mut self, documents: &[ComposeItem]) -> Outcome<String> {
+    pub fn name(&mut self, documents: &[ComposeItem]) -> ComposeResult<String> {
         let mut name = self.given_name()?.unwrap_or_default();
         if name.is_empty()
             && let Some(written) = documents.iter().rev().find_map(|document| document.get("name"))
@@ -232,7 +237,7 @@ impl<'a> ProjectReader<'a> {
         files: &[PathBuf],
         scope: usize,
         from: Option<&Position>,
-    ) -> Outcome<Vec<ComposeItem>> {
+    ) -> ComposeResult<Vec<ComposeItem>> {
         let mut documents = Vec::new();
         for path in files {
             let text = self.text(path, true, from)?.unwrap_or_default();
@@ -250,7 +255,7 @@ impl<'a> ProjectReader<'a> {
         Ok(documents)
     }
 
-    fn interpolate(&mut self, item: &mut ComposeItem) -> Outcome {
+    fn interpolate(&mut self, item: &mut ComposeItem) -> ComposeResult {
         if let ItemContent::Text(text) = &mut item.content
             && text.contains('$')
         {
@@ -259,13 +264,13 @@ impl<'a> ProjectReader<'a> {
         item.children_mut().into_iter().try_for_each(|child| self.interpolate(child))
     }
 
-    fn convert(&mut self, item: &mut ComposeItem, shape: &KeyShape, directory: &Path) -> Outcome {
+    fn convert(&mut self, item: &mut ComposeItem, shape: &KeyShape, directory: &Path) -> ComposeResult {
         let home = self.options.environment.get("HOME").map(String::as_str);
         FileConverter { directory, home, tally: &mut self.tally }.convert(item, shape)
     }
 
     /// Merges the documents of a project, which were read from `files`.
-    pub fn assemble(&mut self, documents: Vec<ComposeItem>, files: &[PathBuf]) -> Outcome<ComposeItem> {
+    pub fn assemble(&mut self, documents: Vec<ComposeItem>, files: &[PathBuf]) -> ComposeResult<ComposeItem> {
         let outer = self.including.len();
         self.including.extend_from_slice(files);
         let mut project = ComposeItem::default();
@@ -300,7 +305,7 @@ impl<'a> ProjectReader<'a> {
     }
 
     /// Reads an entry of `include` as a project of its own, and returns what it defines.
-    fn include(&mut self, entry: &ComposeItem) -> Outcome<ComposeItem> {
+    fn include(&mut self, entry: &ComposeItem) -> ComposeResult<ComposeItem> {
         let paths =
             |key| entry.items_of(key).iter().filter_map(ComposeItem::text).map(|path| cleaned(path.as_ref()));
         let (files, env_files): (Vec<_>, Vec<_>) = (paths("path").collect(), paths("env_file").collect());
@@ -339,7 +344,7 @@ impl<'a> ProjectReader<'a> {
         mut service: ComposeItem,
         document: &ComposeItem,
         chain: &mut Vec<(Option<PathBuf>, String)>,
-    ) -> Outcome<ComposeItem> {
+    ) -> ComposeResult<ComposeItem> {
         let Some(extends) = service.take("extends") else { return Ok(service) };
         check_complete(&extends, SERVICE.of_key("extends").unwrap_or(&KeyShape::Anything))?;
         let (name, at) = (extends.text_of("service"), &extends.at);
@@ -377,7 +382,7 @@ impl<'a> ProjectReader<'a> {
         Ok(base)
     }
 
-    fn extended_file(&mut self, path: &Path, from: &Position) -> Outcome<&ComposeItem> {
+    fn extended_file(&mut self, path: &Path, from: &Position) -> ComposeResult<&ComposeItem> {
         let key = (from.scope, path.to_owned());
         if !self.extended.contains_key(&key) {
             let documents = self.documents(&[path.to_owned()], from.scope, Some(from))?;

@@ -11,10 +11,10 @@ use std::sync::OnceLock;
 
 use serde_json::{Map, Value};
 
-use crate::error::{ComposeError, Outcome};
+use crate::error::{ComposeError, ComposeResult};
 use crate::limits::{EXPANDED_BYTES_MAX, FILE_BYTES_MAX};
 use files::{FILE_NAMES, ProjectReader};
-use print::ConfigFormat;
+use print::Notation;
 use tree::{ComposeItem, Position, SizeAllowance};
 
 mod complete;
@@ -67,7 +67,7 @@ impl Project {
 
     /// The text of `config`.
     pub fn to_yaml(&self) -> String {
-        print::yaml(&print::project(&self.tree, ConfigFormat::Yaml))
+        print::yaml(&print::project(&self.tree, Notation::Yaml))
     }
 
     /// The file and line of a key, such as `compose.yaml:12`. An entry of a list is named by its index in `config`.
@@ -131,7 +131,7 @@ pub fn is_compose_file(path: &Path) -> bool {
     }
 }
 
-fn with_absolute_directory(options: &Options) -> Outcome<Options> {
+fn with_absolute_directory(options: &Options) -> ComposeResult<Options> {
     let directory = std::path::absolute(Path::new(".").join(&options.directory))
         .map_err(|error| ComposeError(format!("cannot find the working directory: {error}")))?;
     Ok(Options { directory, ..options.clone() })
@@ -154,7 +154,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     bounded(std::fs::File::open(path)?)
 }
 
-fn documents(reader: &mut ProjectReader<'_>, files: &[PathBuf]) -> Outcome<Vec<ComposeItem>> {
+fn documents(reader: &mut ProjectReader<'_>, files: &[PathBuf]) -> ComposeResult<Vec<ComposeItem>> {
     let Some(first) = files.first() else {
         let directory = reader.scopes[0].directory.display();
         return Err(ComposeError(format!(
@@ -168,7 +168,7 @@ fn documents(reader: &mut ProjectReader<'_>, files: &[PathBuf]) -> Outcome<Vec<C
     Ok(documents)
 }
 
-fn read_project(mut reader: ProjectReader<'_>, options: &Options) -> Outcome<Project> {
+fn read_project(mut reader: ProjectReader<'_>, options: &Options) -> ComposeResult<Project> {
     let files = reader.discover()?;
     let documents = documents(&mut reader, &files)?;
     let name = reader.name(&documents)?;
@@ -195,11 +195,11 @@ fn read_project(mut reader: ProjectReader<'_>, options: &Options) -> Outcome<Pro
     }
     let services = tree.entries_of("services").iter();
     let extensions =
-        services.map(|(name, service)| (name.clone(), print::extensions(service, ConfigFormat::Json)));
+        services.map(|(name, service)| (name.clone(), print::extensions(service, Notation::Json)));
     Ok(Project {
         name,
         directory: reader.scopes[0].directory.clone(),
-        config: print::project(&tree, ConfigFormat::Json),
+        config: print::project(&tree, Notation::Json),
         warnings: reader.tally.warnings,
         extensions: extensions.filter(|(_, keys)| !keys.is_empty()).collect(),
         environment,

@@ -12,14 +12,14 @@ use super::yaml::plain_scalar;
 /// Compose's two formats differ in content too: JSON has no `x-` keys below the top and no section `models`, and YAML no
 /// empty placeholders.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ConfigFormat {
+pub(super) enum Notation {
     Json,
     Yaml,
 }
 
-pub(super) fn project(project: &ComposeItem, format: ConfigFormat) -> Value {
+pub(super) fn project(project: &ComposeItem, format: Notation) -> Value {
     let mut printed = value(project, &PROJECT, format);
-    if let (Value::Object(sections), ConfigFormat::Json) = (&mut printed, format) {
+    if let (Value::Object(sections), Notation::Json) = (&mut printed, format) {
         sections.remove("models");
         sections.extend(extensions(project, format));
         sections.sort_keys();
@@ -28,12 +28,12 @@ pub(super) fn project(project: &ComposeItem, format: ConfigFormat) -> Value {
 }
 
 /// The `x-` keys of a map.
-pub(super) fn extensions(item: &ComposeItem, format: ConfigFormat) -> Map<String, Value> {
+pub(super) fn extensions(item: &ComposeItem, format: Notation) -> Map<String, Value> {
     let entries = item.entries().iter().filter(|(key, _)| key.starts_with("x-"));
     entries.map(|(key, item)| (key.clone(), value(item, &KeyShape::Anything, format))).collect()
 }
 
-fn value(item: &ComposeItem, shape: &KeyShape, format: ConfigFormat) -> Value {
+fn value(item: &ComposeItem, shape: &KeyShape, format: Notation) -> Value {
     match (&item.content, *shape.bare()) {
         (ItemContent::Null, KeyShape::Scalar) if matches!(shape, KeyShape::Scalar) => "".into(),
         (ItemContent::Null, _) => Value::Null,
@@ -61,14 +61,14 @@ fn value(item: &ComposeItem, shape: &KeyShape, format: ConfigFormat) -> Value {
                 Some(((*key).to_owned(), field(entries.get(*key), shape, format)?))
             };
             let mut fields: Map<_, _> = keys.iter().filter_map(field).collect();
-            if format == ConfigFormat::Yaml {
+            if format == Notation::Yaml {
                 fields.extend(extensions(item, format));
             }
             fields.into()
         }
         (ItemContent::Map(entries), _) => {
             let mut entries: Vec<_> = entries.iter().collect();
-            if format == ConfigFormat::Yaml {
+            if format == Notation::Yaml {
                 entries.sort_by(|(one, _), (other, _)| natural_order(one, other));
             }
             let entry = |(key, item): (&String, _)| {
@@ -80,8 +80,8 @@ fn value(item: &ComposeItem, shape: &KeyShape, format: ConfigFormat) -> Value {
 }
 
 /// Returns `None` for a key that is left out, as most are when they are zero, false or empty.
-fn field(item: Option<&ComposeItem>, shape: &KeyShape, format: ConfigFormat) -> Option<Value> {
-    let is_json = format == ConfigFormat::Json;
+fn field(item: Option<&ComposeItem>, shape: &KeyShape, format: Notation) -> Option<Value> {
+    let is_json = format == Notation::Json;
     let is_kept = shape.layers().any(|layer| matches!(layer, KeyShape::Kept(_)));
     let is_always = matches!(shape, KeyShape::Always(_));
     let Some(item) = item.filter(|item| !item.is_null()) else {

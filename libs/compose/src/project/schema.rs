@@ -8,7 +8,7 @@ use KeyShape::{
 
 use super::short;
 use super::tree::ComposeItem;
-use crate::error::Outcome;
+use crate::error::ComposeResult;
 
 pub(super) type KeyTable = &'static [(&'static str, KeyShape)];
 
@@ -49,7 +49,7 @@ pub(super) enum KeyShape {
     /// A list that may repeat itself.
     Sequence(&'static KeyShape),
     /// The function writes out a short form first.
-    Short(fn(ComposeItem) -> Outcome<ComposeItem>, &'static KeyShape),
+    Short(fn(ComposeItem) -> ComposeResult<ComposeItem>, &'static KeyShape),
     Required(&'static KeyShape),
     Nullable(&'static KeyShape),
     /// Printed also when it is zero, false or empty.

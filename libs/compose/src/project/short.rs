@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::paths::{clean, is_windows_path};
 use super::tree::{ComposeItem, ItemContent};
-use crate::error::{Outcome, excerpt};
+use crate::error::{ComposeResult, excerpt};
 
 /// Makes a map with one key of a string.
 fn under(key: &str, item: ComposeItem) -> ComposeItem {
@@ -12,45 +12,45 @@ fn under(key: &str, item: ComposeItem) -> ComposeItem {
 }
 
 /// Makes a list of a string.
-pub(super) fn listed(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn listed(item: ComposeItem) -> ComposeResult<ComposeItem> {
     Ok(if item.text().is_some() { item.at.clone().item(ItemContent::List(vec![item])) } else { item })
 }
 
-pub(super) fn build(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn build(item: ComposeItem) -> ComposeResult<ComposeItem> {
     Ok(under("context", item))
 }
 
-pub(super) fn path(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn path(item: ComposeItem) -> ComposeResult<ComposeItem> {
     Ok(under("path", item))
 }
 
-pub(super) fn source(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn source(item: ComposeItem) -> ComposeResult<ComposeItem> {
     Ok(under("source", item))
 }
 
-pub(super) fn extends(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn extends(item: ComposeItem) -> ComposeResult<ComposeItem> {
     Ok(under("service", item))
 }
 
 /// Makes a map of a list of names.
-fn keyed(item: ComposeItem, value: fn(&ComposeItem) -> ComposeItem) -> Outcome<ComposeItem> {
+fn keyed(item: ComposeItem, value: fn(&ComposeItem) -> ComposeItem) -> ComposeResult<ComposeItem> {
     let ItemContent::List(names) = &item.content else { return Ok(item) };
     let entry = |name: &ComposeItem| {
         Ok((name.text().ok_or_else(|| name.expected("a name"))?.to_owned(), value(name)))
     };
-    Ok(item.at.item(ItemContent::Map(names.iter().map(entry).collect::<Outcome<_>>()?)))
+    Ok(item.at.item(ItemContent::Map(names.iter().map(entry).collect::<ComposeResult<_>>()?)))
 }
 
-pub(super) fn names(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn names(item: ComposeItem) -> ComposeResult<ComposeItem> {
     keyed(item, |name| name.at.item(ItemContent::Null))
 }
 
-pub(super) fn dependencies(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn dependencies(item: ComposeItem) -> ComposeResult<ComposeItem> {
     keyed(item, |name| name.at.map([("condition", "service_started".into()), ("required", true.into())]))
 }
 
 /// Makes a map of a list of `NAME=value`. A name alone has no value.
-pub(super) fn assignments(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn assignments(item: ComposeItem) -> ComposeResult<ComposeItem> {
     let ItemContent::List(lines) = &item.content else { return Ok(item) };
     let entry = |line: &ComposeItem| {
         let text = line.text().ok_or_else(|| line.expected("a string"))?;
@@ -58,10 +58,10 @@ pub(super) fn assignments(item: ComposeItem) -> Outcome<ComposeItem> {
             text.split_once('=').map_or((text, ItemContent::Null), |(name, value)| (name, value.into()));
         Ok((name.to_owned(), line.at.item(value)))
     };
-    Ok(item.at.item(ItemContent::Map(lines.iter().map(entry).collect::<Outcome<_>>()?)))
+    Ok(item.at.item(ItemContent::Map(lines.iter().map(entry).collect::<ComposeResult<_>>()?)))
 }
 
-pub(super) fn environment(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn environment(item: ComposeItem) -> ComposeResult<ComposeItem> {
     let item = assignments(item)?;
     match item.entries().iter().find(|(name, _)| name.ends_with(char::is_whitespace)) {
         Some((name, value)) => {
@@ -72,7 +72,7 @@ pub(super) fn environment(item: ComposeItem) -> Outcome<ComposeItem> {
 }
 
 /// Makes a list of `host=address` of a map, or of a list of `host:address`.
-pub(super) fn extra_hosts(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn extra_hosts(item: ComposeItem) -> ComposeResult<ComposeItem> {
     let mut lines = Vec::new();
     let mut add = |host: &str, address: &str, from: &ComposeItem| {
         if host.is_empty() || host.len() > 253 || host.contains([':', '=']) {
@@ -107,24 +107,24 @@ fn unbracketed(address: &str) -> &str {
     address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address)
 }
 
-pub(super) fn health_test(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn health_test(item: ComposeItem) -> ComposeResult<ComposeItem> {
     let Some(line) = item.text() else { return Ok(item) };
     Ok(item.at.item(ItemContent::List(vec![item.at.item("CMD-SHELL"), item.at.item(line)])))
 }
 
-pub(super) fn gpus(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn gpus(item: ComposeItem) -> ComposeResult<ComposeItem> {
     if item.text() != Some("all") {
         return Ok(item);
     }
     Ok(item.at.item(ItemContent::List(vec![item.at.map([("count", "all".into())])])))
 }
 
-pub(super) fn device_count(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn device_count(item: ComposeItem) -> ComposeResult<ComposeItem> {
     let is_all = item.text().is_some_and(|text| text.eq_ignore_ascii_case("all"));
     Ok(if is_all { item.at.item(ItemContent::Integer(-1)) } else { item })
 }
 
-pub(super) fn device(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn device(item: ComposeItem) -> ComposeResult<ComposeItem> {
     let Some(text) = item.text() else { return Ok(item) };
     let (source, target, permissions) = match text.split(':').collect::<Vec<_>>()[..] {
         [source] => (source, source, "rwm"),
@@ -141,7 +141,7 @@ pub(super) fn device(item: ComposeItem) -> Outcome<ComposeItem> {
 }
 
 /// Replaces the old `external: {name: x}`.
-pub(super) fn external(mut item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn external(mut item: ComposeItem) -> ComposeResult<ComposeItem> {
     let Some(external) = item.get("external").filter(|old| matches!(old.content, ItemContent::Map(_))) else {
         return Ok(item);
     };
@@ -161,7 +161,7 @@ pub(super) fn external(mut item: ComposeItem) -> Outcome<ComposeItem> {
 }
 
 /// Reads `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`. A range becomes a list, with an entry for each port.
-pub(super) fn port(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn port(item: ComposeItem) -> ComposeResult<ComposeItem> {
     let Some(text) = item.spelled() else { return Ok(item) };
     let invalid = |reason: &str| item.at.error(format_args!("{:?} is not a port: {reason}", excerpt(&text)));
     let range = |text: &str| {
@@ -220,7 +220,7 @@ pub(super) fn port_count(item: &ComposeItem) -> usize {
 }
 
 /// Reads `[SOURCE:]TARGET[:OPTIONS]`.
-pub(super) fn mount(item: ComposeItem) -> Outcome<ComposeItem> {
+pub(super) fn mount(item: ComposeItem) -> ComposeResult<ComposeItem> {
     let Some(text) = item.text() else { return Ok(item) };
     // One letter before a colon is a drive, as in `C:\data:/data`.
     let mut parts = Vec::new();

@@ -8,7 +8,7 @@ use super::*;
 use crate::limits::NESTING_MAX;
 
 /// Reads a project in `/shop`. `text` is `compose.yaml`, and each line `--- NAME` begins another file.
-fn read_with(text: &str, options: Options) -> Outcome<Project> {
+fn read_with(text: &str, options: Options) -> ComposeResult<Project> {
     let text = format!("compose.yaml\n{text}");
     let file = |part: &str| {
         let (name, content) = part.split_once('\n').unwrap();
@@ -376,7 +376,7 @@ fn no_cut_or_stray_character_makes_the_reader_panic_or_lose_the_place() {
 }
 
 #[test]
-fn what_config_prints_reads_as_the_same_project() {
+fn a_printed_project_reads_as_the_same_project() {
     let values =
         r#"{A: "$$a", B: "yes", C: "010", D: "a: b #c", E: " a\nb\n\n", F: "", G: "\t<é>", H: null}"#;
     let project = read(&with_keys(&format!("environment: {values}, ports: ['22:22'], command: []")));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
-use crate::error::{ComposeError, Outcome};
+use crate::error::{ComposeError, ComposeResult};
 use crate::limits::VALUE_BYTES;
 
 /// Where a value was written.
@@ -254,7 +254,7 @@ impl SizeAllowance {
         Self { limit, used: 0 }
     }
 
-    pub fn spend(&mut self, bytes: usize, at: &Position) -> Outcome {
+    pub fn spend(&mut self, bytes: usize, at: &Position) -> ComposeResult {
         self.used = self.used.saturating_add(bytes);
         if self.used > self.limit {
             return Err(at.error(format_args!("the project expands to more than {} MiB", self.limit >> 20)));

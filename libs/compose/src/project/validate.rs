@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::complete::references;
 use super::schema::RESOURCES;
 use super::tree::{ComposeItem, ItemContent, ItemMap};
-use crate::error::{Outcome, excerpt, suggestion};
+use crate::error::{ComposeResult, excerpt, suggestion};
 
-pub(super) fn validate(project: &ComposeItem, disabled: &ItemMap) -> Outcome {
+pub(super) fn validate(project: &ComposeItem, disabled: &ItemMap) -> ComposeResult {
     check_resources(project)?;
     let services = project.entries_of("services");
     let mut containers = BTreeMap::new();
@@ -26,7 +26,7 @@ pub(super) fn validate(project: &ComposeItem, disabled: &ItemMap) -> Outcome {
     check_order(services)
 }
 
-fn check_resources(project: &ComposeItem) -> Outcome {
+fn check_resources(project: &ComposeItem) -> ComposeResult {
     for volume in
         project.entries_of("volumes").values().filter(|volume| volume.flag_of("external") == Some(true))
     {
@@ -50,7 +50,7 @@ fn check_resources(project: &ComposeItem) -> Outcome {
     Ok(())
 }
 
-fn check_references(service: &ComposeItem, project: &ComposeItem, disabled: &ItemMap) -> Outcome {
+fn check_references(service: &ComposeItem, project: &ComposeItem, disabled: &ItemMap) -> ComposeResult {
     for section in RESOURCES {
         let defined = project.entries_of(section);
         let mut used = references(service, section).into_iter();
@@ -99,7 +99,7 @@ fn check_references(service: &ComposeItem, project: &ComposeItem, disabled: &Ite
     Ok(())
 }
 
-fn check_service(service: &ComposeItem) -> Outcome {
+fn check_service(service: &ComposeItem) -> ComposeResult {
     let refuse = |keys: &[&str], message: &str| Err(service.find(keys).unwrap_or(service).at.error(message));
     if service.text_of("image").is_empty() && service.get("build").or(service.get("provider")).is_none() {
         return refuse(&["image"], "a service needs an image or a build");
@@ -164,7 +164,7 @@ fn check_service(service: &ComposeItem) -> Outcome {
 }
 
 /// A limit that is given both in the service and under `deploy` has to be the same.
-fn check_limits(service: &ComposeItem) -> Outcome {
+fn check_limits(service: &ComposeItem) -> ComposeResult {
     for keys in [&["scale"][..], &["deploy", "replicas"], &["healthcheck", "retries"], &["cpu_count"]] {
         if let Some(ComposeItem { content: ItemContent::Integer(..0), at, .. }) = service.find(keys) {
             return Err(at.error("cannot be negative"));
@@ -194,7 +194,7 @@ fn check_limits(service: &ComposeItem) -> Outcome {
     Ok(())
 }
 
-fn check_mounts(service: &ComposeItem) -> Outcome {
+fn check_mounts(service: &ComposeItem) -> ComposeResult {
     let in_memory =
         service.items_of("tmpfs").iter().filter_map(|entry| Some((entry.text()?.split(':').next()?, entry)));
     let mounts = service.items_of("volumes").iter().map(|mount| (mount.text_of("target"), mount));
@@ -215,7 +215,7 @@ fn check_mounts(service: &ComposeItem) -> Outcome {
 }
 
 /// Searches depth first, with a stack of its own, since a chain of dependencies may be as long as the project.
-fn check_order(services: &ItemMap) -> Outcome {
+fn check_order(services: &ItemMap) -> ComposeResult {
     let (mut entered, mut finished) = (BTreeSet::new(), BTreeSet::new());
     for (root, service) in services {
         entered.insert(root);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use super::tree::{Position, SizeAllowance};
-use crate::error::{Outcome, excerpt};
+use crate::error::{ComposeResult, excerpt};
 use crate::limits::{NESTING_MAX, VALUE_BYTES};
 
 pub(crate) type VariableMap = BTreeMap<String, String>;
@@ -30,7 +30,12 @@ impl ReadingTally {
     }
 
     /// Replaces the variables in `text`. The first of the `sources` that has a variable decides.
-    pub fn interpolate(&mut self, text: &str, sources: &[&VariableMap], at: &Position) -> Outcome<String> {
+    pub fn interpolate(
+        &mut self,
+        text: &str,
+        sources: &[&VariableMap],
+        at: &Position,
+    ) -> ComposeResult<String> {
         self.expand(text, sources, at, 0)
     }
 
@@ -40,7 +45,7 @@ impl ReadingTally {
         sources: &[&VariableMap],
         at: &Position,
         depth: usize,
-    ) -> Outcome<String> {
+    ) -> ComposeResult<String> {
         if depth > NESTING_MAX {
             return Err(at.error(format_args!("variables are nested more than {NESTING_MAX} deep")));
         }
@@ -97,7 +102,7 @@ impl ReadingTally {
         is_raw: bool,
         outer: &[&VariableMap],
         defined: &mut VariableMap,
-    ) -> Outcome {
+    ) -> ComposeResult {
         let (mut at, mut rest, mut counted) = (Position { line: 1, ..file.clone() }, text, 0);
         loop {
             rest = rest.trim_start();
@@ -165,7 +170,7 @@ fn split_braced(text: &str) -> Option<(&str, &str, &str)> {
     end.map(|end| (name, &rest[..end], &rest[end + 1..]))
 }
 
-fn env_name<'a>(written: &'a str, is_raw: bool, at: &Position) -> Outcome<&'a str> {
+fn env_name<'a>(written: &'a str, is_raw: bool, at: &Position) -> ComposeResult<&'a str> {
     let exported = written.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']) && !is_raw);
     let name = exported.unwrap_or(written).trim();
     let is_allowed = |c: char| c.is_alphanumeric() || "_.-[]".contains(c) || (is_raw && !c.is_whitespace());

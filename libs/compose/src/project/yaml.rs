@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 
 use super::tree::{ComposeItem, ItemContent, ItemMap, MergeTag, Position, SizeAllowance};
-use crate::error::{ComposeError, Outcome, excerpt};
+use crate::error::{ComposeError, ComposeResult, excerpt};
 use crate::limits::{NESTING_MAX, TOLERATED_MISTAKES_MAX, VALUE_BYTES};
 
 /// Parses the documents of a file, without the empty ones.
@@ -14,7 +14,7 @@ pub(super) fn parse(
     file: &Position,
     allowance: &mut SizeAllowance,
     warnings: &mut Vec<String>,
-) -> Outcome<Vec<ComposeItem>> {
+) -> ComposeResult<Vec<ComposeItem>> {
     let mut text = text.to_owned();
     let mut first_error = None;
     for _ in 0..=TOLERATED_MISTAKES_MAX {
@@ -105,7 +105,7 @@ struct DocumentBuilder<'a> {
 
 impl DocumentBuilder<'_> {
     /// Returns the syntax error, if there is one.
-    fn read(&mut self, text: &str) -> Outcome<Option<ScanError>> {
+    fn read(&mut self, text: &str) -> ComposeResult<Option<ScanError>> {
         for event in Parser::new_from_str(text) {
             match event {
                 Ok((event, span)) => {
@@ -143,7 +143,7 @@ impl DocumentBuilder<'_> {
         at.error(format_args!("this is not YAML: {reason} in column {column}{advice}"))
     }
 
-    fn add(&mut self, event: Event<'_>, at: Position) -> Outcome {
+    fn add(&mut self, event: Event<'_>, at: Position) -> ComposeResult {
         let is_map = matches!(event, Event::MappingStart(..));
         match event {
             Event::Scalar(text, style, anchor, tag) => {
@@ -187,7 +187,7 @@ impl DocumentBuilder<'_> {
         }
     }
 
-    fn check_depth(&self, added: usize, at: &Position) -> Outcome {
+    fn check_depth(&self, added: usize, at: &Position) -> ComposeResult {
         if self.open.len() + added > NESTING_MAX {
             return Err(self
                 .within(at)
@@ -211,7 +211,7 @@ impl DocumentBuilder<'_> {
     }
 
     /// Adds a complete value to the collection around it. The parser numbers anchors from 1.
-    fn attach(&mut self, mut item: ComposeItem, anchor: usize) -> Outcome {
+    fn attach(&mut self, mut item: ComposeItem, anchor: usize) -> ComposeResult {
         if item.tag == MergeTag::Reset {
             item.content = ItemContent::Null;
         }
@@ -224,7 +224,7 @@ impl DocumentBuilder<'_> {
     }
 
     /// Pairs keys with values and resolves `<<`. The map's own keys win, and then the earlier of the merged maps.
-    fn entries(&self, children: Vec<ComposeItem>) -> Outcome<ItemMap> {
+    fn entries(&self, children: Vec<ComposeItem>) -> ComposeResult<ItemMap> {
         let mut entries = ItemMap::new();
         let mut children = children.into_iter();
         while let (Some(key), Some(mut item)) = (children.next(), children.next()) {

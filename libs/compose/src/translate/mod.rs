@@ -1,6 +1,6 @@
 //! Translates a project into apps of one group. Pure: what it has to know of local files and of the cluster is an argument.
 //!
-//! Each part takes the keys that it knows from a [`Setting`]. A key that none has taken is rejected, so none is dropped silently.
+//! Each part takes the keys that it knows from a `Setting`. A key that none has taken is rejected, so none is dropped silently.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

@@ -22,7 +22,7 @@ use crate::parts::elements::{
     TableColumn, TableRow, age, badge, cores, count, list_page, list_status, memory_of_bytes, select,
     sentence, sentence_with, table, until,
 };
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, segment, task_url};
 
@@ -135,7 +135,7 @@ pub(super) fn list_page_of_agents(context: &PageContext<'_>) -> Page {
     }
     let shown = list_page(&agents, "/ui/agents", query);
     let content = html! {
-        (PageHeading::named("Agents"))
+        (Masthead::named("Agents"))
         form.filter data-key="filter" action="/ui/agents" data-live {
             label {
                 "Filter "
@@ -227,11 +227,11 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     Page::new(info.hostname.as_str(), format!("agent:{id}"), content)
 }
 
-fn heading(context: &PageContext<'_>, agent: &Agent) -> PageHeading {
+fn heading(context: &PageContext<'_>, agent: &Agent) -> Masthead {
     // What the list says last is its scheduling.
     let is_closed = agent.presence == Presence::NotLost && agent.scheduling != Scheduling::Eligible;
     let since = age(if is_closed { agent.scheduling_since } else { agent.presence_since }, context.now);
-    PageHeading {
+    Masthead {
         crumb: html! { a href="/ui/agents" { "Agents" } },
         name: html! { (agent.info.hostname) },
         state: html! {

@@ -25,7 +25,7 @@ use views::lookup::{StateContext, agent_hostname, missing_dependencies};
 use views::request::query_params::QueryParams;
 
 use super::agents::sentence_with_links;
-use super::app_heading::{AppActions, AppTab, heading};
+use super::app_heading::{AppButtons, AppTab, heading};
 use super::containers;
 use super::load::{autoscaling, right_sizing};
 use super::log_view::{last_ended, last_lines};
@@ -149,7 +149,7 @@ fn warnings(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
 }
 
 /// Returns what can be done with an app.
-pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppActions {
+pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppButtons {
     let (id, instances) = (&entry.app.id, entry.app.instances);
     let url = format!("/v2/apps{id}");
     // While a release is stopped, people scale what serves.
@@ -194,7 +194,7 @@ pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppAct
         usual.extend(is_counted.then(|| scale("Resume", effect, instances)).into_iter().chain(scaling));
     }
     let mut usual = usual.into_iter();
-    let mut offered = AppActions { main: usual.next(), others: usual.collect(), ..AppActions::default() };
+    let mut offered = AppButtons { main: usual.next(), others: usual.collect(), ..AppButtons::default() };
     let dependents = dependents(context.state, id.as_str());
     offered.others.push(Action::removal(
         "Remove",

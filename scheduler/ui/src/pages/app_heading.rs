@@ -14,7 +14,7 @@ use super::routes::is_link;
 use crate::context::PageContext;
 use crate::parts::action::{Action, buttons, menu};
 use crate::parts::elements::badge;
-use crate::parts::heading::{PageHeading, tabs};
+use crate::parts::heading::{Masthead, tabs};
 use crate::route::{app_url, edit_url, group_url, logs_url};
 
 /// A tab of an app.
@@ -41,7 +41,7 @@ impl AppTab {
 
 /// What can be done with an app, by where it is offered.
 #[derive(Default)]
-pub(super) struct AppActions {
+pub(super) struct AppButtons {
     /// What the app waits for now. These come and go.
     pub timely: Vec<Action>,
     pub main: Option<Action>,
@@ -50,19 +50,19 @@ pub(super) struct AppActions {
     pub others: Vec<Action>,
 }
 
-impl AppActions {
+impl AppButtons {
     pub fn into_all(self) -> Vec<Action> {
         self.timely.into_iter().chain(self.main).chain(self.rollback).chain(self.others).collect()
     }
 }
 
 /// Returns the top of a page of an app.
-pub(super) fn heading(context: &PageContext<'_>, entry: &Arc<AppEntry>, shown: AppTab) -> PageHeading {
+pub(super) fn heading(context: &PageContext<'_>, entry: &Arc<AppEntry>, shown: AppTab) -> Masthead {
     let (id, summary) = (&entry.app.id, AppSummary::of(context, entry));
     let group = id.groups().last().unwrap_or("/");
     let other = context.state.other_serving_definition(entry);
     let route = routes_of_app(context.state, id, context.measured, context.now).into_iter().find(is_link);
-    let AppActions { mut timely, main, rollback, mut others } = app_actions(context, entry);
+    let AppButtons { mut timely, main, rollback, mut others } = app_actions(context, entry);
     if let Some(rollback) = rollback {
         if summary.health <= AppHealth::ChangeFailed { &mut timely } else { &mut others }.insert(0, rollback);
     }
@@ -74,7 +74,7 @@ pub(super) fn heading(context: &PageContext<'_>, entry: &Arc<AppEntry>, shown: A
         ("Versions", format!("{url}?tab=versions"), AppTab::Versions),
         ("Definition", format!("{url}?tab=definition"), AppTab::Definition),
     ];
-    PageHeading {
+    Masthead {
         crumb: html! { a href=(group_url(group)) { "Apps" @if group != "/" { " in " (group) } } },
         name: html! { (id) },
         state: html! {

@@ -25,7 +25,7 @@ use crate::parts::elements::{
     TableColumn, TableRow, age, badge, bar, cores, count, list_page, list_status, memory, select, sentence,
     table,
 };
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{app_url, group_url, segment, task_url};
 
@@ -195,7 +195,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let rows = rows(context, &group);
     let shown = list_page(&rows, "/ui/apps", query);
     let content = html! {
-        (PageHeading { name: breadcrumb(&group), ..PageHeading::default() }.with_tools(html! {
+        (Masthead { name: breadcrumb(&group), ..Masthead::default() }.with_tools(html! {
             @if group != "/" && context.state.has_group(&group) {
                 (removal(context.state, &group).render(context.principal))
             }

@@ -15,7 +15,7 @@ use views::lookup::StateContext;
 
 use super::app::{document, pretty};
 use crate::context::{PageContext, Viewer};
-use crate::parts::heading::{PageHeading, tabs};
+use crate::parts::heading::{Masthead, tabs};
 use crate::parts::layout::Page;
 use crate::parts::short_document::shortened;
 use crate::route::segment;
@@ -225,7 +225,7 @@ impl Editor {
             }
         };
         let content = html! {
-            (PageHeading { below: self.tabs.clone(), ..PageHeading::named(&self.title) })
+            (Masthead { below: self.tabs.clone(), ..Masthead::named(&self.title) })
             @if let Some(reason) = &refusal {
                 p.notice data-key="refused" { "You can neither check nor deploy documents: " (reason) "." }
             }

@@ -11,7 +11,7 @@ use super::shares::eviction_line;
 use super::task::owner_link;
 use crate::context::PageContext;
 use crate::parts::elements::{age, badge, list_status, sentence};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, task_url};
 
@@ -31,7 +31,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         events.filter(|(.., line)| wanted.is_empty() || visible_text(line).to_lowercase().contains(&wanted));
     let events: Vec<_> = events.take(EVENTS_MAX).collect();
     let content = html! {
-        (PageHeading::named("Events"))
+        (Masthead::named("Events"))
         form.filter data-key="filter" action="/ui/events" data-live {
             label { "Filter " input type="search" name="q" value=(text) placeholder="id or word"; }
             button type="submit" { "Show" }

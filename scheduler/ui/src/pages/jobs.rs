@@ -21,7 +21,7 @@ use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{
     TableColumn, TableRow, age, badge, count, list_page, list_status, sentence, table, until,
 };
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{job_url, segment, task_url};
 
@@ -41,7 +41,7 @@ pub(super) fn list_page_of_jobs(context: &PageContext<'_>) -> Page {
     jobs.sort_by_key(|entry| (entry.job.id.as_str() != text, !has_failed(entry)));
     let shown = list_page(&jobs, "/ui/jobs", context.query);
     let content = html! {
-        (PageHeading::named("Jobs").with_tools(html! { a.button.primary href="/ui/new-job" { "New job" } }))
+        (Masthead::named("Jobs").with_tools(html! { a.button.primary href="/ui/new-job" { "New job" } }))
         form.filter data-key="filter" action="/ui/jobs" data-live {
             label { "Filter " input type="search" name="q" value=(text); }
             button type="submit" { "Show" }
@@ -167,9 +167,9 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     Page::new(id.as_str(), format!("job:{id}"), content).loading(&["output.js"])
 }
 
-fn heading(context: &PageContext<'_>, job: &Job) -> PageHeading {
+fn heading(context: &PageContext<'_>, job: &Job) -> Masthead {
     let (start, others) = job_actions(context.state, job);
-    PageHeading {
+    Masthead {
         crumb: html! { a href="/ui/jobs" { "Jobs" } },
         name: html! { (job.id) },
         state: job_badges(job),

@@ -13,7 +13,7 @@ use state::{Agent, Task};
 use super::agents::conditions;
 use crate::context::PageContext;
 use crate::parts::elements::{bar, cores, count, empty, legend, memory, select};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::agent_url;
 
@@ -86,7 +86,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         groups.entry(value).or_default().push(agent);
     }
     let content = html! {
-        (PageHeading::named("Map"))
+        (Masthead::named("Map"))
         form.filter data-key="filter" action="/ui/map" data-live {
             input type="hidden" name="group" value=(scale.within);
             (select(query, "by", "Group by", &options))

@@ -7,7 +7,7 @@ use crate::context::PageContext;
 use crate::parts::action::{Action, actions};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableColumn, TableRow, badge, memory_of_bytes, table};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
@@ -27,7 +27,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let mut masters: Vec<&MasterStatus> = context.masters.unwrap_or_default().iter().collect();
     masters.sort_by_key(|master| master.name());
     let content = html! {
-        (PageHeading::named("Masters"))
+        (Masthead::named("Masters"))
         section data-key="masters" {
             @if context.masters.is_some() {
                 (table(&COLUMNS, masters.into_iter().map(|master| row(context, master))))

@@ -7,13 +7,13 @@ use crate::context::PageContext;
 use crate::parts::action::Action;
 use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{ROWS_MAX, TableRow, badge, empty, list_page, sentence, table};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
 /// Returns the page.
 pub(super) fn page(context: &PageContext<'_>) -> Page {
-    let heading = PageHeading::named("Network");
+    let heading = Masthead::named("Network");
     let content = match context.network {
         Some(network) if network.enabled => enabled(context, heading, network),
         Some(_) => {
@@ -34,7 +34,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     Page::new("Network", "app: agent:", content)
 }
 
-fn enabled(context: &PageContext<'_>, heading: PageHeading, network: &NetworkStatus) -> Markup {
+fn enabled(context: &PageContext<'_>, heading: Masthead, network: &NetworkStatus) -> Markup {
     let mut machines: Vec<&NetworkMachineInfo> = network.machines.iter().collect();
     machines.sort_by_key(|machine| (machine.problem.is_none(), machine.ready, &machine.host));
     let shown = list_page(&network.addresses, "/ui/network", context.query);
@@ -46,7 +46,7 @@ fn enabled(context: &PageContext<'_>, heading: PageHeading, network: &NetworkSta
         }
     };
     html! {
-        (PageHeading { state, ..heading })
+        (Masthead { state, ..heading })
         section data-key="machines" aria-labelledby="machines" {
             h2 #machines { "Machines" }
             @if machines.is_empty() { p { "No agent takes part yet." } } @else {

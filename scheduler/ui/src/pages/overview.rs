@@ -14,7 +14,7 @@ use views::json::cluster_status::cluster_status;
 use super::agents::{drain_deadline, sentence_with_links};
 use crate::context::{PageContext, StateFreshness};
 use crate::parts::elements::{age, badge, bar, cores, count, empty, memory, sentence};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{app_url, segment};
 
@@ -33,7 +33,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let PageContext { state, measured, masters, now, .. } = *context;
     let (status, listed) = cluster_status(state, measured, masters, context.options.exposure, now);
     let content = html! {
-        (PageHeading::named("Overview").with_tools(html! { a.button.primary href="/ui/new-app" { "New app" } }))
+        (Masthead::named("Overview").with_tools(html! { a.button.primary href="/ui/new-app" { "New app" } }))
         (counts(context, &status))
         (problems(context, &status, &listed))
         div.columns data-key="more" { (deployments(context)) (capacity(context, &status)) }

@@ -15,7 +15,7 @@ use crate::context::PageContext;
 use crate::parts::action::Action;
 use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{TableColumn, TableRow, age, empty, list_page, sentence, table};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{app_url, job_url};
 
@@ -56,7 +56,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     });
     let shown = list_page(&waiting, "/ui/queue", context.query);
     let content = html! {
-        (PageHeading::named("Queue"))
+        (Masthead::named("Queue"))
         section data-key="queue" {
             @if waiting.is_empty() { (empty("No task waits for an agent.", html! {})) } @else {
                 (table(&COLUMNS, shown.items.iter().map(|entry| row(context, &waits, entry))))

@@ -8,7 +8,7 @@ use views::json::ingress::{route_list, routes_of_app};
 use crate::context::PageContext;
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableRow, badge, empty, list_page, sentence, table, until};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
@@ -20,7 +20,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let list = route_list(context.state, &GroupId::root(), context.measured, context.now);
     let shown = list_page(&list.routes, "/ui/routes", context.query);
     let content = html! {
-        (PageHeading::named("Routes"))
+        (Masthead::named("Routes"))
         section data-key="routes" {
             @if list.routes.is_empty() {
                 (empty("No routes yet", html! {

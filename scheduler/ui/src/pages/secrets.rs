@@ -10,7 +10,7 @@ use crate::context::PageContext;
 use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, actions};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableRow, age, empty, list_page, table};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{app_url, job_url};
 
@@ -32,7 +32,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let name = ActionField::new(FieldTarget::Path, FieldInput::Line("shop/DB_PASSWORD"), "name", "Name");
     let new = Action::new("New secret", effect, "PUT", "/v1/secrets/".to_owned(), command);
     let content = html! {
-        (PageHeading::named("Secrets").with_tools(new.with(name).with(value()).main().render(context.principal)))
+        (Masthead::named("Secrets").with_tools(new.with(name).with(value()).main().render(context.principal)))
         @if context.whole.trust.authority.is_none() {
             p.notice.warning data-key="key" {
                 "Secrets are encrypted with the key of the cluster, and this cluster has none yet. "

@@ -15,7 +15,7 @@ use crate::parts::elements::TableColumn::{Number, Text};
 use crate::parts::elements::{
     ROWS_MAX, TableRow, age, badge, bar, cores, empty, legend, list_page, memory, table, until,
 };
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::task_url;
 
@@ -142,7 +142,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     );
     let new = with_amounts(new.with(group), None).main();
     let content = html! {
-        (PageHeading::named("Quotas").with_tools(new.render(context.principal)))
+        (Masthead::named("Quotas").with_tools(new.render(context.principal)))
         section data-key="quotas" {
             @if quotas.is_empty() {
                 (empty("No quotas yet", html! {

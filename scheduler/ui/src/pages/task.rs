@@ -20,7 +20,7 @@ use crate::context::PageContext;
 use crate::parts::action::{Action, buttons};
 use crate::parts::charts::CHART_FILES;
 use crate::parts::elements::{age, badge, cores, count, memory, memory_of_bytes, sentence, until};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{agent_url, app_url, job_url, segment};
 
@@ -49,7 +49,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     let definition = task.map(|task| &task.app).or_else(|| Some(&context.state.app_of(&id)?.app));
     let names = definition.map(|app| containers::names(app)).unwrap_or_default();
     let content = html! {
-        (PageHeading {
+        (Masthead {
             crumb: owner_link(&id),
             name: html! { "Task " (short_task(&id)) },
             state: html! {},

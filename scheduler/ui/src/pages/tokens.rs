@@ -7,7 +7,7 @@ use crate::context::PageContext;
 use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableColumn, TableRow, age, badge, empty, list_page, table, until};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
@@ -31,7 +31,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let tokens: Vec<_> = context.state.access.tokens.iter().collect();
     let shown = list_page(&tokens, "/ui/tokens", context.query);
     let content = html! {
-        (PageHeading::named("Tokens").with_tools(creation().render(context.principal)))
+        (Masthead::named("Tokens").with_tools(creation().render(context.principal)))
         @if !context.options.exposure.requires_tokens {
             p.notice data-key="open" {
                 "This cluster also accepts requests without a token. " code { "clusterctl token require" } " ends that."

@@ -8,7 +8,7 @@ use crate::context::PageContext;
 use crate::parts::action::{Action, actions};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableRow, badge, empty, list_page, memory, memory_of_bytes, sentence, table};
-use crate::parts::heading::PageHeading;
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
@@ -29,7 +29,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         Text("Actions"),
     ];
     let content = html! {
-        (PageHeading::named("Volumes"))
+        (Masthead::named("Volumes"))
         section data-key="volumes" {
             @if list.volumes.is_empty() {
                 (empty("No volumes yet", html! {

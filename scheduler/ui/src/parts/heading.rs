@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 /// The top of a page. Parts that are empty are left out.
 #[derive(Default)]
-pub(crate) struct PageHeading {
+pub(crate) struct Masthead {
     /// Links to what the page belongs to.
     pub crumb: Markup,
     pub name: Markup,
@@ -16,7 +16,7 @@ pub(crate) struct PageHeading {
     pub below: Markup,
 }
 
-impl PageHeading {
+impl Masthead {
     /// Creates one that has only a name.
     pub fn named(name: &str) -> Self {
         Self { name: html! { (name) }, ..Self::default() }
@@ -28,7 +28,7 @@ impl PageHeading {
     }
 }
 
-impl maud::Render for PageHeading {
+impl maud::Render for Masthead {
     fn render(&self) -> Markup {
         html! {
             header data-key="title" {

@@ -6,7 +6,7 @@ use spec::primitives::cluster_label::ClusterLabel;
 
 use super::assets::asset_url;
 use super::elements::{age, empty};
-use super::heading::PageHeading;
+use super::heading::Masthead;
 use crate::context::{PageContext, StateFreshness};
 use crate::route::PageRoute;
 
@@ -207,7 +207,7 @@ impl Page {
     /// Creates the page for what the client may not see.
     pub(crate) fn refused(title: &str, reason: &str) -> Self {
         let content = html! {
-            (PageHeading::named(title))
+            (Masthead::named(title))
             section data-key="refused" { (empty("You cannot see this page", html! { "Reason: " (reason) "." })) }
         };
         Self::new(title, "", content)
@@ -216,7 +216,7 @@ impl Page {
     /// Creates the page for an address that names nothing.
     pub(crate) fn missing(what: &str) -> Self {
         let content = html! {
-            (PageHeading::named("Not found"))
+            (Masthead::named("Not found"))
             section data-key="missing" {
                 p { (what) " does not exist. It may have been removed, or the address is wrong." }
                 p { a href="/ui/apps" { "All apps" } " " a href="/ui/jobs" { "All jobs" } " " a href="/ui" { "Overview" } }
