@@ -42,7 +42,7 @@ pub enum ComposeVerb {
         #[arg(long, hide = true)]
         remove_orphans: bool,
     },
-    /// List the services with their state and addresses.
+    /// List the services with their state, their addresses and what they wait for.
     #[command(after_help = "Example:\n  clusterctl compose ps")]
     Ps {
         /// Has no effect: services that have exited are always listed.

@@ -59,6 +59,28 @@ const FOREIGN_VERBS: &[(&[&str], &str)] = &[
     ),
 ];
 
+/// The same for verbs below `compose`.
+const COMPOSE_VERBS: &[(&[&str], &str)] = &[
+    (
+        &["exec", "attach"],
+        "`clusterctl exec APP -- sh` opens a shell; `clusterctl compose ps` shows the app of each service",
+    ),
+    (&["cp"], "`clusterctl cp` copies files; `clusterctl compose ps` shows the app of each service"),
+    (
+        &["restart", "pull"],
+        "`clusterctl restart APP` replaces all tasks; `clusterctl compose ps` shows the app of each service",
+    ),
+    (
+        &["stop", "start", "scale"],
+        "`clusterctl scale APP 0` stops a service until the next `clusterctl compose up`",
+    ),
+    (&["build", "push"], "`clusterctl compose up --build` builds the images and sends them to the cluster"),
+    (
+        &["run"],
+        "`clusterctl exec APP -- COMMAND` runs a command in a service, and `clusterctl run` in a new container",
+    ),
+];
+
 /// What takes the place of `token reset`.
 const RESET_TOKEN: &str = "`clusterctl token create admin` replaces a lost token. On the machine of the leading master root needs \
                            none for it";
@@ -95,10 +117,14 @@ pub fn add_tip(error: &mut clap::Error, args: &[OsString], cli: &Command) {
     }
     let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) else { return };
     let place = args.iter().position(|arg| arg == verb.as_str());
+    let tip_among = |all: &[(&[&str], &'static str)]| {
+        all.iter().find(|(verbs, _)| verbs.contains(&verb.as_str())).map(|(_, tip)| *tip)
+    };
     let tip = match verb_place(args, cli).filter(|own| Some(*own) < place) {
+        Some(own) if args[own] == "compose" => tip_among(COMPOSE_VERBS),
         // Below a verb of ours, as in `agents ls`, the word has another meaning.
         Some(own) => (args[own] == "token" && verb == "reset").then_some(RESET_TOKEN),
-        None => FOREIGN_VERBS.iter().find(|(verbs, _)| verbs.contains(&verb.as_str())).map(|(_, tip)| *tip),
+        None => tip_among(FOREIGN_VERBS),
     };
     if let Some(tip) = tip {
         // Verbs that are only written in a similar way would mislead.
@@ -130,9 +156,11 @@ mod tests {
     #[test]
     fn each_foreign_verb_leads_to_a_verb_that_exists() {
         let cli = Cli::command();
-        for (verbs, tip) in FOREIGN_VERBS {
+        let below_compose = COMPOSE_VERBS.iter().map(|it| ("clusterctl compose", it));
+        for (program, (verbs, tip)) in FOREIGN_VERBS.iter().map(|it| ("clusterctl", it)).chain(below_compose)
+        {
             for verb in *verbs {
-                let error = error_of(&format!("clusterctl {verb} x"));
+                let error = error_of(&format!("{program} {verb} x"));
                 assert!(error.contains(tip) && !error.contains("similar"), "{error}");
             }
             let named: Vec<&str> = tip.split("`clusterctl ").skip(1).collect();

@@ -76,6 +76,9 @@ described_objects! {
         pub check_failed: Option<bool>,
         /// Tasks that are missing or not as they must be.
         pub count: usize,
+        /// True if a task has failed its check `maxConsecutiveFailures` times, and stays because of `keepUnhealthy`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub kept_unhealthy: Option<bool>,
         /// Whether the wait ends only if a person does something.
         pub needs_person: bool,
         /// What an agent says about the launch of the first task, such as the progress of an image.

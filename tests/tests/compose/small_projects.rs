@@ -87,6 +87,10 @@ fn a_project_replaces_only_what_has_changed_and_keeps_its_data() -> anyhow::Resu
         let log = "exec /shop/web-server -- cat /app.conf /data/log";
         assert_eq!(run(log)?, "2hello ahello ahello b");
 
+        // The directory has become a volume, so a local change of it has no effect.
+        write_project(&shop.join("data"), &[("late", "")])?;
+        assert!(replaced_by(&cluster, || run("compose up"))?.is_empty());
+
         // The service that takes over the port of an orphan is refused until that may be removed.
         let renamed = SHOP.replace("web_server:", "front:");
         let ports = (ports.0, &*ports.1.replace("web_server", "front"));
@@ -98,6 +102,37 @@ fn a_project_replaces_only_what_has_changed_and_keeps_its_data() -> anyhow::Resu
 
         assert!(run("compose down")?.contains("kept: /shop/dir.data"));
         assert!(run("compose down --volumes")?.contains("/shop/dir.data is deleted"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_busy_port_and_a_failing_health_check_fail_up_and_show_in_ps() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        docker::create_image_of_programs("gantry-test/peer", &[programs_dir()?.join("peer")])?;
+        let (cluster, shop) = (start(scratch, "docker")?, scratch.join("shop"));
+        let compose = |verb: &str| {
+            let mut command = cluster.clusterctl(&["compose", verb]);
+            command.current_dir(&shop);
+            command
+        };
+        let _holder = std::net::TcpListener::bind("0.0.0.0:8000")?;
+        let web = "image: gantry-test/peer, command: peer serve 80 shop, stop_grace_period: 0s";
+        let cases = [
+            ("ports: ['8000:80']", "no machine can listen on its port"),
+            (
+                "healthcheck: {test: [CMD, peer, ask, '127.0.0.1:81'], interval: 1s, retries: 2}",
+                "is not healthy",
+            ),
+        ];
+        for (keys, cause) in cases {
+            write_project(&shop, &[("compose.yaml", &format!("services: {{web: {{{web}, {keys}}}}}"))])?;
+            let (failure, listed) = (failing(&mut compose("up"))?, succeeding(&mut compose("ps"))?);
+            assert!(failure.contains(cause) && !failure.contains("not complete after"), "{failure}");
+            assert!(listed.contains(cause), "{listed}");
+            succeeding(&mut compose("down"))?;
+        }
         Ok(())
     })
 }

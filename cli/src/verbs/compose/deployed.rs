@@ -1,11 +1,11 @@
 //! What the cluster has of a project: `compose ps` lists it, and `compose down` removes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use api::{RouteList, SecretList, VolumeList};
+use api::{AppStatus, RouteInfo, RouteList, SecretList, VolumeList};
 use client::{MasterClient, Method};
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id, is_external_volume};
 use serde_json::Value;
@@ -13,9 +13,11 @@ use serde_json::Value;
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
 use crate::output::table::{paint, print_done, table, text};
 use crate::output::terminal;
+use crate::verbs::apps::status::app_status;
 use crate::verbs::apps::{self, below};
 use crate::verbs::ids::url_segment;
 use crate::verbs::listing::{Listing, parse, take_field};
+use crate::verbs::wait::reason_and_advice;
 
 /// How a removal waits: it does not queue behind a deployment, which may never end.
 pub const REMOVAL: WaitArgs = WaitArgs { force: true, detach: false, timeout: Duration::from_secs(600) };
@@ -57,6 +59,26 @@ impl DeployedProject {
         });
         Ok(own.collect())
     }
+
+    pub async fn routes(&self, master: &MasterClient) -> anyhow::Result<Vec<RouteInfo>> {
+        Ok(master.get::<RouteList>(&format!("/v1/routes?id={}", url_segment(&self.group))).await?.routes)
+    }
+
+    /// Gives the mounts of existing `volumes` the content that the deployed app names. A local change would not reach such a
+    /// volume, so it must cause no upload and replace no task.
+    pub fn keep_first_contents(&self, app: &mut Value, volumes: &BTreeSet<String>) {
+        let before = self.services.iter().find(|it| it["id"] == app["id"]);
+        let Some(before) = before.and_then(|it| it["sharedVolumes"].as_array()) else { return };
+        let mounts = app.get_mut("sharedVolumes").and_then(Value::as_array_mut).into_iter().flatten();
+        for mount in mounts.filter_map(Value::as_object_mut) {
+            let exists = mount["name"].as_str().is_some_and(|name| volumes.contains(name));
+            let Some(before) = before.iter().find(|it| exists && it["name"] == mount["name"]) else {
+                continue;
+            };
+            mount.remove("source");
+            mount.extend(before.get("tree").map(|tree| ("tree".to_owned(), tree.clone())));
+        }
+    }
 }
 
 pub fn id_of(object: &Value) -> &str {
@@ -75,18 +97,22 @@ pub async fn secrets(master: &MasterClient) -> anyhow::Result<SecretList> {
 
 /// Lists the services.
 pub async fn list(master: &MasterClient, output: Output, project: &str) -> anyhow::Result<Listing> {
-    let DeployedProject { group, services, .. } = DeployedProject::read(master, project).await?;
+    let deployed = DeployedProject::read(master, project).await?;
     if output == Output::Json {
-        return Ok(Listing::Json(services.into()));
+        return Ok(Listing::Json(deployed.services.into()));
     }
-    let routes: RouteList = master.get(&format!("/v1/routes?id={}", url_segment(&group))).await?;
+    let routes = deployed.routes(master).await?;
     let mut rows = table(&["SERVICE", "APP", "IMAGE", "STATE"]);
-    for app in &services {
+    for app in &deployed.services {
         let image = text(app["container"]["docker"]["image"].as_str());
         rows.add_row([service_of(app).to_owned(), id_of(app).to_owned(), image, state(app)]);
-        let urls =
-            routes.routes.iter().filter(|route| route.app == id_of(app)).map(|route| route.url.as_str());
+        let own = || routes.iter().filter(|route| route.app == id_of(app));
+        let urls = own().filter(|route| route.problem.is_none()).map(|route| route.url.as_str());
         rows.add_note(&urls.collect::<Vec<_>>().join(" "));
+        own().flat_map(|route| &route.problem).for_each(|problem| rows.add_note(problem));
+        // The app may be gone by now.
+        let status: AppStatus = app_status(master, id_of(app)).await.unwrap_or_default();
+        status.waits.iter().take(1).for_each(|wait| rows.add_note(&reason_and_advice(wait)));
     }
     Ok(Listing::Lines(rows.lines(&[], &format!("the project {project} is not deployed"))))
 }

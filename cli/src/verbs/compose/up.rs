@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, ensure};
-use api::{DeploymentResult, NetworkStatus};
+use api::{DeploymentResult, NetworkStatus, RouteInfo};
 use client::{ClientError, ErrorResponse, MasterClient, Method, StatusCode};
 use compose::Project;
 use compose::translate::{SecretOrigin, Translation};
@@ -63,8 +63,8 @@ pub async fn run(
     let deployed = DeployedProject::read(master, &project.name).await?;
     // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
     let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
-    let mut translation =
-        local::translate(project, stores_secrets, deployed.volumes(master).await?.into_keys().collect())?;
+    let volumes: BTreeSet<String> = deployed.volumes(master).await?.into_keys().collect();
+    let mut translation = local::translate(project, stores_secrets, volumes.clone())?;
     let is_orphan = |app: &&Value| {
         let service = service_of(app);
         !translation.apps.contains_key(service) && !project.disabled.iter().any(|name| name == service)
@@ -73,6 +73,7 @@ pub async fn run(
     select(&mut translation, &args.services)?;
     let mut files = LocalFiles::default();
     for (service, app) in &mut translation.apps {
+        deployed.keep_first_contents(app, &volumes);
         files.add(app, &place(project, service)).await?;
     }
     if !orphans.is_empty() && !args.remove_orphans {
@@ -86,6 +87,8 @@ pub async fn run(
                 true => terminal::print_error(&format!("note: {} would be built and pushed", build.image)),
                 false => local::build(build, project).await?,
             }
+        } else {
+            terminal::print_error(&format!("note: {} is not built again without --build", build.image));
         }
     }
     send_images(master, &translation, args).await?;
@@ -105,9 +108,19 @@ pub async fn run(
     let answer: DeploymentResult =
         master.call(Method::PUT, &format!("/v2/apps?{QUERY}"), Some(&document)).await?;
     let ids = translation.apps.values().map(|app| id_of(app).to_owned()).collect();
-    let change = AcceptedChange::of_many(&answer, deployed.group, ids, Vec::new());
+    let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids, Vec::new());
     let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
-    wait_and_print_urls(master, output, change, &wait, args.max_failures).await
+    let exit = wait_and_print_urls(master, output, change, &wait, args.max_failures).await?;
+    if exit == ExitCode::SUCCESS && !args.no_wait {
+        let is_unserved = |route: &RouteInfo| {
+            route.problem.is_some() && translation.apps.values().any(|app| id_of(app) == route.app)
+        };
+        ensure!(
+            !deployed.routes(master).await?.iter().any(is_unserved),
+            "the services run, but not all of their ports and domains are served"
+        );
+    }
+    Ok(exit)
 }
 
 fn place(project: &Project, service: &str) -> String {
@@ -167,7 +180,8 @@ async fn check(
 ) -> anyhow::Result<()> {
     // A dry run cannot remove an app, but it can take its ports and names away.
     let emptied = orphans.iter().map(|app| {
-        json!({"id": id_of(app), "instances": 0, "container": {"type": "DOCKER", "docker": {"image": image_of(app)}}})
+        json!({"id": id_of(app), "instances": 0, "portDefinitions": [],
+            "container": {"type": "DOCKER", "docker": {"image": image_of(app)}}})
     });
     let document = |apps: Vec<Value>| apps.into_iter().chain(emptied.clone()).collect::<Value>();
     let stored: BTreeSet<String> =

@@ -447,6 +447,11 @@ impl DeploymentStatus {
     /// Returns the result if the deployment goes on only when a person decides. With a `failures_max` of 0 this waits for a machine
     /// that has what the others lack: something may start one on demand.
     fn needed_decision(&self, failures_max: u32) -> Option<WaitResult> {
+        if let Some(wait) =
+            self.waits.iter().find(|wait| wait.kept_unhealthy == Some(true) && failures_max > 0)
+        {
+            return Some(WaitResult::Unhealthy { app: wait.app.clone() });
+        }
         let stops = |wait: &WaitInfo| match &*wait.cause {
             "infeasible" => failures_max > 0,
             cause => cause == "ports" || is_decision(wait),
@@ -650,6 +655,11 @@ pub enum WaitResult {
         /// Id of the app.
         app: String,
     },
+    /// A task has used up the retries of its health check, and `keepUnhealthy` keeps it.
+    Unhealthy {
+        /// Id of the app.
+        app: String,
+    },
     /// A new task has failed, and the masters restore the definitions before the change.
     Reverted,
     /// Canaries run beside the old tasks and wait for their promotion.
@@ -676,6 +686,7 @@ impl WaitResult {
             | Self::Exited { app }
             | Self::Stopped { app, .. }
             | Self::Blocked { app }
+            | Self::Unhealthy { app }
             | Self::Failing { app, .. } => Some(app),
             _ => None,
         }
@@ -746,6 +757,7 @@ fn result_word(end: &WaitResult) -> (&'static str, bool) {
         WaitResult::Exited { .. } => ("exited", false),
         WaitResult::Stopped { .. } => ("stopped", false),
         WaitResult::Blocked { .. } => ("blocked", false),
+        WaitResult::Unhealthy { .. } => ("unhealthy", false),
         WaitResult::Reverted => ("reverted", false),
         WaitResult::Canaries { .. } => ("canaries", true),
         WaitResult::Failing { .. } => ("failing", false),
@@ -783,8 +795,8 @@ impl DeploymentReport {
             WaitResult::Unchanged => {
                 let one = if self.change.apps.len() == 1 { app } else { "APP" };
                 format!(
-                    "the apps already have this definition, nothing to do. To start new tasks, for example from an \
-                     image that was built again: clusterctl restart {one}"
+                    "the apps already have this definition, nothing to do. To start new tasks, for example to pull \
+                     an image again: clusterctl restart {one}"
                 )
             }
             WaitResult::Detached => format!("deployment {id} is accepted; `clusterctl deployments` shows it"),
@@ -845,6 +857,9 @@ impl DeploymentReport {
                 "{app} asks for what no agent can give it, and goes on waiting. Deploy a corrected file, or roll back: \
                  clusterctl deployments --cancel {id}"
             ),
+            WaitResult::Unhealthy { app } => {
+                format!("{app} is unhealthy. The deployment continues if its health check passes after all")
+            }
             WaitResult::Reverted => format!(
                 "a new task failed, and the definitions before the change are restored. To see the failure: \
                  clusterctl status {app}; then fix it and deploy again"

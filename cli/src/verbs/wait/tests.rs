@@ -280,6 +280,7 @@ fn each_result_that_is_not_well_names_the_next_command() {
         WaitResult::Unstable { app: app() },
         WaitResult::Stopped { app: app(), reason: "r".to_owned() },
         WaitResult::Blocked { app: app() },
+        WaitResult::Unhealthy { app: app() },
         WaitResult::Reverted,
         WaitResult::Canaries { app: app() },
         WaitResult::Failing { app: app(), failures: 2, is_new: false },

@@ -158,6 +158,11 @@ impl StoragePlan<'_> {
     fn kept_directories(&self) -> BTreeSet<PathBuf> {
         let listed = self.root.get("x-persistent").texts();
         let listed: Vec<PathBuf> = listed.iter().map(|path| self.project.directory.join(path)).collect();
+        if listed.iter().any(|path| matches!((self.surroundings.local_path)(path), LocalPath::File(_))) {
+            self.root
+                .get("x-persistent")
+                .reject("takes only directories: move the file into one, and mount that");
+        }
         let is_kept = |mount: &ServiceMount<'_>, path: &PathBuf| match (self.surroundings.local_path)(path) {
             LocalPath::Absent => true,
             LocalPath::File(_) | LocalPath::Special => false,
@@ -205,13 +210,13 @@ impl StoragePlan<'_> {
         let outer = path.ancestors().find(|outer| self.kept.contains(*outer));
         let Some(outer) = outer.filter(|_| !matches!(found, LocalPath::File(_))) else {
             if !mount.is_read_only {
-                let way = if matches!(found, LocalPath::File(_)) {
-                    ""
-                } else {
-                    ", or list it in `x-persistent` to keep the changes"
+                let way = match found {
+                    LocalPath::File(_) => "mount a directory that contains it, and list that",
+                    _ => "list it",
                 };
                 setting.warn(format!(
-                    "gives each task its own copy of {shown}, whose changes are lost: add `:ro`{way}"
+                    "gives each task its own copy of {shown}, whose changes are lost. To keep and share them, {way} in \
+                     `x-persistent`; otherwise add `:ro`"
                 ));
             }
             return draft.push(
@@ -229,11 +234,14 @@ impl StoragePlan<'_> {
         if let Some(inner) = path.strip_prefix(outer).ok().filter(|_| path != outer) {
             volume["subPath"] = json!(inner);
         }
-        if (self.surroundings.local_path)(outer) == LocalPath::Directory {
+        let has_content = (self.surroundings.local_path)(outer) == LocalPath::Directory;
+        if has_content {
+            volume["source"] = json!(outer);
+        }
+        if !mount.is_read_only && (has_content || found == LocalPath::EmptyDirectory) {
             setting.warn(format!(
                 "copies {shown} into a new volume once, and ignores later local changes; `:ro` ships them"
             ));
-            volume["source"] = json!(outer);
         }
         self.add_volume(draft, mount, volume, is_sharer);
     }

@@ -147,6 +147,13 @@ fn existing_paths_are_shipped_and_data_becomes_volumes() {
 }
 
 #[test]
+fn a_single_file_cannot_be_listed_as_persistent() {
+    let text = "x-persistent: [./app.conf]\nservices: {web: {image: x, volumes: ['./app.conf:/a']}}\n";
+    let error = in_cluster(text, true, &[]).unwrap_err().to_string();
+    assert!(error.contains("x-persistent takes only directories"), "{error}");
+}
+
+#[test]
 fn a_volume_with_an_selinux_label_causes_only_a_warning() {
     let translation =
         translated("services: {web: {image: x, volumes: ['data:/d:Z']}}\nvolumes: {data: {}}\n");

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use routes::{IngressReport, ListenerKind};
+use routes::{IngressProblem, IngressReport, ListenAddress, ListenerKind};
 use serde::{Deserialize, Serialize};
 use spec::ids::AgentId;
+use spec::routing::RouteAddress;
 
 /// The connected agents that run an ingress.
 pub type IngressSummaries = BTreeMap<AgentId, IngressSummary>;
@@ -22,12 +23,29 @@ pub struct IngressSummary {
     pub is_on_demand: bool,
     /// What it cannot do. These are texts, so that a master of another release can read them.
     pub problems: Vec<String>,
+    /// The sockets on which it cannot listen.
+    pub unbound: Vec<ListenAddress>,
+}
+
+impl IngressSummary {
+    /// Whether it cannot listen on the port of a route.
+    pub fn lacks_port_of(&self, route: &RouteAddress) -> bool {
+        self.unbound.iter().any(|it| {
+            Some(it.address.port()) == route.port()
+                && (it.kind == ListenerKind::Udp) == matches!(route, RouteAddress::Udp(_))
+        })
+    }
 }
 
 impl From<&IngressReport> for IngressSummary {
     fn from(report: &IngressReport) -> Self {
         let address = |kind| report.listeners.iter().find(|it| it.kind == kind).map(|it| it.address);
+        let unbound = report.problems.iter().filter_map(|problem| match problem {
+            IngressProblem::Listen { listener, .. } => Some(*listener),
+            _ => None,
+        });
         Self {
+            unbound: unbound.collect(),
             http: address(ListenerKind::Http),
             https: address(ListenerKind::Https),
             is_on_demand: report.is_on_demand,

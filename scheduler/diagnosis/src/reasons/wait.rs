@@ -115,7 +115,13 @@ pub enum WaitReason {
     NoHealthResult(u32),
     /// The CLI of 0.3.0 tests the beginning of this text.
     #[error("the task is not healthy: {cause}{}{}", refused_text(*.fault, *.names_port), grace_text(*.grace))]
-    Unhealthy { cause: String, fault: Option<CheckFault>, names_port: bool, grace: Option<(u64, u32)> },
+    Unhealthy {
+        cause: String,
+        fault: Option<CheckFault>,
+        names_port: bool,
+        grace: Option<(u64, u32)>,
+        is_kept: bool,
+    },
     #[error("the task is not ready{}", after(": its readiness check got status ", .status))]
     NotReady { status: Option<u16> },
     #[error("the new task has to stay healthy and ready for {0} s before the deployment continues")]
@@ -181,6 +187,14 @@ impl WaitReason {
         match self {
             Self::WithAgent(reason, _) => reason.is_failed_check(),
             reason => matches!(reason, Self::Unhealthy { .. }),
+        }
+    }
+
+    /// Whether a task has failed its check often enough to be replaced, and stays only because of `keepUnhealthy`.
+    pub fn is_kept_unhealthy(&self) -> bool {
+        match self {
+            Self::WithAgent(reason, _) => reason.is_kept_unhealthy(),
+            reason => matches!(reason, Self::Unhealthy { is_kept: true, .. }),
         }
     }
 

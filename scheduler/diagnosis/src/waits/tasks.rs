@@ -244,6 +244,8 @@ fn health_reason(task: &Task) -> WaitReason {
         fault: agent_text::check_fault(&cause),
         cause,
         names_port: check.is_some_and(|check| check.port.is_some()),
+        is_kept: task.stays_unhealthy()
+            && check.is_some_and(|it| it.ends_task_after(result.consecutive_failures)),
         grace: uncounted
             .and_then(|check| Some((check.failing_task_ends_after_seconds()?, check.grace_period_seconds))),
     }

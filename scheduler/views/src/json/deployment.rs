@@ -59,6 +59,7 @@ pub(super) fn wait_info(wait: Wait, standings: &Standings) -> WaitInfo {
         advice: advice.map(|advice| advice.to_string()),
         agent_problem: reason.agent_problem().map(ToString::to_string),
         check_failed: (cause == WaitCause::Health).then(|| reason.is_failed_check()),
+        kept_unhealthy: reason.is_kept_unhealthy().then_some(true),
         app: app.to_string(),
         cause: cause_name(cause).into(),
         count,

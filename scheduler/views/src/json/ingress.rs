@@ -115,10 +115,18 @@ fn route_infos(
                 expires_at: status.expires_at,
                 problem: certificate_reason(&status).map(|reason| reason.to_string()),
             }),
-            problem: status.warning(),
+            problem: status.warning().or_else(|| unbound_port(state, measured, &route.address)),
         }
     };
     routes.iter().map(info).collect()
+}
+
+/// Says so if no machine can listen on the port of a route.
+fn unbound_port(state: &State, measured: &MeasuredAgents, address: &RouteAddress) -> Option<String> {
+    let mut all = ingresses(state, measured).peekable();
+    (all.peek().is_some() && all.all(|(_, ingress)| ingress.lacks_port_of(address))).then(|| {
+        format!("the route {address} is not served: no machine can listen on its port. Stop the program that has it, or choose another")
+    })
 }
 
 /// Returns a URL that works in a browser as it is, so a host with a certificate of the local CA gets plain HTTP if it can.
