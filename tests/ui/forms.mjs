@@ -32,11 +32,11 @@ export const deployByForm = checked(async (page) => {
   await page.getByLabel('Port').fill('80');
   await page.getByLabel('Variables').fill('no value');
   await plan('Write NAME=value');
-  await page.getByLabel('Variables').fill(`# A comment\nGREETING=a=${HOSTILE}\n`);
+  await page.getByLabel('Variables').fill(`# A comment\nGREETING="a=${HOSTILE}"\n`);
   await plan('/form/site is new');
   await checkBothThemes(page);
   await assert.rejects(rest('GET', '/v2/apps/form/site'), /404/);
-  await page.getByRole('link', { name: 'continue in JSON' }).click();
+  await page.getByRole('link', { name: 'JSON or YAML' }).click();
   await plan('/form/site is new');
   const { container } = JSON.parse(await page.locator('#document').inputValue());
   assert.deepEqual(container, { docker: { image: 'nginx:1.27' }, portMappings: [{ containerPort: 80, hostPort: 0 }] });
@@ -45,7 +45,7 @@ export const deployByForm = checked(async (page) => {
   await page.getByRole('link', { name: 'Form', exact: true }).click();
   await plan('/form/site is new');
   await page.getByLabel('Image').fill('');
-  await page.getByLabel('Command').fill('exec sleep 1000');
+  await page.getByLabel('Command').fill('exec python3 -m http.server $PORT');
   await page.getByLabel('Instances').fill('2');
   await plan('new tasks: 2');
   await page.getByRole('button', { name: /^Deploy/ }).click();
@@ -54,6 +54,7 @@ export const deployByForm = checked(async (page) => {
   await page.locator('main > header').getByRole('link', { name: 'form.localhost' }).waitFor();
   const { app: deployed } = await rest('GET', '/v2/apps/form/site');
   assert.deepEqual([deployed.env, deployed.container, deployed.mem], [{ GREETING: `a=${HOSTILE}` }, undefined, 128]);
+  assert.equal(deployed.healthChecks[0].protocol, 'MESOS_TCP');
   await fill(page, 'Remove');
   await checkBothThemes(page);
   await rest('DELETE', '/v2/groups/form?force=true');

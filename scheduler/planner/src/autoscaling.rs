@@ -51,7 +51,7 @@ pub enum ScaleHold {
     #[error("the app is suspended")]
     Suspended,
     /// A deployment changes it.
-    #[error("a deployment is in progress, or was cancelled and has left old tasks")]
+    #[error("a deployment is in progress, is stopped, or was cancelled and has left old tasks")]
     Deployment,
     /// Some tasks are not measured.
     #[error("only {measured} of {wanted} tasks serve and are measured")]

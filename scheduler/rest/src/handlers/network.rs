@@ -126,7 +126,7 @@ fn pair_problems<'a>(
                  the interfaces"
             ),
             _ => format!(
-                "{hosts} do not reach each other: allow UDP port {port} between {} and {}, in both directions",
+                "{hosts} do not reach each other. If both are up, allow UDP port {port} between {} and {}, in both directions",
                 one.ip, other.ip
             ),
         })

@@ -38,16 +38,27 @@ pub(crate) fn expected_version(
     state: &State,
     path: &str,
 ) -> ApiResult<Option<(String, Timestamp)>> {
-    if !check_if_match(request, path, || entity_tag(state, path))? {
+    if !check_if_match(request, path, || {
+        entity_tag(state, path).into_iter().chain(tags_before_autoscaling(state, path)).collect()
+    })? {
         return Ok(None);
     }
     Ok(state.version_of(path).map(|version| (path.to_owned(), version)))
 }
 
+/// Returns the tags of the versions of an app that only the autoscaler has changed since. No document takes its decisions back.
+fn tags_before_autoscaling(state: &State, path: &str) -> Vec<String> {
+    let Some(entry) = state.app_by_path(path) else { return Vec::new() };
+    let mut version = entry.app.version;
+    let decisions = entry.scale_decisions.iter().rev();
+    let in_a_row = decisions.take_while(|it| std::mem::replace(&mut version, it.replaces) == it.version);
+    in_a_row.map(|decision| format!("\"{}\"", decision.replaces)).collect()
+}
+
 /// Returns the definition that the job must still have when a change is applied, like [`expected_version`].
 pub(crate) fn expected_job(request: &ApiRequest, state: &State, id: &JobId) -> ApiResult<Option<Arc<Job>>> {
     let job = state.job(id).map(|entry| entry.job.clone());
-    let is_expected = check_if_match(request, id.as_str(), || job.as_deref().map(job_tag))?;
+    let is_expected = check_if_match(request, id.as_str(), || Vec::from_iter(job.as_deref().map(job_tag)))?;
     Ok(job.filter(|_| is_expected))
 }
 
@@ -76,11 +87,11 @@ pub(crate) fn creates_only(request: &ApiRequest) -> bool {
     request.headers.get_all(header::IF_NONE_MATCH).iter().any(|value| value == "*")
 }
 
-/// Returns whether the request has `If-Match`. Fails if the header does not name the current tag of what it changes.
+/// Returns whether the request has `If-Match`. Fails if the header does not name a current tag of what it changes.
 fn check_if_match(
     request: &ApiRequest,
     name: &str,
-    current: impl FnOnce() -> Option<String>,
+    current: impl FnOnce() -> Vec<String>,
 ) -> ApiResult<bool> {
     if !request.headers.contains_key(header::IF_MATCH) {
         return Ok(false);
@@ -88,6 +99,6 @@ fn check_if_match(
     let current = current();
     let given = request.headers.get_all(header::IF_MATCH).iter().filter_map(|value| value.to_str().ok());
     let mut given = given.flat_map(|value| value.split(',')).map(str::trim);
-    let is_current = given.any(|tag| current.as_deref().is_some_and(|current| tag == "*" || tag == current));
+    let is_current = given.any(|tag| current.iter().any(|current| tag == "*" || tag == current));
     if is_current { Ok(true) } else { Err(GroupRefusal::Modified(name.to_owned()).into()) }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::http::Request;
 use diagnosis::measured::load::{IngressReports, LoadMeter, LoadSources};
 use diagnosis::measured::usage::{UsageReport, UsageUpdate};
 use planner::autoscaling::{ScaleFinding, ScaleHold};
@@ -56,6 +57,21 @@ async fn documents_and_rollbacks_keep_the_count_and_people_scale_within_the_boun
         master.put(path, document.clone()).await.expect(status);
         assert_eq!(instances(&master), expected, "{document}");
         master.settle().await;
+    }
+}
+
+#[tokio::test]
+async fn decisions_of_the_autoscaler_alone_fail_no_conditional_change() {
+    let master = TestMaster::new(1).await;
+    master.app("/web", web("one")).await;
+    let read = master.get("/v2/apps/web").await.header("etag").to_owned();
+    for (cmd, status) in [("two", 200), ("three", 412)] {
+        for to in [5, 3] {
+            master.settle().await;
+            autoscale(&master, to).await;
+        }
+        let request = Request::put("/v2/apps/web").header("if-match", &read);
+        master.send(request.body(web(cmd).to_string().into()).unwrap()).await.expect(status);
     }
 }
 

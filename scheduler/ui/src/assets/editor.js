@@ -68,7 +68,7 @@ function replacement(text) {
 const OF_DOCKER = [
   [
     /(^|[{,])\s*"?services"?\s*:/m,
-    'This is a document of Docker Compose. /docs/from-compose shows how its parts are written here.',
+    'This is a document of Docker Compose. Deploy it with "clusterctl compose up": see /docs/from-compose.',
   ],
   [/^\s*(\$ )?(sudo )?docker /, 'This is a command for Docker. /docs/apps#a-container shows how a container is written here.'],
 ];
@@ -239,9 +239,12 @@ function checkDocument(form) {
     notice.querySelector('button').before(field);
   }
 
-  form.querySelector('[data-continue]')?.addEventListener('click', ({ target: { pathname, search } }) => {
-    keepInTab(`gantry-draft ${pathname}${search}`, { typed: text.value, dataset: {}, isOfForm: true });
-  });
+  const onward = form.querySelector('[data-continue]');
+  const carryOver = () => keepInTab(`gantry-draft ${onward.pathname}${onward.search}`, { typed: text.value, dataset: {}, isOfForm: true });
+  onward?.addEventListener('click', carryOver);
+  // The tab of the document shows an example as long as the form names nothing to run.
+  const tab = [...document.querySelectorAll('nav.tabs a')].find(({ href }) => href === onward?.href);
+  tab?.addEventListener('click', () => form.elements.image.validity.valid && carryOver());
   form.addEventListener('input', () => {
     const pasted = text.value.match(SHELL_COMMAND);
     if (pasted) text.value = pasted[2];

@@ -12,7 +12,9 @@
     const written = lines.filter((line) => line !== '' && !line.startsWith('#'));
     const wrong = written.find((line) => !/^[^=\s]+=/.test(line));
     field('variables').setCustomValidity(wrong ? `Write NAME=value in place of "${wrong.slice(0, 40)}".` : '');
-    return written.map((line) => [line.slice(0, line.indexOf('=')), line.slice(line.indexOf('=') + 1)]);
+    // Lines from a `.env` file may have quotes around their values.
+    const unquoted = (value) => value.match(/^(["'])(.*)\1\s*$/)?.[2] ?? value;
+    return written.map((line) => [line.slice(0, line.indexOf('=')), unquoted(line.slice(line.indexOf('=') + 1))]);
   };
 
   /** Writes the document. Fields that are empty leave no trace in it. */
@@ -31,6 +33,8 @@
       container: image ? { docker: { image }, portMappings } : undefined,
       networks: image ? [{ mode: 'container/bridge' }] : undefined,
       routes: domain ? [{ host: domain }] : undefined,
+      // Without a check, a program on the wrong port would look well.
+      healthChecks: domain ? [{ protocol: 'MESOS_TCP', delaySeconds: 1, intervalSeconds: 5 }] : undefined,
       env: env.length > 0 ? Object.fromEntries(env) : undefined,
       cpus,
       mem,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::UsageInfo;
-use diagnosis::app_address::{address_notes, address_of, assumed_port, shared_names};
+use diagnosis::app_address::{address_notes, address_of, assumed_port, network_notes, shared_names};
 use diagnosis::problems::repeated_failure;
 use diagnosis::reasons::Advice;
 use diagnosis::waits::{
@@ -108,11 +108,14 @@ fn overview(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
             }
         }
         (super::routes::of_app(context, id))
-        @if let Some((address, record)) = address_of(context.whole, &entry.app, context.options.zone) {
-            @let port = assumed_port(context.state, &entry.app);
+        @let in_dns = address_of(context.whole, &entry.app, context.options.zone).map(|(address, record)| {
+            address_notes(&address, record.as_deref(), assumed_port(context.state, &entry.app).as_deref())
+        });
+        @let notes = [network_notes(context.whole, &entry.app), in_dns.unwrap_or_default()].concat();
+        @if !notes.is_empty() {
             section data-key="address" aria-labelledby="address" {
                 h2 #address { "Address in the cluster" }
-                p { (sentence(&address_notes(&address, record.as_deref(), port.as_deref()).join(" "))) }
+                p { (sentence(&notes.join(" "))) }
             }
         }
     }

@@ -200,7 +200,7 @@ fn short_form(id: &str, editor_url: &str) -> Markup {
             label.third { "Instances" input type="number" name="instances" min="0" value="1" required; }
         }
         p.quiet {
-            "Without an image the command runs as a process, and finds its port in " code { "$PORT" } ". For health checks, "
+            "Without an image the command runs as a process, and finds its port in " code { "$PORT" } ". For HTTP health checks, "
             "volumes and secrets, " a href=(editor_url) data-continue { "continue in JSON" } "."
         }
     }
