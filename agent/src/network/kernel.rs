@@ -91,7 +91,7 @@ impl KernelNetwork {
             Some(InstalledNetwork { table: table.clone(), rules, rule_count, state: state.clone() });
         if checks_all {
             // Only now that our rules keep strangers out.
-            links::pass_iptables(table.settings.pool, true)?;
+            links::pass_iptables(table.settings, true)?;
         }
         Ok(state)
     }
@@ -117,7 +117,7 @@ impl KernelNetwork {
         if links::find_program("nft").is_none() || links::find_program("ip").is_none() {
             return Ok(());
         }
-        links::pass_iptables(settings.pool, false)?;
+        links::pass_iptables(settings, false)?;
         links::remove_bridge()?;
         links::run("nft", &["-f", "-"], rules::DELETION).map(drop)
     }

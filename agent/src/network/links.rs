@@ -147,8 +147,8 @@ pub(super) fn remove_bridge() -> io::Result<()> {
 }
 
 /// Has iptables accept the connections from and to the pool, or with `is_wanted` false no longer. What one table accepts another
-/// may still drop, as Docker's policy for `FORWARD` does. Our own table has judged these connections already.
-pub(super) fn pass_iptables(pool: Ipv4Net, is_wanted: bool) -> io::Result<()> {
+/// may still drop, as Docker's policy for `FORWARD` and ufw's for `INPUT` do. Our own table has judged these connections already.
+pub(super) fn pass_iptables(settings: NetworkSettings, is_wanted: bool) -> io::Result<()> {
     if find_program("iptables").is_none() {
         return Ok(());
     }
@@ -156,16 +156,24 @@ pub(super) fn pass_iptables(pool: Ipv4Net, is_wanted: bool) -> io::Result<()> {
     let has = |line: &str| listed.lines().any(|it| it == line);
     // Docker puts its own rules first in `FORWARD` whenever it starts.
     let first = if has("-A FORWARD -j DOCKER-USER") { "DOCKER-USER" } else { "FORWARD" };
-    for chain in ["DOCKER-USER", "FORWARD"] {
-        for end in ["--ctorigsrc", "--ctorigdst"] {
-            let rule = format!("{chain} -m conntrack {end} {pool} -j ACCEPT");
-            let verb = match (has(&format!("-A {rule}")), is_wanted && chain == first) {
-                (false, true) => "-I",
-                (true, false) => "-D",
-                _ => continue,
-            };
-            run("iptables", &["-w", "5", verb].into_iter().chain(rule.split(' ')).collect::<Vec<_>>(), "")?;
-        }
+    let forwarded = ["DOCKER-USER", "FORWARD"].into_iter().flat_map(|chain| {
+        ["--ctorigsrc", "--ctorigdst"]
+            .map(|end| (format!("{chain} -m conntrack {end} {}", settings.pool), chain == first))
+    });
+    // The machine itself has the agent's resolver, and may have the task behind a service address.
+    let incoming = [
+        format!("INPUT -i {BRIDGE} -p udp -m udp --dport 53"),
+        format!("INPUT -i {BRIDGE} -p tcp -m tcp --dport 53"),
+        format!("INPUT -m conntrack --ctorigdst {}", settings.services()),
+    ];
+    for (rule, is_needed) in forwarded.chain(incoming.map(|rule| (rule, true))) {
+        let rule = rule + " -j ACCEPT";
+        let verb = match (has(&format!("-A {rule}")), is_wanted && is_needed) {
+            (false, true) => "-I",
+            (true, false) => "-D",
+            _ => continue,
+        };
+        run("iptables", &["-w", "5", verb].into_iter().chain(rule.split(' ')).collect::<Vec<_>>(), "")?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ pub enum NetworkVerb {
 Example:
   clusterctl network enable
 
-The machines must reach each other on the UDP port; `clusterctl network check` tests that.")]
+The machines must reach each other on the UDP port. If they do not, the command fails, but the network stays enabled.")]
     Enable {
         /// The range of all addresses, which no machine may have a route to. [default: 10.208.0.0/12, or else 198.18.0.0/15]
         #[arg(long, value_name = "CIDR")]

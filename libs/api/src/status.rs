@@ -109,7 +109,7 @@ described_objects! {
         /// Since when it serves nothing because its tasks fail, also while some run for a moment.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub down_since: Option<Timestamp>,
-        /// How other tasks reach it, in one or two sentences. Parts between backticks are code or pages of the documentation.
+        /// How other tasks reach it, in a few sentences. Parts between backticks are code or pages of the documentation.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub address_notes: Vec<String>,
         /// Where other tasks reach it: its name, or the one below `app.mesos` while another app has the same, and the port if

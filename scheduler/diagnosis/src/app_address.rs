@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use spec::app::{App, HostPort, Protocol};
+use spec::cluster_network::{SERVICE_DOMAIN, top_level_group};
 use spec::dns::names::MARATHON;
 use spec::dns::{self, ZonePort};
 use spec::ids::{AppId, GroupId};
 use spec::task_ports::task_ports;
-use state::{Condition, State, Task};
+use state::{AddressName, Condition, State, Task};
 
 /// Returns the tasks to which the name of an app leads: those that run or, if there is none, those that may run on lost agents.
 fn named_tasks<'s>(state: &'s State, app: &App) -> impl Iterator<Item = &'s Arc<Task>> {
@@ -83,6 +84,21 @@ pub fn address_notes(address: &str, srv_record: Option<&str>, assumed_port: Opti
         format!("Ports change: see `{record}` (SRV) and `/docs/service-discovery#which-port`.")
     });
     std::iter::once(reached).chain(changes).collect()
+}
+
+/// Says how other tasks reach an app on the cluster network and at its service addresses, like [`address_notes`].
+pub fn network_notes(state: &State, app: &App) -> Vec<String> {
+    let has =
+        |name: AddressName| state.network.as_ref().is_some_and(|it| it.address_for(&app.id, &name).is_some());
+    let short = has(AddressName::App(app.id.clone())).then(|| {
+        let (group, names) = (top_level_group(&app.id), app.short_names().join("`, `"));
+        format!("On the cluster network, containers of {group} reach it at `{names}`, on any port.")
+    });
+    let services =
+        app.service_labels().into_iter().filter(|label| has(AddressName::Service(label.name.clone())));
+    let services =
+        services.map(|it| format!("It has the service address `{}.{SERVICE_DOMAIN}:{}`.", it.name, it.port));
+    short.into_iter().chain(services).collect()
 }
 
 /// Returns the name of an app below `app.<domain>`, which no other app has. `None` if that of its SRV records would be too long.

@@ -36,12 +36,14 @@ fn groups_reach_only_their_own_containers_through_tunnels_that_repair_themselves
         let mut cluster = SeparateMachines::new(scratch)?;
         for (index, name) in MACHINES.iter().enumerate() {
             shell(&cluster, index, "ip link set eth0 mtu 1400; iptables -P FORWARD DROP")?;
+            shell(&cluster, index, "iptables -A INPUT -i gantry0 -m conntrack --ctstate NEW -j DROP")?;
             output(Command::new("ip").args(["link", "set", &format!("to-{name}"), "mtu", "1400"]))?;
         }
         start(&mut cluster)?;
         let refusal = cluster.run(&["network", "enable", "--pool", "10.96.0.0/12"]).unwrap_err().to_string();
         assert!(refusal.contains("overlaps the route to 10.99.0.0/24"), "{refusal}");
-        assert_eq!(cluster.run(&["network", "enable"])?.matches(" ready").count(), 3);
+        let enabled = cluster.run(&["network", "enable"])?;
+        assert!(enabled.matches(" ready").count() == 3 && enabled.contains("all 3 machines"), "{enabled}");
 
         let mut checked = on("m2", server("/shop/db"));
         checked["healthChecks"] = json!([{"protocol": "MESOS_TCP", "port": 5432, "intervalSeconds": 1}]);
@@ -88,6 +90,7 @@ fn groups_reach_only_their_own_containers_through_tunnels_that_repair_themselves
         cluster.machines[0].restart_engine()?;
         wait_until("a container after Docker's restart", || ask(&cluster, "/shop/web", "db:5432"))?;
 
+        assert!(cluster.run(&["status", "/shop/db"])?.contains("containers of /shop reach it at `db`"));
         assert!(cluster.run(&["network", "check"])?.contains("all 3 machines"));
         shell(&cluster, 2, "iptables -I INPUT -s 10.99.0.10 -p udp --dport 51830 -j DROP")?;
         let blocked = cluster.run(&["network", "check"]).unwrap_err().to_string();

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::args::{GREEN, NetworkVerb, Output, RED, YELLOW};
 use crate::output::table::{paint, table, text};
+use crate::output::terminal;
 use crate::verbs::listing::{Listing, parse};
 
 const PATH: &str = "/v1/network";
@@ -26,9 +27,23 @@ pub async fn run(master: &MasterClient, output: Output, verb: NetworkVerb) -> an
         NetworkVerb::Enable { pool, port } => {
             let change = json!(NetworkChange { pool, port });
             let _: Value = master.call(Method::POST, &format!("{PATH}/enable"), Some(&change)).await?;
-            after_setup(master).await?
+            let status = after_setup(master).await?;
+            let is_testable =
+                parse::<NetworkStatus>(&status)?.machines.iter().filter(|it| it.ready).count() > 1;
+            Listing::of(output, status, status_lines)?.print()?;
+            return if is_testable && output == Output::Table { check(master, output).await } else { Ok(()) };
         }
-        NetworkVerb::Disable => master.call(Method::POST, &format!("{PATH}/disable"), None).await?,
+        NetworkVerb::Disable => {
+            let status = master.call(Method::POST, &format!("{PATH}/disable"), None).await?;
+            for it in parse::<NetworkStatus>(&before)?.addresses {
+                terminal::print_error(&format!(
+                    "{}: {} no longer has an address",
+                    paint(YELLOW, "warning"),
+                    it.name
+                ));
+            }
+            status
+        }
         NetworkVerb::Check => return check(master, output).await,
     };
     Listing::of(output, status, status_lines)?.print()

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::cluster_network::{SERVICE_DOMAIN, SERVICE_LABEL_PREFIX, ServiceLabel};
+use super::cluster_network::{ALIASES_LABEL, SERVICE_DOMAIN, SERVICE_LABEL_PREFIX, ServiceLabel};
 use crate::validation::violation::{Violation, shortened};
 
 /// Number of warnings for one definition.
@@ -53,7 +53,8 @@ struct VisitedKey<'v> {
 
 fn visit<'v>(value: &'v Value, path: &mut Vec<VisitedKey<'v>>, found: &mut Vec<Violation>) {
     let key = |back: usize| path.iter().nth_back(back).map_or("", |step| step.key);
-    if let Some(message) = warning(key(1), key(0), value)
+    let misplaced = (path.len() == 2 && key(1) == "labels").then(|| misplaced_label(key(0))).flatten();
+    if let Some(message) = misplaced.or_else(|| warning(key(1), key(0), value))
         && found.len() < WARNINGS_MAX
         && found.iter().all(|known| known.message != message)
     {
@@ -77,6 +78,16 @@ fn visit<'v>(value: &'v Value, path: &mut Vec<VisitedKey<'v>>, found: &mut Vec<V
             visit(element, path, found);
             path.pop();
         }
+    }
+}
+
+/// Returns the warning for a label of the app itself that belongs to one of its parts.
+fn misplaced_label(key: &str) -> Option<&'static str> {
+    match key {
+        ALIASES_LABEL => Some("has no effect here: put it in the \"labels\" of the entry in \"networks\""),
+        _ => key
+            .starts_with(SERVICE_LABEL_PREFIX)
+            .then_some("has no effect here: put it in the \"labels\" of a port"),
     }
 }
 
@@ -124,7 +135,7 @@ fn warning(parent: &str, key: &str, value: &Value) -> Option<&'static str> {
             "cannot be fetched, so no task will start: use https://, http:// or a path on the agent"
         }
         ("labels", _) if key.starts_with(SERVICE_LABEL_PREFIX) && ServiceLabel::parse(text).is_none() => {
-            "has no effect: a service address needs a name and a port, such as /db:5432"
+            "has no effect: a service address needs a name and a port, such as /db:5432. An IP address is not a name"
         }
         _ => {
             let rest = || text.split(SERVICE_DOMAIN);
@@ -163,6 +174,7 @@ mod tests {
                 "/labels/edgelb.expose",
                 "load balancer",
             ),
+            (json!({"labels": {"VIP_0": "/db:1"}}), "/labels/VIP_0", "of a port"),
             (json!({"env": {"DB": autoip}}), "/env/DB", "does not resolve"),
             (json!({"run": {"args": ["-h", autoip]}}), "/run/args/1", "does not resolve"),
             (json!({"cmd": "serve zk://master.mesos:2181/x"}), "/cmd", "ZooKeeper"),

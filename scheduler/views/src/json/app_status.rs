@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{AppStatus, FailureInfo, RunningDeployment, TaskStatus, UsageInfo, VersionStatus, VolumesStatus};
-use diagnosis::app_address::{address_notes, address_of, assumed_port, shared_names};
+use diagnosis::app_address::{address_notes, address_of, assumed_port, network_notes, shared_names};
 use diagnosis::waits::{
     app_waits, awaits_silent_agent, input_warnings, present_cause_first, task_reason, with_machine_problem,
 };
@@ -88,7 +88,7 @@ pub fn app_status(
         finished: finished.map(|it| api::FinishedInstances { succeeded: it.succeeded, failed: it.failed }),
         tasks_healthy: (!app.health_checks.is_empty()).then_some(healthy),
         down_since: state.down_since(entry, now),
-        address_notes: notes.unwrap_or_default(),
+        address_notes: [network_notes(whole, app), notes.unwrap_or_default()].concat(),
         assumed_port: port,
         address,
         srv_record,
