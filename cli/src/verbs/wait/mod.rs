@@ -857,9 +857,10 @@ impl DeploymentReport {
                 "{app} asks for what no agent can give it, and goes on waiting. Deploy a corrected file, or roll back: \
                  clusterctl deployments --cancel {id}"
             ),
-            WaitResult::Unhealthy { app } => {
-                format!("{app} is unhealthy. The deployment continues if its health check passes after all")
-            }
+            WaitResult::Unhealthy { app } => format!(
+                "{app} is unhealthy. The deployment continues if its health check passes after all. Deploy a corrected \
+                 file, or roll back: clusterctl deployments --cancel {id}"
+            ),
             WaitResult::Reverted => format!(
                 "a new task failed, and the definitions before the change are restored. To see the failure: \
                  clusterctl status {app}; then fix it and deploy again"
