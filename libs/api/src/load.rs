@@ -11,15 +11,15 @@ described_objects! {
         pub app: String,
         /// Seconds since 1970, ascending.
         pub times: Vec<u64>,
-        /// Tasks that were measured.
+        /// Number of measured tasks.
         pub tasks: Vec<Option<u32>>,
-        /// Cores that they used together.
+        /// Total CPU use of those tasks, in cores.
         pub cpus: Vec<Option<f64>>,
-        /// Cores that they had reserved.
+        /// Their total CPU reservation, in cores.
         pub cpus_reserved: Vec<Option<f64>>,
-        /// MiB that they used together.
+        /// Their total memory use, in MiB.
         pub mem: Vec<Option<f64>>,
-        /// MiB that they had reserved.
+        /// Their total memory reservation, in MiB.
         pub mem_reserved: Vec<Option<f64>>,
         /// Requests a second through all ingresses.
         pub requests: Vec<Option<f64>>,

@@ -36,8 +36,8 @@ fn groups_reach_only_their_own_containers_through_tunnels_that_repair_themselves
         let mut cluster = SeparateMachines::new(scratch)?;
         for (index, name) in MACHINES.iter().enumerate() {
             shell(&cluster, index, "ip link set eth0 mtu 1400; iptables -P FORWARD DROP")?;
-            // As ufw does. The rule must not name the bridge, or it would count as something that the agent has left.
-            shell(&cluster, index, "iptables -A INPUT -i gan+ -m conntrack --ctstate NEW -j DROP")?;
+            // Like ufw, it lets pings in. With the full name of an interface it would count as something that the agent has left.
+            shell(&cluster, index, "iptables -A INPUT -i gan+ ! -p icmp -m conntrack --ctstate NEW -j DROP")?;
             output(Command::new("ip").args(["link", "set", &format!("to-{name}"), "mtu", "1400"]))?;
         }
         start(&mut cluster)?;
