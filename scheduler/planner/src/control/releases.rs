@@ -147,7 +147,7 @@ pub(super) fn keep_tasks(view: &AppView<'_>, app: &App, deployment: &Deployment,
 /// Starts canaries beside the old tasks, and moves tasks to other agents if they have to. Canaries are promoted when all
 /// of them have served for `canarySeconds`, if the app has that.
 pub(super) fn run_canaries(view: &AppView<'_>, app: &App, actions: &mut AppActions) {
-    if end_superseded_canaries(view, actions) {
+    if end_superseded_canaries(view, actions) || end_surplus_canaries(view, app, actions) {
         return;
     }
     let promotion = promotion_time(view, app);
@@ -161,8 +161,25 @@ pub(super) fn run_canaries(view: &AppView<'_>, app: &App, actions: &mut AppActio
     end_surplus_old(view, app, kept.unwrap_or(app.instances), actions);
     actions.to_place = view.max_placements();
     if let Some(entry) = view.entry {
+        // A surplus canary takes room until it has ended.
+        let is_surplus = |task: &Task| task.goal == Goal::Decommissioned && !task.is_outdated(app);
+        if view.unsettled.iter().any(|task| is_surplus(task) && task.condition == Condition::Killing) {
+            let room = max_capacity(app).saturating_sub(entry.task_summary.total);
+            actions.to_place = actions.to_place.min(room);
+        }
         migrate::end_migrating(view, &view.state.effective_definition(entry), actions);
     }
+}
+
+/// Stops canaries beyond the wanted number, and returns whether there were any: some may have come back with their agent after
+/// they were replaced.
+fn end_surplus_canaries(view: &AppView<'_>, app: &App, actions: &mut AppActions) -> bool {
+    let is_canary =
+        |task: &Task| !task.is_outdated(app) && task.watched_since.is_some() && migrate::stays_on_agent(task);
+    let count = view.unsettled.iter().filter(|task| is_canary(task)).count();
+    let surplus = count.saturating_sub(canary_count(app) as usize);
+    kill_selection::end_surplus(view, app, is_canary, &[], surplus, actions);
+    surplus > 0
 }
 
 /// Returns the time at which the canaries are promoted if all go on serving; `None` if one does not serve, or

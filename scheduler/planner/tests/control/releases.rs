@@ -482,6 +482,24 @@ fn canaries_run_beside_the_old_tasks_until_they_are_promoted() {
 }
 
 #[test]
+fn a_canary_that_returns_with_its_machine_does_not_stay_beside_its_replacement() {
+    let (mut cluster, id) = settled(json!({}));
+    let unreachable = json!({"inactiveAfterSeconds": 20, "expungeAfterSeconds": 600});
+    let unreachable_strategy = web(json!({"unreachableStrategy": unreachable})).unreachable_strategy;
+    cluster.deploy(vec![App { unreachable_strategy, ..release("v2", json!({"canary": 1})) }]);
+    cluster.run(MINUTE);
+    let is_canary = |task: &&Arc<Task>| task.app.cmd.as_deref() == Some("v2");
+    let canaries = |cluster: &TestCluster| cluster.state.tasks_of(&id).filter(is_canary).count();
+    let machine = cluster.state.tasks_of(&id).find(is_canary).unwrap().agent.clone();
+    cluster.lose(&machine);
+    cluster.run(MINUTE);
+    assert_eq!(canaries(&cluster), 2, "the lost one and its replacement");
+    cluster.bring_back(&machine);
+    cluster.run(MINUTE);
+    assert_eq!((canaries(&cluster), cluster.count(&id)), (1, (5, 5)));
+}
+
+#[test]
 fn a_superseded_canary_stops_whatever_its_age_and_the_kill_selection() {
     let cases =
         [1, 3].into_iter().flat_map(|instances| ["YOUNGEST_FIRST", "OLDEST_FIRST"].map(|it| (instances, it)));
