@@ -30,6 +30,9 @@ export const deployByForm = checked(async (page) => {
   await page.getByLabel('Domain').fill('form.localhost');
   await plan('Say which port');
   await page.getByLabel('Port').fill('80');
+  await page.getByLabel('Domain').fill('https://form.localhost/');
+  await plan('Domain: must be a host name');
+  await page.getByLabel('Domain').fill('form.localhost');
   await page.getByLabel('Variables').fill('no value');
   await plan('Write NAME=value');
   await page.getByLabel('Variables').fill(`# A comment\nGREETING="a=${HOSTILE}"\n`);

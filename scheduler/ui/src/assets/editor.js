@@ -103,6 +103,15 @@ function errorText(written, error) {
   return [...hints, reason, ...lines].join('\n');
 }
 
+/** The labels of the short form, by the keys of the document that it writes. */
+const LABELS = { id: 'Name', routes: 'Domain', cpus: 'CPUs', mem: 'Memory', instances: 'Instances' };
+const LABELLED_PATH = new RegExp(`^\\S*/(${Object.keys(LABELS).join('|')})(\\(0\\)/host)?:`, 'gm');
+
+/** Says what is wrong with the fields of the short form, whose user has not seen the document. */
+function formErrorText(error) {
+  return explain(error).replace(LABELLED_PATH, (_, key) => `${LABELS[key]}:`);
+}
+
 /** Returns a text as nodes in which pages of the documentation are links. */
 function linked(text) {
   return text.split(/(\/docs\/[\w#-]+)/).map((part, index) => {
@@ -183,7 +192,8 @@ function checkDocument(form) {
     command.textContent = deletesData(plan) ? `${line} --wipe` : line;
     output.classList.toggle('error', !answer.ok);
     const others = answer.status === 0 ? '\nOther masters do not have what you have typed: copy it before you go there.' : '';
-    const shown = answer.ok ? planNodes(plan) : linked(errorText(text.value, plan) + others);
+    const error = () => (fields.length > 0 ? formErrorText(plan) : errorText(text.value, plan));
+    const shown = answer.ok ? planNodes(plan) : linked(error() + others);
     // Screen readers read each change aloud.
     if (output.textContent !== shown.map((node) => node.textContent ?? node).join('')) output.replaceChildren(...shown);
     // Masters accept fields that they do not know, as Marathon does. Misspelt ones are refused here, as by the verb `deploy`.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use maud::{Markup, html};
 use spec::ids::Owner;
 use spec::resources::Resources;
-use state::{Agent, Task};
+use state::{Agent, Presence, Task};
 
 use super::agents::conditions;
 use crate::context::PageContext;
@@ -172,7 +172,10 @@ fn machine(context: &PageContext<'_>, scale: &MapScale<'_>, agent: &Agent) -> Ma
                 b { (agent.info.hostname) }
                 (blocks(context, scale, agent))
                 (bar(Some(&used_text), capacity, used.map(|used| ("used", used)).as_slice()))
-                span { (count(agent.tasks.len(), "task")) ", " (scale.format(scale.size(&agent.free()))) " free" }
+                span {
+                    (count(agent.tasks.len(), "task"))
+                    @if agent.presence != Presence::Lost { ", " (scale.format(scale.size(&agent.free()))) " free" }
+                }
                 @if !words.is_empty() { span { (words.join(", ")) } }
             }
         }
