@@ -80,7 +80,7 @@ pub enum ClientAction {
         /// Position of the run, modulo the number of active runs.
         nth: usize,
     },
-    /// Remove a job, with `force` also if it has active runs.
+    /// Remove a job. With `force`, a job of the client that has active runs is removed instead, if there is one.
     RemoveJob(JobId),
     /// Change the CA, the join tokens or the key of a master. The number says how.
     ChangeTrust(usize),

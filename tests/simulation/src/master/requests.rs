@@ -193,7 +193,10 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
             return Some(Command::Job(JobCommand::Stop { run, reason: StopReason::Requested }));
         }
         ClientAction::RemoveJob(job) => {
-            return Some(Command::Job(JobCommand::Remove { job: job.clone(), stops_runs: request.force }));
+            let own = format!("c{}.", request.client);
+            let mut jobs = state.jobs.keys().filter(|job| request.force && job.as_str().starts_with(&own));
+            let job = jobs.find(|job| state.runs_of(job).next().is_some()).unwrap_or(job).clone();
+            return Some(Command::Job(JobCommand::Remove { job, stops_runs: request.force }));
         }
         ClientAction::ChangeTrust(nth) => return Some(Command::Trust(trust_command(state, *nth)?)),
         ClientAction::ChangeAccess(nth) => {
