@@ -500,6 +500,34 @@ fn a_canary_that_returns_with_its_machine_does_not_stay_beside_its_replacement()
 }
 
 #[test]
+fn a_surplus_canary_takes_room_until_it_has_ended() {
+    let (mut cluster, id) = (TestCluster::new(8, 1), app_id("/web"));
+    cluster.deploy(vec![web(json!({}))]);
+    cluster.run(MINUTE);
+    let unreachable = json!({"inactiveAfterSeconds": 20, "expungeAfterSeconds": 600});
+    let unreachable_strategy = web(json!({"unreachableStrategy": unreachable})).unreachable_strategy;
+    let canary = release("v2", json!({"canary": 1, "maximumOverCapacity": 0.25}));
+    cluster.deploy(vec![App { unreachable_strategy, ..canary }]);
+    cluster.run(MINUTE);
+    let is_canary = |task: &&Arc<Task>| task.app.cmd.as_deref() == Some("v2");
+    let machine = cluster.state.tasks_of(&id).find(is_canary).unwrap().agent.clone();
+    cluster.lose(&machine);
+    cluster.run(MINUTE);
+    cluster.ignoring_kills.insert(id.clone());
+    cluster.bring_back(&machine);
+    cluster.rounds(10);
+
+    let old = cluster.state.tasks_of(&id).find(|task| !is_canary(task)).unwrap().clone();
+    let reports = vec![cluster.report_of(&old, TaskState::Failed, false)];
+    cluster.apply(vec![Command::Report { agent: old.agent.clone(), complete: false, reports }]);
+    cluster.run(MINUTE);
+    assert_eq!((started(&cluster), cluster.count(&id).0), (0, 5), "three old tasks and two canaries");
+    cluster.ignoring_kills.clear();
+    cluster.run(MINUTE);
+    assert_eq!((started(&cluster), cluster.count(&id)), (1, (5, 5)));
+}
+
+#[test]
 fn a_superseded_canary_stops_whatever_its_age_and_the_kill_selection() {
     let cases =
         [1, 3].into_iter().flat_map(|instances| ["YOUNGEST_FIRST", "OLDEST_FIRST"].map(|it| (instances, it)));
