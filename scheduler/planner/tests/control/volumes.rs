@@ -162,7 +162,9 @@ fn the_data_of_higher_numbers_is_not_used_for_a_lower_one() {
 #[test]
 fn a_held_instance_gets_no_task_and_returns_to_its_cordoned_agent_or_goes_to_the_target() {
     use state::{VolumeCommand, VolumeStep, VolumeTransferKind};
-    for end in [VolumeStep::End { failure: None }, VolumeStep::Switch] {
+    let (back, drain) = (VolumeStep::End { failure: None }, SchedulingChange::Drain { timeout_millis: None });
+    let cordon = SchedulingChange::Cordon;
+    for (change, end) in [(cordon, back.clone()), (cordon, VolumeStep::Switch), (drain, back)] {
         let (mut cluster, id) = settled(json!({"instances": 1}));
         for agent in cluster.state.agents.clone().values() {
             let info = spec::protocol::AgentInfo { version: "0.4.0".into(), ..(*agent.info).clone() };
@@ -172,7 +174,7 @@ fn a_held_instance_gets_no_task_and_returns_to_its_cordoned_agent_or_goes_to_the
         let target = cluster.state.target_for_claim(&claim, |_| true).unwrap().id.clone();
         let step = |step| Command::Volume(VolumeCommand { volume: claim.key(), id: 7, step });
         let outcomes = cluster.apply(vec![
-            Command::SetScheduling { agent: claim.agent.clone(), change: SchedulingChange::Cordon },
+            Command::SetScheduling { agent: claim.agent.clone(), change },
             step(VolumeStep::Begin { kind: VolumeTransferKind::Move, to: Some(target.clone()) }),
             step(VolumeStep::Hold),
         ]);
@@ -187,6 +189,7 @@ fn a_held_instance_gets_no_task_and_returns_to_its_cordoned_agent_or_goes_to_the
         assert_eq!(cluster.apply(vec![step(end)]), [Outcome::Done]);
         cluster.assert_settles_within(MINUTE, &id, 1);
         assert_eq!(places(&cluster, &id), BTreeMap::from([(claim.task.instance.uuid, expected)]));
+        assert_eq!(cluster.state.tasks_of(&id).next().unwrap().is_migrating, change == drain);
     }
 }
 

@@ -125,10 +125,9 @@ impl ApplyContext<'_> {
         });
         let task = Task::new(id, definition.clone(), agent.id.clone(), host_ports, self.state.now);
         let rare = RareFields::new(volumes, Box::default());
-        let task = Arc::new(Task { identity, devices, rare, waits_to_start: true, ..task });
+        let task = Task { identity, devices, rare, waits_to_start: true, ..task };
         self.claim_volumes(&task);
-        self.state.insert_task(task.clone());
-        Ok(task)
+        Ok(self.state.insert_task(task))
     }
 
     /// Keeps the place of a task that has ended so that its instance can start again: another task gets it, and waits.

@@ -50,13 +50,13 @@ impl ApplyContext<'_> {
                     let claim = claims.and_then(|claims| claims.take(&valid.agent));
                     let task = self.new_task(valid, &placement.host_ports, claim.as_deref());
                     let identity = self.app_identity(&task, &mut shared.indexes);
-                    let task = Arc::new(Task { devices, identity, ..task });
+                    let task = Task { devices, identity, ..task };
                     self.claim_volumes(&task);
                     if self.claim_shared_volumes(&task) {
                         // Further tasks have to follow this one.
                         shared.requirements.clear();
                     }
-                    self.state.insert_task(task.clone());
+                    let task = self.state.insert_task(task);
                     if let Some(counts) = shared.task_counts.get_mut(&(&placement.app, task.app.version))
                         && let Some(agent) = self.state.agents.get(&task.agent)
                     {

@@ -192,8 +192,7 @@ impl ApplyContext<'_> {
             }
             let devices = self.device_ids(&agent, devices);
             let task = Task::new(id, definition, agent, host_ports, self.state.now);
-            let task = Arc::new(Task { devices, ..task });
-            self.state.insert_task(task.clone());
+            let task = self.state.insert_task(Task { devices, ..task });
             self.emit(Event::TaskPlaced { task });
         }
     }

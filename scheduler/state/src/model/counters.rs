@@ -65,8 +65,11 @@ impl FromIterator<Condition> for ConditionCounts {
 }
 
 impl State {
-    /// Adds a new task, reserves its resources and ports on its agent, and counts it.
-    pub(crate) fn insert_task(&mut self, task: Arc<Task>) {
+    /// Adds a new task, reserves its resources and ports on its agent, and counts it. Returns it as the state has it.
+    pub(crate) fn insert_task(&mut self, mut task: Task) -> Arc<Task> {
+        // A drained agent takes back a task that a transfer of its volumes has stopped.
+        task.is_migrating = self.agents.get(&task.agent).is_some_and(|agent| agent.is_draining());
+        let task = Arc::new(task);
         let resources = self.own_resources(&task);
         if let Some(agent) = self.agents.get_mut(&task.agent) {
             Arc::make_mut(agent).reserve(&task, &resources);
@@ -74,7 +77,8 @@ impl State {
         self.count_task(&task, true);
         self.count_holding(&task, true);
         self.condition_counts.increment(task.condition);
-        self.tasks.insert(task.id.clone(), task);
+        self.tasks.insert(task.id.clone(), task.clone());
+        task
     }
 
     /// Removes a task, releases its resources and ports on its agent, and stops counting it.

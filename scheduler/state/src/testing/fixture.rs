@@ -164,7 +164,7 @@ pub fn add_task(state: &mut State, app: &Arc<App>, agent: &AgentId, host_ports: 
         rare: Default::default(),
     };
     assert!(state.agents.contains_key(agent), "an agent");
-    state.insert_task(Arc::new(task));
+    state.insert_task(task);
     id
 }
 

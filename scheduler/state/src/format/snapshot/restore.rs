@@ -201,7 +201,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
         }
         SnapshotRecord::Task(record) => {
             let task = task(state, record)?;
-            state.insert_task(Arc::new(task));
+            state.insert_task(task);
         }
         SnapshotRecord::Deployment(record) => {
             // Locks are derived in the order of the records; another order could yield other locks.
@@ -337,7 +337,7 @@ fn task(state: &State, record: TaskRecord) -> Result<Task, SnapshotError> {
     Ok(Task {
         rare: RareFields::new(claim.and_then(|claim| claim.job_key.clone()), record.containers.into()),
         agent: agent.id.clone(),
-        is_migrating: agent.is_draining(),
+        is_migrating: false,
         app,
         id,
         host_ports: record.host_ports.into(),
