@@ -62,7 +62,9 @@ pub use requests::*;
 pub use rights::{TaskRights, TaskSecret};
 
 /// Version of this protocol.
-pub const VERSION: u16 = 9;
+pub const VERSION: u16 = 10;
+/// Version that release 0.4 speaks.
+pub const VERSION_0_4: u16 = 9;
 /// Version that release 0.3 speaks.
 pub const VERSION_0_3: u16 = 8;
 /// Version that release 0.2 speaks.

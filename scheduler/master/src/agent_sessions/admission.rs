@@ -112,13 +112,17 @@ pub fn add_older_protocol(hello: &mut Hello) {
 /// Removes from an agent's description what masters of `level` could not read in the log. If there was anything, returns the level
 /// at which the agent has to register again.
 pub fn limit_to_level(hello: &mut Hello, level: FeatureLevel) -> Option<FeatureLevel> {
-    if level.since_0_3() {
+    if level.since_0_5() {
         return None;
+    }
+    let later = (!std::mem::take(&mut hello.info.architectures).is_empty()).then_some(FeatureLevel::LEVEL_17);
+    if level.since_0_3() {
+        return later;
     }
     let AgentInfo { fixed_ports, role, devices, key, .. } = &mut hello.info;
     let is_limited = !fixed_ports.is_empty() || !role.is_empty() || !devices.is_empty() || key.is_some();
     (*fixed_ports, *role, *devices, *key) = Default::default();
-    is_limited.then_some(FeatureLevel::LEVEL_15)
+    is_limited.then_some(FeatureLevel::LEVEL_15).or(later)
 }
 
 /// Returns why an agent may not use its id, if it has proved another key than the one that is known for this id; or why it is not
@@ -151,6 +155,9 @@ fn info_error(info: &AgentInfo) -> Option<String> {
     let long = reasons.iter().any(|reason| reason.as_ref().is_some_and(|text| text.len() > REASON_BYTES_MAX));
     if long || version.len() > NAME_BYTES_MAX || role.len() > NAME_BYTES_MAX {
         return Some("its version, its role or the reason for a missing runtime is too long".to_owned());
+    }
+    if info.architectures.join(",").len() > NAME_BYTES_MAX {
+        return Some(format!("the list of its architectures has more than {NAME_BYTES_MAX} bytes"));
     }
     if let Some(error) = check_role(info.role_name()).err() {
         return Some(error);
@@ -209,7 +216,8 @@ mod tests {
     #[test]
     fn the_version_of_an_agent_says_which_tasks_it_can_run() {
         for (protocol, version, expected) in [
-            (VERSION, "0.4.0", "0.4.0"),
+            (VERSION, "0.5.0", "0.5.0"),
+            (spec::protocol::VERSION_0_4, "0.4.0", "0.4.0+protocol.9"),
             (VERSION_0_3, "0.3.0", "0.3.0+protocol.8"),
             (VERSION_0_2, "0.2.0", "0.2.0"),
         ] {
@@ -228,7 +236,7 @@ mod tests {
     #[test]
     fn placement_knows_which_protocol_an_agent_speaks() {
         for spoken in VERSION_MIN..=VERSION {
-            let mut hello = hello_of(spoken, "0.4.0");
+            let mut hello = hello_of(spoken, "0.5.0");
             add_older_protocol(&mut hello);
             for required in VERSION_MIN..=VERSION {
                 let version = &hello.info.version;
@@ -251,15 +259,19 @@ mod tests {
     fn fields_that_older_masters_do_not_read_stay_out_of_the_log() {
         for (level, ports, role, expected) in [
             (FeatureLevel::STORED_APPS, 0, "", Some(FeatureLevel::LEVEL_15)),
-            (FeatureLevel::LEVEL_15, 1, "public", None),
+            (FeatureLevel::LEVEL_15, 1, "public", Some(FeatureLevel::LEVEL_17)),
+            (FeatureLevel::LEVEL_16, 1, "public", Some(FeatureLevel::LEVEL_17)),
+            (FeatureLevel::LEVEL_17, 1, "public", None),
         ] {
             let mut hello = hello_of(VERSION, "0.3.0");
             (hello.info.fixed_ports, hello.info.role) = (vec![(80, 80)], "public".to_owned());
             hello.info.devices = vec![gpu()];
+            hello.info.architectures = vec!["amd64".to_owned()];
             let awaited = limit_to_level(&mut hello, level);
             let info = hello.info;
             assert_eq!((awaited, info.fixed_ports.len(), info.role.as_str()), (expected, ports, role));
             assert_eq!(info.devices.len(), usize::from(level.since_0_3()));
+            assert_eq!(info.architectures.len(), usize::from(level.since_0_5()));
             let command = Command::RegisterAgent { id: None, info };
             assert!(command.feature_level() <= level);
         }

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use spec::app::{Constraint, Operator, pattern};
 use spec::ids::AgentId;
-use spec::protocol::{AgentInfo, VERSION_0_3};
+use spec::protocol::{AgentInfo, VERSION_0_3, VERSION_0_4};
 use spec::runtime::RuntimeKind;
 use spec::template::Template;
 
@@ -83,6 +83,7 @@ impl Requirement {
             || template.has_trees()
             || template.has_recent_fields())
         .then_some(CONTAINERS_SINCE);
+        let protocol = template.has_pod_sidecars().then_some(POD_SIDECARS_SINCE).or(protocol);
         let protocol =
             protocol.or(template.is_indexed().then_some(ROLES_SINCE)).map(RequirementKind::Protocol);
         let kinds = std::iter::once(role).chain(template.runtimes().map(RequirementKind::Runtime));
@@ -248,6 +249,12 @@ impl Requirement {
                     "agents run pods, sidecars, init containers, best-effort runs, frameworks, and tasks with files, pushed images, shared volumes, plainEnv or checks with argv since version 0.4, this one has {version}: upgrade it"
                 )
             }
+            RequirementKind::Protocol(POD_SIDECARS_SINCE) => {
+                format!(
+                    "agents run sidecars in pods since version 0.5, this one has {}: upgrade it",
+                    info.version
+                )
+            }
             RequirementKind::Protocol(protocol) => {
                 format!("needs an agent with protocol {protocol}, this one has {}: upgrade it", info.version)
             }
@@ -289,13 +296,15 @@ pub const JOB_VOLUMES_SINCE: u16 = 8;
 pub(super) const CONTAINERS_SINCE: u16 = 9;
 /// The first version of the protocol in which agents copy persistent volumes.
 pub(crate) const VOLUME_TRANSFERS_SINCE: u16 = 9;
+/// The first version of the protocol in which a pod may have sidecars.
+const POD_SIDECARS_SINCE: u16 = 10;
 /// Separates the version of an agent from its protocol, as in `0.3.0+protocol.8`. The leader adds the protocol if it is older
 /// than its own (`agent_sessions::admission`).
 pub const OLD_PROTOCOL: &str = "+protocol.";
 
 /// Whether an agent of this version speaks this protocol, which is one since [`RUNS_SINCE`]: releases before 0.3 speak none of
-/// them, and 0.3 speaks its own, which a leader of 0.3 has not added. Later ones speak that of the leader with which they have
-/// registered, unless the version names an older one.
+/// them, and 0.3 and 0.4 speak their own, which a leader of the same release has not added. Later ones speak that of the leader
+/// with which they have registered, unless the version names an older one.
 pub fn speaks(version: &str, protocol: u16) -> bool {
     if let Some((_, spoken)) = version.split_once(OLD_PROTOCOL) {
         return spoken.parse::<u16>().is_ok_and(|spoken| spoken >= protocol);
@@ -304,6 +313,7 @@ pub fn speaks(version: &str, protocol: u16) -> bool {
     match (numbers.next(), numbers.next()) {
         (Some(Ok(0)), Some(Ok(0..3))) => false,
         (Some(Ok(0)), Some(Ok(3))) => protocol <= VERSION_0_3,
+        (Some(Ok(0)), Some(Ok(4))) => protocol <= VERSION_0_4,
         _ => true,
     }
 }

@@ -37,8 +37,10 @@ impl FeatureLevel {
     pub const LEVEL_15: Self = Self(15);
     /// Version 0.4.
     pub const LEVEL_16: Self = Self(16);
+    /// Version 0.5.
+    pub const LEVEL_17: Self = Self(17);
     /// The newest level that this version reads.
-    pub const NEWEST: Self = Self::LEVEL_16;
+    pub const NEWEST: Self = Self::LEVEL_17;
 
     /// Returns the level with this number, unless it is newer than this version.
     pub(crate) fn from_number(number: u16) -> Option<Self> {
@@ -68,10 +70,15 @@ impl FeatureLevel {
         self >= Self::LEVEL_15
     }
 
-    /// Whether masters have what 0.4 adds: pinned images and their health checks, resizing of apps with persistent volumes,
+    /// Whether masters have what 0.4 added: pinned images and their health checks, resizing of apps with persistent volumes,
     /// skipped starts of jobs, attached runs, pods, sidecars, apps on every agent, priorities, quotas and routes.
     pub fn since_0_4(self) -> bool {
         self >= Self::LEVEL_16
+    }
+
+    /// Whether masters have what 0.5 adds.
+    pub fn since_0_5(self) -> bool {
+        self >= Self::LEVEL_17
     }
 
     /// Returns the level that a master announces with its version. Releases before 0.3 announce none; their
