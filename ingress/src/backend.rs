@@ -1,5 +1,6 @@
-//! One task's address: whether it is ejected, and the pooled connections to it.
+//! One task's address: whether it answers, and the pooled connections to it.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
@@ -13,12 +14,14 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use routes::{BackendProtocol, PortTransport};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 
+use crate::clock::LastSeen;
 use crate::limits::{
     BUFFER_BYTES, CONNECT_TIMEOUT, EJECTION_INTERVAL, LAST_RESORT_CONNECT_TIMEOUT, POOL_IDLE_TIMEOUT,
-    STREAM_WINDOW_BYTES,
+    RESPONSE_HEADERS_MAX, SILENCE_MAX, STREAM_WINDOW_BYTES,
 };
 use crate::liveness::WatchedStream;
 use crate::peer::Upload;
@@ -30,6 +33,11 @@ pub struct Backend {
     pub token: u64,
     transport: PortTransport,
     ejected: AtomicBool,
+    /// When its machine last acknowledged something, on any connection.
+    heard: LastSeen,
+    silent: AtomicBool,
+    /// Whether the masters no longer expect the task to run.
+    given_up: watch::Sender<bool>,
     /// One for each worker, so only the sweep ever contends for a lock.
     pools: Box<[Mutex<BackendPool>]>,
 }
@@ -67,7 +75,56 @@ impl Backend {
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         let token = address.to_string().bytes().fold(0xcbf2_9ce4_8422_2325, mix);
         let pools = (0..workers).map(|_| Mutex::default()).collect();
-        Self { address, token, transport, ejected: false.into(), pools }
+        Self {
+            address,
+            token,
+            transport,
+            ejected: false.into(),
+            heard: LastSeen::now(),
+            silent: false.into(),
+            given_up: watch::Sender::new(false),
+            pools,
+        }
+    }
+
+    /// Notes that the backend's machine acknowledged something `ago`.
+    pub fn heard(&self, ago: Duration) {
+        self.heard.advance(ago);
+        if ago < SILENCE_MAX {
+            self.silent.store(false, Relaxed);
+        }
+    }
+
+    /// Notes that a connection gets no answers. While others do, it has only lost some packets.
+    pub fn unanswered(self: &Arc<Self>) {
+        // The connections' clocks tick in steps of up to 10 ms, so this one's last answer may seem a little younger.
+        if self.heard.get().elapsed() + Duration::from_millis(20) >= SILENCE_MAX {
+            self.silent.store(true, Relaxed);
+            self.eject(&"its machine does not answer");
+        }
+    }
+
+    pub fn is_silent(&self) -> bool {
+        self.silent.load(Relaxed)
+    }
+
+    pub fn set_given_up(&self, given_up: bool) {
+        self.given_up.send_if_modified(|known| std::mem::replace(known, given_up) != given_up);
+    }
+
+    pub fn is_given_up(&self) -> bool {
+        *self.given_up.borrow()
+    }
+
+    /// Completes when the task is given up, and does not hold the backend.
+    pub fn until_given_up(&self) -> impl Future<Output = ()> + use<> {
+        let mut given_up = self.given_up.subscribe();
+        async move { drop(given_up.wait_for(|given_up| *given_up).await) }
+    }
+
+    /// Returns whether a failure to connect may pass by itself: a full queue and an outage both answer nothing.
+    pub fn may_be_busy(&self, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::TimedOut && !self.is_given_up()
     }
 
     pub fn is_ejected(&self) -> bool {
@@ -91,6 +148,7 @@ impl Backend {
             }
             if let Some(backend) = backend.upgrade() {
                 tracing::info!("backend {address} gets traffic again");
+                backend.heard(Duration::ZERO);
                 backend.ejected.store(false, Relaxed);
             }
         });
@@ -98,8 +156,13 @@ impl Backend {
 
     /// Opens a TCP connection, and ejects the backend if that fails.
     pub async fn connect(self: &Arc<Self>) -> io::Result<TcpStream> {
-        let limit = if self.is_ejected() { LAST_RESORT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
-        connect_within(self.address, limit).await.inspect_err(|error| {
+        let mut limit = CONNECT_TIMEOUT;
+        if self.is_ejected() {
+            let fraction = RandomState::new().hash_one(()) as f64 / u64::MAX as f64;
+            limit += (LAST_RESORT_CONNECT_TIMEOUT - CONNECT_TIMEOUT).mul_f64(fraction);
+        }
+        let connected = connect_within(self.address, limit).await;
+        connected.inspect(|_| self.heard(Duration::ZERO)).inspect_err(|error| {
             // A lack of descriptors here is no fault of the backend.
             if !matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
                 self.eject(error);
@@ -109,17 +172,14 @@ impl Backend {
 
     /// Opens an HTTP connection, which runs on the caller's thread.
     pub async fn open(self: &Arc<Self>, worker: usize, protocol: BackendProtocol) -> io::Result<BackendLink> {
-        let backend = Arc::downgrade(self);
-        let on_silence = move || {
-            if let Some(backend) = backend.upgrade() {
-                backend.eject(&"its machine does not answer");
-            }
-        };
-        let stream = TokioIo::new(WatchedStream::new(self.connect().await?, on_silence)?);
+        let stream = TokioIo::new(WatchedStream::new(self.connect().await?, self)?);
         if protocol == BackendProtocol::Http1 {
             let mut builder = http1::Builder::new();
             // One copy of a small message costs less than a vectored write.
-            builder.max_buf_size(BUFFER_BYTES).writev(false);
+            builder.max_buf_size(BUFFER_BYTES).writev(false).max_headers(RESPONSE_HEADERS_MAX);
+            // Browsers accept both, and RFC 9112 has a proxy repair them (sections 5.1 and 5.2).
+            builder.allow_spaces_after_header_name_in_responses(true);
+            builder.allow_obsolete_multiline_headers_in_responses(true);
             let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
             tokio::spawn(connection.with_upgrades());
             return Ok(BackendLink::Http1(sender));
@@ -166,6 +226,15 @@ impl Backend {
     }
 }
 
+/// Begins a second connection after half of the time, so that one lost packet ejects no backend.
 async fn connect_within(address: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
-    timeout(limit, TcpStream::connect(address)).await?
+    let second = async {
+        sleep(limit / 2).await;
+        timeout(limit / 2, TcpStream::connect(address)).await?
+    };
+    tokio::select! {
+        biased;
+        connected = TcpStream::connect(address) => connected,
+        connected = second => connected,
+    }
 }

@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use crate::backend::Backend;
+use crate::limits::ATTEMPTS_MAX;
 
 /// Weighted round robin. Each backend owns as many points as its weight, and requests step through all points with a
 /// stride that spreads a backend's turns evenly.
@@ -39,6 +41,11 @@ impl Balancer {
         self.backends.iter().any(|(_, own)| Arc::ptr_eq(own, backend))
     }
 
+    /// Returns whether some backend is not ejected.
+    pub fn has_usable(&self) -> bool {
+        self.backends.iter().any(|(_, backend)| !backend.is_ejected())
+    }
+
     /// Returns the backend that a sticky cookie names, unless it is ejected.
     pub fn by_token(&self, token: u64) -> Option<Arc<Backend>> {
         let mut backends = self.backends.iter().map(|(_, backend)| backend);
@@ -65,6 +72,26 @@ impl Balancer {
         let turn = self.turn.fetch_add(1, Relaxed).checked_rem(self.points)?;
         let point = turn.wrapping_mul(self.stride) % self.points;
         Some(&self.backends[self.backends.partition_point(|(end, _)| *end <= point)].1)
+    }
+}
+
+/// The backends that have failed one request or connection.
+#[derive(Default)]
+pub struct FailedAttempts {
+    pub backends: Vec<SocketAddr>,
+    counted: usize,
+    first_at: Option<Instant>,
+}
+
+impl FailedAttempts {
+    /// Notes a failure, and returns whether to try again. Backends that `may_be_busy` are tried for as long as `patience`.
+    pub fn allow_another(&mut self, backend: &Backend, may_be_busy: bool, patience: Duration) -> bool {
+        let waited = self.first_at.get_or_insert_with(Instant::now).elapsed();
+        if !self.backends.contains(&backend.address) {
+            self.backends.push(backend.address);
+        }
+        self.counted += usize::from(!may_be_busy);
+        self.counted < ATTEMPTS_MAX && (!may_be_busy || waited < patience)
     }
 }
 

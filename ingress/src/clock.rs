@@ -21,6 +21,11 @@ impl LastSeen {
         self.0.store(Self::now().0.into_inner(), Relaxed);
     }
 
+    /// Notes something that happened `ago`, unless something later is known.
+    pub fn advance(&self, ago: Duration) {
+        self.0.fetch_max(EPOCH.elapsed().saturating_sub(ago).as_millis() as u64, Relaxed);
+    }
+
     pub fn get(&self) -> Instant {
         *EPOCH + Duration::from_millis(self.0.load(Relaxed))
     }

@@ -30,6 +30,8 @@ pub struct HttpExchange {
     pub backend: Option<Arc<Backend>>,
     /// The connection that carries the response.
     pub link: Option<BackendLink>,
+    /// Whether the response refuses an upload and ends with its connection, which the unread upload turns into a reset.
+    pub ends_with_reset: bool,
     started: Instant,
     status: Option<u16>,
     bytes: usize,
@@ -52,6 +54,7 @@ impl HttpExchange {
             settings: None,
             backend: None,
             link: None,
+            ends_with_reset: false,
             started,
             status: None,
             bytes: 0,
@@ -134,6 +137,7 @@ impl Body for ResponseStream {
                 exchange.bytes += frame.data_ref().map_or(0, Bytes::len);
                 exchange.occupation.touch();
             }
+            (Some(Err(_)), Some(HttpExchange { ends_with_reset: true, .. })) => return Poll::Ready(None),
             (Some(Err(_)), Some(HttpExchange { settings: Some(settings), status: Some(..500), .. })) => {
                 settings.counters.errors.add(1);
             }

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::mem::MaybeUninit;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +14,11 @@ use tokio::time::{interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::Backend;
+use crate::balancer::FailedAttempts;
 use crate::clock::LastSeen;
-use crate::limits::{ATTEMPTS_MAX, UDP_FLOWS_MAX, UDP_IDLE_TIMEOUT};
-use crate::liveness::keep_alive;
+use crate::datagrams::{self, UdpCaller};
+use crate::limits::{REQUEST_TIMEOUT, UDP_FLOWS_MAX, UDP_IDLE_TIMEOUT};
+use crate::liveness::{WatchedStream, is_closed_by_peer, keep_alive};
 use crate::routing::{Dataplane, LivePort};
 
 /// The largest datagram that UDP can carry.
@@ -24,8 +27,8 @@ const DATAGRAM_BYTES_MAX: usize = 65_535;
 const REPLY_GRACE: Duration = Duration::from_secs(1);
 
 /// Connects a client of `port` with a backend, until both have closed.
-pub async fn forward_tcp(dataplane: &Dataplane, mut client: TcpStream, port: u16) -> io::Result<()> {
-    let mut failed = Vec::new();
+pub async fn forward_tcp(dataplane: &Dataplane, client: TcpStream, port: u16) -> io::Result<()> {
+    let (mut failed, mut may_try) = (FailedAttempts::default(), true);
     loop {
         let backend = {
             let routing = dataplane.routing.load();
@@ -33,21 +36,32 @@ pub async fn forward_tcp(dataplane: &Dataplane, mut client: TcpStream, port: u16
             else {
                 return Ok(());
             };
-            counters.connections.add(failed.is_empty().into());
-            let Some(backend) = balancer.pick(&failed).filter(|_| failed.len() < ATTEMPTS_MAX) else {
+            counters.connections.add(failed.backends.is_empty().into());
+            let Some(backend) = balancer.pick(&failed.backends).filter(|_| may_try) else {
                 counters.errors.add(1);
                 return Ok(());
             };
-            counters.retries.add((!failed.is_empty()).into());
+            counters.retries.add((!failed.backends.is_empty()).into());
             backend
         };
-        if let Ok(mut server) = backend.connect().await {
-            keep_alive(&client)?;
-            keep_alive(&server)?;
-            return copy_bidirectional(&mut client, &mut server).await.map(drop);
+        match backend.connect().await {
+            Ok(server) => return relay(client, server, &backend).await,
+            Err(error) => {
+                may_try = failed.allow_another(&backend, backend.may_be_busy(&error), REQUEST_TIMEOUT)
+            }
         }
-        failed.push(backend.address);
     }
+}
+
+/// Copies bytes both ways. If the backend vanishes, the client gets a reset, which it cannot take for the end of the data.
+async fn relay(mut client: TcpStream, server: TcpStream, backend: &Arc<Backend>) -> io::Result<()> {
+    keep_alive(&client)?;
+    let mut server = WatchedStream::new(server, backend)?.into_tunnel(backend)?;
+    let copied = copy_bidirectional(&mut client, &mut server).await;
+    if copied.as_ref().is_err_and(|error| !is_closed_by_peer(error)) {
+        socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO))?;
+    }
+    copied.map(drop)
 }
 
 /// The datagrams between one client and its backend.
@@ -59,32 +73,35 @@ struct UdpFlow {
 }
 
 /// Flows by client, each with the task that relays its replies.
-type UdpFlows = HashMap<SocketAddr, (Arc<UdpFlow>, AbortOnDropHandle<()>)>;
+type UdpFlows = HashMap<UdpCaller, (Arc<UdpFlow>, AbortOnDropHandle<()>)>;
 
 /// Serves a UDP port until the process retires.
-pub async fn forward_udp(dataplane: &Dataplane, socket: UdpSocket, port: u16) {
+pub async fn forward_udp(dataplane: &Dataplane, socket: UdpSocket, port: u16) -> io::Result<()> {
+    datagrams::report_called_address(&socket)?;
     let (socket, key) = (Arc::new(socket), (PortTransport::Udp, port));
-    let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+    let mut buffer = vec![MaybeUninit::uninit(); DATAGRAM_BYTES_MAX];
     let mut flows = UdpFlows::new();
     let mut sweep = interval(REPLY_GRACE);
     loop {
         tokio::select! {
-            () = dataplane.retiring.cancelled() => return sleep(REPLY_GRACE).await,
+            () = dataplane.retiring.cancelled() => break,
             _ = sweep.tick() => {
                 let routing = dataplane.routing.load();
                 let listed = |flow: &UdpFlow| routing.ports.get(&key).is_some_and(|it| it.balancer.contains(&flow.backend));
                 flows.retain(|_, (flow, _)| flow.active.get().elapsed() < if listed(flow) { UDP_IDLE_TIMEOUT } else { REPLY_GRACE });
             }
-            received = socket.recv_from(&mut buffer) => {
+            received = datagrams::receive(&socket, &mut buffer) => {
                 let routing = dataplane.routing.load();
-                let (Ok((length, client)), Some(live)) = (received, routing.ports.get(&key)) else { continue };
+                let (Ok((datagram, client)), Some(live)) = (received, routing.ports.get(&key)) else { continue };
                 match flow_of(&mut flows, live, &socket, client) {
-                    Some(flow) => flow.send(&buffer[..length]),
+                    Some(flow) => flow.send(datagram),
                     None => live.counters.errors.add(1),
                 }
             }
         }
     }
+    sleep(REPLY_GRACE).await;
+    Ok(())
 }
 
 /// Returns the client's flow, which is a new one if its backend is gone.
@@ -92,7 +109,7 @@ fn flow_of<'a>(
     flows: &'a mut UdpFlows,
     live: &LivePort,
     front: &Arc<UdpSocket>,
-    client: SocketAddr,
+    client: UdpCaller,
 ) -> Option<&'a UdpFlow> {
     let usable = |flow: &UdpFlow| !flow.backend.is_ejected() && live.balancer.contains(&flow.backend);
     if !flows.get(&client).is_some_and(|(flow, _)| usable(flow)) {
@@ -135,14 +152,14 @@ impl UdpFlow {
         }
     }
 
-    async fn relay_replies(self: Arc<Self>, front: Arc<UdpSocket>, client: SocketAddr) {
+    async fn relay_replies(self: Arc<Self>, front: Arc<UdpSocket>, client: UdpCaller) {
         let interest = Interest::READABLE | Interest::ERROR;
         // The buffer is on the stack, so that a flow that waits has none.
         let relay = || {
             let mut buffer = [0; DATAGRAM_BYTES_MAX];
             let length = io::Read::read(&mut &*socket2::SockRef::from(&self.socket), &mut buffer)?;
             self.active.touch();
-            let _ = front.try_send_to(&buffer[..length], client);
+            client.answer(&front, &buffer[..length]);
             Ok(())
         };
         loop {

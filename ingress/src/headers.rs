@@ -144,11 +144,12 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
     }
 }
 
-/// Returns whether backends expect a header to come from a proxy. CGI and its heirs read `_` as `-`, and `Proxy` as the
-/// setting `HTTP_PROXY`.
+/// Returns whether backends expect a header to come from a proxy. CGI and its heirs read `_`, `.` and other signs as `-`, and
+/// `Proxy` as the setting `HTTP_PROXY`.
 fn is_reserved(name: &str) -> bool {
-    if name.starts_with('x') && name.contains('_') {
-        return is_reserved(&name.replace('_', "-"));
+    let is_other_sign = |sign: char| sign != '-' && !sign.is_ascii_alphanumeric();
+    if name.starts_with('x') && name.contains(is_other_sign) {
+        return is_reserved(&name.replace(is_other_sign, "-"));
     }
     name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy")
 }
@@ -197,17 +198,15 @@ pub fn rewrite_request(
         head.version = Version::HTTP_2;
     } else {
         headers.insert(HOST, target.authority.clone());
-        if head.version == Version::HTTP_2 {
-            join_cookies(headers);
-        }
         head.version = Version::HTTP_11;
     }
     head.uri = Uri::from_parts(uri).or(Err(BAD_PATH))?;
     Ok(())
 }
 
-/// HTTP/2 allows a header for each cookie, and HTTP/1.1 only one for all (RFC 9113, section 8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
+/// HTTP/2 allows a header for each cookie, and HTTP/1.1 only one for all (RFC 9113, section 8.2.3). Joined, they also count
+/// as one header.
+pub fn join_cookies(headers: &mut HeaderMap) {
     if headers.get_all(COOKIE).iter().nth(1).is_some() {
         let cookies: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         let joined = HeaderValue::from_bytes(&cookies.join(&b"; "[..])).expect("the parts are valid");

@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -14,20 +15,26 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring::Ticketer;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-use crate::limits::{BUFFER_BYTES, LINGER, SEND_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS_MAX};
+use crate::escaping::TargetEscaper;
+use crate::limits::{
+    BUFFER_BYTES, HALF_CLOSE_TIMEOUT, HALF_CLOSE_WINDOW, LINGER, SEND_TIMEOUT, STREAM_WINDOW_BYTES,
+    STREAMS_MAX,
+};
 use crate::liveness::keep_alive;
 use crate::peer::{Downstream, Entrance, Occupation};
 use crate::proxy;
 use crate::routing::{Dataplane, crypto_provider};
 
 const SLOW_HEAD: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+/// How often a connection that its client has half closed looks whether the response is over.
+const HALF_CLOSE_CHECK: Duration = Duration::from_millis(25);
 
 /// Picks the certificate for each handshake from the table in effect.
 struct TableCertificates(Arc<Dataplane>);
@@ -88,8 +95,14 @@ impl HttpFrontend {
             Box::new(stream)
         };
         let (owner, returned) = oneshot::channel();
-        let too_slow =
-            self.converse(LentStream { loan: Some((stream, owner)), peer: peer.clone() }, &peer).await;
+        let lent = LentStream {
+            loan: Some((stream, owner)),
+            peer: peer.clone(),
+            escaper: TargetEscaper::default(),
+            is_unflushed: false,
+            held_end: None,
+        };
+        let too_slow = self.converse(lent, &peer).await;
         let mut stream = returned.await.map_err(io::Error::other)?;
         let close = async {
             if too_slow {
@@ -156,9 +169,28 @@ type BoxedTransport = Box<dyn ClientTransport>;
 struct LentStream {
     loan: Option<(BoxedTransport, oneshot::Sender<BoxedTransport>)>,
     peer: Arc<Downstream>,
+    escaper: TargetEscaper,
+    /// Whether output waits for the client to read.
+    is_unflushed: bool,
+    /// The next check, once the end of the input is held back.
+    held_end: Option<Pin<Box<Sleep>>>,
 }
 
 impl LentStream {
+    /// Holds back the end of the input while the client may be waiting for a response. hyper takes that end either always for
+    /// the client's leaving, or never, and then a backend would not learn that nobody waits for its long poll.
+    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            let patience = if self.held_end.is_some() { HALF_CLOSE_TIMEOUT } else { HALF_CLOSE_WINDOW };
+            if !self.peer.is_http1() || !(self.is_unflushed || self.peer.is_active_within(patience)) {
+                return Poll::Ready(());
+            }
+            let check = self.held_end.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSE_CHECK)));
+            ready!(check.as_mut().poll(cx));
+            check.as_mut().reset(Instant::now() + HALF_CLOSE_CHECK);
+        }
+    }
+
     fn stream(&mut self) -> Pin<&mut dyn ClientTransport> {
         Pin::new(&mut *self.loan.as_mut().expect("only drop ends the loan").0)
     }
@@ -178,15 +210,25 @@ impl AsyncRead for LentStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.escaper.take_overflow(buffer) {
+            return Poll::Ready(Ok(()));
+        }
         let before = buffer.filled().len();
         ready!(self.stream().poll_read(cx, buffer))?;
-        self.peer.received(&buffer.filled()[before..]);
+        if buffer.filled().len() == before {
+            return self.poll_end(cx).map(Ok);
+        }
+        if self.peer.received(&buffer.filled()[before..]) {
+            self.escaper.begin_line();
+        }
+        self.escaper.escape(buffer, before);
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for LentStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.is_unflushed = true;
         self.stream().poll_write(cx, bytes)
     }
 
@@ -195,6 +237,7 @@ impl AsyncWrite for LentStream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.is_unflushed = true;
         self.stream().poll_write_vectored(cx, slices)
     }
 
@@ -203,7 +246,9 @@ impl AsyncWrite for LentStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.stream().poll_flush(cx)
+        let flushed = self.stream().poll_flush(cx);
+        self.is_unflushed = flushed.is_pending();
+        flushed
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -3,9 +3,9 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `process`, `control`, `handover` | Start and end, the control socket, and replacing a running process |
-//! | `listeners`, `inbound`, `peer` | Listening sockets, and the connections of HTTP clients |
+//! | `listeners`, `inbound`, `peer`, `escaping` | Listening sockets, and the connections of HTTP clients |
 //! | `proxy`, `headers`, `exchange` | One request: routing and retries, what is rewritten, and its accounting |
-//! | `forwarding` | TCP and UDP ports |
+//! | `forwarding`, `datagrams` | TCP and UDP ports |
 //! | `routing`, `balancer`, `backend`, `liveness` | The table in effect, the choice of a backend, and connections to it |
 //!
 //! Each worker thread has a runtime and backend connections of its own, so a request never changes threads. The table is
@@ -17,6 +17,8 @@ mod backend;
 mod balancer;
 mod clock;
 mod control;
+mod datagrams;
+mod escaping;
 mod exchange;
 mod forwarding;
 mod handover;

@@ -22,6 +22,12 @@ pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long input is discarded before a connection is closed. Closing with unread input resets the connection, which can
 /// destroy the response that says what was wrong.
 pub const LINGER: Duration = Duration::from_secs(2);
+/// A client that closes its side of a connection this soon after a request may be waiting for the response. Later, it has left.
+pub const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(500);
+/// How long the response to such a client may make no progress. If it has left after all, its backend works this long in vain.
+pub const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The headers of a response, beyond which the client gets 502. Browsers keep 180 cookies for a site, and each takes one.
+pub const RESPONSE_HEADERS_MAX: usize = 256;
 /// What is buffered for each direction of an HTTP/1.1 connection or an HTTP/2 stream. A response's head must fit.
 pub const BUFFER_BYTES: usize = 64 * 1024;
 /// Concurrent requests on one HTTP/2 connection. RFC 9113 recommends at least 100.
@@ -32,16 +38,20 @@ pub const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 /// of the process's limit of open files if that is less.
 pub const CONNECTIONS_MAX: u32 = 50_000;
 
-/// The attempts to connect and send for one request. A retry prefers another machine, so this outlasts three dead ones.
+/// The attempts to connect and send for one request. A retry prefers another machine, so this outlasts three broken ones. An
+/// attempt to connect that gets no answer does not count: the backend may be busy, and is tried until the request's timeout.
 pub const ATTEMPTS_MAX: usize = 4;
 /// How long a backend may take to accept a connection before it is ejected. That is far more than a round trip in a cluster,
 /// and less than the second after which TCP would try again.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same for an ejected backend that is tried for want of another. It covers one retransmission.
+/// The most for an ejected backend that is tried for want of another. Each attempt takes a random time up to this, so that
+/// requests that came together do not overflow the backend's queue together again.
 pub const LAST_RESORT_CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long a backend's machine may acknowledge nothing before the HTTP connections to it fail. It lets several probes get
-/// lost, and still ends all of them within 2 s of a cut.
-pub const SILENCE_MAX: Duration = Duration::from_millis(1600);
+/// How long a backend's machine may acknowledge nothing before the backend is ejected. Linux answers keepalive probes only
+/// once in 500 ms, so this is the least that survives a lost answer, and it keeps requests away within 2 s of a cut.
+pub const SILENCE_MAX: Duration = Duration::from_millis(1750);
+/// How long a quiet connection survives without an answer from the other machine. The masters give up on one after about 85 s.
+pub const OUTAGE_MAX: Duration = Duration::from_secs(120);
 /// How often an ejected backend is tried, with a connection that carries no request.
 pub const EJECTION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an idle HTTP/1.1 connection to a backend is reused. Gunicorn closes one after 2 s, and a request that crosses

@@ -71,8 +71,8 @@ impl IngressWorkers {
     async fn listen(self: Arc<Self>, socket: Socket, listener: ListenAddress) -> io::Result<()> {
         let dataplane = &self.frontend.dataplane;
         if listener.kind == ListenerKind::Udp {
-            forward_udp(dataplane, UdpSocket::from_std(socket.into())?, listener.address.port()).await;
-            return Ok(());
+            return forward_udp(dataplane, UdpSocket::from_std(socket.into())?, listener.address.port())
+                .await;
         }
         let socket = TcpListener::from_std(socket.into())?;
         while let Some(accepted) = dataplane.retiring.run_until_cancelled(socket.accept()).await {

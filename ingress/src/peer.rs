@@ -38,6 +38,9 @@ pub struct Downstream {
     http2: AtomicBool,
     in_head: AtomicBool,
     closing: AtomicBool,
+    /// Whether some of the last request's body has not been read.
+    body_unread: AtomicBool,
+    switched: AtomicBool,
     /// When the last body data passed, a request began or ended, or the first byte of a head arrived.
     progress: LastSeen,
 }
@@ -56,14 +59,17 @@ impl Downstream {
             http2: AtomicBool::new(false),
             in_head: AtomicBool::new(false),
             closing: AtomicBool::new(false),
+            body_unread: AtomicBool::new(false),
+            switched: AtomicBool::new(false),
             progress: LastSeen::now(),
         }
     }
 
-    /// Notes input, which between requests is the beginning of a head.
-    pub fn received(&self, bytes: &[u8]) {
+    /// Notes input, which between requests is the beginning of a head. Returns whether it surely begins a request line: it may
+    /// also be the rest of a body that nobody wanted.
+    pub fn received(&self, bytes: &[u8]) -> bool {
         if bytes.is_empty() || self.busy.load(Relaxed) > 0 || self.is_http2() || self.is_in_head() {
-            return;
+            return false;
         }
         if !self.served.load(Relaxed) && bytes.starts_with(b"PRI ") {
             self.http2.store(true, Relaxed);
@@ -71,6 +77,26 @@ impl Downstream {
             self.in_head.store(true, Relaxed);
             self.progress.touch();
         }
+        self.is_in_head() && !self.body_unread.load(Relaxed)
+    }
+
+    pub fn set_body_unread(&self, unread: bool) {
+        self.body_unread.store(unread, Relaxed);
+    }
+
+    /// Notes that the connection turns into a tunnel.
+    pub fn switch_protocols(&self) {
+        self.switched.store(true, Relaxed);
+    }
+
+    /// Returns whether the connection carries HTTP/1.
+    pub fn is_http1(&self) -> bool {
+        !self.is_http2() && !self.switched.load(Relaxed)
+    }
+
+    /// Returns whether a request is under way, and has made progress within `time`.
+    pub fn is_active_within(&self, time: Duration) -> bool {
+        self.busy.load(Relaxed) > 0 && self.progress.get().elapsed() < time
     }
 
     pub fn is_http2(&self) -> bool {
@@ -166,7 +192,10 @@ impl Body for Upload {
         cx: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         let Some((body, progress, occupation)) = &mut self.0 else { return Poll::Ready(None) };
-        let polled = Pin::new(body).poll_frame(cx);
+        let polled = Pin::new(&mut *body).poll_frame(cx);
+        if matches!(polled, Poll::Ready(None)) || body.is_end_stream() {
+            occupation.0.set_body_unread(false);
+        }
         progress.awaits_client.store(polled.is_pending(), Relaxed);
         if let Poll::Ready(Some(frame)) = &polled {
             progress.broken.store(frame.is_err(), Relaxed);

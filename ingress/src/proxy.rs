@@ -1,7 +1,6 @@
 //! Answers one request: finds its route, and tries backends until one responds.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,10 +22,11 @@ use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::time::{Instant, timeout_at};
 
 use crate::backend::Backend;
+use crate::balancer::{Balancer, FailedAttempts};
 use crate::exchange::{HttpExchange, ResponseContent, ResponseStream};
 use crate::headers::{self, OwnAnswer, RequestTarget};
-use crate::limits::{ATTEMPTS_MAX, REQUEST_TIMEOUT};
-use crate::liveness::{WatchedStream, keep_alive};
+use crate::limits::REQUEST_TIMEOUT;
+use crate::liveness::WatchedStream;
 use crate::peer::{Entrance, Occupation, Upload, UploadProgress};
 use crate::routing::{Dataplane, RouteSettings};
 
@@ -42,6 +42,9 @@ const BODY_SLOW: OwnAnswer =
     OwnAnswer(StatusCode::REQUEST_TIMEOUT, "The request's body did not arrive in time.\n");
 const BODY_BROKEN: OwnAnswer = OwnAnswer(StatusCode::BAD_REQUEST, "The request's body is malformed.\n");
 
+/// How often a request that can be repeated looks whether its backend has fallen silent.
+const SILENCE_CHECK: Duration = Duration::from_millis(250);
+
 /// Answers a request.
 pub async fn answer(
     dataplane: Arc<Dataplane>,
@@ -51,6 +54,10 @@ pub async fn answer(
     let mut exchange = HttpExchange::new(occupation);
     let (mut head, body) = request.into_parts();
     let (http1, bodiless) = (head.version != Version::HTTP_2, head.method == Method::HEAD);
+    exchange.occupation.0.set_body_unread(!body.is_end_stream());
+    if !http1 {
+        headers::join_cookies(&mut head.headers);
+    }
     let client_upgrade = head.extensions.remove::<OnUpgrade>();
     let mut response = match route(&dataplane, &mut exchange, head, body).await {
         Ok(response) => response,
@@ -65,6 +72,7 @@ pub async fn answer(
         response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert(policy);
     }
     if let Some(client) = client_upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
+        exchange.occupation.0.switch_protocols();
         tokio::spawn(tunnel(client, hyper::upgrade::on(&mut response), exchange));
         return Ok(response.map(|content| ResponseStream { content, exchange: None }));
     }
@@ -86,6 +94,7 @@ struct Dispatch<'a> {
     dataplane: &'a Dataplane,
     target: &'a RequestTarget,
     settings: &'a RouteSettings,
+    entrance: Entrance,
     protocol: BackendProtocol,
     /// The token in the client's sticky cookie.
     sticky: Option<u64>,
@@ -111,7 +120,13 @@ async fn route(
         exchange.settings = Some(live.settings.clone());
         let https_port = dataplane.https_port.load(Relaxed);
         if https_port != 0 && route.redirect_to_https && !route.http_only && peer.entrance == Entrance::Http {
-            return Ok(redirect(&head.method, &target, https_port));
+            return Ok(redirect(&head.method, https_location(&target, https_port)));
+        }
+        // Only a page has relative links, and other clients may not follow a redirect.
+        let is_for_page =
+            matches!(head.method, Method::GET | Method::HEAD) && !head.headers.contains_key(UPGRADE);
+        if is_for_page && route.needs_final_slash(path) {
+            return Ok(redirect(&head.method, format!("{path}/{}", &target.path_and_query()[path.len()..])));
         }
         let sticky = route.sticky_cookie.as_ref().and_then(|name| headers::sticky_token(&head.headers, name));
         exchange.backend =
@@ -134,8 +149,21 @@ async fn route(
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     let request = Request::from_parts(head, Upload::new(body, peer));
-    let dispatch = Dispatch { dataplane, target: &target, settings: &settings, protocol, sticky };
+    let has_body = !request.body().is_end_stream();
+    let dispatch = Dispatch {
+        dataplane,
+        target: &target,
+        settings: &settings,
+        entrance: peer.entrance,
+        protocol,
+        sticky,
+    };
     let mut response = dispatch.send(exchange, request).await?;
+    exchange.ends_with_reset = has_body
+        && protocol == BackendProtocol::Http1
+        && response.status().is_client_error()
+        && !response.headers().contains_key(CONTENT_LENGTH)
+        && !response.headers().contains_key(TRANSFER_ENCODING);
 
     let switched = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let upgrade = switched
@@ -153,16 +181,20 @@ async fn route(
     Ok(response.map(Either::Left))
 }
 
-fn redirect(method: &Method, target: &RequestTarget, https_port: u16) -> Response<ResponseContent> {
-    // After 301, clients turn other methods into GET.
-    let status =
-        if method.is_safe() { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
+fn https_location(target: &RequestTarget, https_port: u16) -> String {
     // A client that came by the default port sees the default ports, whatever they are mapped to.
     let (host, port) = target.host_and_port();
     let port =
         if matches!(port, "" | "80") || https_port == 443 { String::new() } else { format!(":{https_port}") };
+    format!("https://{host}{port}{}", target.path_and_query())
+}
+
+fn redirect(method: &Method, location: String) -> Response<ResponseContent> {
+    // After 301, clients turn other methods into GET.
+    let status =
+        if method.is_safe() { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
     let mut response = own_response(status, Bytes::new());
-    if let Ok(location) = format!("https://{host}{port}{}", target.path_and_query()).try_into() {
+    if let Ok(location) = location.try_into() {
         response.headers_mut().insert(LOCATION, location);
     }
     response
@@ -176,78 +208,94 @@ impl Dispatch<'_> {
         exchange: &mut HttpExchange,
         mut request: Request<Upload>,
     ) -> Result<Response<Incoming>, OwnAnswer> {
-        let (worker, entrance) = (exchange.occupation.0.worker, exchange.occupation.0.entrance);
+        let worker = exchange.occupation.0.worker;
         let progress = request.body().progress();
         let mut repeatable = progress.is_none() && request.method().is_idempotent();
-        let mut failed = Vec::new();
+        let mut failed = FailedAttempts::default();
         loop {
             let backend = exchange.backend.as_ref().ok_or(NO_BACKEND)?;
             // After a failure, the other pooled connections may be just as stale.
-            let pooled = if failed.is_empty() { backend.reuse(worker, self.protocol) } else { None };
+            let pooled = if failed.backends.is_empty() { backend.reuse(worker, self.protocol) } else { None };
             let link = match pooled {
-                Some(link) => Some(link),
+                Some(link) => Ok(link),
                 // Boxed, so that the future of every request does not have to be this large.
-                None => Box::pin(backend.open(worker, self.protocol)).await.ok(),
+                None => Box::pin(backend.open(worker, self.protocol)).await,
             };
+            let may_be_busy = link.as_ref().is_err_and(|error| backend.may_be_busy(error));
             let mut failure = UNREACHABLE;
-            if let Some(mut link) = link {
+            if let Ok(mut link) = link {
                 let copy = repeatable.then(|| copy_of(&request));
-                let sent = self.in_time(pin!(link.send(request)), progress.as_deref()).await?;
-                let mut error = match sent {
-                    Ok(response) => {
+                let leaves = repeatable.then_some(&**backend);
+                let sent = self.in_time(pin!(link.send(request)), progress.as_deref(), leaves).await?;
+                let unsent = match sent {
+                    Some(Ok(response)) => {
                         exchange.link = Some(link);
                         return Ok(response);
                     }
-                    Err(_) if progress.as_ref().is_some_and(|it| it.broken.load(Relaxed)) => {
+                    _ if progress.as_ref().is_some_and(|it| it.broken.load(Relaxed)) => {
                         return Err(BODY_BROKEN);
                     }
-                    Err(error) => error,
-                };
-                tracing::debug!("a request to {} failed: {:?}", backend.address, error.error());
-                failure = BACKEND_FAILED;
-                request = match error.take_message() {
-                    Some(unsent) => unsent,
-                    None => {
-                        repeatable = false;
-                        copy.ok_or(failure)?
+                    Some(Err(mut error)) => {
+                        tracing::debug!("a request to {} failed: {:?}", backend.address, error.error());
+                        error.take_message()
                     }
+                    None => None,
                 };
+                failure = BACKEND_FAILED;
+                repeatable &= unsent.is_some();
+                request = unsent.or(copy).ok_or(failure)?;
             }
-            failed.push(backend.address);
-            if failed.len() == ATTEMPTS_MAX {
+            if !failed.allow_another(backend, may_be_busy, self.timeout()) {
                 return Err(failure);
             }
             self.settings.counters.retries.add(1);
-            exchange.backend = self.next_backend(entrance, &failed);
+            exchange.backend = self.with_balancer(|balancer| {
+                let own = self.sticky.and_then(|token| balancer.by_token(token));
+                own.or_else(|| balancer.pick(&failed.backends))
+            });
         }
     }
 
     /// Chooses from the current table, since a backend of an earlier one may be stopping.
-    fn next_backend(&self, entrance: Entrance, failed: &[SocketAddr]) -> Option<Arc<Backend>> {
+    fn with_balancer<T>(&self, choose: impl FnOnce(&Balancer) -> Option<T>) -> Option<T> {
         let routing = self.dataplane.routing.load();
-        let live = routing.find(entrance, self.target.host_and_port().0, self.target.uri.path());
-        let balancer = &live.filter(|live| live.settings.route.app == self.settings.route.app)?.balancer;
-        self.sticky.and_then(|token| balancer.by_token(token)).or_else(|| balancer.pick(failed))
+        let live = routing.find(self.entrance, self.target.host_and_port().0, self.target.uri.path());
+        choose(&live.filter(|live| live.settings.route.app == self.settings.route.app)?.balancer)
     }
 
-    /// Waits for a response. Each piece of the request's body starts the route's timeout anew.
+    fn timeout(&self) -> Duration {
+        self.settings
+            .route
+            .timeout_millis
+            .map_or(REQUEST_TIMEOUT, |millis| Duration::from_millis(millis.into()))
+    }
+
+    /// Waits for a response. Each piece of the request's body starts the route's timeout anew. Returns `None` if the backend that
+    /// the request `leaves` falls silent while there is another.
     async fn in_time<F: Future + Unpin>(
         &self,
         mut response: F,
         upload: Option<&UploadProgress>,
-    ) -> Result<F::Output, OwnAnswer> {
-        let limit = self
-            .settings
-            .route
-            .timeout_millis
-            .map_or(REQUEST_TIMEOUT, |millis| Duration::from_millis(millis.into()));
-        let mut since = Instant::now();
+        leaves: Option<&Backend>,
+    ) -> Result<Option<F::Output>, OwnAnswer> {
+        let began = Instant::now();
+        let mut deadline = began + self.timeout();
+        let mut now = began;
         loop {
-            match (timeout_at(since + limit, &mut response).await, upload) {
-                (Ok(response), _) => return Ok(response),
-                (_, Some(upload)) if upload.last_frame.get() > since => since = upload.last_frame.get(),
-                (_, Some(upload)) if upload.awaits_client.load(Relaxed) => return Err(BODY_SLOW),
-                _ => return Err(BACKEND_SLOW),
+            let check = if leaves.is_some() { deadline.min(now + SILENCE_CHECK) } else { deadline };
+            if let Ok(response) = timeout_at(check, &mut response).await {
+                return Ok(Some(response));
+            }
+            if leaves.is_some_and(Backend::is_silent)
+                && self.with_balancer(|balancer| Some(balancer.has_usable())) == Some(true)
+            {
+                return Ok(None);
+            }
+            now = Instant::now();
+            deadline = upload.map_or(began, |upload| upload.last_frame.get().max(began)) + self.timeout();
+            if now >= deadline {
+                let awaits_client = upload.is_some_and(|upload| upload.awaits_client.load(Relaxed));
+                return Err(if awaits_client { BODY_SLOW } else { BACKEND_SLOW });
             }
         }
     }
@@ -263,12 +311,10 @@ fn copy_of(request: &Request<Upload>) -> Request<Upload> {
 }
 
 /// Copies bytes both ways after a switch of protocols. The exchange lasts as long as the tunnel.
-async fn tunnel(client: OnUpgrade, backend: OnUpgrade, _exchange: HttpExchange) -> Option<()> {
+async fn tunnel(client: OnUpgrade, backend: OnUpgrade, exchange: HttpExchange) -> Option<()> {
     let mut client = TokioIo::new(client.await.ok()?);
     let parts = backend.await.ok()?.downcast::<TokioIo<WatchedStream>>().ok()?;
-    // A probe each second is too much for thousands of quiet WebSockets.
-    let mut backend = parts.io.into_inner().into_inner();
-    keep_alive(&backend).ok()?;
+    let mut backend = parts.io.into_inner().into_tunnel(exchange.backend.as_ref()?).ok()?;
     client.write_all(&parts.read_buf).await.ok()?;
     client.flush().await.ok()?;
     drop(parts.read_buf);

@@ -110,6 +110,7 @@ impl TableCompiler {
     pub fn compile(&mut self, table: RoutingTable, workers: usize) -> Routing {
         self.listed.clear();
         self.problems.clear();
+        let alive: BTreeSet<_> = table.alive().collect();
         let mut routing = Routing {
             index: RouteIndex::new(&table.routes),
             routes: Vec::with_capacity(table.routes.len()),
@@ -125,7 +126,7 @@ impl TableCompiler {
             if let Some(port) = route.port {
                 routing.route_ports.entry(port).or_insert(routing.routes.len());
             }
-            (route.hosts, route.backends) = Default::default();
+            (route.hosts, route.backends, route.alive) = Default::default();
             routing
                 .routes
                 .push(LiveRoute { settings: Arc::new(RouteSettings { route, counters }), balancer });
@@ -136,6 +137,9 @@ impl TableCompiler {
                 ..self.balance(&port.app, &port.backends, port.transport, workers)
             };
             routing.ports.entry((port.transport, port.port)).or_insert_with(live);
+        }
+        for backend in self.backends.values().filter_map(Weak::upgrade) {
+            backend.set_given_up(!alive.contains(&backend.address));
         }
         routing
     }

@@ -9,6 +9,7 @@ use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX};
 async fn forwarded_headers_cannot_be_forged_or_suppressed() {
     let ingress = TestIngress::serving(vec![route(&[mirror("a").await])]).await;
     let forged = "X-Forwarded-For: evil\r\nX_Forwarded_For: evil\r\nX-Forwarded-Proto: evil\r\nForwarded: evil\r\n\
+        X.Forwarded.For: evil\r\nX-Forwarded~Host: evil\r\nX.Real_IP: evil\r\n\
         X-Real-IP: evil\r\nX-Forwarded-Prefix: evil\r\nConnection: x-forwarded-host, host, secret\r\nSecret: evil\r\n\
         Keep-Alive: evil\r\nProxy-Authorization: evil\r\nUpgrade: evil\r\nKept: 1";
     let response = ingress.ask(&format!("GET /x?y HTTP/1.1\r\nHost: A.test:80\r\n{forged}\r\n\r\n")).await;
@@ -57,8 +58,8 @@ async fn a_prefix_is_stripped_and_cannot_be_left() {
     let api = HttpRoute { path: "/api".into(), strip_prefix: true, ..route(&[mirror("a").await]) };
     let ingress = TestIngress::serving(vec![api]).await;
     for (path, seen) in [
-        ("/api", "/"),
-        ("/api?q=/..", "/?q=/.."),
+        ("/api/", "/"),
+        ("/api/?q=/..", "/?q=/.."),
         ("/api/x/a..b%20", "/x/a..b%20"),
         ("http://a.test/api/x", "/x"),
     ] {
@@ -70,6 +71,52 @@ async fn a_prefix_is_stripped_and_cannot_be_left() {
         [("/api/../x", 400), ("/api/%2E%2e%2fx", 400), ("/api/..;/x", 400), ("/apiary", 503)]
     {
         assert_eq!(status(&ingress.get(path).await), expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_page_at_a_stripped_prefix_is_redirected_to_its_directory() {
+    let app = HttpRoute { path: "/app".into(), strip_prefix: true, ..route(&[mirror("a").await]) };
+    let ingress = TestIngress::serving(vec![app]).await;
+    for (path, location) in [("/app", "/app/"), ("/app?a=b", "/app/?a=b")] {
+        let response = ingress.get(path).await;
+        assert_eq!((status(&response), header(&response, "location")), (301, Some(location)));
+    }
+    let websocket = "GET /app HTTP/1.1\r\nHost: a.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+    for request in [&POST.replace("POST /", "POST /app"), websocket] {
+        assert_eq!(header(&ingress.ask(request).await, "saw-target"), Some("/"), "{request}");
+    }
+}
+
+#[tokio::test]
+async fn raw_signs_in_a_target_are_escaped_and_those_in_a_body_are_not() {
+    let ingress = TestIngress::serving(vec![route(&[mirror("a").await])]).await;
+    let mut client = ingress.send("").await;
+    for _ in 0..2 {
+        let head = "POST /<a>?q=\"b\" HTTP/1.1\r\nHost: a.test\r\nContent-Length: 7\r\n\r\n";
+        client.write_all(head.as_bytes()).await.unwrap();
+        let response = read_through(&mut client, "\r\n\r\n").await;
+        assert_eq!(header(&response, "saw-target"), Some("/%3Ca%3E?q=%22b%22"));
+        client.write_all(b"GET /<>").await.unwrap();
+        assert_eq!(read_through(&mut client, ">").await, "GET /<>");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_half_closes_gets_its_whole_response() {
+    let (listener, address) = scripted().await;
+    let ingress = TestIngress::serving(vec![route(&[address])]).await;
+    for request in [&get("/"), POST] {
+        let mut client = ingress.send(request).await;
+        client.shutdown().await.unwrap();
+        let mut server = next_request(&listener).await.0;
+        let length = 8 << 20;
+        tokio::spawn(async move {
+            let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n");
+            server.write_all(&[head.into_bytes(), vec![0; length]].concat()).await.unwrap();
+        });
+        assert_eq!(status(&read_through(&mut client, "\r\n\r\n").await), 200);
+        assert_eq!(client.read_to_end(&mut Vec::new()).await.unwrap(), length);
     }
 }
 

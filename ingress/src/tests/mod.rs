@@ -50,6 +50,11 @@ async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(Duration::from_secs(120), wait).await.expect("the condition never held");
 }
 
+/// Waits for the end of a connection to a cut-off machine, which the kernel alone would bring about later than this allows.
+async fn before_keepalive<T>(end: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(50), end).await.expect("the connection hangs")
+}
+
 impl TestIngress {
     async fn with(table: &RoutingTable, adjust: impl FnOnce(&mut IngressOptions)) -> Self {
         let dir = tempfile::tempdir().unwrap();

@@ -3,7 +3,9 @@
 use routes::{PortRoute, PortTransport};
 use tokio::net::UdpSocket;
 
+use super::failures::{cut_off, reconnect};
 use super::*;
+use crate::limits::SILENCE_MAX;
 
 fn port_table(transport: PortTransport, addresses: &[SocketAddr]) -> RoutingTable {
     let port = PortRoute {
@@ -33,6 +35,31 @@ async fn a_tcp_connection_is_retried_half_closed_and_outlasts_its_port() {
         std::mem::swap(&mut client, &mut server);
     }
     ingress.client.drained(&[address]).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_tcp_connection_is_reset_only_if_its_task_is_both_silent_and_given_up() {
+    let (listener, address) = scripted().await;
+    let ingress = TestIngress::with(&port_table(PortTransport::Tcp, &[address]), |_| {}).await;
+    let mut client = TcpStream::connect(ingress.address(ListenerKind::Tcp)).await.unwrap();
+    let mut server = listener.accept().await.unwrap().0;
+    let mut table = port_table(PortTransport::Tcp, &[]);
+    table.ports[0].alive = Some(vec![address]);
+    ingress.client.apply(&table).await.unwrap();
+    cut_off(&server);
+    client.write_all(b"1").await.unwrap();
+    tokio::time::sleep(SILENCE_MAX * 3 / 2).await;
+    reconnect(&server);
+    assert_eq!(server.read_u8().await.unwrap(), b'1');
+
+    ingress.client.apply(&port_table(PortTransport::Tcp, &[])).await.unwrap();
+    tokio::time::sleep(SILENCE_MAX * 3 / 2).await;
+    server.write_all(b"2").await.unwrap();
+    assert_eq!(client.read_u8().await.unwrap(), b'2');
+
+    cut_off(&server);
+    let ended = before_keepalive(client.read_u8()).await.unwrap_err();
+    assert_eq!(ended.kind(), std::io::ErrorKind::ConnectionReset);
 }
 
 #[tokio::test]
@@ -100,4 +127,18 @@ async fn a_udp_backend_that_refuses_is_ejected() {
     eventually(async || tokio::time::timeout(Duration::from_millis(50), udp_answer(&client)).await == Ok(1))
         .await;
     assert!(ingress.client.traffic().await.unwrap()["/app"].connections >= 2);
+}
+
+#[tokio::test]
+async fn a_udp_port_answers_from_the_address_that_was_called() {
+    let table = port_table(PortTransport::Udp, &[udp_backend(1).await]);
+    for any in ["0.0.0.0", "::"] {
+        let ingress = TestIngress::with(&table, |options| options.port_ip = any.parse().unwrap()).await;
+        let client = UdpSocket::bind(ANY_PORT).await.unwrap();
+        for last in [1, 2, 3, 1] {
+            let called = SocketAddr::from(([127, 0, 0, last], ingress.address(ListenerKind::Udp).port()));
+            client.send_to(b"?", called).await.unwrap();
+            assert_eq!(client.recv_from(&mut [0]).await.unwrap().1, called, "{any}");
+        }
+    }
 }

@@ -1,7 +1,9 @@
 //! Finds the route of a request, and the certificate of a server name.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::iter::{once, once_with};
 
 use crate::table::{HttpRoute, PathMatch};
 
@@ -16,12 +18,18 @@ pub struct HostMap<T> {
 impl<T> HostMap<T> {
     /// Returns the value of the most specific pattern that matches `host`.
     pub fn get(&self, host: &str) -> Option<&T> {
-        if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
-            return self.get(&host.to_ascii_lowercase());
-        }
-        let host = host.trim_end_matches('.');
-        let wildcard = || self.by_parent.get(host.split_once('.')?.1);
-        self.exact.get(host).or_else(wildcard).or_else(|| self.exact.get("*"))
+        self.all(host).next()
+    }
+
+    /// Returns the values of the patterns that match `host`, the most specific first.
+    fn all<'a, 'h>(&'a self, host: &'h str) -> impl Iterator<Item = &'a T> + use<'a, 'h, T> {
+        let host = match host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            true => Cow::Owned(normalized(host)),
+            false => Cow::Borrowed(host.trim_end_matches('.')),
+        };
+        let exact = self.exact.get(&*host);
+        let wildcard = once_with(move || self.by_parent.get(host.split_once('.')?.1));
+        once(exact).chain(wildcard).chain(once_with(|| self.exact.get("*"))).flatten()
     }
 }
 
@@ -56,14 +64,25 @@ impl HttpRoute {
         matches.then_some(rest)
     }
 
+    /// Returns whether `path` is just the prefix that the route strips. The app would take it for `/`, and a browser would resolve
+    /// the page's relative links outside the prefix. Routes from labels behave as their own proxies do.
+    pub fn needs_final_slash(&self, path: &str) -> bool {
+        self.strip_prefix && self.path_match == PathMatch::Segments && path == self.prefix()
+    }
+
+    /// Returns the top-level group of the app, which is empty for one directly under the root.
+    fn group(&self) -> &str {
+        self.app.trim_start_matches('/').split_once('/').map_or("", |(group, _)| group)
+    }
+
     fn prefix(&self) -> &str {
         if self.path_match == PathMatch::Segments { self.path.trim_end_matches('/') } else { &self.path }
     }
 }
 
-/// Routes by host. A request sees only the routes of the most specific pattern for its host, so a wildcard never gets
-/// requests for a host that has routes of its own. Of those that match its path it takes the one with the highest
-/// priority, then the longest path, then the first.
+/// Routes by host. Of those that match its path, a request takes the one with the most specific pattern for its host, then the
+/// highest priority, then the longest path, then the first. The most specific pattern also decides which top-level group has the
+/// host, so a wildcard never serves pages under the name of another group.
 #[derive(Debug)]
 pub struct RouteIndex(HostMap<Vec<usize>>);
 
@@ -89,9 +108,16 @@ impl RouteIndex {
         path: &str,
         tls: bool,
     ) -> Option<&'a R> {
-        self.0.get(host)?.iter().map(|&position| &routes[position]).find(|route| {
+        let matches = |route: &&R| {
             let route = route.as_ref();
             !(tls && route.http_only) && route.path_after_prefix(path).is_some()
+        };
+        let mut patterns = self.0.all(host);
+        let own = patterns.next()?;
+        own.iter().map(|&position| &routes[position]).find(matches).or_else(|| {
+            let group = routes[own[0]].as_ref().group();
+            let wider = patterns.flatten().map(|&position| &routes[position]);
+            wider.filter(|route| route.as_ref().group() == group).find(matches)
         })
     }
 }
@@ -115,13 +141,41 @@ mod tests {
     }
 
     #[test]
-    fn a_host_takes_only_its_most_specific_pattern() {
+    fn a_request_takes_the_most_specific_pattern_that_has_its_path() {
         let routes = [route("any", "*", ""), route("wild", "*.a.test", ""), route("own", "X.a.test", "/api")];
         assert_eq!(app(&routes, "x.A.test.", "/api"), Some("own"));
-        assert_eq!(app(&routes, "x.a.test", "/"), None);
+        assert_eq!(app(&routes, "x.a.test", "/"), Some("wild"));
         assert_eq!(app(&routes, "y.a.test", "/"), Some("wild"));
         assert_eq!(app(&routes, "z.y.a.test", "/"), Some("any"));
         assert_eq!(app(&routes, "a.test", "/"), Some("any"));
+    }
+
+    #[test]
+    fn a_wildcard_gets_no_path_of_a_host_of_another_group() {
+        let routes = |wildcard| [route(wildcard, "*.a.test", ""), route("/shop/api", "x.a.test", "/api")];
+        assert_eq!(app(&routes("/shop/sites/web"), "x.a.test", "/"), Some("/shop/sites/web"));
+        assert_eq!(app(&routes("/blog/web"), "x.a.test", "/"), None);
+        assert_eq!(app(&routes("/shop"), "x.a.test", "/"), None);
+    }
+
+    #[test]
+    fn another_route_changes_only_the_requests_that_it_gets() {
+        let hosts = ["*", "*.a.test", "x.a.test", "y.a.test"];
+        let paths = ["", "/api", "/api/v2", "/apiary"];
+        let all: Vec<_> = (hosts.iter())
+            .flat_map(|host| paths.map(|path| route(&format!("{host}{path}").replace('/', "-"), host, path)))
+            .collect();
+        for (first, second) in all.iter().flat_map(|first| all.iter().map(move |second| (first, second))) {
+            for added in &all {
+                let routes = [first.clone(), second.clone(), added.clone()];
+                for host in ["x.a.test", "y.a.test", "z.a.test", "a.test"] {
+                    for path in ["/", "/api", "/api/v2/x", "/apiary"] {
+                        let (before, after) = (app(&routes[..2], host, path), app(&routes, host, path));
+                        assert!(after == before || after == Some(&added.app), "{host}{path}: {routes:?}");
+                    }
+                }
+            }
+        }
     }
 
     #[test]

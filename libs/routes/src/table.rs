@@ -26,6 +26,17 @@ impl RoutingTable {
         let of_routes = self.routes.iter().flat_map(|route| &route.backends);
         of_routes.chain(self.ports.iter().flat_map(|port| &port.backends)).map(|backend| backend.address)
     }
+
+    /// Returns the addresses of the tasks that the masters have not given up, also of those that get no new traffic.
+    pub fn alive(&self) -> impl Iterator<Item = SocketAddr> {
+        let of_routes = self.routes.iter().map(|route| (&route.alive, &route.backends));
+        of_routes.chain(self.ports.iter().map(|port| (&port.alive, &port.backends))).flat_map(
+            |(alive, backends)| {
+                let listed = backends.iter().filter(|_| alive.is_none()).map(|backend| backend.address);
+                alive.iter().flatten().copied().chain(listed)
+            },
+        )
+    }
 }
 
 /// The requests that go to one port of an app.
@@ -61,6 +72,9 @@ pub struct HttpRoute {
     pub protocol: BackendProtocol,
     /// The tasks that are ready. Without any, requests get 503.
     pub backends: Vec<WeightedBackend>,
+    /// The tasks that the masters have not given up, unless these are just the backends. Connections to them outlast an outage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alive: Option<Vec<SocketAddr>>,
 }
 
 /// How the path of a route is compared with that of a request. Neither is decoded.
@@ -110,6 +124,9 @@ pub struct PortRoute {
     pub is_published: bool,
     /// The tasks that are ready.
     pub backends: Vec<WeightedBackend>,
+    /// See [`HttpRoute::alive`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alive: Option<Vec<SocketAddr>>,
 }
 
 /// The transport protocol of a forwarded port.

@@ -65,7 +65,7 @@ pub enum RouteObstacle {
     OtherApp(Option<AppId>),
 }
 
-fn top_level_group(app: &AppId) -> &str {
+pub(super) fn top_level_group(app: &AppId) -> &str {
     app.as_str()[1..].split_once('/').map_or("", |(group, _)| group)
 }
 
@@ -152,9 +152,10 @@ impl RouteOwners {
         self.apps.get(app).map(|routed| routed.routes.as_slice()).unwrap_or_default()
     }
 
-    /// Whether a route has this host.
-    pub(crate) fn has_host(&self, host: &str) -> bool {
-        self.claims_of(host).next().is_some()
+    /// Whether routes leave nothing of a host to `app`: another group has the host, or a route has all of its paths.
+    pub(crate) fn is_taken(&self, host: &str, app: &AppId) -> bool {
+        self.claims_of(host)
+            .any(|claim| &*claim.group != top_level_group(app) || matches!(&*claim.path, "" | "/"))
     }
 
     /// Whether both are one and the same, which is known without reading them.

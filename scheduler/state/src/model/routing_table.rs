@@ -127,8 +127,8 @@ impl State {
 
     fn localhost_route(&self, app: &App) -> Option<AppRoute> {
         let index = app.ports().iter().position(|port| port.protocol != Protocol::Udp)?;
-        let host =
-            Some(format!("{}.localhost", unique_name(&app.id))).filter(|it| !self.routing.has_host(it))?;
+        let host = Some(format!("{}.localhost", unique_name(&app.id)))
+            .filter(|it| !self.routing.is_taken(it, &app.id))?;
         Some(AppRoute {
             address: RouteAddress::of_host(&host, ""),
             port: PortSelector::Index(index.try_into().ok()?),
@@ -152,19 +152,28 @@ impl State {
 
     /// Returns the tasks that get the traffic of a route.
     pub fn backends(&self, app: &AppId, route: &AppRoute) -> Vec<RouteBackend<'_>> {
-        let backends = self.serving_tasks(app).into_iter().filter_map(|task| {
-            // The task may run an earlier definition, with other ports.
-            let ports = task_ports(&task.id, &task.app, &task.host_ports);
-            let port = &ports[route.port.find(ports.iter().map(|port| &port.declared))?];
-            // Unlike the address of a container, a host port can be reached from every machine.
-            let ip = match (port.host, task.addresses.first()) {
-                (Some(_), _) => self.agents.get(&task.agent)?.info.ip,
-                (None, Some(own)) if !port.lacks_host_port() => *own,
-                _ => return None,
-            };
-            Some(RouteBackend { task, address: SocketAddr::new(ip, port.published) })
-        });
-        backends.collect()
+        let tasks = self.serving_tasks(app).into_iter();
+        tasks.filter_map(|task| Some(RouteBackend { task, address: self.address_of(task, route)? })).collect()
+    }
+
+    fn address_of(&self, task: &Task, route: &AppRoute) -> Option<SocketAddr> {
+        // The task may run an earlier definition, with other ports.
+        let ports = task_ports(&task.id, &task.app, &task.host_ports);
+        let port = &ports[route.port.find(ports.iter().map(|port| &port.declared))?];
+        // Unlike the address of a container, a host port can be reached from every machine.
+        let ip = match (port.host, task.addresses.first()) {
+            (Some(_), _) => self.agents.get(&task.agent)?.info.ip,
+            (None, Some(own)) if !port.lacks_host_port() => *own,
+            _ => return None,
+        };
+        Some(SocketAddr::new(ip, port.published))
+    }
+
+    /// Returns the value of [`HttpRoute::alive`]: the tasks that have started, on agents that are not lost.
+    fn alive(&self, app: &AppId, route: &AppRoute, backends: &[RouteBackend<'_>]) -> Option<Vec<SocketAddr>> {
+        let tasks = || self.tasks_of(app).filter(|task| task.started_at.is_some() && !task.is_unreachable());
+        let are_backends = tasks().map(|task| &task.id).eq(backends.iter().map(|backend| &backend.task.id));
+        (!are_backends).then(|| tasks().filter_map(|task| self.address_of(task, route)).collect())
     }
 
     /// Returns the routes and ports that the ingresses serve, without certificates and challenges. An entry of `routes` redirects
@@ -172,21 +181,23 @@ impl State {
     pub fn routing_table(&self, scope: RoutingScope, is_trusted: &dyn Fn(&str) -> bool) -> RoutingTable {
         let mut table = RoutingTable::default();
         for RouteStatus { app, route, .. } in self.routes(scope).filter(|status| status.obstacle.is_none()) {
+            let backends = self.backends(&app, &route);
+            let alive = self.alive(&app, &route, &backends);
             // With equal weights, canaries get the share that their number gives them.
-            let backends = self.backends(&app, &route).into_iter();
-            let backends = backends.map(|it| WeightedBackend { address: it.address, weight: 1 }).collect();
+            let backends =
+                backends.iter().map(|it| WeightedBackend { address: it.address, weight: 1 }).collect();
             let (port, transport) = match route.address {
                 RouteAddress::Tcp(port) => (port, PortTransport::Tcp),
                 RouteAddress::Udp(port) => (port, PortTransport::Udp),
                 RouteAddress::Host { .. } | RouteAddress::HttpPort(_) => {
-                    table.routes.push(HttpRoute { backends, ..http_route(&app, &route, is_trusted) });
+                    table.routes.push(HttpRoute { backends, alive, ..http_route(&app, &route, is_trusted) });
                     continue;
                 }
             };
             let publish = route.options.publish;
             let (is_published, is_loopback) = (publish.is_some(), publish == Some(Publication::Loopback));
             let app = app.to_string();
-            table.ports.push(PortRoute { app, port, transport, is_loopback, is_published, backends });
+            table.ports.push(PortRoute { app, port, transport, is_loopback, is_published, backends, alive });
         }
         table
     }
@@ -225,5 +236,6 @@ fn http_route(app: &AppId, route: &AppRoute, is_trusted: &dyn Fn(&str) -> bool) 
         timeout_millis: options.timeout_seconds.map(|seconds| seconds.saturating_mul(1000)),
         protocol: if options.http2 { BackendProtocol::H2c } else { BackendProtocol::Http1 },
         backends: Vec::new(),
+        alive: None,
     }
 }

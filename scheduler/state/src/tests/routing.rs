@@ -212,6 +212,35 @@ fn tasks_of_silent_agents_are_backends_only_if_there_are_no_others() {
 }
 
 #[test]
+fn a_task_is_given_up_only_when_its_agent_is_lost() {
+    let mut test = TestState::with_settled(2, vec![routed("/web", json!([{"host": HOST}, {"tcpPort": 54}]))]);
+    let alive = |state: &State| {
+        let mut ports: Vec<u16> = table(state).alive().map(|address| address.port()).collect();
+        ports.sort_unstable();
+        ports
+    };
+    test.place("/web", 0, &[31_000]);
+    test.place("/web", 1, &[31_001]).iter().for_each(|task| test.report_state(task, TaskState::Running));
+    assert_eq!(table(&test.state).routes[0].alive, None);
+    test.run(Command::WithdrawNames { agents: vec![test.agent(0)], withdrawn: true });
+    assert_eq!(alive(&test.state), [31_000, 31_000, 31_001, 31_001]);
+    test.run(Command::MarkAgentLost { id: test.agent(0) });
+    assert_eq!(alive(&test.state), [31_001, 31_001]);
+    test.run(Command::MarkAgentLost { id: test.agent(1) });
+    assert!(alive(&test.state).is_empty() && !backend_ports(&test.state).is_empty());
+}
+
+#[test]
+fn a_route_for_a_path_leaves_the_rest_of_a_localhost_name_to_its_app() {
+    let api = routed("/api", json!([{"host": "web.localhost", "path": "/api"}]));
+    let test = TestState::with_settled(0, vec![app("/web", json!({})), api]);
+    let routes = test.state.routing_table(RoutingScope::WithLocalhost, &|_| false).routes;
+    let index = RouteIndex::new(&routes);
+    let app_of = |path| index.find(&routes, "web.localhost", path, false).map(|route| route.app.as_str());
+    assert_eq!([app_of("/"), app_of("/api")], [Some("/web"), Some("/api")]);
+}
+
+#[test]
 fn old_and_new_tasks_get_equal_shares_at_the_port_of_their_own_definition() {
     let web = |names: [&str; 2]| {
         let ports = names.map(|name| json!({"name": name, "port": 0, "protocol": "tcp"}));
@@ -304,4 +333,19 @@ fn masters_of_0_3_get_neither_routes_nor_the_times_of_claims() {
     test.settle(vec![labelled("/b/web", &[])]);
     assert_eq!(State::restore(test.state.snapshot()).as_ref(), Ok(&test.state));
     assert_eq!(target(&test.state, "/").as_deref(), Some("/a/web"));
+}
+
+#[test]
+fn a_host_under_a_wildcard_of_its_group_keeps_the_certificate_of_the_wildcard() {
+    let mut test = TestState::new(0);
+    let secret = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+    test.run(Command::Access(AccessCommand::PutSecret { name: "a/tls".into(), secret }));
+    test.settle(vec![
+        routed("/a/sites", json!([{"host": "*.example.com", "certificate": "a/tls"}])),
+        at_host("/a/api", "/api"),
+        routed("/b/web", json!([{"host": "www.example.com"}])),
+    ]);
+    let needs = test.state.certificate_needs(RoutingScope::Declared);
+    let secrets: Vec<_> = needs.iter().map(|need| (need.host.as_str(), need.secret.as_deref())).collect();
+    assert_eq!(secrets, [("*.example.com", Some("a/tls")), (HOST, Some("a/tls")), ("www.example.com", None)]);
 }
