@@ -39,7 +39,7 @@ pub struct ShopTraffic {
     pub answers: BTreeSet<String>,
     /// The different certificates.
     pub certificates: BTreeSet<Vec<u8>>,
-    /// When requests failed, and why.
+    /// When the requests that failed began, and why they failed.
     pub failures: Vec<(Instant, String)>,
     /// Successful requests for each second.
     pub rate: f64,
@@ -120,12 +120,13 @@ impl<'a> ShopClient<'a> {
 
     async fn request(&mut self, millis: u32) {
         self.sent += 1;
+        let began = Instant::now();
         match tokio::time::timeout(http::TIMEOUT, self.post(millis))
             .await
             .unwrap_or_else(|end| Err(end.into()))
         {
             Ok(answer) => drop(self.seen.answers.insert(answer)),
-            Err(error) => self.seen.failures.push((Instant::now(), format!("{}: {error:#}", self.ingress))),
+            Err(error) => self.seen.failures.push((began, format!("{}: {error:#}", self.ingress))),
         }
     }
 

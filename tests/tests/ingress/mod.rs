@@ -2,9 +2,12 @@
 
 mod acme;
 mod autoscaling;
+mod browsing;
+mod caddy;
 mod load;
 mod masters;
 mod one_machine;
+mod packet_loss;
 mod pebble;
 mod shop;
 mod three_machines;

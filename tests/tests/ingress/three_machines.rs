@@ -17,10 +17,10 @@ use super::shop::{HOST, IngressAgent, deploy, local_ca, route_of, shop};
 /// Requests a second that must succeed. The clients send a tenth more.
 const RATE: f64 = 1_000.0;
 const CLIENTS: usize = 55;
-/// For this long after a machine is cut off, requests that were sent to its tasks may fail.
+/// For this long after a machine is cut off, new requests may still go to its tasks.
 const FAILING_MAX: Duration = Duration::from_secs(2);
 /// The address of the bridge, at which the machines reach the masters.
-const BRIDGE: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
+pub const BRIDGE: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
 
 fn has_backend_on(master: &impl RestClient, agent: &IngressAgent<'_>) -> anyhow::Result<bool> {
     Ok(route_of(master, HOST)?["backends"].to_string().contains(&format!("{}:", agent.http.ip())))
@@ -85,6 +85,10 @@ fn no_request_fails_during_changes_and_losses() -> anyhow::Result<()> {
         })?;
         assert_eq!(renewed.certificates.len(), 3, "one of the local CA, and two of Pebble");
 
+        // A POST to the lost machine waits for its timeout, and its client sends nothing meanwhile.
+        let mut impatient = shop("third", 6)?;
+        impatient["routes"][0]["timeoutSeconds"] = 2.into();
+        deploy(&master, &impatient)?;
         load.ingresses.pop();
         let mut cut_at = Instant::now();
         let cut = load.during("the loss of a machine", || {
@@ -96,7 +100,7 @@ fn no_request_fails_during_changes_and_losses() -> anyhow::Result<()> {
         })?;
         let (at, reason) = cut.failures.iter().max().context("the cut hit no request")?;
         let last = at.duration_since(cut_at);
-        println!("the last request failed {last:.2?} after the cut");
+        println!("the last request that failed began {last:.2?} after the cut");
         ensure!(last <= FAILING_MAX, "{reason}");
         let rates = [updated, scaled, drained, killed, elected, renewed, cut].map(|traffic| traffic.rate);
         ensure!(rates.iter().all(|rate| *rate >= RATE), "too few requests a second: {rates:.0?}");
