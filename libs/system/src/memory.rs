@@ -30,9 +30,36 @@ pub fn field_bytes(text: &str, name: &str) -> Option<u64> {
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
+/// Returns how much of a control group's memory is cache, which the kernel takes back when anybody needs it. `field` looks up an
+/// entry of its `memory.stat`. Changed pages of files are cache too, since they only wait for the disk. Files in a tmpfs and locked
+/// pages are not: the kernel has them on other lists.
+pub fn cache_bytes(field: impl Fn(&str) -> Option<u64>) -> u64 {
+    // In cgroup v1 only the totals include the groups below.
+    let bytes = |name| field(&format!("total_{name}")).or_else(|| field(name));
+    ["active_file", "inactive_file", "slab_reclaimable"]
+        .into_iter()
+        .filter_map(bytes)
+        .fold(0, u64::saturating_add)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cached_files_are_cache_however_recently_they_were_read() {
+        let of =
+            |stat: &[(&str, u64)]| cache_bytes(|name| Some(stat.iter().find(|entry| entry.0 == name)?.1));
+        let v2 = [
+            ("anon", 1),
+            ("shmem", 2),
+            ("active_file", 40),
+            ("inactive_file", 300),
+            ("slab_reclaimable", 5000),
+        ];
+        assert_eq!(of(&v2), 5340);
+        assert_eq!(of(&[("active_file", 1), ("total_active_file", 20), ("total_inactive_file", 300)]), 320);
+    }
 
     #[test]
     fn total_and_available_memory_are_read_from_meminfo() {

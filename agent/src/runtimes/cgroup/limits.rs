@@ -82,9 +82,9 @@ impl CgroupLimits {
     }
 }
 
-/// Converts v1 shares (2 to 262144) to a v2 weight (1 to 10000) by the formula of runc and systemd.
-fn weight(shares: u64) -> u64 {
-    1 + (shares.clamp(2, 262_144) - 2) * 9_999 / 262_142
+/// Converts v1 shares to a v2 weight (1 to 10000). It is proportional, and one core has the default of 100, as with systemd.
+pub(super) fn weight(shares: u64) -> u64 {
+    ((shares.min(1 << 18) * 100 + 512) / 1024).clamp(1, 10_000)
 }
 
 #[cfg(test)]
@@ -93,7 +93,10 @@ mod tests {
 
     #[test]
     fn cpu_shares_become_weights_from_1_to_10000() {
-        assert_eq!([weight(2), weight(1024), weight(262_144), weight(u64::MAX)], [1, 39, 10_000, 10_000]);
+        assert_eq!(
+            [2, 51, 102, 1024, 4096, 262_144, u64::MAX].map(weight),
+            [1, 5, 10, 100, 400, 10_000, 10_000]
+        );
     }
 
     #[test]
@@ -122,7 +125,7 @@ mod tests {
         assert_eq!(
             text(CgroupVersion::V2),
             [
-                "cpu.weight=20",
+                "cpu.weight=50",
                 "cpu.max=25000 100000",
                 "memory.max=67108864",
                 "memory.swap.max=67108864",

@@ -55,6 +55,32 @@ static VERSION: LazyLock<CgroupVersion> = LazyLock::new(|| match rustix::fs::sta
 /// The ranges of ports that were reserved last. Empty where the kernel or the rights of this process do not allow that.
 static RESERVED_PORTS: Mutex<Vec<(u16, u16)>> = Mutex::new(Vec::new());
 
+/// The groups that may contain those of process tasks: our own, and those in which Docker has its containers with the cgroupfs
+/// driver and with the systemd driver.
+const TASK_PARENTS: [&str; 3] = ["gantry", "docker", "system.slice"];
+
+/// The one of [`TASK_PARENTS`] for new tasks.
+static TASK_PARENT: Mutex<&str> = Mutex::new(TASK_PARENTS[0]);
+
+/// Puts new process tasks beside the containers of a Docker Engine, because CPU weights count only among siblings. `by_systemd`:
+/// the Engine has the systemd driver. In cgroup v1, systemd removes groups that it does not know from its slices.
+pub(super) fn join_containers(by_systemd: bool) {
+    let [own, cgroupfs, systemd] = TASK_PARENTS;
+    *TASK_PARENT.lock().unwrap_or_else(PoisonError::into_inner) = match (by_systemd, *VERSION) {
+        (false, _) => cgroupfs,
+        (true, CgroupVersion::V2) => systemd,
+        (true, CgroupVersion::V1) => own,
+    };
+}
+
+/// Returns the name that the group of the process task with this key has, or else the one that it is to get.
+pub(super) fn task_group_name(key: &str) -> String {
+    let name =
+        |parent: &str| format!("{parent}/{}{key}", if parent == TASK_PARENTS[0] { "" } else { "gantry-" });
+    let existing = TASK_PARENTS.into_iter().map(name).find(|name| Cgroup::new(name).exists());
+    existing.unwrap_or_else(|| name(*TASK_PARENT.lock().unwrap_or_else(PoisonError::into_inner)))
+}
+
 /// Returns the ranges of ports on which the last task that was launched may listen only if it has the port; nothing if the kernel
 /// refuses no port.
 pub fn reserved_ports() -> Vec<(u16, u16)> {
@@ -76,8 +102,7 @@ pub fn task_processes_max() -> Option<u64> {
 pub struct UsageReading {
     /// CPU time in nanoseconds.
     pub cpu_nanos: u64,
-    /// Memory in bytes that cannot be reclaimed at once: without the inactive file cache, as Docker and
-    /// Kubernetes count a working set.
+    /// Memory in bytes, without the cache that the kernel can take back.
     pub mem_bytes: u64,
 }
 
@@ -171,22 +196,33 @@ impl Cgroup {
 
     /// The current usage; `None` if the group does not exist.
     pub fn reading(&self) -> Option<UsageReading> {
-        let (cpu, mem, inactive) = match self.version {
-            CgroupVersion::V1 => (
-                self.read("cpuacct", "cpuacct.usage").and_then(|text| parse::parse_number(&text))?,
-                self.read("memory", "memory.usage_in_bytes").and_then(|text| parse::parse_number(&text))?,
-                self.read("memory", "memory.stat")
-                    .and_then(|text| parse::parse_field(&text, "total_inactive_file")),
-            ),
-            CgroupVersion::V2 => (
-                self.read("", "cpu.stat")
-                    .and_then(|text| parse::parse_field(&text, "usage_usec"))?
-                    .saturating_mul(1000),
-                self.read("", "memory.current").and_then(|text| parse::parse_number(&text))?,
-                self.read("", "memory.stat").and_then(|text| parse::parse_field(&text, "inactive_file")),
-            ),
+        let number = |hierarchy, file| parse::parse_number(&self.read(hierarchy, file)?);
+        let (cpu_nanos, charged) = match self.version {
+            CgroupVersion::V1 => {
+                // Most of the kernel's memory describes cached files, and v1 does not tell that from the rest.
+                let kernel = number("memory", "memory.kmem.usage_in_bytes").unwrap_or_default();
+                let charged = number("memory", "memory.usage_in_bytes")?.saturating_sub(kernel);
+                (number("cpuacct", "cpuacct.usage")?, charged)
+            }
+            CgroupVersion::V2 => {
+                let micros = parse::parse_field(&self.read("", "cpu.stat")?, "usage_usec")?;
+                (micros.saturating_mul(1000), number("", "memory.current")?)
+            }
         };
-        Some(UsageReading { cpu_nanos: cpu, mem_bytes: mem.saturating_sub(inactive.unwrap_or_default()) })
+        let stat = self.read("memory", "memory.stat").unwrap_or_default();
+        let cache = system::memory::cache_bytes(|name| parse::parse_field(&stat, name));
+        Some(UsageReading { cpu_nanos, mem_bytes: charged.saturating_sub(cache) })
+    }
+
+    /// Gives a group that another program has made the weight that ours have with these CPU shares. In v1 they are the weight.
+    pub(super) fn correct_weight(&self, shares: u64) {
+        let wanted = limits::weight(shares).to_string();
+        if self.version == CgroupVersion::V2
+            && self.read("", "cpu.weight").is_some_and(|found| found.trim() != wanted)
+            && let Err(error) = self.write("", "cpu.weight", &wanted)
+        {
+            tracing::debug!(group = self.name, %error, "the CPU weight was not corrected");
+        }
     }
 
     /// Number of processes in the group that the kernel has killed for exceeding the memory limit. The exit

@@ -304,6 +304,7 @@ pub(super) struct InspectedContainer {
     pub(super) addresses: Vec<IpAddr>,
     /// The stop signal of the app or the image.
     pub(super) stop_signal: Option<String>,
+    pub(super) cpu_shares: Option<u64>,
 }
 
 /// Extracts these fields from the Engine's answer.
@@ -318,6 +319,7 @@ pub(super) fn parse_inspected(answer: ContainerInspectResponse) -> InspectedCont
         started_at: parse_time(state.started_at.as_deref()),
         addresses: network::addresses(settings.and_then(|settings| settings.networks)),
         stop_signal: config.stop_signal.filter(|signal| !signal.is_empty()),
+        cpu_shares: usage::cpu_shares(answer.host_config.as_ref()),
     }
 }
 

@@ -9,6 +9,7 @@ mod container;
 mod copy;
 mod create;
 mod credentials;
+mod default_bridge;
 mod devices;
 mod engine;
 mod errors;
@@ -61,7 +62,7 @@ pub(crate) use network::{own_address, publish_addresses};
 
 use self::container::InspectedContainer;
 use self::engine::EngineTraits;
-use super::cgroup::task_processes_max;
+use super::cgroup::{join_containers, task_processes_max};
 use super::memory_kills::SeenKills;
 use super::task_locks::TaskLocks;
 use super::task_meter::TaskMeter;
@@ -96,6 +97,7 @@ pub struct DockerRuntime {
     storage_dirs: Vec<PathBuf>,
     logs: log::ContainerLogs,
     container_network: tokio::sync::watch::Sender<ContainerNetwork>,
+    bridge_findings: Mutex<default_bridge::BridgeFindings>,
 }
 
 /// The properties of a container that do not change while it runs.
@@ -105,6 +107,7 @@ struct KnownContainer {
     image: String,
     started_at: Option<Timestamp>,
     addresses: Vec<IpAddr>,
+    cpu_shares: Option<u64>,
     /// Whether the agent has sent SIGKILL.
     is_killed: bool,
 }
@@ -116,10 +119,15 @@ impl DockerRuntime {
         let (api, exec_transport) = transport::connect(&transport::find_socket(socket).await?).await?;
         let version = api.version().await.map_err(errors::runtime_error)?;
         let info = api.info().await.map_err(errors::runtime_error)?;
+        let engine = EngineTraits::of(&info, &version);
+        let has_systemd_cgroups = info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD);
+        if info.cgroup_driver.is_some() && !engine.is_podman && !engine.is_rootless {
+            join_containers(has_systemd_cgroups);
+        }
         Ok(Self {
             logs: log::ContainerLogs::new(&info),
-            has_systemd_cgroups: info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD),
-            engine: EngineTraits::of(&info, &version),
+            has_systemd_cgroups,
+            engine,
             storage_dirs: image_store::storage_dirs(&exec_transport.version, &info).await,
             images: images::Images::new(
                 api.clone(),
@@ -131,6 +139,7 @@ impl DockerRuntime {
             known: Mutex::default(),
             meter: TaskMeter::default(),
             memory_kills: Mutex::default(),
+            bridge_findings: Mutex::default(),
             data_dir_id: data_dir_id.to_owned(),
             container_network: tokio::sync::watch::Sender::new(ContainerNetwork::Unavailable(
                 "this agent has not set up the cluster network".to_owned(),
@@ -198,12 +207,23 @@ impl DockerRuntime {
 
     /// Describes a started task, including its addresses. A task in the host's network has no address of its
     /// own, so no request is necessary.
-    async fn started_task(&self, launch: &LaunchSpec, id: String) -> Result<ObservedTask, RuntimeError> {
+    async fn started_task(
+        &self,
+        launch: &LaunchSpec,
+        id: String,
+        cpu_shares: Option<u64>,
+    ) -> Result<ObservedTask, RuntimeError> {
         if launch.app.is_host_mode() {
             let started_at = Some(now());
             let image = create::image_of(&launch.app)?.image.clone();
-            let known =
-                KnownContainer { id: id.clone(), image, started_at, addresses: Vec::new(), is_killed: false };
+            let known = KnownContainer {
+                id: id.clone(),
+                image,
+                started_at,
+                addresses: Vec::new(),
+                cpu_shares,
+                is_killed: false,
+            };
             self.remember(&launch.task, known);
             let (task, status) = (launch.task.clone(), RunStatus::Running);
             return Ok(ObservedTask {
@@ -219,12 +239,13 @@ impl DockerRuntime {
     }
 
     fn remember_inspected(&self, task: &TaskId, inspected: InspectedContainer) -> ObservedTask {
-        let InspectedContainer { id, image, status, started_at, addresses, .. } = inspected;
+        let InspectedContainer { id, image, status, started_at, addresses, cpu_shares, .. } = inspected;
         let known = KnownContainer {
             id: id.clone(),
             image,
             started_at,
             addresses: addresses.clone(),
+            cpu_shares,
             is_killed: false,
         };
         self.remember(task, known);
@@ -330,11 +351,13 @@ impl DockerRuntime {
         let ports = self.host_ports(launch, &body);
         self.logs.choose_driver(&launch.app, &mut body);
         let relay = self.logs.relay(launch, &body, &self.exec_transport.version);
+        let cpu_shares = usage::cpu_shares(body.host_config.as_ref());
         let requests = container::CreateRequests { body, filler };
         let starting =
             container::start_container(&self.api, &launch.task, requests, ports, relay, guard, &mut silence);
         let id = container::report_if_slow(starting, &progress).await?;
-        let started = self.started_task(launch, id);
+        usage::correct_weight(&id, cpu_shares);
+        let started = self.started_task(launch, id, cpu_shares);
         let started = container::unless_silent(&mut silence, started).await.map_err(errors::after_start)?;
         Ok(ObservedTask { image: self.image_of_task(&launch.task).await, ..started })
     }
@@ -415,11 +438,16 @@ impl Runtime for DockerRuntime {
     }
 
     async fn check(&self) -> Result<(), RuntimeError> {
-        match self.api.ping().await {
+        let answer = match self.api.ping().await {
             // The Engine was replaced by another release, which does not take the API version of the one before.
             Err(error) if errors::is_status(&error, 400) => self.exec_transport.version.negotiate().await,
             answer => answer.map(drop).map_err(errors::runtime_error),
+        };
+        match answer {
+            Ok(()) => self.look_at_bridge(None).await,
+            Err(_) => *self.bridge_findings() = default_bridge::BridgeFindings::default(),
         }
+        answer
     }
 
     fn storage_dirs(&self) -> &[PathBuf] {
@@ -427,7 +455,7 @@ impl Runtime for DockerRuntime {
     }
 
     fn conditions(&self) -> MachineConditions {
-        self.engine.conditions()
+        self.bridge_findings().add_to(self.engine.conditions())
     }
 
     async fn bridge_namespace(&self) -> Option<PathBuf> {
@@ -443,6 +471,19 @@ impl Runtime for DockerRuntime {
             }
         }
         None
+    }
+
+    async fn network_namespaces(&self) -> Vec<PathBuf> {
+        let ids: Vec<String> = {
+            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+            known.values().filter(|known| !known.addresses.is_empty()).map(|known| known.id.clone()).collect()
+        };
+        let mut namespaces = Vec::new();
+        for id in ids {
+            let inspected = self.exec_transport.version.inspect(&id).await.ok();
+            namespaces.extend(inspected.and_then(|container| container.network_settings?.sandbox_key));
+        }
+        namespaces.into_iter().map(PathBuf::from).collect()
     }
 
     async fn set_container_network(&self, network: ContainerNetwork) -> Result<(), String> {
@@ -492,7 +533,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn start(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError> {
-        self.with_space(self.launch(launch, progress).await).await
+        self.with_space(self.with_bridge_fault(self.launch(launch, progress).await).await).await
     }
 
     async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError> {
@@ -559,6 +600,9 @@ impl Runtime for DockerRuntime {
     }
 
     async fn usage(&self, tasks: &[TaskId]) -> Vec<(TaskId, ResourceUsage)> {
+        for known in tasks.iter().filter_map(|task| self.known(task)) {
+            usage::correct_weight(&known.id, known.cpu_shares);
+        }
         self.meter.measure(self.readings(tasks).await)
     }
 

@@ -1,10 +1,10 @@
-//! Measures the CPU and memory usage of containers.
+//! Measures the CPU and memory usage of containers, and keeps their CPU weights.
 //!
 //! Usage is read from the containers' cgroups, which takes microseconds; a request for the Engine's stats
 //! costs the Engine about three milliseconds of CPU. Stats are only used if the cgroup is not at one of the
 //! two usual paths (a rootless Engine, or an agent that runs in a container).
 
-use bollard::models::ContainerStatsResponse;
+use bollard::models::{ContainerStatsResponse, HostConfig};
 use bollard::query_parameters::StatsOptionsBuilder;
 use futures_util::StreamExt;
 
@@ -28,6 +28,20 @@ pub(super) fn process_count(id: &str) -> u64 {
     cgroups(id).iter().map(Cgroup::process_count).max().unwrap_or_default()
 }
 
+/// Gives a container the CPU weight of a process with the same shares. In cgroup v2 no runtime converts shares in proportion: for
+/// 1024 and 4096, runc before 1.3.2 and crun before 1.23 set 39 and 157, and later ones 100 and 303. systemd puts their value back
+/// when it is reloaded, so this has to be repeated.
+pub(super) fn correct_weight(id: &str, shares: Option<u64>) {
+    if let Some(shares) = shares {
+        cgroups(id).iter().for_each(|cgroup| cgroup.correct_weight(shares));
+    }
+}
+
+/// Returns the CPU shares of a container, unless it has the Engine's default.
+pub(super) fn cpu_shares(host: Option<&HostConfig>) -> Option<u64> {
+    u64::try_from(host?.cpu_shares?).ok().filter(|shares| *shares > 0)
+}
+
 /// The places where the cgroup of a container may be: that of the cgroupfs driver and that of the systemd driver.
 fn cgroups(id: &str) -> [Cgroup; 2] {
     [false, true].map(|by_systemd| cgroup(id, by_systemd))
@@ -47,10 +61,10 @@ async fn read_stats(api: &bollard::Docker, id: &str) -> Option<UsageReading> {
 fn reading(stats: ContainerStatsResponse) -> Option<UsageReading> {
     let memory = stats.memory_stats?;
     let detail = memory.stats.unwrap_or_default();
-    let inactive = detail.get("total_inactive_file").or_else(|| detail.get("inactive_file")).copied();
+    let cache = system::memory::cache_bytes(|name| detail.get(name).copied());
     Some(UsageReading {
         cpu_nanos: stats.cpu_stats?.cpu_usage?.total_usage?,
-        mem_bytes: memory.usage?.saturating_sub(inactive.unwrap_or_default()),
+        mem_bytes: memory.usage?.saturating_sub(cache),
     })
 }
 
@@ -62,7 +76,7 @@ mod tests {
     fn usage_is_read_from_docker_stats() {
         let stats = serde_json::from_value(serde_json::json!({
             "cpu_stats": {"cpu_usage": {"total_usage": 7}},
-            "memory_stats": {"usage": 100, "stats": {"inactive_file": 40}},
+            "memory_stats": {"usage": 100, "stats": {"inactive_file": 10, "active_file": 30}},
         }));
         assert_eq!(reading(stats.unwrap()), Some(UsageReading { cpu_nanos: 7, mem_bytes: 60 }));
         assert_eq!(reading(ContainerStatsResponse::default()), None);

@@ -30,7 +30,7 @@ use self::exec::KillScope;
 pub(crate) use self::exec::open_mounts;
 pub(crate) use self::launch::PROCESS_NAME;
 use self::task_dir::{SHIM_START_MAX, TaskDir};
-use super::cgroup::{Cgroup, CgroupLimits, UsageReading};
+use super::cgroup::{Cgroup, CgroupLimits, UsageReading, task_group_name};
 use super::task_locks::TaskLocks;
 use super::task_meter::TaskMeter;
 use crate::options::ShimCommand;
@@ -58,7 +58,7 @@ pub(crate) fn leave_service() {
 
 /// The name of a task's control group.
 pub fn cgroup_name(task: &TaskId) -> String {
-    format!("gantry/{}", task_key(task))
+    task_group_name(&task_key(task))
 }
 
 fn unix_signal(signal: NoticeSignal) -> rustix::process::Signal {

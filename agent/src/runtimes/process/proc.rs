@@ -100,15 +100,15 @@ pub fn all_processes() -> HashMap<i32, ProcessStat> {
 pub fn reading_of_session(all: &HashMap<i32, ProcessStat>, session: i32) -> Option<UsageReading> {
     let ticks_per_second = rustix::param::clock_ticks_per_second().max(1);
     let page = u64::try_from(rustix::param::page_size()).unwrap_or(4096);
-    let mut members = all.values().filter(|stat| stat.session == session).peekable();
+    let mut members = all.iter().filter(|(_, stat)| stat.session == session).peekable();
     members.peek()?;
-    let (ticks, pages) = members.fold((0_u64, 0_u64), |(ticks, pages), stat| {
-        (ticks.saturating_add(stat.cpu_ticks), pages.saturating_add(stat.rss_pages))
+    let (ticks, mem_bytes) = members.fold((0_u64, 0_u64), |(ticks, bytes), (pid, stat)| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let mapped_files = system::memory::field_bytes(&status, "RssFile").unwrap_or_default();
+        let own = stat.rss_pages.saturating_mul(page).saturating_sub(mapped_files);
+        (ticks.saturating_add(stat.cpu_ticks), bytes.saturating_add(own))
     });
-    Some(UsageReading {
-        cpu_nanos: ticks.saturating_mul(1_000_000_000 / ticks_per_second),
-        mem_bytes: pages.saturating_mul(page),
-    })
+    Some(UsageReading { cpu_nanos: ticks.saturating_mul(1_000_000_000 / ticks_per_second), mem_bytes })
 }
 
 /// Kills the processes of a session for which `is_member` holds, including those that they fork meanwhile.

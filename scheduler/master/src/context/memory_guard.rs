@@ -108,12 +108,12 @@ impl MemoryUse {
         Some(machine.within(&file("memory.max"), &file("memory.current"), &file("memory.stat")))
     }
 
-    /// Applies the limit of a control group (v2), if it has one. File contents that were not used lately can be dropped.
+    /// Applies the limit of a control group (v2), if it has one. Its cache can be dropped.
     fn within(self, max: &str, current: &str, stat: &str) -> Self {
         let number = |text: &str| text.trim().parse::<u64>().ok();
         let (Some(max), Some(current)) = (number(max), number(current)) else { return self };
-        let files = stat.lines().find_map(|line| number(line.strip_prefix("inactive_file ")?));
-        let available = max.saturating_sub(current.saturating_sub(files.unwrap_or_default()));
+        let field = |name: &str| stat.lines().find_map(|line| number(line.strip_prefix(name)?));
+        let available = max.saturating_sub(current.saturating_sub(system::memory::cache_bytes(field)));
         Self { total: self.total.min(max), available: self.available.min(available), ..self }
     }
 
@@ -145,7 +145,7 @@ mod tests {
         let machine = MemoryUse { total: 8192, available: 4096, own: 1024 };
         assert_eq!(machine.within("max\n", "5\n", ""), machine);
         assert_eq!(machine.within("", "", ""), machine, "without control groups");
-        let limited = machine.within("2000\n", "1900\n", "anon 7\ninactive_file 300\n");
+        let limited = machine.within("2000\n", "1900\n", "anon 7\ninactive_file 100\nactive_file 200\n");
         assert_eq!((limited.total, limited.available, limited.own), (2000, 400, machine.own));
         assert!(
             MemoryUse::measure().is_some_and(|memory| memory.own > 0 && memory.available <= memory.total)

@@ -125,12 +125,20 @@ fn remove_leftovers() {
     if is_another_in_use {
         return;
     }
-    let roots = entries(Path::new("/sys/fs/cgroup")).into_iter().chain([PathBuf::from("/sys/fs/cgroup")]);
-    for group in roots.flat_map(|root| entries(&root.join("gantry"))) {
-        if group.file_name().is_some_and(|name| name.to_string_lossy().starts_with(APP_GROUP)) {
-            let _ = std::fs::remove_dir(group);
-        }
+    for group in control_groups(APP_GROUP) {
+        let _ = std::fs::remove_dir(group);
     }
+}
+
+/// Returns the control groups, in all hierarchies, of the process tasks whose ids begin with `prefix`.
+pub fn control_groups(prefix: &str) -> Vec<PathBuf> {
+    let roots = entries(Path::new("/sys/fs/cgroup")).into_iter().chain([PathBuf::from("/sys/fs/cgroup")]);
+    let parents = roots.flat_map(|root| ["gantry", "docker", "system.slice"].map(|name| root.join(name)));
+    let is_wanted = |group: &PathBuf| {
+        let name = group.file_name().unwrap_or_default().to_string_lossy();
+        name.trim_start_matches("gantry-").starts_with(prefix)
+    };
+    parents.flat_map(|parent| entries(&parent)).filter(is_wanted).collect()
 }
 
 fn entries(directory: &Path) -> Vec<PathBuf> {

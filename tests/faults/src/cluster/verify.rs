@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
@@ -124,18 +123,7 @@ pub fn check_empty(address: SocketAddr) -> anyhow::Result<()> {
     ensure!(reported.is_empty(), "there are still tasks: {reported:?}");
     let processes = task_processes::running();
     ensure!(processes.is_empty(), "there are still processes of tasks: {processes:?}");
-    let groups = control_groups();
+    let groups = super::namespace::control_groups(APP_GROUP);
     ensure!(groups.is_empty(), "there are still control groups: {groups:?}");
     Ok(())
-}
-
-fn control_groups() -> Vec<PathBuf> {
-    let entries = |directory: PathBuf| {
-        std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
-    };
-    let root = PathBuf::from("/sys/fs/cgroup");
-    let roots = entries(root.clone()).chain([root]);
-    let all = roots.flat_map(|root| entries(root.join("gantry")));
-    all.filter(|group| group.file_name().is_some_and(|name| name.to_string_lossy().starts_with(APP_GROUP)))
-        .collect()
 }
