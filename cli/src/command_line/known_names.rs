@@ -65,7 +65,7 @@ async fn list(master: &MasterClient, thing: NamedThing, app: &str, beginning: &s
     let names = match thing {
         NamedThing::Group => group_ids(listed),
         NamedThing::Container => {
-            let lists = ["initContainers", "containers"].map(|key| listed["pod"][key].as_array());
+            let lists = ["initContainers", "containers", "sidecars"].map(|key| listed["pod"][key].as_array());
             lists.into_iter().flatten().flatten().filter_map(|container| container["name"].as_str()).collect()
         }
         NamedThing::Policy => {

@@ -4,7 +4,7 @@ use api::{AppOutline, ContainerState, JobInfo, OneApp};
 use client::{MasterClient, app_path};
 use serde_json::Value;
 use spec::ids::TaskId;
-use spec::template::MAIN_CONTAINER;
+use spec::template::{ContainerRole, MAIN_CONTAINER};
 
 use super::jobs::run_id;
 use crate::output::terminal;
@@ -13,33 +13,56 @@ use crate::output::terminal;
 #[derive(Debug)]
 pub struct OutlineContainer {
     pub name: String,
-    pub is_init: bool,
+    pub role: ContainerRole,
     /// Its image, or else its command.
     pub runs: String,
 }
 
-fn listed(list: &Value, is_init: bool) -> impl Iterator<Item = OutlineContainer> {
+impl OutlineContainer {
+    pub fn is_main(&self) -> bool {
+        self.role == ContainerRole::Main
+    }
+
+    pub fn kind(&self) -> &'static str {
+        match self.role {
+            ContainerRole::Init => "init",
+            ContainerRole::Main => "main",
+            ContainerRole::Sidecar => "sidecar",
+        }
+    }
+}
+
+fn listed(list: &Value, role: ContainerRole) -> impl Iterator<Item = OutlineContainer> {
     list.as_array().into_iter().flatten().map(move |container| {
         let command = &container["exec"]["command"];
         let argv = command["argv"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let runs = container["image"]["id"].as_str().or(command["shell"].as_str());
         OutlineContainer {
             name: container["name"].as_str().unwrap_or_default().to_owned(),
-            is_init,
+            role,
             runs: runs.map_or_else(|| argv.collect::<Vec<_>>().join(" "), str::to_owned),
         }
     })
 }
 
-/// Returns the containers of a pod in the order in which they start; none for an app.
+/// Returns the containers of a pod with the main ones after the init containers; none for an app.
 pub fn of_pod(app: &AppOutline) -> Vec<OutlineContainer> {
-    listed(&app.pod["initContainers"], true).chain(listed(&app.pod["containers"], false)).collect()
+    let lists = [
+        ("initContainers", ContainerRole::Init),
+        ("containers", ContainerRole::Main),
+        ("sidecars", ContainerRole::Sidecar),
+    ];
+    lists.into_iter().flat_map(|(key, role)| listed(&app.pod[key], role)).collect()
 }
 
 fn of_job(job: &JobInfo) -> Vec<OutlineContainer> {
     let run = &job.definition["run"];
-    let main = OutlineContainer { name: MAIN_CONTAINER.to_owned(), is_init: false, runs: String::new() };
-    listed(&run["initContainers"], true).chain([main]).chain(listed(&run["sidecars"], false)).collect()
+    let main =
+        OutlineContainer { name: MAIN_CONTAINER.to_owned(), role: ContainerRole::Main, runs: String::new() };
+    listed(&run["initContainers"], ContainerRole::Init)
+        .chain([main])
+        .chain(listed(&run["sidecars"], ContainerRole::Sidecar))
+        .collect()
 }
 
 /// Returns the containers of what a task or a run belongs to; none if the masters do not know it any more.
@@ -59,7 +82,7 @@ pub fn print_choice(containers: &[OutlineContainer], chosen: Option<&str>) {
 }
 
 fn choice(containers: &[OutlineContainer], chosen: Option<&str>) -> Option<String> {
-    let chosen = chosen.or(containers.iter().find(|one| !one.is_init).map(|one| one.name.as_str()))?;
+    let chosen = chosen.or(containers.iter().find(|one| one.is_main()).map(|one| one.name.as_str()))?;
     let others = containers.iter().map(|one| one.name.as_str()).filter(|name| *name != chosen);
     let others = others.collect::<Vec<_>>().join(", ");
     (!others.is_empty()).then(|| format!("using container {chosen}; --container selects another: {others}"))

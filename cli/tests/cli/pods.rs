@@ -191,3 +191,27 @@ fn masters_without_pods_are_sent_none() {
     }
     assert_eq!(master.request_count("PUT") + master.request_count("POST"), 0);
 }
+
+#[test]
+fn the_sidecar_of_a_pod_is_stopped_after_the_main_container_has_saved() {
+    let (cluster, directory) = (CliCluster::new(), tempfile::tempdir().unwrap());
+    let on_term = |name: &str, last_words: &str| {
+        let (directory, idle) = (directory.path().display(), "while :; do sleep 0.1; done");
+        let shell = format!("cd {directory}; trap '{last_words}; exit' TERM; echo ready; {idle}");
+        let mut container = container(name, &shell);
+        container["lifecycle"] = json!({"killGracePeriodSeconds": 30});
+        container
+    };
+    let pod = json!({
+        "id": "/t/pod", "scheduling": {"upgrade": {"minHealthySeconds": 0}},
+        "containers": [on_term("db", "sleep 1; echo rows > saved")],
+        "sidecars": [on_term("upload", "cp saved uploaded")],
+    });
+    deploy(&cluster, &[], &pod).expect_exit(0, &["ok /t/pod"], &[]);
+    cluster.run(&["status", "/t/pod"], "").expect_exit(0, &["sidecar"], &[]);
+    for name in ["db", "upload"] {
+        cluster.run_until(&["logs", "/t/pod", "--container", name], &["ready"]);
+    }
+    cluster.run(&["scale", "/t/pod", "0"], "").expect_exit(0, &[], &[]);
+    assert_eq!(std::fs::read_to_string(directory.path().join("uploaded")).unwrap(), "rows\n");
+}

@@ -343,9 +343,30 @@ fn a_pod_that_marathons_client_sends_back_keeps_its_extensions() {
             self.0.app(id)
         }
     }
-    let current = created(&kiosk());
+    let sidecars =
+        json!({"sidecars": [{"name": "upload", "image": {"id": "up"}, "resourceLimits": {"mem": 64}}]});
+    let current = created(&with(kiosk(), &sidecars));
     let context = WithoutExtensions(cluster(Some(&current)));
     let mut sent = pod::document(&current.without_extensions());
     sent["scaling"]["instances"] = json!(5);
     assert_eq!(pod::create(&sent, &context), Ok(App { instances: 5, ..current }));
+}
+
+#[test]
+fn the_sidecars_of_a_pod_are_reserved_stored_and_checked() {
+    let sidecar = json!({"name": "upload", "image": {"id": "up"}, "resourceLimits": {"mem": 64}});
+    let current = created(&small(&json!({"sidecars": [sidecar]})));
+    let roles: Vec<_> = current.template().containers().map(|one| (one.name, one.role)).collect();
+    assert_eq!(roles, [("a", ContainerRole::Main), ("upload", ContainerRole::Sidecar)]);
+    assert_eq!((current.cpus, current.mem, current.memory_limit()), (1.2, 192.0, Some(224.0)));
+    assert_eq!(created(&pod::document(&current)), current);
+    assert_eq!(pod::document(&current.without_extensions()).get("sidecars"), None);
+    for (fields, path, message) in [
+        (json!({"image": null}), "/sidecars(0)", "exec, image or both"),
+        (json!({"name": "a"}), "/containers", "unique"),
+        (json!({"endpoints": [{"name": "http"}]}), "/sidecars(0)/endpoints", "not supported"),
+    ] {
+        let document = small(&json!({"sidecars": [with(sidecar.clone(), &fields)]}));
+        assert_refused(pod::create(&document, &cluster(None)), path, message);
+    }
 }

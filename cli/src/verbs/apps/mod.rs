@@ -131,7 +131,7 @@ fn app_lines(
 
 /// Says whether an app is a pod, and whether it runs on every agent; empty if neither.
 fn kind(app: &AppOutline) -> String {
-    let main = containers::of_pod(app).into_iter().filter(|one| !one.is_init);
+    let main = containers::of_pod(app).into_iter().filter(|one| one.is_main());
     let pod = main.map(|one| one.name).reduce(|names, name| format!("{names}, {name}"));
     let parts = [pod.map(|names| format!("pod: {names}")), app.per_agent.then(|| "one per agent".to_owned())];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
@@ -224,7 +224,7 @@ fn health(app: &ListedApp) -> String {
 fn image_or_command(app: &ListedApp) -> String {
     let AppOutline { container, cmd, args, .. } = &app.definition;
     let serving = app.serves.as_ref().map(|serving| serving.runs.as_str());
-    let first = containers::of_pod(&app.definition).into_iter().find(|one| !one.is_init);
+    let first = containers::of_pod(&app.definition).into_iter().find(|one| one.is_main());
     let args = first.map_or_else(|| args.as_deref().unwrap_or_default().join(" "), |first| first.runs);
     one_line(
         serving.or(container["docker"]["image"].as_str()).or(cmd.as_deref()).unwrap_or(&args),
@@ -388,7 +388,7 @@ pub async fn remove(
     require_wipe(&with_data(&found), wipe)?;
     let mut changes = Vec::new();
     for app in apps {
-        let mut path = format!("{}?force={}", app_path(app), args.force);
+        let mut path = format!("{}?force={}{}", app_path(app), args.force, wipe_parameter(wipe));
         let answer = change(master, Method::DELETE, &mut path, None).await;
         let answer = answer.with_context(|| format!("{app} is not removed"))?;
         changes.push(AcceptedChange::removal(&answer, app));
@@ -415,7 +415,7 @@ pub async fn remove_groups(
     require_wipe(&data, wipe)?;
     let mut changes = Vec::new();
     for (path, apps) in found {
-        let mut request = format!("/v2/groups/{path}?force={}", args.force);
+        let mut request = format!("/v2/groups/{path}?force={}{}", args.force, wipe_parameter(wipe));
         let answer = change(master, Method::DELETE, &mut request, None).await;
         let answer = answer.with_context(|| format!("/{path} is not removed"))?;
         if apps.is_empty() && output == Output::Table {
@@ -442,6 +442,11 @@ fn with_data(apps: &[ListedApp]) -> Vec<String> {
 /// Whether one of these volumes is persistent.
 pub fn has_persistent(volumes: &Value) -> bool {
     volumes.as_array().into_iter().flatten().any(|volume| volume["persistent"].is_object())
+}
+
+/// Returns the end of a query that has the data of removed apps and jobs deleted, and not set aside.
+pub fn wipe_parameter(wipe: bool) -> &'static str {
+    if wipe { "&wipe=true" } else { "" }
 }
 
 /// Refuses to remove apps or jobs with persistent volumes unless `wipe` is set: their data is deleted with them.

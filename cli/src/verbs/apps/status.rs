@@ -355,8 +355,8 @@ fn container_lines(status: &AppStatus, definition: &AppOutline) -> Vec<String> {
         }
         let states = counts.iter().map(|(state, count)| format!("{count} {state}"));
         rows.add_row([
-            container.name,
-            if container.is_init { "init" } else { "main" }.to_owned(),
+            container.name.clone(),
+            container.kind().to_owned(),
             states.reduce(|all, one| format!("{all}, {one}")).unwrap_or_else(|| "-".to_owned()),
             one_line(&container.runs, RUNS_WIDTH),
         ]);

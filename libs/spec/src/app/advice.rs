@@ -74,7 +74,7 @@ fn process_in_network(pod: &Value) -> Option<Violation> {
     if elements(&pod["networks"]).iter().all(is_host) {
         return None;
     }
-    ["initContainers", "containers"].into_iter().find_map(|list| {
+    ["initContainers", "containers", "sidecars"].into_iter().find_map(|list| {
         let n = elements(&pod[list]).iter().position(|container| container["image"].is_null())?;
         Some(Violation::new(format!("/{list}({n})"), message))
     })

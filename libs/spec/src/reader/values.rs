@@ -26,7 +26,9 @@ static APP: LazyLock<Value> = LazyLock::new(|| {
 });
 static POD: LazyLock<Value> = LazyLock::new(|| {
     let mut schema = app::pod::json_schema();
-    schema["properties"]["initContainers"] = schema["properties"]["containers"].clone();
+    for list in ["initContainers", "sidecars"] {
+        schema["properties"][list] = schema["properties"]["containers"].clone();
+    }
     schema
 });
 static JOB: LazyLock<Value> = LazyLock::new(|| {

@@ -30,7 +30,7 @@ pub enum ContainerRole {
     Init,
     /// The instance ends when one of these fails, or all have finished.
     Main,
-    /// Runs beside the main container of a job, and is stopped after it.
+    /// Runs beside the main containers, and is stopped after them.
     Sidecar,
 }
 
@@ -153,17 +153,24 @@ impl<'a> Template<'a> {
         !self.0.shared_volumes.is_empty() || self.0.plain_env || self.0.has_check_without_shell()
     }
 
-    /// Returns the containers in the order in which they start. An app has one.
+    /// Whether it is a pod with sidecars, which agents before protocol 10 would not start.
+    pub fn has_pod_sidecars(self) -> bool {
+        self.0.has_pod_sidecars()
+    }
+
+    /// Returns the init containers, the main containers and the sidecars, in this order. An app has one.
     pub fn containers(self) -> impl Iterator<Item = TemplateContainer<'a>> {
         let (instance, pod) = (self.0, self.0.pod.as_deref());
         let has_own = pod.is_none_or(|pod| pod.main.is_some());
         let role = if has_own { ContainerRole::Sidecar } else { ContainerRole::Main };
         let init = pod.into_iter().flat_map(|pod| &pod.init_containers);
         let others = pod.into_iter().flat_map(|pod| &pod.containers);
+        let sidecars = pod.into_iter().flat_map(|pod| &pod.sidecars);
         let all = init
             .map(|declared| (ContainerRole::Init, Some(declared)))
             .chain(has_own.then_some((ContainerRole::Main, None)))
-            .chain(others.map(move |declared| (role, Some(declared))));
+            .chain(others.map(move |declared| (role, Some(declared))))
+            .chain(sidecars.map(|declared| (ContainerRole::Sidecar, Some(declared))));
         all.zip(u8::from(pod.is_some())..).map(move |((role, declared), number)| {
             let name = declared.map_or(MAIN_CONTAINER, |declared| &declared.name);
             TemplateContainer { number, name, role, declared, instance }

@@ -1,4 +1,4 @@
-//! Refuses definitions and settings that a master of 0.3 cannot apply, while there is one. Each master does so, also before it passes a request
+//! Refuses definitions and settings that a master of 0.3 or 0.4 cannot apply, while there is one. Each master does so, also before it passes a request
 //! on: an older leader would ignore the fields that it does not know, and deploy the rest.
 
 use bytes::Bytes;
@@ -18,10 +18,18 @@ pub(super) fn check(
     body: &Bytes,
 ) -> ApiResult<()> {
     let is_checked = !body.is_empty() && request.principal.is_ok();
-    if !is_checked || api.cluster.unrestricted().state().feature_level().since_0_4() {
+    if !is_checked {
         return Ok(());
     }
+    let level = api.cluster.unrestricted().state().feature_level();
     let document = || parse_json_of_any_type(body).ok();
+    let takes_pods = matches!(target.route.topic, Topic::Apps | Topic::Pods | Topic::Groups);
+    if takes_pods && !level.since_0_5() && document().as_ref().is_some_and(has_pod_sidecars) {
+        return Err(refusal("0.5", "sidecars in pods"));
+    }
+    if level.since_0_4() {
+        return Ok(());
+    }
     let feature = match (target.route.topic, target.route.path) {
         (_, "/v1/jobs/{jobId}/runs") => {
             let has_variables = |it: &Value| it["env"].as_object().is_some_and(|env| !env.is_empty());
@@ -36,14 +44,26 @@ pub(super) fn check(
         }
         _ => None,
     };
-    let Some(feature) = feature else { return Ok(()) };
-    Err(ApiError::conflict(format!(
-        "All masters must be of release 0.4 or later before you can use {feature}. Upgrade the masters that \
-         `clusterctl masters` shows with an older version"
-    )))
+    feature.map_or(Ok(()), |feature| Err(refusal("0.4", feature)))
 }
 
-/// Returns the first such feature in a document, or in the documents that it contains.
+fn refusal(release: &str, feature: &str) -> ApiError {
+    ApiError::conflict(format!(
+        "All masters must be of release {release} or later before you can use {feature}. Upgrade the masters that \
+         `clusterctl masters` shows with an older version"
+    ))
+}
+
+/// Whether a document, or one that it contains, is a pod with sidecars.
+fn has_pod_sidecars(document: &Value) -> bool {
+    if let Value::Array(documents) = document {
+        return documents.iter().any(has_pod_sidecars);
+    }
+    spec::pod::is_pod_document(document) && document["sidecars"].get(0).is_some()
+        || ["apps", "groups"].into_iter().filter_map(|key| document.get(key)).any(has_pod_sidecars)
+}
+
+/// Returns the first feature of 0.4 in a document, or in the documents that it contains.
 fn new_feature(document: &Value) -> Option<&'static str> {
     if let Value::Array(documents) = document {
         return documents.iter().find_map(new_feature);

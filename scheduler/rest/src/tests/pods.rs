@@ -321,3 +321,18 @@ async fn new_kinds_of_definitions_are_refused_while_a_master_is_of_0_3() {
         assert!(refused["message"].as_str().unwrap().contains(&format!("use {feature}.")), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn a_pod_with_sidecars_is_refused_while_a_master_is_of_0_4() {
+    let master = TestMaster::new(0).await;
+    let info = MasterInfo { version: "0.4.0+level.16".to_owned(), ..master_fixture::info("m2") };
+    master.propose(Command::AddMaster { info, ticket: uuid::Uuid::from_u128(1) }).await;
+    let mut with_sidecar = pod("/p");
+    with_sidecar["sidecars"] = json!([{"name": "upload", "image": {"id": "up"}}]);
+    let group = json!({"id": "/", "apps": [with_sidecar]});
+    for (path, document) in [("/v2/pods", with_sidecar), ("/v2/groups?extensions=true", group)] {
+        let refused = master.post(path, document).await.expect(409);
+        assert!(refused["message"].as_str().unwrap().contains("0.5 or later"), "{refused}");
+    }
+    master.post("/v2/pods", pod("/p")).await.expect(201);
+}

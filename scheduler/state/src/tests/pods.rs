@@ -113,3 +113,10 @@ fn masters_of_0_3_are_not_sent_pods_sidecars_or_apps_on_every_agent() {
         assert_eq!(command.feature_level(), FeatureLevel::LEVEL_16, "{command:?}");
     }
 }
+
+#[test]
+fn masters_of_0_4_are_not_sent_pods_with_sidecars() {
+    let with_sidecar = pod("/pod", json!({"sidecars": [{"name": "upload", "image": {"id": "up"}}]}));
+    let command = Command::Deploy(TestState::new(0).change(vec![with_sidecar]));
+    assert_eq!(command.feature_level(), FeatureLevel::LEVEL_17);
+}

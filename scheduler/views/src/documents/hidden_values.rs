@@ -14,8 +14,10 @@ use crate::request::principal::Principal;
 /// Hides the values of variables, those that are Docker parameters included, and the secrets in addresses of `fetch`.
 pub fn without_values(mut app: App) -> App {
     hide_inputs(&mut app.env, &mut app.fetch);
-    let containers =
-        app.pod.iter_mut().flat_map(|pod| pod.init_containers.iter_mut().chain(&mut pod.containers));
+    let containers = app
+        .pod
+        .iter_mut()
+        .flat_map(|pod| pod.init_containers.iter_mut().chain(&mut pod.containers).chain(&mut pod.sidecars));
     containers.for_each(|container| hide_inputs(&mut container.environment, &mut container.artifacts));
     let docker = app.container.as_mut().and_then(|container| container.docker.as_mut());
     for parameter in docker.into_iter().flat_map(|docker| &mut docker.parameters) {

@@ -91,9 +91,9 @@ fn health(task: &Task, container: &TemplateContainer<'_>) -> Option<bool> {
     (result.alive || result.consecutive_failures > 0).then_some(result.alive)
 }
 
-/// Returns the containers that a client knows of: Marathon has no init containers.
+/// Returns the containers that a client knows of: Marathon has no init containers or sidecars.
 pub fn shown_containers(pod: &App, fields: FieldSet) -> impl Iterator<Item = TemplateContainer<'_>> {
-    pod.template().containers().filter(move |it| fields.is_extended() || it.role != ContainerRole::Init)
+    pod.template().containers().filter(move |it| fields.is_extended() || it.role == ContainerRole::Main)
 }
 
 /// Describes the instance of a task, or one of [`stopped_instances`].

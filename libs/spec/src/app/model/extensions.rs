@@ -3,7 +3,7 @@
 //! requests with `extensions=true`.
 //!
 //! They say how tasks are replaced, ended and reached. A change of them alone replaces no task. The checksums of artifacts,
-//! `argv` of checks, `initContainers` and the rows of the kind `Run` are exceptions: they say what the tasks run, and with what. So is `stopAfterSeconds`: agent and
+//! `argv` of checks, `initContainers`, `sidecars` and the rows of the kind `Run` are exceptions: they say what the tasks run, and with what. So is `stopAfterSeconds`: agent and
 //! leader have to know the same value for a task, that of the definition from which it was started.
 
 use std::borrow::Cow;
@@ -38,6 +38,7 @@ impl App {
             || is_stopped
             || has_checksum
             || has_init
+            || self.has_pod_sidecars()
             || self.has_check_without_shell()
             || self.trees().next().is_some()
     }
@@ -62,7 +63,7 @@ impl App {
         let mut app = self.clone();
         app.copy_extensions(&USUAL);
         app.copy_all(ExtensionKind::Run, &USUAL);
-        app.pod.iter_mut().for_each(|pod| pod.init_containers.clear());
+        app.pod.iter_mut().for_each(|pod| (pod.init_containers, pod.sidecars) = Default::default());
         app.pod.iter_mut().flat_map(|pod| &mut pod.containers).for_each(|it| it.files.clear());
         let of_pod = app.pod.iter_mut().flat_map(|pod| &mut pod.containers).flat_map(|it| &mut it.artifacts);
         app.fetch.iter_mut().chain(of_pod).for_each(|artifact| artifact.sha256 = None);

@@ -21,6 +21,9 @@ pub struct Pod {
     pub init_containers: Vec<PodContainer>,
     /// In a job, these are the sidecars.
     pub containers: Vec<PodContainer>,
+    /// In a pod: those that start before its `containers`, and are stopped after them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sidecars: Vec<PodContainer>,
     /// In a job: the resources of the main container, which is the command of the definition itself.
     #[serde(skip_serializing_if = "is_default")]
     pub main: Option<ContainerResources>,
@@ -188,15 +191,17 @@ pub struct PodVolume {
 impl Pod {
     /// Returns the init containers, then the others. The main container of a job is not among them.
     pub fn all_containers(&self) -> impl Iterator<Item = &PodContainer> {
-        self.init_containers.iter().chain(&self.containers)
+        self.init_containers.iter().chain(&self.containers).chain(&self.sidecars)
     }
 
     /// Returns the same containers, each with its path in the document of a pod, or in `run` of a job.
     pub fn containers_with_paths(&self) -> impl Iterator<Item = (String, &PodContainer)> {
         let others = if self.main.is_some() { "sidecars" } else { "containers" };
-        [("initContainers", &self.init_containers), (others, &self.containers)].into_iter().flat_map(
-            |(name, list)| list.iter().enumerate().map(move |(n, it)| (format!("/{name}({n})"), it)),
-        )
+        [("initContainers", &self.init_containers), (others, &self.containers), ("sidecars", &self.sidecars)]
+            .into_iter()
+            .flat_map(|(name, list)| {
+                list.iter().enumerate().map(move |(n, it)| (format!("/{name}({n})"), it))
+            })
     }
 
     /// Returns what an instance reserves, given what it does beside its containers.
@@ -214,7 +219,7 @@ impl Pod {
 
     /// Returns the most of a resource that is needed at one time. Each init container runs alone.
     pub(in crate::app) fn total(&self, executor: f64, main: f64, of: impl Fn(&PodContainer) -> f64) -> f64 {
-        let together = main + self.containers.iter().map(&of).sum::<f64>();
+        let together = main + self.containers.iter().chain(&self.sidecars).map(&of).sum::<f64>();
         let total = executor + self.init_containers.iter().map(&of).fold(together, f64::max);
         // 0.1 + 0.2 is to be 0.3, and JSON has no infinity.
         ((total * 1e6).round() / 1e6).min(f64::MAX)
@@ -252,5 +257,10 @@ impl App {
     /// Whether this is a pod, and neither an app nor the definition of a run.
     pub fn is_pod(&self) -> bool {
         self.pod.as_ref().is_some_and(|pod| pod.main.is_none())
+    }
+
+    /// Whether this is a pod with sidecars, which masters and agents before 0.5 would leave out.
+    pub fn has_pod_sidecars(&self) -> bool {
+        self.pod.as_ref().is_some_and(|pod| !pod.sidecars.is_empty())
     }
 }

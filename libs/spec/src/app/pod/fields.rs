@@ -75,6 +75,12 @@ const FIELDS: &[Field] = &[
         "Containers that run to success, in order, before the others start. They are written like those, without `endpoints` and \
          `healthCheck`, and reserve 0.1 cores and 32 MiB by default. Marathon does not have this field.",
     ),
+    Field(
+        "sidecars[]",
+        Object,
+        "Containers that start just before `containers`, and are stopped when those have ended. They are written like \
+         `initContainers`. Marathon does not have this field.",
+    ),
     Field("volumes[]", Object, "Directories of the containers. One with only a name ends with the instance."),
     Field("volumes[].name", Text, "Required. The name, unique in the pod."),
     Field("volumes[].host", Text, "A directory of the machine."),

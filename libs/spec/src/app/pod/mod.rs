@@ -25,17 +25,21 @@ pub fn create(document: &Value, context: &dyn DocumentContext) -> Result<App, Vi
     }
     let is_sent_back = raw.version.is_some() && !context.takes_pods();
     if let Some(current) = raw.id.as_deref().filter(|_| is_sent_back).and_then(|id| context.app(id)) {
-        keep_extensions(&mut raw, current, document["initContainers"].is_null());
+        keep_extensions(&mut raw, current, document);
     }
     define_absolute(raw, context)
 }
 
-fn keep_extensions(raw: &mut RawApp, current: &App, keeps_init_containers: bool) {
+fn keep_extensions(raw: &mut RawApp, current: &App, document: &Value) {
     let (Some(pod), Some(known)) = (&mut raw.pod, &current.pod) else { return };
-    if keeps_init_containers {
+    let limits = |container: &PodContainer| container.resource_limits.clone().map(update::limits);
+    if document["initContainers"].is_null() {
         pod.init_containers.clone_from(&known.init_containers);
-        let limits = known.init_containers.iter().map(|it| it.resource_limits.clone().map(update::limits));
-        raw.container_limits.splice(..0, limits);
+        raw.container_limits.splice(..0, known.init_containers.iter().map(limits));
+    }
+    if document["sidecars"].is_null() {
+        pod.sidecars.clone_from(&known.sidecars);
+        raw.container_limits.extend(known.sidecars.iter().map(limits));
     }
     for PodContainer { name, artifacts, files, .. } in &mut pod.containers {
         if let Some(known) = known.containers.iter().find(|known| known.name == *name) {
@@ -93,6 +97,7 @@ pub fn document(app: &App) -> Value {
         "environment": app.env,
         "initContainers": pod.init_containers,
         "containers": pod.containers,
+        "sidecars": pod.sidecars,
         "secrets": app.secrets,
         "volumes": pod.volumes,
         "networks": (!pod.omits_networks).then_some(&app.networks),

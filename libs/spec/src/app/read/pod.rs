@@ -20,7 +20,8 @@ const VARIABLE_NAME_BYTES_MAX: usize = 254;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ContainerList {
     Containers,
-    InitContainers,
+    /// The init containers or the sidecars of a pod.
+    Auxiliary,
     OfJob,
 }
 
@@ -77,15 +78,19 @@ pub(super) fn pod(node: JsonNode<'_>, id: Option<&str>) -> Option<RawApp> {
         None => object.required("id", path_id),
     };
     let list = |kind| move |node: JsonNode<'_>| node.list(|node| container(node, kind));
-    let init = object.optional("initContainers", list(ContainerList::InitContainers));
+    let init = object.optional("initContainers", list(ContainerList::Auxiliary));
     let others = object.required("containers", |node| not_empty(node, list(ContainerList::Containers)));
     let (init_containers, mut container_limits): (Vec<_>, Vec<_>) = init.into_iter().flatten().unzip();
     let (containers, limits): (Vec<_>, Vec<_>) = others.into_iter().flatten().unzip();
+    container_limits.extend(limits);
+    let sidecars = object.optional("sidecars", list(ContainerList::Auxiliary));
+    let (sidecars, limits): (Vec<_>, Vec<_>) = sidecars.into_iter().flatten().unzip();
     container_limits.extend(limits);
     let networks = object.optional("networks", |node| node.list(network::network));
     let pod = Pod {
         init_containers,
         containers,
+        sidecars,
         main: None,
         volumes: object.optional("volumes", |node| node.list(pod_volume)).unwrap_or_default(),
         linux_info: object

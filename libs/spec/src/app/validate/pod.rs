@@ -102,7 +102,7 @@ fn container(
     found: &mut Findings,
 ) {
     any_container(at, declared, &pod.volumes, found);
-    if at.starts_with("/initContainers") {
+    if !at.starts_with("/containers") {
         runs_something(at, declared, found);
     }
     secrets::variables(subject, &format!("{at}/environment"), &declared.environment, found);

@@ -48,3 +48,15 @@ fn an_agent_with_any_task_of_a_per_agent_app_gets_no_other() {
     let checked: Vec<_> = state.agents.values().map(|agent| check(&state, &new, agent, &[])).collect();
     assert_eq!(checked, [Err(Reason::UnfulfilledConstraint), Ok(()), Ok(())]);
 }
+
+#[test]
+fn a_pod_with_sidecars_needs_an_agent_that_starts_them() {
+    for (version, placed) in [("0.4.0", 0), ("0.4.0+protocol.9", 0), ("0.5.0", 1)] {
+        let (mut state, mut agent, mut pod) = (cluster(&[]), info("a", ""), mixed_pod());
+        (agent.version, agent.runtimes.docker, agent.runtimes.process) = (version.to_owned(), None, None);
+        add_agent(&mut state, agent);
+        pod.pod.as_mut().unwrap().sidecars.push(PodContainer::default());
+        let pod = add_app(&mut state, pod);
+        assert_eq!(plan(&state, &pod, 1, 1).placements.len(), placed, "{version}");
+    }
+}
