@@ -3,17 +3,19 @@
 //! Each reading gives a *demand*: the load of all instances divided by the target of one, for the metric that asks for the most.
 //! The app grows when every demand of the last seconds is clearly above its instances, and shrinks to the highest demand of the last
 //! minutes. A reading that lacks tasks or ingresses is a lower bound, so it can justify a step up, but never one down. A new leader
-//! has no readings, and therefore waits the whole time before its first step down.
+//! has no readings, and therefore waits the whole time before its first step down. A task that is killed for memory cannot be measured,
+//! and asks for one more instance.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use spec::app::{App, Autoscale};
-use spec::ids::{AppId, GroupId, Owner};
+use spec::app::{App, Autoscale, Limit};
+use spec::ids::{AppId, GroupId};
 use spec::protocol::ResourceUsage;
+use spec::template::ContainerRole;
 use spec::time::Timestamp;
-use state::{AppEntry, ScaleDecision, ScaleMetric, ScaleReason, State};
+use state::{AppEntry, FailureKind, ScaleDecision, ScaleMetric, ScaleReason, State};
 
 /// Time for which the demand has to be higher before a step up.
 pub const UP_AFTER: Duration = Duration::from_secs(4);
@@ -28,14 +30,20 @@ const TOLERANCE: f64 = 1.1;
 const SATURATED_SHARE: f64 = 0.95;
 /// It is then taken as this many times their number.
 const SATURATED_FACTOR: f64 = 3.0;
+/// Time for which kills for memory are taken as those of one overload, while the added tasks start.
+const KILLS_TOGETHER: Duration = Duration::from_secs(30);
+/// When a task is replaced for failing its health check, the highest demand of this time before stands for as long afterwards.
+const AROUND_REPLACEMENT: Duration = Duration::from_secs(10);
 /// Longest time between two readings in which nothing counts as missed.
 const GAP_MAX: Duration = Duration::from_secs(30);
 
 /// The load of an app at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct LoadReading {
-    /// Tasks that serve and were measured.
+    /// Tasks that were measured, and are past their start.
     pub tasks: u32,
+    /// Those of them that fail a health check, or have just recovered. They may use less than their share of the load needs.
+    pub failing: u32,
     /// What they use together.
     pub used: ResourceUsage,
     /// Requests a second; `None` if no ingress counts them.
@@ -89,10 +97,7 @@ pub struct ScaleFinding {
 #[derive(Clone, Copy, Debug)]
 struct InstanceDemand {
     instances: f64,
-    metric: ScaleMetric,
-    /// The average of an instance.
-    measured: f64,
-    target: u32,
+    reason: ScaleReason,
 }
 
 /// The latest demands of one app.
@@ -102,6 +107,22 @@ struct DemandWindow {
     demands: VecDeque<(Duration, InstanceDemand)>,
     /// Since when all readings were complete, and of this version.
     complete_since: Option<(Duration, Timestamp)>,
+    /// The app's count of kills for memory at the last reading.
+    memory_kills: Option<u32>,
+    latest_kills: Option<KillSeries>,
+    /// The app's count of tasks that were replaced as unhealthy, at the last reading.
+    unhealthy_tasks: u32,
+    /// The time of the last such replacement, and the demand before it.
+    before_replacement: Option<(Duration, InstanceDemand)>,
+}
+
+/// Kills for memory within [`KILLS_TOGETHER`].
+#[derive(Clone, Copy, Debug)]
+struct KillSeries {
+    began: Duration,
+    /// The instances at that time.
+    instances: u32,
+    count: u32,
 }
 
 /// What a leader remembers of the apps with `autoscale`.
@@ -131,9 +152,9 @@ impl Autoscaler {
         for entry in state.apps.values().filter(|entry| !entry.is_removed) {
             let (id, Some(autoscale)) = (&entry.app.id, &entry.app.autoscale) else { continue };
             let (mut window, reading) = (before.remove(id).unwrap_or_default(), read(id));
-            let demands: Vec<_> = targets(autoscale)
+            let (demands, measured): (Vec<_>, Vec<_>) = targets(autoscale)
                 .filter_map(|(metric, target)| demand(&entry.app, &reading, metric, target))
-                .collect();
+                .unzip();
             let (step, hold) = match obstacle(state, entry) {
                 Some(hold) => {
                     window = DemandWindow::default();
@@ -141,7 +162,12 @@ impl Autoscaler {
                 }
                 None => {
                     let missing = missing_data(entry, autoscale, &reading);
-                    let highest = demands.iter().copied().max_by(by_instances);
+                    let highest = demands
+                        .iter()
+                        .copied()
+                        .chain(window.demand_of_kills(entry, now))
+                        .chain(window.demand_before_replacement(entry, now))
+                        .max_by(by_instances);
                     window.add(now, highest, missing.is_none().then_some(entry.app.version));
                     let (step, hold) = window.step(state, entry, autoscale, now);
                     (step, hold.or(missing))
@@ -155,7 +181,6 @@ impl Autoscaler {
                 to,
                 reason,
             });
-            let measured = demands.iter().map(|demand| (demand.metric, demand.measured)).collect();
             results.push((id.clone(), ScaleFinding { measured, hold }, decision));
             self.0.insert(id.clone(), window);
         }
@@ -181,15 +206,22 @@ fn obstacle(state: &State, entry: &AppEntry) -> Option<ScaleHold> {
 fn missing_data(entry: &AppEntry, autoscale: &Autoscale, reading: &LoadReading) -> Option<ScaleHold> {
     // Instances that have found no place carry no load, and must not keep the app from shrinking.
     let wanted = entry.app.instances.min(entry.task_summary.total).max(1);
+    let measured = reading.tasks.saturating_sub(reading.failing);
     targets(autoscale).find_map(|(metric, _)| match metric {
         ScaleMetric::Requests => {
             (reading.requests.is_none() || reading.are_requests_partial).then_some(ScaleHold::MissingRequests)
         }
-        _ => (reading.tasks < wanted).then_some(ScaleHold::MissingTasks { measured: reading.tasks, wanted }),
+        _ => (measured < wanted).then_some(ScaleHold::MissingTasks { measured, wanted }),
     })
 }
 
-fn demand(app: &App, reading: &LoadReading, metric: ScaleMetric, target: u32) -> Option<InstanceDemand> {
+/// Returns the demand for one metric, and the average of an instance.
+fn demand(
+    app: &App,
+    reading: &LoadReading,
+    metric: ScaleMetric,
+    target: u32,
+) -> Option<(InstanceDemand, (ScaleMetric, f64))> {
     let tasks = f64::from(reading.tasks);
     let (total, among) = match metric {
         ScaleMetric::Cpu => (reading.used.cpus_milli as f64 / 10.0 / app.cpus, tasks),
@@ -197,15 +229,31 @@ fn demand(app: &App, reading: &LoadReading, metric: ScaleMetric, target: u32) ->
         ScaleMetric::Requests => (reading.requests?, f64::from(app.instances)),
     };
     let (measured, mut instances) = (total / among, total / f64::from(target));
-    let is_limited = app.resource_limits.as_ref().is_none_or(|limits| limits.cpus.is_none());
-    if metric == ScaleMetric::Cpu && is_limited && measured >= (100.0 * SATURATED_SHARE).max(target.into()) {
+    let is_used_up = |quota: f64| measured >= 100.0 * SATURATED_SHARE * quota / app.cpus;
+    if metric == ScaleMetric::Cpu && measured >= target.into() && cpu_quota(app).is_some_and(is_used_up) {
         instances = instances.max(SATURATED_FACTOR * tasks);
     }
-    (measured.is_finite() && instances.is_finite()).then_some(InstanceDemand {
-        instances,
-        metric,
-        measured,
-        target,
+    let reason = ScaleReason::Load { metric, measured: measured.ceil() as u32, target };
+    (measured.is_finite() && instances.is_finite())
+        .then_some((InstanceDemand { instances, reason }, (metric, measured)))
+}
+
+/// Returns the cores at which the kernel throttles the main containers of a task; `None` unless each has a quota.
+fn cpu_quota(app: &App) -> Option<f64> {
+    let main = app.template().containers().filter(|container| container.role == ContainerRole::Main);
+    main.map(|container| quota_of_container(&container.definition())).sum()
+}
+
+fn quota_of_container(app: &App) -> Option<f64> {
+    let parameter = |key: &str| {
+        let parameters = &app.container.as_ref()?.docker.as_ref()?.parameters;
+        let value = parameters.iter().rfind(|parameter| parameter.key == key)?.value.parse::<f64>();
+        value.ok().filter(|number| *number > 0.0)
+    };
+    let of_period = || Some(parameter("cpu-quota")? / parameter("cpu-period").unwrap_or(100_000.0));
+    parameter("cpus").or_else(of_period).or_else(|| match app.resource_limits.as_ref()?.cpus? {
+        Limit::Amount(cpus) => Some(cpus),
+        Limit::Unlimited => None,
     })
 }
 
@@ -213,25 +261,49 @@ impl InstanceDemand {
     fn whole(&self) -> u32 {
         self.instances.ceil() as u32
     }
-
-    fn reason(&self) -> ScaleReason {
-        ScaleReason::Load { metric: self.metric, measured: self.measured.ceil() as u32, target: self.target }
-    }
 }
 
 /// A new number of instances with its reason, and what keeps the app from the number that its load asks for.
 type ScaleStep = (Option<(u32, ScaleReason)>, Option<ScaleHold>);
 
 impl DemandWindow {
-    /// Adds a demand. `complete_for` is the version of the app if the reading lacks nothing.
-    fn add(&mut self, now: Duration, demand: Option<InstanceDemand>, complete_for: Option<Timestamp>) {
-        if demand.is_none() || self.demands.back().is_some_and(|(at, _)| now.saturating_sub(*at) > GAP_MAX) {
-            *self = Self::default();
+    /// Returns what the latest kills for memory ask for: an instance more for each, and at most twice as many.
+    fn demand_of_kills(&mut self, entry: &AppEntry, now: Duration) -> Option<InstanceDemand> {
+        let before = self.memory_kills.replace(entry.memory_kills)?;
+        let more = entry.memory_kills.saturating_sub(before);
+        self.latest_kills.take_if(|series| now.saturating_sub(series.began) > KILLS_TOGETHER);
+        if more > 0 {
+            let first = KillSeries { began: now, instances: entry.app.instances, count: 0 };
+            let series = self.latest_kills.get_or_insert(first);
+            series.count = series.count.saturating_add(more);
         }
-        let Some(demand) = demand else { return };
-        self.complete_since = complete_for.map(|version| {
+        let KillSeries { instances, count, .. } = self.latest_kills?;
+        let instances = f64::from(instances) + f64::from(count.min(instances));
+        Some(InstanceDemand { instances, reason: ScaleReason::MEMORY_KILLS })
+    }
+
+    /// Returns the demand from before an unhealthy task was replaced. Overload may end a task before it has been measured for
+    /// [`UP_AFTER`], and keep its replacement from ever serving.
+    fn demand_before_replacement(&mut self, entry: &AppEntry, now: Duration) -> Option<InstanceDemand> {
+        let is_recent = |at: &Duration| now.saturating_sub(*at) <= AROUND_REPLACEMENT;
+        let count = entry.failure_counts.count(FailureKind::Unhealthy);
+        if std::mem::replace(&mut self.unhealthy_tasks, count) < count {
+            let recent = self.demands.iter().filter(|(at, _)| is_recent(at)).map(|(_, demand)| *demand);
+            self.before_replacement = recent.max_by(by_instances).map(|demand| (now, demand));
+        }
+        self.before_replacement.filter(|(at, _)| is_recent(at)).map(|(_, demand)| demand)
+    }
+
+    /// Adds a demand. `complete_for` is the version of the app if the reading lacks nothing. The earlier demands outlast a short
+    /// time without any, since overloaded tasks may be replaced again and again.
+    fn add(&mut self, now: Duration, demand: Option<InstanceDemand>, complete_for: Option<Timestamp>) {
+        if self.demands.back().is_some_and(|(at, _)| now.saturating_sub(*at) > GAP_MAX) {
+            (self.demands, self.complete_since) = Default::default();
+        }
+        self.complete_since = demand.and(complete_for).map(|version| {
             self.complete_since.filter(|(_, known)| *known == version).unwrap_or((now, version))
         });
+        let Some(demand) = demand else { return };
         while self.demands.front().is_some_and(|(at, _)| now.saturating_sub(*at) > DOWN_AFTER) {
             self.demands.pop_front();
         }
@@ -242,6 +314,9 @@ impl DemandWindow {
         let (current, min, max) = (entry.app.instances, autoscale.min, autoscale.max);
         if !(min..=max).contains(&current) {
             return (Some((current.min(max).max(min), ScaleReason::Bounds)), None);
+        }
+        if self.demands.back().is_none_or(|(at, _)| *at < now) {
+            return (None, None);
         }
         let age = |at: &Duration| now.saturating_sub(*at);
         let first = self.demands.iter().rposition(|(at, _)| age(at) >= UP_AFTER);
@@ -254,7 +329,7 @@ impl DemandWindow {
                 }
                 _ => (wanted.min(max), (wanted > max).then_some(ScaleHold::Maximum(wanted))),
             };
-            return ((to > current).then(|| (to, demand.reason())), hold);
+            return ((to > current).then_some((to, demand.reason)), hold);
         }
         let Some((since, _)) = self.complete_since else { return (None, None) };
         let is_low = |demand: &InstanceDemand| demand.whole().max(min) < current;
@@ -265,7 +340,7 @@ impl DemandWindow {
         let left = DOWN_AFTER.saturating_sub(age(&high_at.unwrap_or_default().max(since)));
         let settled = self.demands.iter().filter(|(at, _)| left.is_zero() && age(at) <= DOWN_AFTER - FALLING);
         match settled.map(|it| it.1).max_by(by_instances) {
-            Some(demand) => (Some((demand.whole().max(min), demand.reason())), None),
+            Some(demand) => (Some((demand.whole().max(min), demand.reason)), None),
             None => (None, Some(ScaleHold::Cooling(left.as_secs()))),
         }
     }
@@ -273,12 +348,13 @@ impl DemandWindow {
 
 /// Returns the most instances that the quotas allow, with the group whose quota is the tightest.
 fn quota_limit<'s>(state: &'s State, entry: &AppEntry) -> Option<(u32, &'s GroupId)> {
-    let (owner, one) = (Owner::App(entry.app.id.clone()), entry.app.resources_with_volumes());
-    state.quotas_around(entry.app.id.as_str()).next()?;
-    let fitting =
-        state.room_under_maximum(&owner).zip(&one, |room, one| room.checked_div(one).unwrap_or(u64::MAX));
-    let further = fitting.cpus_milli.min(fitting.mem_mib).min(fitting.disk_mib).min(fitting.gpus);
-    let too_much = one.zip(&one, |one, _| one.saturating_mul(further.saturating_add(1)));
-    let allowed = entry.task_summary.total.saturating_add(u32::try_from(further).ok()?);
-    Some((allowed, state.group_at_maximum(&owner, &too_much)?))
+    let (app, one) = (&entry.app, entry.app.resources_with_volumes());
+    let limits = state.quotas_around(app.id.as_str()).filter_map(|(group, quota)| {
+        // Runs and lower priorities give way.
+        let room = quota.allowed().minus(&state.held_by_services(group, app.priority));
+        let fitting = room.zip(&one, |room, one| room.checked_div(one).unwrap_or(u64::MAX));
+        let further = fitting.cpus_milli.min(fitting.mem_mib).min(fitting.disk_mib).min(fitting.gpus);
+        Some((entry.task_summary.total.saturating_add(u32::try_from(further).ok()?), group))
+    });
+    limits.min_by_key(|(allowed, _)| *allowed)
 }

@@ -9,12 +9,14 @@ use spec::ids::{AgentId, AppId, TaskId};
 use spec::protocol::ResourceUsage;
 use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
-use state::{Condition, RoutingScope, State, Task};
+use state::{Condition, Goal, RoutingScope, State, Task};
 
 use super::usage::UsageReport;
 
 /// Time that a task has to serve before the autoscaler counts what it uses. Earlier measurements include its start.
 const WARM_UP_MILLIS: u64 = 10_000;
+/// The same for a task that fails its health check and has never served. It may be overloaded from the start, or slow to start.
+const FAILING_WARM_UP_MILLIS: u64 = 60_000;
 
 /// The last report of each ingress at one moment.
 pub type IngressReports = BTreeMap<AgentId, Arc<IngressReport>>;
@@ -143,8 +145,10 @@ impl<'a> LoadMeter<'a> {
             ..LoadReading::default()
         };
         for (task, used) in self.tasks(app) {
-            if task.is_serving() && task.served_millis(now) >= Some(WARM_UP_MILLIS) {
+            let is_steady = task.is_serving() && task.served_millis(now) >= Some(WARM_UP_MILLIS);
+            if is_steady || is_struggling(task, now) {
                 reading.tasks += 1;
+                reading.failing += u32::from(!is_steady);
                 reading.used.cpus_milli = reading.used.cpus_milli.saturating_add(used.cpus_milli);
                 reading.used.mem_bytes = reading.used.mem_bytes.saturating_add(used.mem_bytes);
             }
@@ -153,9 +157,61 @@ impl<'a> LoadMeter<'a> {
     }
 }
 
+/// Whether a task is past its start and fails a health check, or passes one again. Overload may be the cause.
+fn is_struggling(task: &Task, now: Timestamp) -> bool {
+    let is_older =
+        |time: Option<Timestamp>, millis| time.is_some_and(|time| now.millis_since(time) >= millis);
+    let is_past_start = match task.is_unhealthy() {
+        true => task.checks_passed_at.is_some() || is_older(task.started_at, FAILING_WARM_UP_MILLIS),
+        false => {
+            task.is_serving()
+                && !task.health.is_empty()
+                && task.health.iter().all(|result| is_older(result.first_success, WARM_UP_MILLIS))
+        }
+    };
+    task.goal == Goal::Running && is_past_start
+}
+
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+    use spec::protocol::HealthReport;
+    use state::testing::fixture;
+
     use super::*;
+
+    #[test]
+    fn a_task_that_fails_its_check_is_measured_unless_it_may_still_be_starting() {
+        let mut state = fixture::cluster(&[("a", "")]);
+        let check = json!({"protocol": "HTTP", "delaySeconds": 0, "gracePeriodSeconds": 0, "intervalSeconds": 5,
+            "ipProtocol": "IPv4", "maxConsecutiveFailures": 0, "timeoutSeconds": 2});
+        let app = fixture::add_app(&mut state, fixture::app("/web", json!({"healthChecks": [check]})));
+        let id = fixture::add_task(&mut state, &app, &AgentId::new("a"), &[]);
+        let at = |second: u64| Timestamp::default().plus_millis(1000 * second);
+        for (first_success, failures, second, expected) in [
+            (Some(1), 1, 5, true),
+            (Some(1), 0, 5, false),
+            (Some(1), 0, 20, true),
+            (None, 3, 30, false),
+            (None, 3, 60, true),
+            (None, 0, 200, false),
+        ] {
+            let first_success = first_success.map(at);
+            let result = HealthReport {
+                check: 0,
+                alive: first_success.is_some() && failures == 0,
+                consecutive_failures: failures,
+                first_success,
+                last_success: first_success,
+                last_failure: None,
+                last_failure_cause: None,
+            };
+            let mut task = Task::clone(&state.tasks[&id]);
+            (task.started_at, task.checks_passed_at) = (Some(at(0)), first_success);
+            task.health = [result].into();
+            assert_eq!(is_struggling(&task, at(second)), expected, "{first_success:?} {failures} {second}");
+        }
+    }
 
     /// Ingresses, each with the time of its report and the requests of `/web` so far, which took 10 to 25 ms.
     fn reports(ingresses: &[(&str, Option<u64>, u64)]) -> IngressReports {

@@ -42,8 +42,12 @@ struct ScaledCluster {
 
 impl ScaledCluster {
     fn new(target: &str, instances: u32) -> Self {
-        let mut cluster = TestCluster::new(3, 1);
-        cluster.deploy(vec![web(target, instances, "one")]);
+        Self::of(web(target, instances, "one"))
+    }
+
+    fn of(app: App) -> Self {
+        let (mut cluster, instances) = (TestCluster::with_docker(3, 1), app.instances);
+        cluster.deploy(vec![app]);
         cluster.assert_settles_within(MINUTE, &app_id(WEB), instances as usize);
         Self { cluster, autoscaler: Autoscaler::default(), hold: None }
     }
@@ -145,6 +149,7 @@ fn missing_data_never_shrinks_an_app_and_grows_it_only_by_what_is_known() {
         ("requestsPerSecond", partial(1.0), ScaleHold::MissingRequests),
         ("cpuPercent", LoadReading::default(), lacks(0)),
         ("cpuPercent", using(2, 180, 0), lacks(2)),
+        ("cpuPercent", LoadReading { failing: 1, ..using(4, 10, 0) }, lacks(3)),
         ("memPercent", using(3, 0, 1), lacks(3)),
     ] {
         let mut test = ScaledCluster::new(target, 4);
@@ -154,11 +159,73 @@ fn missing_data_never_shrinks_an_app_and_grows_it_only_by_what_is_known() {
 }
 
 #[test]
-fn cpu_and_memory_are_shares_of_the_reservation_and_throttled_tasks_are_tripled() {
+fn cpu_and_memory_are_shares_of_the_reservation_and_only_throttled_tasks_are_tripled() {
     assert_eq!(ScaledCluster::new("memPercent", 2).run(60, |_, tasks| using(tasks, 0, 170)), [4]);
     let wanting = |milli: u64| move |_, tasks: u32| using(tasks, milli.min(u64::from(tasks) * 100), 0);
     assert_eq!(ScaledCluster::new("cpuPercent", 2).run(60, wanting(160)), [4]);
-    assert_eq!(ScaledCluster::new("cpuPercent", 1).run(60, wanting(450)), [3, 9]);
+    let docker = |key: &str, value: &str| {
+        let parameters = json!([{"key": key, "value": value}]);
+        let docker =
+            json!({"image": "web", "forcePullImage": false, "privileged": false, "parameters": parameters});
+        json!({"container": {"type": "DOCKER", "docker": docker, "volumes": []}})
+    };
+    let autoscale = json!({"min": 1, "max": 20, "cpuPercent": 80});
+    let first_step = |mut fields: Value, milli| {
+        (fields["cpus"], fields["instances"], fields["autoscale"]) =
+            (json!(0.1), json!(2), autoscale.clone());
+        ScaledCluster::of(app(WEB, fields)).steady(6, using(2, milli, 0))
+    };
+    for (fields, milli, expected) in [
+        (json!({}), 220, 3),
+        (json!({"resourceLimits": {"cpus": "unlimited"}}), 220, 3),
+        (json!({"resourceLimits": {"cpus": 0.15}}), 220, 3),
+        (json!({"resourceLimits": {"cpus": 0.15}}), 295, 6),
+        (json!({"resourceLimits": {"cpus": 0.1}}), 195, 6),
+        (docker("cpus", "0.11"), 220, 6),
+        (docker("cpu-quota", "11000"), 220, 6),
+        (docker("cpu-quota", "-1"), 220, 3),
+    ] {
+        assert_eq!(first_step(fields.clone(), milli), [expected], "{fields} {milli}");
+    }
+}
+
+#[test]
+fn an_app_grows_although_its_overloaded_task_is_replaced_again_and_again() {
+    let failing = LoadReading { failing: 1, ..using(1, 140, 0) };
+    let briefly = |second, _| if second % 12 == 0 { failing } else { LoadReading::default() };
+    assert_eq!(ScaledCluster::new("cpuPercent", 1).run(12, briefly), [0; 0], "one burst");
+    assert_eq!(ScaledCluster::new("cpuPercent", 1).run(30, briefly), [3]);
+}
+
+#[test]
+fn the_last_load_of_a_task_that_is_replaced_as_unhealthy_stands() {
+    for (milli, expected) in [(140, vec![3]), (10, vec![])] {
+        let mut test = ScaledCluster::new("cpuPercent", 1);
+        assert_eq!(test.steady(2, using(1, milli, 0)), [0; 0]);
+        let entry = test.cluster.state.apps.get_mut(&app_id(WEB)).unwrap();
+        std::sync::Arc::make_mut(entry).failure_counts.add(state::FailureKind::Unhealthy);
+        assert_eq!(test.steady(30, LoadReading::default()), expected);
+    }
+}
+
+#[test]
+fn each_kill_for_memory_adds_an_instance_until_the_load_has_been_low_for_long() {
+    let kill = |test: &mut ScaledCluster, count| {
+        let entry = test.cluster.state.apps.get_mut(&app_id(WEB)).unwrap();
+        std::sync::Arc::make_mut(entry).memory_kills += count;
+    };
+    for target in ["memPercent", "cpuPercent"] {
+        let mut test = ScaledCluster::new(target, 2);
+        kill(&mut test, 5);
+        assert_eq!(test.steady(10, LoadReading::default()), [0; 0], "from before this leader");
+        kill(&mut test, 1);
+        assert_eq!(test.steady(10, LoadReading::default()), [3]);
+        let text = test.entry().scale_decisions[0].to_string();
+        assert_eq!(text, "from 2 to 3 instances: tasks were killed for exceeding their memory");
+        kill(&mut test, 9);
+        assert_eq!(test.run(DOWN, |_, tasks| using(tasks, 1, 1)), [4], "at most twice as many");
+        assert_eq!(test.run(60, |_, tasks| using(tasks, 1, 1)), [1]);
+    }
 }
 
 #[test]
@@ -171,6 +238,16 @@ fn the_maximum_and_the_quota_limit_the_instances_and_say_so() {
     assert_eq!(test.steady(60, requests(5_000.0)), [0; 0], "a lowered quota stops nothing");
     set_quota(&mut test.cluster.state, "/shop", &json!({"maximum": {"mem": 100_000}}));
     assert_eq!((test.steady(60, requests(5_000.0)), test.hold), (vec![20], Some(ScaleHold::Maximum(100))));
+}
+
+#[test]
+fn a_backlog_that_fills_the_quota_does_not_keep_an_app_from_growing() {
+    let mut test = ScaledCluster::new("requestsPerSecond", 2);
+    set_quota(&mut test.cluster.state, "/shop", &json!({"maximum": {"mem": 550}}));
+    let runs = test.cluster.submit("shop.batch", json!({"priority": -1}), json!({"mem": 100}), 5);
+    test.cluster.run(1_000);
+    assert_eq!(test.cluster.placed(&runs), 3);
+    assert_eq!(test.steady(60, requests(5_000.0)), [5]);
 }
 
 #[test]

@@ -48,6 +48,11 @@ pub enum ScaleReason {
     },
 }
 
+impl ScaleReason {
+    /// Tasks were killed for memory. No real target is 0, and masters of 0.4 can read this.
+    pub const MEMORY_KILLS: Self = Self::Load { metric: ScaleMetric::Memory, measured: 100, target: 0 };
+}
+
 /// One change of the number of instances by the autoscaler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScaleDecision {
@@ -76,6 +81,9 @@ spec::serde_as_tagged_fields!(ScaleDecision);
 impl ScaleDecision {
     /// Returns the reason in words.
     pub fn reason_text(&self) -> String {
+        if self.reason == ScaleReason::MEMORY_KILLS {
+            return "tasks were killed for exceeding their memory".to_owned();
+        }
         let ScaleReason::Load { metric, measured, target } = self.reason else {
             return format!("`{}` is {}", if self.to > self.from { "min" } else { "max" }, self.to);
         };
