@@ -274,6 +274,29 @@ async fn a_task_whose_shim_is_killed_ends_with_an_unknown_status() {
     fixture.process.remove(&task).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_task_that_exits_with_0_because_its_machine_shuts_down_has_not_succeeded() {
+    for is_shutdown in [false, true] {
+        let fixture = Fixture::new();
+        let task = fixture.shell("saver", "trap 'exit 0' TERM; sleep 600 & echo $! > child; wait").await;
+        pid_in(fixture.sandbox(&task).join("child")).await;
+        let started = fixture.started(&task);
+        if is_shutdown {
+            rustix::process::kill_process(started.shim.raw().unwrap(), rustix::process::Signal::TERM)
+                .unwrap();
+        }
+        fixture.process.signal(&task, Signal::Term).await.unwrap();
+        assert_eq!(fixture.process.wait(&task).await.unwrap().code, Some(0));
+
+        let earlier = StartedProcess { boot_id: "an earlier boot".to_owned(), ..started };
+        task_dir::write_json(&fixture.task_dir(&task), STARTED_FILE, &earlier).unwrap();
+        let exit = fixture.process.wait(&task).await.unwrap();
+        assert_eq!(exit.code, (!is_shutdown).then_some(0), "{exit:?}");
+        assert_eq!(exit.message.contains("machine was restarted"), is_shutdown, "{exit:?}");
+        fixture.process.remove(&task).await.unwrap();
+    }
+}
+
 /// A task that runs as root can make groups, for example for containers of its own.
 #[tokio::test]
 async fn no_process_survives_its_shim_in_a_group_that_the_task_has_made() {

@@ -152,11 +152,15 @@ pub struct ExitRecord {
     out_of_memory: bool,
     message: String,
     at: Option<Timestamp>,
+    /// Whether the shim had got SIGTERM, as all processes do when the machine shuts down.
+    #[serde(default)]
+    shim_got_sigterm: bool,
 }
 
 impl From<Exit> for ExitRecord {
     fn from(exit: Exit) -> Self {
-        Self { code: exit.code, out_of_memory: exit.out_of_memory, message: exit.message, at: exit.at }
+        let Exit { code, out_of_memory, message, at, .. } = exit;
+        Self { code, out_of_memory, message, at, shim_got_sigterm: false }
     }
 }
 
@@ -204,7 +208,16 @@ pub fn prepare_exit(directory: &Path) -> io::Result<()> {
 
 /// Records the exit status of a task in the space that was reserved for it.
 pub fn record_exit(directory: &Path, exit: Exit) -> io::Result<()> {
-    let json = serde_json::to_vec(&ExitRecord::from(exit))?;
+    write_exit(directory, &exit.into())
+}
+
+/// Like [`record_exit`], for a shim that has got SIGTERM.
+pub(crate) fn record_exit_after_sigterm(directory: &Path, exit: Exit) -> io::Result<()> {
+    write_exit(directory, &ExitRecord { shim_got_sigterm: true, ..exit.into() })
+}
+
+fn write_exit(directory: &Path, record: &ExitRecord) -> io::Result<()> {
+    let json = serde_json::to_vec(record)?;
     reserve_files::write_over(&directory.join(EXIT_SPARE), &directory.join(EXIT_FILE), &json, true).map(drop)
 }
 
@@ -215,6 +228,8 @@ const SHIM_END_MAX: Duration = Duration::from_secs(8);
 /// seconds.
 pub(super) const SHIM_START_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+const ENDED_BY_REBOOT: &str = "Command ended when the machine was restarted";
 
 /// The variable with the id of the task, which all its processes inherit.
 const TASK_VARIABLE: &str = "MESOS_TASK_ID";
@@ -283,6 +298,14 @@ impl TaskDir {
         let exit: Option<ExitRecord> = read_json(&self.directory, EXIT_FILE)
             .map_err(|error| failed("reading the task failed", &error))?;
         let status = match (&started, exit) {
+            // The shutdown has ended it, so the status 0 doesn't mean that its work is done.
+            (Some(started), Some(exit)) if exit.shim_got_sigterm && started.boot_id != self.boot_id => {
+                RunStatus::Exited(Exit {
+                    message: ENDED_BY_REBOOT.to_owned(),
+                    at: exit.at,
+                    ..Exit::default()
+                })
+            }
             (_, Some(exit)) => RunStatus::Exited(exit.into()),
             (None, None) => RunStatus::Created,
             (Some(_), None) if has_shim => RunStatus::Running,
@@ -309,7 +332,7 @@ impl TaskDir {
             }
             "Command ended with an unknown status, because its shim was killed"
         } else {
-            "Command ended when the machine was restarted"
+            ENDED_BY_REBOOT
         };
         let exit = Exit { message: message.to_owned(), at: Some(now()), ..Exit::default() };
         if let Err(error) = write_json(&self.directory, EXIT_FILE, &ExitRecord::from(exit.clone())) {

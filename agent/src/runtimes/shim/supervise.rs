@@ -56,7 +56,10 @@ pub(super) fn supervise(directory: &Path, spec: &ProcessSpec) {
             end_leftovers(cgroup.as_ref());
             output.finish();
             // If the directory is gone, the task has been removed and its exit status is not needed.
-            let _directory_gone = task_dir::record_exit(directory, exit);
+            let _directory_gone = match got_sigterm() {
+                true => task_dir::record_exit_after_sigterm(directory, exit),
+                false => task_dir::record_exit(directory, exit),
+            };
         }
         Err(StartError::Confine(message)) => answer(&message),
         Err(StartError::Io(error)) => {
@@ -170,9 +173,29 @@ fn start(
             });
         }
     };
+    // After the fork and before the first thread: the task must not inherit the mask, and the threads must.
+    block_sigterm();
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("no process id"))?;
     Ok((pid, OutputCopy::start(sources, spool)?))
+}
+
+/// Keeps SIGTERM pending for [`got_sigterm`]. Linux does that with a blocked signal even if it is ignored.
+fn block_sigterm() {
+    // SAFETY: a zeroed set is valid, and outlives the calls.
+    unsafe {
+        let mut signals = std::mem::zeroed();
+        libc::sigaddset(&raw mut signals, libc::SIGTERM);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const signals, std::ptr::null_mut());
+    }
+}
+
+fn got_sigterm() -> bool {
+    // SAFETY: a zeroed set is valid, and outlives the calls.
+    unsafe {
+        let mut pending = std::mem::zeroed();
+        libc::sigpending(&raw mut pending) == 0 && libc::sigismember(&raw const pending, libc::SIGTERM) == 1
+    }
 }
 
 /// Creates the pipe for an output of the task. Only its owner can open it again, as `/dev/stderr` for example.
