@@ -34,7 +34,7 @@ const EQUAL_SHARE: f64 = 0.05;
 /// Options of `cargo xtask bench compare`.
 #[derive(clap::Args)]
 pub struct CompareArgs {
-    /// Directory of the other build's programs: target/TRIPLE/release in its source tree.
+    /// Directory of the other build's programs: target/TRIPLE/release in its source tree, or any with a `clusterctl`.
     #[arg(value_name = "OLD-PROGRAMS")]
     old: PathBuf,
     /// Number of runs of each build.
@@ -55,7 +55,7 @@ pub fn run(options: &CompareArgs) -> anyhow::Result<ExitCode> {
     );
     let old = options.old.canonicalize().with_context(|| format!("cannot read {}", options.old.display()))?;
     ensure!(old.join("clusterctl").is_file(), "there is no clusterctl in {}", old.display());
-    let builds = [("old", old), ("new", cargo::programs_dir(Profile::Packaging))];
+    let builds = [("old", old), ("new", cargo::programs_dir(Profile::Release))];
     let mut printed = [Vec::new(), Vec::new()];
     for round in 0..options.rounds as usize {
         for number in [round % 2, 1 - round % 2] {

@@ -124,14 +124,14 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
 /// Builds this program, the servers and a task with optimisation, and replaces this process by the result. A
 /// slow client would distort the measurement.
 fn exec_optimized() -> anyhow::Result<ExitCode> {
-    let programs = cargo::build(&["clusterctl", "bench", "hello"], Profile::Packaging)?;
+    let programs = cargo::build(&["clusterctl", "bench", "hello"], Profile::Release)?;
     let mut command = Command::new(programs.join("bench"));
     Err(command.args(std::env::args_os().skip(1)).exec()).context("cannot run the optimized benchmark")
 }
 
 /// Returns the directory of the programs to measure: those of this build, unless [`compare`] has named others.
 fn measured_programs() -> PathBuf {
-    std::env::var_os(compare::PROGRAMS).map_or_else(|| cargo::programs_dir(Profile::Packaging), PathBuf::from)
+    std::env::var_os(compare::PROGRAMS).map_or_else(|| cargo::programs_dir(Profile::Release), PathBuf::from)
 }
 
 /// Runs a benchmark that Ctrl-C ends.

@@ -49,7 +49,7 @@ pub fn run(_: &PlaceArgs) -> anyhow::Result<ExitCode> {
     // The options are valid; the benchmark parses them again.
     let args = std::env::args_os().skip_while(|arg| arg != "place").skip(1);
     // The same packages as for other benchmarks, so that their libraries are not built twice.
-    let packages = ["--package", "clusterctl", "--package", "bench", "--profile", "packaging"];
+    let packages = ["--package", "clusterctl", "--package", "bench", "--profile", "release"];
     run_command(cargo().arg("bench").args(packages).args(["--bench", "place", "--"]).args(args))?;
     Ok(ExitCode::SUCCESS)
 }
