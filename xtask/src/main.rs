@@ -33,6 +33,7 @@ Commands:
   fuzz            Fuzz every parser of external input with libFuzzer
   release         Build the program, the package, the list of components and the checksums for users
   walkthrough     Run the commands of docs/cluster.md, each on a machine of its own. Needs root
+  machine         Install the package on Debian in qemu, run a database, restart its services and reboot. Needs root
 
 `cargo xtask COMMAND --help` shows the options of a command.";
 
@@ -76,8 +77,8 @@ fn launch(args: &[String]) -> io::Result<ExitCode> {
             ("bench", "dev", &args[1..])
         }
         "sim" => {
-            cargo.args(["build", "-p", "simulation", "--features", "mutants", "--profile", "packaging"]);
-            ("simulation", "packaging", &args[1..])
+            cargo.args(["build", "-p", "simulation", "--features", "mutants", "--release"]);
+            ("simulation", "release", &args[1..])
         }
         _ => {
             cargo.args(["build-for-tests", "--bin", "devtools"]);

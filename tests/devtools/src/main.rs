@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use devtools::clients::ui_test;
-use devtools::suites::{self, current_docker, fuzz, walkthrough};
+use devtools::suites::{self, current_docker, fuzz, machine, walkthrough};
 use devtools::{examples, reference, release};
 use faults::alerts;
 use faults::injection::{self, upgrade};
@@ -27,6 +27,7 @@ enum XtaskCommand {
     Fuzz(fuzz::FuzzArgs),
     Release(release::ReleaseArgs),
     Walkthrough(walkthrough::WalkthroughArgs),
+    Machine(machine::MachineArgs),
 }
 
 fn main() -> ExitCode {
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
         XtaskCommand::Fuzz(fuzz) => fuzz::run(&fuzz),
         XtaskCommand::Release(release) => release::run(&release),
         XtaskCommand::Walkthrough(walkthrough) => walkthrough::run(&walkthrough),
+        XtaskCommand::Machine(machine) => machine::run(&machine),
     };
     match done {
         Ok(code) => code,

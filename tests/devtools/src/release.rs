@@ -45,7 +45,7 @@ pub fn run(args: &ReleaseArgs) -> anyhow::Result<ExitCode> {
 pub(crate) fn build(out: &Path) -> anyhow::Result<PathBuf> {
     packages::ensure_programs(&PROGRAMS)?;
     fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
-    let program = cargo::build(&[PROGRAM], Profile::Packaging)?.join(PROGRAM);
+    let program = cargo::build(&[PROGRAM], Profile::Release)?.join(PROGRAM);
     let built = fs::read(&program).with_context(|| format!("cannot read {}", program.display()))?;
     ensure!(
         is_static(&built),
@@ -152,6 +152,12 @@ fn dependencies(metadata: &Value) -> BTreeSet<&str> {
         waiting.extend(needed.filter_map(|dependency| dependency["pkg"].as_str()));
     }
     found
+}
+
+/// Writes a package with a program that is already built to `out`. Returns its path.
+pub(crate) fn package_program(program: &Path, out: &Path) -> anyhow::Result<PathBuf> {
+    packages::ensure_programs(&PROGRAMS)?;
+    build_package(program, out, env!("CARGO_PKG_VERSION"))
 }
 
 /// Builds the package for Debian and Ubuntu.

@@ -24,8 +24,9 @@ pub use host::daemon::{
 pub use host::engine_relay::{EngineRelay, RelayMode};
 pub use host::net_namespace::NetNamespace;
 pub use host::small_disk::SmallDisk;
+pub use host::virtual_machine::{MachineOptions, VirtualMachine};
 pub use host::wireguard_go::WireguardGo;
-pub use host::{cargo, docker, packages, process_memory, prometheus, python, side_by_side, stop};
+pub use host::{cargo, debian, docker, packages, process_memory, prometheus, python, side_by_side, stop};
 
 /// Maximum time to wait for a condition. It is generous because CI machines are small and shared.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -25,7 +25,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use faults::{copy_logs, namespace};
-use harness::cargo::{self, Profile, root};
+use harness::cargo::{self, Profile, output_of, root};
 use harness::docker::DockerEngine;
 use harness::side_by_side::{self, ParallelPart};
 use harness::{python, stop};
@@ -258,13 +258,6 @@ fn document(file: &str) -> anyhow::Result<Value> {
 /// Sets a variable for all instances of a job.
 fn set_env(job: &mut Value, name: &str, value: impl AsRef<OsStr>) {
     job["run"]["env"][name] = json!(value.as_ref().to_string_lossy());
-}
-
-/// Runs a program and returns its output.
-fn output_of(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
 }
 
 #[cfg(test)]

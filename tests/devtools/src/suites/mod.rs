@@ -3,6 +3,7 @@
 pub mod current_docker;
 pub mod fuzz;
 mod installed;
+pub mod machine;
 pub mod walkthrough;
 
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ pub struct TestArgs {
     /// Run only this part.
     #[arg(value_enum)]
     part: Option<TestPart>,
-    /// Also run the long and timing-sensitive tests, those of the benchmarks, and the part `install`.
+    /// Also run the long and timing-sensitive tests, those of the benchmarks, the part `install`, and `cargo xtask machine`.
     #[arg(long)]
     full: bool,
     /// Use the programs as they are. Only a build of all packages together makes those that the tests need.
@@ -133,6 +134,7 @@ impl TestArgs {
         ];
         if self.full {
             parts.push(phase("installed binaries", || self.run_installed()));
+            parts.push(phase("virtual machine", || machine::check(&machine::MachineArgs::default())));
         }
         side_by_side::run_in_turn(parts)
     }

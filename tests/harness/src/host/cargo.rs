@@ -41,14 +41,25 @@ pub fn run_command(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs a command and returns its standard output. The error contains all that it has printed.
+pub fn output_of(command: &mut Command) -> anyhow::Result<String> {
+    let name = command.get_program().to_string_lossy().into_owned();
+    let output = command.output().with_context(|| format!("cannot run {name}"))?;
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    if !output.status.success() {
+        bail!("{name} failed ({}): {printed}{}", output.status, String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(printed)
+}
+
 /// The build profile of the programs to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Profile {
     /// Unoptimised, fast to build.
     Dev,
-    /// Optimised, as `cargo install` builds.
+    /// Fully optimised, as in `cargo install` and the package. Slow to build.
     Release,
-    /// Fully optimised, as in the package. Slow to build.
+    /// Another name for `release`, with a folder of its own.
     Packaging,
 }
 

@@ -2,6 +2,7 @@
 
 pub mod cargo;
 pub mod daemon;
+pub mod debian;
 pub mod docker;
 pub mod engine_relay;
 pub mod net_namespace;
@@ -12,4 +13,5 @@ pub mod python;
 pub mod side_by_side;
 pub mod small_disk;
 pub mod stop;
+pub mod virtual_machine;
 pub mod wireguard_go;

@@ -1,0 +1,24 @@
+name: notes
+services:
+  db:
+    image: notes
+    restart: always
+    command: postgres -c listen_addresses=*
+    stop_signal: SIGINT
+    volumes: ["data:/data"]
+    healthcheck:
+      test: psql -h 127.0.0.1 -c 'SELECT 1'
+      interval: 15s
+      timeout: 60s
+      retries: 40
+  web:
+    image: notes
+    restart: always
+    init: true
+    command: httpd -f -p 8000 -h /www
+    volumes: ["./notes.sh:/www/cgi-bin/index.cgi:ro"]
+    x-routes: [{host: notes.internal, port: 8000}]
+    depends_on:
+      db: {condition: service_healthy}
+volumes:
+  data:

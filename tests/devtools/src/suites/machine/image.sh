@@ -1,0 +1,19 @@
+# The machine reaches no registry, so this puts its PostgreSQL and BusyBox into /root/image.tar. Its own server stays off.
+systemctl --quiet mask postgresql.service postgresql@.service
+bin=/usr/lib/postgresql/15/bin
+root=$(mktemp -d)
+programs="$bin/postgres $bin/psql"
+libraries=$(ldd $programs | grep -o '/[^ ]* (' | tr -d ' (' | sort -u)
+cp -rL --parents $programs $libraries /usr/share/postgresql/15 /usr/share/zoneinfo/Etc/UTC /bin/busybox /etc/passwd /etc/group "$root"
+chroot "$root" /bin/busybox --install -s /bin
+install -d -o postgres -g postgres -m 700 "$root/data" "$root/run/postgresql"
+install -d -m 1777 "$root/tmp"
+mkdir -p "$root/usr/lib/postgresql/15/lib" "$root/var" "$root/www/cgi-bin"
+ln -s /run "$root/var/run"
+chmod 755 "$root"
+# A new volume starts with these files. `initdb` takes a minute under emulation.
+runuser -u postgres -- env -C / LC_ALL=C $bin/initdb --auth trust --no-sync "$root/data" >/dev/null
+echo 'host all all all trust' >>"$root/data/pg_hba.conf"
+echo 'CREATE TABLE notes (text text)' | runuser -u postgres -- env -C / $bin/postgres --single -D "$root/data" postgres >/dev/null
+tar -C "$root" -cf /root/image.tar .
+rm -r "$root"
