@@ -10,11 +10,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use spec::ids::TaskId;
+use system::disk_space::DiskSpace;
 use tokio::task::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult};
 
 use super::pack::{PackSource, link_target, pack};
 use super::{ConfinedDir, SANDBOX, Sandboxes, unpack_copy};
+use crate::host::free_space::SpaceGuard;
 use crate::host::user::UnixUser;
 
 /// Links that are followed in one path, as in Linux.
@@ -97,6 +99,7 @@ impl TaskView {
         let writing = archive.read_by(move |archive| {
             let dir = self.enter(&path).and_then(|resolved| self.open_dir(&resolved));
             let dir = dir.map_err(|error| about(&path, &error))?;
+            let archive = SpaceGuard::new(archive, || DiskSpace::of(&dir.proc_path()));
             unpack_copy(archive, &dir, None).map(drop).map_err(|error| match error.kind() {
                 // That would say that the directory is missing.
                 ErrorKind::NotFound => io::Error::other(error.to_string()),

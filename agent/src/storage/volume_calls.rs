@@ -7,22 +7,25 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use blobs::{BlockReader, Scan, ScanMode, Tree, WriteOptions};
+use blobs::{BlockReader, Scan, ScanMode, Tree, TreeEntryKind, WriteOptions};
 use spec::limits::MANIFEST_BYTES_MAX;
 use spec::volumes::VolumeKey;
-use system::disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
+use system::disk_space::DiskSpace;
 use system::files;
 use tokio::task::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
 use super::volume_archive;
 use super::volumes::Volumes;
+use crate::host::free_space::{SpaceGuard, SpaceNeed, check_space};
 use crate::sandbox::ConfinedDir;
 
 /// How long the result of a call is kept for the next one. After that, all files are read again.
 const KEPT_TIME: Duration = Duration::from_secs(3600);
 /// A list of blocks takes a little more than their hashes in a manifest.
 const LIST_BYTES_MAX: usize = 2 * MANIFEST_BYTES_MAX;
+/// The unit in which most file systems give space to files and directories.
+const PAGE_BYTES: u64 = 4096;
 
 /// What the agent knows of one copy between the calls of a move. Its lock is held while the copy is written.
 #[derive(Debug, Default)]
@@ -147,24 +150,27 @@ fn compare(path: &Path, progress: &mut CopyProgress, pass: u64, manifest: &[u8])
     if progress.written.is_none() && path.try_exists()? {
         progress.written = Some(blobs::scan(path, ScanMode::Exact { previous: None })?.tree);
     }
-    let data_bytes =
-        |tree: &Tree| blobs::needed_blocks(tree, None).iter().map(|it| u64::from(it.bytes)).sum::<u64>();
-    let growth = data_bytes(&tree).saturating_sub(progress.written.as_ref().map_or(0, data_bytes));
+    let (wanted, present) = (space_of(&tree), progress.written.as_ref().map(space_of).unwrap_or_default());
+    let growth = SpaceNeed {
+        bytes: wanted.bytes.saturating_sub(present.bytes),
+        files: wanted.files.saturating_sub(present.files),
+    };
     check_space(DiskSpace::of(parent_of(path))?, growth)?;
     let needed = blobs::needed_blocks(&tree, progress.written.as_ref());
     progress.wanted = Some((pass, tree));
     Ok(blobs::encode_refs(&needed))
 }
 
-/// Refuses data that would leave the disk so full that the agent takes no task.
-fn check_space(space: DiskSpace, bytes: u64) -> io::Result<()> {
-    let after = space.free_bytes.checked_sub(bytes).map(|free_bytes| DiskSpace { free_bytes, ..space });
-    if after.is_some_and(|after| after.pressure(DISK_HEADROOM, false) != DiskPressure::Critical) {
-        return Ok(());
+/// Estimates what a copy takes. Holes that are smaller than a block count as data.
+fn space_of(tree: &Tree) -> SpaceNeed {
+    let blocks = blobs::needed_blocks(tree, None);
+    let mut need = SpaceNeed::default();
+    need.bytes += blocks.iter().map(|block| u64::from(block.bytes).next_multiple_of(PAGE_BYTES)).sum::<u64>();
+    for entry in tree.entries() {
+        need.bytes += if entry.kind == TreeEntryKind::Directory { PAGE_BYTES } else { 0 };
+        need.files += u64::from(!matches!(entry.kind, TreeEntryKind::HardLink { .. }));
     }
-    let (needed, free) = (bytes.div_ceil(1 << 20), space.free_bytes >> 20);
-    let text = format!("the disk is too full: the data needs another {needed} MiB, and {free} MiB are free");
-    Err(io::Error::new(ErrorKind::StorageFull, text))
+    need
 }
 
 fn write(
@@ -179,7 +185,8 @@ fn write(
     let previous = progress.written.take();
     let options =
         WriteOptions { previous: previous.as_ref(), owner: None, durable: true, allow_missing: !is_last };
-    let written = blobs::write_tree(path, &tree, options, &mut BlockReader::new(&mut *input))?;
+    let mut blocks = BlockReader::new(SpaceGuard::new(&mut *input, || DiskSpace::of(parent_of(path))));
+    let written = blobs::write_tree(path, &tree, options, &mut blocks)?;
     io::copy(input, &mut io::sink())?;
     progress.written = (!is_last).then_some(written.tree);
     Ok(())
@@ -242,11 +249,11 @@ mod tests {
     }
 
     #[test]
-    fn data_that_would_fill_the_disk_is_refused() {
-        let space = DiskSpace { total_bytes: 100 << 30, free_bytes: 50 << 30, total_files: 0, free_files: 0 };
-        assert!(check_space(space, 40 << 30).is_ok());
-        for bytes in [(50 << 30) - 1, 60 << 30] {
-            assert_eq!(check_space(space, bytes).unwrap_err().kind(), ErrorKind::StorageFull);
-        }
+    fn a_small_file_counts_as_a_page_and_an_inode() {
+        let source = tempfile::tempdir().unwrap();
+        (0..10).for_each(|number| fs::write(source.path().join(number.to_string()), "x").unwrap());
+        fs::hard_link(source.path().join("0"), source.path().join("link")).unwrap();
+        let tree = blobs::scan(source.path(), ScanMode::Exact { previous: None }).unwrap().tree;
+        assert_eq!(space_of(&tree), SpaceNeed { bytes: 11 * PAGE_BYTES, files: 11 });
     }
 }

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use spec::limits::BLOCK_BYTES_MAX;
 use tar::{EntryType, Header};
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
 use crate::scan::{BlockPlace, Scan};
-use crate::tree::{Tree, TreeEntry, TreeEntryKind, check_count};
+use crate::tar_reader::{TarEntry, TarKind, TarReader};
+use crate::tree::{Tree, TreeEntry, TreeEntryKind, check_count, check_manifest};
 
 /// Reads a tar archive, without owners and times. Its blocks are kept in `spool`, an empty file.
 pub fn scan_tar(tar: impl Read, spool: File) -> io::Result<Scan> {
@@ -24,46 +25,52 @@ pub fn scan_tar(tar: impl Read, spool: File) -> io::Result<Scan> {
     };
     let mut entries = BTreeMap::from([(PathBuf::new(), directory(Path::new("")))]);
     let mut spool = BlockSpool { file: spool, length: 0, places: HashMap::new() };
-    let (mut archive, mut skipped) = (tar::Archive::new(tar), Vec::new());
-    for entry in archive.entries()? {
-        let mut entry = entry?;
-        let (path, mode) = (relative(&entry.path()?)?, entry.header().mode()? & 0o777);
-        let target = entry.link_name()?.unwrap_or_default().into_owned();
-        let kind = match entry.header().entry_type() {
-            EntryType::Directory => TreeEntryKind::Directory,
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                let size = entry.size();
-                spool.add_file(&mut entry, size)?
+    let (mut reader, mut skipped, mut list_bytes) = (TarReader::new(tar), Vec::new(), 0_usize);
+    // Holes, links and implied directories take far more memory than bytes of the archive.
+    let mut reserve = |bytes: usize| {
+        list_bytes = list_bytes.saturating_add(bytes);
+        check_manifest(list_bytes)
+    };
+    while let Some(TarEntry { path, kind, mode, .. }) = reader.next_entry()? {
+        reserve(path.as_os_str().len() + 1)?;
+        let kind = match kind {
+            TarKind::Directory => TreeEntryKind::Directory,
+            TarKind::File(size) => {
+                reserve(size.div_ceil(BLOCK_BYTES) as usize * size_of::<BlockHash>())?;
+                spool.add_file(&mut reader, size)?
             }
-            EntryType::Symlink => TreeEntryKind::Symlink { target },
-            EntryType::Link => match entries.get(&relative(&target)?) {
-                Some(original) => original.kind.clone(),
+            TarKind::Symlink(target) => {
+                reserve(target.as_os_str().len())?;
+                TreeEntryKind::Symlink { target }
+            }
+            TarKind::HardLink(target) => match entries.get(&target) {
+                Some(original) => {
+                    reserve(match &original.kind {
+                        TreeEntryKind::Symlink { target } => target.as_os_str().len(),
+                        _ => original.blocks().count() * size_of::<BlockHash>(),
+                    })?;
+                    original.kind.clone()
+                }
                 None => return Err(invalid(format!("{path:?} is a link to a file that the archive lacks"))),
             },
-            _ => {
+            TarKind::Special(_) => {
                 skipped.push(path);
+                check_count(skipped.len())?;
                 continue;
             }
         };
         for parent in path.ancestors().skip(1) {
-            entries.entry(parent.to_owned()).or_insert_with(|| directory(parent));
+            if !entries.contains_key(parent) {
+                reserve(parent.as_os_str().len())?;
+                entries.insert(parent.to_owned(), directory(parent));
+            }
         }
-        entries.insert(path.clone(), TreeEntry { path, kind, mode, stamp: None });
+        entries.insert(path.clone(), TreeEntry { path, kind, mode: mode & 0o777, stamp: None });
         check_count(entries.len())?;
     }
-    // The writer may report an error only after the padding, or fail if nobody reads that.
-    io::copy(&mut archive.into_inner(), &mut io::sink())?;
     let mut scan = Scan::spooled(Tree::new(entries.into_values().collect())?, spool.file, spool.places);
     scan.skipped = skipped;
     Ok(scan)
-}
-
-fn relative(path: &Path) -> io::Result<PathBuf> {
-    let names = path.components().filter(|part| *part != Component::CurDir).map(|part| match part {
-        Component::Normal(name) => Ok(name),
-        _ => Err(invalid(format!("{path:?} leads out of the archive"))),
-    });
-    names.collect()
 }
 
 /// The distinct blocks of an archive, one after the other.

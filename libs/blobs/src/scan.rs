@@ -1,7 +1,7 @@
 //! Turns a directory or a file into a tree, and reads its blocks later.
 
-use std::collections::HashMap;
-use std::ffi::{OsStr, OsString};
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read, Seek};
 use std::os::unix::ffi::OsStringExt;
@@ -9,13 +9,16 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use ignore::gitignore::Gitignore;
 use rustix::io::Errno;
 use spec::limits::BLOCK_BYTES_MAX;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
+use crate::metadata::{SpecialFile, read_xattrs};
 use crate::open::{is_gone, look_at, look_below, look_in, naming, path_of};
-use crate::tree::{FileStamp, Tree, TreeEntry, TreeEntryKind, check_count, check_depth, check_manifest};
+use crate::project::{IgnoredFiles, ProjectFilter};
+use crate::tree::{
+    EntryExtras, FileStamp, Tree, TreeEntry, TreeEntryKind, check_count, check_depth, check_manifest,
+};
 
 /// File times are coarse, so a file that has changed this shortly before a scan may change again without getting another time.
 const SETTLE_SECONDS: i64 = 2;
@@ -25,9 +28,9 @@ const SETTLE_SECONDS: i64 = 2;
 pub enum ScanMode<'a> {
     /// All files, with their permissions.
     Plain,
-    /// The same, without `.git` and what `.gitignore` files exclude. Those above the directory count up to the repository's root.
+    /// The same, without `.git` and the files that git ignores.
     WithoutIgnored,
-    /// All files, with their owners, times and hard links.
+    /// All files, with their owners, times, extended attributes and hard links. Only sockets are left out.
     Exact {
         /// An earlier exact scan of the same directory. Files that have not changed since are not read.
         previous: Option<&'a Scan>,
@@ -41,6 +44,8 @@ pub struct Scan {
     pub tree: Tree,
     /// The sockets, pipes and devices that were left out.
     pub skipped: Vec<PathBuf>,
+    /// What [`ScanMode::WithoutIgnored`] has left out.
+    pub ignored: IgnoredFiles,
     /// The scanned directory or file, or the spool of an archive.
     root: File,
     places: HashMap<BlockHash, BlockPlace>,
@@ -67,7 +72,8 @@ struct ChangeMark {
 impl Scan {
     /// Returns a scan whose blocks are all in one file.
     pub(crate) fn spooled(tree: Tree, spool: File, places: HashMap<BlockHash, BlockPlace>) -> Self {
-        Self { tree, skipped: Vec::new(), root: spool, places, marks: Vec::new() }
+        let ignored = IgnoredFiles::default();
+        Self { tree, skipped: Vec::new(), ignored, root: spool, places, marks: Vec::new() }
     }
 
     fn read(&self, place: BlockPlace, data: &mut [u8]) -> io::Result<()> {
@@ -105,16 +111,18 @@ pub fn scan(path: &Path, mode: ScanMode) -> io::Result<Scan> {
         root: &absolute,
         mode,
         settled_before: now.as_secs() as i64 - SETTLE_SECONDS,
-        ignores: if matches!(mode, ScanMode::WithoutIgnored) { ignores_above(&absolute) } else { Vec::new() },
+        project: matches!(mode, ScanMode::WithoutIgnored).then(|| ProjectFilter::new(&absolute)),
         entries: Vec::new(),
+        extras: BTreeMap::new(),
         marks: Vec::new(),
         skipped: Vec::new(),
         linked: HashMap::new(),
-        blocks: 0,
+        list_bytes: 0,
         buffer: Vec::with_capacity(BLOCK_BYTES_MAX),
     };
     scanner.add(&root, top)?;
-    let DirectoryScanner { entries, marks, skipped, .. } = scanner;
+    let DirectoryScanner { entries, extras, marks, skipped, project, .. } = scanner;
+    let ignored = project.map(|project| project.ignored).unwrap_or_default();
     if entries.is_empty() {
         return Err(invalid(format!("{} is neither a file nor a directory", path.display())));
     }
@@ -124,35 +132,22 @@ pub fn scan(path: &Path, mode: ScanMode) -> io::Result<Scan> {
             places.entry(block.hash).or_insert(BlockPlace { entry: at, offset: number * BLOCK_BYTES });
         }
     }
-    Ok(Scan { tree: Tree::new(entries)?, skipped, root, places, marks })
-}
-
-/// Returns the rules of the directories between a repository's root and `path`, the outermost first.
-fn ignores_above(path: &Path) -> Vec<Gitignore> {
-    let levels = path.ancestors().position(|directory| directory.join(".git").exists()).unwrap_or(0);
-    let mut rules: Vec<_> = path.ancestors().skip(1).take(levels).filter_map(ignores_in).collect();
-    rules.reverse();
-    rules
-}
-
-/// Returns the rules of a directory. Like git, it passes over lines that are no patterns.
-fn ignores_in(directory: &Path) -> Option<Gitignore> {
-    let file = directory.join(".gitignore");
-    file.is_file().then(|| Gitignore::new(file).0)
+    Ok(Scan { tree: Tree::new(entries)?.with_extras(extras)?, skipped, ignored, root, places, marks })
 }
 
 struct DirectoryScanner<'a> {
     root: &'a Path,
     mode: ScanMode<'a>,
     settled_before: i64,
-    /// The rules of the directories around the current entry, the outermost first.
-    ignores: Vec<Gitignore>,
+    project: Option<ProjectFilter>,
     entries: Vec<TreeEntry>,
+    extras: BTreeMap<PathBuf, EntryExtras>,
     marks: Vec<Option<ChangeMark>>,
     skipped: Vec<PathBuf>,
     /// The first paths of files with several names, by device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
-    blocks: u64,
+    /// Bytes of the hashes and extended attributes so far.
+    list_bytes: usize,
     buffer: Vec<u8>,
 }
 
@@ -161,7 +156,7 @@ impl DirectoryScanner<'_> {
         let root = self.root;
         let named = naming(root, path);
         let found = handle.metadata().map_err(&named)?;
-        if self.is_ignored(path, found.is_dir()) {
+        if self.project.as_mut().is_some_and(|project| !project.admits(path, found.is_dir())) {
             return Ok(());
         }
         let Some(kind) = self.kind_of(handle, &found, path).map_err(&named)? else {
@@ -174,6 +169,9 @@ impl DirectoryScanner<'_> {
             mtime: found.mtime(),
             mtime_nanos: found.mtime_nsec() as u32,
         });
+        if stamp.is_some() && !matches!(kind, TreeEntryKind::HardLink { .. }) {
+            self.add_extras(handle, &found, path).map_err(&named)?;
+        }
         let mode = found.mode() & if stamp.is_some() { 0o7777 } else { 0o777 };
         self.marks.push((found.ctime() < self.settled_before).then(|| mark_of(&found)));
         self.entries.push(TreeEntry { path: path.to_owned(), kind, mode, stamp });
@@ -181,14 +179,19 @@ impl DirectoryScanner<'_> {
         if found.is_dir() { self.add_children(handle, path) } else { Ok(()) }
     }
 
+    fn add_extras(&mut self, handle: &File, found: &Metadata, path: &Path) -> io::Result<()> {
+        let extras = EntryExtras { special: SpecialFile::of(found), xattrs: read_xattrs(handle)? };
+        self.list_bytes += extras.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+        if extras != EntryExtras::default() {
+            self.extras.insert(path.to_owned(), extras);
+        }
+        check_manifest(self.list_bytes)
+    }
+
     fn add_children(&mut self, directory: &File, path: &Path) -> io::Result<()> {
         let root = self.root;
-        let names = check_depth(path.iter().count()).and_then(|()| sorted_names(directory));
+        let names = check_depth(path.iter().count()).and_then(|()| sorted_names(directory, check_count));
         let names = names.map_err(naming(root, path))?;
-        let outer = self.ignores.len();
-        if matches!(self.mode, ScanMode::WithoutIgnored) {
-            self.ignores.extend(ignores_in(&root.iter().chain(path).collect::<PathBuf>()));
-        }
         for name in names {
             let path = path.join(&name);
             match look_in(directory, &name) {
@@ -197,18 +200,7 @@ impl DirectoryScanner<'_> {
                 Err(error) => return Err(naming(root, &path)(error)),
             }
         }
-        self.ignores.truncate(outer);
         Ok(())
-    }
-
-    fn is_ignored(&self, path: &Path, is_directory: bool) -> bool {
-        if !matches!(self.mode, ScanMode::WithoutIgnored) || path.as_os_str().is_empty() {
-            return false;
-        }
-        let whole = self.root.join(path);
-        let mut verdicts = self.ignores.iter().rev().map(|rules| rules.matched(&whole, is_directory));
-        path.file_name() == Some(OsStr::new(".git"))
-            || verdicts.find(|verdict| !verdict.is_none()).is_some_and(|verdict| verdict.is_ignore())
     }
 
     /// Returns `None` for what a tree cannot contain.
@@ -222,17 +214,22 @@ impl DirectoryScanner<'_> {
                 target: OsString::from_vec(target.into_bytes()).into(),
             }));
         }
-        if !found.is_file() {
+        let is_exact = matches!(self.mode, ScanMode::Exact { .. });
+        let is_special = is_exact && SpecialFile::of(found).is_some();
+        if !found.is_file() && !is_special {
             return Ok(None);
         }
-        if matches!(self.mode, ScanMode::Exact { .. }) && found.nlink() > 1 {
+        if is_exact && found.nlink() > 1 {
             let first = self.linked.entry((found.dev(), found.ino())).or_insert_with(|| path.to_owned());
             if first.as_path() != path {
                 return Ok(Some(TreeEntryKind::HardLink { target: first.clone() }));
             }
         }
-        self.blocks += found.len().div_ceil(BLOCK_BYTES);
-        check_manifest(self.blocks as usize * size_of::<BlockHash>())?;
+        if is_special {
+            return Ok(Some(TreeEntryKind::File { size: 0, blocks: Vec::new() }));
+        }
+        self.list_bytes += found.len().div_ceil(BLOCK_BYTES) as usize * size_of::<BlockHash>();
+        check_manifest(self.list_bytes)?;
         match self.unchanged(found, path) {
             Some(kind) => Ok(Some(kind)),
             None => self.hash_file(File::open(path_of(handle))?, found.len()).map(Some),
@@ -282,7 +279,10 @@ fn mark_of(found: &Metadata) -> ChangeMark {
 }
 
 /// Lists a directory; it is empty if it was removed.
-fn sorted_names(directory: &File) -> io::Result<Vec<OsString>> {
+pub(crate) fn sorted_names(
+    directory: &File,
+    check_count: fn(usize) -> io::Result<()>,
+) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(path_of(directory))? {
         match entry {

@@ -1,6 +1,8 @@
 //! A tree: the list of what is in a directory, and the manifest that encodes it.
 
-use std::collections::HashSet;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashSet};
+use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -11,16 +13,32 @@ use spec::limits::{ARCHIVE_LEVELS_MAX, MANIFEST_BYTES_MAX, TREE_BYTES_MAX, TREE_
 use spec::tagged::{put, take};
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, invalid};
+use crate::metadata::{SpecialFile, Xattrs};
 
 /// The first byte of a manifest.
 const FORMAT: u8 = 1;
+/// In a manifest, the [`EntryExtras`] of an entry are the target of a link of this name below it. No file can have the name, so
+/// agents of 0.4 refuse the tree with an error that shows the whole path. Trees without extras keep their manifests and ids.
+const EXTRAS_NAME: &str = "\0 (its extended attributes or its file type need version 0.5 on this agent)";
 
 /// A directory with all that is in it, or a single file. The root comes first, and the others follow in the order of their paths.
 /// Each is in a directory of the tree, so no path leads through a link or out of the root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tree {
     entries: Vec<TreeEntry>,
+    /// By path, for the entries of an exact copy that have any.
+    extras: BTreeMap<PathBuf, EntryExtras>,
 }
+
+/// What few files have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EntryExtras {
+    /// The entry of a special file is that of an empty file.
+    pub(crate) special: Option<SpecialFile>,
+    pub(crate) xattrs: Xattrs,
+}
+
+static NO_EXTRAS: EntryExtras = EntryExtras { special: None, xattrs: Xattrs::new() };
 
 /// A file, directory or link of a tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +116,7 @@ impl Tree {
         if !entries.first().is_some_and(is_root) || !entries.is_sorted_by(|a, b| a.path < b.path) {
             return Err(invalid("the entries of a tree must begin with its root, and be sorted"));
         }
-        let tree = Self { entries };
+        let tree = Self { entries, extras: BTreeMap::new() };
         let mut directories: Vec<&Path> = Vec::new();
         for (at, entry) in tree.entries.iter().enumerate() {
             while directories.pop_if(|last| Some(*last) != entry.path.parent()).is_some() {}
@@ -112,6 +130,30 @@ impl Tree {
             }
         }
         Ok(tree)
+    }
+
+    /// Adds extras to entries that have a stamp.
+    pub(crate) fn with_extras(mut self, extras: BTreeMap<PathBuf, EntryExtras>) -> io::Result<Self> {
+        for (path, extras) in &extras {
+            let is_valid = self.entry(path).is_some_and(|entry| {
+                let is_empty_file = matches!(entry.kind, TreeEntryKind::File { size: 0, .. });
+                entry.stamp.is_some() && (extras.special.is_none() || is_empty_file)
+            });
+            if !is_valid {
+                return Err(invalid(format!("{path:?} is not a valid entry of a tree")));
+            }
+        }
+        self.extras = extras;
+        Ok(self)
+    }
+
+    /// Returns the same tree with other blocks in its files.
+    pub(crate) fn with_entries(&self, entries: Vec<TreeEntry>) -> io::Result<Self> {
+        Self::new(entries)?.with_extras(self.extras.clone())
+    }
+
+    pub(crate) fn extras_of(&self, entry: &TreeEntry) -> &EntryExtras {
+        self.extras.get(&entry.path).unwrap_or(&NO_EXTRAS)
     }
 
     fn is_consistent(&self, entry: &TreeEntry) -> bool {
@@ -131,16 +173,43 @@ impl Tree {
         let malformed = || invalid("the manifest of the tree is malformed");
         let mut rest = manifest.strip_prefix(&[FORMAT]).ok_or_else(malformed)?;
         let count: usize = take(&mut rest).map_err(|_| malformed())?;
-        check_count(count)?;
-        let entries = (0..count).map(|_| take(&mut rest).map_err(|_| malformed()));
-        let entries = entries.collect::<io::Result<Vec<TreeEntry>>>()?;
-        if rest.is_empty() { Self::new(entries) } else { Err(malformed()) }
+        let (mut entries, mut extras) = (Vec::new(), BTreeMap::new());
+        for _ in 0..count {
+            let entry: TreeEntry = take(&mut rest).map_err(|_| malformed())?;
+            match (&entry.kind, entries.last()) {
+                (TreeEntryKind::Symlink { target }, Some(TreeEntry { path, .. }))
+                    if entry.path.ends_with(EXTRAS_NAME) =>
+                {
+                    let found =
+                        take(&mut target.as_os_str().as_bytes()).ok().filter(|found| *found != NO_EXTRAS);
+                    extras.insert(path.clone(), found.ok_or_else(malformed)?);
+                }
+                _ => entries.push(entry),
+            }
+            check_count(entries.len())?;
+        }
+        if rest.is_empty() { Self::new(entries)?.with_extras(extras) } else { Err(malformed()) }
     }
 
     /// Returns the manifest.
     pub fn encode(&self) -> Vec<u8> {
+        let mut entries = Vec::new();
+        for entry in &self.entries {
+            entries.push(Cow::Borrowed(entry));
+            if let Some(extras) = self.extras.get(&entry.path) {
+                let mut encoded = Vec::new();
+                put(extras, &mut encoded).expect("extras can be written to memory");
+                let kind = TreeEntryKind::Symlink { target: OsStr::from_bytes(&encoded).into() };
+                entries.push(Cow::Owned(TreeEntry {
+                    path: entry.path.join(EXTRAS_NAME),
+                    kind,
+                    mode: 0,
+                    stamp: None,
+                }));
+            }
+        }
         let mut manifest = vec![FORMAT];
-        put(&self.entries, &mut manifest).expect("entries can be written to memory");
+        put(&entries, &mut manifest).expect("entries can be written to memory");
         manifest
     }
 

@@ -7,12 +7,16 @@ use std::mem::discriminant;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, FallocateFlags, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid};
+use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, Timespec};
 use rustix::io::Errno;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource};
+use crate::metadata::FileMetadata;
 use crate::open::{look_at, look_below, look_in, naming, path_of};
 use crate::tree::{Tree, TreeEntry, TreeEntryKind};
+
+/// The smallest hole that file systems have.
+const PAGE_BYTES: usize = 4096;
 
 /// A user and a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,13 +52,16 @@ pub struct WrittenTree {
 
 /// Returns the blocks that [`write_tree`] asks its source for, in that order.
 pub fn needed_blocks(tree: &Tree, previous: Option<&Tree>) -> Vec<BlockRef> {
-    let changed = tree.entries().iter().flat_map(|entry| changed_blocks(entry, same_kind(previous, entry)));
+    let changed =
+        tree.entries().iter().flat_map(|entry| changed_blocks(entry, same_kind(previous, tree, entry)));
     changed.map(|(_, block)| block).filter(|block| block.hash != BlockHash::HOLE).collect()
 }
 
-/// Returns the entry of `tree` that has the path and the kind of `entry`.
-fn same_kind<'a>(tree: Option<&'a Tree>, entry: &TreeEntry) -> Option<&'a TreeEntry> {
-    tree?.entry(&entry.path).filter(|other| discriminant(&other.kind) == discriminant(&entry.kind))
+/// Returns the entry of `other` that has the path and the kind of an entry of `tree`.
+fn same_kind<'a>(other: Option<&'a Tree>, tree: &Tree, entry: &TreeEntry) -> Option<&'a TreeEntry> {
+    let kind = |tree: &Tree, entry: &TreeEntry| (discriminant(&entry.kind), tree.extras_of(entry).special);
+    let other = other?;
+    other.entry(&entry.path).filter(|found| kind(other, found) == kind(tree, entry))
 }
 
 /// Returns the blocks in which a file differs from what it was, with their numbers. Beyond its old end it had holes.
@@ -77,9 +84,11 @@ pub fn write_tree(
         return Err(io::Error::new(ErrorKind::InvalidInput, format!("{} has no name", dest.display())));
     };
     let parent = look_at(parent).map_err(naming(parent, Path::new("")))?;
-    let mut writer = TreeWriter { parent, name, open: Vec::new(), options, missing: 0 };
-    for old in options.previous.map_or([].as_slice(), Tree::entries).iter().rev() {
-        if same_kind(Some(tree), old).is_none() {
+    let mut writer = TreeWriter { parent, name, open: Vec::new(), tree, options, missing: 0 };
+    if let Some(previous) = options.previous {
+        for old in
+            previous.entries().iter().rev().filter(|old| same_kind(Some(tree), previous, old).is_none())
+        {
             writer.remove(old).map_err(naming(dest, &old.path))?;
         }
     }
@@ -91,12 +100,12 @@ pub fn write_tree(
     }
     // These come last, since they may be read-only, and each new entry changes their time.
     for entry in directories.into_iter().rev() {
-        writer.finish_directory(entry).map_err(naming(dest, &entry.path))?;
+        writer.finish(entry).map_err(naming(dest, &entry.path))?;
     }
     if options.durable {
         rustix::fs::syncfs(File::open(path_of(&look_in(&writer.parent, name)?))?)?;
     }
-    Ok(WrittenTree { tree: Tree::new(written)?, missing: writer.missing })
+    Ok(WrittenTree { tree: tree.with_entries(written)?, missing: writer.missing })
 }
 
 struct TreeWriter<'a> {
@@ -105,6 +114,7 @@ struct TreeWriter<'a> {
     name: &'a OsStr,
     /// The directories from the root to the latest entry, with their paths.
     open: Vec<(PathBuf, File)>,
+    tree: &'a Tree,
     options: WriteOptions<'a>,
     missing: usize,
 }
@@ -139,12 +149,14 @@ impl<'a> TreeWriter<'a> {
 
     /// Writes an entry, and marks the blocks in it that were left out. Returns whether it has created a directory.
     fn write(&mut self, entry: &mut TreeEntry, source: &mut impl BlockSource) -> io::Result<bool> {
-        let (options, old) = (self.options, same_kind(self.options.previous, entry));
+        let (options, old) = (self.options, same_kind(self.options.previous, self.tree, entry));
+        let extras = self.tree.extras_of(entry);
+        let had_extras = options.previous.is_some_and(|previous| previous.extras_of(entry) == extras);
         let original = match &entry.kind {
             TreeEntryKind::HardLink { target } => {
                 Some(look_below(&look_in(&self.parent, self.name)?, target)?)
             }
-            _ if old == Some(&*entry) => return Ok(false),
+            _ if old == Some(&*entry) && had_extras => return Ok(false),
             _ => None,
         };
         let (directory, name) = self.locate(&entry.path)?;
@@ -152,27 +164,17 @@ impl<'a> TreeWriter<'a> {
             return make_directory(directory, name);
         }
         if let Some(original) = original {
-            unlink(directory, name, AtFlags::empty())?;
-            // The path of a handle is a link to exactly its file, which is not followed further.
-            rustix::fs::linkat(
-                rustix::fs::CWD,
-                path_of(&original),
-                directory,
-                name,
-                AtFlags::SYMLINK_FOLLOW,
-            )?;
-            return Ok(false);
+            return hard_link(&original, directory, name).map(|()| false);
         }
         if let TreeEntryKind::Symlink { target } = &entry.kind {
             unlink(directory, name, AtFlags::empty())?;
             rustix::fs::symlinkat(target, directory, name)?;
-            if let Some((user, group)) = owner_of(entry, options) {
-                rustix::fs::chownat(directory, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
-            }
-            if let Some(times) = times_of(entry) {
-                rustix::fs::utimensat(directory, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
-            }
-            return Ok(false);
+            return self.finish(entry).map(|()| false);
+        }
+        if let Some(special) = extras.special {
+            unlink(directory, name, AtFlags::empty())?;
+            special.create(directory, name)?;
+            return self.finish(entry).map(|()| false);
         }
         let file = if old.is_some() { reopen_file(directory, name)? } else { create_file(directory, name)? };
         let changed = changed_blocks(entry, old);
@@ -189,28 +191,46 @@ impl<'a> TreeWriter<'a> {
                 self.missing += 1;
             }
         }
-        set_attributes(&file, entry, options).map(|()| false)
+        self.metadata_of(entry).apply(&file).map(|()| false)
     }
 
-    fn finish_directory(&mut self, entry: &TreeEntry) -> io::Result<()> {
-        let options = self.options;
+    /// Sets the metadata of a directory, a link or a special file.
+    fn finish(&mut self, entry: &TreeEntry) -> io::Result<()> {
         let (directory, name) = self.locate(&entry.path)?;
-        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        set_attributes(
-            &File::from(rustix::fs::openat(directory, name, flags, Mode::empty())?),
-            entry,
-            options,
-        )
+        let handle = look_in(directory, name)?;
+        match entry.kind {
+            TreeEntryKind::Directory => allow_changes(&handle, true)?,
+            TreeEntryKind::Symlink { .. } if !handle.metadata()?.is_symlink() => return Err(replaced()),
+            _ => {}
+        }
+        self.metadata_of(entry).apply(&handle)
+    }
+
+    fn metadata_of(&self, entry: &TreeEntry) -> FileMetadata<'a> {
+        let default_owner = self.options.owner.map(|owner| (owner.uid, owner.gid));
+        let bits = if entry.stamp.is_some() { 0o7777 } else { 0o777 };
+        FileMetadata {
+            owner: entry.stamp.map(|stamp| (stamp.uid, stamp.gid)).or(default_owner),
+            xattrs: entry.stamp.map(|_| &self.tree.extras_of(entry).xattrs),
+            mode: (!matches!(entry.kind, TreeEntryKind::Symlink { .. })).then_some(entry.mode & bits),
+            mtime: entry
+                .stamp
+                .map(|stamp| Timespec { tv_sec: stamp.mtime, tv_nsec: stamp.mtime_nanos.into() }),
+        }
     }
 }
 
+fn replaced() -> io::Error {
+    io::Error::other("it was replaced while it was written")
+}
+
 /// Checks what a handle refers to, and lets its owner change it: an agent need not be root.
-fn allow_changes(handle: &File, is_directory: bool) -> io::Result<()> {
+pub(crate) fn allow_changes(handle: &File, is_directory: bool) -> io::Result<()> {
     let found = handle.metadata()?;
     let rights = match is_directory {
         true if found.is_dir() => 0o700,
         false if found.is_file() => 0o600,
-        _ => return Err(io::Error::other("it was replaced while it was written")),
+        _ => return Err(replaced()),
     };
     match found.mode() & rights == rights {
         true => Ok(()),
@@ -218,15 +238,21 @@ fn allow_changes(handle: &File, is_directory: bool) -> io::Result<()> {
     }
 }
 
-fn unlink(directory: &File, name: &OsStr, flags: AtFlags) -> io::Result<()> {
+pub(crate) fn unlink(directory: &File, name: &OsStr, flags: AtFlags) -> io::Result<()> {
     match rustix::fs::unlinkat(directory, name, flags) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
+pub(crate) fn hard_link(original: &File, directory: &File, name: &OsStr) -> io::Result<()> {
+    unlink(directory, name, AtFlags::empty())?;
+    // The path of a handle is a link to exactly its file, which is not followed further.
+    Ok(rustix::fs::linkat(rustix::fs::CWD, path_of(original), directory, name, AtFlags::SYMLINK_FOLLOW)?)
+}
+
 /// Returns whether the directory is new.
-fn make_directory(directory: &File, name: &OsStr) -> io::Result<bool> {
+pub(crate) fn make_directory(directory: &File, name: &OsStr) -> io::Result<bool> {
     if look_in(directory, name).and_then(|handle| handle.metadata()).is_ok_and(|found| found.is_dir()) {
         return Ok(false);
     }
@@ -235,7 +261,7 @@ fn make_directory(directory: &File, name: &OsStr) -> io::Result<bool> {
     Ok(true)
 }
 
-fn create_file(directory: &File, name: &OsStr) -> io::Result<File> {
+pub(crate) fn create_file(directory: &File, name: &OsStr) -> io::Result<File> {
     unlink(directory, name, AtFlags::empty())?;
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(directory, name, flags, Mode::RUSR | Mode::WUSR)?.into())
@@ -247,38 +273,29 @@ fn reopen_file(directory: &File, name: &OsStr) -> io::Result<File> {
     File::options().write(true).open(path_of(&handle))
 }
 
-/// Returns whether the source has the block.
+/// Returns whether the source has the block. Its pages of zeros become holes, if the file system has those.
 fn write_block(file: &File, offset: u64, block: BlockRef, source: &mut impl BlockSource) -> io::Result<bool> {
-    let data = if block.hash == BlockHash::HOLE {
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        if rustix::fs::fallocate(file, flags, offset, block.bytes.into()).is_ok() {
-            return Ok(true);
-        }
-        Some(vec![0; block.bytes as usize])
-    } else {
-        source.read_block(block)?
-    };
-    data.map_or(Ok(false), |data| file.write_all_at(&data, offset).map(|()| true))
-}
-
-fn set_attributes(file: &File, entry: &TreeEntry, options: WriteOptions) -> io::Result<()> {
-    // A change of the owner clears the setuid and setgid bits, so it comes first.
-    if let Some((user, group)) = owner_of(entry, options) {
-        rustix::fs::fchown(file, Some(user), Some(group))?;
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    let punch = || rustix::fs::fallocate(file, flags, offset, block.bytes.into()).is_ok();
+    if block.hash == BlockHash::HOLE {
+        return if punch() {
+            Ok(true)
+        } else {
+            file.write_all_at(&vec![0; block.bytes as usize], offset).map(|()| true)
+        };
     }
-    let bits = if entry.stamp.is_some() { 0o7777 } else { 0o777 };
-    file.set_permissions(Permissions::from_mode(entry.mode & bits))?;
-    times_of(entry).map_or(Ok(()), |times| Ok(rustix::fs::futimens(file, &times)?))
-}
-
-fn owner_of(entry: &TreeEntry, options: WriteOptions) -> Option<(Uid, Gid)> {
-    let owner = entry.stamp.map(|stamp| FileOwner { uid: stamp.uid, gid: stamp.gid }).or(options.owner)?;
-    Some((Uid::from_raw_unchecked(owner.uid), Gid::from_raw_unchecked(owner.gid)))
-}
-
-fn times_of(entry: &TreeEntry) -> Option<Timestamps> {
-    entry.stamp.map(|stamp| Timestamps {
-        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
-        last_modification: Timespec { tv_sec: stamp.mtime, tv_nsec: stamp.mtime_nanos.into() },
-    })
+    let Some(data) = source.read_block(block)? else { return Ok(false) };
+    let mut is_hole: Vec<bool> = data.chunks(PAGE_BYTES).map(|page| page == [0; PAGE_BYTES]).collect();
+    if is_hole.contains(&true) && !punch() {
+        is_hole.fill(false);
+    }
+    let mut start = 0;
+    for pages in is_hole.chunk_by(bool::eq) {
+        let end = data.len().min(start + pages.len() * PAGE_BYTES);
+        if !pages[0] {
+            file.write_all_at(&data[start..end], offset + start as u64)?;
+        }
+        start = end;
+    }
+    Ok(true)
 }

@@ -78,8 +78,20 @@ limits! {
     /// Constraints of a persistent volume. 422 beyond.
     VOLUME_CONSTRAINTS_MAX: usize = 2;
     /// Copies of a volume from before moves and restores that are kept while its task has not been healthy. Each takes disk space.
-    /// Beyond it the second oldest is deleted. `apply` uses this limit, so another value needs a new feature level.
+    /// Beyond it the second oldest is set aside. `apply` uses this limit, so another value needs a new feature level.
     PREVIOUS_VOLUME_COPIES_MAX: usize = 4;
+    /// Former copies of a volume that the state remembers. An older one that still exists waits for a person. `apply` uses this
+    /// limit, so another value needs a new feature level.
+    FORMER_VOLUME_COPIES_MAX: usize = 16;
+    /// Seconds for which the source of a move is kept. A night is time enough to notice that something is wrong with the target.
+    REPLACED_COPY_SECONDS: u64 = 86_400;
+    /// Copies of volumes that an agent lists. With the longest ids they fill half a frame.
+    VOLUME_COPIES_LISTED_MAX: usize = 5_000;
+    /// Seconds for which a transfer may send nothing while its task is stopped. The last pass of a move also gets twice the time of
+    /// the pass before it, since it reads the same files.
+    HELD_STALL_SECONDS: u64 = 60;
+    /// The same while the task runs. An agent sends nothing while it hashes a volume, which takes hours for some terabytes.
+    TRANSFER_STALL_SECONDS: u64 = 21_600;
     /// Roles of a job. Every master derives a definition from each. 422 beyond.
     ROLES_MAX: usize = 64;
     /// Bytes of a job, multiplied by the number of its roles: each role has all that the job has, in the memory of every
@@ -178,6 +190,9 @@ limits! {
     OUTPUT_READER_SECONDS_MAX: u64 = 600;
     /// Masters of a cluster. Further ones are refused when they join.
     MASTERS_MAX: usize = 16;
+    /// Difference between the clocks of masters, or lead of the cluster's time over them. A master ignores a larger jump of its own
+    /// clock, and `status` names the difference. The cluster's time makes up for a smaller one within ten minutes.
+    CLOCK_DIFFERENCE_SECONDS_MAX: u64 = 60;
     /// Join tokens that have not expired. 409 beyond.
     JOIN_TOKENS_MAX: usize = 1000;
     /// Access tokens that have not expired. Each request with a token compares it with all. 409 beyond.
@@ -449,6 +464,15 @@ limits! {
     /// Time for which an agent with enough disk space keeps a tree that it neither holds nor uses. It saves transfers, and a
     /// restored backup of that age finds its files.
     CACHED_TREE_SECONDS_MAX: u64 = 2 * 86_400;
+
+    // Tar archives: those of volumes, pushed images, fetched files and `clusterctl cp`.
+
+    /// Bytes of the long names and pax records of one entry, which are kept in memory. An extended attribute has up to 64 KiB.
+    ARCHIVE_HEADER_BYTES_MAX: u64 = 1 << 20;
+    /// Ranges of data in a sparse file of an archive. Each takes 16 bytes of memory.
+    SPARSE_RANGES_MAX: usize = 1_000_000;
+    /// Nested directories in the archive of a volume. Each is open meanwhile, and some systems allow only 1,024 files.
+    VOLUME_LEVELS_MAX: usize = 128;
 
     // Files that an agent fetches for a task. The task fails beyond each of these limits.
 

@@ -1,15 +1,23 @@
-//! Fuzz target for archives that a task fetches. No entry may create or change a file outside the task's
-//! sandbox.
+//! Fuzz targets for archives that a task fetches, and those of volumes. No entry may create or change a file outside the
+//! directory that it is unpacked into.
 
-use std::io::Write;
-use std::path::PathBuf;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use tar::{Builder, EntryType, Header};
 
-/// Unpacks the archive next to a file that must not change.
 pub(crate) fn unpack(input: &[u8]) {
+    check_confined(|sandbox| agent::fuzzing::unpack(input, sandbox));
+}
+
+pub(crate) fn restore(input: &[u8]) {
+    check_confined(|volume| blobs::unpack_tar(input, volume, |_, _| Ok(())));
+}
+
+/// Unpacks an archive next to a file that must not change.
+fn check_confined(unpack: impl FnOnce(&Path) -> io::Result<()>) {
     let memory = PathBuf::from("/dev/shm");
     let scratch = if memory.is_dir() { memory } else { std::env::temp_dir() };
     let dir =
@@ -18,7 +26,7 @@ pub(crate) fn unpack(input: &[u8]) {
     std::fs::create_dir(&sandbox)
         .and_then(|()| std::fs::write(&outside, "unchanged"))
         .expect("a scratch directory");
-    let _ = agent::fuzzing::unpack(input, &sandbox);
+    let _ = unpack(&sandbox);
     let names = std::fs::read_dir(dir.path()).expect("the scratch directory exists").count();
     assert_eq!(
         (names, std::fs::read(&outside).ok().as_deref()),
@@ -69,4 +77,14 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
         archive(&out),
         ZIP.to_vec(),
     ]
+}
+
+/// The same, and a backup with a long name, holes and pax records.
+pub(crate) fn volume_examples() -> Vec<Vec<u8>> {
+    let (volume, mut backup) = (tempfile::tempdir().expect("a scratch directory"), Vec::new());
+    let file = std::fs::File::create(volume.path().join("n".repeat(120)));
+    file.and_then(|mut file| file.write_all(b"rows").and_then(|()| file.set_len(1 << 20)))
+        .and_then(|()| blobs::pack_tar(volume.path(), &mut backup))
+        .expect("a scratch directory");
+    [examples(), vec![backup]].concat()
 }

@@ -51,6 +51,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "certificate", run: certificates::of_node, examples: certificates::examples },
     FuzzTarget { name: "raft", run: raft_messages::messages, examples: raft_messages::examples },
     FuzzTarget { name: "archive", run: archive::unpack, examples: archive::examples },
+    FuzzTarget { name: "volume", run: archive::restore, examples: archive::volume_examples },
     FuzzTarget { name: "log", run: stored::log, examples: stored::log_examples },
     FuzzTarget { name: "snapshot", run: stored::snapshot, examples: stored::snapshot_examples },
     FuzzTarget { name: "backup", run: stored::backup, examples: stored::backup_examples },

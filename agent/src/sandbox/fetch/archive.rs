@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bzip2::read::MultiBzDecoder;
 use flate2::read::MultiGzDecoder;
 use lzma_rust2::XzReader;
-use spec::limits::{ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, ARCHIVE_LEVELS_MAX};
+use spec::limits::{ARCHIVE_BYTES_MAX, ARCHIVE_ENTRIES_MAX, ARCHIVE_HEADER_BYTES_MAX, ARCHIVE_LEVELS_MAX};
 use tar::{Archive, Entry, EntryType};
 use tokio_util::sync::CancellationToken;
 
@@ -31,8 +31,11 @@ pub(crate) struct ArchiveLimits {
     pub(crate) header_bytes: u64,
 }
 
-const LIMITS: ArchiveLimits =
-    ArchiveLimits { bytes: ARCHIVE_BYTES_MAX, entries: ARCHIVE_ENTRIES_MAX, header_bytes: 1 << 20 };
+const LIMITS: ArchiveLimits = ArchiveLimits {
+    bytes: ARCHIVE_BYTES_MAX,
+    entries: ARCHIVE_ENTRIES_MAX,
+    header_bytes: ARCHIVE_HEADER_BYTES_MAX,
+};
 
 /// An app may unpack one entry for so many bytes of its `disk`. A directory takes more, and an empty file or a link less.
 const BYTES_PER_ENTRY: u64 = 1024;

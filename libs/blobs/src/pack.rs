@@ -1,0 +1,226 @@
+//! Packs a directory exactly, as a tar archive in GNU's format with pax records for fractions of seconds and extended attributes.
+//!
+//! A task may change its files while they are packed, so each one is reached through the descriptor of its directory, and no
+//! link is followed.
+
+use std::collections::hash_map::{Entry, HashMap};
+use std::fs::{File, Metadata};
+use std::io::{self, BufReader, Read, Write};
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{SeekFrom, Timespec};
+use rustix::io::Errno;
+use spec::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX, VOLUME_LEVELS_MAX};
+use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
+
+use crate::block::invalid;
+use crate::metadata::{SpecialFile, read_xattrs};
+use crate::open::{is_gone, look_at, look_in, naming, path_of};
+use crate::scan::sorted_names;
+use crate::tar_format::{
+    CHECKSUM_NOTICE, Hashed, RECORD_BYTES, checksum_trailer, extension, format_time, padding, pax_record,
+    xattr_key,
+};
+
+const READ_BYTES: usize = 256 * 1024;
+/// Ranges of a sparse file that fit into its header, and into each further one.
+const RANGES_IN_HEADER: usize = 4;
+const RANGES_IN_EXTENSION: usize = 21;
+
+/// Writes an archive of everything in `directory` except sockets, with a checksum that [`unpack_tar`](crate::unpack_tar) verifies.
+pub fn pack_tar(directory: &Path, out: impl Write) -> io::Result<()> {
+    let mut packer = TarPacker { out: Hashed::new(out), linked: HashMap::new() };
+    packer.out.write_all(&extension(EntryType::XGlobalHeader, CHECKSUM_NOTICE))?;
+    packer.add_children(&look_at(directory)?, Path::new(""))?;
+    packer.out.write_all(&[0; 2 * RECORD_BYTES])?;
+    packer.out.write_all(&checksum_trailer(packer.out.hash()))
+}
+
+pub(crate) fn check_levels(directory: &Path) -> io::Result<()> {
+    match directory.iter().count() {
+        ..=VOLUME_LEVELS_MAX => Ok(()),
+        _ => Err(invalid(format!("there are more than {VOLUME_LEVELS_MAX} nested directories"))),
+    }
+}
+
+struct TarPacker<W> {
+    out: Hashed<W>,
+    /// The first paths of files with several names, by device and inode.
+    linked: HashMap<(u64, u64), PathBuf>,
+}
+
+impl<W: Write> TarPacker<W> {
+    fn add_children(&mut self, directory: &File, path: &Path) -> io::Result<()> {
+        let top = Path::new("");
+        check_levels(path)?;
+        for name in sorted_names(directory, |_| Ok(())).map_err(naming(top, path))? {
+            let path = path.join(&name);
+            let named = naming(top, &path);
+            let handle = match look_in(directory, &name) {
+                Err(error) if is_gone(&error) => continue,
+                handle => handle.map_err(&named)?,
+            };
+            let found = handle.metadata().map_err(&named)?;
+            if !found.file_type().is_socket() {
+                self.add(&handle, &found, &path).map_err(&named)?;
+            }
+            if found.is_dir() {
+                self.add_children(&handle, &path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, handle: &File, found: &Metadata, path: &Path) -> io::Result<()> {
+        let mut header = Header::new_gnu();
+        header.set_metadata(found);
+        header.set_mode(found.mode() & 0o7777);
+        header.set_mtime(found.mtime().max(0) as u64);
+        header.set_size(0);
+        let mut records = Vec::new();
+        if found.mtime_nsec() != 0 || found.mtime() < 0 {
+            let mtime = format_time(Timespec { tv_sec: found.mtime(), tv_nsec: found.mtime_nsec() });
+            records = pax_record(b"mtime", mtime.as_bytes());
+        }
+        if !found.is_dir() && found.nlink() > 1 {
+            match self.linked.entry((found.dev(), found.ino())) {
+                Entry::Occupied(first) => {
+                    header.set_entry_type(EntryType::Link);
+                    let target = first.get().as_os_str().as_bytes();
+                    return write_headers(&mut self.out, header, &records, path, target);
+                }
+                Entry::Vacant(first) => drop(first.insert(path.to_owned())),
+            }
+        }
+        for (name, value) in read_xattrs(handle)? {
+            records.extend(pax_record(&xattr_key(&name), &value));
+        }
+        if found.is_symlink() {
+            let target = rustix::fs::readlinkat(handle, "", Vec::new())?;
+            return write_headers(&mut self.out, header, &records, path, target.as_bytes());
+        }
+        if let Some(SpecialFile::Character(major, minor) | SpecialFile::Block(major, minor)) =
+            SpecialFile::of(found)
+        {
+            header.set_device_major(major)?;
+            header.set_device_minor(minor)?;
+        }
+        if !found.is_file() {
+            return write_headers(&mut self.out, header, &records, path, b"");
+        }
+        let file = File::open(path_of(handle))?;
+        let ranges = data_ranges(&file, found)?;
+        let bytes = ranges.iter().map(|range| range.end - range.start).sum();
+        header.set_size(bytes);
+        let sparse_map =
+            if bytes < found.len() { mark_sparse(&mut header, &ranges, found.len()) } else { Vec::new() };
+        write_headers(&mut self.out, header, &records, path, b"")?;
+        self.out.write_all(&sparse_map)?;
+        let data = RangeReader { file, current: 0..0, rest: ranges.into_iter() };
+        io::copy(&mut BufReader::with_capacity(READ_BYTES, data), &mut self.out)?;
+        self.out.write_all(padding(bytes))
+    }
+}
+
+/// Writes the header of an entry, after its pax records and long names. The setters of `Header` would turn `a//b` into `a/b`.
+fn write_headers(
+    out: &mut impl Write,
+    mut header: Header,
+    records: &[u8],
+    path: &Path,
+    target: &[u8],
+) -> io::Result<()> {
+    let mut extensions = if records.is_empty() { Vec::new() } else { extension(EntryType::XHeader, records) };
+    let fields = header.as_old_mut();
+    for (field, kind, name) in [
+        (&mut fields.linkname, EntryType::GNULongLink, target),
+        (&mut fields.name, EntryType::GNULongName, path.as_os_str().as_bytes()),
+    ] {
+        let length = name.len().min(field.len());
+        field[..length].copy_from_slice(&name[..length]);
+        if length < name.len() {
+            extensions.extend(extension(kind, &[name, b"\0"].concat()));
+        }
+    }
+    if extensions.len() as u64 > ARCHIVE_HEADER_BYTES_MAX {
+        return Err(invalid(format!(
+            "its extended attributes exceed {} MiB",
+            ARCHIVE_HEADER_BYTES_MAX >> 20
+        )));
+    }
+    header.set_cksum();
+    out.write_all(&extensions)?;
+    out.write_all(header.as_bytes())
+}
+
+/// Returns the parts of a file that are not holes. If it ends with a hole, the last one is empty and marks its end.
+fn data_ranges(file: &File, found: &Metadata) -> io::Result<Vec<Range<u64>>> {
+    let (size, mut ranges, mut at) = (found.len(), Vec::new(), 0);
+    let has_holes = found.blocks() * (RECORD_BYTES as u64) < size;
+    while at < size {
+        let may_skip = has_holes && ranges.len() + 1 < SPARSE_RANGES_MAX;
+        let (start, end) = match may_skip.then(|| rustix::fs::seek(file, SeekFrom::Data(at))) {
+            None => (at, size),
+            Some(Err(Errno::NXIO)) => (size, size),
+            Some(start) => {
+                let start = start?;
+                (start, rustix::fs::seek(file, SeekFrom::Hole(start)).unwrap_or(size))
+            }
+        };
+        at = end.max(start + 1).next_multiple_of(RECORD_BYTES as u64).min(size);
+        ranges.push(start.min(size)..at);
+    }
+    Ok(ranges)
+}
+
+/// Describes the ranges in the header, and returns the further headers that precede the data.
+fn mark_sparse(header: &mut Header, ranges: &[Range<u64>], size: u64) -> Vec<u8> {
+    let describe = |slots: &mut [GnuSparseHeader], ranges: &[Range<u64>]| {
+        for (slot, range) in slots.iter_mut().zip(ranges) {
+            slot.set_offset(range.start);
+            slot.set_length(range.end - range.start);
+        }
+    };
+    let rest = ranges.get(RANGES_IN_HEADER..).unwrap_or_default();
+    header.set_entry_type(EntryType::GNUSparse);
+    if let Some(header) = header.as_gnu_mut() {
+        describe(&mut header.sparse, ranges);
+        header.set_real_size(size);
+        header.set_is_extended(!rest.is_empty());
+    }
+    let (mut extensions, mut parts) = (Vec::new(), rest.chunks(RANGES_IN_EXTENSION));
+    while let Some(part) = parts.next() {
+        let mut extension = GnuExtSparseHeader::new();
+        describe(&mut extension.sparse, part);
+        extension.set_is_extended(parts.len() > 0);
+        extensions.extend_from_slice(extension.as_bytes());
+    }
+    extensions
+}
+
+/// Reads ranges of a file. What a file has lost since its header was written reads as zeros.
+struct RangeReader {
+    file: File,
+    current: Range<u64>,
+    rest: std::vec::IntoIter<Range<u64>>,
+}
+
+impl Read for RangeReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            let Some(next) = self.rest.next() else { return Ok(0) };
+            self.current = next;
+        }
+        let wanted = (self.current.end - self.current.start).min(buffer.len() as u64) as usize;
+        let mut read = self.file.read_at(&mut buffer[..wanted], self.current.start)?;
+        if read == 0 {
+            buffer[..wanted].fill(0);
+            read = wanted;
+        }
+        self.current.start += read as u64;
+        Ok(read)
+    }
+}

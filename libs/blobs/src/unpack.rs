@@ -1,0 +1,130 @@
+//! Unpacks a tar archive exactly. Follows no link, so nothing is written outside of the directory.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, Timespec};
+
+use crate::block::{BLOCK_BYTES, invalid};
+use crate::metadata::FileMetadata;
+use crate::open::{look_at, look_below, look_in, naming, path_of};
+use crate::pack::check_levels;
+use crate::tar_reader::{TarEntry, TarKind, TarReader};
+use crate::write::{allow_changes, create_file, hard_link, make_directory, unlink};
+
+/// The mode of a directory that only the paths of other entries name.
+const IMPLIED_MODE: u32 = 0o755;
+
+/// Unpacks an archive into `directory`, which is out of the reach of tasks, and syncs it. Only root restores owners. The
+/// checksum comes last, so nothing may use the files before this has succeeded.
+///
+/// `admit` gets the path of an entry and the bytes about to be written: all of them before the entry is created, and again
+/// before each block. Its error ends the unpacking.
+pub fn unpack_tar(
+    input: impl Read,
+    directory: &Path,
+    mut admit: impl FnMut(&Path, u64) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut reader = TarReader::new(input);
+    let mut unpacker = TarUnpacker { root: look_at(directory)?, open: Vec::new() };
+    while let Some(entry) = reader.next_entry()? {
+        if !entry.path.as_os_str().is_empty() {
+            admit(&entry.path, reader.data_bytes())?;
+            unpacker.create(&entry, &mut reader, &mut admit).map_err(naming(Path::new(""), &entry.path))?;
+        }
+    }
+    unpacker.enter(Path::new(""))?;
+    Ok(rustix::fs::syncfs(File::open(path_of(&unpacker.root))?)?)
+}
+
+struct TarUnpacker {
+    root: File,
+    /// The directories around the latest entry. Nothing is kept of the others, so an archive can have any number.
+    open: Vec<EnteredDirectory>,
+}
+
+/// A directory that gets entries, and the mode and time that it gets back afterwards.
+struct EnteredDirectory {
+    path: PathBuf,
+    handle: File,
+    before: FileMetadata<'static>,
+}
+
+impl TarUnpacker {
+    /// Leaves the directories that do not contain `path`, and opens or creates those on the way to it.
+    fn enter(&mut self, path: &Path) -> io::Result<&File> {
+        check_levels(path)?;
+        while let Some(left) = self.open.pop_if(|open| !path.starts_with(&open.path)) {
+            left.before.apply(&left.handle)?;
+        }
+        for name in path.iter().skip(self.open.len()) {
+            let (above, parent) = self.innermost();
+            let is_missing = look_in(parent, name).is_err();
+            let is_new = is_missing && make_directory(parent, name)?;
+            let (path, handle) = (above.join(name), look_in(parent, name)?);
+            let found = handle.metadata()?;
+            if !found.is_dir() {
+                return Err(invalid(format!("{} is not a directory", path.display())));
+            }
+            allow_changes(&handle, true)?;
+            let before = FileMetadata {
+                mode: Some(if is_new { IMPLIED_MODE } else { found.mode() & 0o7777 }),
+                mtime: Some(Timespec { tv_sec: found.mtime(), tv_nsec: found.mtime_nsec() }),
+                ..FileMetadata::default()
+            };
+            self.open.push(EnteredDirectory { path, handle, before });
+        }
+        Ok(self.innermost().1)
+    }
+
+    fn innermost(&self) -> (&Path, &File) {
+        self.open.last().map_or((Path::new(""), &self.root), |open| (&open.path, &open.handle))
+    }
+
+    fn create(
+        &mut self,
+        entry: &TarEntry,
+        content: &mut TarReader<impl Read>,
+        admit: &mut impl FnMut(&Path, u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if entry.has_text_acl {
+            return Err(invalid("its ACL would be lost: create the archive with `tar --xattrs`"));
+        }
+        let name = entry.path.file_name().unwrap_or_default();
+        self.enter(entry.path.parent().unwrap_or(Path::new("")))?;
+        let directory = self.innermost().1;
+        match &entry.kind {
+            TarKind::Directory => drop(make_directory(directory, name)?),
+            // This is how `tar` stores a file that it was given twice.
+            TarKind::HardLink(target) if *target == entry.path => return Ok(()),
+            TarKind::HardLink(target) => return hard_link(&look_below(&self.root, target)?, directory, name),
+            TarKind::Symlink(target) => {
+                unlink(directory, name, AtFlags::empty())?;
+                rustix::fs::symlinkat(target, directory, name)?;
+            }
+            TarKind::Special(special) => {
+                unlink(directory, name, AtFlags::empty())?;
+                special.create(directory, name)?;
+            }
+            TarKind::File(size) => {
+                let file = create_file(directory, name)?;
+                file.set_len(*size)?;
+                let mut buffer = vec![0; content.data_bytes().min(BLOCK_BYTES) as usize];
+                while let Some(offset) = content.next_data() {
+                    let length = content.read(&mut buffer)?;
+                    admit(&entry.path, length as u64)?;
+                    file.write_all_at(&buffer[..length], offset)?;
+                }
+            }
+        }
+        let metadata = FileMetadata {
+            owner: rustix::process::geteuid().is_root().then_some(entry.owner),
+            xattrs: Some(&entry.xattrs),
+            mode: (!matches!(entry.kind, TarKind::Symlink(_))).then_some(entry.mode),
+            mtime: Some(entry.mtime),
+        };
+        metadata.apply(&look_in(directory, name)?)
+    }
+}
