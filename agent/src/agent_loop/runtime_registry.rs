@@ -149,8 +149,9 @@ pub(super) async fn connect_docker(
         .with_image_record(&options.data_dir.join("images.json"));
     docker.list().await.map_err(|error| error.to_string())?;
     let bridge = docker.bridge_gateway().await;
-    // The Engine may run in another network namespace, or in a virtual machine.
-    let is_here = |ip: &IpAddr| dns::has_address(*ip) || docker.has_transient_bridge();
+    // The Engine may run in another network namespace, or in a virtual machine. A bridge that was deleted comes back.
+    let may_appear = docker.has_transient_bridge() || docker.has_local_bridge().await;
+    let is_here = |ip: &IpAddr| dns::has_address(*ip) || may_appear;
     if let Some(ip) = bridge.filter(|ip| !is_here(ip)) {
         info!(%ip, "Docker's bridge is not on this machine: its containers get the machine's resolvers");
     }

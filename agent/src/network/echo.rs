@@ -1,29 +1,37 @@
-//! Tests the tunnels to other machines with ICMP echo requests, which common firewalls let in.
+//! Tests the tunnels to other machines, and the way to their containers, with ICMP echo requests, which common firewalls let in.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, ipproto};
-use spec::network::Reachability;
+use spec::network::{Ipv4Net, NetworkTable, Reachability, SUBNET_PREFIX};
 use transfer::{TransferBody, TransferResult};
 
-use super::links;
+use super::{links, on_own_thread, saved_table};
 
 /// WireGuard repeats a handshake after 5 s, and begins a new one when a peer has not answered for 15 s.
 const PATIENCE: Duration = Duration::from_secs(7);
 const RESEND_AFTER: Duration = Duration::from_millis(500);
 /// The IPv4 header without options, and that of an echo.
 const HEADERS_BYTES: usize = 20 + 8;
+/// Containers of a machine that are asked. One answer is enough, since a container may end, or have a firewall of its own.
+const CONTAINERS_ASKED: usize = 3;
 
 /// Answers [`AgentCall::ProbeNetwork`](transfer::AgentCall::ProbeNetwork).
-pub(crate) async fn probe(machines: Vec<Ipv4Addr>) -> TransferResult {
-    let probing = tokio::task::spawn_blocking(move || reachability(&machines));
-    Ok(TransferBody::json(&probing.await.map_err(io::Error::other)??))
+pub(crate) async fn probe(machines: Vec<Ipv4Addr>, data_dir: PathBuf) -> TransferResult {
+    let results = on_own_thread(move || reachability(&machines, || saved_table(&data_dir))).await?;
+    Ok(TransferBody::json(&results))
 }
 
-fn reachability(machines: &[Ipv4Addr]) -> io::Result<Vec<Reachability>> {
+/// Tests the machines with these addresses. `table` returns the latest one, in which containers come and go meanwhile.
+pub(super) fn reachability(
+    machines: &[Ipv4Addr],
+    table: impl Fn() -> Option<Arc<NetworkTable>>,
+) -> io::Result<Vec<Reachability>> {
     let socket =
         net::socket_with(AddressFamily::INET, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::ICMP))?;
     // Its methods are those of any socket for datagrams.
@@ -32,6 +40,9 @@ fn reachability(machines: &[Ipv4Addr]) -> io::Result<Vec<Reachability>> {
     let (id, sizes) = (fastrand::u16(..), [HEADERS_BYTES, links::bridge_mtu()?]);
     let mut open: BTreeSet<_> =
         machines.iter().flat_map(|machine| sizes.map(|size| (*machine, size))).collect();
+    let before = table();
+    let asked = |machine: &Ipv4Addr| containers_beside(*machine, before.as_deref()).take(CONTAINERS_ASKED);
+    open.extend(machines.iter().flat_map(asked).map(|container| (container, HEADERS_BYTES)));
     let (begun, mut buffer) = (Instant::now(), vec![0; 1 << 16]);
     while !open.is_empty() && begun.elapsed() < PATIENCE {
         for (machine, size) in &open {
@@ -43,16 +54,34 @@ fn reachability(machines: &[Ipv4Addr]) -> io::Result<Vec<Reachability>> {
             if let Ok(size @ HEADERS_BYTES..) = socket.recv(&mut buffer)
                 && (buffer[20], &buffer[24..26]) == (0, &id.to_be_bytes())
             {
-                open.remove(&(Ipv4Addr::new(buffer[12], buffer[13], buffer[14], buffer[15]), size));
+                let sender = Ipv4Addr::new(buffer[12], buffer[13], buffer[14], buffer[15]);
+                if open.remove(&(sender, size)) && !machines.contains(&sender) {
+                    asked(&sender).for_each(|container| _ = open.remove(&(container, size)));
+                }
             }
         }
     }
+    let after = table();
+    let has_silent_container = |machine| {
+        containers_beside(machine, after.as_deref())
+            .any(|container| open.contains(&(container, HEADERS_BYTES)))
+    };
     let of_machine = |machine: &Ipv4Addr| match sizes.map(|size| open.contains(&(*machine, size))) {
+        [_, false] if has_silent_container(*machine) => Reachability::NoContainer,
         [_, false] => Reachability::Reached,
         [false, true] => Reachability::OnlySmallPackets,
         [true, true] => Reachability::Unreached,
     };
     Ok(machines.iter().map(of_machine).collect())
+}
+
+/// Returns the containers in the subnet of an address.
+fn containers_beside(address: Ipv4Addr, table: Option<&NetworkTable>) -> impl Iterator<Item = Ipv4Addr> {
+    let subnet = Ipv4Net::new_assert(address, SUBNET_PREFIX);
+    let containers = table
+        .into_iter()
+        .flat_map(move |table| table.containers.range(subnet.network()..=subnet.broadcast()));
+    containers.map(|(address, _)| *address)
 }
 
 /// The data are zeros, so only the type and the id count for the checksum (RFC 792).

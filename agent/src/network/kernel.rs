@@ -10,6 +10,7 @@ use wireguard::{PrivateKey, Tunnel, TunnelBackend, TunnelConfig, TunnelPeer};
 
 use super::rules::{self, Ruleset};
 use super::{TUNNEL, links, netfilter};
+use crate::host::programs::{find_program, run};
 
 /// The socket of the tunnel's process, in the agent's data directory.
 const SOCKET_FILE: &str = "tunnel.sock";
@@ -114,19 +115,19 @@ impl KernelNetwork {
     pub(super) fn remove(&mut self, settings: NetworkSettings) -> io::Result<()> {
         self.installed = None;
         self.tunnel.remove()?;
-        if links::find_program("nft").is_none() || links::find_program("ip").is_none() {
+        if find_program("nft").is_none() || find_program("ip").is_none() {
             return Ok(());
         }
         links::pass_iptables(settings, false)?;
         links::remove_bridge()?;
-        links::run("nft", &["-f", "-"], rules::DELETION).map(drop)
+        run("nft", &["-f", "-"], rules::DELETION).map(drop)
     }
 }
 
 fn install(mut rules: Ruleset, before: Option<Ruleset>, settings: NetworkSettings) -> io::Result<Ruleset> {
     let transaction = rules.transaction(before.as_ref());
     if !transaction.is_empty() {
-        links::run("nft", &["-f", "-"], &transaction)?;
+        run("nft", &["-f", "-"], &transaction)?;
     }
     if before.is_none_or(|before| rules.drops_udp_backend(&before)) {
         let services = settings.services();

@@ -1,46 +1,19 @@
 //! The interfaces, routes and foreign firewall rules of the cluster network, by way of `ip` and `iptables`. All calls block.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
 
 use serde::Deserialize;
 use spec::network::{Ipv4Net, NetworkSettings, machine_address};
 
 use super::{BRIDGE, TUNNEL};
+use crate::host::programs::{find_program, run};
 
 /// What WireGuard adds to a packet at most, over IPv6.
 const TUNNEL_OVERHEAD: u32 = 80;
 /// The MTU of Ethernet. A link with larger frames may be the only one that has them.
 const LINK_MTU_MAX: u32 = 1500;
-/// Routes that an agent reports, so that a router's table fits a message.
-const ROUTES_MAX: usize = 1000;
-
-/// Finds a program, also where services and `cron` do not look.
-pub(super) fn find_program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
-    dirs.map(|dir| dir.join(name)).find(|file| file.is_file())
-}
-
-/// Runs a program with this input, and returns its output. `nft` and `ip` write little before they have read all of it.
-pub(super) fn run(program: &str, args: &[&str], input: &str) -> io::Result<String> {
-    let missing = || io::Error::new(ErrorKind::NotFound, format!("the program {program} is missing"));
-    let mut command = Command::new(find_program(program).ok_or_else(missing)?);
-    let mut child =
-        command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(input.as_bytes()));
-    let output = child.wait_with_output()?;
-    if !output.status.success() {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!(
-            "{program} failed: {}",
-            errors.lines().next().unwrap_or_default()
-        )));
-    }
-    written.map(|()| String::from_utf8_lossy(&output.stdout).into_owned())
-}
 
 /// An interface, as `ip -json -details address` describes it.
 #[derive(Debug, Default, Deserialize)]
@@ -119,10 +92,18 @@ pub(super) fn set_up(settings: NetworkSettings, subnet: Ipv4Net, own: IpAddr) ->
 /// Has the rules apply between the containers on the bridge, too. Without that neither groups are kept apart, nor do the answers of
 /// a neighbour come from its service address.
 pub(super) fn load_bridge_filter() -> io::Result<()> {
-    match Path::new("/proc/sys/net/bridge").exists() {
-        true => Ok(()),
-        false => run("modprobe", &["br_netfilter"], "").map(drop),
+    load_for_own_bridge(Path::new("/proc/sys/net/bridge"), || run("modprobe", &["br_netfilter"], ""))
+}
+
+/// The module begins by filtering all bridges, so that Docker's `DROP` policy cuts off bridged virtual machines. Ours asks for it
+/// with `nf_call_iptables`. If the module was loaded before, its `settings` are somebody's choice.
+fn load_for_own_bridge(settings: &Path, load: impl FnOnce() -> io::Result<String>) -> io::Result<()> {
+    if settings.exists() {
+        return Ok(());
     }
+    load()?;
+    let switch_off = |tables| std::fs::write(settings.join(format!("bridge-nf-call-{tables}")), "0");
+    ["iptables", "ip6tables", "arptables"].into_iter().try_for_each(switch_off)
 }
 
 /// Lets the bridge send a container's packets back to it, as when it calls its own service address.
@@ -160,8 +141,9 @@ pub(super) fn pass_iptables(settings: NetworkSettings, is_wanted: bool) -> io::R
         ["--ctorigsrc", "--ctorigdst"]
             .map(|end| (format!("{chain} -m conntrack {end} {}", settings.pool), chain == first))
     });
-    // The machine itself has the agent's resolver, and may have the task behind a service address.
+    // The machine itself answers the tests of others, has the agent's resolver, and may have the task behind a service address.
     let incoming = [
+        format!("INPUT -i {TUNNEL} -p icmp -m icmp --icmp-type 8"),
         format!("INPUT -i {BRIDGE} -p udp -m udp --dport 53"),
         format!("INPUT -i {BRIDGE} -p tcp -m tcp --dport 53"),
         format!("INPUT -m conntrack --ctorigdst {}", settings.services()),
@@ -175,26 +157,48 @@ pub(super) fn pass_iptables(settings: NetworkSettings, is_wanted: bool) -> io::R
         };
         run("iptables", &["-w", "5", verb].into_iter().chain(rule.split(' ')).collect::<Vec<_>>(), "")?;
     }
-    Ok(())
+    pass_raw_table(is_wanted)
 }
 
-/// Returns the networks that the machine has routes to, without those of the cluster network.
-pub(super) fn routes() -> Vec<Ipv4Net> {
-    parse_routes(&std::fs::read_to_string("/proc/net/route").unwrap_or_default())
+/// Docker 28 drops what is routed to the containers of a network that an earlier version has created. Such a network is replaced
+/// only when it is empty, so until then the tunnel's packets pass those rules.
+fn pass_raw_table(is_wanted: bool) -> io::Result<()> {
+    let raw = |arguments: String| {
+        run("iptables", &format!("-w 5 -t raw {arguments}").split(' ').collect::<Vec<_>>(), "")
+    };
+    // A kernel may lack the table.
+    let Ok(listed) = raw("-S PREROUTING".to_owned()) else { return Ok(()) };
+    let rule = format!("PREROUTING -i {TUNNEL} -j ACCEPT");
+    let is_dropped =
+        listed.lines().any(|line| line.contains(&format!("! -i {BRIDGE} ")) && line.ends_with("-j DROP"));
+    match (listed.contains(&rule), is_wanted && is_dropped) {
+        (false, true) => raw(format!("-I {rule}")).map(drop),
+        (true, false) => raw(format!("-D {rule}")).map(drop),
+        _ => Ok(()),
+    }
 }
 
-/// Leaves out default routes, which VPNs write as two halves.
-fn parse_routes(text: &str) -> Vec<Ipv4Net> {
-    let routes = text.lines().skip(1).filter_map(|line| {
-        let [interface, destination, _, _, _, _, _, mask, ..] =
-            line.split_whitespace().collect::<Vec<_>>()[..]
-        else {
-            return None;
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn other_bridges_stay_unfiltered_unless_the_module_was_loaded_before() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = dir.path().join("bridge");
+        let files = ["iptables", "ip6tables", "arptables"]
+            .map(|name| settings.join(format!("bridge-nf-call-{name}")));
+        let load = || {
+            fs::create_dir_all(&settings)?;
+            files.iter().try_for_each(|file| fs::write(file, "1")).map(|()| String::new())
         };
-        // The kernel prints the bytes of an address as a number of this machine.
-        let address = |text| Some(Ipv4Addr::from(u32::from_str_radix(text, 16).ok()?.to_ne_bytes()));
-        let route = Ipv4Net::with_netmask(address(destination)?, address(mask)?).ok()?;
-        (route.prefix_len() > 1 && ![BRIDGE, TUNNEL].contains(&interface)).then_some(route)
-    });
-    routes.take(ROUTES_MAX).collect()
+        let values = || files.each_ref().map(|file| fs::read_to_string(file).unwrap());
+        load_for_own_bridge(&settings, load).unwrap();
+        assert_eq!(values(), ["0"; 3]);
+        load().unwrap();
+        load_for_own_bridge(&settings, load).unwrap();
+        assert_eq!(values(), ["1"; 3]);
+    }
 }

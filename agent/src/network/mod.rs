@@ -2,15 +2,20 @@
 //! that translates service addresses and keeps groups apart. All of that outlives the agent.
 //!
 //! `supervisor` follows the leader's tables. `kernel` applies one, with the `rules` for it, and by way of `links` and `netfilter`.
-//! `names` answers DNS from it, and `echo` tests the tunnels.
+//! `names` answers DNS from it, and `resets` ends connections to lost machines. `echo` tests the tunnels, for `network check` and for
+//! `tunnel_watch`, and `routes` finds what diverts their traffic.
 
 mod echo;
 mod kernel;
 mod links;
 mod names;
 mod netfilter;
+mod netlink;
+mod resets;
+mod routes;
 mod rules;
 mod supervisor;
+mod tunnel_watch;
 
 use std::io;
 use std::net::IpAddr;
@@ -24,13 +29,14 @@ use rustix::process::geteuid;
 use spec::network::NetworkTable;
 use spec::protocol::{AgentMessage, RoutesPart};
 use system::files;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 use wireguard::PrivateKey;
 
 pub(crate) use echo::probe;
 
+use crate::host::programs::find_program;
 use crate::options::{AgentOptions, NetworkChoice};
 use crate::runtimes::docker::own_address;
 use crate::runtimes::process::leave_service;
@@ -54,7 +60,7 @@ pub fn run_tunnel(interface: &str, control_socket: &Path) -> io::Result<()> {
 /// Whether an agent that starts now could set up the network on this machine.
 pub fn is_available() -> bool {
     geteuid().is_root()
-        && ["nft", "ip"].iter().all(|it| links::find_program(it).is_some())
+        && ["nft", "ip"].iter().all(|it| find_program(it).is_some())
         && claim_machine().is_ok()
 }
 
@@ -62,6 +68,15 @@ pub fn is_available() -> bool {
 /// abstract socket names.
 fn claim_machine() -> io::Result<UnixDatagram> {
     UnixDatagram::bind_addr(&SocketAddr::from_abstract_name("gantry-network")?)
+}
+
+/// Runs blocking work on a new thread, which may change its namespace, and for which an agent that ends does not wait.
+async fn on_own_thread<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (sender, result) = oneshot::channel();
+    std::thread::Builder::new().spawn(move || drop(sender.send(work())))?;
+    result.await.map_err(io::Error::other)?
 }
 
 fn saved_table(data_dir: &Path) -> Option<Arc<NetworkTable>> {
@@ -108,7 +123,8 @@ fn supervisor(options: &AgentOptions, choice: NetworkChoice) -> (NetworkSupervis
         None => NetworkDuty::Unable("the cluster network needs an agent that runs as root".to_owned()),
     };
     let (data_dir, names, problem) = (options.data_dir.clone(), Arc::default(), watch::Sender::default());
-    (NetworkSupervisor { duty, data_dir, names, problem }, claim.and_then(Result::ok))
+    let working = watch::Sender::default();
+    (NetworkSupervisor { duty, data_dir, names, problem, working }, claim.and_then(Result::ok))
 }
 
 /// Reads the key of the tunnel, or creates it. One that a crash has cut short is replaced, and the masters pass the new one on.
@@ -128,6 +144,9 @@ pub(crate) struct NetworkHandle {
     received: Vec<u8>,
     names: Arc<TableNames>,
     problem: watch::Receiver<Option<String>>,
+    /// What this machine does not reach, although it is set up.
+    unreached: watch::Receiver<Option<String>>,
+    _tunnel_watch: AbortOnDropHandle<()>,
     _supervisor: AbortOnDropHandle<()>,
     _claim: Option<UnixDatagram>,
 }
@@ -143,8 +162,20 @@ impl NetworkHandle {
         let (input, inputs) =
             watch::channel(NetworkInput { docker, engine_bridge: bridge, ..NetworkInput::default() });
         let (names, problem) = (supervisor.names.clone(), supervisor.problem.subscribe());
+        let (found, unreached) = watch::channel(None);
+        let watching =
+            AbortOnDropHandle::new(tokio::spawn(tunnel_watch::run(supervisor.working.subscribe(), found)));
         let running = AbortOnDropHandle::new(tokio::spawn(supervisor.run(inputs)));
-        Some(Self { input, received: Vec::new(), names, problem, _supervisor: running, _claim: claim })
+        Some(Self {
+            input,
+            received: Vec::new(),
+            names,
+            problem,
+            unreached,
+            _tunnel_watch: watching,
+            _supervisor: running,
+            _claim: claim,
+        })
     }
 
     pub(crate) fn names(&self) -> Arc<dyn NetworkNames> {
@@ -153,7 +184,7 @@ impl NetworkHandle {
 
     /// Returns why the network does not work on this machine, although it is enabled.
     pub(crate) fn problem(&self) -> Option<String> {
-        self.problem.borrow().clone()
+        self.problem.borrow().clone().or_else(|| self.unreached.borrow().clone())
     }
 
     /// Whether the supervisor has a channel to the leader.

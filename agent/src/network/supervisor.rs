@@ -17,7 +17,10 @@ use wireguard::TunnelBackend;
 
 use super::kernel::{KernelNetwork, KernelState};
 use super::names::TableNames;
-use super::{TABLE_FILE, links, saved_table};
+use super::routes::ForeignRoutes;
+use super::tunnel_watch::WorkingNetwork;
+use super::{TABLE_FILE, resets, saved_table};
+use crate::host::programs::find_program;
 use crate::task::{ContainerNetwork, Runtime};
 
 /// Time between two checks of everything, which repair what a firewall or Docker has changed.
@@ -54,6 +57,7 @@ pub(super) struct NetworkSupervisor {
     pub(super) data_dir: PathBuf,
     pub(super) names: Arc<TableNames>,
     pub(super) problem: watch::Sender<Option<String>>,
+    pub(super) working: watch::Sender<WorkingNetwork>,
 }
 
 /// The result of one round.
@@ -82,7 +86,8 @@ impl NetworkSupervisor {
         let mut in_use = table.clone();
         let (mut seen, mut reported) = (NetworkInput::default(), None);
         let (mut next_check, mut given_to_docker) = (Instant::now(), None);
-        let (mut routes, mut docker_problem) = (Vec::new(), None);
+        let (mut routes, mut docker_problem) = (ForeignRoutes::default(), None);
+        let mut diversion = None;
         loop {
             let input = inputs.borrow_and_update().clone();
             let new_json =
@@ -105,13 +110,29 @@ impl NetworkSupervisor {
                 .is_some_and(|it| in_use.as_ref().is_none_or(|old| old.machines != it.machines));
             let checks_all = is_first || Instant::now() >= next_check;
             if checks_all {
-                (routes, next_check) = (links::routes(), Instant::now() + CHECK_INTERVAL);
+                routes = spawn_blocking(ForeignRoutes::read).await.unwrap_or_default();
+                next_check = Instant::now() + CHECK_INTERVAL;
             }
             let outcome = match &table {
-                Some(table) => self.set_up(table, &input, &routes, checks_all).await,
+                Some(table) => self.set_up(table, &input, &routes.main, checks_all).await,
                 None => NetworkOutcome::of(ContainerNetwork::Unavailable(NOT_ENABLED.to_owned())),
             };
+            let working = match outcome.containers {
+                ContainerNetwork::Bridge { subnet, .. } => table.clone().map(|table| (table, subnet)),
+                _ => None,
+            };
+            if checks_all || working.is_none() {
+                let (routes, working) = (routes.clone(), working.clone());
+                diversion = spawn_blocking(move || routes.diversion(&working?.0)).await.unwrap_or_default();
+            }
             if let Some(json) = new_json {
+                // The rules have changed, so a client that connects again gets another task.
+                if let Some((before, now)) = in_use.clone().zip(table.clone())
+                    && now.gives_up_more_than(&before)
+                    && matches!(self.duty, NetworkDuty::Kernel(_) | NetworkDuty::Shared)
+                {
+                    tokio::spawn(resets::run(before, now, input.docker.clone()));
+                }
                 // Only now, so that a container which learns an address can use it.
                 self.names.set(table.clone());
                 if table.is_some() {
@@ -127,14 +148,15 @@ impl NetworkSupervisor {
                 (given_to_docker, docker_problem) =
                     (Some(outcome.containers.clone()), given.ok().and_then(Result::err));
             }
-            let problem = outcome.problem.or(docker_problem.clone());
+            let problem = outcome.problem.or(diversion.clone()).or(docker_problem.clone());
+            self.working.send_replace(working.filter(|_| problem.is_none()));
             let report = NetworkReport {
                 key: if let NetworkDuty::Kernel(Some(kernel)) = &self.duty {
                     Some(kernel.public_key())
                 } else {
                     None
                 },
-                routes: routes.clone(),
+                routes: routes.networks(),
                 is_ready: problem.is_none()
                     && !matches!(outcome.containers, ContainerNetwork::Unavailable(_)),
                 has_kernel_tunnel: outcome.has_kernel_tunnel,
@@ -260,8 +282,7 @@ const NO_SERVICE_ADDRESSES: &str = "service addresses (VIP_n) do not work: `clus
 /// Returns why the network cannot be set up on a machine with these routes.
 fn obstacle(settings: NetworkSettings, routes: &[Ipv4Net]) -> Option<String> {
     let needed = [("nft", "nftables"), ("ip", "iproute2")];
-    if let Some((program, package)) = needed.into_iter().find(|(name, _)| links::find_program(name).is_none())
-    {
+    if let Some((program, package)) = needed.into_iter().find(|(name, _)| find_program(name).is_none()) {
         return Some(format!(
             "the cluster network needs the program {program}: install the package {package}"
         ));

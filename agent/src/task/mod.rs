@@ -428,6 +428,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
         None
     }
 
+    /// The files of the network namespaces of all tasks that have their own.
+    async fn network_namespaces(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
     /// Sets how containers join the cluster network, and creates or repairs what they need for it.
     async fn set_container_network(&self, _network: ContainerNetwork) -> Result<(), String> {
         Ok(())

@@ -10,6 +10,10 @@ use ipnet::Ipv4Net;
 use ring::rand::SystemRandom;
 use serde::{Deserialize, Serialize};
 
+/// Seconds between the packets that keep a NAT's mapping, which may last only 30. They begin with a peer's first session, so that
+/// machines which never talk cost nothing.
+pub(crate) const KEEPALIVE_SECONDS: u16 = 25;
+
 /// The public key of each peer, with the age of its last handshake if there was one.
 pub type HandshakeAges = Vec<([u8; 32], Option<Duration>)>;
 
@@ -54,7 +58,7 @@ impl fmt::Debug for PrivateKey {
 pub struct TunnelPeer {
     /// Its public key.
     pub public_key: [u8; 32],
-    /// The UDP address on which it listens.
+    /// The UDP address on which it listens. During a session it is answered at the address from which it sends, as behind NAT.
     pub endpoint: SocketAddr,
     /// The addresses behind it: packets for them go to it, and it may send from no others.
     pub subnet: Ipv4Net,

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ipnet::Ipv4Net;
 
-use crate::config::{HandshakeAges, TunnelConfig, TunnelPeer};
+use crate::config::{HandshakeAges, KEEPALIVE_SECONDS, TunnelConfig, TunnelPeer};
 use crate::netlink::{NetlinkSocket, attribute, attributes, field, find, nested, text};
 use crate::udp;
 
@@ -24,6 +24,7 @@ const DEVICE_PEERS: u16 = 8;
 const PEER_PUBLIC_KEY: u16 = 1;
 const PEER_FLAGS: u16 = 3;
 const PEER_ENDPOINT: u16 = 4;
+const PEER_KEEPALIVE: u16 = 5;
 const PEER_LAST_HANDSHAKE: u16 = 6;
 const PEER_SUBNETS: u16 = 9;
 const SUBNET_FAMILY: u16 = 1;
@@ -32,7 +33,9 @@ const SUBNET_PREFIX: u16 = 3;
 const REMOVE_PEER: u32 = 1;
 const REPLACE_SUBNETS: u32 = 2;
 
-/// An attribute holds 64 KiB, and a peer takes up to 112 bytes.
+/// How long a session lasts after its handshake (`REJECT_AFTER_TIME`).
+const SESSION_AGE_MAX: Duration = Duration::from_secs(180);
+/// An attribute holds 64 KiB, and a peer takes up to 120 bytes.
 const PEERS_PER_MESSAGE: usize = 256;
 
 /// Makes the interface match the configuration. Returns false, without a change, if the kernel has no module or the interface is
@@ -135,6 +138,7 @@ struct KernelPeer {
     subnets: Vec<Option<Ipv4Net>>,
     /// Since 1970.
     last_handshake: Option<Duration>,
+    has_keepalive: bool,
 }
 
 impl KernelDevice {
@@ -150,6 +154,8 @@ impl KernelDevice {
                 let address: [u8; 4] = find(subnet, SUBNET_ADDRESS).try_into().ok()?;
                 Ipv4Net::new(address.into(), *find(subnet, SUBNET_PREFIX).first()?).ok()
             }));
+            peer.has_keepalive |=
+                field(find(part, PEER_KEEPALIVE), 0).is_some_and(|seconds| seconds != [0; 2]);
             let time = find(part, PEER_LAST_HANDSHAKE);
             let [seconds, nanos] = [0, 8].map(|offset| field(time, offset).map_or(0, u64::from_ne_bytes));
             if seconds != 0 {
@@ -165,12 +171,17 @@ impl KernelDevice {
             let key = attribute(DEVICE_PRIVATE_KEY, &config.private_key.to_bytes());
             messages.push([key, attribute(DEVICE_PORT, &config.port.to_ne_bytes())].concat());
         }
-        let differs = |peer: &&TunnelPeer| {
-            self.peers.remove(&peer.public_key).is_none_or(|found| {
-                found.endpoint != sockaddr(peer.endpoint) || found.subnets != [Some(peer.subnet)]
-            })
+        let change = |peer: &TunnelPeer| {
+            let found = self.peers.remove(&peer.public_key).unwrap_or_default();
+            let is_recent = |time| (UNIX_EPOCH + time).elapsed().unwrap_or_default() < SESSION_AGE_MAX;
+            // The kernel follows a peer to the address from which it sends. A new port is new on all machines.
+            let has_session = found.last_handshake.is_some_and(is_recent) && self.port == config.port;
+            let is_same = found.subnets == [Some(peer.subnet)]
+                && found.has_keepalive == has_session
+                && (has_session || found.endpoint == sockaddr(peer.endpoint));
+            (!is_same).then(|| set_peer(peer, has_session))
         };
-        let changed: Vec<_> = config.peers.iter().filter(differs).map(set_peer).collect();
+        let changed: Vec<_> = config.peers.iter().filter_map(change).collect();
         let remove = |key: &[u8; 32]| {
             nested(0, &[attribute(PEER_PUBLIC_KEY, key), attribute(PEER_FLAGS, &REMOVE_PEER.to_ne_bytes())])
         };
@@ -180,7 +191,7 @@ impl KernelDevice {
     }
 }
 
-fn set_peer(peer: &TunnelPeer) -> Vec<u8> {
+fn set_peer(peer: &TunnelPeer, has_session: bool) -> Vec<u8> {
     let subnet = [
         attribute(SUBNET_FAMILY, &(libc::AF_INET as u16).to_ne_bytes()),
         attribute(SUBNET_ADDRESS, &peer.subnet.addr().octets()),
@@ -189,7 +200,8 @@ fn set_peer(peer: &TunnelPeer) -> Vec<u8> {
     let parts = [
         attribute(PEER_PUBLIC_KEY, &peer.public_key),
         attribute(PEER_FLAGS, &REPLACE_SUBNETS.to_ne_bytes()),
-        attribute(PEER_ENDPOINT, &sockaddr(peer.endpoint)),
+        if has_session { Vec::new() } else { attribute(PEER_ENDPOINT, &sockaddr(peer.endpoint)) },
+        attribute(PEER_KEEPALIVE, &(u16::from(has_session) * KEEPALIVE_SECONDS).to_ne_bytes()),
         nested(PEER_SUBNETS, &[nested(0, &subnet)]),
     ];
     nested(0, &parts)

@@ -5,12 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use boringtun::noise::errors::WireGuardError;
 use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
 
-use crate::config::{HandshakeAges, PrivateKey, TunnelPeer};
+use crate::config::{HandshakeAges, KEEPALIVE_SECONDS, PrivateKey, TunnelPeer};
 
 /// Handshakes a second beyond which senders must first prove their address with a cookie. 2,000 busy peers need 17.
 const HANDSHAKES_PER_SECOND: u64 = 1000;
@@ -30,6 +31,8 @@ struct PeerSessions {
     protocol: Option<Box<Tunn>>,
     /// `protocol` forgets this when the session expires.
     last_handshake: Option<Instant>,
+    /// The source of the peer's last authentic datagram, until the session expires.
+    seen_at: Option<SocketAddr>,
 }
 
 impl PeerSessions {
@@ -50,10 +53,12 @@ impl KnownPeer {
         self.sessions.lock().expect("a panic ends the process")
     }
 
-    /// Passes on what the protocol has made, and returns whether that was a datagram.
-    fn deliver(&self, result: &TunnResult, sink: &impl PacketSink) -> bool {
+    /// Passes on what the protocol has made, and returns whether that was a datagram. `seen_at` is that of its sessions.
+    fn deliver(&self, result: &TunnResult, seen_at: Option<SocketAddr>, sink: &impl PacketSink) -> bool {
         match result {
-            TunnResult::WriteToNetwork(datagram) => sink.to_network(datagram, self.config.endpoint),
+            TunnResult::WriteToNetwork(datagram) => {
+                sink.to_network(datagram, seen_at.unwrap_or(self.config.endpoint))
+            }
             TunnResult::WriteToTunnelV4(packet, source) if self.config.subnet.contains(source) => {
                 sink.to_interface(packet);
             }
@@ -101,7 +106,10 @@ impl PeerTable {
         self.by_endpoint.clear();
         for config in peers {
             let (number, sessions) = match old.get(&config.public_key) {
-                Some(peer) => (peer.number, peer.sessions.clone()),
+                Some(peer) => {
+                    peer.lock().seen_at.take_if(|_| peer.config.endpoint != config.endpoint);
+                    (peer.number, peer.sessions.clone())
+                }
                 None => loop {
                     self.last_number = (self.last_number + 1) & (u32::MAX >> SESSION_BITS);
                     if !used.contains_key(&self.last_number) {
@@ -120,7 +128,7 @@ impl PeerTable {
     fn protocol<'a>(&self, peer: &KnownPeer, sessions: &'a mut PeerSessions) -> &'a mut Tunn {
         sessions.protocol.get_or_insert_with(|| {
             let (key, limiter) = (peer.config.public_key.into(), Some(self.no_limiter.clone()));
-            Box::new(Tunn::new(self.secret.clone(), key, None, None, peer.number, limiter))
+            Box::new(Tunn::new(self.secret.clone(), key, None, Some(KEEPALIVE_SECONDS), peer.number, limiter))
         })
     }
 
@@ -130,8 +138,11 @@ impl PeerTable {
         if let Some((_, peer)) = self.by_subnet.range(..=destination).next_back()
             && peer.config.subnet.contains(&destination)
         {
-            let result = self.protocol(peer, &mut peer.lock()).encapsulate(packet, buffer);
-            peer.deliver(&result, sink);
+            let (result, seen_at) = {
+                let mut sessions = peer.lock();
+                (self.protocol(peer, &mut sessions).encapsulate(packet, buffer), sessions.seen_at)
+            };
+            peer.deliver(&result, seen_at, sink);
         }
     }
 
@@ -157,7 +168,9 @@ impl PeerTable {
             Packet::PacketCookieReply(cookie) => of_session(cookie.receiver_idx),
             Packet::PacketData(data) => of_session(data.receiver_idx),
         };
-        let is_accepted = peer.is_some_and(|peer| self.decrypt(peer, datagram, buffer, sink));
+        // Whoever has seen a handshake can answer it with a cookie.
+        let source = Some(from).filter(|_| !matches!(packet, Packet::PacketCookieReply(_)));
+        let is_accepted = peer.is_some_and(|peer| self.decrypt(peer, datagram, source, buffer, sink));
         // A peer that uses a session of an earlier process would take 15 seconds to give it up.
         if !is_accepted
             && matches!(packet, Packet::PacketData(_))
@@ -166,28 +179,37 @@ impl PeerTable {
             let mut sessions = peer.lock();
             let protocol = self.protocol(peer, &mut sessions);
             if protocol.time_since_last_handshake().is_none() {
-                peer.deliver(&protocol.format_handshake_initiation(buffer, false), sink);
+                peer.deliver(&protocol.format_handshake_initiation(buffer, false), None, sink);
             }
         }
     }
 
-    /// Returns whether the datagram was the peer's.
-    fn decrypt(&self, peer: &KnownPeer, datagram: &[u8], buffer: &mut [u8], sink: &impl PacketSink) -> bool {
+    /// Returns whether the datagram was the peer's. If so, the peer is answered at `source` from now on.
+    fn decrypt(
+        &self,
+        peer: &KnownPeer,
+        datagram: &[u8],
+        source: Option<SocketAddr>,
+        buffer: &mut [u8],
+        sink: &impl PacketSink,
+    ) -> bool {
         let mut sessions = peer.lock();
+        let seen_at = source.or(sessions.seen_at);
         match self.protocol(peer, &mut sessions).decapsulate(None, datagram, buffer) {
             TunnResult::Err(_) => return false,
             // The kernel takes long over a packet, and the other direction need not wait for that.
             packet @ TunnResult::WriteToTunnelV4(..) => {
                 drop(sessions);
-                peer.deliver(&packet, sink);
+                peer.deliver(&packet, seen_at, sink);
                 sessions = peer.lock();
             }
-            other => _ = peer.deliver(&other, sink),
+            other => _ = peer.deliver(&other, seen_at, sink),
         }
+        sessions.seen_at = seen_at;
         // Packets that have waited for this session go before new ones. A responder can use it only after the first data.
         let protocol = self.protocol(peer, &mut sessions);
         while protocol.time_since_last_handshake().is_some()
-            && peer.deliver(&protocol.decapsulate(None, &[], buffer), sink)
+            && peer.deliver(&protocol.decapsulate(None, &[], buffer), seen_at, sink)
         {}
         true
     }
@@ -199,7 +221,10 @@ impl PeerTable {
             let mut sessions = peer.lock();
             sessions.note_handshake();
             if let Some(protocol) = &mut sessions.protocol {
-                peer.deliver(&protocol.update_timers(buffer), sink);
+                match protocol.update_timers(buffer) {
+                    TunnResult::Err(WireGuardError::ConnectionExpired) => sessions.seen_at = None,
+                    result => _ = peer.deliver(&result, sessions.seen_at, sink),
+                }
             }
         }
     }

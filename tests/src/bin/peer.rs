@@ -1,7 +1,8 @@
 //! Both ends of the tests of the cluster network. Names are resolved by glibc.
 //!
 //! `serve PORT TEXT` answers TCP and UDP with the text and the id of its task; the port may be `$PORT`. `ask HOST:PORT [BYTES]` prints
-//! such an answer, which so many further bytes have to follow. `poll tcp|udp HOST:PORT` asks again and again.
+//! such an answer, which so many further bytes have to follow. `poll tcp|udp HOST:PORT` asks again and again. `wait HOST:PORT`
+//! connects, and waits for an answer without asking.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
@@ -21,6 +22,11 @@ fn main() -> anyhow::Result<()> {
         ["serve", port, text] => serve(port.parse()?, text),
         ["ask", address] => ask(address, 0).map(|answer| println!("{answer}")),
         ["ask", address, bytes] => ask(address, bytes.parse()?).map(|answer| println!("{answer}")),
+        ["wait", address] => {
+            let mut stream = TcpStream::connect(resolve(address)?)?;
+            println!("connected");
+            bail!("ended: {:?}", stream.read(&mut [0]))
+        }
         ["poll", "tcp", address] => poll(|| ask(address, 0)),
         ["poll", "udp", address] => {
             // One socket, so that all packets are of one flow.

@@ -63,6 +63,24 @@ fn address_of(cluster: &impl RestClient, name: &str) -> anyhow::Result<String> {
     Ok(status.addresses.into_iter().find(|it| it.name == name).context(name.to_owned())?.address)
 }
 
+/// Waits until a problem in `status` has this text.
+fn wait_for_problem(cluster: &impl RestClient, text: &str) -> anyhow::Result<()> {
+    wait_until(text, || {
+        let problems = cluster.get("/v1/status")?["problems"].to_string();
+        ensure!(problems.contains(text), problems);
+        Ok(())
+    })
+}
+
+/// Waits until no agent has a condition of this type.
+fn wait_for_no_condition(cluster: &impl RestClient, kind: &str) -> anyhow::Result<()> {
+    wait_until("the end of a condition", || {
+        let agents = cluster.get("/v2/agents")?.to_string();
+        ensure!(!agents.contains(&format!(r#""type":"{kind}""#)), agents);
+        Ok(())
+    })
+}
+
 /// Returns all that a machine may have of the network. `shell` runs `sh` on it.
 fn traces(mut shell: Command) -> anyhow::Result<String> {
     let list = "ip -o link; ip route; nft list tables; iptables -S; docker network ls";

@@ -123,3 +123,28 @@ fn musl_and_nginx_resolve_short_names() -> anyhow::Result<()> {
         wait_for("the answer of db", || Ok(harness::http::tcp(web, "GET", "/", &[])?.body == db))
     })
 }
+
+#[test]
+fn docker_without_its_rules_or_its_bridge_is_a_condition_of_the_machine() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        build_image(&[])?;
+        let cluster = start(scratch)?;
+        let rules = output(&mut Command::new("iptables-save"))?;
+        output(Command::new("nft").args(["flush", "ruleset"]))?;
+        let mut web = server("/web");
+        web["networks"] = json!([{"mode": "container/bridge"}]);
+        web["container"]["portMappings"] = json!([{"containerPort": 5432, "hostPort": 0}]);
+        cluster.create_app(&web)?;
+        wait_for_problem(&cluster, "Docker's firewall rules are gone")?;
+        let status = cluster.get("/v1/status")?.to_string();
+        assert!(!status.contains("fix the app"), "{status}");
+
+        std::fs::write(scratch.join("rules"), rules)?;
+        output(Command::new("iptables-restore").arg(scratch.join("rules")))?;
+        settle(&cluster)?;
+        wait_for_no_condition(&cluster, "docker")?;
+        output(Command::new("ip").args(["link", "delete", "docker0"]))?;
+        wait_for_problem(&cluster, "Docker's bridge (docker0")
+    })
+}

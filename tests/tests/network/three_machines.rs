@@ -176,3 +176,94 @@ fn a_service_address_fails_no_connection_in_an_update_or_without_agents_and_mast
         Ok(())
     })
 }
+
+#[test]
+fn status_and_check_name_what_keeps_traffic_from_containers() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        shell(
+            &cluster,
+            2,
+            "ip route add 10.64.3.0/24 dev eth0 table 52; ip rule add lookup 52 priority 5270",
+        )?;
+        // As the agent leaves it where it has loaded the module.
+        shell(&cluster, 1, "echo 0 > /proc/sys/net/bridge/bridge-nf-call-iptables")?;
+        start(&mut cluster)?;
+        let refusal = cluster.run(&["network", "enable", "--pool", "10.64.0.0/12"]).unwrap_err().to_string();
+        assert!(refusal.contains("overlaps the route to 10.64.3.0/24 of m3"), "{refusal}");
+        cluster.run(&["network", "enable"])?;
+        deploy(
+            &cluster,
+            &[on("m1", server("/shop/web")), on("m2", server("/shop/db")), on("m2", server("/blog/db"))],
+        )?;
+        wait_until("db", || ask(&cluster, "/shop/web", "db:5432"))?;
+        wait_until("the container itself", || ask(&cluster, "/blog/db", "db:5432"))?;
+        let db = cluster.app("/shop/db")?["tasks"][0]["ipAddresses"][0]["ipAddress"].clone();
+        let db = db.as_str().context("no address")?;
+        assert!(ask(&cluster, "/blog/db", &format!("{db}:5432")).is_err());
+
+        // The rule of Docker 28 for a network of an earlier version.
+        shell(&cluster, 1, &format!("iptables -t raw -A PREROUTING -d {db} ! -i gantry0 -j DROP"))?;
+        wait_until("db behind Docker's rule", || ask(&cluster, "/shop/web", "db:5432"))?;
+
+        shell(
+            &cluster,
+            1,
+            "nft 'table inet own { chain forward { type filter hook forward priority 0; policy drop; }; }'",
+        )?;
+        let failure = cluster.run(&["network", "check"]).unwrap_err().to_string();
+        assert!(failure.contains("m1 reaches m2, but not its containers"), "{failure}");
+        wait_for_problem(&cluster, "reaches m2, but not its containers")?;
+        shell(&cluster, 1, "nft delete table inet own")?;
+        cluster.run(&["network", "check"])?;
+        wait_for_no_condition(&cluster, "network")?;
+
+        shell(&cluster, 2, "ip route add default dev eth0 table 52")?;
+        wait_for_problem(&cluster, "a route to 0.0.0.0/0 in another routing table")?;
+        let failure = cluster.run(&["network", "check"]).unwrap_err().to_string();
+        assert!(failure.contains("m3: a route") && !failure.contains("UDP port"), "{failure}");
+        shell(&cluster, 2, "ip rule add to 10.208.0.0/12 lookup main priority 1")?;
+        wait_for_no_condition(&cluster, "network")?;
+        cluster.run(&["network", "check"]).map(drop)
+    })
+}
+
+#[test]
+fn connections_to_a_machine_that_is_off_are_reset_and_others_stay() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        start(&mut cluster)?;
+        cluster.run(&["network", "enable"])?;
+        let apps = [("m1", "/shop/web"), ("m2", "/shop/db"), ("m3", "/shop/cache")]
+            .map(|(host, id)| on(host, server(id)));
+        deploy(&cluster, &[&apps[..], &[on("m2", service("/api", "api")?)]].concat())?;
+        let db = cluster.app("/shop/db")?["tasks"][0]["ipAddresses"][0]["ipAddress"].clone();
+        let api = address_of(&cluster, &format!("api.{DOMAIN}"))?;
+        let (in_container, on_host) =
+            ("docker exec $(docker ps -q) peer", programs_dir()?.join("peer").display().to_string());
+        let connect = |name: &str, peer: &str, address: String| -> anyhow::Result<Daemon> {
+            wait_until(&address, || shell(&cluster, 0, &format!("{peer} ask {address}")))?;
+            let (mut command, log) = (cluster.machines[0].command("sh"), scratch.join(format!("{name}.log")));
+            let mut client =
+                Daemon::start(command.args(["-c", &format!("exec {peer} wait {address}")]), &log)?;
+            client.wait_until("a connection", || {
+                fs::read_to_string(&log)?.find("connected").context("not yet")
+            })?;
+            Ok(client)
+        };
+        let mut other = connect("other", in_container, "cache:5432".to_owned())?;
+        let mut clients = [
+            connect("name", in_container, "db:5432".to_owned())?,
+            connect("direct", in_container, format!("{}:5432", db.as_str().context("no address")?))?,
+            connect("service", &on_host, format!("{api}:80"))?,
+        ];
+
+        cluster.destroy(1)?;
+        clients.iter_mut().try_for_each(Daemon::check)?;
+        wait_until("the loss", || cluster.run(&["agents", "off", "m2"]))?;
+        for client in &mut clients {
+            wait_for("a reset", || Ok(client.last_lines().contains("ConnectionAborted")))?;
+        }
+        other.check()
+    })
+}

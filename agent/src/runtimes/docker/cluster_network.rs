@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use bollard::models::{ContainerCreateBody, Ipam, IpamConfig, NetworkCreateRequest};
+use bollard::models::{ContainerCreateBody, Ipam, IpamConfig, NetworkCreateRequest, NetworkInspect};
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use spec::cluster_network::{NETWORK_NAMES, top_level_group};
 use spec::network::{Ipv4Net, machine_address};
@@ -23,6 +23,11 @@ const NETWORK: &str = "gantry-cluster";
 /// The labels of our networks: the id of the cluster, and the subnet on the bridge.
 const CLUSTER_LABEL: &str = "gantry.cluster";
 const SUBNET_LABEL: &str = "gantry.subnet";
+/// Marks a network whose Engine has understood [`GATEWAY_MODE`]. Earlier ones keep the option without applying it, so that it is
+/// listed after an upgrade and has no effect.
+const ROUTED_LABEL: &str = "gantry.routed";
+/// The first Engine that drops what is routed to a container, unless the network has the gateway mode `nat-unprotected`.
+const FILTERING_ENGINE: u32 = 28;
 /// How long a launch waits for the network, which may just have been enabled, and how often it looks.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const WAIT_STEP: Duration = Duration::from_millis(100);
@@ -34,28 +39,42 @@ const RESOLVER_PATH: &str = "/etc/resolv.conf";
 static CREATING: Mutex<()> = Mutex::const_new(());
 
 impl DockerRuntime {
-    /// Returns the labels of a network; `None` if it does not exist.
-    async fn network_labels(&self, name: &str) -> Result<Option<HashMap<String, String>>, RuntimeError> {
+    /// Describes a network; `None` if it does not exist.
+    pub(super) async fn find_network(&self, name: &str) -> Result<Option<NetworkInspect>, RuntimeError> {
         match self.api.inspect_network(name, None).await {
-            Ok(network) => Ok(Some(network.labels.unwrap_or_default())),
+            Ok(network) => Ok(Some(network)),
             Err(error) if errors::is_status(&error, 404) => Ok(None),
             Err(error) => Err(errors::runtime_error(error)),
         }
     }
 
-    /// Creates the network on the bridge, in place of one with another subnet.
+    /// Creates the network on the bridge, in place of one with another subnet, or of an empty one from an earlier Engine.
     pub(super) async fn keep_bridge_network(
         &self,
         cluster: Uuid,
         subnet: Ipv4Net,
         mtu: u32,
     ) -> Result<(), RuntimeError> {
-        let labels = texts([(CLUSTER_LABEL, &cluster.to_string()), (SUBNET_LABEL, &subnet.to_string())]);
-        match self.network_labels(NETWORK).await? {
-            Some(found) if found == labels => return Ok(()),
-            Some(_) => self.api.remove_network(NETWORK).await.map_err(errors::runtime_error)?,
-            None => {}
+        let _one_at_a_time = CREATING.lock().await;
+        let mut labels = texts([(CLUSTER_LABEL, &cluster.to_string()), (SUBNET_LABEL, &subnet.to_string())]);
+        let found = self.find_network(NETWORK).await?;
+        let found_labels = found.as_ref().and_then(|network| network.labels.clone()).unwrap_or_default();
+        let is_ours = labels.iter().all(|(key, value)| found_labels.get(key) == Some(value));
+        let is_used =
+            found.iter().flat_map(|network| &network.containers).any(|containers| !containers.is_empty());
+        if is_ours && (is_used || found_labels.contains_key(ROUTED_LABEL)) {
+            return Ok(());
         }
+        let version = self.api.version().await.map_err(errors::runtime_error)?.version.unwrap_or_default();
+        let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        let is_filtering = major.is_some_and(|major| major >= FILTERING_ENGINE);
+        if is_ours && !is_filtering {
+            return Ok(());
+        }
+        if found.is_some() {
+            self.api.remove_network(NETWORK).await.map_err(errors::runtime_error)?;
+        }
+        labels.extend(is_filtering.then(|| (ROUTED_LABEL.to_owned(), "true".to_owned())));
         let (subnet, gateway) = (Some(subnet.to_string()), Some(machine_address(subnet).to_string()));
         let mut request = NetworkCreateRequest {
             name: NETWORK.to_owned(),
@@ -69,16 +88,13 @@ impl DockerRuntime {
                 ("com.docker.network.driver.mtu", &mtu.to_string()),
                 // Our rules masquerade only what leaves the pool, since containers are told apart by their addresses.
                 ("com.docker.network.bridge.enable_ip_masquerade", "false"),
-                // Docker 28 drops what is routed to a container otherwise. Our rules keep strangers out.
-                (GATEWAY_MODE, "nat-unprotected"),
             ])),
             ..Default::default()
         };
-        if self.api.create_network(request.clone()).await.is_ok() {
-            return Ok(());
+        if is_filtering {
+            // Our rules keep strangers out.
+            request.options.get_or_insert_default().extend(texts([(GATEWAY_MODE, "nat-unprotected")]));
         }
-        // Docker 27 knows the option, but not that value.
-        request.options.get_or_insert_default().remove(GATEWAY_MODE);
         self.api.create_network(request).await.map(drop).map_err(errors::runtime_error)
     }
 
@@ -105,7 +121,7 @@ impl DockerRuntime {
         else {
             return Ok(());
         };
-        if self.network_labels(&named).await?.is_some() {
+        if self.find_network(&named).await?.is_some() {
             return Ok(());
         }
         let deadline = Instant::now() + WAIT_MAX;
@@ -131,8 +147,13 @@ impl DockerRuntime {
         let current = self.container_network.borrow().clone();
         match current {
             ContainerNetwork::Unavailable(reason) => Err(RuntimeError::Failed(reason)),
-            ContainerNetwork::Bridge { cluster, .. } | ContainerNetwork::Shared { cluster } => {
-                let labels = self.network_labels(NETWORK).await?.unwrap_or_default();
+            // After an upgrade of the Engine the network is empty only until the first launch.
+            ContainerNetwork::Bridge { cluster, subnet, mtu } => {
+                self.keep_bridge_network(cluster, subnet, mtu).await.map(|()| NETWORK.to_owned())
+            }
+            ContainerNetwork::Shared { cluster } => {
+                let labels =
+                    self.find_network(NETWORK).await?.and_then(|network| network.labels).unwrap_or_default();
                 match labels.get(CLUSTER_LABEL) == Some(&cluster.to_string()) {
                     true => Ok(NETWORK.to_owned()),
                     false => Err(RuntimeError::Failed(NO_NETWORK.to_owned())),
@@ -145,7 +166,7 @@ impl DockerRuntime {
                     top_level_group(&launch.app.id).replace('/', "_")
                 );
                 let _one_at_a_time = CREATING.lock().await;
-                if self.network_labels(&name).await?.is_none() {
+                if self.find_network(&name).await?.is_none() {
                     let labels = Some(texts([(CLUSTER_LABEL, &cluster.to_string())]));
                     let request = NetworkCreateRequest { name: name.clone(), labels, ..Default::default() };
                     self.api.create_network(request).await.map_err(errors::runtime_error)?;
@@ -191,4 +212,45 @@ async fn use_agent_resolver(launch: &LaunchSpec, body: &mut ContainerCreateBody)
     written
         .map(drop)
         .map_err(|error| RuntimeError::of_io(&error, format!("writing resolv.conf failed: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::super::fake_engine;
+    use super::*;
+
+    #[tokio::test]
+    async fn an_empty_network_of_an_engine_before_28_is_replaced_after_an_upgrade() {
+        let subnet: Ipv4Net = "10.208.0.0/23".parse().unwrap();
+        for (version, is_marked, containers, expected) in [
+            ("20.10.24", false, json!({}), &[][..]),
+            ("28.2.2", false, json!({}), &["delete", "post"]),
+            ("28.2.2", false, json!({"a": {}}), &[]),
+            ("29.0.0", true, json!({}), &[]),
+        ] {
+            let mut labels = json!({CLUSTER_LABEL: Uuid::nil(), SUBNET_LABEL: subnet});
+            if is_marked {
+                labels[ROUTED_LABEL] = json!("true");
+            }
+            let network = json!({"Labels": labels, "Containers": containers, "Options": {GATEWAY_MODE: "nat-unprotected"}});
+            let (dir, changes) = (tempfile::tempdir().unwrap(), Arc::new(std::sync::Mutex::new(Vec::new())));
+            let noted = changes.clone();
+            let socket =
+                fake_engine::serve(dir.path(), move |request| match request.split(' ').next().unwrap() {
+                    "get" if request.contains(NETWORK) => (200, network.to_string()),
+                    "get" => (200, json!({"ApiVersion": "1.41", "Version": version}).to_string()),
+                    method => {
+                        noted.lock().unwrap().push(method.to_owned());
+                        (201, json!({"Id": "new", "Warning": ""}).to_string())
+                    }
+                });
+            let docker = DockerRuntime::connect(Some(socket), "owner").await.unwrap();
+            docker.keep_bridge_network(Uuid::nil(), subnet, 1420).await.unwrap();
+            assert_eq!(*changes.lock().unwrap(), expected, "{version} with {containers}");
+        }
+    }
 }

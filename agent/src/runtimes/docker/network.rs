@@ -19,7 +19,7 @@ use crate::task::LaunchSpec;
 /// Docker's name for the host's own network.
 pub(super) const HOST: &str = "host";
 /// Docker's name for its default network.
-const BRIDGE: &str = "bridge";
+pub(super) const BRIDGE: &str = "bridge";
 /// The port on which the agent answers DNS for containers, at the machine's address on the bridge.
 const DNS_PORT: &str = "53";
 

@@ -1,7 +1,7 @@
 //! The cluster network between the leader and the agents: its addresses, the table that agents follow, and their reports. Tables
 //! and reports travel as JSON, so a new field needs a default.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 pub use ipnet::Ipv4Net;
@@ -86,6 +86,36 @@ pub struct NetworkTable {
     pub apps: Vec<AppAddress>,
     /// The addresses of `VIP_n` labels.
     pub services: Vec<ServiceAddress>,
+    /// The subnets of the machines that others do not test, because they are known to be silent or not set up.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub away: BTreeSet<Ipv4Net>,
+    /// The subnets and the addresses of lost machines.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost: BTreeSet<Ipv4Net>,
+    /// The tasks in `lost` that are not given up yet. Port 0 stands for all.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub awaited: BTreeSet<SocketAddrV4>,
+}
+
+impl NetworkTable {
+    /// Whether an address is on a machine that is lost or removed, and belongs to no task that may come back.
+    pub fn has_given_up(&self, address: SocketAddrV4) -> bool {
+        let ip = address.ip();
+        let is_removed = || {
+            self.settings.pool.contains(ip)
+                && !self.settings.services().contains(ip)
+                && !self.machines.iter().any(|machine| machine.subnet.contains(ip))
+        };
+        let is_awaited = [address, SocketAddrV4::new(*ip, 0)].iter().any(|task| self.awaited.contains(task));
+        !is_awaited && (self.lost.iter().any(|range| range.contains(ip)) || is_removed())
+    }
+
+    /// Whether [`Self::has_given_up`] may hold for an address for which it did not in an earlier table.
+    pub fn gives_up_more_than(&self, earlier: &Self) -> bool {
+        !self.lost.is_subset(&earlier.lost)
+            || !earlier.awaited.is_subset(&self.awaited)
+            || self.machines.len() < earlier.machines.len()
+    }
 }
 
 /// One end of the tunnels.
@@ -97,6 +127,9 @@ pub struct NetworkMachine {
     pub endpoint: SocketAddr,
     /// The addresses of its containers.
     pub subnet: Ipv4Net,
+    /// Its host name. Masters before 0.5 send none.
+    #[serde(default)]
+    pub host: String,
 }
 
 /// Whom a container belongs to, and who may connect to it.
@@ -160,6 +193,38 @@ pub enum Reachability {
     OnlySmallPackets,
     /// Nothing passes.
     Unreached,
+    /// The machine answers, and its containers do not.
+    NoContainer,
+}
+
+impl Reachability {
+    /// Says what is wrong if `from` has this result for `to`, and what to do about it.
+    pub fn problem(self, from: &NetworkMachine, to: &NetworkMachine) -> Option<String> {
+        let [one, other] = [from, to].map(|machine| match machine.host.as_str() {
+            "" => machine.endpoint.ip().to_string(),
+            host => host.to_owned(),
+        });
+        Some(match self {
+            Self::Reached => return None,
+            Self::OnlySmallPackets | Self::Unreached if from == to => return None,
+            Self::OnlySmallPackets => format!(
+                "{one} and {other} exchange only small packets: the path between them has a lower MTU than their interfaces. Lower \
+                 that of the interfaces"
+            ),
+            Self::Unreached => format!(
+                "{one} and {other} do not reach each other. If both are up, allow UDP port {} between {} and {}, in both \
+                 directions. If both are behind NAT, forward that port to one of them",
+                to.endpoint.port(),
+                from.endpoint.ip(),
+                to.endpoint.ip()
+            ),
+            Self::NoContainer => format!(
+                "{one} reaches {other}, but not its containers. Let the firewall of {other} forward the traffic of {}, and check \
+                 that net.ipv4.ip_forward is 1 there",
+                to.subnet
+            ),
+        })
+    }
 }
 
 #[cfg(test)]

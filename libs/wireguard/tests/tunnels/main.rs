@@ -45,6 +45,36 @@ fn endpoints_may_be_ipv6_addresses() {
 }
 
 #[test]
+fn a_peer_behind_nat_is_answered_where_it_sends_from() {
+    for hides_first in [true, false] {
+        let [a, b] = TunnelMachine::pair();
+        let (hidden, mut public) = if hides_first { (a, b) } else { (b, a) };
+        public.config.peers[0].endpoint = ([192, 0, 2, 99], 9).into();
+        public.ensure().unwrap();
+        assert!(hidden.reaches(&public));
+        public.ensure().unwrap();
+        public.send_stream(&hidden);
+    }
+}
+
+#[test]
+fn idle_peers_keep_sending() {
+    let machines = TunnelMachine::pair();
+    assert!(machines[0].reaches(&machines[1]));
+    machines.iter().for_each(|machine| _ = machine.ensure().unwrap());
+    // Without keepalives the last datagram follows ten seconds after the last packet.
+    std::thread::sleep(Duration::from_secs(13));
+    let received = |machine: &TunnelMachine| {
+        let counters = machine.net.enter(|| std::fs::read_to_string("/proc/thread-self/net/snmp")).unwrap();
+        let udp = counters.lines().rfind(|line| line.starts_with("Udp:")).unwrap();
+        udp.split(' ').nth(1).unwrap().to_owned()
+    };
+    for (machine, before) in machines.iter().zip(machines.each_ref().map(received)) {
+        wait_for("a keepalive", || Ok(received(machine) != before)).unwrap();
+    }
+}
+
+#[test]
 fn a_peer_keeps_its_session_while_thousands_come_and_go() {
     let [mut a, mut b] = TunnelMachine::pair();
     assert!(a.reaches(&b));

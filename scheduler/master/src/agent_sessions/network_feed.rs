@@ -58,7 +58,7 @@ async fn feed(server: &AgentServer) {
         if built_at.replace(state.index) != Some(state.index) && (may_change || latest.encoded.version == 0) {
             let (version, reports) = (latest.encoded.version, reports.clone());
             let building = tokio::task::spawn_blocking(move || {
-                let table = state.network_table();
+                let table = state.network_table().map(|table| with_unready(table, &reports));
                 if version == 0 || table != latest.table {
                     latest.encoded.replace(&table);
                 }
@@ -79,6 +79,16 @@ async fn feed(server: &AgentServer) {
         }
         network_feed.pause(begun, entries.recv()).await;
     }
+}
+
+/// A machine that is not set up says why itself, and the others would only guess.
+fn with_unready(mut table: NetworkTable, reports: &NetworkReports) -> NetworkTable {
+    let unready: BTreeSet<_> =
+        reports.values().filter(|report| !report.is_ready).filter_map(|report| report.key).collect();
+    table.away.extend(
+        table.machines.iter().filter(|machine| unready.contains(&machine.key)).map(|machine| machine.subnet),
+    );
+    table
 }
 
 fn next_command(state: &State, reports: &NetworkReports, is_on_demand: bool) -> Option<NetworkCommand> {

@@ -5,8 +5,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use spec::limits::FRAME_BYTES_MAX;
-use spec::network::{DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkSettings, Reachability, machine_address};
-use state::{Agent, Command, NetworkCommand, State};
+use spec::network::{
+    DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkMachine, NetworkSettings, Reachability, machine_address,
+};
+use state::{Agent, Command, NetworkCommand};
 use transfer::{AgentCall, TransferBody, TransferResult};
 use views::json::network::network_status;
 
@@ -81,15 +83,27 @@ pub(crate) async fn check(api: &ApiContext) -> ApiResult {
     let network = state.network.as_deref().ok_or_else(|| {
         ApiError::conflict("The cluster network is not enabled: `clusterctl network enable` turns it on")
     })?;
-    let members = network.members.iter().filter_map(|(id, it)| Some((&**state.agents.get(id)?, it.subnet)));
-    let (agents, addresses): (Vec<&Agent>, _) =
-        members.map(|(agent, subnet)| (agent, machine_address(subnet))).unzip();
-    let call = AgentCall::ProbeNetwork(addresses);
+    let (reports, conditions) =
+        (api.cluster.unrestricted().network_reports.load_full(), api.cluster.observed_conditions());
+    // The condition of a machine that is set up comes from its own last test, which this one repeats.
+    let obstacle = |agent: &Agent| {
+        let is_ready = reports.get(&agent.id).is_some_and(|report| report.is_ready);
+        let problem = conditions.machine(&agent.id)?.network.as_ref().filter(|_| !is_ready)?;
+        Some(format!("{}: {problem}", agent.info.hostname))
+    };
+    let members = network.members.iter().filter_map(|(id, member)| {
+        let agent = &**state.agents.get(id).filter(|agent| obstacle(agent).is_none())?;
+        Some((agent, member.machine(agent, network.settings.port)))
+    });
+    let (agents, machines): (Vec<&Agent>, Vec<_>) = members.unzip();
+    let call =
+        AgentCall::ProbeNetwork(machines.iter().map(|machine| machine_address(machine.subnet)).collect());
     let probes: Vec<_> = agents.iter().map(|agent| probe(api, agent, &call)).collect();
     let results: Vec<_> = stream::iter(probes).buffered(CHECKS_AT_ONCE).collect().await;
-    let mut problems = machine_problems(api, &state);
-    problems.extend(pair_problems(&agents, &results, network.settings.port).take(PROBLEMS_MAX));
-    Ok(response::ok(&NetworkCheck { machines: agents.len(), problems }))
+    let mut problems =
+        state.agents.values().filter_map(|agent| obstacle(agent)).take(PROBLEMS_MAX).collect::<Vec<_>>();
+    problems.extend(pair_problems(&machines, &results).take(PROBLEMS_MAX));
+    Ok(response::ok(&NetworkCheck { machines: network.members.len(), problems }))
 }
 
 async fn probe(api: &ApiContext, agent: &Agent, call: &AgentCall) -> TransferResult<Vec<Reachability>> {
@@ -97,38 +111,19 @@ async fn probe(api: &ApiContext, agent: &Agent, call: &AgentCall) -> TransferRes
     Ok(answer.into_json(FRAME_BYTES_MAX).await?)
 }
 
-fn machine_problems(api: &ApiContext, state: &State) -> Vec<String> {
-    let conditions = api.cluster.observed_conditions();
-    let problems = state.agents.values().filter_map(|agent| {
-        Some(format!("{}: {}", agent.info.hostname, conditions.machine(&agent.id)?.network.as_ref()?))
-    });
-    problems.take(PROBLEMS_MAX).collect()
-}
-
-/// An echo tests both directions, so each pair is named once.
+/// An echo tests both directions, so each pair is named once. A machine tests its own containers, too.
 fn pair_problems<'a>(
-    agents: &'a [&Agent],
+    machines: &'a [NetworkMachine],
     results: &'a [TransferResult<Vec<Reachability>>],
-    port: u16,
 ) -> impl Iterator<Item = String> + 'a {
-    let silent = agents.iter().zip(results).filter_map(|(agent, result)| {
-        Some(format!("{} could not test the others: {}", agent.info.hostname, result.as_ref().err()?))
+    let silent = machines.iter().zip(results).filter_map(|(machine, result)| {
+        Some(format!("{} could not test the others: {}", machine.host, result.as_ref().err()?))
     });
-    let pairs = (0..agents.len()).flat_map(move |one| (one + 1..agents.len()).map(move |other| (one, other)));
+    let pairs = (0..machines.len()).flat_map(move |one| (one..machines.len()).map(move |other| (one, other)));
     silent.chain(pairs.filter_map(move |(one, other)| {
-        let seen = |from: usize, to: usize| results[from].as_ref().ok()?.get(to).copied();
-        let worst = [seen(one, other), seen(other, one)].into_iter().flatten().find(|it| *it != Reachability::Reached);
-        let [one, other] = [one, other].map(|at| &agents[at].info);
-        let hosts = format!("{} and {}", one.hostname, other.hostname);
-        Some(match worst? {
-            Reachability::OnlySmallPackets => format!(
-                "{hosts} exchange only small packets: the path between them has a lower MTU than their interfaces. Lower that of \
-                 the interfaces"
-            ),
-            _ => format!(
-                "{hosts} do not reach each other. If both are up, allow UDP port {port} between {} and {}, in both directions",
-                one.ip, other.ip
-            ),
-        })
+        let seen = |from: usize, to: usize| {
+            results[from].as_ref().ok()?.get(to)?.problem(&machines[from], &machines[to])
+        };
+        seen(one, other).or_else(|| seen(other, one))
     }))
 }

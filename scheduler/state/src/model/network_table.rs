@@ -1,21 +1,31 @@
 //! Derives from the state the table of the cluster network: its machines, its containers, and the tasks behind each address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use spec::app::{App, Protocol};
 use spec::cluster_network::{ServiceLabel, top_level_group};
 use spec::ids::AppId;
-use spec::network::{AppAddress, NetworkContainer, NetworkMachine, NetworkTable, ServiceAddress};
+use spec::network::{
+    AppAddress, NetworkContainer, NetworkMachine, NetworkTable, ServiceAddress, machine_address,
+};
 use spec::task_ports::task_ports;
 
-use super::{AddressName, ClusterNetwork, Condition, Goal, State, Task};
+use super::{AddressName, Agent, ClusterNetwork, Condition, Goal, NetworkMember, Presence, State, Task};
 
 impl ClusterNetwork {
     /// Returns the address of a task on the network. A Docker network with one of its names has other addresses.
     pub fn address_of(&self, task: &Task) -> Option<Ipv4Addr> {
         let address = task.addresses.iter().copied().find_map(ipv4)?;
         (task.app.cluster_network().is_some() && self.settings.pool.contains(&address)).then_some(address)
+    }
+}
+
+impl NetworkMember {
+    /// Returns the end of the tunnels that this member is, given its agent and their port.
+    pub fn machine(&self, agent: &Agent, port: u16) -> NetworkMachine {
+        let endpoint = SocketAddr::new(agent.info.ip, port);
+        NetworkMachine { key: self.key, endpoint, subnet: self.subnet, host: agent.info.hostname.clone() }
     }
 }
 
@@ -29,8 +39,7 @@ impl State {
         let network = self.network.as_deref()?;
         let machines = network.members.iter().filter_map(|(id, member)| {
             let agent = self.agents.get(id).filter(|agent| !self.is_revoked(&agent.info))?;
-            let endpoint = SocketAddr::new(agent.info.ip, network.settings.port);
-            Some(NetworkMachine { key: member.key, endpoint, subnet: member.subnet })
+            Some(member.machine(agent, network.settings.port))
         });
         let (mut apps, mut services) = (Vec::new(), BTreeMap::new());
         for app in self.definitions() {
@@ -39,14 +48,50 @@ impl State {
         }
         // Of two apps with the same name, the one that is nearer to the top-level group has it.
         apps.sort_by_key(|(id, _)| id.matches('/').count());
-        Some(NetworkTable {
+        let mut table = NetworkTable {
             cluster: self.cluster_id,
             settings: network.settings,
             machines: machines.collect(),
             containers: self.network_containers(network),
             apps: apps.into_iter().map(|(_, address)| address).collect(),
             services: services.into_values().collect(),
-        })
+            away: BTreeSet::new(),
+            lost: BTreeSet::new(),
+            awaited: BTreeSet::new(),
+        };
+        self.add_absent_machines(network, &mut table);
+        Some(table)
+    }
+
+    fn add_absent_machines(&self, network: &ClusterNetwork, table: &mut NetworkTable) {
+        let present = self.agents.values().filter(|agent| agent.presence == Presence::NotLost);
+        let present: BTreeSet<_> = present.map(|agent| agent.info.ip).collect();
+        for agent in
+            self.agents.values().filter(|agent| agent.names_withdrawn || agent.presence == Presence::Lost)
+        {
+            let subnet = network.members.get(&agent.id).map(|member| member.subnet);
+            table.away.extend(subnet);
+            // A machine may have several agents, or a new one.
+            if present.contains(&agent.info.ip) {
+                continue;
+            }
+            let host = ipv4(agent.info.ip);
+            table.lost.extend(subnet.into_iter().chain(host.map(Into::into)));
+            for task in self.tasks_on(&agent.id).filter(|task| self.keeps_connections(task)) {
+                // Tasks on the host network call from the machine's address.
+                let own = network.address_of(task).into_iter().chain(subnet.map(machine_address));
+                table.awaited.extend(own.map(|ip| SocketAddrV4::new(ip, 0)));
+                table
+                    .awaited
+                    .extend(task.host_ports.iter().filter_map(|port| Some(SocketAddrV4::new(host?, *port))));
+            }
+        }
+    }
+
+    /// Whether a task of a lost agent keeps its connections. It may run on without its agent, so it does until another one serves.
+    fn keeps_connections(&self, task: &Task) -> bool {
+        let is_backend = || self.serving_tasks(&task.app.id).iter().any(|serving| serving.id == task.id);
+        task.goal == Goal::Running && (task.condition != Condition::UnreachableInactive || is_backend())
     }
 
     fn network_containers(&self, network: &ClusterNetwork) -> BTreeMap<Ipv4Addr, NetworkContainer> {

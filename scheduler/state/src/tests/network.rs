@@ -70,3 +70,24 @@ fn a_lost_agent_keeps_its_subnet_until_it_is_forgotten() {
         Outcome::Refused(NetworkRefusal::OtherPool(SETTINGS.pool).into())
     );
 }
+
+#[test]
+fn a_task_of_a_lost_agent_keeps_its_connections_until_another_one_serves() {
+    let mut test = TestState::new(1);
+    let info = spec::protocol::AgentInfo { ip: [10, 0, 0, 2].into(), ..info(10_000) };
+    test.run(Command::RegisterAgent { id: None, info });
+    use_network(&mut test);
+    let task = test.place("/vip/db", 0, &[31_000]).remove(0);
+    test.report_state(&task, TaskState::Running);
+    let backend = test.state.network_table().unwrap().services[0].tcp[&5432][0];
+    test.run(Command::MarkAgentLost { id: test.state.tasks[&task].agent.clone() });
+    test.run(Command::MarkInactive { tasks: vec![task] });
+    let before = test.state.network_table().unwrap();
+    assert!(!before.has_given_up(backend));
+
+    let replacement = test.place("/vip/db", 1, &[31_001]).remove(0);
+    test.report_state(&replacement, TaskState::Running);
+    let now = test.state.network_table().unwrap();
+    assert!(now.gives_up_more_than(&before) && now.has_given_up(backend));
+    assert!(!now.has_given_up(now.services[0].tcp[&5432][0]));
+}
