@@ -60,7 +60,7 @@ pub struct RunArgs {
     /// Image to run the command in. Without an image the command runs as a process.
     #[arg(long, conflicts_with_all = DEFINED)]
     pub image: Option<String>,
-    /// Start in a copy of this local directory, without .git and what .gitignore excludes. Only changes are uploaded.
+    /// Start in a copy of this local directory, without .git and the files that git ignores. Only changes are uploaded.
     #[arg(long, value_name = "DIR")]
     pub workdir: Option<std::path::PathBuf>,
     /// First send the images that the local Docker has to the cluster, so that agents need no registry for them.

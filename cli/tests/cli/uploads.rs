@@ -33,6 +33,29 @@ fn a_run_starts_in_a_copy_of_its_work_directory_without_ignored_files() {
 }
 
 #[test]
+fn the_global_excludes_of_git_keep_files_out_of_a_work_directory_and_a_note_names_them() {
+    let (cluster, home) = (CliCluster::new(), tempfile::tempdir().unwrap());
+    let project = home.path().join("project");
+    for (name, content) in [(".config/git/ignore", ".env"), ("project/.env", ""), ("project/main.py", "")] {
+        fs::create_dir_all(home.path().join(name).parent().unwrap()).unwrap();
+        fs::write(home.path().join(name), content).unwrap();
+    }
+    let args = ["run", "--cpus", "0.1", "--workdir", project.to_str().unwrap(), "--", "ls", "-A"];
+    let check = || {
+        let mut command = cluster.command(&args);
+        let output = command.env("HOME", home.path()).env_remove("XDG_CONFIG_HOME").output().unwrap();
+        let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+        assert!(
+            out.contains("main.py") && !out.contains(".env") && err.contains("ignores: .env\n"),
+            "{out}{err}"
+        );
+    };
+    check();
+    assert!(std::process::Command::new("git").args(["init", "-q"]).arg(&project).status().unwrap().success());
+    check();
+}
+
+#[test]
 fn a_changed_file_is_a_new_version_and_a_rollback_brings_the_old_one_back() {
     let (cluster, local) = (CliCluster::new(), tempfile::tempdir().unwrap());
     let (file, settings) = (local.path().join("web.json"), local.path().join("settings.json"));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use blobs::{Scan, ScanMode};
+use blobs::{IgnoredFiles, Scan, ScanMode};
 use client::MasterClient;
 use serde_json::{Map, Value, json};
 use spec::ids::{GroupId, TreeId, TreeKey};
@@ -17,6 +17,9 @@ use spec::ids::{GroupId, TreeId, TreeKey};
 use super::parts::parts_of;
 use crate::host::text_file::shown_name;
 use crate::output::terminal;
+
+/// Number of ignored paths that a note names.
+const IGNORED_SHOWN: usize = 5;
 
 /// An entry of `files` or `sharedVolumes` that names a local path.
 #[derive(Debug)]
@@ -125,6 +128,7 @@ impl LocalFiles {
         ensure!(directory.is_dir(), "--workdir: {} is not a directory", directory.display());
         let group = parts_of(job).pop().and_then(|part| part.owner.parent()).unwrap_or_else(GroupId::root);
         let scan = scan(directory, ScanMode::WithoutIgnored).await?;
+        note_ignored(&scan.ignored);
         let tree = self.remember(group, directory.to_owned(), scan);
         let add = |files: &mut Value| match files {
             Value::Array(list) => list.push(json!({"target": ".", "tree": tree})),
@@ -156,6 +160,24 @@ impl LocalFiles {
         }
         Ok(())
     }
+}
+
+fn note_ignored(ignored: &IgnoredFiles) {
+    if let Some(failure) = &ignored.git_failure {
+        terminal::print_error(&format!("note: --workdir goes by the ignore files alone: {failure}"));
+    }
+    let mut paths = Vec::from_iter(&ignored.paths);
+    paths.sort_by_key(|path| path.iter().count());
+    let names: Vec<_> = paths.iter().take(IGNORED_SHOWN).map(|path| path.to_string_lossy()).collect();
+    let more = match paths.len() {
+        0 => return,
+        1..=IGNORED_SHOWN => String::new(),
+        count => format!(" and {} more", count - IGNORED_SHOWN),
+    };
+    terminal::print_error(&format!(
+        "note: --workdir leaves out what git ignores: {}{more}",
+        names.join(", ")
+    ));
 }
 
 async fn scan(path: &Path, mode: ScanMode<'static>) -> anyhow::Result<Arc<Scan>> {
