@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dns::resolver::ClusterNames;
 use futures_util::{Stream, StreamExt};
+use identity::proxy::ProxySettings;
 use ring::digest;
 use spec::app::Artifact;
 use spec::hex;
@@ -32,7 +33,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use self::proxy::ProxySettings;
 use super::ConfinedDir;
 use crate::host::reserve_files::is_full;
 use crate::host::user::{UnixUser, run_as};

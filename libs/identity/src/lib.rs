@@ -6,6 +6,7 @@
 //! the master, which knows the replicated state.
 
 pub mod key_file;
+pub mod proxy;
 pub mod public_tls;
 pub mod request;
 pub mod server_pem;

@@ -18,30 +18,27 @@ use futures_util::StreamExt;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
+use hyper::header::{AUTHORIZATION, HOST, LOCATION, USER_AGENT};
 use hyper::http::request::Builder;
-use hyper::{Request, Response, StatusCode, Uri};
-use hyper_util::client::proxy::matcher::Intercept;
+use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
+use identity::proxy::{
+    Intercept, OutgoingStream, ProxySettings, connect_through, host, is_local_address, is_secure, of_proxy,
+    port, refusal, with_proxy_login, with_tls,
+};
 use percent_encoding::percent_decode_str;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::rustls::RootCertStore;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::proxy::ProxySettings;
+use super::proxy::proxy_for;
 use super::{FetchRules, SourceContent, public_part, with_silence_limit};
 
 /// Maximum number of requests for one artifact, redirects included; browsers have similar limits.
 const REDIRECTS_MAX: usize = 10;
 /// Time for looking up the target of a redirect behind a proxy, where resolvers often do not answer for outside names.
 const PROXIED_LOOKUP_MAX: Duration = Duration::from_secs(2);
-
-/// A connection to a server or a proxy, possibly with TLS and through a tunnel.
-trait FetchStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> FetchStream for S {}
 
 /// A server that has answered with a redirect.
 struct Redirector {
@@ -61,11 +58,15 @@ pub(super) async fn open(
     let named: Uri = uri.parse().map_err(io::Error::other)?;
     let (mut uri, mut redirected_by, needs_tls) = (named.clone(), None, is_secure(&named));
     for _ in 0..REDIRECTS_MAX {
-        let proxy = proxies.for_uri(&uri, rules)?;
-        let (stream, address): (Box<dyn FetchStream>, _) = match &proxy {
+        let proxy = proxy_for(&uri, proxies, rules)?;
+        let (stream, address): (Box<dyn OutgoingStream>, _) = match &proxy {
             Some(proxy) => {
                 check_proxied_redirect(&uri, redirected_by.as_ref(), rules).await?;
-                let connected = with_silence_limit(connect_through(proxy, &uri, rules, roots)).await;
+                let connecting = async {
+                    let stream = connect(proxy.uri(), None, rules).await?;
+                    connect_through(stream, proxy, &uri, roots).await
+                };
+                let connected = with_silence_limit(connecting).await;
                 (connected.flatten().map_err(|error| of_proxy(proxy, &error))?, None)
             }
             None => {
@@ -105,18 +106,6 @@ pub(super) async fn open(
         }
     }
     Err(io::Error::other(format!("more than {REDIRECTS_MAX} redirections")))
-}
-
-pub(super) fn is_secure(uri: &Uri) -> bool {
-    uri.scheme_str() == Some("https")
-}
-
-pub(super) fn host(uri: &Uri) -> &str {
-    uri.host().unwrap_or_default().trim_matches(['[', ']'])
-}
-
-pub(super) fn port(uri: &Uri) -> u16 {
-    uri.port_u16().unwrap_or(if is_secure(uri) { 443 } else { 80 })
 }
 
 /// Returns the header `Authorization` for a request to `uri`: user and password in the URL that the app has `named`, as
@@ -189,59 +178,6 @@ async fn check_proxied_redirect(
     if addresses.iter().map(SocketAddr::ip).any(is_forbidden) { Err(forbidden_redirect(uri)) } else { Ok(()) }
 }
 
-/// Connects to a proxy. For HTTPS it then opens a tunnel to the server, so the proxy sees neither the request nor the content.
-async fn connect_through(
-    proxy: &Intercept,
-    uri: &Uri,
-    rules: &FetchRules,
-    roots: Option<&RootCertStore>,
-) -> io::Result<Box<dyn FetchStream>> {
-    let stream = with_tls(Box::new(connect(proxy.uri(), None, rules).await?), proxy.uri(), roots).await?;
-    if !is_secure(uri) {
-        return Ok(stream);
-    }
-    let server = format!("{}:{}", uri.host().unwrap_or_default(), port(uri));
-    let request = with_proxy_login(Request::connect(&server).header(HOST, &server), proxy);
-    let (response, _connection) = send(stream, request).await?;
-    if !response.status().is_success() {
-        return Err(refusal(response.status()));
-    }
-    Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?)))
-}
-
-fn with_proxy_login(request: Builder, proxy: &Intercept) -> Builder {
-    match proxy.basic_auth() {
-        Some(login) => request.header(PROXY_AUTHORIZATION, login),
-        None => request,
-    }
-}
-
-/// The error for an answer that has come from a proxy, or through it.
-fn refusal(status: StatusCode) -> io::Error {
-    let hint = match status {
-        StatusCode::PROXY_AUTHENTICATION_REQUIRED => "; check USER:PASSWORD@ in the URL of the agent's proxy",
-        _ => "",
-    };
-    io::Error::other(format!("the answer was {status}{hint}"))
-}
-
-/// Names the proxy in an error. Its URI has no password.
-fn of_proxy(proxy: &Intercept, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("through the proxy {}: {error}", proxy.uri()))
-}
-
-/// Starts TLS if `uri` asks for it.
-async fn with_tls(
-    stream: Box<dyn FetchStream>,
-    uri: &Uri,
-    roots: Option<&RootCertStore>,
-) -> io::Result<Box<dyn FetchStream>> {
-    if !is_secure(uri) {
-        return Ok(stream);
-    }
-    Ok(Box::new(identity::public_tls::handshake(stream, host(uri), roots).await?))
-}
-
 /// Whether a server may redirect the agent to this address. It may always redirect to itself. Otherwise this
 /// machine and the masters are excluded, because the agent may have access to them, and link-local addresses,
 /// where clouds provide credentials.
@@ -252,14 +188,7 @@ fn may_redirect(server: Option<SocketAddr>, to: SocketAddr, masters: &[IpAddr]) 
 /// Whether an address belongs to a master, or has a meaning only on this machine or its link.
 pub(super) fn is_internal(ip: IpAddr, masters: &[IpAddr]) -> bool {
     let ip = ip.to_canonical();
-    let is_special = ip.is_loopback()
-        || ip.is_unspecified()
-        || ip.is_multicast()
-        || match ip {
-            IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
-            IpAddr::V6(ip) => ip.is_unicast_link_local(),
-        };
-    is_special || masters.iter().any(|master| master.to_canonical() == ip)
+    is_local_address(ip) || masters.iter().any(|master| master.to_canonical() == ip)
 }
 
 /// The request for `uri`. A proxy gets the whole URL, without user and password.
@@ -279,11 +208,11 @@ fn get_request(uri: &Uri, login: Option<String>, proxy: Option<&Intercept>) -> B
 
 /// Sends a request. The connection stays open until the returned handle is dropped.
 async fn send(
-    stream: Box<dyn FetchStream>,
+    stream: Box<dyn OutgoingStream>,
     request: Builder,
 ) -> io::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    let connection = AbortOnDropHandle::new(tokio::spawn(connection.with_upgrades()));
+    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
     // Some servers refuse requests without a name of the client.
     let request =
         request.header(USER_AGENT, "gantry").body(Empty::<Bytes>::new()).map_err(io::Error::other)?;

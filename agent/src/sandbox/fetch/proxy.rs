@@ -1,77 +1,23 @@
-//! Chooses the HTTP proxy for a download from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` in the agent's environment.
+//! Chooses the HTTP proxy for a download.
 //!
-//! Only artifacts go through a proxy. Health checks and all traffic within the cluster connect directly.
+//! Of an agent's traffic only artifacts go through a proxy. Health checks and all traffic within the cluster connect directly.
 
 use std::io;
 use std::net::IpAddr;
 
 use hyper::Uri;
-use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use identity::proxy::{Intercept, ProxySettings, host};
 
 use super::FetchRules;
-use super::http::{host, is_internal, is_secure, port};
+use super::http::is_internal;
 
-/// The values of the proxy variables; empty if not set. It has no `Debug`, because the URLs may contain passwords.
-#[derive(Default)]
-pub(super) struct ProxySettings {
-    http: String,
-    https: String,
-    exceptions: String,
-}
-
-impl ProxySettings {
-    pub(super) fn from_env() -> Self {
-        Self::read(|name| std::env::var(name).ok())
-    }
-
-    /// As in Docker, the name in upper case comes first, and an empty variable counts as not set.
-    pub(super) fn read(variable: impl Fn(&str) -> Option<String>) -> Self {
-        let value = |name: &str| {
-            let filled = |name: &str| {
-                variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
-            };
-            filled(name).or_else(|| filled(&name.to_ascii_lowercase())).unwrap_or_default()
-        };
-        Self { http: value("HTTP_PROXY"), https: value("HTTPS_PROXY"), exceptions: value("NO_PROXY") }
-    }
-
-    /// Returns the proxy for a request; `None` for a direct connection. A proxy that cannot be used is an error, so that
-    /// no download bypasses it unnoticed.
-    pub(super) fn for_uri(&self, uri: &Uri, rules: &FetchRules) -> io::Result<Option<Intercept>> {
-        let (name, url) =
-            if is_secure(uri) { ("HTTPS_PROXY", &self.https) } else { ("HTTP_PROXY", &self.http) };
-        if url.is_empty() || is_in_cluster(host(uri), rules) || self.is_exception(uri) {
-            return Ok(None);
-        }
-        let proxy = Matcher::builder().all(with_escaped_login(url)).build().intercept(uri);
-        let proxy = proxy.filter(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
-        proxy.map(Some).ok_or_else(|| {
-            io::Error::other(format!(
-                "the agent's {name} is not the URL of an HTTP proxy: expected http://[USER:PASSWORD@]HOST:PORT, with \
-                 special characters percent-encoded"
-            ))
-        })
-    }
-
-    /// Whether `NO_PROXY` lists the server. The matcher knows domains, addresses and networks; Docker also accepts
-    /// `*.example.com` and `host:port`, and its `*` covers addresses too.
-    fn is_exception(&self, uri: &Uri) -> bool {
-        let own_port = format!(":{}", port(uri));
-        let entries = self.exceptions.split([',', ' ']).map(|entry| {
-            let entry = entry.strip_suffix(own_port.as_str()).unwrap_or(entry).trim_matches(['[', ']']);
-            if entry == "*" { "*,0.0.0.0/0,::/0" } else { entry.trim_start_matches('*') }
-        });
-        let matcher = Matcher::builder().all("proxy").no(entries.collect::<Vec<_>>().join(","));
-        matcher.build().intercept(uri).is_none()
-    }
-}
-
-/// Escapes the characters of a password that would end it early; a part of it would then pass for the host.
-fn with_escaped_login(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    let Some((login, server)) = rest.rsplit_once('@') else { return format!("{scheme}://{rest}") };
-    let login = login.replace('@', "%40").replace('/', "%2F").replace('?', "%3F").replace('#', "%23");
-    format!("{scheme}://{login}@{server}")
+/// Returns the proxy for a request; `None` for a direct connection.
+pub(super) fn proxy_for(
+    uri: &Uri,
+    proxies: &ProxySettings,
+    rules: &FetchRules,
+) -> io::Result<Option<Intercept>> {
+    if is_in_cluster(host(uri), rules) { Ok(None) } else { proxies.for_uri(uri) }
 }
 
 /// Whether a host is this machine, a master or a name of the cluster, which a proxy could not reach or would confuse with
@@ -81,7 +27,6 @@ fn is_in_cluster(host: &str, rules: &FetchRules) -> bool {
     let is_in =
         |domain: &str| name.ends_with(&format!(".{}", domain.trim_end_matches('.').to_ascii_lowercase()));
     host.parse::<IpAddr>().is_ok_and(|ip| is_internal(ip, &rules.masters))
-        || is_in("localhost")
         || rules.names.as_ref().is_some_and(|names| is_in(&names.cluster.domain))
 }
 
@@ -101,7 +46,7 @@ mod tests {
             FetchRules { masters: vec![[10, 0, 0, 1].into()], names: Some(names), ..FetchRules::default() };
         let variable =
             |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-        ProxySettings::read(variable).for_uri(&uri.parse().unwrap(), &rules)
+        proxy_for(&uri.parse().unwrap(), &ProxySettings::read(variable), &rules)
     }
 
     #[test]

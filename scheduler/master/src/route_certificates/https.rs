@@ -1,6 +1,7 @@
 //! Requests to an ACME authority, each on a connection of its own.
 
 use std::error::Error;
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +10,11 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::header::{HOST, HeaderValue, RETRY_AFTER};
-use hyper::{Request, Uri};
+use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use identity::proxy::{self, OutgoingStream, ProxySettings};
 use identity::public_tls::{self, RootCertStore};
-use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
+use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use spec::time::Timestamp;
 use system::clock;
 use tokio::net::TcpStream;
@@ -31,6 +33,7 @@ type AnyError = Box<dyn Error + Send + Sync>;
 pub(super) struct AuthorityClient {
     /// The trusted CAs, if not those of this machine.
     pub(super) roots: Option<RootCertStore>,
+    pub(super) proxies: Arc<ProxySettings>,
     /// The `Retry-After` of the last response. The errors of `instant-acme` lack it.
     pub(super) retry_after: Arc<ArcSwapOption<Timestamp>>,
 }
@@ -49,25 +52,50 @@ pub(super) fn retry_time(value: &str, now: Timestamp) -> Option<Timestamp> {
     seconds.map(|seconds| now.plus_seconds(seconds.into())).or_else(|| Timestamp::from_http_date(value))
 }
 
+/// Whether a problem is the error of ACME with this name.
+pub(super) fn has_type(problem: &Problem, name: &str) -> bool {
+    problem.r#type.as_deref().and_then(|kind| kind.strip_prefix("urn:ietf:params:acme:error:")) == Some(name)
+}
+
 impl AuthorityClient {
+    /// Returns the time before which the last response has asked for no further request.
+    pub(super) fn asked_time(&self) -> Option<Timestamp> {
+        self.retry_after.load_full().as_deref().copied()
+    }
+
+    async fn connect(&self, url: &Uri) -> io::Result<Box<dyn OutgoingStream>> {
+        let Some(proxy) = self.proxies.for_uri(url)? else {
+            return Ok(Box::new(TcpStream::connect((proxy::host(url), proxy::port(url))).await?));
+        };
+        let connecting = async {
+            let stream = TcpStream::connect((proxy::host(proxy.uri()), proxy::port(proxy.uri()))).await?;
+            // The CAs of the settings are those of the authority alone.
+            proxy::connect_through(stream, &proxy, url, None).await
+        };
+        connecting.await.map_err(|error| proxy::of_proxy(&proxy, &error))
+    }
+
     async fn exchange(&self, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, AnyError> {
         let url = request.uri().clone();
-        let (host, port) = server_of(&url).ok_or("it is not an https:// URL")?;
+        let (host, _) = server_of(&url).ok_or("it is not an https:// URL")?;
         let authority = url.authority().map_or(host, |authority| authority.as_str());
         request.headers_mut().insert(HOST, HeaderValue::from_str(authority)?);
         *request.uri_mut() = url.path_and_query().map_or_else(Uri::default, |path| path.clone().into());
 
-        let stream = TcpStream::connect((host, port)).await?;
-        let stream = public_tls::handshake(stream, host, self.roots.as_ref()).await?;
+        self.retry_after.store(None);
+        let stream = public_tls::handshake(self.connect(&url).await?, host, self.roots.as_ref()).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let (parts, body) = sender.send_request(request).await?.into_parts();
         let retry_after = parts.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
         self.retry_after.store(retry_after.and_then(|value| retry_time(value, clock::now())).map(Arc::new));
-        if parts.status.is_server_error() {
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+        // A load balancer before the authority answers without a problem document, and a response to HEAD has no body.
+        let is_limit =
+            || serde_json::from_slice(&body).is_ok_and(|problem| has_type(&problem, "rateLimited"));
+        if parts.status.is_server_error() || parts.status == StatusCode::TOO_MANY_REQUESTS && !is_limit() {
             return Err(format!("it answered {}", parts.status).into());
         }
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
         Ok(BytesResponse { parts, body: Box::new(body) })
     }
 }

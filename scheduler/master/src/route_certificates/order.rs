@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use identity::key_file::{from_pem, to_pem};
+use identity::proxy::ProxySettings;
 use identity::public_tls::roots_from_pem;
 use identity::{ClusterKey, NodeKey};
 use instant_acme::{
@@ -14,14 +15,14 @@ use instant_acme::{
 use spec::limits::ACME_TEXT_BYTES_MAX;
 use spec::time::Timestamp;
 use state::{
-    AcmeClient, CertificateCommand, CertificateFault, CertificateSource, HttpChallenge, PendingOrder,
-    ServerCertificate,
+    AcmeClient, CertificateCommand, CertificateFault, CertificateSource, FeatureLevel, HttpChallenge,
+    PendingOrder, ServerCertificate,
 };
 use system::clock;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::https::AuthorityClient;
+use super::https::{AuthorityClient, has_type};
 use super::stored::{KEY_LABEL, commit, key_purpose, seal};
 use crate::context::MasterContext;
 
@@ -31,7 +32,7 @@ const ACCOUNT_PURPOSE: &str = "acme-account";
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the authority to validate a host or to issue a certificate. After that the order is continued later.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time between two questions about a validation.
+/// Shortest time between two questions about a validation.
 const VALIDATION_PAUSE: Duration = Duration::from_secs(2);
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(STEP_TIMEOUT);
 
@@ -52,10 +53,6 @@ fn unusable(error: impl ToString) -> OrderError {
     OrderError::Fault(CertificateFault::Unusable { detail: shortened(&error.to_string()) })
 }
 
-fn has_type(problem: &Problem, name: &str) -> bool {
-    problem.r#type.as_deref().and_then(|kind| kind.strip_prefix("urn:ietf:params:acme:error:")) == Some(name)
-}
-
 fn detail_of(problem: &Problem) -> String {
     shortened(problem.detail.as_deref().or(problem.r#type.as_deref()).unwrap_or("it gave no reason"))
 }
@@ -67,7 +64,7 @@ fn shortened(text: &str) -> String {
 
 impl OrderError {
     /// Returns the fault. `retry_after` is what the last response asked for.
-    pub(super) fn into_fault(self, retry_after: Option<Timestamp>) -> CertificateFault {
+    pub(super) fn into_fault(self, retry_after: Option<Timestamp>, level: FeatureLevel) -> CertificateFault {
         match self {
             Self::Fault(fault) => fault,
             Self::Acme(Error::Api(problem)) => {
@@ -81,7 +78,17 @@ impl OrderError {
                 }
             }
             Self::Acme(error @ (Error::Other(_) | Error::Timeout(_))) => {
-                CertificateFault::Unreachable { detail: shortened(&error.to_string()) }
+                let detail = shortened(&error.to_string());
+                // An authority that is merely slow with one order takes others.
+                let holds_all = matches!(error, Error::Other(_));
+                match retry_after {
+                    None => CertificateFault::Unreachable { detail },
+                    Some(until) if level.since_0_5() => {
+                        CertificateFault::Postponed { detail, until, holds_all }
+                    }
+                    // Older masters know no other way to wait.
+                    until => CertificateFault::RateLimited { detail, until },
+                }
             }
             Self::Acme(error) => CertificateFault::Refused { detail: shortened(&error.to_string()) },
         }
@@ -105,7 +112,14 @@ impl OrderTask {
         host: Arc<str>,
     ) -> Self {
         let roots = acme.settings.ca.as_deref().and_then(roots_from_pem);
-        Self { cluster, key, acme, host, http: AuthorityClient { roots, retry_after: Arc::default() } }
+        let proxies = Arc::new(ProxySettings::from_env());
+        Self {
+            cluster,
+            key,
+            acme,
+            host,
+            http: AuthorityClient { roots, proxies, retry_after: Arc::default() },
+        }
     }
 
     /// Continues the `pending` order or begins one, and records the result.
@@ -120,7 +134,7 @@ impl OrderTask {
                 if matches!(&error, OrderError::Acme(Error::Api(it)) if has_type(it, "accountDoesNotExist")) {
                     self.store_account(None).await;
                 }
-                let fault = error.into_fault(self.http.retry_after.load_full().as_deref().copied());
+                let fault = error.into_fault(self.http.asked_time(), self.cluster.state().feature_level());
                 warn!(host = &*host, reason = %fault, "the order of a certificate failed");
                 CertificateCommand::Fail { host, source: self.source(), fault }
             }
@@ -148,13 +162,19 @@ impl OrderTask {
             self.answer_challenge(&mut order, pending).await?;
         }
         if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
-            timeout(STEP_TIMEOUT, wait_for_validation(&mut order)).await.or(Err(Error::Timeout(None)))??;
+            timeout(STEP_TIMEOUT, wait_for_validation(&mut order, &self.http))
+                .await
+                .or(Err(Error::Timeout(None)))??;
             order.poll_ready(&POLLING).await?;
         }
         if order.state().status == OrderStatus::Ready {
             let signer = NodeKey::from_pkcs8(&from_pem(KEY_LABEL, &private_key).unwrap_or_default());
             let request = signer.and_then(|signer| signer.signing_request(&self.host)).map_err(unusable)?;
             order.finalize_csr(&request).await?;
+        }
+        if order.state().status == OrderStatus::Processing {
+            // The polling below heeds only the responses that it gets itself.
+            wait_as_asked(&self.http, Duration::ZERO).await?;
         }
         let chain = order.poll_certificate(&POLLING).await?;
         let text = format!("{private_key}{chain}");
@@ -236,13 +256,23 @@ fn check_length(text: &str) -> Result<(), OrderError> {
     Err(OrderError::Fault(CertificateFault::Refused { detail }))
 }
 
+/// Waits for the `Retry-After` of the last response, and at least for `pause`. A longer wait than a step may take is an error.
+pub(super) async fn wait_as_asked(http: &AuthorityClient, pause: Duration) -> Result<(), Error> {
+    let asked = Duration::from_millis(http.asked_time().map_or(0, |time| time.millis_since(clock::now())));
+    if asked > STEP_TIMEOUT {
+        return Err(Error::Timeout(None));
+    }
+    sleep(asked.max(pause)).await;
+    Ok(())
+}
+
 /// Waits until the authority has validated the host. The reason of a failure is in the challenge, and not always in the order.
-async fn wait_for_validation(order: &mut Order) -> Result<(), OrderError> {
+async fn wait_for_validation(order: &mut Order, http: &AuthorityClient) -> Result<(), OrderError> {
     let mut authorizations = order.authorizations();
     let Some(authorization) = authorizations.next().await else { return Ok(()) };
     let mut authorization = authorization?;
     while authorization.status == AuthorizationStatus::Pending {
-        sleep(VALIDATION_PAUSE).await;
+        wait_as_asked(http, VALIDATION_PAUSE).await?;
         authorization.refresh().await?;
     }
     if authorization.status == AuthorizationStatus::Valid {

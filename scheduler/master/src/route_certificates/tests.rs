@@ -1,20 +1,30 @@
 //! Certificates from the local CA and from secrets on their way to a table, and what an authority's errors mean.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use identity::key_file::to_pem;
+use identity::proxy::ProxySettings;
+use identity::public_tls::roots_from_pem;
 use identity::server_pem::ServerPem;
-use identity::{CertificateAuthority, ClusterKey, NodeKey};
+use identity::{CertificateAuthority, ClusterKey, NodeKey, ServerConfig};
+use instant_acme::{Account, NewAccount};
 use routes::RoutingTable;
 use serde_json::{Value, json};
 use spec::time::Timestamp;
 use state::testing::cluster::{TestState, app};
 use state::{
-    AccessCommand, AcmeSettings, CertificateCommand, CertificateFault, Command, RoutingScope, SecretRecord,
-    State, secret_purpose,
+    AccessCommand, AcmeSettings, CertificateCommand, CertificateFault, Command, FeatureLevel, RoutingScope,
+    SecretRecord, State, secret_purpose,
 };
+use system::clock;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::time::Instant;
+use tokio_rustls::TlsAcceptor;
 
-use super::order::OrderError;
+use super::https::AuthorityClient;
+use super::order::{OrderError, wait_as_asked};
 use super::service::plan_round;
 use super::{add_to_table, check_settings, https, local_ca_pem};
 use crate::backup::without_keys;
@@ -131,5 +141,86 @@ fn a_rate_limit_ends_when_the_authority_says_and_its_text_is_bounded() {
     assert_eq!(https::retry_time(&NOW.to_http_date().unwrap(), Timestamp::default()), Some(NOW));
     let problem = json!({"type": "urn:ietf:params:acme:error:rateLimited", "detail": "a\n".repeat(5000)});
     let error = OrderError::Acme(instant_acme::Error::Api(serde_json::from_value(problem).unwrap()));
-    assert_eq!(error.into_fault(until), CertificateFault::RateLimited { detail: "a ".repeat(512), until });
+    assert_eq!(
+        error.into_fault(until, FeatureLevel::NEWEST),
+        CertificateFault::RateLimited { detail: "a ".repeat(512), until }
+    );
+}
+
+async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> String {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap());
+    }
+    String::from_utf8(head).unwrap().to_ascii_lowercase()
+}
+
+/// Tries to create an account at an authority that gives this answer, and that only a proxy reaches.
+async fn fail_behind_proxy(answer: &str) -> (OrderError, AuthorityClient) {
+    let (ca, key) = (CertificateAuthority::generate(&ClusterKey::generate()).unwrap(), NodeKey::generate());
+    let certificate = ca.issue_for_host(&key, "acme.invalid", clock::now()).unwrap();
+    let config = ServerConfig::builder_with_provider(identity::tls::crypto_provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.to_vec().into()], key.to_pkcs8().to_vec().try_into().unwrap())
+        .unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://ann:x@{}", listener.local_addr().unwrap());
+    let answer = format!("HTTP/1.1 {answer}");
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let head = read_head(&mut stream).await;
+        assert!(
+            head.starts_with("connect acme.invalid:443 ") && head.contains("proxy-authorization"),
+            "{head}"
+        );
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        let mut stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap();
+        assert!(read_head(&mut stream).await.starts_with("get /dir "));
+        stream.write_all(answer.as_bytes()).await.unwrap();
+        stream.shutdown().await.unwrap();
+    });
+    let http = AuthorityClient {
+        roots: roots_from_pem(&to_pem("CERTIFICATE", &ca.record().certificate)),
+        proxies: Arc::new(ProxySettings::read(|name| (name == "HTTPS_PROXY").then(|| url.clone()))),
+        retry_after: Arc::default(),
+    };
+    let new = NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
+    let builder = Account::builder_with_http(Box::new(http.clone()));
+    let created = builder.create(&new, "https://acme.invalid/dir".to_owned(), None).await;
+    (created.err().unwrap().into(), http)
+}
+
+#[tokio::test]
+async fn a_busy_authority_behind_a_proxy_postpones_all_orders() {
+    for status in ["503 Service Unavailable", "429 Too Many Requests"] {
+        let answer = format!("{status}\r\nRetry-After: 600\r\n\r\n<html>");
+        let earliest = clock::now().plus_seconds(600);
+        let (error, http) = fail_behind_proxy(&answer).await;
+        let until = http.asked_time().filter(|until| *until >= earliest).unwrap();
+        let detail = format!("https://acme.invalid/dir: it answered {status}");
+        let fault = error.into_fault(Some(until), FeatureLevel::NEWEST);
+        assert_eq!(fault, CertificateFault::Postponed { detail, until, holds_all: true });
+
+        let fault = fail_behind_proxy(&answer).await.0.into_fault(Some(until), FeatureLevel::LEVEL_16);
+        assert!(matches!(fault, CertificateFault::RateLimited { until: Some(_), .. }), "{fault}");
+    }
+    let (error, http) = fail_behind_proxy("503 Service Unavailable\r\n\r\n").await;
+    let fault = error.into_fault(http.asked_time(), FeatureLevel::NEWEST);
+    assert!(matches!(fault, CertificateFault::Unreachable { .. }), "{fault}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn polling_waits_as_asked_and_a_long_wait_postpones_only_that_order() {
+    let http = AuthorityClient { roots: None, proxies: Arc::default(), retry_after: Arc::default() };
+    let ask = |seconds| http.retry_after.store(Some(Arc::new(clock::now().plus_seconds(seconds))));
+    let begun = Instant::now();
+    ask(80);
+    wait_as_asked(&http, Duration::from_secs(2)).await.unwrap();
+    assert!(begun.elapsed() > Duration::from_secs(60));
+    ask(600);
+    let error = OrderError::from(wait_as_asked(&http, Duration::ZERO).await.unwrap_err());
+    let fault = error.into_fault(http.asked_time(), FeatureLevel::NEWEST);
+    assert!(matches!(fault, CertificateFault::Postponed { holds_all: false, .. }), "{fault}");
 }

@@ -11,6 +11,7 @@ use spec::ids::AppId;
 use spec::limits::CERTIFICATES_MAX;
 use spec::time::Timestamp;
 
+use super::route_owners::top_level_group;
 use super::{
     AcmeClient, CertificateFailure, CertificateFault, CertificateSource, HostRecord, RoutingScope,
     ServerCertificate, State,
@@ -145,7 +146,7 @@ impl ServerCertificate {
 impl CertificateFault {
     /// Whether the authority has counted the attempt, and the order is over.
     pub(crate) fn is_refusal(&self) -> bool {
-        !matches!(self, Self::NoIngress | Self::Unreachable { .. })
+        !matches!(self, Self::NoIngress | Self::Unreachable { .. } | Self::Postponed { .. })
     }
 }
 
@@ -162,17 +163,27 @@ impl CertificateFailure {
             earlier.map_or((now, 0, 0), |it| (it.since, it.attempts, it.refusals));
         let refused =
             now.plus_seconds(60 * REFUSAL_MINUTES[(refusals as usize).min(REFUSAL_MINUTES.len() - 1)]);
+        let retried = now.plus_seconds((RETRY_SECONDS << attempts.min(10)).min(HOUR_SECONDS));
         let retry_at = match &fault {
             CertificateFault::NoSecret { .. } | CertificateFault::BadSecret { .. } => None,
             CertificateFault::RateLimited { until, .. } => {
                 let asked = until.unwrap_or(now.plus_seconds(HOUR_SECONDS));
                 Some(asked.min(now.plus_seconds(RETRY_AFTER_SECONDS_MAX)).max(refused))
             }
+            CertificateFault::Postponed { until, .. } => {
+                Some(now.plus_seconds(RETRY_AFTER_SECONDS_MAX).min(*until).max(retried))
+            }
             _ if fault.is_refusal() => Some(refused),
-            _ => Some(now.plus_seconds((RETRY_SECONDS << attempts.min(10)).min(HOUR_SECONDS))),
+            _ => Some(retried),
         };
         let refusals = refusals.saturating_add(fault.is_refusal().into());
         Self { source, fault, since, attempts: attempts.saturating_add(1), refusals, retry_at }
+    }
+
+    /// Whether the authority has asked for a pause of all orders that is not over.
+    fn holds_all_orders(&self, now: Timestamp) -> bool {
+        matches!(self.fault, CertificateFault::Postponed { until, holds_all: true, .. } if until > now)
+            && self.retry_at > Some(now)
     }
 }
 
@@ -247,7 +258,23 @@ impl State {
                 );
             }
         }
-        needs.into_values().collect()
+        needs.values().map(|need| self.with_wildcard_secret(need, &needs).unwrap_or_else(|| need.clone())).collect()
+    }
+
+    /// Gives a host the secret of its group's wildcard, which served it before it had a route. One that has a certificate from
+    /// ACME keeps to that.
+    fn with_wildcard_secret(
+        &self,
+        need: &CertificateNeed,
+        needs: &BTreeMap<String, CertificateNeed>,
+    ) -> Option<CertificateNeed> {
+        let wildcard = needs.get(&format!("*.{}", need.host.split_once('.')?.1))?;
+        let own = self.certificates.hosts.get(need.host.as_str()).and_then(|record| record.certificate.as_ref());
+        let applies = need.secret.is_none()
+            && wildcard.secret.is_some()
+            && top_level_group(&wildcard.app) == top_level_group(&need.app)
+            && !own.is_some_and(|own| matches!(own.source, CertificateSource::Acme { .. }));
+        applies.then(|| CertificateNeed { host: need.host.clone(), ..wildcard.clone() })
     }
 
     /// Returns where the certificate of a host should come from.
@@ -272,7 +299,9 @@ impl State {
         now: Timestamp,
     ) -> Vec<(Arc<str>, CertificateWork)> {
         let (hosts, blank) = (&self.certificates.hosts, HostRecord::default());
-        let may_order = self.certificates.acme.as_ref().is_some_and(|acme| acme.may_order(now));
+        let mut failures = hosts.values().filter_map(|record| record.failure.as_ref());
+        let may_order = self.certificates.acme.as_ref().is_some_and(|acme| acme.may_order(now))
+            && !failures.any(|failure| failure.holds_all_orders(now));
         let (mut room, mut is_full) = (CERTIFICATES_MAX.saturating_sub(hosts.len()), false);
         let mut found: Vec<(Arc<str>, CertificateWork)> = Vec::new();
         for need in needs {

@@ -181,6 +181,9 @@ pub enum CertificateFault {
     Refused { detail: String },
     #[error("the certificate cannot be used: {detail}")]
     Unusable { detail: String },
+    /// With `holds_all` the authority as a whole is busy, and no other order begins either.
+    #[error("the certificate authority asks to come back later: {detail}")]
+    Postponed { detail: String, until: Timestamp, holds_all: bool },
 }
 
 spec::serde_as_tagged_fields!(

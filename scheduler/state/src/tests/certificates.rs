@@ -151,6 +151,24 @@ fn a_rate_limit_is_waited_out_even_if_the_route_or_acme_is_set_again() {
 }
 
 #[test]
+fn a_postponed_order_is_continued_when_the_authority_says_and_may_hold_all_others() {
+    for holds_all in [false, true] {
+        let (mut test, [first]) = ordering();
+        let needs = [first.clone(), CertificateNeed { host: "www.example.com".to_owned(), ..first }];
+        let served = test.state.certificates.hosts[HOST].certificate.clone().unwrap();
+        change(&mut test, CertificateCommand::Store { host: "www.example.com".into(), certificate: served });
+        order(&mut test, HOST);
+        let until = now(&test).plus_seconds(600);
+        fail(&mut test, acme(), CertificateFault::Postponed { detail: String::new(), until, holds_all });
+        test.advance(599_000);
+        assert_eq!(work(&test, &needs).len(), usize::from(!holds_all));
+        test.advance(1_000);
+        assert_eq!(work(&test, &needs), [CertificateWork::Order, CertificateWork::Order]);
+        assert!(test.state.certificates.hosts[HOST].order.is_some());
+    }
+}
+
+#[test]
 fn an_order_outlives_a_network_failure_but_not_acme() {
     let (mut test, needs) = ordering();
     order(&mut test, HOST);
