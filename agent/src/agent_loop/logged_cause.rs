@@ -1,7 +1,9 @@
-//! Finds in the last lines of a task why it could not listen.
+//! Finds in the last lines of a task why it could not start or listen.
 
 use spec::fault::TaskFault;
 use spec::port_conflict::{with_refused_port, with_used_address};
+
+use crate::host::architecture;
 
 /// How programs say that, in lower case: the texts of Linux and of its error number, then those of gunicorn and Spring Boot.
 const LOGGED: [&str; 5] = [
@@ -29,6 +31,16 @@ pub(super) fn find(message: &str, lines: &str, reserved: &[(u16, u16)]) -> Optio
     Some((TaskFault::PortRefused(port), with_refused_port(message, port)))
 }
 
+/// Returns the message about the end of a task whose last lines have the text of Linux for `ENOEXEC`.
+pub(super) fn with_format_error(message: &str, lines: &str) -> Option<String> {
+    let own = architecture::native()[0];
+    let cause = "\"exec format error\": a program is not built for the architecture of this machine";
+    lines
+        .to_lowercase()
+        .contains("exec format error")
+        .then(|| format!("{message}; its log says {cause} ({own})"))
+}
+
 /// Returns the line that says that a program was not permitted to listen, from the name of the call on: before it are times and
 /// process ids. Python names the call in a line above the error.
 fn refused_call(lines: &str) -> Option<&str> {
@@ -51,6 +63,17 @@ mod tests {
         let (fault, message) = find("Command exited with status 1", lines, reserved)?;
         assert_eq!(spec::agent_text::task_fault(&message), Some(fault));
         Some(fault)
+    }
+
+    #[test]
+    fn a_program_that_the_kernel_cannot_load_is_blamed_on_its_architecture() {
+        for lines in
+            ["exec /bin/sh: exec format error", "[FATAL tini (7)] exec web failed: Exec format error"]
+        {
+            let message = with_format_error("Command exited with status 1", lines).unwrap();
+            assert!(spec::agent_text::names_other_architecture(&message), "{message}");
+        }
+        assert_eq!(with_format_error("Command exited with status 1", "format error"), None);
     }
 
     #[test]

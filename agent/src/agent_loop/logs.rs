@@ -170,13 +170,13 @@ pub(super) fn stream_error(error: &RuntimeError) -> StreamError {
 }
 
 /// Adds to the exit of a task that has failed by itself the cause that its last lines name, if masters know what to do about it: an
-/// address that is in use, or a port on which it may not listen.
+/// address that is in use, a port on which it may not listen, or a program for another architecture.
 pub(super) async fn with_logged_cause(runtime: &dyn Runtime, task: &TaskId, exit: Exit) -> Exit {
     if !lacks_cause(&exit) {
         return exit;
     }
     match timeout(CAUSE_TIMEOUT, message_with_cause(runtime, task, &exit_message(&exit))).await {
-        Ok(Some((fault, message))) => Exit { message, fault: Some(fault), ..exit },
+        Ok(Some((fault, message))) => Exit { message, fault, ..exit },
         _ => exit,
     }
 }
@@ -196,20 +196,24 @@ fn lacks_cause(exit: &Exit) -> bool {
     has_failed && !exit.out_of_memory && exit.message.is_empty()
 }
 
-/// Returns the message about the end of a task with the reason why it could not listen; `None` if its last lines do not say that.
+/// Returns the message about the end of a task with the cause in its last lines; `None` if they name none.
 async fn message_with_cause(
     runtime: &dyn Runtime,
     task: &TaskId,
     message: &str,
-) -> Option<(TaskFault, String)> {
+) -> Option<(Option<TaskFault>, String)> {
     let reserved = cgroup::reserved_ports();
     for file in LogFile::ALL {
         let request = OpenLog { tail_lines: Some(CAUSE_LINES), ..OpenLog::new(task.clone(), file) };
         let Ok(parts) = runtime.log(&request).await else { continue };
         let lines: Vec<u8> = last_lines(parts, CAUSE_BYTES_MAX).await.0.into_iter().flatten().collect();
         let lines = String::from_utf8_lossy(&lines);
-        if let Some(found) = logged_cause::find(message, &lines, &reserved) {
-            return Some(found);
+        if let Some((fault, message)) = logged_cause::find(message, &lines, &reserved) {
+            return Some((Some(fault), message));
+        }
+        // Masters of 0.4 cannot read a report with a fault that they do not know.
+        if let Some(message) = logged_cause::with_format_error(message, &lines) {
+            return Some((None, message));
         }
     }
     None

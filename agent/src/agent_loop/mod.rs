@@ -19,6 +19,7 @@ mod sandbox_collector;
 mod task_streams;
 mod task_trees;
 mod timer;
+mod volume_copies;
 
 use std::collections::HashMap;
 use std::io;
@@ -54,7 +55,7 @@ use crate::core::leader::session::LeaderSession;
 use crate::core::{AgentIdentity, Core, TaskCheckpoint};
 use crate::host::conditions::ConditionMonitor;
 use crate::host::port_ranges::ClaimedPorts;
-use crate::host::{devices, machine};
+use crate::host::{architecture, devices, machine};
 use crate::ingress_supervisor::{self, IngressHandle};
 use crate::monitoring::metrics;
 use crate::monitoring::usage::{MachineMeter, SentUsage, of_whole_tasks};
@@ -589,7 +590,8 @@ impl AgentLoop {
         let lacks_limits = self.registry.all().any(|runtime| !runtime.has_limits());
         let limits = engine.limits.or_else(|| lacks_limits.then(|| NO_LIMITS.to_owned()));
         let network = self.network.as_ref().and_then(NetworkHandle::problem);
-        self.leader.set_conditions(MachineConditions { dns, limits, network, ..now });
+        let docker = engine.docker.or(now.docker);
+        self.leader.set_conditions(MachineConditions { docker, dns, limits, network, ..now });
     }
 
     /// Rotates logs, checks disk limits and the machine, and deletes an unused image.
@@ -715,6 +717,7 @@ fn agent_info(options: &AgentOptions, registry: &RuntimeRegistry, gpus: &[Device
     let capacity = Resources { gpus, ..machine::capacity(&options.capacity, &options.data_dir)? };
     Ok(AgentInfo {
         key: None,
+        architectures: architecture::of_machine(),
         hostname: options.hostname.clone().unwrap_or_else(|| options.ip.to_string()),
         ip: options.ip,
         capacity,

@@ -3,20 +3,46 @@
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
-use blobs::Scan;
-use serde_json::Value;
+use blobs::{BlockHash, Scan};
+use serde_json::{Value, json};
 use spec::image::{pushed_name, repository};
 
 const NO_DOCKER: &str = "cannot run `docker`, which has the local images";
 
+/// The architectures of agents, for which an image with several platforms is searched.
+const SEARCHED_ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
+
 /// An image of the local Docker, as `docker image inspect` describes it.
 #[derive(Debug)]
-pub struct LocalImage(Value);
+pub struct LocalImage {
+    /// The description for the platform that the local Docker prefers.
+    main: Value,
+    /// Those for its other platforms.
+    variants: Vec<Value>,
+}
 
 impl LocalImage {
     /// Returns the id.
     pub fn id(&self) -> &str {
-        self.0["Id"].as_str().unwrap_or_default()
+        self.main["Id"].as_str().unwrap_or_default()
+    }
+
+    /// Returns its CPU architectures; none if Docker does not tell.
+    pub fn architectures(&self) -> Vec<&str> {
+        let names = self.platforms().filter_map(|platform| platform["Architecture"].as_str());
+        names.filter(|name| !name.is_empty()).collect()
+    }
+
+    /// Returns a hash of its configuration and layers. The id is none with the containerd store, where it also covers the
+    /// provenance, which differs for each build.
+    pub fn content_id(&self) -> Option<String> {
+        let mut contents = self.platforms().map(content_of).collect::<Option<Vec<_>>>()?;
+        contents.sort();
+        Some(BlockHash::of(contents.concat().as_bytes()).to_string())
+    }
+
+    fn platforms(&self) -> impl Iterator<Item = &Value> {
+        std::iter::once(&self.main).chain(&self.variants)
     }
 
     /// Whether the image has this name. Podman puts `localhost/` before those that it has built.
@@ -31,14 +57,14 @@ impl LocalImage {
     pub fn is_in_registry(&self, name: &str) -> bool {
         let is_of_name =
             |reference: &str| pushed_name(repository(reference)) == pushed_name(repository(name));
-        self.0["Identity"]["Pull"].get(0).is_some()
+        self.main["Identity"]["Pull"].get(0).is_some()
             || self
                 .texts("RepoDigests")
                 .any(|reference| is_of_name(reference) && !reference.ends_with(self.id()))
     }
 
     fn texts(&self, key: &str) -> impl Iterator<Item = &str> {
-        self.0[key].as_array().into_iter().flatten().filter_map(Value::as_str)
+        self.main[key].as_array().into_iter().flatten().filter_map(Value::as_str)
     }
 
     /// Reads the image. It is saved by its id, so the archive has no tag that a load would set on an agent.
@@ -64,29 +90,78 @@ impl LocalImage {
     }
 }
 
+/// Returns what decides how an image runs on one platform; `None` if Docker lists no layers.
+fn content_of(platform: &Value) -> Option<String> {
+    let layers = platform["RootFS"]["Layers"].as_array().filter(|layers| !layers.is_empty())?;
+    let mut config = platform["Config"].as_object()?.clone();
+    // Releases of Docker differ in which empty settings they show.
+    config.retain(|_, value| !(value.is_null() || *value == "" || *value == false));
+    let mut content = json!([platform["Os"], platform["Architecture"], platform["Variant"], config, layers]);
+    content.sort_all_objects();
+    Some(content.to_string())
+}
+
 /// Returns those of the named images that the local Docker has. Fails with Docker's words if it has none of them.
 pub async fn inspect(names: &[&str]) -> anyhow::Result<Vec<LocalImage>> {
+    let found = describe(names, None).await?.into_iter();
+    let mut images: Vec<_> = found.map(|main| LocalImage { main, variants: Vec::new() }).collect();
+    // Only the containerd store has descriptors, and images with several platforms.
+    if images.iter().any(|image| image.main["Descriptor"].is_object()) {
+        for architecture in SEARCHED_ARCHITECTURES {
+            let variants = describe(names, Some(architecture)).await.unwrap_or_default();
+            for image in images.iter_mut().filter(|image| image.main["Architecture"] != architecture) {
+                let own = variants.iter().find(|variant| variant["RepoTags"] == image.main["RepoTags"]);
+                image.variants.extend(own.cloned());
+            }
+        }
+    }
+    Ok(images)
+}
+
+async fn describe(names: &[&str], architecture: Option<&str>) -> anyhow::Result<Vec<Value>> {
     let mut docker = tokio::process::Command::new("docker");
-    docker.args(["image", "inspect", "--"]).args(names).stdin(Stdio::null()).kill_on_drop(true);
+    docker.args(["image", "inspect"]).args(architecture.map(|name| format!("--platform=linux/{name}")));
+    docker.arg("--").args(names).stdin(Stdio::null()).kill_on_drop(true);
     let output = docker.output().await.context(NO_DOCKER)?;
     // It fails if one image is missing, but still prints the others.
     let found: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap_or_default();
     ensure!(!found.is_empty(), "docker: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(found.into_iter().map(LocalImage).collect())
+    Ok(found)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+
+    #[test]
+    fn the_content_id_changes_only_with_the_configuration_or_the_layers() {
+        let built = json!({"Id": "sha256:aa", "Architecture": "arm64", "RootFS": {"Layers": ["sha256:1"]},
+            "Config": {"Env": ["A=1"], "Cmd": ["web"]}});
+        let id = |key: &str, value: Value| {
+            let mut changed = built.clone();
+            changed[key] = value;
+            let variant = LocalImage { main: built.clone(), variants: vec![changed.clone()] };
+            [LocalImage { main: changed, variants: Vec::new() }, variant].map(|image| image.content_id())
+        };
+        let first = id("Id", json!("sha256:aa"));
+        assert!(first.iter().all(Option::is_some));
+        assert_eq!(id("Id", json!("sha256:bb")), first);
+        assert_eq!(id("Config", json!({"Cmd": ["web"], "User": "", "Labels": null, "Env": ["A=1"]})), first);
+        for other in [
+            id("Config", json!({"Env": ["A=2"], "Cmd": ["web"]})),
+            id("RootFS", json!({"Layers": ["sha256:2"]})),
+            id("Architecture", json!("amd64")),
+        ] {
+            assert!(other[0] != first[0] && other[1] != first[1]);
+        }
+        assert_eq!(id("RootFS", json!({})), [None, None]);
+    }
 
     #[test]
     fn an_image_is_in_a_registry_only_if_docker_has_pulled_or_pushed_it_under_that_name() {
         let image = |digests: Value, identity: Value| {
-            LocalImage(
-                json!({"Id": "sha256:aa", "RepoTags": ["web:latest"], "RepoDigests": digests, "Identity": identity}),
-            )
+            let main = json!({"Id": "sha256:aa", "RepoTags": ["web:latest"], "RepoDigests": digests, "Identity": identity});
+            LocalImage { main, variants: Vec::new() }
         };
         let built = image(json!([]), Value::Null);
         assert!(built.has_name("docker.io/library/web") && !built.has_name("web:2"));

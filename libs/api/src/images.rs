@@ -6,6 +6,15 @@ described_objects! {
     /// A list of pushed images.
     pub struct ImageList {
         pub images: Vec<PushedImageInfo>,
+        /// The kinds of agents that have Docker.
+        pub agent_platforms: Vec<AgentPlatform>,
+    }
+
+    /// The agents that run the same kinds of images.
+    pub struct AgentPlatform {
+        /// CPU architectures as Docker names them, that of the processor first. Empty for agents or masters before 0.5.
+        pub architectures: Vec<String>,
+        pub agents: usize,
     }
 
     /// An image that agents get from the cluster.
@@ -16,6 +25,9 @@ described_objects! {
         pub group: String,
         /// The id that it had in the Docker Engine from which it was pushed.
         pub image_id: String,
+        /// A hash of its configuration and layers, if the client gave one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub content_id: Option<String>,
         /// The id of its upload, which definitions show in `pushedImages`.
         pub tree: String,
         pub bytes: u64,

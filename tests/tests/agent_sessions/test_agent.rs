@@ -86,6 +86,7 @@ pub fn hello() -> Hello {
         fence: Fence::default(),
         info: AgentInfo {
             key: None,
+            architectures: Vec::new(),
             hostname: "a".to_owned(),
             ip: Ipv4Addr::LOCALHOST.into(),
             capacity: Resources { cpus_milli: 4000, mem_mib: 4096, disk_mib: 10_000, gpus: 0 },

@@ -1,4 +1,5 @@
 //! A bad build gets the tag that an app runs: replacements and rollbacks keep the good one, and its `HEALTHCHECK` stops a release.
+//! A pushed image is known by its content, and is checked for its architecture.
 
 use anyhow::{Context, ensure};
 use gantry_tests::{TestImage, docker_request};
@@ -136,4 +137,83 @@ fn an_image_that_fails_its_check_stops_a_release_if_the_old_one_passed_and_is_a_
     ensure!(!is_ok && printed.contains("The HEALTHCHECK of its image fails"), "{printed}");
     assert_eq!(only_task(&cluster, "")?.0, second, "the healthy task stays");
     Ok(())
+}
+
+#[test]
+fn a_rebuild_with_the_same_configuration_and_layers_keeps_the_tasks() -> anyhow::Result<()> {
+    let mut setup = DevSetup::new("docker")?;
+    let cluster = setup.start()?;
+    let mut builds = Vec::new();
+    let mut push_new_build = |action: &str| {
+        // Each import has another time, and so another id.
+        let image = build("rebuilt", action, None)?;
+        let (is_ok, printed) = clusterctl(&cluster, &["images", "push", &image.0])?;
+        ensure!(is_ok, "{printed}");
+        deploy(&setup, &cluster, &image)?;
+        builds.push(image);
+        Ok((only_task(&cluster, "")?.0, cluster.get("/v1/images")?["images"][0]["imageId"].take()))
+    };
+    let (first, same) = (push_new_build("sleep")?, push_new_build("sleep")?);
+    ensure!(same.0 == first.0 && same.1 != first.1, "{first:?} {same:?}");
+    assert_ne!(push_new_build("pause 1 sleep")?.0, first.0);
+
+    let _again = build("rebuilt", "pause 1 sleep", None)?;
+    let file = setup.dir.path().join("shop.json").display().to_string();
+    let (is_ok, printed) = clusterctl(&cluster, &["deploy", "--push", &file])?;
+    ensure!(is_ok && !printed.contains("from Docker"), "{printed}");
+    Ok(())
+}
+
+/// Loads an image for MIPS whose `/web` no kernel runs. `docker import` of 20.10 ignores the architecture that it is given.
+fn load_foreign(image: &TestImage, dir: &std::path::Path) -> anyhow::Result<()> {
+    let config = json!({"architecture": "mips64le", "os": "linux", "config": {},
+        "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]}});
+    let manifest = json!([{"Config": "config.json", "RepoTags": [image.0], "Layers": ["layer.tar"]}]);
+    let script = r#"echo foreign > web; chmod +x web; tar -cf layer.tar web
+        printf "$0" "$(sha256sum layer.tar | cut -c -64)" > config.json; echo "$1" > manifest.json
+        tar -c config.json manifest.json layer.tar | docker load"#;
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-ec", script, &config.to_string(), &manifest.to_string()]).current_dir(dir);
+    ensure!(shell.status()?.success(), "the image was not loaded");
+    Ok(())
+}
+
+#[test]
+fn an_image_for_another_architecture_is_not_pushed_but_built_again_and_its_crash_is_explained()
+-> anyhow::Result<()> {
+    let mut setup = DevSetup::new("docker")?;
+    let cluster = setup.start()?;
+    let (image, dir) =
+        (TestImage(format!("gantry-test/foreign-{}:latest", std::process::id())), setup.dir.path());
+    load_foreign(&image, dir)?;
+    let write = |name: &str, document: Value| {
+        std::fs::write(dir.join(name), document.to_string()).map(|()| dir.join(name).display().to_string())
+    };
+    let app = json!({"id": "/web", "args": ["/web"], "cpus": 0.01, "mem": 32, "container": {"docker": {"image": image.0}}});
+    let file = write("web.json", app.clone())?;
+    wait_until("the agent", || {
+        cluster.get("/v2/agents")?["agents"].get(0).cloned().context("there is none")
+    })?;
+    for args in [["deploy", "--push", &file], ["images", "push", &image.0]] {
+        let (is_ok, printed) = clusterctl(&cluster, &args)?;
+        ensure!(
+            !is_ok && printed.contains("mips64le") && printed.contains("--platform linux/a"),
+            "{printed}"
+        );
+    }
+    assert_eq!(cluster.get("/v1/images")?["images"], json!([]));
+
+    let service = json!({"image": image.0, "build": ".", "network_mode": "host"});
+    let project = write("compose.yaml", json!({"name": "shop", "services": {"web": service}}))?;
+    let (_, printed) = clusterctl(&cluster, &["deploy", "--plan", &project])?;
+    ensure!(printed.contains("would be built"), "{printed}");
+
+    cluster.request_ok("PUT", "/v2/apps/web", &app)?;
+    wait_until("the cause", || {
+        let (_, printed) = clusterctl(&cluster, &["status", "/web"])?;
+        let is_explained =
+            printed.contains("not built for the architecture") && printed.contains("--platform");
+        ensure!(is_explained && !printed.contains("Address already in use"), "{printed}");
+        Ok(())
+    })
 }

@@ -453,6 +453,7 @@ fn silent_connections_delay_no_agent() -> anyhow::Result<()> {
 pub fn agent_info() -> AgentInfo {
     AgentInfo {
         key: None,
+        architectures: Vec::new(),
         hostname: "intruder".to_owned(),
         ip: [10, 99, 0, 1].into(),
         capacity: Resources::default(),

@@ -509,6 +509,7 @@ mod tests {
         let capacity = Resources { cpus_milli: 8_000, mem_mib: 8_000, disk_mib: 8_000, gpus: 0 };
         let info = AgentInfo {
             key: None,
+            architectures: Vec::new(),
             hostname: "a".to_owned(),
             ip: [192, 0, 2, 9].into(),
             capacity,

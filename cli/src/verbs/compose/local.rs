@@ -76,9 +76,23 @@ fn local_path(path: &Path) -> LocalPath {
     }
 }
 
-/// Whether an image has to be built, even without `--build`.
+/// Has an image built for an architecture, unless its service names a platform.
+pub fn default_to_architecture(build: &mut ImageBuild, architecture: &str) {
+    if platform_of(build).is_none() {
+        build.args.insert(0, format!("--platform=linux/{architecture}"));
+    }
+}
+
+fn platform_of(build: &ImageBuild) -> Option<&str> {
+    build.args.iter().find_map(|arg| arg.strip_prefix("--platform="))
+}
+
+/// Whether an image has to be built, even without `--build`: also if the local one is for another architecture.
 pub async fn needs_build(build: &ImageBuild) -> bool {
-    build.is_always_built || local_docker::inspect(&[&build.image]).await.is_err()
+    let Ok(found) = local_docker::inspect(&[&build.image]).await else { return true };
+    let wanted = platform_of(build).and_then(|platform| platform.split('/').nth(1));
+    let wanted = wanted.map(|name| name.replace("x86_64", "amd64").replace("aarch64", "arm64"));
+    build.is_always_built || wanted.is_some_and(|name| !found[0].architectures().contains(&name.as_str()))
 }
 
 /// Builds an image. Docker's output goes to standard error, since standard output has the result of the deployment.

@@ -20,7 +20,7 @@ use crate::verbs::changes::deploy::{require_0_4, wait_and_print_urls};
 use crate::verbs::changes::plan;
 use crate::verbs::ids::url_segment;
 use crate::verbs::uploads::files::LocalFiles;
-use crate::verbs::uploads::images::LocalImages;
+use crate::verbs::uploads::images::{LocalImages, architecture_of_agents};
 use crate::verbs::wait::AcceptedChange;
 
 /// The files describe the whole project, so they supersede any deployment of it.
@@ -81,6 +81,11 @@ pub async fn run(
         local::warn(&format!("the project no longer has {}; --remove-orphans removes them", ids.join(", ")));
     }
     check(master, project, &translation, &orphans).await?;
+    if !translation.builds.is_empty()
+        && let Some(architecture) = architecture_of_agents(master).await
+    {
+        translation.builds.iter_mut().for_each(|build| local::default_to_architecture(build, &architecture));
+    }
     for build in &translation.builds {
         if args.build || local::needs_build(build).await {
             match args.plan {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use api::{AgentList, ImageList, PushedImageInfo};
+use api::{AgentList, AgentPlatform, ImageList, PushedImageInfo};
 use client::{MasterClient, Method};
 use indicatif::HumanBytes;
 use serde_json::Value;
@@ -13,6 +13,7 @@ use spec::GroupId;
 use spec::image::{is_pushable, pushed_name};
 
 use super::parts::parts_of;
+use super::platforms;
 use crate::args::{ImageArgs, ImagesVerb, Output};
 use crate::host::local_docker::{self, LocalImage};
 use crate::output::table::{age, print_done, table};
@@ -63,14 +64,25 @@ impl LocalImages {
             Self::Plan | Self::Push => inspecting.await.context("--push finds no image to push")?,
         };
         // Older masters have no such list. The requests that follow report any other error.
-        let pushed = master.get::<ImageList>(PATH).await.map(|list| list.images);
-        let (has_store, pushed) = (pushed.is_ok(), pushed.unwrap_or_default());
+        let list = master.get::<ImageList>(PATH).await;
+        let has_store = list.is_ok();
+        let ImageList { images: pushed, agent_platforms } = list.unwrap_or_default();
+        if self != Self::Suggest {
+            for name in names {
+                let Some(image) = local.iter().find(|image| image.has_name(name)) else { continue };
+                match check_architecture(name, image, &agent_platforms) {
+                    // A plan builds nothing, so the image may yet be replaced.
+                    Err(error) if self == Self::Plan => terminal::print_error(&format!("warning: {error}")),
+                    checked => checked?,
+                }
+            }
+        }
         let mut handled = BTreeSet::new();
         for (name, owner) in &used {
             let Some(image) = local.iter().find(|image| image.has_name(name)) else { continue };
             let current = current_image(&pushed, name, owner);
             let group = push_group(owner, current);
-            let is_there = current.is_some_and(|it| it.image_id == image.id() && it.copies > 0);
+            let is_there = current.is_some_and(|it| is_same(it, image) && it.copies > 0);
             if is_there || !handled.insert((pushed_name(name), (self == Self::Push).then(|| group.clone()))) {
                 continue;
             }
@@ -98,6 +110,23 @@ impl LocalImages {
         }
         Ok(())
     }
+}
+
+fn is_same(pushed: &PushedImageInfo, local: &LocalImage) -> bool {
+    pushed.image_id == local.id() || pushed.content_id.is_some() && pushed.content_id == local.content_id()
+}
+
+fn check_architecture(name: &str, image: &LocalImage, agents: &[AgentPlatform]) -> anyhow::Result<()> {
+    if let Some(warning) = platforms::check(name, &image.architectures(), agents)? {
+        terminal::print_error(&format!("warning: {warning}"));
+    }
+    Ok(())
+}
+
+/// Returns the CPU architecture for which images are built, if all agents have the same.
+pub async fn architecture_of_agents(master: &MasterClient) -> Option<String> {
+    let list = master.get::<ImageList>(PATH).await.ok()?;
+    platforms::common_architecture(&list.agent_platforms).map(str::to_owned)
 }
 
 /// Returns the pushed image that a name stands for in the app or job at `owner`.
@@ -140,6 +169,7 @@ async fn push(
         .append_pair("group", &stored.group)
         .append_pair("tree", &stored.id)
         .append_pair("imageId", image.id())
+        .extend_pairs(image.content_id().map(|id| ("contentId", id)))
         .finish();
     master.execute(Method::PUT, &format!("{PATH}/{name}?{query}"), None).await?;
     Ok(stored.group)
@@ -152,9 +182,10 @@ pub async fn run(master: &MasterClient, output: Output, verb: ImagesVerb) -> any
         ImagesVerb::Push(args) => {
             let (name, group) = checked(&args)?;
             let found = local_docker::inspect(&[&args.image]).await?;
+            let all = master.get::<ImageList>(PATH).await.unwrap_or_default();
+            check_architecture(&name, &found[0], &all.agent_platforms)?;
             let group = push(master, &found[0], &name, &group).await?;
-            let (parsed, all) =
-                (GroupId::parse(&group)?, master.get::<ImageList>(PATH).await.unwrap_or_default());
+            let parsed = GroupId::parse(&group)?;
             for other in all
                 .images
                 .iter()
@@ -184,7 +215,7 @@ fn checked(args: &ImageArgs) -> anyhow::Result<(String, GroupId)> {
 /// Lists the pushed images.
 pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
     let (answer, now) = (master.get(PATH).await?, master.now());
-    Listing::of(output, answer, |ImageList { images }| {
+    Listing::of(output, answer, |ImageList { images, .. }| {
         let mut rows = table(&["IMAGE", "GROUP", "IMAGE ID", "SIZE", "COPIES", "PUSHED"]);
         for image in images {
             rows.add_row([

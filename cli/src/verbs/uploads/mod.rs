@@ -3,6 +3,7 @@
 pub mod files;
 pub mod images;
 mod parts;
+mod platforms;
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -116,7 +116,7 @@ fn read_build(
     match &platforms[..] {
         [] => {}
         [platform] => add("platform", platform),
-        _ => build.get("platforms").ignore("the image is built for the architecture of this machine"),
+        _ => build.get("platforms").ignore("the image is built for one architecture: that of the agents"),
     }
     args.extend(["--".to_owned(), context]);
     ImageBuild { image, args, dockerfile, is_always_built }

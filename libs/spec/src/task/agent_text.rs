@@ -20,6 +20,14 @@ pub fn task_fault(message: &str) -> Option<TaskFault> {
     message.contains("; its log says that an address is in use").then_some(TaskFault::AddressInUse)
 }
 
+/// Whether the message of a task says that its program or image is not for its machine, in the words of Linux, Docker or Podman.
+pub fn names_other_architecture(message: &str) -> bool {
+    let message = message.to_ascii_lowercase();
+    let words =
+        ["exec format error", "no matching manifest for", "no match for platform", "no image found in"];
+    words.iter().any(|words| message.contains(words))
+}
+
 /// Returns the cause in the last failure of a health check.
 pub fn check_fault(cause: &str) -> Option<CheckFault> {
     let has_part = |start: &str| cause.split(": ").any(|part| part.starts_with(start));
@@ -73,6 +81,13 @@ mod tests {
         ] {
             assert_eq!(task_fault(message), fault, "{message}");
         }
+    }
+
+    #[test]
+    fn a_registry_without_the_architecture_is_told_from_one_without_the_image() {
+        let failed = |reason| names_other_architecture(&format!("cannot pull image web:2: {reason}"));
+        assert!(failed("no matching manifest for linux/amd64 in the manifest list entries"));
+        assert!(!failed("manifest for web:2 not found: manifest unknown"));
     }
 
     #[test]

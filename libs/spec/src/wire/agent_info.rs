@@ -78,6 +78,9 @@ pub struct AgentInfo {
     /// Its devices: GPUs, which `capacity` counts as well, and others. Earlier versions only count GPUs. Since version 8.
     #[serde(skip)]
     pub devices: Vec<Device>,
+    /// The CPU architectures whose programs the machine runs, as Docker names them, its own first. Since version 10.
+    #[serde(skip)]
+    pub architectures: Vec<String>,
 }
 
 tagged_fields!(AgentInfo {
@@ -92,6 +95,7 @@ tagged_fields!(AgentInfo {
     9 role = String::new();
     20 key = None;
     21 devices = Vec::new();
+    22 architectures = Vec::new();
 });
 
 impl AgentInfo {
@@ -107,7 +111,7 @@ impl AgentInfo {
         let devices =
             self.devices.iter().flat_map(|device| [device.kind.as_str(), &device.id, &device.model]);
         let reasons = [&self.runtimes.docker, &self.runtimes.process].into_iter().flatten();
-        let texts = attributes.chain(devices).chain(reasons.map(String::as_str));
+        let texts = attributes.chain(devices).chain(reasons.chain(&self.architectures).map(String::as_str));
         let ranges = self.ports.len() + self.fixed_ports.len();
         4 * ranges + texts.map(|text| 24 + text.len()).sum::<usize>()
     }

@@ -51,7 +51,8 @@ pub enum Advice {
     #[error("change the app's placement requirements, or add an agent that meets them")]
     ChangeRequirements,
     #[error(
-        "make the agent that has the data available again, or delete the data: `clusterctl kill --wipe TASK`"
+        "make the agent that has the data available again, or use another copy that `clusterctl volumes` lists, or delete the data: \
+         `clusterctl kill --wipe TASK`"
     )]
     RestoreData,
     #[error("let agents take tasks again: `clusterctl agents` shows why they take none")]
@@ -106,6 +107,11 @@ pub enum Advice {
     MendMachines,
     #[error("{}", pull_advice(*.failure, .host))]
     MendPull { failure: PullFailure, host: String },
+    #[error(
+        "build its image or program for the architecture of {host} (`docker build --platform`), or add a constraint for other \
+         machines; a script needs `#!` in its first line"
+    )]
+    OtherArchitecture { host: String },
     #[error("raise `mem`, which is {0} MiB now, or let the app use less")]
     RaiseMemory(f64),
     #[error(
@@ -132,8 +138,9 @@ pub enum Advice {
     LookAtTasks(AppId),
 
     #[error(
-        "start the agent again with its data directory. If the data is lost or not needed, `clusterctl kill --wipe {0}` starts \
-         the task elsewhere without it, and `clusterctl volumes restore {0} FILE --to HOST` does so with a backup"
+        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any other copy, and \
+         `clusterctl volumes restore {0} FILE --to HOST` goes on with a backup. `clusterctl kill --wipe {0}` starts the task \
+         elsewhere without the data"
     )]
     RestartAgent(TaskId),
     #[error(
@@ -142,8 +149,8 @@ pub enum Advice {
     )]
     CopyData(TaskId),
     #[error(
-        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes restore {0} FILE --to HOST` \
-         goes on with a backup, and `clusterctl agents remove HOST --wipe` with empty volumes"
+        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any other copy, \
+         `clusterctl volumes restore {0} FILE --to HOST` goes on with a backup, and `clusterctl agents remove HOST --wipe` with empty volumes"
     )]
     SharedData(String),
     #[error("look at {part} on {host}: the data of the task is on this machine")]

@@ -64,7 +64,7 @@ pub(super) fn for_wait(
             let is_address_held = failure
                 .is_some_and(|failure| state.tasks_of(app).any(|task| failure.is_address_held_by(task)));
             let mend = failure
-                .and_then(|it| for_failed_pull(it).or_else(|| for_failed_container(it)))
+                .and_then(|it| for_image(it).or_else(|| for_failed_container(it)))
                 .unwrap_or(Advice::CorrectDefinition);
             return Some(match is_address_held {
                 true => Advice::Cancel(cancel),
@@ -180,11 +180,14 @@ fn for_known_failure(state: &State, entry: &AppEntry, failure: &TaskFailure) -> 
             let failed = containers.find(|it| Some(it.name) == failure.container.as_deref());
             Advice::RaiseMemory(failed.map_or(entry.app.mem, |it| it.definition().mem))
         }
-        _ => for_failed_pull(failure)?,
+        _ => for_image(failure)?,
     })
 }
 
-fn for_failed_pull(failed: &TaskFailure) -> Option<Advice> {
+fn for_image(failed: &TaskFailure) -> Option<Advice> {
+    if spec::agent_text::names_other_architecture(&failed.message) {
+        return Some(Advice::OtherArchitecture { host: failed.host.clone() });
+    }
     Some(Advice::MendPull { failure: failed.failed_pull()?, host: failed.host.clone() })
 }
 

@@ -1,6 +1,8 @@
 //! Handlers of Gantry's own `/v1/images`: the names of images that were uploaded as trees.
 
-use api::{ImageList, PushedImageInfo};
+use std::collections::BTreeMap;
+
+use api::{AgentPlatform, ImageList, PushedImageInfo};
 use axum::http::StatusCode;
 use axum::response::Response;
 use spec::ids::{TreeId, TreeKey};
@@ -18,7 +20,18 @@ use crate::responses::response;
 pub(crate) fn list(api: &ApiContext) -> Response {
     let state = api.cluster.state();
     let images = state.store.images.iter().map(|(tag, image)| info(&state, tag, image));
-    response::ok(&ImageList { images: images.collect() })
+    response::ok(&ImageList { images: images.collect(), agent_platforms: agent_platforms(&state) })
+}
+
+fn agent_platforms(state: &State) -> Vec<AgentPlatform> {
+    let mut counts = BTreeMap::<&[String], usize>::new();
+    for agent in state.agents.values().filter(|agent| agent.info.runtimes.docker.is_none()) {
+        *counts.entry(&agent.info.architectures).or_default() += 1;
+    }
+    counts
+        .into_iter()
+        .map(|(names, agents)| AgentPlatform { architectures: names.to_vec(), agents })
+        .collect()
 }
 
 fn info(state: &State, tag: &ImageTag, image: &PushedImage) -> PushedImageInfo {
@@ -27,6 +40,7 @@ fn info(state: &State, tag: &ImageTag, image: &PushedImage) -> PushedImageInfo {
         name: tag.name.clone(),
         group: tag.group.to_string(),
         image_id: image.image_id.clone(),
+        content_id: image.content_id.clone(),
         tree: image.tree.to_string(),
         bytes: record.map_or(0, |record| record.bytes),
         copies: record.map_or(0, |record| record.holders.len()),
@@ -46,6 +60,10 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, name: &str) -> A
             "imageId: give the id that Docker shows, such as sha256:0f4a...",
         ));
     }
+    let content_id = request.query.get("contentId").map(str::to_owned);
+    if content_id.clone().is_some_and(|id| !ImageHashes { id, digest: None }.is_valid()) {
+        return Err(ApiError::unprocessable("contentId: give a hash, in letters and digits"));
+    }
     if !tag.group.is_root() && api.cluster.state().access.policy_in(&tag.group).images.is_some() {
         return Err(ApiError::forbidden(format!(
             "The policy of {} lists the allowed images, so only images that are pushed for the whole cluster count there: \
@@ -53,7 +71,11 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, name: &str) -> A
             tag.group, tag.name
         )));
     }
-    execute(api, StoreCommand::TagImage { tag, tree, image_id: hashes.id }).await
+    let command = match content_id.filter(|_| api.cluster.state().feature_level().since_0_5()) {
+        Some(content_id) => StoreCommand::TagContent { tag, tree, image_id: hashes.id, content_id },
+        None => StoreCommand::TagImage { tag, tree, image_id: hashes.id },
+    };
+    execute(api, command).await
 }
 
 /// `DELETE /v1/images/{imageName}`.

@@ -8,7 +8,7 @@ use spec::{Violation, Violations};
 
 use super::ApplyContext;
 use crate::model::{
-    Outcome, PushedImage, RefusalReason, StoreCommand, StoreRefusal, TREE_COPIES, TreeRecord,
+    ImageTag, Outcome, PushedImage, RefusalReason, StoreCommand, StoreRefusal, TREE_COPIES, TreeRecord,
 };
 
 impl ApplyContext<'_> {
@@ -38,17 +38,10 @@ impl ApplyContext<'_> {
                     }
                 }
             }
-            StoreCommand::TagImage { tag, tree, image_id } => {
-                let key = TreeKey { group: tag.group.clone(), tree };
-                if !self.state.store.trees.contains_key(&key) {
-                    return Err(StoreRefusal::NoTree(key).into());
-                }
-                self.state.store.check_new_tag(&tag, &self.token_group())?;
-                self.use_tree(&key);
-                self.state
-                    .store
-                    .images
-                    .insert(tag, Arc::new(PushedImage { tree, image_id, pushed_at: self.state.now }));
+            StoreCommand::TagImage { tag, tree, image_id } => self.tag_image(tag, tree, image_id, None)?,
+            StoreCommand::TagContent { tag, tree, image_id, content_id } => {
+                let tree = self.state.store.tree_with_content(&tag, &content_id).unwrap_or(tree);
+                self.tag_image(tag, tree, image_id, Some(content_id))?;
             }
             StoreCommand::RemoveImage { tag } => {
                 if self.state.store.images.remove(&tag).is_none() {
@@ -57,6 +50,24 @@ impl ApplyContext<'_> {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    fn tag_image(
+        &mut self,
+        tag: ImageTag,
+        tree: TreeId,
+        image_id: String,
+        content_id: Option<String>,
+    ) -> Result<(), RefusalReason> {
+        let key = TreeKey { group: tag.group.clone(), tree };
+        if !self.state.store.trees.contains_key(&key) {
+            return Err(StoreRefusal::NoTree(key).into());
+        }
+        self.state.store.check_new_tag(&tag, &self.token_group())?;
+        self.use_tree(&key);
+        let image = PushedImage { tree, image_id, pushed_at: self.state.now, content_id };
+        self.state.store.images.insert(tag, Arc::new(image));
+        Ok(())
     }
 
     fn set_holders(&mut self, key: &TreeKey, holders: Vec<AgentId>) {

@@ -67,12 +67,15 @@ pub struct PushedImage {
     /// The id that the image had in the Docker Engine from which it was pushed.
     pub image_id: String,
     pub pushed_at: Timestamp,
+    /// The hash of its configuration and layers, if the client gave one.
+    pub content_id: Option<String>,
 }
 
 spec::tagged_fields!(PushedImage {
     1 tree;
     2 image_id;
     3 pushed_at;
+    4 content_id = None;
 });
 
 spec::serde_as_tagged_fields!(TreeRecord, PushedImage);
@@ -90,6 +93,13 @@ impl TreeStore {
         }
         let mut groups = std::iter::successors(GroupId::parse(path).ok(), GroupId::parent);
         groups.find_map(|group| self.images.get_key_value(&ImageTag { group, name: name.to_owned() }))
+    }
+
+    /// Returns the tree of a tag, if it has this content and an agent holds it.
+    pub(crate) fn tree_with_content(&self, tag: &ImageTag, content_id: &str) -> Option<TreeId> {
+        let image = self.images.get(tag).filter(|image| image.content_id.as_deref() == Some(content_id))?;
+        let record = self.trees.get(&TreeKey { group: tag.group.clone(), tree: image.tree })?;
+        (!record.holders.is_empty()).then_some(image.tree)
     }
 
     /// Checks that a client with a token for `token_group` may add a tree.
@@ -144,6 +154,8 @@ pub enum StoreCommand {
     TagImage { tag: ImageTag, tree: TreeId, image_id: String },
     /// Removes a tag. Its tree stays while definitions refer to it.
     RemoveImage { tag: ImageTag },
+    /// Like `TagImage`, but a tag that has this content already keeps its tree while an agent holds that.
+    TagContent { tag: ImageTag, tree: TreeId, image_id: String, content_id: String },
 }
 
 impl StoreCommand {
@@ -151,7 +163,9 @@ impl StoreCommand {
     pub(crate) fn group(&self) -> Option<&GroupId> {
         match self {
             Self::Add { key, .. } => Some(&key.group),
-            Self::TagImage { tag, .. } | Self::RemoveImage { tag } => Some(&tag.group),
+            Self::TagImage { tag, .. } | Self::RemoveImage { tag } | Self::TagContent { tag, .. } => {
+                Some(&tag.group)
+            }
             Self::SetHolders { .. } | Self::Doubt { .. } | Self::Forget { .. } => None,
         }
     }

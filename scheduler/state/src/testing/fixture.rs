@@ -64,6 +64,7 @@ pub fn dynamic_ports(n: usize) -> Value {
 pub fn info(name: &str, attributes: &str) -> AgentInfo {
     AgentInfo {
         key: None,
+        architectures: Vec::new(),
         hostname: name.to_owned(),
         ip: [127, 0, 0, 1].into(),
         capacity: Resources { cpus_milli: 4000, mem_mib: 1000, disk_mib: 10_000, gpus: 0 },

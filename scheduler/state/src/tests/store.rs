@@ -92,6 +92,21 @@ pub(super) fn use_uploads(test: &mut TestState) {
 }
 
 #[test]
+fn a_tag_keeps_its_tree_while_its_content_is_the_same_and_an_agent_holds_it() {
+    let mut test = with_agents(2);
+    let push = |test: &mut TestState, number: u8, content_id: &str| {
+        let new = key("/", number);
+        upload(test, &new);
+        let (image_id, content_id) = (format!("sha256:{number}"), content_id.to_owned());
+        change(test, StoreCommand::TagContent { tag: tag(&new), tree: new.tree, image_id, content_id });
+        test.state.store.images[&tag(&new)].tree.0[0]
+    };
+    assert_eq!([push(&mut test, 1, "a"), push(&mut test, 2, "a"), push(&mut test, 3, "b")], [1, 1, 3]);
+    set_holders(&mut test, &key("/", 3), &[]);
+    assert_eq!(push(&mut test, 4, "b"), 4);
+}
+
+#[test]
 fn a_name_means_the_image_of_the_closest_group_unless_a_policy_lists_images() {
     let mut test = with_agents(2);
     for key in [key("/", 1), key("/shop", 2), key("/blog", 3)] {
@@ -196,8 +211,13 @@ fn a_group_neither_uses_nor_sees_nor_changes_the_trees_of_another() {
         Outcome::Refused(RefusalReason::Invalid(_))
     ));
     assert_eq!(test.state.visible_in(&lab.group).store, TreeStore::default());
-    let by =
-        Requester { name: "ann".into(), group: lab.group.clone(), address: None, request: String::new() };
+    let by = Requester {
+        name: "ann".into(),
+        group: lab.group.clone(),
+        address: None,
+        request: String::new(),
+        wipes: false,
+    };
     for command in
         [tag_image(&lab), StoreCommand::RemoveImage { tag: tag(&shop) }, StoreCommand::Doubt { key: lab }]
     {

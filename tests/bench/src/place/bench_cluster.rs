@@ -106,6 +106,7 @@ pub fn agent_info(n: usize, capacity: Resources) -> AgentInfo {
     let attributes = [("rack", format!("r{}", n / AGENTS_PER_RACK)), ("zone", format!("z{}", n % 3))];
     AgentInfo {
         key: None,
+        architectures: Vec::new(),
         hostname: format!("node-{n:05}"),
         ip: [127, 0, 0, 1].into(),
         capacity,

@@ -178,6 +178,7 @@ impl AgentMachine {
         let byte = u8::try_from(number + 1).unwrap_or(u8::MAX);
         let info = AgentInfo {
             key: Some(KeyId([byte; 16])),
+            architectures: vec!["amd64".to_owned()],
             hostname: format!("host{number}"),
             ip: [10, 0, 0, byte].into(),
             capacity: MACHINE_CAPACITY,
