@@ -1,5 +1,7 @@
 //! One task's address: whether it answers, and the pooled connections to it.
 
+pub mod liveness;
+
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
@@ -23,8 +25,8 @@ use crate::limits::{
     BUFFER_BYTES, CONNECT_TIMEOUT, EJECTION_INTERVAL, LAST_RESORT_CONNECT_TIMEOUT, POOL_IDLE_TIMEOUT,
     RESPONSE_HEADERS_MAX, SILENCE_MAX, STREAM_WINDOW_BYTES,
 };
-use crate::liveness::WatchedStream;
 use crate::peer::Upload;
+use liveness::WatchedStream;
 
 /// A backend, shared by all routes and tables that name it. Only tables and traffic in flight hold strong references.
 pub struct Backend {

@@ -14,11 +14,11 @@ use tokio::time::{interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::Backend;
+use crate::backend::liveness::{WatchedStream, is_closed_by_peer, keep_alive};
 use crate::balancer::FailedAttempts;
 use crate::clock::LastSeen;
 use crate::datagrams::{self, UdpCaller};
 use crate::limits::{REQUEST_TIMEOUT, UDP_FLOWS_MAX, UDP_IDLE_TIMEOUT};
-use crate::liveness::{WatchedStream, is_closed_by_peer, keep_alive};
 use crate::routing::{Dataplane, LivePort};
 
 /// The largest datagram that UDP can carry.

@@ -22,12 +22,12 @@ use tokio_rustls::rustls::crypto::ring::Ticketer;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
+use crate::backend::liveness::keep_alive;
 use crate::escaping::TargetEscaper;
 use crate::limits::{
     BUFFER_BYTES, HALF_CLOSE_TIMEOUT, HALF_CLOSE_WINDOW, LINGER, SEND_TIMEOUT, STREAM_WINDOW_BYTES,
     STREAMS_MAX,
 };
-use crate::liveness::keep_alive;
 use crate::peer::{Downstream, Entrance, Occupation};
 use crate::proxy;
 use crate::routing::{Dataplane, crypto_provider};

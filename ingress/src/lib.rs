@@ -6,7 +6,7 @@
 //! | `listeners`, `inbound`, `peer`, `escaping` | Listening sockets, and the connections of HTTP clients |
 //! | `proxy`, `headers`, `exchange` | One request: routing and retries, what is rewritten, and its accounting |
 //! | `forwarding`, `datagrams` | TCP and UDP ports |
-//! | `routing`, `balancer`, `backend`, `liveness` | The table in effect, the choice of a backend, and connections to it |
+//! | `routing`, `balancer`, `backend` | The table in effect, the choice of a backend, and connections to it |
 //!
 //! Each worker thread has a runtime and backend connections of its own, so a request never changes threads. The table is
 //! immutable and swapped as a whole. A request holds only its route's settings and its backend, so a backend is drained
@@ -26,7 +26,6 @@ mod headers;
 mod inbound;
 pub mod limits;
 mod listeners;
-mod liveness;
 mod metrics;
 mod options;
 mod peer;

@@ -22,11 +22,11 @@ use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::time::{Instant, timeout_at};
 
 use crate::backend::Backend;
+use crate::backend::liveness::WatchedStream;
 use crate::balancer::{Balancer, FailedAttempts};
 use crate::exchange::{HttpExchange, ResponseContent, ResponseStream};
 use crate::headers::{self, OwnAnswer, RequestTarget};
 use crate::limits::REQUEST_TIMEOUT;
-use crate::liveness::WatchedStream;
 use crate::peer::{Entrance, Occupation, Upload, UploadProgress};
 use crate::routing::{Dataplane, RouteSettings};
 

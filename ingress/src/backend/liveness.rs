@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::backend::Backend;
+use super::Backend;
 use crate::limits::{OUTAGE_MAX, SILENCE_MAX};
 
 /// The silence after which the kernel sends a keepalive probe. It accepts nothing shorter.
