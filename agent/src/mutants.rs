@@ -15,6 +15,8 @@ pub enum Mutant {
     ForgetEnding,
     /// Effects are carried out before the fence that they depend on is on disk.
     ForgetFence,
+    /// A copy of a volume is deleted because the state does not name it.
+    DeleteUnclaimed,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

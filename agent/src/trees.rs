@@ -17,7 +17,8 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use transfer::{
-    LeaderCall, StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreePart, TreeSources,
+    LeaderCall, Patience, StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreePart,
+    TreeSources,
 };
 
 use crate::connection::leader_client::LeaderClient;
@@ -67,12 +68,13 @@ impl TreeCache {
     /// Returns a tree that the app or job at `path` names, with all its blocks intact. A tree that is here needs no leader.
     pub(crate) async fn fetch(&self, path: &str, tree: TreeId) -> io::Result<LocalTree> {
         let _one_at_a_time = self.lock(tree).await;
-        let mut deadline = None;
+        let mut patience = Patience::new(FETCH_PATIENCE);
+        let mut fetched_blocks = 0;
         loop {
-            match self.try_fetch(path, tree).await {
+            match self.try_fetch(path, tree, &mut fetched_blocks).await {
                 Ok(found) => return Ok(found),
                 Err(TransferError::Unavailable(reason))
-                    if Instant::now() < *deadline.get_or_insert(Instant::now() + FETCH_PATIENCE) =>
+                    if patience.allows_retry(Instant::now().into(), fetched_blocks) =>
                 {
                     debug!(%tree, %reason, "a tree cannot be fetched yet");
                     sleep(FETCH_PAUSE).await;
@@ -88,7 +90,12 @@ impl TreeCache {
         }
     }
 
-    async fn try_fetch(&self, path: &str, tree: TreeId) -> TransferResult<LocalTree> {
+    async fn try_fetch(
+        &self,
+        path: &str,
+        tree: TreeId,
+        fetched_blocks: &mut u64,
+    ) -> TransferResult<LocalTree> {
         let keys: Vec<TreeKey> = TreeKey::around(path, tree).collect();
         for key in &keys {
             if let Some(found) = self.inspect(key).await?.take_if_complete() {
@@ -98,7 +105,7 @@ impl TreeCache {
         let answer = self.ask(StoreRequest::Find { path: path.to_owned(), tree }, Vec::new()).await?;
         let TreeSources { key, sources } = answer.into_json(SMALL_BODY_BYTES_MAX).await?;
         let mut lacking = Vec::new();
-        let completed = self.complete(&key, &sources, &mut lacking).await;
+        let completed = self.complete(&key, &sources, &mut lacking, fetched_blocks).await;
         for source in lacking {
             let _the_daily_check_follows =
                 self.ask(StoreRequest::Doubt { key: key.clone(), source }, Vec::new()).await;
@@ -124,6 +131,7 @@ impl TreeCache {
         key: &TreeKey,
         sources: &[AgentId],
         lacking: &mut Vec<AgentId>,
+        fetched_blocks: &mut u64,
     ) -> TransferResult<LocalTree> {
         let mut copy = self.inspect(key).await?;
         let mut failure = TransferError::NotFound(
@@ -133,8 +141,10 @@ impl TreeCache {
             if let Some(found) = copy.take_if_complete() {
                 return Ok(found);
             }
+            let missing = copy.missing.len();
             let result = self.download(key, source, copy).await;
             copy = self.inspect(key).await?;
+            *fetched_blocks += missing.abs_diff(copy.missing.len()) as u64;
             match result {
                 Ok(()) if copy.missing.is_empty() => {}
                 Ok(()) | Err(TransferError::NotFound(_)) => lacking.push(source.clone()),
@@ -193,7 +203,7 @@ impl TreeCache {
             }
             StoreCall::AddBlocks => Ok(self.add_blocks(key, body).await.map(|()| TransferBody::default())?),
             StoreCall::Hold { sources } => {
-                let held = self.complete(&key, &sources, &mut Vec::new()).await?;
+                let held = self.complete(&key, &sources, &mut Vec::new(), &mut 0).await?;
                 let bytes =
                     self.on_disk(&key, move |store, _| store.sync().map(|()| held.tree.bytes())).await?;
                 Ok(TransferBody::json(&bytes))

@@ -34,4 +34,5 @@ mod security;
 mod shared_services;
 mod store;
 mod test_setup;
+mod volume_copies;
 mod volumes;

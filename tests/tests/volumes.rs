@@ -13,21 +13,21 @@ use gantry_tests::machines::{MACHINES, SeparateMachines};
 use harness::{RestClient, packages, wait_for, wait_until};
 use serde_json::{Value, json};
 
-const APP: &str = "/gantry-faults/db";
+pub(crate) const APP: &str = "/gantry-faults/db";
 /// Its last write comes long after a move has copied the volume for the first time.
-const WRITER: &str = "trap 'trap \"\" TERM; sleep 2; echo stop >> data/log; exit' TERM; \
+pub(crate) const WRITER: &str = "trap 'trap \"\" TERM; sleep 2; echo stop >> data/log; exit' TERM; \
                       [ -e data/table ] || head -c 50000000 /dev/urandom > data/table; \
                       echo start >> data/log; while :; do sleep 1 & wait; done";
 const POSTGRES_PORT: u16 = 31_432;
 
-fn app(cmd: &str) -> Value {
+pub(crate) fn app(cmd: &str) -> Value {
     let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
     json!({"id": APP, "cmd": cmd, "cpus": 1, "mem": 2048, "user": "nobody", "taskKillGracePeriodSeconds": 60,
         "container": {"type": "MESOS", "volumes": [volume]}})
 }
 
 /// Starts the machines, and the app on the first one.
-fn start(cluster: &mut SeparateMachines, app: &Value) -> anyhow::Result<()> {
+pub(crate) fn start(cluster: &mut SeparateMachines, app: &Value) -> anyhow::Result<()> {
     cluster.agent_args.push("--disk=10000".to_owned());
     cluster.start()?;
     let on_others =
@@ -38,26 +38,29 @@ fn start(cluster: &mut SeparateMachines, app: &Value) -> anyhow::Result<()> {
     on_others("resume")
 }
 
-fn volume(cluster: &SeparateMachines) -> anyhow::Result<Value> {
+pub(crate) fn volume(cluster: &SeparateMachines) -> anyhow::Result<Value> {
     Ok(cluster.get("/v1/volumes")?["volumes"][0].clone())
 }
 
-fn exec(cluster: &SeparateMachines, script: &str) -> anyhow::Result<String> {
+pub(crate) fn exec(cluster: &SeparateMachines, script: &str) -> anyhow::Result<String> {
     cluster.run(&["exec", APP, "--", "sh", "-c", script])
 }
 
 /// Runs a command that must fail, and returns what it says.
-fn refusal(cluster: &SeparateMachines, args: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn refusal(cluster: &SeparateMachines, args: &[&str]) -> anyhow::Result<String> {
     let output = cluster.clusterctl(args)?.output()?;
     ensure!(!output.status.success(), "{args:?} has succeeded");
     Ok(String::from_utf8(output.stderr)?)
 }
 
-/// Waits until the task of [`WRITER`] runs and only its copy is left. Returns the index of its machine and the hash of its table.
+/// Waits until the task of [`WRITER`] runs, and only its copy is left once the source of a move is removed. Returns the index of its machine and the hash of its table.
 fn settle(cluster: &SeparateMachines) -> anyhow::Result<(usize, String)> {
     wait_until("one copy with one writer", || {
         let volume = volume(cluster)?;
         ensure!(volume["transfer"].is_null() && volume["previousHosts"] == json!([]), "{volume}");
+        for copy in crate::volume_copies::copies(cluster)?.iter().filter(|copy| copy["state"] == "replaced") {
+            cluster.run(&["volumes", "remove", copy["id"].as_str().unwrap()])?;
+        }
         let has_copy = |index: &usize| {
             let entries = fs::read_dir(cluster.machines[*index].disk.join("agent/volumes"));
             entries.into_iter().flatten().flatten().any(|entry| entry.path().is_dir())
@@ -115,6 +118,7 @@ fn a_killed_client_a_broken_archive_and_a_full_disk_leave_a_volume_as_it_is() ->
         let mut client =
             cluster.clusterctl(&["volumes", "backup", APP, "-"])?.stdout(Stdio::piped()).spawn()?;
         wait_for("the stop of the task", || Ok(volume(&cluster)?["state"] == "idle"))?;
+        assert!(crate::volume_copies::problems(&cluster)?.contains("stopped for a backup"));
         client.kill()?;
         client.wait()?;
         assert_eq!(settle(&cluster)?, before);
@@ -135,6 +139,10 @@ fn a_killed_client_a_broken_archive_and_a_full_disk_leave_a_volume_as_it_is() ->
             assert_eq!(settle(&cluster)?, before, "{args:?}");
             assert_eq!(volume(&cluster)?["taskId"], task, "{args:?} has stopped the task");
         }
+
+        assert!(crate::volume_copies::problems(&cluster)?.contains("The move failed"));
+        cluster.run(&["volumes", "cancel", APP])?;
+        assert_eq!(crate::volume_copies::problems(&cluster)?, "");
 
         exec(&cluster, "rm data/large && echo saved > data/table")?;
         cluster.run(&["volumes", "backup", APP, "db.tar.gz"])?;

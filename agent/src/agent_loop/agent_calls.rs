@@ -1,14 +1,16 @@
 //! Opens the tunnels that the leader asks for, and passes each call to the part of the agent that answers it.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use spec::protocol::StreamError;
+use spec::runtime::RuntimeKind;
 use tokio::sync::oneshot;
 use tracing::debug;
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
 
-use super::AgentLoop;
 use super::operations::AgentEvent;
+use super::{AgentLoop, volume_copies};
 use crate::connection::leader_client::SessionAddress;
 use crate::sandbox::task_view::TaskView;
 use crate::storage::data_dir::DataDir;
@@ -24,6 +26,7 @@ pub(super) struct CallContext {
     runtime: Option<Arc<dyn Runtime>>,
     /// Whether a task may still run that has to have ended before volumes are copied.
     is_volume_in_use: bool,
+    docker_socket: Option<PathBuf>,
 }
 
 /// A call that waits for the agent loop, which alone knows the tasks.
@@ -33,13 +36,24 @@ pub(super) struct ArrivedCall {
 }
 
 impl AgentLoop {
-    /// Tells the client of the leader about a session that has begun.
+    /// Tells the client of the leader about a session that has begun, and reports the copies of volumes in it.
     pub(super) fn connect_leader_client(&self) {
         if self.leader.is_open()
             && !self.leader_client.has_session()
             && let Some(agent) = self.leader.identity().agent_id.clone()
         {
             self.leader_client.set_session(Some(SessionAddress { leader: self.leader.master(), agent }));
+            if let Some(leader) = self.outgoing().filter(|_| self.registry.get(RuntimeKind::Hollow).is_none())
+            {
+                let report =
+                    volume_copies::report(self.disk.clone(), self.options.gc_disk_headroom, leader.clone());
+                tokio::spawn(async move {
+                    tokio::select! {
+                        () = report => {}
+                        () = leader.closed() => {}
+                    }
+                });
+            }
         }
     }
 
@@ -82,10 +96,14 @@ impl AgentLoop {
                 .stopped
                 .as_ref()
                 .is_some_and(|instance| self.core.may_write_to(&call.directory, instance)),
+            AgentCall::Copy(call) => {
+                self.core.volumes_in_use().iter().any(|key| key.directory_name() == call.directory)
+            }
             _ => false,
         };
         CallContext {
             is_volume_in_use,
+            docker_socket: self.options.docker_socket.clone(),
             disk: self.disk.clone(),
             trees: self.trees.clone(),
             runtime: runtime.and_then(|kind| self.registry.get(kind)),
@@ -104,10 +122,15 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
             TaskView::of_ended(context.disk.sandboxes().clone(), at.task).await?.read(at.path).await
         }
         AgentCall::Volume(call) => {
-            volume_calls::answer(context.disk.volumes(), call, context.is_volume_in_use, body).await
+            volume_copies::answer_transfer(context.disk, call, context.is_volume_in_use, body).await
+        }
+        AgentCall::Copy(call) => {
+            volume_copies::answer(context.disk, call, context.is_volume_in_use, context.docker_socket).await
         }
         AgentCall::MeasureVolumes => volume_calls::measure(context.disk.volumes(), body).await,
-        AgentCall::ProbeNetwork(machines) => crate::network::probe(machines).await,
+        AgentCall::ProbeNetwork(machines) => {
+            crate::network::probe(machines, context.disk.root().to_owned()).await
+        }
         AgentCall::Store(key, call) => context.trees.answer(key, call, body).await,
         AgentCall::WriteFiles(at) => {
             let runtime = context.runtime.ok_or_else(|| not_running(&at.task))?;

@@ -149,7 +149,7 @@ mod tests {
             (5 * MIB + 1, false, Some("takes more than 5 MiB")),
             (0, true, Some("has more than 128 nested directories")),
         ] {
-            let reason = excess(DiskUsage { bytes, is_too_deep }, 5 * MIB, 5);
+            let reason = excess(DiskUsage { bytes, is_too_deep, ..DiskUsage::default() }, 5 * MIB, 5);
             assert_eq!(reason.is_some(), expected.is_some(), "{reason:?}");
             assert!(reason.unwrap_or_default().contains(expected.unwrap_or_default()));
         }

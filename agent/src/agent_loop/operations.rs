@@ -30,6 +30,7 @@ use super::agent_calls::ArrivedCall;
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
 use super::task_trees::{fetch_files, fetch_image, seed_volumes};
+use super::volume_copies::StartingVolumes;
 use crate::core::AgentIdentity;
 use crate::core::MeasuredMemory;
 use crate::core::checks::probe_spec::ProbeSpec;
@@ -235,6 +236,7 @@ impl Operations {
         runtime: Arc<dyn Runtime>,
         launch: LaunchSpec,
         secrets: LaunchSecrets,
+        volumes: Vec<VolumeKey>,
         disk: Arc<DataDir>,
     ) {
         let kind = runtime.kind();
@@ -246,12 +248,18 @@ impl Operations {
         let slow_launches = self.events.clone();
         let starting = self.run_launch_step(task, async move {
             make_sandbox(kind, &launch, &disk, secrets).await?;
+            let volumes = StartingVolumes::label(disk, volumes).await;
             let started = match kind {
                 RuntimeKind::Docker => {
                     start_container(runtime.start(&launch, progress), &slow_launches).await
                 }
                 RuntimeKind::Process | RuntimeKind::Hollow => runtime.start(&launch, progress).await,
             };
+            if let Err(RuntimeError::Failed(_) | RuntimeError::PortTaken(_) | RuntimeError::Unsupported(_)) =
+                started
+            {
+                volumes.never_started();
+            }
             started.map(AgentEvent::Started)
         });
         self.spawn(async move { drop(events.send(starting.await).await) });
@@ -586,8 +594,8 @@ async fn make_sandbox(
     // A database that starts with an empty volume looks healthy and takes new data, which hides the loss.
     if launch.has_data && matches!(tokio::fs::try_exists(&launch.volumes).await, Ok(false)) {
         return Err(RuntimeError::Failed(format!(
-            "its persistent volumes are missing: mount their disk or put back {}. To go on without the data: clusterctl kill \
-             --wipe {}",
+            "its persistent volumes are missing: `clusterctl volumes` lists any other copy. Or mount their disk or put back {}. \
+             To go on without the data: clusterctl kill --wipe {}",
             launch.volumes.display(),
             launch.task.of_container(0)
         )));

@@ -32,6 +32,7 @@ mod recently_ended;
 mod report_sequence;
 pub mod runtime_selection;
 mod task;
+pub mod volume_deletion;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -42,6 +42,8 @@ pub struct DiskUsage {
     pub bytes: u64,
     /// Whether there are more than [`MEASURED_LEVELS_MAX`] nested directories, so that a part was not measured.
     pub is_too_deep: bool,
+    /// The latest modification time of what was measured, in seconds since 1970.
+    pub modified_seconds: u64,
 }
 
 /// An open directory, outside of which no access can lead.
@@ -237,6 +239,7 @@ impl ConfinedDir {
             let names_of_it = if is_directory { 1 } else { found.st_nlink.max(1) as i64 };
             let bytes = u64::try_from(found.st_blocks * BLOCK_BYTES / names_of_it).unwrap_or(0);
             usage.bytes += bytes.max(FILE_BYTES_MIN);
+            usage.modified_seconds = usage.modified_seconds.max(found.st_mtime.try_into().unwrap_or(0));
             if !is_directory || found.st_dev != device {
                 continue;
             }

@@ -1,25 +1,26 @@
-//! Persistent volumes: directories that outlive the tasks that use them. They are deleted only when the leader says so,
-//! never to make room.
+//! Persistent volumes: directories that outlive the tasks that use them. `copies` lists them, sets them aside and
+//! deletes them.
 
-use std::collections::BTreeMap;
+mod copies;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use ring::digest;
 use spec::app::{App, SharedVolume};
-use spec::hex;
 use spec::runtime::RuntimeKind;
 use spec::volumes::{SharedCopy, VolumeKey};
+use spec::wire::volume_copies::CopyContent;
 use system::files;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::volume_calls::CopyProgress;
 use crate::host::user::NUMBERS;
 use crate::host::user::UnixUser;
-use crate::runtimes::docker::remove_if_denied;
 use crate::sandbox::ConfinedDir;
 use crate::task::SharedDirectory;
 
@@ -27,9 +28,6 @@ use crate::task::SharedDirectory;
 pub(crate) const DIR: &str = "volumes";
 /// Mode of a volume. Containers may run as any user, and only tasks that have the volume get to it.
 const MODE: u32 = 0o777;
-/// Longest part of a directory's name that is there for people. Its end, a hash, is unique.
-const READABLE_CHARS: usize = 80;
-const HASH_BYTES: usize = 16;
 
 /// The persistent volumes of one agent: a directory for each key, with one for each volume in it.
 #[derive(Debug)]
@@ -41,7 +39,13 @@ pub struct Volumes {
     /// Locked while a runtime is recorded, which the containers of one task do at the same time.
     recording: Mutex<()>,
     /// The copies that transfers have read or written lately.
-    transferred: Mutex<BTreeMap<VolumeKey, Weak<Mutex<CopyProgress>>>>,
+    transferred: Mutex<BTreeMap<PathBuf, Weak<Mutex<CopyProgress>>>>,
+    /// The copies that this process has created for a task, and with which none has started. After a restart any may have writes.
+    unused: Mutex<BTreeSet<PathBuf>>,
+    /// What is in the copies that are set aside.
+    contents: Mutex<BTreeMap<PathBuf, CopyContent>>,
+    /// Notified when the inventory has changed.
+    pub(crate) changed: Notify,
 }
 
 impl Volumes {
@@ -52,21 +56,28 @@ impl Volumes {
             removing: Mutex::default(),
             recording: Mutex::default(),
             transferred: Mutex::default(),
+            unused: Mutex::default(),
+            contents: Mutex::default(),
+            changed: Notify::new(),
         }
     }
 
     /// Returns what earlier calls of a transfer have found out about these volumes, as long as somebody keeps it.
     pub(super) fn progress_of(&self, key: &VolumeKey) -> Arc<Mutex<CopyProgress>> {
-        let mut transferred = self.transferred.lock().unwrap_or_else(PoisonError::into_inner);
+        self.progress_at(&self.path(key))
+    }
+
+    fn progress_at(&self, directory: &Path) -> Arc<Mutex<CopyProgress>> {
+        let mut transferred = locked(&self.transferred);
         transferred.retain(|_, progress| progress.strong_count() > 0);
-        let progress = transferred.get(key).and_then(Weak::upgrade).unwrap_or_default();
-        transferred.insert(key.clone(), Arc::downgrade(&progress));
+        let progress = transferred.get(directory).and_then(Weak::upgrade).unwrap_or_default();
+        transferred.insert(directory.to_owned(), Arc::downgrade(&progress));
         progress
     }
 
     /// The directory of all volumes with this key.
     pub fn path(&self, key: &VolumeKey) -> PathBuf {
-        self.root.join(directory_name(key))
+        self.root.join(key.directory_name())
     }
 
     /// Creates the missing volumes of an app in `directory`, which [`Self::path`] has returned. Existing ones stay as
@@ -83,7 +94,12 @@ impl Volumes {
 
     fn create_one(&self, directory: &Path, name: &str, owner: Option<&UnixUser>) -> io::Result<()> {
         files::make_dir(&self.root, files::PRIVATE)?;
+        copies::check_not_superseded(directory)?;
+        if !directory.try_exists()? {
+            locked(&self.unused).insert(directory.to_owned());
+        }
         files::make_dir(directory, files::PRIVATE)?;
+        self.changed.notify_one();
         let volume = directory.join(name);
         match fs::create_dir(&volume) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
@@ -115,8 +131,8 @@ impl Volumes {
                 place.ok_or_else(|| io::Error::other(format!("its shared volume {name} was deleted")))?;
             if place.has_data && !place.path().try_exists()? {
                 return Err(io::Error::other(format!(
-                    "its shared volume {name} is missing: mount its disk or put back {}, or restore a backup. To go on without the \
-                     data, remove its apps and then the volume",
+                    "its shared volume {name} is missing: `clusterctl volumes` lists any other copy. Or mount its disk or put back \
+                     {}, or restore a backup. To go on without the data, remove its apps and then the volume",
                     place.path().display()
                 )));
             }
@@ -182,56 +198,16 @@ impl Volumes {
         }
         symlink(runtime, record).map(|()| None)
     }
+}
 
-    /// Deletes volumes with everything in them. Returns those that are gone; none while others are being deleted. The Engine
-    /// at `docker_socket` deletes what the agent may not.
-    pub fn remove(&self, keys: Vec<VolumeKey>, docker_socket: Option<&Path>) -> Vec<VolumeKey> {
-        let Ok(_one_at_a_time) = self.removing.try_lock() else { return Vec::new() };
-        let is_gone = |key: &VolumeKey| match self.remove_one(key, docker_socket) {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::warn!(volumes = %key, %error, "deleting volumes failed; it will be tried again");
-                false
-            }
-        };
-        keys.into_iter().filter(is_gone).collect()
-    }
-
-    fn remove_one(&self, key: &VolumeKey, docker_socket: Option<&Path>) -> io::Result<()> {
-        let progress = self.progress_of(key);
-        let mut progress = match progress.try_lock() {
-            Ok(progress) => progress,
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => return Err(io::Error::other("a transfer still uses them")),
-        };
-        *progress = CopyProgress::default();
-        match ConfinedDir::open(&self.root) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            root => {
-                let (root, name) = (root?, PathBuf::from(directory_name(key)));
-                root.remove_tree(name.as_os_str())
-                    .or_else(|error| remove_if_denied(docker_socket, &self.path(key), error))?;
-                root.remove_tree(runtime_record(&name).as_os_str())
-            }
-        }
-    }
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the path of the symbolic link whose target is the name of the recorded runtime. It is beside `directory`, because a volume
 /// in there can have any name. Unlike a file, a link is created with its content in one step.
 fn runtime_record(directory: &Path) -> PathBuf {
     directory.with_added_extension("runtime")
-}
-
-/// Returns a name for the directory of a key: `shop_db_UUID.HASH`.
-fn directory_name(key: &VolumeKey) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-');
-    let text = format!("{}/{}", key.owner.trim_start_matches('/'), key.member);
-    let readable = text.chars().take(READABLE_CHARS);
-    let readable = readable.map(|letter| if is_plain(letter) { letter } else { '_' });
-    let readable: String = readable.collect();
-    let hash = digest::digest(&digest::SHA256, format!("{}\n{}", key.owner, key.member).as_bytes());
-    format!("{readable}.{}", hex::encode(&hash.as_ref()[..HASH_BYTES]))
 }
 
 #[cfg(test)]
@@ -241,11 +217,11 @@ mod tests {
     use super::*;
     use crate::launch::environment::tests::app;
 
-    fn key(owner: &str, member: &str) -> VolumeKey {
+    pub(super) fn key(owner: &str, member: &str) -> VolumeKey {
         VolumeKey { owner: owner.to_owned(), member: member.to_owned() }
     }
 
-    fn with_volume(path: &str) -> App {
+    pub(super) fn with_volume(path: &str) -> App {
         let volume = json!({"containerPath": path, "mode": "RW", "persistent": {"size": 10}});
         app(json!({"container": {"type": "MESOS", "volumes": [volume]}}))
     }
@@ -348,7 +324,7 @@ mod tests {
     fn directory_names_are_short_and_unique() {
         let long = "/a".repeat(200);
         let names = [key(&long, "1"), key(&long, "2"), key("/a/b", "1"), key("/a", "b/1"), key("/a_b", "1")]
-            .map(|key| directory_name(&key));
+            .map(|key| key.directory_name());
         let distinct: std::collections::BTreeSet<_> = names.iter().collect();
         assert_eq!(distinct.len(), names.len());
         assert!(names.iter().all(|name| name.len() < 128 && !name.contains('/')), "{names:?}");

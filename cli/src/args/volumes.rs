@@ -4,10 +4,31 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum VolumesVerb {
-    /// List persistent volumes with their machine, size and use (the default).
+    /// List persistent volumes with their machine, size and use, and the copies that are set aside (the default).
     #[command(after_help = "Example:\n  clusterctl volumes list --output json")]
     List,
-    /// Write the volumes of an instance to a tar archive. Its task is stopped meanwhile.
+    /// List only the copies that are set aside, with their machine, size and last write.
+    #[command(
+        after_help = "Example:\n  clusterctl volumes copies --output json\n\n`volumes use`, `volumes backup` and `volumes remove` \
+                      take the id of a copy."
+    )]
+    Copies,
+    /// Restart a task with a copy that is set aside, on the machine that has it.
+    #[command(
+        after_help = "Example:\n  clusterctl volumes use copy-0f4a3c5e8d\n\nThe data that the task has now is set aside in turn."
+    )]
+    Use {
+        /// The id of the copy, as `clusterctl volumes` shows it.
+        #[arg(value_name = "COPY")]
+        copy: String,
+        /// The volume that it replaces [default: the one that it is a copy of].
+        #[arg(long = "for", value_name = "APP|VOLUME")]
+        volume: Option<String>,
+        /// Don't wait until the task is healthy.
+        #[arg(long)]
+        detach: bool,
+    },
+    /// Write the volumes of an instance to a tar archive, and stop its task meanwhile. Also takes a copy that is set aside.
     #[command(
         after_help = "Example:\n  clusterctl volumes backup /db db.tar\n  clusterctl volumes backup /db - | zstd > db.tar.zst\n\n\
                       The task starts again by itself, even if this command is killed."
@@ -28,8 +49,7 @@ pub enum VolumesVerb {
     /// Replace the data of an instance with a tar archive, and restart its task.
     #[command(
         after_help = "Example:\n  clusterctl volumes restore /db db.tar\n  zstd -dc db.tar.zst | clusterctl volumes restore /db - \
-                      --to node-2\n\nThe old data is deleted once the task is healthy with the new data. A restore that fails \
-                      changes nothing."
+                      --to node-2\n\nThe old data is set aside until you delete it. A restore that fails changes nothing."
     )]
     Restore {
         #[command(flatten)]
@@ -47,7 +67,7 @@ pub enum VolumesVerb {
     /// Move the volumes of an instance to another agent, with a short stop of its task.
     #[command(
         after_help = "Example:\n  clusterctl volumes move /db --to node-2\n\nThe data is copied while the task runs. The source \
-                      is deleted once the task is healthy on the target. Ctrl-C stops waiting (130), but the move continues."
+                      is kept for a day, unless its disk is short. Ctrl-C stops waiting (130), but the move continues."
     )]
     Move {
         #[command(flatten)]
@@ -59,15 +79,17 @@ pub enum VolumesVerb {
         #[arg(long)]
         detach: bool,
     },
-    /// Delete a shared volume with its data. No app may mount it.
-    #[command(after_help = "Example:\n  clusterctl volumes remove /shop/db_data")]
+    /// Delete a copy that is set aside, or a shared volume that no app mounts, with its data.
+    #[command(
+        after_help = "Example:\n  clusterctl volumes remove /shop/db_data\n  clusterctl volumes remove copy-0f4a3c5e8d"
+    )]
     Remove(VolumeArg),
-    /// Stop a backup, a restore or a move. The data stays as it is.
+    /// Stop a backup, a restore or a move, or dismiss the failure of the last one. The data stays as it is.
     #[command(after_help = "Example:\n  clusterctl volumes cancel /db")]
     Cancel(VolumeArg),
     /// Go back to the data from before a move or a restore, if the task has not become healthy since.
     #[command(
-        after_help = "Example:\n  clusterctl volumes revert /db\n\nWhat the task has written since then is lost."
+        after_help = "Example:\n  clusterctl volumes revert /db\n\nWhat the task has written since then is set aside."
     )]
     Revert(VolumeArg),
 }

@@ -37,11 +37,43 @@ described_objects! {
         pub state: Keyword,
         #[serde(skip_serializing_if = "Option::is_none")]
         pub transfer: Option<VolumeTransferInfo>,
-        /// The hosts with copies from before a move or a restore, the oldest first. These are deleted when a task is healthy.
+        /// The hosts with copies from before a move or a restore, the oldest first. These are set aside when a task is healthy.
         pub previous_hosts: Vec<String>,
         /// Why the last transfer has failed.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub failure: Option<String>,
+    }
+
+    /// The copies of volumes that are set aside.
+    pub struct VolumeCopyList {
+        pub copies: Vec<VolumeCopyInfo>,
+    }
+
+    /// A copy of the volumes of an instance, or of a shared volume, that no task uses.
+    pub struct VolumeCopyInfo {
+        pub id: String,
+        /// The id of the app, of the job or of the shared volume. If that is not known, the name of the directory.
+        pub owner: String,
+        /// The `taskId` of the volumes whose data it has or had, if they exist.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub task_id: Option<String>,
+        /// The host name of the agent that has it.
+        pub host: String,
+        pub agent_id: String,
+        /// Its name in `volumes` in the agent's data directory.
+        pub directory: String,
+        pub used_bytes: u64,
+        /// The latest modification time of its files.
+        pub written_at: Timestamp,
+        /// A `replaced` copy is the source of a move. A `kept` one may have writes that exist nowhere else. A transfer or a
+        /// deletion has left an `incomplete` one.
+        #[schemars(extend("enum" = ["replaced", "kept", "incomplete"]))]
+        pub state: Keyword,
+        /// When it is deleted, or earlier if its disk is short. Without this it stays until a person deletes it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub expires_at: Option<Timestamp>,
+        /// Whether the volumes have no usable copy, and this is the newest one.
+        pub offered: bool,
     }
 
     /// A transfer of volumes that is in progress.

@@ -17,6 +17,8 @@ pub enum AgentCall {
     Store(TreeKey, StoreCall),
     /// Copies, packs or unpacks persistent volumes.
     Volume(crate::VolumeCall),
+    /// Releases, packs or renames a copy of volumes that is set aside.
+    Copy(crate::CopyCall),
     /// Takes a JSON list of the keys of volumes, and answers with the bytes that each takes on disk.
     MeasureVolumes,
     /// Answers with the [`Reachability`](spec::network::Reachability) of each of these machines on the cluster network, as JSON.

@@ -7,6 +7,7 @@
 mod body;
 mod calls;
 mod error;
+mod patience;
 mod store_calls;
 pub mod tunnel;
 mod volume_calls;
@@ -14,5 +15,6 @@ mod volume_calls;
 pub use body::TransferBody;
 pub use calls::*;
 pub use error::{TransferError, TransferResult};
+pub use patience::Patience;
 pub use store_calls::{StoreCall, StoreRequest, TreePart, TreeSources};
-pub use volume_calls::{VolumeAction, VolumeCall};
+pub use volume_calls::{CopyAction, CopyCall, VolumeAction, VolumeCall};

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use spec::ids::InstanceId;
 use spec::volumes::VolumeKey;
+use spec::wire::volume_copies::ReleaseGround;
 
 /// A call about one copy of the volumes of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +41,31 @@ pub enum VolumeAction {
     /// Creates the copy from such an archive, and syncs it.
     Unpack {
         /// The names of the volumes. The archive must have exactly these.
+        names: Vec<String>,
+    },
+}
+
+/// A call about a copy that no task is to use. Since protocol 10.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyCall {
+    /// The name of its directory, from the agent's inventory.
+    pub directory: String,
+    /// What to do.
+    pub action: CopyAction,
+}
+
+/// What a [`CopyCall`] does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyAction {
+    /// Deletes the copy or sets it aside.
+    Release(ReleaseGround),
+    /// Answers with a tar archive, as [`VolumeAction::Pack`] does.
+    Pack,
+    /// Renames the copy to the target of a restore. So no key is ever in use twice.
+    Rename {
+        /// The key of the target.
+        to: VolumeKey,
+        /// The names of the volumes, which the copy must have.
         names: Vec<String>,
     },
 }

@@ -69,6 +69,10 @@ pub enum Mutant {
     SecondInstance,
     /// The volumes of a task are released when it ends.
     ForgetVolumes,
+    /// A cluster that is restored from a backup goes on with the transfers and deletions of volumes in it.
+    TrustOldVolumes,
+    /// The source of a move expires although the agent of the copy in use is gone.
+    ExpireLastCopy,
     /// A task gets devices that another one has.
     SharedDevice,
     /// An instance of an app gets a number that another one has.
@@ -83,6 +87,10 @@ pub enum Mutant {
     NeverEvict,
     /// Work that has waited for the maximum of a quota is not tried again.
     ForgetWaiting,
+    /// Work over the maximum of a quota evicts nothing in its group.
+    NeverEvictInQuota,
+    /// Launch delays stay in the future when the cluster's time is set back.
+    KeepFutureDelays,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

@@ -256,6 +256,7 @@ fn removals_that_delete_data_say_so() {
         let (html, option) = (page(&state, address), if has_data { " --wipe" } else { "" });
         assert!(html.contains(&format!("<code>{command}{option}</code>")), "{address}: {html}");
         assert_eq!(html.contains("All data in persistent volumes is deleted"), has_data, "{address}");
+        assert_eq!(html.contains("wipe=true"), has_data, "{address}");
     }
 }
 
@@ -323,6 +324,7 @@ fn the_page_of_a_lost_agent_names_the_commands_for_it() {
         has_data: true,
         used_at: Timestamp::default(),
         is_released: false,
+        keeps_data: false,
         index: 0,
         job_key: None,
         copies: Default::default(),

@@ -21,7 +21,9 @@ pub mod network;
 pub mod queue;
 pub mod stats;
 pub mod tenants;
+mod time_repairs;
 pub mod trace;
+mod volume_histories;
 mod volume_moves;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -57,7 +59,12 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
     if mutant == Some(mutants::SimMutant::LyingDisks) {
         cluster.masters.values().for_each(|master| master.disk.lose_syncs(true));
     }
-    let result = catch_unwind(AssertUnwindSafe(|| cluster.run()));
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        if let Err(loss) = volume_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I42", loss);
+        }
+        cluster.run();
+    }));
     if let Err(panic) = result {
         let now = cluster.bus.now;
         cluster.bus.checks.fail(now, "panic", panic_text(&*panic).to_owned());

@@ -18,7 +18,7 @@ pub enum SimMutant {
 }
 
 /// All mutants, each with the maximum number of seeds that it may take to catch it.
-pub const ALL: [(SimMutant, u64); 44] = [
+pub const ALL: [(SimMutant, u64); 49] = [
     (SimMutant::LyingDisks, 10),
     (SimMutant::Master(MasterMutant::PromiseBeforeSync), 60),
     (SimMutant::Master(MasterMutant::DroppedIsRefused), 60),
@@ -51,6 +51,8 @@ pub const ALL: [(SimMutant, u64); 44] = [
     (SimMutant::Master(MasterMutant::PartialGang), 300),
     (SimMutant::Master(MasterMutant::SecondInstance), 120),
     (SimMutant::Master(MasterMutant::ForgetVolumes), 30),
+    (SimMutant::Master(MasterMutant::TrustOldVolumes), 30),
+    (SimMutant::Master(MasterMutant::ExpireLastCopy), 30),
     (SimMutant::Master(MasterMutant::SharedDevice), 30),
     (SimMutant::Master(MasterMutant::SharedIndex), 30),
     (SimMutant::Master(MasterMutant::SecondOnAgent), 300),
@@ -58,11 +60,14 @@ pub const ALL: [(SimMutant, u64); 44] = [
     (SimMutant::Master(MasterMutant::EvictInVain), 120),
     (SimMutant::Master(MasterMutant::NeverEvict), 120),
     (SimMutant::Master(MasterMutant::ForgetWaiting), 120),
+    (SimMutant::Master(MasterMutant::NeverEvictInQuota), 300),
+    (SimMutant::Master(MasterMutant::KeepFutureDelays), 300),
     (SimMutant::Agent(AgentMutant::OldFences), 30),
     (SimMutant::Agent(AgentMutant::LaunchTwice), 5),
     (SimMutant::Agent(AgentMutant::IgnoreKill), 5),
     (SimMutant::Agent(AgentMutant::ForgetEnding), 10),
     (SimMutant::Agent(AgentMutant::ForgetFence), 5),
+    (SimMutant::Agent(AgentMutant::DeleteUnclaimed), 5),
 ];
 
 /// The result of a run that caught a mutant.

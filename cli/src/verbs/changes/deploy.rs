@@ -181,7 +181,7 @@ async fn deploy_group(
     if only_plan {
         return plan::show(master, output, Method::PUT, path + "&dryRun=true", document).await;
     }
-    let change = PlannedChange::ask(master, path, document).await?;
+    let mut change = PlannedChange::ask(master, path, document).await?;
     plan::removal_lines(&change.plan).iter().for_each(|line| terminal::print_error(line));
     change.check_data(wipe)?;
     let (changed, removed) = (change.changed_apps(), change.removed_apps());

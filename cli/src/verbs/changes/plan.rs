@@ -12,7 +12,7 @@ use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::connection::has_status;
 use crate::output::table::paint;
 use crate::output::terminal;
-use crate::verbs::apps::require_wipe;
+use crate::verbs::apps::{require_wipe, wipe_parameter};
 use crate::verbs::changes::locks::change;
 use crate::verbs::ids::short_task;
 use crate::verbs::listing::Listing;
@@ -62,8 +62,9 @@ impl<'a> PlannedChange<'a> {
         !self.plan.groups.is_empty()
     }
 
-    /// Refuses a change that deletes the data of removed apps, unless `wipe` is set.
-    pub fn check_data(&self, wipe: bool) -> anyhow::Result<()> {
+    /// Refuses a change that deletes the data of removed apps, unless `wipe` is set. Then the request asks for the deletion.
+    pub fn check_data(&mut self, wipe: bool) -> anyhow::Result<()> {
+        self.path.push_str(wipe_parameter(wipe));
         let with_data = self.plan.removed.iter().filter(|app| app.deletes_data).map(|app| app.app.clone());
         require_wipe(&with_data.collect::<Vec<_>>(), wipe)
     }

@@ -7,4 +7,5 @@ pub mod events;
 pub mod masters;
 pub mod network;
 pub mod quotas;
+mod volume_copies;
 pub mod volumes;

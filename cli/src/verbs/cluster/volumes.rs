@@ -21,6 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;
 
 use super::agents::find as find_agent;
+use super::volume_copies;
 use crate::args::{GREEN, Output, RED, VolumesVerb, YELLOW};
 use crate::output::table::{paint, print_json, table, text};
 use crate::output::terminal;
@@ -37,10 +38,32 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_secs(300);
 pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> anyhow::Result<()> {
     match verb {
         VolumesVerb::List => list(master, output).await?.print(),
+        VolumesVerb::Copies => {
+            Listing::of(output, volume_copies::all(master).await?, volume_copies::lines)?.print()
+        }
+        VolumesVerb::Use { copy, volume, detach } => {
+            let mut path = format!("{}/use", volume_copies::path_of(&copy));
+            if let Some(name) = volume {
+                path += &format!("?for={}", url_segment(&find(master, &name).await?.task_id));
+            }
+            let before = master.get::<VolumeList>("/v1/volumes").await?.volumes;
+            let answer: Value = master.transfer_json(Method::POST, &path, TransferBody::default).await?;
+            let after: VolumeInfo = parse(&answer)?;
+            let instance = short_task(&after.task_id);
+            let before = before.iter().find(|volume| short_task(&volume.task_id) == instance);
+            finish(master, output, before.unwrap_or(&after), answer, detach).await
+        }
         VolumesVerb::Backup { volume, file, live, force } => {
             let file = (file != "-").then(|| PathBuf::from(file));
             check_destination(file.as_deref(), force)?;
-            backup(master, output, &find(master, &volume.volume).await?, file, live).await
+            let (path, name) = match volume_copies::find(master, &volume.volume).await? {
+                Some(copy) => (format!("{}/backup", volume_copies::path_of(&copy.id)), copy.owner),
+                None => {
+                    let volume = find(master, &volume.volume).await?;
+                    (format!("{}/backup?live={live}", path_of(&volume)), name_of(&volume))
+                }
+            };
+            backup(master, output, &path, &name, file).await
         }
         VolumesVerb::Restore { volume, file, to, detach } => {
             let volume = find(master, &volume.volume).await?;
@@ -59,12 +82,24 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             finish(master, output, &volume, answer, false).await
         }
         VolumesVerb::Remove(volume) => {
-            let volume = find(master, &volume.volume).await?;
-            let answer: Value = master.call(Method::DELETE, &path_of(&volume), None).await?;
+            let (answer, name): (Value, _) = match volume_copies::find(master, &volume.volume).await? {
+                Some(copy) => {
+                    let path = volume_copies::path_of(&copy.id);
+                    let answer = master.transfer_json(Method::DELETE, &path, TransferBody::default).await?;
+                    (answer, format!("the copy of {} on {}", copy.owner, copy.host))
+                }
+                None => {
+                    let volume = find(master, &volume.volume).await?;
+                    (
+                        master.call(Method::DELETE, &path_of(&volume), None).await?,
+                        format!("the volume {}", volume.owner),
+                    )
+                }
+            };
             if output == Output::Json {
                 return print_json(&answer);
             }
-            terminal::print(&format!("the volume {} is deleted", volume.owner));
+            terminal::print(&format!("{name} is deleted"));
             Ok(())
         }
         VolumesVerb::Cancel(volume) => {
@@ -77,7 +112,16 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
 
 /// Lists the volumes.
 pub async fn list(master: &MasterClient, output: Output) -> anyhow::Result<Listing> {
-    Listing::of(output, take_field(master.get("/v1/volumes?measure=true").await?, "volumes"), volume_lines)
+    let volumes = take_field(master.get("/v1/volumes?measure=true").await?, "volumes");
+    let copies: Vec<_> = parse(&volume_copies::all(master).await?)?;
+    Listing::of(output, volumes, |volumes| {
+        let mut lines = volume_lines(volumes);
+        if !copies.is_empty() {
+            lines.push(String::new());
+            lines.extend(volume_copies::lines(copies));
+        }
+        lines
+    })
 }
 
 fn volume_lines(volumes: Vec<VolumeInfo>) -> Vec<String> {
@@ -118,7 +162,9 @@ fn activity(volume: &VolumeInfo) -> String {
     let Some(transfer) = &volume.transfer else {
         return match &volume.previous_hosts[..] {
             [] => String::new(),
-            hosts => format!("the earlier copy on {} is kept until the task is healthy", hosts.join(", ")),
+            [.., host] => {
+                format!("`volumes revert` goes back to the copy on {host} until the task is healthy")
+            }
         };
     };
     let to = transfer.to.as_ref().map_or_else(String::new, |host| format!(" to {host}"));
@@ -188,16 +234,15 @@ fn check_destination(file: Option<&Path>, force: bool) -> anyhow::Result<()> {
 async fn backup(
     master: &MasterClient,
     output: Output,
-    volume: &VolumeInfo,
+    path: &str,
+    name: &str,
     file: Option<PathBuf>,
-    live: bool,
 ) -> anyhow::Result<()> {
     // It is created first, so that no task is stopped for a file that cannot be written.
     let create =
         |file: &PathBuf| AtomicFile::new(file).with_context(|| format!("cannot write {}", file.display()));
     let unfinished = file.as_ref().map(create).transpose()?;
-    let path = format!("{}/backup?live={live}", path_of(volume));
-    let archive = master.transfer(Method::POST, &path, TransferBody::default).await?;
+    let archive = master.transfer(Method::POST, path, TransferBody::default).await?;
     let progress = TransferProgress::new("receiving", None);
     let suffix = file.as_deref().and_then(Path::extension);
     let compresses = suffix.is_some_and(|suffix| suffix == "gz" || suffix == "tgz");
@@ -216,12 +261,9 @@ async fn backup(
         Some(file) if output == Output::Json => {
             print_json(&json!({"file": file.to_string_lossy(), "bytes": bytes}))?
         }
-        Some(file) => terminal::print(&format!(
-            "{}: the volumes of {}, {}",
-            file.display(),
-            name_of(volume),
-            HumanBytes(bytes)
-        )),
+        Some(file) => {
+            terminal::print(&format!("{}: the volumes of {name}, {}", file.display(), HumanBytes(bytes)))
+        }
         None => {}
     }
     Ok(())
@@ -291,6 +333,7 @@ async fn finish(
     let volume: VolumeInfo = parse(&answer)?;
     let place = format!("the volumes of {} are on {}", name_of(&volume), volume.host);
     terminal::print(&match activity(&volume).as_str() {
+        "" if !detach => format!("{place}; the earlier copy is set aside, and `clusterctl volumes` lists it"),
         "" => place,
         activity => format!("{place}; {activity}"),
     });

@@ -16,7 +16,7 @@ use spec::ids::{JobId, RunId, TaskId};
 use spec::time::Timestamp;
 
 use self::waiting::{wait_text, waiting_runs};
-use super::apps::{has_persistent, require_wipe};
+use super::apps::{has_persistent, require_wipe, wipe_parameter};
 use super::changes::definition::SourcedDefinition;
 use super::ids::{find_app_or_task, is_short, short_task};
 use super::listing::{Listing, parse, show};
@@ -231,7 +231,7 @@ pub async fn jobs(master: &MasterClient, output: Output, args: JobsArgs) -> anyh
             let has_data = parts.any(|part| has_persistent(&part["volumes"]));
             require_wipe(has_data.then(|| job.clone()).as_slice(), args.wipe)?;
         }
-        let path = format!("/v1/jobs/{job}?stopCurrentJobRuns=true");
+        let path = format!("/v1/jobs/{job}?stopCurrentJobRuns=true{}", wipe_parameter(args.wipe));
         let removed = master.call(Method::DELETE, &path, None).await?;
         return print_answer(output, &removed, &format!("job {job} is removed"));
     }

@@ -4,14 +4,19 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use crate::app::{App, PersistentVolume, Volume};
 use crate::ids::{GroupId, InstanceId, JobId, Owner, TaskId};
+use crate::primitives::hex;
 use crate::primitives::resources::Resources;
 
 /// Begins the owner in the key of a shared volume.
 const SHARED: &str = "shared:";
+/// Longest part of a directory's name that is there for people. Its end, a hash, is unique.
+const READABLE_CHARS: usize = 80;
+const HASH_BYTES: usize = 16;
 
 /// Where an agent has a shared volume that a task mounts. It is a fixed structure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +86,45 @@ impl VolumeKey {
     pub fn first_of(owner: &str) -> Self {
         Self { owner: owner.to_owned(), member: String::new() }
     }
+
+    /// Returns the name of the directory in which an agent keeps these volumes: `shop_db_UUID.HASH`.
+    pub fn directory_name(&self) -> String {
+        let hash = digest::digest(&digest::SHA256, format!("{}\n{}", self.owner, self.member).as_bytes());
+        let readable: String = self.readable().chars().take(READABLE_CHARS).collect();
+        format!("{readable}.{}", hex::encode(&hash.as_ref()[..HASH_BYTES]))
+    }
+
+    /// Whether [`Self::directory_name`] returns this name for some key.
+    pub fn is_directory_name(name: &str) -> bool {
+        name.rsplit_once('.').is_some_and(|(readable, hash)| {
+            readable.chars().all(|letter| is_plain(letter) || letter == '_')
+                && hash.len() == 2 * HASH_BYTES
+                && hash.bytes().all(|digit| digit.is_ascii_hexdigit())
+        })
+    }
+
+    /// Returns the key as the names of directories begin with it.
+    pub(crate) fn readable(&self) -> String {
+        let text = format!("{}/{}", self.owner.trim_start_matches('/'), self.member);
+        text.replace(|letter| !is_plain(letter), "_")
+    }
+
+    /// Returns the id of the app, the job or the shared volume.
+    pub fn owner_id(&self) -> &str {
+        self.owner.split_once(':').map_or(&self.owner, |(_, id)| id)
+    }
+
+    /// Whether the owner is in a group.
+    pub fn is_in(&self, group: &GroupId) -> bool {
+        match self.owner.strip_prefix("job:") {
+            Some(job) => group.contains(&format!("/{}", job.replace('.', "/"))),
+            None => group.contains(self.owner_id()),
+        }
+    }
+}
+
+fn is_plain(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-')
 }
 
 impl fmt::Display for VolumeKey {

@@ -30,6 +30,7 @@
 //! * Version 9 added [`RunTask::image`], [`TaskReport::image`], [`AgentMessage::Ingress`], [`MasterMessage::Routes`],
 //!   [`MasterMessage::OpenTunnel`], [`AgentMessage::Renew`], [`MasterMessage::Renewed`], [`AgentMessage::Network`] and
 //!   [`MasterMessage::Network`].
+//! * Version 10 added [`AgentMessage::Volumes`].
 //!
 //! Logs, exec sessions, histories of usage and pre-pulls share the numbers of their streams and the messages that carry
 //! data from the agent.
@@ -43,6 +44,7 @@ pub mod network;
 mod reports;
 mod requests;
 mod rights;
+pub mod volume_copies;
 
 use std::net::SocketAddr;
 
@@ -155,6 +157,8 @@ pub enum AgentMessage {
     /// A [`NetworkReport`](network::NetworkReport), as JSON. The first one of a session asks for [`MasterMessage::Network`].
     /// Since version 9.
     Network(Vec<u8>),
+    /// A [`VolumeInventory`](volume_copies::VolumeInventory), as JSON. Sent after the welcome, and when it changes. Since version 10.
+    Volumes(Vec<u8>),
 }
 
 /// Why a log or an exec session was not opened, or ended early.

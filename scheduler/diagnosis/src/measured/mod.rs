@@ -5,3 +5,4 @@ pub mod load;
 pub mod load_history;
 pub mod master_status;
 pub mod usage;
+pub mod volume_copies;

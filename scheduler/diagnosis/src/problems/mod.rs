@@ -15,6 +15,7 @@ mod problem;
 mod problem_times;
 mod silent_tasks;
 mod store;
+mod volumes;
 
 use planner::placement::RunReasons;
 use spec::time::Timestamp;
@@ -23,6 +24,7 @@ use state::agent_condition::ObservedConditions;
 
 use crate::measured::ingresses::IngressSummaries;
 use crate::measured::master_status::MasterStatus;
+use crate::measured::volume_copies::SetAsideCopy;
 use crate::waits::{QueueReports, RunWaits};
 use apps::{app_problem, deployment_problems, secret_problem};
 pub use apps::{has_problem_wait, serving_count};
@@ -53,6 +55,8 @@ pub struct ClusterView<'a> {
     pub agents: &'a ObservedConditions,
     /// The ingresses; `None` if they are not known.
     pub ingresses: Option<&'a IngressSummaries>,
+    /// The copies of volumes that are set aside, in the order of their owners.
+    pub set_aside: &'a [SetAsideCopy],
     /// The masters; empty if they are not known.
     pub masters: &'a [MasterStatus],
     /// Whether clients on other machines reach the REST API.
@@ -84,6 +88,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(ingress::problems(view))
         .chain(jobs)
         .chain(store::problems(view))
+        .chain(volumes::problems(view))
         .chain(access::problems(view))
         .collect();
     problems.sort_by_key(|problem| (problem.severity, problem.kind));

@@ -34,6 +34,8 @@ pub enum ProblemKind {
     Route,
     /// The uploaded files and images of a group.
     Store,
+    /// The volumes of an app or a job, or a shared volume.
+    Volume,
 }
 
 /// What is wrong.
@@ -49,6 +51,12 @@ pub enum ProblemCause {
     MasterWithoutKeys,
     /// A master reads an older feature level than others.
     OlderMaster,
+    /// Exactly two masters vote.
+    TwoMasters,
+    /// The cluster's time is ahead of the clocks of the masters.
+    TimeAhead,
+    /// The clock of a master differs from those of the others.
+    Clock,
     /// So few agents answer that the leader assumes that it is cut off.
     CutOff,
     /// Agents have not connected to a new leader yet.
@@ -103,6 +111,10 @@ pub enum ProblemCause {
     UploadsDegraded,
     /// No agent that is present has an intact copy of some uploads.
     UploadsUnavailable,
+    /// A backup, a restore or a move keeps a task stopped, or has failed.
+    VolumeTransfer,
+    /// A copy of a volume that no task uses may have writes that exist nowhere else.
+    CopySetAside,
 }
 
 impl ProblemCause {
@@ -114,6 +126,9 @@ impl ProblemCause {
             Self::CannotProxy => "master does not reach the REST API of the leader",
             Self::MasterWithoutKeys => "master has no keys of the cluster",
             Self::OlderMaster => "master is of an older feature level",
+            Self::TwoMasters => "two masters tolerate no failure",
+            Self::TimeAhead => "the cluster's time is ahead of the clocks",
+            Self::Clock => "clock differs from those of the other masters",
             Self::CutOff => "hardly any agent answers",
             Self::AgentsAwaited => "the leader waits for agents",
             Self::AgentSilent => "agent does not answer",
@@ -141,6 +156,8 @@ impl ProblemCause {
             Self::Certificate => "certificate of a route has a problem",
             Self::UploadsDegraded => "uploads have too few copies",
             Self::UploadsUnavailable => "uploads are unavailable",
+            Self::VolumeTransfer => "transfer of a volume has stopped its task or has failed",
+            Self::CopySetAside => "copy of a volume waits for a decision",
         }
     }
 }
@@ -187,6 +204,7 @@ impl Problem {
             | (_, ProblemKind::Agent | ProblemKind::Store) => "clusterctl agents".to_owned(),
             (_, ProblemKind::Master) => "clusterctl masters".to_owned(),
             (_, ProblemKind::App | ProblemKind::Deployment) => format!("clusterctl status {name}"),
+            (_, ProblemKind::Volume) => "clusterctl volumes".to_owned(),
             (_, ProblemKind::Job) => format!("clusterctl runs {name}"),
             (ProblemCause::NoTokens, _) => "clusterctl token list".to_owned(),
             (_, ProblemKind::Access) => "clusterctl policy show /".to_owned(),

@@ -1,8 +1,9 @@
 //! Why a master, an agent, an app, a job or the access to the cluster has a problem.
 
 use spec::ids::{JobId, MasterId, Owner, RunId};
+use spec::time::Timestamp;
 use state::feasibility::CapacityShortfall;
-use state::{CertificateWarning, FeatureLevel, HostCertificateStatus, RouteStatus};
+use state::{CertificateWarning, FeatureLevel, HostCertificateStatus, RouteStatus, VolumeTransferKind};
 
 use super::{Advice, RunWait, StayReason, SuggestedCommand, WaitReason, after, only_if};
 
@@ -36,6 +37,20 @@ pub enum ProblemReason {
     )]
     OlderMaster { id: MasterId, reads: FeatureLevel, cluster: FeatureLevel, newest: FeatureLevel },
     #[error(
+        "two masters tolerate no failure: if either one stops, changes are refused and no task is replaced; to do: join a third \
+         master"
+    )]
+    TwoMasters,
+    #[error(
+        "the cluster's time is {0} ahead of the masters' clocks, so schedules run at the wrong time and certificates may not be \
+         valid yet; to do: if the clocks are right, `clusterctl masters repair-time` sets it back"
+    )]
+    TimeAhead(ClockGap),
+    #[error("its clock is {0} ahead of those of the other masters, and is ignored; to do: synchronize the clocks")]
+    ClockAhead(ClockGap),
+    #[error("its clock is {0} behind those of the other masters; to do: synchronize the clocks")]
+    ClockBehind(ClockGap),
+    #[error(
         "hardly any agent responds to it, so its network may have failed: no agent is declared lost, and their tasks stay \
          in DNS and are not replaced. That ends when agents respond again. If a machine is really off, `clusterctl agents \
          off AGENT` has its tasks started elsewhere"
@@ -60,8 +75,8 @@ pub enum ProblemReason {
     #[error("it is lost, with {1} tasks; if its machine is off, `{0}` starts those elsewhere that can move")]
     LostWithTasks(SuggestedCommand, usize),
     #[error(
-        "it is lost, with data of persistent volumes: start it again with its data directory. If it never comes back, `{0}` \
-         forgets it and the data"
+        "it is lost, with data of persistent volumes: start it again with its data directory. If it never comes back, go on with \
+         a backup or with a copy that `clusterctl volumes` lists. Without either, `{0}` forgets it and the data"
     )]
     LostWithData(SuggestedCommand),
     #[error(
@@ -153,6 +168,24 @@ pub enum ProblemReason {
          lost agents, or deploy the same files and push the same images again"
     )]
     UploadsUnavailable(usize),
+
+    #[error("its task is stopped for a {}; `clusterctl volumes cancel {volume}` starts it again", .kind.name())]
+    VolumeHeld { kind: VolumeTransferKind, volume: String },
+    #[error(
+        "its data is unchanged. {failure}. Try again, or dismiss this with `clusterctl volumes cancel {volume}`"
+    )]
+    TransferFailed { failure: String, volume: String },
+    #[error(
+        "its data is unavailable or outdated. The newest copy is on {host}, last written at {written_at}; to do: `clusterctl volumes \
+         use {copy}` goes on with it"
+    )]
+    CopyOffered { copy: String, host: String, written_at: Timestamp },
+    #[error(
+        "a copy on {host}, last written at {written_at}, is set aside and may have data that exists nowhere else{}; to do: \
+         `clusterctl volumes use {copy}`, `clusterctl volumes backup {copy} FILE` or `clusterctl volumes remove {copy}`",
+        if *.others > 0 { format!(" (and {others} more)") } else { String::new() }
+    )]
+    CopyWaits { copy: String, host: String, written_at: Timestamp, others: usize },
 }
 
 impl ProblemReason {
@@ -204,6 +237,18 @@ fn waiting_text(missing: Option<u32>) -> String {
         None => "a run waits".to_owned(),
         Some(1) => "an instance of a run waits".to_owned(),
         Some(count) => format!("{count} instances of a run wait"),
+    }
+}
+
+/// The difference between two clocks, in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockGap(pub u64);
+
+impl std::fmt::Display for ClockGap {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
+        let (millis, unit) = units.into_iter().find(|(millis, _)| self.0 >= 2 * millis).unwrap_or((1_000, "s"));
+        write!(f, "{} {unit}", (self.0 + millis / 2) / millis)
     }
 }
 

@@ -267,6 +267,12 @@ impl Connection {
                     if is_of_ingress { &server.ingress_feed } else { &server.network_feed }.on_report(agent);
                 }
             }
+            AgentFrame::Message(AgentMessage::Volumes(json)) => {
+                session.on_received(now);
+                if let (Some(agent), Ok(inventory)) = (session.agent(), serde_json::from_slice(&json)) {
+                    server.cluster.volumes.record_inventory(agent, inventory);
+                }
+            }
             AgentFrame::Message(message) => {
                 if matches!(message, AgentMessage::Conditions(_)) {
                     server.registry.changed.notify_one();
@@ -298,6 +304,8 @@ impl Connection {
             }
             SessionRequest::Connect { agent, former } => {
                 registration.connect(&agent);
+                // What the agent had in an earlier session proves nothing.
+                cluster.volumes.change_inventories(|all| drop(all.remove(&agent)));
                 let state = cluster.state();
                 let host = state.agents.get(&agent).map_or("", |agent| &agent.info.hostname);
                 info!(%agent, host, "agent connected");

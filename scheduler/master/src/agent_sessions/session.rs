@@ -544,6 +544,7 @@ impl AgentSession {
             }
             AgentMessage::VolumesRemoved(volumes) => self.forget_volumes(volumes),
             AgentMessage::MissingDefinitions(_)
+            | AgentMessage::Volumes(_)
             | AgentMessage::StreamData { .. }
             | AgentMessage::StreamEnd { .. }
             | AgentMessage::MoreInput { .. }

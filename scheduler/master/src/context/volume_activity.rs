@@ -1,12 +1,16 @@
-//! What only the leader knows of persistent volumes: the transfers that it works on, and the disk space that volumes take.
+//! What only the leader knows of persistent volumes: the transfers that it works on, the disk space that volumes take, and the
+//! copies that agents have.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use arc_swap::ArcSwap;
+use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy};
 use spec::ids::AgentId;
 use spec::volumes::VolumeKey;
+use spec::wire::volume_copies::VolumeInventory;
 use tokio::sync::Notify;
 
 /// The transfers and measurements of volumes on this master.
@@ -17,6 +21,9 @@ pub struct VolumeActivity {
     measured: Mutex<BTreeMap<AgentId, MeasuredVolumes>>,
     /// Has the leader look at the transfers at once.
     pub changed: Notify,
+    inventories: Mutex<Arc<Inventories>>,
+    /// The copies that are set aside, as of the leader's last review.
+    pub set_aside: ArcSwap<Vec<SetAsideCopy>>,
 }
 
 /// What one agent was last asked to measure.
@@ -28,6 +35,19 @@ pub(crate) struct MeasuredVolumes {
 }
 
 impl VolumeActivity {
+    /// Returns the inventories. It is another `Arc` after each change.
+    pub(crate) fn inventories(&self) -> Arc<Inventories> {
+        self.inventories.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn change_inventories(&self, change: impl FnOnce(&mut Inventories)) {
+        change(Arc::make_mut(&mut self.inventories.lock().unwrap_or_else(PoisonError::into_inner)));
+    }
+
+    pub(crate) fn record_inventory(&self, agent: &AgentId, inventory: VolumeInventory) {
+        self.change_inventories(|all| drop(all.insert(agent.clone(), Arc::new(inventory))));
+    }
+
     pub(crate) fn served(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<AtomicU64>>> {
         self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -69,6 +69,7 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
             waiting_runs: &cluster.waiting_runs.load(),
             agents: &cluster.observed_conditions(),
             ingresses: Some(&cluster.ingress_summaries()),
+            set_aside: &cluster.volumes.set_aside.load(),
             masters: &masters,
             is_public: cluster.options.is_public(),
             requires_tokens: cluster.requires_tokens(),

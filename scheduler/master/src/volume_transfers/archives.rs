@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use state::{VolumeRefusal, VolumeStep};
+use state::VolumeStep;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use transfer::{TransferBody, TransferResult, VolumeAction};
 
-use super::served::{ServedTransfer, refused, target_of};
+use super::served::{HELD_STALL_MAX, STALL_MAX, ServedTransfer, refused, target_of};
 
 /// A client that neither reads nor sends for this long counts as gone. Its machine may be, which closes no connection.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ async fn open_archive(transfer: &ServedTransfer, stops_task: bool) -> TransferRe
         let source = claim.current_copy();
         transfer.call(&claim, &source, VolumeAction::Pack, TransferBody::default()).await
     });
-    packed.await
+    transfer.unless_stalled(HELD_STALL_MAX, packed).await
 }
 
 /// Sends the archive, ends the transfer, and returns the last part. Only that end proves that no task has started meanwhile, so
@@ -52,7 +52,7 @@ async fn send_all_but_last(
     let (gone, mut last) = (|| refused("its client has disconnected, or does not read"), None);
     loop {
         let next = tokio::select! {
-            next = archive.next_part() => next.transpose()?,
+            next = transfer.unless_stalled(HELD_STALL_MAX, async { Ok(archive.next_part().await.transpose()?) }) => next?,
             () = parts.closed() => return Err(gone()),
         };
         let Some(next) = next else { break };
@@ -73,16 +73,10 @@ pub async fn restore(transfer: ServedTransfer, archive: TransferBody) -> Transfe
 
 async fn unpack_and_switch(transfer: &ServedTransfer, archive: TransferBody) -> TransferResult<()> {
     let claim = transfer.claim()?;
-    let names = match claim.key().shared_name() {
-        Some(name) => vec![name.to_owned()],
-        None => {
-            let definition = transfer.cluster.state().definition_of_claim(&claim);
-            let definition = definition.ok_or_else(|| refused(VolumeRefusal::NoVolume))?;
-            definition.persistent_volumes().map(|(name, _)| name.to_owned()).collect()
-        }
-    };
+    let names = transfer.volume_names(&claim)?;
     let archive = transfer.counting(unless_silent(archive));
-    transfer.call(&claim, target_of(&claim)?, VolumeAction::Unpack { names }, archive).await?;
+    let unpacking = transfer.call(&claim, target_of(&claim)?, VolumeAction::Unpack { names }, archive);
+    transfer.unless_stalled(STALL_MAX, unpacking).await?;
     transfer.hold().await?;
     transfer.step(VolumeStep::Switch).await
 }

@@ -5,10 +5,12 @@
 //! task start again. A move needs no client, and a new leader continues it.
 
 mod archives;
+pub mod copy_plan;
 mod moves;
 mod plan;
 mod served;
 mod service;
+pub mod set_aside;
 mod usage;
 
 pub use archives::{backup, restore};

@@ -8,7 +8,7 @@ use state::{VolumeClaim, VolumeStep, VolumeTransferKind};
 use tokio::time::sleep;
 use transfer::{TransferBody, TransferResult, VolumeAction};
 
-use super::served::{ServedTransfer, target_of};
+use super::served::{HELD_STALL_MAX, STALL_MAX, ServedTransfer, target_of};
 use crate::leader::control_driver::pre_pull;
 
 /// A pass that takes less is no longer worth another one before the task stops.
@@ -25,13 +25,15 @@ pub(super) async fn run(transfer: ServedTransfer) {
 async fn move_and_switch(transfer: &ServedTransfer) -> TransferResult<()> {
     let claim = transfer.claim()?;
     let copies = claim.copies.transfer.as_ref().is_some_and(|it| it.kind == VolumeTransferKind::Move);
+    let mut last_pass = Duration::ZERO;
     if copies && !claim.is_held() {
-        transfer.patiently(|claim| pull_images(transfer, claim)).await?;
-        copy_while_running(transfer).await?;
+        transfer.unless_stalled(STALL_MAX, transfer.patiently(|claim| pull_images(transfer, claim))).await?;
+        last_pass = copy_while_running(transfer).await?;
     }
     transfer.hold().await?;
     if copies {
-        transfer.patiently(|claim| pass(transfer, claim)).await?;
+        let limit = HELD_STALL_MAX + 2 * last_pass;
+        transfer.unless_stalled(limit, transfer.patiently(|claim| pass(transfer, claim))).await?;
     }
     transfer.step(VolumeStep::Switch).await
 }
@@ -53,19 +55,21 @@ async fn pull_images(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> Tran
     Ok(())
 }
 
-async fn copy_while_running(transfer: &ServedTransfer) -> TransferResult<()> {
+/// Returns the time of the last pass.
+async fn copy_while_running(transfer: &ServedTransfer) -> TransferResult<Duration> {
     let mut before = None;
     loop {
         let began = Instant::now();
-        transfer.patiently(|claim| pass(transfer, claim)).await?;
-        let mut is_ready = !is_worth_repeating(began.elapsed(), before);
-        before = Some(began.elapsed());
+        transfer.unless_stalled(STALL_MAX, transfer.patiently(|claim| pass(transfer, claim))).await?;
+        let took = began.elapsed();
+        let mut is_ready = !is_worth_repeating(took, before);
+        before = Some(took);
         while transfer.cluster.state().awaits_other_instance(&*transfer.claim()?) {
             is_ready = false;
             sleep(TURN_PAUSE).await;
         }
         if is_ready {
-            return Ok(());
+            return Ok(took);
         }
     }
 }

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn moves_take_turns_and_a_source_is_deleted_once_the_task_has_been_healthy_for_a_while() {
+    fn moves_take_turns_and_a_source_is_given_up_once_the_task_has_been_healthy_for_a_while() {
         let (mut test, keys) = cluster();
         for (key, id) in keys.iter().zip(1..) {
             let begin = VolumeStep::Begin { kind: VolumeTransferKind::Move, to: Some(test.agent(1)) };

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use spec::ids::AgentId;
+use spec::limits::{HELD_STALL_SECONDS, TRANSFER_STALL_SECONDS};
 use spec::volumes::VolumeKey;
 use state::{
     Command, Outcome, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal, VolumeStep, VolumeTransferKind,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
-use transfer::{AgentCall, TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
+use transfer::{AgentCall, Patience, TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
 use crate::context::{CommandError, MasterContext};
 
@@ -19,6 +20,9 @@ use crate::context::{CommandError, MasterContext};
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The same while the task is stopped. After that it is better to let it start again.
 const HELD_PATIENCE: Duration = Duration::from_secs(15);
+/// How long a transfer may send nothing while the task runs, and while it is stopped.
+pub(super) const STALL_MAX: Duration = Duration::from_secs(TRANSFER_STALL_SECONDS);
+pub(super) const HELD_STALL_MAX: Duration = Duration::from_secs(HELD_STALL_SECONDS);
 /// The first pause before a step is repeated, and the time between two looks at a task that stops.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -110,18 +114,36 @@ impl ServedTransfer {
         &self,
         attempt: impl Fn(Arc<VolumeClaim>) -> F,
     ) -> TransferResult<T> {
-        let (mut failed_at, mut pause) = (None, PAUSE_MIN);
+        let mut patience = Patience::new(if self.claim()?.is_held() { HELD_PATIENCE } else { PATIENCE });
+        let mut pause = PAUSE_MIN;
         loop {
-            let claim = self.claim()?;
-            let patience = if claim.is_held() { HELD_PATIENCE } else { PATIENCE };
-            match attempt(claim).await {
+            match attempt(self.claim()?).await {
                 Err(TransferError::Unavailable(_))
-                    if failed_at.get_or_insert_with(Instant::now).elapsed() < patience => {}
+                    if patience.allows_retry(Instant::now(), self.sent_bytes.load(Ordering::Relaxed)) => {}
                 result => return result,
             }
             sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);
         }
+    }
+
+    /// Runs `work`, and fails if the transfer sends nothing for `limit`. An agent whose disk hangs stays connected.
+    pub(super) async fn unless_stalled<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = TransferResult<T>>,
+    ) -> TransferResult<T> {
+        unless_stalled(&self.sent_bytes, limit, work).await
+    }
+
+    /// Returns the names of the directories in a copy of the volumes.
+    pub(super) fn volume_names(&self, claim: &VolumeClaim) -> TransferResult<Vec<String>> {
+        if let Some(name) = claim.key().shared_name() {
+            return Ok(vec![name.to_owned()]);
+        }
+        let definition = self.cluster.state().definition_of_claim(claim);
+        let definition = definition.ok_or_else(|| refused(VolumeRefusal::NoVolume))?;
+        Ok(definition.persistent_volumes().map(|(name, _)| name.to_owned()).collect())
     }
 
     /// Takes a step in the state.
@@ -172,6 +194,27 @@ impl Drop for ServedTransfer {
     }
 }
 
+async fn unless_stalled<T>(
+    sent: &AtomicU64,
+    limit: Duration,
+    work: impl Future<Output = TransferResult<T>>,
+) -> TransferResult<T> {
+    let mut work = std::pin::pin!(work);
+    let mut last = sent.load(Ordering::Relaxed);
+    let mut silence = Duration::ZERO;
+    while silence < limit {
+        if let Ok(result) = timeout(PAUSE_MAX, &mut work).await {
+            return result;
+        }
+        let before = std::mem::replace(&mut last, sent.load(Ordering::Relaxed));
+        silence = if last == before { silence + PAUSE_MAX } else { Duration::ZERO };
+    }
+    Err(refused(format!(
+        "it has made no progress for {} s; look at the disks of its machines",
+        limit.as_secs()
+    )))
+}
+
 pub(super) fn refused(reason: impl ToString) -> TransferError {
     TransferError::Conflict(reason.to_string())
 }
@@ -179,4 +222,24 @@ pub(super) fn refused(reason: impl ToString) -> TransferError {
 /// Returns the copy that a move or a restore writes.
 pub(super) fn target_of(claim: &VolumeClaim) -> TransferResult<&VolumeCopy> {
     claim.transfer_target().ok_or_else(|| refused(VolumeRefusal::Ended))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn work_may_take_any_time_but_fails_when_it_sends_nothing_for_the_limit() {
+        let sent = AtomicU64::new(0);
+        let work = async |pause: Duration| {
+            for _ in 0..5 {
+                sent.fetch_add(1, Ordering::Relaxed);
+                sleep(pause).await;
+            }
+            Ok(())
+        };
+        assert_eq!(unless_stalled(&sent, HELD_STALL_MAX, work(HELD_STALL_MAX / 2)).await, Ok(()));
+        let stalled = unless_stalled(&sent, HELD_STALL_MAX, work(HELD_STALL_MAX * 2)).await;
+        assert!(matches!(stalled, Err(TransferError::Conflict(_))), "it is not repeated: {stalled:?}");
+    }
 }

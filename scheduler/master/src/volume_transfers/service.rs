@@ -1,4 +1,4 @@
-//! The leader's loop, which starts moves, ends transfers whose client is gone, and deletes copies that are no longer needed.
+//! The leader's loop, which starts moves, ends transfers whose client is gone, and sets aside copies that are no longer needed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::served::ServedTransfer;
-use super::{moves, plan};
+use super::{moves, plan, set_aside};
 use crate::context::MasterContext;
 
 /// Longest time between two rounds.
@@ -20,7 +20,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
-    cluster.in_each_led_term(&shutdown, |_| run_term(&cluster)).await;
+    cluster
+        .in_each_led_term(&shutdown, |_| async {
+            tokio::join!(run_term(&cluster), set_aside::run_term(&cluster));
+        })
+        .await;
 }
 
 async fn run_term(cluster: &Arc<MasterContext>) {

@@ -15,6 +15,7 @@ fn grouped(cluster: &TestCluster, count: usize) -> (Vec<ProblemGroup>, usize) {
         waiting_runs: &cluster.memory.runs.waiting(),
         agents: &ObservedConditions::default(),
         ingresses: None,
+        set_aside: &[],
         masters: &[],
         is_public: false,
         requires_tokens: false,

@@ -36,6 +36,7 @@ fn found_with(cluster: &TestCluster, is_public: bool, agents: &ObservedCondition
         waiting_runs: &waiting_runs,
         agents,
         ingresses: None,
+        set_aside: &[],
         masters: &[],
         is_public,
         requires_tokens: false,

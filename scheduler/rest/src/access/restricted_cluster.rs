@@ -3,6 +3,7 @@
 use std::slice;
 use std::sync::Arc;
 
+use diagnosis::measured::volume_copies::SetAsideCopy;
 use diagnosis::waits::QueueReports;
 use master::context::options::MasterOptions;
 use master::context::{CommandError, MasterContext, StreamPart, StreamSource};
@@ -152,11 +153,23 @@ impl RestrictedCluster {
         let mut measured = measured_agents(&self.master);
         (measured.queue_reports, measured.waiting_runs) = (self.queue_reports(), self.waiting_runs());
         measured.conditions = self.observed_conditions();
+        measured.set_aside = self.set_aside();
         if !self.token_group().is_root() {
             // They name the hosts and ports of all groups.
             measured.ingresses.iter_mut().flatten().for_each(|(_, ingress)| ingress.problems.clear());
         }
         measured
+    }
+
+    /// Returns the copies of volumes that are set aside, as far as the client may see them.
+    pub fn set_aside(&self) -> Arc<Vec<SetAsideCopy>> {
+        let group = self.token_group();
+        let all = self.master.volumes.set_aside.load_full();
+        if group.is_root() {
+            all
+        } else {
+            Arc::new(all.iter().filter(|copy| copy.is_visible_in(&group)).cloned().collect())
+        }
     }
 
     /// Requests a stream of tasks from their agent. Tasks that the client may not see do not exist for it. `unread` counts what
@@ -223,7 +236,8 @@ pub(super) fn requester(name: Arc<str>, request: &ApiRequest, state: &State) -> 
         method_and_path.truncate(end);
     }
     let address = Some(client_address(request, state));
-    Requester { name, group: GroupId::root(), address, request: method_and_path }
+    let wipes = request.query.flag("wipe", false) && state.feature_level().since_0_5();
+    Requester { name, group: GroupId::root(), address, request: method_and_path, wipes }
 }
 
 /// Returns a short path with the same meaning. A client could else fill the part that the audit log keeps with `//`, `/.`,
@@ -255,6 +269,7 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         waiting_runs: cluster.waiting_runs.load_full(),
         standings: Arc::default(),
         volumes: Default::default(),
+        set_aside: cluster.volumes.set_aside.load_full(),
         peaks: cluster.loads.peaks.load_full(),
         autoscaling: cluster.loads.findings.load_full(),
         conditions: cluster.observed_conditions(),

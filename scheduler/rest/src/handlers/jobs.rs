@@ -476,6 +476,7 @@ mod tests {
             has_data: true,
             used_at: Timestamp::default(),
             is_released: false,
+            keeps_data: false,
             index: 0,
             copies: Default::default(),
             job_key: Some(Arc::new(VolumeKey::of_job(&train("worker", 2).id, "worker-1", &task))),

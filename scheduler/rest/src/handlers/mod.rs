@@ -26,4 +26,5 @@ pub(crate) mod task_files;
 pub(crate) mod tasks;
 pub(crate) mod trees;
 pub(crate) mod trust;
+pub(crate) mod volume_copies;
 pub(crate) mod volumes;

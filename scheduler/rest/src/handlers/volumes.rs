@@ -50,13 +50,13 @@ pub(crate) fn get(api: &ApiContext, id: &str) -> ApiResult {
 }
 
 /// Answers with the volumes of a claim as they are now.
-fn describe(api: &ApiContext, claim: &VolumeClaim, status: StatusCode) -> ApiResult {
+pub(super) fn describe(api: &ApiContext, claim: &VolumeClaim, status: StatusCode) -> ApiResult {
     let state = api.cluster.state();
     let claim = state.volumes.get(&claim.key()).map_or(claim, |latest| &**latest);
     Ok(response::json(status, &volume_info(&state, claim, measurement(api, claim))))
 }
 
-fn find(api: &ApiContext, id: &str) -> ApiResult<Arc<VolumeClaim>> {
+pub(super) fn find(api: &ApiContext, id: &str) -> ApiResult<Arc<VolumeClaim>> {
     let state = api.cluster.state();
     let claim = id.parse::<TaskId>().ok().and_then(|task| match task.run() {
         Some(run) => state.job_claims(&run.job).find(|claim| claim.task.instance == task.instance).cloned(),
@@ -69,7 +69,7 @@ fn find(api: &ApiContext, id: &str) -> ApiResult<Arc<VolumeClaim>> {
 }
 
 /// Begins a transfer in the name of the client.
-async fn begin(
+pub(super) async fn begin(
     api: &ApiContext,
     claim: &VolumeClaim,
     kind: VolumeTransferKind,
@@ -111,7 +111,7 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest, id: &str) ->
 }
 
 /// Refuses a transfer that would wait for an agent that is silent.
-fn check_answers(api: &ApiContext, agent: &AgentId) -> ApiResult<()> {
+pub(super) fn check_answers(api: &ApiContext, agent: &AgentId) -> ApiResult<()> {
     let state = api.cluster.state();
     let is_silent = api.cluster.observed_conditions().silent_seconds(agent).is_some();
     match state.agents.get(agent).filter(|agent| is_silent && agent.presence == Presence::NotLost) {
@@ -201,15 +201,22 @@ pub(crate) async fn revert(api: &ApiContext, id: &str) -> ApiResult {
     describe(api, &claim, StatusCode::ACCEPTED)
 }
 
-/// `POST /v1/volumes/{taskId}/cancel`.
+/// `POST /v1/volumes/{taskId}/cancel`. Without a transfer it dismisses the failure of the last one.
 pub(crate) async fn cancel(api: &ApiContext, id: &str) -> ApiResult {
     let claim = find(api, id)?;
-    let transfer = claim.copies.transfer.as_ref();
-    let transfer = transfer
-        .ok_or_else(|| ApiError::conflict("No backup, restore or move of the volume is in progress"))?;
-    let step = VolumeStep::End { failure: Some("it was cancelled".to_owned()) };
-    changes::execute(api, Command::Volume(VolumeCommand { volume: claim.key(), id: transfer.id, step }))
-        .await?;
-    api.cluster.unrestricted().volumes.changed.notify_one();
+    let command = |id, step| Command::Volume(VolumeCommand { volume: claim.key(), id, step });
+    let can_dismiss = api.cluster.state().feature_level().since_0_5();
+    match &claim.copies.transfer {
+        Some(transfer) => {
+            let step = VolumeStep::End { failure: Some("it was cancelled".to_owned()) };
+            changes::execute(api, command(transfer.id, step)).await?;
+            api.cluster.unrestricted().volumes.changed.notify_one();
+        }
+        None if can_dismiss && claim.copies.failure.is_some() && !claim.copies.is_failure_dismissed => {}
+        None => return Err(ApiError::conflict("No backup, restore or move of the volume is in progress")),
+    }
+    if can_dismiss {
+        changes::execute(api, command(0, VolumeStep::DismissFailure)).await?;
+    }
     describe(api, &claim, StatusCode::OK)
 }

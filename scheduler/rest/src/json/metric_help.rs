@@ -194,6 +194,11 @@ const HELP: &[(&str, &str)] = &[
         "Uploaded trees with too few copies (`degraded`), or with none on an agent that is present.",
     ),
     ("gantry_tasks", "Tasks, by condition."),
+    ("gantry_volume_copies_bytes", "Disk space of the copies of volumes that are set aside."),
+    (
+        "gantry_volume_copies_waiting",
+        "Copies of volumes that are set aside until a person uses or deletes them.",
+    ),
     (
         "gantry_volumes_held",
         "Instances whose task is stopped for a backup, a restore or a move of its volumes.",

@@ -11,10 +11,11 @@ use axum::extract::Request;
 use percent_encoding::percent_decode_str;
 use views::request::principal::Principal;
 
-use super::table::{PATH_PARAMETERS, ROUTES, UNKNOWN};
+use super::table::{ROUTES, UNKNOWN};
 use super::{ANY_METHOD, ApiOperation, Route};
 use crate::requests::cost::Cost;
 use crate::requests::request::ApiRequest;
+use Segments::{Absolute, One, Relative};
 
 /// How many segments a parameter of a path has. A path has at most one that is not `One`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +30,32 @@ pub(super) enum Segments {
 /// A parameter in paths: its name, its segments, its meaning and an example.
 #[derive(Debug)]
 pub(super) struct PathParameter(pub &'static str, pub Segments, pub &'static str, pub &'static str);
+
+/// The parameters that paths may have.
+#[rustfmt::skip]
+const PATH_PARAMETERS: &[PathParameter] = &[
+    PathParameter("appId", Absolute(1), "The id of an app. Slashes may stand as they are.", "shop/web"),
+    PathParameter("podId", Absolute(1), "The id of a pod. Slashes may stand as they are.", "shop/web"),
+    PathParameter("instanceId", One, "The id of an instance.", "shop_web.instance-0f4a3c5e-8d5c-11f0-a3d4-0242ac110002"),
+    PathParameter("group", Absolute(0), "The path of a group. Slashes may stand as they are.", "shop"),
+    PathParameter("taskId", One, "The id of a task.", "shop_web.instance-0f4a3c5e-8d5c-11f0-a3d4-0242ac110002._app.1"),
+    PathParameter("copyId", One, "The id of a copy of volumes.", "copy-0f4a3c5e8d"),
+    PathParameter("shortId", One, "The beginning of an instance's UUID.", "0f4a3c5e"),
+    PathParameter("version", One, "The version of an app, a pod or a group.", "2020-01-01T00:00:00.000Z"),
+    PathParameter("deploymentId", One, "The id of a deployment.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002"),
+    PathParameter("agentId", One, "The id of an agent.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002-S1"),
+    PathParameter("masterId", One, "The id or the name of a master.", "m2"),
+    PathParameter("tokenId", One, "The id of a join token.", "1a2b3c4d"),
+    PathParameter("tokenName", One, "The name of an access token.", "ann"),
+    PathParameter("secretName", Relative(1), "The name of a secret. Slashes may stand as they are.", "shop/DB_PASSWORD"),
+    PathParameter("jobId", One, "The id of a job.", "prod.report"),
+    PathParameter("scheduleId", One, "The id of a schedule.", "nightly"),
+    PathParameter("runId", One, "The id of a run.", "20200101120000ab1c2"),
+    PathParameter("treeId", One, "The hash of a tree's manifest.", "0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e"),
+    PathParameter("imageName", Relative(1), "The name of an image. Slashes may stand as they are.", "shop/web"),
+    PathParameter("file", One, "The name of a file.", "ui.css"),
+    PathParameter("rest", Relative(0), "The rest of the path.", "a/b"),
+];
 
 impl PathParameter {
     /// Returns the parameter that a segment such as `{appId}` stands for.

@@ -20,7 +20,7 @@ use description::{OperationDescription, Topic};
 pub use matching::refusal;
 pub(crate) use matching::{RouteMatch, parse};
 
-/// A resource. In its path, `{name}` stands for one of [`table::PATH_PARAMETERS`].
+/// A resource. In its path, `{name}` stands for a [`matching::PathParameter`].
 #[derive(Debug)]
 pub(crate) struct Route {
     pub topic: Topic,

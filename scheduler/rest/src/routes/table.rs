@@ -13,8 +13,6 @@ use super::description::Topic::{
     Agents, Apps, Certificates, Deployments, Groups, Jobs, Masters, Network, Other, Pods, Rights, Routes,
     Status, Tasks, Uploads, Volumes, WebUi,
 };
-use super::matching::PathParameter;
-use super::matching::Segments::{Absolute, One, Relative};
 use super::{ANY_METHOD, HostCheck, Route, change, description, read, refusal};
 use crate::access::RoutePermission::{Anyone, Needs};
 use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
@@ -22,7 +20,7 @@ use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
     agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters,
     metrics, network, pods, queue, quotas, rejections, rights, status, task_files, tasks, trees, trust,
-    volumes,
+    volume_copies, volumes,
 };
 use crate::requests::cost::Cost::{
     Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Transfer, Waiting,
@@ -76,6 +74,8 @@ const JOB_EXTENSIONS: Field = Field(
 const STALE: Field = Field("stale", Flag, "Reads the copy of the master that is asked, which may be behind.");
 const SCALE: Field = Field("scale", Flag, "Lowers the number of instances instead of starting replacements.");
 const WIPE: Field = Field("wipe", Flag, "Removes the instances with their data.");
+const WIPE_REMOVED: Field =
+    Field("wipe", Flag, "Deletes the persistent volumes of what is removed. Without it they are set aside.");
 const CONTAINER: Field =
     Field("container", Text, "The name of one of several containers; the first main one without it.");
 const HOST: Field = Field("host", Text, "Only tasks on this host.");
@@ -100,31 +100,6 @@ const EMBED_JOB: Field = Field(
 );
 const EMBED_TASKS: Field =
     Field("embed[]", Choice(&["tasks"]), "Adds the tasks of each agent with their use.");
-
-/// The parameters that paths may have.
-#[rustfmt::skip]
-pub(super) const PATH_PARAMETERS: &[PathParameter] = &[
-    PathParameter("appId", Absolute(1), "The id of an app. Slashes may stand as they are.", "shop/web"),
-    PathParameter("podId", Absolute(1), "The id of a pod. Slashes may stand as they are.", "shop/web"),
-    PathParameter("instanceId", One, "The id of an instance.", "shop_web.instance-0f4a3c5e-8d5c-11f0-a3d4-0242ac110002"),
-    PathParameter("group", Absolute(0), "The path of a group. Slashes may stand as they are.", "shop"),
-    PathParameter("taskId", One, "The id of a task.", "shop_web.instance-0f4a3c5e-8d5c-11f0-a3d4-0242ac110002._app.1"),
-    PathParameter("shortId", One, "The beginning of an instance's UUID.", "0f4a3c5e"),
-    PathParameter("version", One, "The version of an app, a pod or a group.", "2020-01-01T00:00:00.000Z"),
-    PathParameter("deploymentId", One, "The id of a deployment.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002"),
-    PathParameter("agentId", One, "The id of an agent.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002-S1"),
-    PathParameter("masterId", One, "The id or the name of a master.", "m2"),
-    PathParameter("tokenId", One, "The id of a join token.", "1a2b3c4d"),
-    PathParameter("tokenName", One, "The name of an access token.", "ann"),
-    PathParameter("secretName", Relative(1), "The name of a secret. Slashes may stand as they are.", "shop/DB_PASSWORD"),
-    PathParameter("jobId", One, "The id of a job.", "prod.report"),
-    PathParameter("scheduleId", One, "The id of a schedule.", "nightly"),
-    PathParameter("runId", One, "The id of a run.", "20200101120000ab1c2"),
-    PathParameter("treeId", One, "The hash of a tree's manifest.", "0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e0f4a3c5e"),
-    PathParameter("imageName", Relative(1), "The name of an image. Slashes may stand as they are.", "shop/web"),
-    PathParameter("file", One, "The name of a file.", "ui.css"),
-    PathParameter("rest", Relative(0), "The rest of the path.", "a/b"),
-];
 
 /// The route of paths that no other one has.
 #[rustfmt::skip]
@@ -168,7 +143,7 @@ pub(crate) static ROUTES: &[Route] = &[
             .query(&[FORCE, STRICT, OF_STABLE]).takes::<openapi::AppPatch>().returns::<api::DeploymentResult>(),
         change("DELETE", Log, Measured, &[IfMatch], "Removes an app and ends its tasks.",
             |call| Box::pin(apps::remove(call.api, call.request, call.id))).returns::<api::DeploymentResult>()
-            .query(&[Field("force", Flag, "With `false` the app is kept while a deployment changes it.")]),
+            .query(&[Field("force", Flag, "With `false` the app is kept while a deployment changes it."), WIPE_REMOVED]),
         change("POST", Log, Measured, &[], "Lets the canaries of an app replace its old tasks.",
             |call| Box::pin(apps::promote(call.api, call.id))).with_suffix("/promote").returns::<api::DeploymentResult>(),
     ]),
@@ -295,7 +270,7 @@ pub(crate) static ROUTES: &[Route] = &[
             |call| Box::pin(pods::put(call.api, call.request, call.body, call.id)))
             .query(&[FORCE, STRICT, KEEP_INSTANCES, EXTENSIONS]).takes::<openapi::PodDocument>().returns::<openapi::PodDocument>(),
         change("DELETE", Log, Measured, &[IfMatch], "Removes a pod and ends its instances.",
-            |call| Box::pin(pods::remove(call.api, call.request, call.id))).query(&[FORCE]).with_status(202),
+            |call| Box::pin(pods::remove(call.api, call.request, call.id))).query(&[FORCE, WIPE_REMOVED]).with_status(202),
     ]),
     Route::new(Pods, "/v2/pods/::status", VISIBLE, &[
         read(Barrier, Measured, "Lists pods with their instances.",
@@ -362,13 +337,13 @@ pub(crate) static ROUTES: &[Route] = &[
         change("PUT", Log, Long, &[IfMatch, IfNoneMatch, DryRun],
             "Changes groups from the root on. What the document does not list is removed.",
             |call| Box::pin(groups::put(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, EXTENSIONS]).takes::<api::GroupChange>()
+            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, WIPE_REMOVED, EXTENSIONS]).takes::<api::GroupChange>()
             .returns::<api::DeploymentResult>(),
         change("PATCH", Log, Long, &[IfMatch], "Does for the root what it does for other groups.",
             |call| Box::pin(groups::patch(call.api, call.request, call.body, call.id))).unlisted(),
         change("DELETE", Log, Long, &[IfMatch], "Removes all apps and groups.",
             |call| Box::pin(groups::remove(call.api, call.request, call.id)))
-            .query(&[FORCE]).returns::<api::DeploymentResult>(),
+            .query(&[FORCE, WIPE_REMOVED]).returns::<api::DeploymentResult>(),
     ]),
     Route::new(Groups, "/v2/groups/{group}", OF_GROUP, &[
         read(Barrier, Measured, "Shows a group with its apps.",
@@ -380,13 +355,13 @@ pub(crate) static ROUTES: &[Route] = &[
         change("PUT", Log, Long, &[IfMatch, IfNoneMatch, DryRun],
             "Changes a group or creates it, scales it, or rolls back to a version.",
             |call| Box::pin(groups::put(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, EXTENSIONS]).takes::<api::GroupChange>()
+            .query(&[FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, WIPE_REMOVED, EXTENSIONS]).takes::<api::GroupChange>()
             .returns::<api::DeploymentResult>(),
         change("PATCH", Log, Long, &[IfMatch], "Says whether the apps in a group at the top must have its name as their role.",
             |call| Box::pin(groups::patch(call.api, call.request, call.body, call.id))).takes::<api::GroupRole>(),
         change("DELETE", Log, Long, &[IfMatch], "Removes a group with everything in it.",
             |call| Box::pin(groups::remove(call.api, call.request, call.id)))
-            .query(&[FORCE]).returns::<api::DeploymentResult>(),
+            .query(&[FORCE, WIPE_REMOVED]).returns::<api::DeploymentResult>(),
         read(Barrier, Measured, "Lists the apps of a group.",
             |call| Box::pin(async move { groups::apps(call.api, call.request, call.id) }))
             .with_suffix("/apps").query(&[EMBED_APP, EXTENSIONS, LIMIT, CURSOR, STALE]).returns::<[api::AppInfo]>(),
@@ -443,6 +418,7 @@ pub(crate) static ROUTES: &[Route] = &[
             |call| Box::pin(jobs::remove(call.api, call.request, call.id)))
             .returns::<api::JobInfo>().query(&[
                 Field("stopCurrentJobRuns", Flag, "Stops its runs; without it a job with active runs is kept."),
+                WIPE_REMOVED,
                 EXTENSIONS,
             ]),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}"]),
@@ -650,6 +626,7 @@ pub(crate) static ROUTES: &[Route] = &[
                 TREE_GROUP,
                 Field("tree", Text, "The upload of what `docker save` writes for the id of the image. Must be given."),
                 Field("imageId", Text, "That id. Must be given."),
+                Field("contentId", Text, "A hash of its configuration and layers. A name that has this content keeps its upload."),
             ]),
         change("DELETE", Barrier, Measured, &[], "Removes the name of a pushed image. Versions that use it keep it.",
             |call| Box::pin(images::remove(call.api, call.request, call.id))).with_status(204).query(&[TREE_GROUP]),
@@ -684,8 +661,25 @@ pub(crate) static ROUTES: &[Route] = &[
             |call| Box::pin(volumes::revert(call.api, call.id))).with_status(202).returns::<api::VolumeInfo>(),
     ]),
     Route::new(Volumes, "/v1/volumes/{taskId}/cancel", OF_TASK, &[
-        change("POST", Barrier, Measured, &[], "Stops a backup, a restore or a move.",
+        change("POST", Barrier, Measured, &[], "Stops a backup, a restore or a move, or dismisses the failure of the last one.",
             |call| Box::pin(volumes::cancel(call.api, call.id))).returns::<api::VolumeInfo>(),
+    ]),
+    Route::new(Volumes, "/v1/volume-copies", VISIBLE, &[
+        read(LeaderBarrier, Measured, "Lists the copies of volumes that are set aside.",
+            |call| Box::pin(async move { volume_copies::list(call.api) })).returns::<api::VolumeCopyList>(),
+    ]),
+    Route::new(Volumes, "/v1/volume-copies/{copyId}", VISIBLE, &[
+        change("DELETE", LeaderBarrier, Transfer, &[], "Deletes a copy with its data.",
+            |call| Box::pin(volume_copies::remove(call.api, call.id))).returns::<api::VolumeCopyInfo>(),
+    ]),
+    Route::new(Volumes, "/v1/volume-copies/{copyId}/backup", VISIBLE, &[
+        change("POST", LeaderBarrier, Transfer, &[], "Sends a tar archive of a copy.",
+            |call| Box::pin(volume_copies::backup(call.api, call.id))).sends("application/x-tar"),
+    ]),
+    Route::new(Volumes, "/v1/volume-copies/{copyId}/use", VISIBLE, &[
+        change("POST", LeaderBarrier, Transfer, &[], "Restarts a task with a copy, on the agent that has it. Its current data is set aside.",
+            |call| Box::pin(volume_copies::use_copy(call.api, call.request, call.id))).returns::<api::VolumeInfo>()
+            .query(&[Field("for", Text, "The `taskId` of the volumes that it replaces; without it, those that it is a copy of.")]),
     ]),
     Route::new(Masters, "/v2/masters", OF_MACHINES, &[
         read(Barrier, Measured, "Lists masters.",
@@ -701,6 +695,10 @@ pub(crate) static ROUTES: &[Route] = &[
         change("DELETE", Leader, Measured, &[], "Lets another master lead.",
             |call| Box::pin(masters::abdicate(call.api, call.request)))
             .returns::<api::Confirmation>().query(&[Field("to", Text, "The id or the name of the next leader.")]),
+    ]),
+    Route::new(Masters, "/v1/time/repair", ADMINISTRATORS, &[
+        change("POST", Barrier, Measured, &[], "Sets the cluster's time back to the clocks of the masters, if it is ahead.",
+            |call| Box::pin(masters::repair_time(call.api))).returns::<api::Confirmation>(),
     ]),
     Route::new(Masters, "/v2/info", VISIBLE, &[
         read(Local, Constant, "Shows the version and the settings of the master that is asked.",

@@ -211,6 +211,7 @@ async fn responses_have_the_fields_that_are_described() {
         ("POST", "/v1/join-tokens?role=agent".to_owned(), Value::Null),
         ("GET", "/v1/images".to_owned(), Value::Null),
         ("GET", "/v1/volumes".to_owned(), Value::Null),
+        ("GET", "/v1/volume-copies".to_owned(), Value::Null),
         ("GET", "/v1/routes".to_owned(), Value::Null),
         ("PUT", "/v1/acme".to_owned(), json!({"email": "ops@example.com"})),
         ("DELETE", "/v1/acme".to_owned(), Value::Null),

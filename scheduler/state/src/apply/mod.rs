@@ -31,6 +31,7 @@ mod runs;
 mod service_ports;
 mod store;
 mod task_endings;
+mod time_repair;
 mod trust;
 mod volume_transfers;
 mod volumes;
@@ -66,8 +67,13 @@ impl State {
         let changes = entry.commands.iter().filter(|command| matches!(command.change(), Command::Deploy(_)));
         let events = Vec::with_capacity(EVENTS_PER_CHANGE * changes.count());
         let mut context = ApplyContext { state: self, events, ids, requester: None };
+        let was_before_0_5 = !context.state.feature_level().since_0_5();
         let outcomes = entry.commands.into_iter().map(|command| context.apply_command(command)).collect();
         let mut events = context.events;
+        if was_before_0_5 && self.feature_level().since_0_5() {
+            // Earlier releases also deleted copies that nobody had named.
+            self.withdraw_deletions();
+        }
         // Readers keep the events for a while, and refused changes have caused none.
         events.shrink_to_fit();
         (outcomes, AppliedEntry { index, previous_index, at: self.now, events })
@@ -131,6 +137,7 @@ impl ApplyContext<'_> {
             Command::Volume(command) => self.apply_volume_command(command),
             Command::ExpireLeases { tasks } => Ok(self.expire_leases(&tasks)),
             Command::Autoscale { id, app, decision } => self.autoscale(id, &app, decision),
+            Command::SetTimeBack { to } => Ok(self.set_time_back(to)),
             Command::Network(command) => self.apply_network_command(command),
             Command::Store(command) => self.apply_store_command(command),
             Command::Trust(command) => self.apply_trust_command(command),

@@ -18,6 +18,7 @@ use spec::volumes::VolumeKey;
 
 use self::restart_policy::InstanceFate;
 use super::ApplyContext;
+use super::volumes::Disposal;
 use crate::model::{
     Condition, Event, FailureCause, FailureKind, Goal, ImageCheck, KillReason, Outcome, PendingRestart,
     RefusalReason, Run, Task, TaskFailure,
@@ -51,7 +52,7 @@ impl ApplyContext<'_> {
             }
         }
         if wipe {
-            claimed.iter().for_each(|key| self.release_volumes(key));
+            claimed.iter().for_each(|key| self.release_volumes(key, Disposal::Wipe));
             // Runs may have waited for the agents that had them.
             let jobs: BTreeSet<&JobId> = tasks.iter().filter_map(|task| Some(&task.run()?.job)).collect();
             for job in jobs {

@@ -3,14 +3,18 @@
 use std::sync::Arc;
 
 use spec::ids::{AgentId, TaskId};
-use spec::limits::PREVIOUS_VOLUME_COPIES_MAX;
+use spec::limits::{FORMER_VOLUME_COPIES_MAX, PREVIOUS_VOLUME_COPIES_MAX};
 
 use super::ApplyContext;
 use super::reports::truncated;
+use crate::feasibility::speaks;
 use crate::model::{
-    Goal, KillReason, Outcome, RefusalReason, Task, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal,
-    VolumeStep, VolumeTransfer, VolumeTransferKind,
+    FormerCopy, Goal, KillReason, Outcome, RefusalReason, Task, VolumeClaim, VolumeCommand, VolumeCopy,
+    VolumeRefusal, VolumeStep, VolumeTransfer, VolumeTransferKind,
 };
+
+/// The first version of the protocol in which the source of a move sends everything in a volume.
+const EXACT_COPIES_SINCE: u16 = 10;
 
 impl ApplyContext<'_> {
     pub(super) fn apply_volume_command(&mut self, command: VolumeCommand) -> Result<Outcome, RefusalReason> {
@@ -27,11 +31,15 @@ impl ApplyContext<'_> {
                 self.replace_claim(claim);
             }
             VolumeStep::Delete => self.delete_shared_volume(&claim)?,
+            VolumeStep::DismissFailure => {
+                claim.copies.is_failure_dismissed = true;
+                self.replace_claim(claim);
+            }
             VolumeStep::DeletePrevious => {
                 let is_healthy = self.state.has_working_tasks(&claim, Task::is_serving);
                 if is_healthy && claim.copies.number == id && claim.copies.transfer.is_none() {
                     for copy in std::mem::take(&mut claim.copies.previous) {
-                        self.release_copy(&claim, &copy);
+                        self.leave_copy(&claim, &copy);
                     }
                     self.replace_claim(claim);
                 }
@@ -70,6 +78,7 @@ impl ApplyContext<'_> {
             self.check_no_run(&claim)?;
         }
         (claim.copies.transfer, claim.copies.failure) = (Some(transfer), None);
+        claim.copies.is_failure_dismissed = false;
         self.replace_claim(claim);
         Ok(())
     }
@@ -116,11 +125,15 @@ impl ApplyContext<'_> {
         let claim = self.state.volumes.get(&claim.key()).cloned().ok_or(VolumeRefusal::NoVolume)?;
         let mut claim = Arc::unwrap_or_clone(claim);
         claim.copies.previous.push(claim.current_copy());
-        self.use_copy(&mut claim, target);
+        // Older agents leave out extended attributes and special files.
+        let source = self.state.agents.get(&claim.agent);
+        let is_exact = transfer.kind == VolumeTransferKind::Move
+            && source.is_some_and(|agent| speaks(&agent.info.version, EXACT_COPIES_SINCE));
+        self.use_copy(&mut claim, target, is_exact);
         if claim.copies.previous.len() > PREVIOUS_VOLUME_COPIES_MAX {
             // The oldest is the last one with which a task was healthy.
             let dropped = claim.copies.previous.remove(1);
-            self.release_copy(&claim, &dropped);
+            self.leave_copy(&claim, &dropped);
         }
         claim.copies.transfer = None;
         if transfer.kind == VolumeTransferKind::Revert {
@@ -131,8 +144,17 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Has the next task use another copy. What its agent cannot reserve now, that task waits for.
-    fn use_copy(&self, claim: &mut VolumeClaim, copy: VolumeCopy) {
+    /// Has the next task use another copy. What its agent cannot reserve now, that task waits for. `is_exact`: it has all that
+    /// the current one has.
+    fn use_copy(&self, claim: &mut VolumeClaim, copy: VolumeCopy, is_exact: bool) {
+        if self.state.feature_level().since_0_5() {
+            let left = FormerCopy { copy: claim.current_copy(), left_at: self.state.now, is_replaced: true };
+            let former = &mut claim.copies.former;
+            former.push(left);
+            former.retain(|former| former.copy != copy);
+            former.iter_mut().for_each(|former| former.is_replaced &= is_exact);
+            former.drain(..former.len().saturating_sub(FORMER_VOLUME_COPIES_MAX));
+        }
         claim.copies.previous.retain(|previous| *previous != copy);
         if let Some(agent) = self.state.agents.get(&copy.agent).filter(|agent| agent.id != claim.agent) {
             claim.reserved = claim.reserved.zip(&agent.free(), u64::min);
@@ -147,12 +169,19 @@ impl ApplyContext<'_> {
         claim.copies.failure =
             failure.map(|why| truncated(&format!("The {} failed: {why}", transfer.kind.name())));
         if let Some(target) = transfer.target.filter(|target| !claim.copies.previous.contains(target)) {
-            self.release_copy(claim, &target);
+            self.leave_copy(claim, &target);
+        }
+    }
+
+    /// Follows the end of a copy's use. Since 0.5 it stays on its agent, which sets it aside.
+    pub(super) fn leave_copy(&mut self, claim: &VolumeClaim, copy: &VolumeCopy) {
+        if !self.state.feature_level().since_0_5() {
+            self.delete_copy(claim, copy);
         }
     }
 
     /// Has the agent of a copy delete it.
-    pub(super) fn release_copy(&mut self, claim: &VolumeClaim, copy: &VolumeCopy) {
+    pub(super) fn delete_copy(&mut self, claim: &VolumeClaim, copy: &VolumeCopy) {
         self.state
             .released_volumes
             .entry(copy.agent.clone())
@@ -171,7 +200,7 @@ impl ApplyContext<'_> {
             let Some(previous) = claim.copies.previous.last().cloned() else {
                 return drop(self.state.remove_claim(&claim.key()));
             };
-            self.use_copy(&mut claim, previous);
+            self.use_copy(&mut claim, previous, false);
         }
         self.replace_claim(claim);
     }

@@ -63,6 +63,15 @@ impl FreeClaims {
     }
 }
 
+/// What becomes of the data when its claim is released.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Disposal {
+    /// A person has asked for its deletion.
+    Wipe,
+    /// It stays on its agent.
+    SetAside,
+}
+
 impl ApplyContext<'_> {
     /// Claims the volumes of a task that is about to be added.
     pub(super) fn claim_volumes(&mut self, task: &Task) {
@@ -79,6 +88,7 @@ impl ApplyContext<'_> {
             has_data: false,
             used_at: now,
             is_released: false,
+            keeps_data: false,
             index: task.identity.as_ref().map_or(0, |identity| identity.index),
             job_key: task.volumes().cloned(),
             copies: VolumeCopies::default(),
@@ -127,7 +137,7 @@ impl ApplyContext<'_> {
         let has_data = claim.has_data || task.started_at.is_some() || has_exited;
         let is_needed = has_data || claim.copies.transfer.is_some();
         if claim.is_released || !is_needed || mutants::is_enabled(Mutant::ForgetVolumes) {
-            return self.release_volumes(&key);
+            return self.release_volumes(&key, Disposal::SetAside);
         }
         let entry = self.state.app_of(&task.id).filter(|_| self.state.feature_level().since_0_4());
         let wanted = entry.map_or(claim.reserved, |entry| entry.app.resources_with_volumes());
@@ -139,29 +149,49 @@ impl ApplyContext<'_> {
         self.state.insert_claim(left);
     }
 
-    /// Releases the volumes of an instance: their agent deletes them. While a task uses them, they are only marked.
-    pub(super) fn release_volumes(&mut self, key: &VolumeKey) {
+    /// Releases the volumes of an instance. While a task uses them, they are only marked.
+    pub(super) fn release_volumes(&mut self, key: &VolumeKey, disposal: Disposal) {
         let Some(claim) = self.state.volumes.get(key) else { return };
+        let is_wiped = disposal == Disposal::Wipe || claim.is_released && !claim.keeps_data;
+        let keeps_data = !is_wiped && self.state.feature_level().since_0_5();
         if self.state.tasks.contains_key(&claim.task) {
             if let Some(claim) = self.state.volumes.get_mut(key).map(Arc::make_mut) {
                 claim.is_released = true;
+                claim.keeps_data = keeps_data;
             }
-        } else if let Some(claim) = self.state.remove_claim(key) {
-            self.release_copy(&claim, &claim.current_copy());
-            claim.other_copies().for_each(|copy| self.release_copy(&claim, copy));
+        } else if let Some(claim) = self.state.remove_claim(key).filter(|_| !keeps_data) {
+            self.wipe(&claim);
+        }
+    }
+
+    /// Deletes the copy in use, and those that have nothing else. A person who wipes what a bad restore has left would not expect
+    /// to lose the data from before it.
+    fn wipe(&mut self, claim: &VolumeClaim) {
+        self.delete_copy(claim, &claim.current_copy());
+        claim.copies.previous.iter().for_each(|copy| self.leave_copy(claim, copy));
+        let target = claim.transfer_target().filter(|target| !claim.copies.previous.contains(target));
+        let replaced = claim.copies.former.iter().filter(|former| former.is_replaced);
+        for copy in replaced.map(|former| &former.copy).chain(target) {
+            if self.state.agents.contains_key(&copy.agent) {
+                self.delete_copy(claim, copy);
+            }
         }
     }
 
     /// Releases all volumes of an app.
     pub(super) fn release_volumes_of(&mut self, app: &AppId) {
         let keys: Vec<VolumeKey> = self.state.volume_claims(app).map(|claim| claim.key()).collect();
-        keys.iter().for_each(|key| self.release_volumes(key));
+        keys.iter().for_each(|key| self.release_volumes(key, self.requested_disposal()));
     }
 
     /// Releases all volumes of a job.
     pub(super) fn release_volumes_of_job(&mut self, job: &JobId) {
         let keys: Vec<VolumeKey> = self.state.job_claims(job).map(|claim| claim.key()).collect();
-        keys.iter().for_each(|key| self.release_volumes(key));
+        keys.iter().for_each(|key| self.release_volumes(key, self.requested_disposal()));
+    }
+
+    fn requested_disposal(&self) -> Disposal {
+        if self.requester.as_ref().is_some_and(|by| by.wipes) { Disposal::Wipe } else { Disposal::SetAside }
     }
 
     /// Forgets all volumes of an agent that is forgotten itself.

@@ -167,6 +167,8 @@ pub struct Requester {
     pub address: Option<IpAddr>,
     /// Method and path.
     pub request: String,
+    /// Whether the request asks to delete the data of the apps and jobs that it removes. Otherwise that is set aside.
+    pub wipes: bool,
 }
 
 spec::tagged_fields!(Requester {
@@ -174,6 +176,7 @@ spec::tagged_fields!(Requester {
     2 group = GroupId::root();
     3 address = None;
     4 request = String::new();
+    5 wipes = false;
 });
 
 spec::serde_as_tagged_fields!(AccessTokenRecord, GroupPolicy, SecretRecord, Requester);

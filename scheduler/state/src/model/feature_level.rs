@@ -11,7 +11,8 @@ use std::fmt;
 use mutants::Mutant;
 
 use super::{
-    AccessCommand, Command, Deploy, GroupCommand, JobCommand, KillReason, MasterInfo, RefusalReason, State,
+    AccessCommand, CertificateCommand, CertificateFault, Command, Deploy, GroupCommand, JobCommand,
+    KillReason, MasterInfo, RefusalReason, State, StoreCommand, VolumeCommand, VolumeStep,
 };
 
 /// A format of log entries and snapshots. A master that reads one reads those of all earlier releases.
@@ -161,9 +162,19 @@ impl Command {
             Command::AddMaster { .. } | Command::SetMaster { .. } | Command::RemoveMaster { .. } => {
                 FeatureLevel::SEVERAL_MASTERS
             }
+            Command::Deploy(deploy) if has_pod_sidecars(deploy) => FeatureLevel::LEVEL_17,
+            Command::Group(GroupCommand::Deploy(change)) if has_pod_sidecars(&change.deploy) => {
+                FeatureLevel::LEVEL_17
+            }
             Command::Deploy(deploy) if sets_new_field(deploy) => FeatureLevel::LEVEL_16,
             Command::Deploy(deploy) => added_in_0_3(deploy.put.iter().any(|put| put.app.0.has_extensions())),
             Command::Place(placements) => added_in_0_3(placements.iter().any(|one| !one.devices.is_empty())),
+            Command::RegisterAgent { info, .. } if !info.architectures.is_empty() => FeatureLevel::LEVEL_17,
+            Command::Store(StoreCommand::TagContent { .. })
+            | Command::Certificates(CertificateCommand::Fail {
+                fault: CertificateFault::Postponed { .. },
+                ..
+            }) => FeatureLevel::LEVEL_17,
             Command::RegisterAgent { info, .. } => added_in_0_3(
                 !info.role.is_empty()
                     || info.key.is_some()
@@ -186,8 +197,10 @@ impl Command {
             {
                 FeatureLevel::LEVEL_16
             }
+            Command::SetTimeBack { .. } => FeatureLevel::LEVEL_17,
             Command::Autoscale { .. } => FeatureLevel::LEVEL_16,
             Command::Certificates(_) | Command::Store(_) | Command::Network(_) => FeatureLevel::LEVEL_16,
+            Command::Volume(VolumeCommand { step: VolumeStep::DismissFailure, .. }) => FeatureLevel::LEVEL_17,
             Command::Volume(_) | Command::ExpireLeases { .. } => FeatureLevel::LEVEL_16,
             Command::Evict { .. } | Command::Access(AccessCommand::SetQuota { .. }) => FeatureLevel::LEVEL_16,
             Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })
@@ -213,6 +226,10 @@ impl Command {
             | Command::Access(_) => FeatureLevel::LEVEL_15,
         }
     }
+}
+
+fn has_pod_sidecars(deploy: &Deploy) -> bool {
+    deploy.put.iter().any(|put| put.app.0.has_pod_sidecars())
 }
 
 /// Whether one of the apps has `imageHealthCheck` or a newer field, which masters of 0.3 would lose.

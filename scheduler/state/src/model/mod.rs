@@ -109,7 +109,7 @@ pub use working_versions::VersionVerdict;
 pub struct State {
     /// Index of the last log entry applied.
     pub index: u64,
-    /// The latest time that a log entry has carried; it never goes back.
+    /// The latest time that a log entry has carried. Only [`Command::SetTimeBack`] makes it earlier.
     pub now: Timestamp,
     /// Id of this cluster; nil until the first command.
     pub cluster_id: Uuid,
@@ -151,7 +151,7 @@ pub struct State {
     pub runs: OrdMap<RunId, Arc<Run>>,
     /// The claims of persistent volumes.
     pub volumes: OrdMap<VolumeKey, Arc<VolumeClaim>>,
-    /// The volumes that each agent has to delete.
+    /// The volumes that each agent has to delete. Since 0.5 only a person's command adds to them.
     pub released_volumes: OrdMap<AgentId, OrdSet<VolumeKey>>,
     /// Running deployments.
     pub deployments: OrdMap<DeploymentId, Arc<Deployment>>,

@@ -2,8 +2,8 @@
 //!
 //! A transfer has two states. At first the task keeps running while data is copied. Then the volumes are *held*: the task is
 //! stopped, and no other one starts. A move or a restore writes to a new directory that no task knows, and one command switches the
-//! claim to it. So whenever a process dies, the claim names one complete copy, and only that copy can have a task. The copy from
-//! before is kept until a task has been healthy with the new one.
+//! claim to it. So whenever a process dies, the claim names one complete copy, and only that copy can have a task. The claim names
+//! the copy from before until a task has been healthy with the new one. A copy that no claim names is set aside on its agent.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -65,6 +65,17 @@ pub struct VolumeCopy {
     pub number: u64,
 }
 
+/// A copy that tasks have left for another one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerCopy {
+    /// The copy.
+    pub copy: VolumeCopy,
+    /// Time of the switch.
+    pub left_at: Timestamp,
+    /// Whether only moves lie between it and the copy in use, which therefore has all of its writes.
+    pub is_replaced: bool,
+}
+
 /// A transfer that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeTransfer {
@@ -93,7 +104,7 @@ spec::tagged_fields!(VolumeTransfer {
 pub struct VolumeCopies {
     /// The [`VolumeCopy::number`] of the copy that tasks use.
     pub number: u64,
-    /// The copies that tasks have used before, the oldest first. They are deleted when a task has been healthy.
+    /// The copies that tasks have used before, the oldest first. They are set aside when a task has been healthy.
     pub previous: Vec<VolumeCopy>,
     /// The transfer in progress.
     pub transfer: Option<VolumeTransfer>,
@@ -104,6 +115,10 @@ pub struct VolumeCopies {
     pub stopped_incarnation: Option<u32>,
     /// Time of `failure`.
     pub failed_at: Timestamp,
+    /// The latest copies that tasks have left, the oldest first. They may be gone.
+    pub former: Vec<FormerCopy>,
+    /// Whether a person has dealt with `failure`, so that it is no problem of the cluster.
+    pub is_failure_dismissed: bool,
 }
 
 spec::tagged_fields!(VolumeCopies {
@@ -113,6 +128,8 @@ spec::tagged_fields!(VolumeCopies {
     4 failure = None;
     5 stopped_incarnation = None;
     6 failed_at = Timestamp::default();
+    7 former = Vec::new();
+    8 is_failure_dismissed = false;
 });
 spec::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
 
@@ -141,15 +158,17 @@ pub enum VolumeStep {
     Hold,
     /// Ends the transfer, and has the next task use its target, which must be complete and synced.
     Switch,
-    /// Ends the transfer without a switch. What it has written is deleted.
+    /// Ends the transfer without a switch. The claim no longer names what it has written.
     End {
         /// Why; `None` for a complete backup.
         failure: Option<String>,
     },
-    /// Deletes the copies from before, if the task is healthy.
+    /// Gives up the copies from before, if the task is healthy.
     DeletePrevious,
     /// Deletes a shared volume that no app mounts.
     Delete,
+    /// Notes that a person knows of the last failure.
+    DismissFailure,
 }
 
 /// Why a [`VolumeCommand`] was refused.
@@ -168,7 +187,10 @@ pub enum VolumeRefusal {
     UsedByRun,
     #[error("The volume is on {0} already")]
     AlreadyThere(String),
-    #[error("No earlier copy of the volume is left: it is deleted as soon as the task is healthy")]
+    #[error(
+        "The volume has no move or restore to take back. Once the task is healthy, the earlier copy is set aside: `clusterctl \
+         volumes` lists it, and `clusterctl volumes use` goes back to it"
+    )]
     NoPrevious,
     #[error("Agent {0} is lost")]
     AgentLost(String),

@@ -49,6 +49,8 @@ pub struct VolumeClaim {
     pub job_key: Option<Arc<VolumeKey>>,
     /// What backups, restores and moves have added.
     pub copies: VolumeCopies,
+    /// Whether the data is set aside when the claim is released, since nobody has asked for its deletion.
+    pub keeps_data: bool,
 }
 
 spec::tagged_fields!(VolumeClaim {
@@ -61,6 +63,7 @@ spec::tagged_fields!(VolumeClaim {
     7 index = 0;
     8 job_key = None;
     9 copies = VolumeCopies::default();
+    10 keeps_data = false;
 });
 spec::serde_as_tagged_fields!(VolumeClaim);
 
@@ -182,6 +185,30 @@ impl State {
             requirements.of_agent.push(RequirementKind::HeldData.into());
         }
         requirements
+    }
+
+    /// Prepares the volumes of a state that may be older than the disks of the agents, as one from a backup is. Any copy may have
+    /// got new writes since, so none may be overwritten or deleted for a reason that this state has.
+    pub fn doubt_volumes(&mut self) {
+        if mutants::is_enabled(mutants::Mutant::TrustOldVolumes) {
+            return;
+        }
+        self.withdraw_deletions();
+        for claim in self.volumes.values().cloned().collect::<Vec<_>>() {
+            let mut claim = Arc::unwrap_or_clone(claim);
+            claim.copies.transfer = None;
+            claim.copies.former.clear();
+            self.volumes.insert(claim.key(), Arc::new(claim));
+        }
+    }
+
+    /// Has the copies that wait for their deletion set aside instead.
+    pub(crate) fn withdraw_deletions(&mut self) {
+        self.released_volumes.clear();
+        for claim in self.volumes.values().filter(|claim| claim.is_released).cloned().collect::<Vec<_>>() {
+            let claim = VolumeClaim { keeps_data: true, ..Arc::unwrap_or_clone(claim) };
+            self.volumes.insert(claim.key(), Arc::new(claim));
+        }
     }
 
     /// Adds a claim and reserves its resources.

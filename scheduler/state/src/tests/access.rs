@@ -16,7 +16,7 @@ fn group(path: &str) -> GroupId {
 
 fn requester(path: &str) -> Requester {
     let request = "PUT /v2/apps".to_owned();
-    Requester { name: "ann".into(), group: group(path), address: None, request }
+    Requester { name: "ann".into(), group: group(path), address: None, request, wipes: false }
 }
 
 fn token(role: AccessRole, path: &str, expires_at: u64) -> AccessTokenRecord {

@@ -276,7 +276,13 @@ fn masters_of_0_3_are_not_sent_priorities_quotas_or_evictions() {
     let (plain, urgent) =
         (job("report", json!({}), json!({})), job("report", json!({"priority": 1}), json!({})));
     let update = JobCommand::Update { job: urgent.clone(), keeps_schedules: false };
-    let by = Requester { name: "ann".into(), group: GroupId::root(), address: None, request: String::new() };
+    let by = Requester {
+        name: "ann".into(),
+        group: GroupId::root(),
+        address: None,
+        request: String::new(),
+        wipes: false,
+    };
     for command in [
         Command::Deploy(test.change(vec![app("/web", json!({"priority": -1}))])),
         Command::Job(JobCommand::Create { job: urgent }),

@@ -203,7 +203,13 @@ fn a_token_reverts_no_change_of_other_groups() {
     test.request(change, GroupRequest::Put(vec![depending("/db", &["/other"])]));
     let running = *test.state.deployments.keys().next().unwrap();
     for (path, is_refused) in [("/shop", true), ("/", false)] {
-        let by = Requester { name: "ann".into(), group: group(path), address: None, request: String::new() };
+        let by = Requester {
+            name: "ann".into(),
+            group: group(path),
+            address: None,
+            request: String::new(),
+            wipes: false,
+        };
         let command = Command::RevertDeployment { id: running, deployment: deployment(50) };
         let outcome = test.run(Command::FromClient(Box::new(ClientCommand { by, command })));
         assert_eq!(matches!(outcome, Outcome::Refused(_)), is_refused, "{path} {outcome:?}");

@@ -16,7 +16,7 @@ use crate::testing::histories::{check, health};
 
 /// Returns a cluster with a history that is the same at all levels. What a later level adds to the state comes at the end, if
 /// masters of `level` know it, and in [`check_added_fields`]. Otherwise the existing fixtures would not fit any more.
-fn history(level: FeatureLevel) -> TestState {
+pub(super) fn history(level: FeatureLevel) -> TestState {
     let mut test = TestState::new(0);
     test.add_master(Some(&format!("0.3.0+level.{level}")));
     for _ in 0..2 {
@@ -28,6 +28,13 @@ fn history(level: FeatureLevel) -> TestState {
     let policy = Some(GroupPolicy { policy, ..GroupPolicy::default() });
     let group = GroupId::parse("/backend").unwrap();
     test.run(Command::Access(AccessCommand::SetPolicy { group, policy }));
+    if level >= FeatureLevel::LEVEL_17 {
+        let to = Timestamp::from_millis(test.at);
+        test.advance(3_600_000);
+        test.deploy(vec![app("/ahead", json!({}))]);
+        test.run(Command::SetTimeBack { to });
+        test.at = to.millis();
+    }
     if level >= FeatureLevel::LEVEL_16 {
         use_release_0_4(&mut test);
         super::arrays::use_array(&mut test);
@@ -43,6 +50,9 @@ fn history(level: FeatureLevel) -> TestState {
         test.deploy(vec![app("/together", json!({"restartTogether": true}))]);
         let tasks = test.place("/together", 0, &[31_099]);
         test.run(Command::ExpireLeases { tasks });
+    }
+    if level >= FeatureLevel::LEVEL_17 {
+        super::volume_transfers::use_set_aside(&mut test);
     }
     test
 }
@@ -215,6 +225,8 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
         ("names_withdrawn_at", state.agents.values().any(|agent| is_set(agent.names_withdrawn_at)), true),
         ("job_key", state.volumes.values().any(|claim| claim.job_key.is_some()), true),
         ("copies", state.volumes.values().any(|claim| claim.is_held()), level.since_0_4()),
+        ("former", state.volumes.values().any(|claim| !claim.copies.former.is_empty()), level.since_0_5()),
+        ("keeps_data", state.volumes.values().any(|claim| claim.keeps_data), level.since_0_5()),
         ("array", runs().any(|run| run.array.is_some()), level.since_0_4()),
         ("dropped", runs().any(|run| run.dropped > 0), true),
         ("waited_for", ended_runs.any(|run| run.info.waited_for.is_some()), true),

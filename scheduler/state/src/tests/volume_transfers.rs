@@ -16,7 +16,7 @@ impl Database {
         let mut test = TestState::new(0);
         for number in 0..3 {
             let info =
-                AgentInfo { version: "0.4.0".into(), hostname: format!("n{number}"), ..info_with_disk() };
+                AgentInfo { version: "0.5.0".into(), hostname: format!("n{number}"), ..info_with_disk() };
             test.run(Command::RegisterAgent { id: None, info });
         }
         let volume = VolumeKey::of_instance(&test.run_app(resident(json!({"instances": 1})))[0].instance);
@@ -64,6 +64,11 @@ impl Database {
         self.test.state.released_volumes.get(&self.test.agent(agent)).into_iter().flatten().cloned().collect()
     }
 
+    /// Returns the numbers of the former copies, each with whether it may expire.
+    fn former(&self) -> Vec<(u64, bool)> {
+        self.claim().copies.former.iter().map(|former| (former.copy.number, former.is_replaced)).collect()
+    }
+
     fn lose(&mut self, agent: usize) {
         self.test.run(Command::MarkAgentLost { id: self.test.agent(agent) });
     }
@@ -93,6 +98,46 @@ pub(super) fn use_transfers(test: &mut TestState) {
     step(test, &tasks[1], 3, VolumeStep::End { failure: Some("it was cancelled".into()) });
 }
 
+/// Moves one volume, whose next backup fails unnoticed, and removes two apps whose tasks still run, one with its data.
+pub(super) fn use_set_aside(test: &mut TestState) {
+    let agents = test.state.agents.len();
+    test.run(Command::RegisterAgent {
+        id: None,
+        info: AgentInfo { version: "0.5.0".into(), ..info_with_disk() },
+    });
+    let mut start = |path: &str, port| {
+        test.deploy(vec![App { id: id(path), ..resident(json!({"instances": 1})) }]);
+        test.start_task(path, agents, port)
+    };
+    let task = start("/former", 31_050);
+    start("/kept", 31_051);
+    start("/wiped", 31_052);
+    let step = |test: &mut TestState, id, step| {
+        let command = VolumeCommand { volume: VolumeKey::of_instance(&task.instance), id, step };
+        assert_eq!(test.run(Command::Volume(command)), Outcome::Done);
+    };
+    step(test, 1, VolumeStep::Begin { kind: VolumeTransferKind::Move, to: Some(test.agent(agents - 1)) });
+    step(test, 1, VolumeStep::Hold);
+    test.report_state(&task, TaskState::Killed);
+    step(test, 1, VolumeStep::Switch);
+    step(test, 0, VolumeStep::DismissFailure);
+    let removal = Deploy { remove: vec![id("/kept")], force: true, ..test.change(vec![]) };
+    test.run(Command::Deploy(removal));
+    remove_with_data(test, "/wiped");
+}
+
+pub(super) fn remove_with_data(test: &mut TestState, path: &str) -> Outcome {
+    let by = Requester {
+        name: "ann".into(),
+        group: spec::ids::GroupId::root(),
+        address: None,
+        request: String::new(),
+        wipes: true,
+    };
+    let removal = Deploy { remove: vec![id(path)], force: true, ..test.change(vec![]) };
+    test.run(Command::Deploy(removal).requested_by(by))
+}
+
 #[test]
 fn a_move_switches_only_after_the_task_has_ended_and_keeps_the_source_until_it_is_healthy() {
     let mut db = Database::new();
@@ -111,11 +156,12 @@ fn a_move_switches_only_after_the_task_has_ended_and_keeps_the_source_until_it_i
     let task = db.claim().task.clone();
     db.test.report_state(&task, TaskState::Running);
     assert_eq!(db.step(7, VolumeStep::DeletePrevious), Ok(()));
-    assert_eq!((db.released(0), db.released(1)), (vec![db.volume.clone()], Vec::new()));
+    assert!(db.claim().copies.previous.is_empty() && db.test.state.released_volumes.is_empty());
+    assert_eq!(db.former(), [(0, true)]);
 }
 
 #[test]
-fn after_a_failed_move_the_task_returns_to_its_drained_agent_and_the_partial_copy_is_deleted() {
+fn after_a_failed_move_the_task_returns_to_its_drained_agent() {
     let mut db = Database::new();
     let change = SchedulingChange::Drain { timeout_millis: None };
     db.test.run(Command::SetScheduling { agent: db.test.agent(0), change });
@@ -124,7 +170,7 @@ fn after_a_failed_move_the_task_returns_to_its_drained_agent_and_the_partial_cop
     assert_eq!(db.step(7, VolumeStep::End { failure: Some("the disk is full".into()) }), Ok(()));
     assert_eq!(db.step(7, VolumeStep::Switch), Err(VolumeRefusal::Ended));
     assert_eq!(db.claim().copies.failure.as_deref(), Some("The move failed: the disk is full"));
-    assert_eq!((db.released(0), db.released(1)), (Vec::new(), vec![db.claim().directory(7)]));
+    assert!(db.claim().other_copies().next().is_none() && db.test.state.released_volumes.is_empty());
     assert!(!db.starts_on(1) && db.starts_on(0));
 }
 
@@ -187,11 +233,66 @@ fn a_transfer_that_cannot_succeed_is_refused_before_the_task_stops() {
 }
 
 #[test]
-fn a_wipe_deletes_every_copy() {
+fn a_wipe_also_deletes_the_source_and_the_target_of_a_move() {
     let mut db = Database::new();
     db.transfer(7, VolumeTransferKind::Move, 1);
     assert_eq!(db.begin(8, VolumeTransferKind::Move, 2), Ok(()));
     let (tasks, copies) = (vec![db.claim().task.clone()], [0, 7, 8].map(|it| vec![db.claim().directory(it)]));
     db.test.run(Command::KillTasks { tasks, wipe: true, reason: KillReason::Requested });
     assert_eq!([0, 1, 2].map(|agent| db.released(agent)), copies);
+}
+
+#[test]
+fn a_restore_keeps_every_earlier_copy_from_expiring_and_from_a_wipe() {
+    let mut db = Database::new();
+    db.transfer(7, VolumeTransferKind::Move, 1);
+    db.transfer(8, VolumeTransferKind::Restore, 1);
+    assert_eq!(db.former(), [(0, false), (7, false)]);
+    let restored = db.claim().directory(8);
+    db.test.run(Command::KillTasks {
+        tasks: vec![db.claim().task.clone()],
+        wipe: true,
+        reason: KillReason::Requested,
+    });
+    assert_eq!((db.released(0), db.released(1)), (Vec::new(), vec![restored]));
+}
+
+#[test]
+fn the_data_of_a_removed_app_is_deleted_only_if_the_request_says_so() {
+    for wipes in [false, true] {
+        let mut db = Database::new();
+        let task = db.claim().task.clone();
+        let outcome = if wipes { remove_with_data(&mut db.test, "/db") } else { db.test.remove("/db") };
+        assert!(matches!(outcome, Outcome::Deployed { .. }), "{outcome:?}");
+        db.test.report_state(&task, TaskState::Killed);
+        assert!(db.test.state.volumes.is_empty());
+        assert_eq!(db.released(0), Vec::from_iter(wipes.then(|| db.volume.clone())));
+    }
+}
+
+#[test]
+fn a_deletion_that_0_4_has_ordered_for_a_lost_agent_is_withdrawn_with_the_upgrade() {
+    let mut db = Database::new();
+    db.test.add_master(Some("0.4.0+level.16"));
+    db.lose(0);
+    assert_eq!(db.begin(8, VolumeTransferKind::Restore, 1), Ok(()));
+    assert_eq!((db.step(8, VolumeStep::Hold), db.step(8, VolumeStep::Switch)), (Ok(()), Ok(())));
+    db.test.start_task("/db", 1, 31_000);
+    assert_eq!(db.step(8, VolumeStep::DeletePrevious), Ok(()));
+    assert_eq!((db.released(0), db.former()), (vec![db.volume.clone()], Vec::new()));
+
+    let master = db.test.state.masters.values().next().unwrap().clone();
+    let info = MasterInfo { version: MasterInfo::own_version(), ..master.info.clone() };
+    db.test.run(Command::SetMaster { id: master.id, info });
+    assert_eq!(db.released(0), Vec::new());
+}
+
+#[test]
+fn the_source_of_a_move_from_an_agent_of_0_4_does_not_expire() {
+    let mut db = Database::new();
+    let agent = db.test.state.agents[&db.test.agent(0)].clone();
+    let info = AgentInfo { version: "0.4.0+protocol.9".into(), ..AgentInfo::clone(&agent.info) };
+    db.test.run(Command::RegisterAgent { id: Some(agent.id.clone()), info });
+    db.transfer(7, VolumeTransferKind::Move, 1);
+    assert_eq!(db.former(), [(0, false)]);
 }

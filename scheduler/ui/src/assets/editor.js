@@ -233,7 +233,8 @@ function checkDocument(form) {
   /** Deploys a group that is still as it was when its plan was made: apps that the document does not list are removed. */
   function deployGroup({ group: { id, url, tag }, removed }) {
     const done = leaveFor(`/ui/apps?group=${id}`, '', warning.textContent);
-    const request = { method: 'PUT', url, body: definition, done, refused: check };
+    const target = deletesData({ removed }) ? `${url}&wipe=true` : url;
+    const request = { method: 'PUT', url: target, body: definition, done, refused: check };
     const send = () => change(name, { ...request, headers: tag ? { 'if-match': tag } : { 'if-none-match': '*' } });
     if (!tag) return send();
     const ended = listed(removed.map(({ app }) => app));

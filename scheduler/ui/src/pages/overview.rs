@@ -131,6 +131,7 @@ fn kind_name(kind: ProblemKind) -> &'static str {
         ProblemKind::Access => "access",
         ProblemKind::Route => "route",
         ProblemKind::Store => "store",
+        ProblemKind::Volume => "volume",
     }
 }
 
@@ -142,6 +143,7 @@ fn problem_url(problem: &Problem) -> String {
         ProblemKind::Job => format!("/ui/job/{}", segment(&problem.name)),
         ProblemKind::Route => "/ui/routes".to_owned(),
         ProblemKind::Store => "/ui/agents".to_owned(),
+        ProblemKind::Volume => "/ui/volumes".to_owned(),
         ProblemKind::Master | ProblemKind::Access => "/ui/masters".to_owned(),
     }
 }

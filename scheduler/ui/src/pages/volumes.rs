@@ -1,19 +1,24 @@
-//! The page of persistent volumes: where they are, how full they are, and their backups, restores and moves.
+//! The page of persistent volumes: where they are, how full they are, their backups, restores and moves, and
+//! the copies that are set aside.
 
-use api::VolumeInfo;
+use api::{VolumeCopyInfo, VolumeInfo};
 use maud::{Markup, html};
-use views::json::volumes::volume_list;
+use views::json::volumes::{copy_info, volume_list};
 
 use crate::context::PageContext;
 use crate::parts::action::{Action, actions};
 use crate::parts::elements::TableColumn::Text;
-use crate::parts::elements::{TableRow, badge, empty, list_page, memory, memory_of_bytes, sentence, table};
+use crate::parts::elements::{
+    TableRow, age, badge, empty, list_page, memory, memory_of_bytes, sentence, table, until,
+};
 use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
 /// Number of apps that are named of a shared volume.
 const SHARERS_SHOWN: usize = 5;
+/// Number of copies that the page shows.
+const COPIES_SHOWN: usize = 100;
 
 /// Returns the page.
 pub(super) fn page(context: &PageContext<'_>) -> Page {
@@ -40,9 +45,54 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                 (shown.links)
             }
         }
+        @if !context.measured.set_aside.is_empty() { (set_aside(context)) }
         p.command data-key="command" { code { "clusterctl volumes" } }
     };
     Page::new("Volumes", "app: job: agent:", content)
+}
+
+fn set_aside(context: &PageContext<'_>) -> Markup {
+    let copies = &context.measured.set_aside;
+    let columns = ["Copy of", "Host", "Used", "Last write", "State", "Actions"].map(Text);
+    let rows = copies.iter().take(COPIES_SHOWN).map(|copy| copy_row(context, copy_info(context.state, copy)));
+    html! {
+        section data-key="copies" {
+            h2 { "Copies that are set aside" }
+            (table(&columns, rows))
+            @if copies.len() > COPIES_SHOWN { p.note { "The command below lists " (copies.len() - COPIES_SHOWN) " more." } }
+        }
+    }
+}
+
+fn copy_row(context: &PageContext<'_>, copy: VolumeCopyInfo) -> TableRow {
+    let id = &copy.id;
+    let url = format!("/v1/volume-copies/{id}");
+    let effect = "The task restarts on this machine with this copy. Its current data is set aside.";
+    let using =
+        Action::new("Use", effect, "POST", format!("{url}/use"), format!("clusterctl volumes use {id}"));
+    let using = (copy.state != "incomplete").then_some(using);
+    let removal = Action::removal(
+        "Remove",
+        "Deletes the copy with all its data.",
+        url,
+        "clusterctl volumes remove",
+        id,
+        false,
+    );
+    let cells = vec![
+        html! { (copy.owner) p.note { (id) } },
+        html! { a href={ "/ui/agent/" (segment(&copy.agent_id)) } { (copy.host) } },
+        html! { (memory_of_bytes(copy.used_bytes)) },
+        age(copy.written_at, context.now),
+        html! {
+            (badge(if copy.expires_at.is_some() { "grey" } else { "orange" }, &copy.state))
+            @if let Some(at) = copy.expires_at { p.note { "Deleted " (until(at, context.now)) } }
+            @if copy.offered { p { "The volume has no usable data, and this is its newest copy." } }
+            p.note { "Download: " code { "clusterctl volumes backup " (id) " FILE" } }
+        },
+        actions(context.principal, using.iter().chain([&removal])),
+    ];
+    TableRow { key: copy.id, cells }
 }
 
 fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
@@ -87,8 +137,8 @@ fn state_of(volume: &VolumeInfo) -> Markup {
                 ": " (&*transfer.state) ", " (memory_of_bytes(transfer.sent_bytes)) " sent"
             }
         }
-        @if !volume.previous_hosts.is_empty() {
-            p { "The earlier copy on " (volume.previous_hosts.join(", ")) " is kept until the task is healthy." }
+        @if let Some(host) = volume.previous_hosts.last() {
+            p { "The earlier copy on " (host) " is set aside once the task is healthy." }
         }
         @if let Some(failure) = &volume.failure { p { (badge("orange", "warning")) " " (sentence(failure)) } }
     }

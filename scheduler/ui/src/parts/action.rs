@@ -139,6 +139,8 @@ impl Action {
             false => ("", ""),
         };
         let command = format!("{verb} {name}{option}");
+        let separator = if url.contains('?') { '&' } else { '?' };
+        let url = if has_data { format!("{url}{separator}wipe=true") } else { url };
         Self::new(label, format!("{effect}{data}"), "DELETE", url, command).confirmed_by(name)
     }
 

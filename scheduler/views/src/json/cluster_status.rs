@@ -62,6 +62,7 @@ pub fn cluster_status(
         waiting_runs: &measured.waiting_runs,
         agents: &measured.conditions,
         ingresses: measured.ingresses.as_ref(),
+        set_aside: &measured.set_aside,
         masters: masters.unwrap_or_default(),
         is_public: exposure.is_public,
         requires_tokens: exposure.requires_tokens,
@@ -125,6 +126,7 @@ pub fn problem_info(problem: &Problem) -> ProblemInfo {
         ProblemKind::Access => "access",
         ProblemKind::Route => "route",
         ProblemKind::Store => "store",
+        ProblemKind::Volume => "volume",
     };
     ProblemInfo {
         severity: severity_name(problem.severity).into(),

@@ -7,6 +7,7 @@ use api::{SchedulingInfo, UsageInfo};
 use diagnosis::measured::ingresses::IngressSummaries;
 use diagnosis::measured::load_history::UsePeaks;
 use diagnosis::measured::usage::UsageReport;
+use diagnosis::measured::volume_copies::SetAsideCopy;
 use diagnosis::problems::ProblemTimes;
 use diagnosis::waits::QueueReports;
 use planner::autoscaling::ScaleFinding;
@@ -51,6 +52,9 @@ pub struct MeasuredAgents {
     /// What is known of persistent volumes, by their keys; only for the page that shows them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, VolumeMeasurement>,
+    /// The copies of volumes that are set aside.
+    #[serde(default)]
+    pub set_aside: Arc<Vec<SetAsideCopy>>,
     /// What the tasks of each app have used at most.
     #[serde(default)]
     pub peaks: Arc<BTreeMap<AppId, UsePeaks>>,
@@ -98,6 +102,7 @@ impl MeasuredAgents {
             ingresses: self.ingresses.clone(),
             serves_localhost: self.serves_localhost,
             volumes: self.volumes.clone(),
+            set_aside: self.set_aside.clone(),
             certificates: BTreeMap::new(),
         }
     }

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{VolumeInfo, VolumeList, VolumeTransferInfo};
+use api::{VolumeCopyInfo, VolumeInfo, VolumeList, VolumeTransferInfo};
+use diagnosis::measured::volume_copies::SetAsideCopy;
 use serde::{Deserialize, Serialize};
 use spec::ids::AgentId;
 use state::{Presence, State, VolumeClaim};
@@ -74,5 +75,29 @@ pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasureme
         }),
         previous_hosts: claim.copies.previous.iter().map(|copy| host(&copy.agent)).collect(),
         failure: claim.recent_failure(state.now).map(str::to_owned),
+    }
+}
+
+/// Describes a copy that is set aside.
+pub fn copy_info(state: &State, copy: &SetAsideCopy) -> VolumeCopyInfo {
+    let claim = copy.volume.as_ref().and_then(|volume| state.volumes.get(volume));
+    let content = copy.stored.content.unwrap_or_default();
+    VolumeCopyInfo {
+        id: copy.id(),
+        owner: copy.owner_name().to_owned(),
+        task_id: claim.map(|claim| claim.task.to_string()),
+        host: agent_hostname(state.agents.get(&copy.agent).map(AsRef::as_ref), &copy.agent).to_owned(),
+        agent_id: copy.agent.to_string(),
+        directory: copy.stored.directory.clone(),
+        used_bytes: content.bytes,
+        written_at: content.written_at,
+        state: match copy.expires_at {
+            _ if copy.stored.label.is_incomplete => "incomplete",
+            Some(_) => "replaced",
+            None => "kept",
+        }
+        .into(),
+        expires_at: copy.expires_at,
+        offered: copy.is_offered,
     }
 }

@@ -121,7 +121,7 @@ fn requested(state: &State, request: &SimRequest, command: Command) -> Command {
         _ => "/".to_owned(),
     };
     let (group, name) = (GroupId::parse(&group).expect("a path"), format!("c{}", request.client).into());
-    let by = Requester { name, group, address: None, request: String::new() };
+    let by = Requester { name, group, address: None, request: String::new(), wipes: false };
     Command::FromClient(Box::new(ClientCommand { by, command }))
 }
 

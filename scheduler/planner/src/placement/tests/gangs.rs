@@ -25,6 +25,7 @@ fn worker(run: Value) -> (Arc<App>, Arc<VolumeClaim>) {
         has_data: true,
         used_at: NOW,
         is_released: false,
+        keeps_data: false,
         index: 1,
         copies: Default::default(),
         job_key: Some(VolumeKey::of_job(&job.id, "worker-1", &task).into()),

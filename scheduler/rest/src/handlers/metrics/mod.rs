@@ -81,6 +81,11 @@ pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
         samples.gauge("gantry_volumes_held", claims().filter(|claim| claim.is_held()).count() as f64);
         let failed = claims().filter(|claim| claim.recent_failure(now()).is_some());
         samples.gauge("gantry_volumes_with_failed_transfer", failed.count() as f64);
+        let set_aside = api.cluster.set_aside();
+        let waiting = set_aside.iter().filter(|copy| copy.expires_at.is_none());
+        samples.gauge("gantry_volume_copies_waiting", waiting.count() as f64);
+        let contents = set_aside.iter().filter_map(|copy| copy.stored.content);
+        samples.gauge("gantry_volume_copies_bytes", contents.map(|content| content.bytes as f64).sum());
         let traffic_left_out = ingresses.add_to(&mut samples, &state);
         for (kind, count) in [
             ("app", apps.left_out()),

@@ -6,6 +6,7 @@ use spec::ids::{AppId, GroupId, InstanceId, TaskId};
 use spec::resources::Resources;
 use spec::volumes::VolumeKey;
 
+use super::Disposal;
 use crate::apply::ApplyContext;
 use crate::model::{Task, VolumeClaim, VolumeCopies, VolumeRefusal};
 
@@ -29,6 +30,7 @@ impl ApplyContext<'_> {
                 has_data: false,
                 used_at: task.staged_at,
                 is_released: false,
+                keeps_data: false,
                 index: 0,
                 job_key: Some(Arc::new(key)),
                 copies: VolumeCopies::default(),
@@ -53,7 +55,7 @@ impl ApplyContext<'_> {
             if claim.has_data || is_busy || !self.state.tasks_with_volumes(&claim).is_empty() {
                 self.replace_claim(claim);
             } else {
-                self.release_volumes(&claim.key());
+                self.release_volumes(&claim.key(), Disposal::SetAside);
             }
         }
     }
@@ -78,7 +80,7 @@ impl ApplyContext<'_> {
         if let Some(entry) = user {
             return Err(VolumeRefusal::Mounted(entry.app.id.clone()));
         }
-        self.release_volumes(&claim.key());
+        self.release_volumes(&claim.key(), Disposal::Wipe);
         Ok(())
     }
 

@@ -1,0 +1,63 @@
+//! The part of `clusterctl volumes` that lists the copies that are set aside, and finds one.
+
+use api::{VolumeCopyInfo, VolumeCopyList};
+use client::MasterClient;
+use serde_json::{Value, json};
+use system::clock::now;
+
+use crate::args::{RED, YELLOW};
+use crate::output::table::{age, paint, table, time_until};
+use crate::verbs::ids::url_segment;
+use crate::verbs::listing::take_field;
+
+const PATH: &str = "/v1/volume-copies";
+
+/// Returns the copies as the master sent them. Masters before 0.5 have none.
+pub(super) async fn all(master: &MasterClient) -> anyhow::Result<Value> {
+    Ok(master.get_optional(PATH).await?.map_or_else(|| json!([]), |list| take_field(list, "copies")))
+}
+
+/// Returns the copy with this id, if there is one. An app may have the same name.
+pub(super) async fn find(master: &MasterClient, id: &str) -> anyhow::Result<Option<VolumeCopyInfo>> {
+    if !id.starts_with("copy-") {
+        return Ok(None);
+    }
+    let list: Option<VolumeCopyList> = master.get_optional(PATH).await?;
+    Ok(list.into_iter().flat_map(|list| list.copies).find(|copy| copy.id == id))
+}
+
+pub(super) fn path_of(id: &str) -> String {
+    format!("{PATH}/{}", url_segment(id))
+}
+
+pub(super) fn lines(copies: Vec<VolumeCopyInfo>) -> Vec<String> {
+    let mut rows = table(&["SET ASIDE", "OF", "HOST", "MIB USED", "LAST WRITE", "STATE"]);
+    for copy in &copies {
+        let state = match copy.expires_at {
+            Some(_) => format!("{}, deleted {}", &*copy.state, time_until(copy.expires_at, now())),
+            None => paint(YELLOW, &copy.state),
+        };
+        rows.add_row([
+            copy.id.clone(),
+            copy.owner.clone(),
+            copy.host.clone(),
+            copy.used_bytes.div_ceil(1 << 20).to_string(),
+            format!("{} ago", age(copy.written_at, now())),
+            state,
+        ]);
+        if copy.offered {
+            rows.add_note(&paint(
+                RED,
+                &format!("the newest copy of data that is unavailable: `clusterctl volumes use {}`", copy.id),
+            ));
+        }
+    }
+    let mut lines = rows.lines(&[3], "no copies are set aside");
+    if copies.iter().any(|copy| copy.expires_at.is_none()) {
+        lines.push(
+            "to use, download or delete one: clusterctl volumes use COPY | backup COPY FILE | remove COPY"
+                .to_owned(),
+        );
+    }
+    lines
+}

@@ -1,0 +1,75 @@
+//! The copies of volumes that an agent has on its disk, and what the leader may ask it to do with one. All of it is sent as JSON.
+//!
+//! The replicated state names only the copies that are in use. It may be older than the disks, after the restore of a backup, so
+//! the agents are the authority on what exists.
+
+use serde::{Deserialize, Serialize};
+
+use crate::primitives::time::Timestamp;
+use crate::task::volumes::VolumeKey;
+
+/// Every copy on an agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeInventory {
+    /// At most [`VOLUME_COPIES_LISTED_MAX`](crate::limits::VOLUME_COPIES_LISTED_MAX).
+    pub copies: Vec<StoredCopy>,
+    /// Whether less than the headroom of the disk is free.
+    pub is_disk_short: bool,
+}
+
+/// A directory with the volumes of one instance, or with a shared volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoredCopy {
+    /// Its [name](VolumeKey::directory_name).
+    pub directory: String,
+    /// What the agent has recorded beside it.
+    pub label: CopyLabel,
+    /// Known once the copy is set aside.
+    pub content: Option<CopyContent>,
+}
+
+/// What an agent stores about a copy. Those of releases before 0.5 have the default, which protects the data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyLabel {
+    /// The key from which the name of the directory follows.
+    pub key: Option<VolumeKey>,
+    /// Whether a transfer has not finished writing it, or its deletion has begun.
+    pub is_incomplete: bool,
+    /// Whether tasks have gone on with another copy. No task starts with this one, whatever an older state says.
+    pub is_superseded: bool,
+}
+
+/// The result of reading all directories of a copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyContent {
+    /// The disk space that it takes.
+    pub bytes: u64,
+    /// The latest modification time in it.
+    pub written_at: Timestamp,
+}
+
+/// Why an agent is asked to give up a copy. The agent decides whether the data is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReleaseGround {
+    /// A person has named it in a command.
+    Requested,
+    /// It has no write that the copy in use lacks, and the agent of that copy is connected.
+    Redundant,
+    /// Tasks have gone on with another copy.
+    Superseded,
+    /// The state does not name it.
+    Unclaimed,
+}
+
+impl StoredCopy {
+    /// Whether it is a copy of the volumes whose claim has this key.
+    pub fn is_of(&self, volume: &VolumeKey) -> bool {
+        match &self.label.key {
+            Some(key) => key.owner == volume.owner && key.member.starts_with(&volume.member),
+            None => self.directory.starts_with(&volume.readable()),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Compares the copies of volumes that agents have with those that the state names. The others are set aside.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use spec::ids::{AgentId, GroupId};
+use spec::limits::REPLACED_COPY_SECONDS;
+use spec::time::Timestamp;
+use spec::volumes::VolumeKey;
+use spec::wire::volume_copies::{StoredCopy, VolumeInventory};
+use state::{Presence, State, VolumeClaim};
+
+/// The last inventory of each agent that has sent one.
+pub type Inventories = BTreeMap<AgentId, Arc<VolumeInventory>>;
+
+/// A copy that no task is to use.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetAsideCopy {
+    /// The agent that has it.
+    pub agent: AgentId,
+    /// What that agent says.
+    pub stored: StoredCopy,
+    /// The key of the claim whose data it has or had, if that claim exists.
+    pub volume: Option<VolumeKey>,
+    /// Whether the state knows that tasks have left it, or its agent does.
+    pub is_former: bool,
+    /// From when it may be deleted, if the copy in use has all of its writes. Otherwise it waits for a person.
+    pub expires_at: Option<Timestamp>,
+    /// Whether the volume has no usable copy, and this one is the newest.
+    pub is_offered: bool,
+}
+
+impl SetAsideCopy {
+    /// Returns its id for people, which changes only when the copy is used again.
+    pub fn id(&self) -> String {
+        // A disk may have been cloned, so the agent is a part of it.
+        let name = VolumeKey { owner: self.agent.to_string(), member: self.stored.directory.clone() }
+            .directory_name();
+        format!("copy-{}", &name[name.len() - 10..])
+    }
+
+    /// Returns a key with its owner; `None` for a directory of a release before 0.5 whose volume the state does not know.
+    pub fn owner(&self) -> Option<&VolumeKey> {
+        self.volume.as_ref().or(self.stored.label.key.as_ref())
+    }
+
+    /// Returns the id of the app, the job or the shared volume, or else the name of the directory.
+    pub fn owner_name(&self) -> &str {
+        self.owner().map_or(&self.stored.directory, VolumeKey::owner_id)
+    }
+
+    /// Whether a client with a token for this group sees it.
+    pub fn is_visible_in(&self, group: &GroupId) -> bool {
+        group.is_root() || self.owner().is_some_and(|key| key.is_in(group))
+    }
+}
+
+/// What is known of the copy that the tasks of a claim use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CurrentCopy {
+    /// Its agent has listed it.
+    Present,
+    /// Its agent has not told this leader.
+    Unknown,
+    /// It is missing, superseded, or on a lost agent.
+    Unusable,
+}
+
+impl CurrentCopy {
+    /// Looks up the copy of a claim.
+    pub fn of(state: &State, inventories: &Inventories, claim: &VolumeClaim) -> Self {
+        if state.agents.get(&claim.agent).is_none_or(|agent| agent.presence == Presence::Lost) {
+            return Self::Unusable;
+        }
+        let Some(inventory) = inventories.get(&claim.agent) else { return Self::Unknown };
+        let name = claim.directory(claim.copies.number).directory_name();
+        match inventory.copies.iter().find(|copy| copy.directory == name) {
+            Some(copy) if !copy.label.is_superseded && !copy.label.is_incomplete => Self::Present,
+            _ => Self::Unusable,
+        }
+    }
+}
+
+/// Returns the copies that are set aside, also those that their agent has not measured yet.
+pub fn set_aside_copies(state: &State, inventories: &Inventories) -> Vec<SetAsideCopy> {
+    let mut current = BTreeSet::new();
+    let mut named = BTreeSet::new();
+    for claim in state.volumes.values() {
+        current.insert((&claim.agent, claim.directory(claim.copies.number).directory_name()));
+        named.extend(
+            claim.other_copies().map(|copy| (&copy.agent, claim.directory(copy.number).directory_name())),
+        );
+    }
+    for (agent, keys) in &state.released_volumes {
+        named.extend(keys.iter().map(|key| (agent, key.directory_name())));
+    }
+    let mut copies = Vec::new();
+    for (agent, inventory) in inventories.iter().filter(|(agent, _)| state.agents.contains_key(*agent)) {
+        for stored in &inventory.copies {
+            let place = (agent, stored.directory.clone());
+            if !named.contains(&place) && (stored.label.is_superseded || !current.contains(&place)) {
+                copies.push(classify(state, inventories, agent, stored));
+            }
+        }
+    }
+    let age = |copy: &SetAsideCopy| {
+        (!copy.stored.label.is_superseded, copy.stored.content.map(|content| content.written_at))
+    };
+    copies.sort_by(|one, other| (one.owner_name(), age(other)).cmp(&(other.owner_name(), age(one))));
+    let mut offered = BTreeSet::new();
+    for copy in copies.iter_mut().filter(|copy| copy.is_offered) {
+        copy.is_offered = offered.insert(copy.volume.clone());
+    }
+    copies
+}
+
+fn classify(state: &State, inventories: &Inventories, agent: &AgentId, stored: &StoredCopy) -> SetAsideCopy {
+    let claim = claim_of(state, stored);
+    let former = claim.and_then(|claim| {
+        let mut former = claim.copies.former.iter().filter(|former| former.copy.agent == *agent);
+        former.find(|former| claim.directory(former.copy.number).directory_name() == stored.directory)
+    });
+    let is_stranded =
+        claim.is_some_and(|claim| CurrentCopy::of(state, inventories, claim) == CurrentCopy::Unusable);
+    let expires_at = match former {
+        _ if claim.is_none() || is_stranded && !mutants::is_enabled(mutants::Mutant::ExpireLastCopy) => None,
+        _ if stored.label.is_incomplete => Some(state.now),
+        Some(former) if former.is_replaced => Some(former.left_at.plus_seconds(REPLACED_COPY_SECONDS)),
+        _ => None,
+    };
+    SetAsideCopy {
+        agent: agent.clone(),
+        stored: stored.clone(),
+        volume: claim.map(VolumeClaim::key),
+        is_former: former.is_some() || stored.label.is_superseded,
+        expires_at,
+        is_offered: is_stranded && !stored.label.is_incomplete,
+    }
+}
+
+fn claim_of<'a>(state: &'a State, stored: &StoredCopy) -> Option<&'a VolumeClaim> {
+    let claim = match &stored.label.key {
+        // The key of a copy begins with that of its claim.
+        Some(key) => state.volumes.get_prev(key).filter(|(volume, _)| stored.is_of(volume)),
+        None => state.volumes.iter().find(|(volume, _)| stored.is_of(volume)),
+    };
+    claim.map(|(_, claim)| &**claim)
+}

@@ -1,0 +1,48 @@
+//! Finds transfers that keep a task stopped or have failed, and copies of volumes that wait for a person.
+
+use state::short_task;
+
+use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
+use crate::reasons::ProblemReason;
+
+/// Returns the problems of volumes.
+pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    of_transfers(view).chain(of_copies(view))
+}
+
+fn of_transfers(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    view.state.volumes.iter().filter_map(move |(key, claim)| {
+        let reason = match &claim.copies.transfer {
+            Some(transfer) if transfer.is_held => {
+                ProblemReason::VolumeHeld { kind: transfer.kind, volume: short_task(&claim.task) }
+            }
+            _ => {
+                let failure =
+                    claim.recent_failure(view.now).filter(|_| !claim.copies.is_failure_dismissed)?;
+                ProblemReason::TransferFailed { failure: failure.to_owned(), volume: short_task(&claim.task) }
+            }
+        };
+        let name = key.owner_id().to_owned();
+        Some(Problem::new(Severity::Warning, ProblemKind::Volume, name, ProblemCause::VolumeTransfer, reason))
+    })
+}
+
+/// Returns one problem for each owner, which names the copy that it needs or else its newest.
+fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    view.set_aside.chunk_by(|one, other| one.owner_name() == other.owner_name()).filter_map(move |copies| {
+        let waiting = || copies.iter().filter(|copy| copy.expires_at.is_none());
+        let first = waiting().find(|copy| copy.is_offered).or_else(|| waiting().next())?;
+        let copy = first.id();
+        let host = view.state.agents.get(&first.agent)?.info.hostname.clone();
+        let written_at = first.stored.content?.written_at;
+        let (severity, reason) = match first.is_offered {
+            true => (Severity::Critical, ProblemReason::CopyOffered { copy, host, written_at }),
+            false => (
+                Severity::Warning,
+                ProblemReason::CopyWaits { copy, host, written_at, others: waiting().count() - 1 },
+            ),
+        };
+        let name = first.owner_name().to_owned();
+        Some(Problem::new(severity, ProblemKind::Volume, name, ProblemCause::CopySetAside, reason))
+    })
+}
