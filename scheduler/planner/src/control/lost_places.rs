@@ -4,6 +4,8 @@
 //! - Ports that an app asks for by number. Other apps do not get such a port before they have served.
 //! - Resources, if the task had served. Other apps do not get these resources for one minute. If the next task may start only
 //!   later than that, because of a launch delay, the resources are free at once.
+//! - The same resources under the maximum of a quota, wherever the next task starts. An instance with persistent volumes keeps them
+//!   for as long as its claim reserves them on the agent.
 //!
 //! This is kept in the leader's memory, because the state does not say where a task ran that was killed or replaced: its record
 //! ends with the task. In the state a new leader finds only the agents of failed tasks, whose next tasks may wait for minutes,
@@ -15,11 +17,13 @@ use std::sync::Arc;
 
 use spec::app::{App, HostPort};
 use spec::ids::{AgentId, AppId};
+use spec::resources::Resources;
 use spec::time::Timestamp;
 use state::feasibility::{AppTaskCounts, Requirements, exceeds_agents};
-use state::{Event, State};
+use state::{AppEntry, Event, State};
 
 use crate::placement::{Priority, Reservation, ReservedPart, TaskDemand};
+use crate::queue::KeptShares;
 
 /// Time for which the resources of a task are kept for the next one.
 pub(super) const RESOURCES_KEPT_MILLIS: u64 = 60_000;
@@ -132,9 +136,7 @@ impl LostPlaces {
         for LostResources { app, agent, at } in self.resources.iter().rev() {
             let Some(entry) = state.app(app) else { continue };
             let next = missing.entry(app).or_insert_with(|| state.allowed_placements(entry));
-            let is_late =
-                entry.delay.is_some_and(|delay| delay.until() > at.plus_millis(RESOURCES_KEPT_MILLIS));
-            if next.count == 0 || is_late {
+            if next.count == 0 || is_late(entry, *at) {
                 continue;
             }
             let required = Requirements::of(&next.definition);
@@ -148,6 +150,41 @@ impl LostPlaces {
         }
         kept
     }
+
+    /// Returns what apps keep under the maxima of their groups. Call it after [`Self::kept_resources`], which forgets old losses.
+    pub(super) fn kept_shares(&self, state: &State) -> KeptShares {
+        let mut kept = KeptShares::new();
+        if state.quotas().is_empty() {
+            return kept;
+        }
+        let mut keep = |app: &AppId, resources: Resources| {
+            let sum = kept.entry(app.clone()).or_default();
+            *sum = sum.plus(&resources);
+        };
+        let limited = |app: &AppId| state.quotas_around(app.as_str()).next().and_then(|_| state.app(app));
+        let mut missing = BTreeMap::new();
+        for LostResources { app, at, .. } in self.resources.iter().rev() {
+            let Some(entry) = limited(app).filter(|entry| !is_late(entry, *at)) else { continue };
+            let next = missing.entry(app).or_insert_with(|| state.allowed_placements(entry));
+            if next.count > 0 {
+                next.count -= 1;
+                keep(app, next.definition.resources_with_volumes());
+            }
+        }
+        let idle = state.volumes.values().filter(|claim| !state.tasks.contains_key(&claim.task));
+        let with_volumes: BTreeSet<&AppId> = idle.filter_map(|claim| claim.task.app()).collect();
+        for entry in with_volumes.into_iter().filter_map(limited) {
+            let missing = entry.app.instances.saturating_sub(entry.task_summary.total) as usize;
+            let claims = state.idle_claims(&entry.app.id);
+            claims.into_iter().take(missing).for_each(|claim| keep(&entry.app.id, claim.reserved));
+        }
+        kept
+    }
+}
+
+/// Whether a launch delay lets the next task of an app start only after the time for which resources that it lost `at` are kept.
+fn is_late(entry: &AppEntry, at: Timestamp) -> bool {
+    entry.delay.is_some_and(|delay| delay.until() > at.plus_millis(RESOURCES_KEPT_MILLIS))
 }
 
 /// Returns a reservation for the next task of an app. Only higher priorities, and runs with roles that have lost places,

@@ -14,7 +14,7 @@ use super::actions::AppActions;
 use super::app_view::AppView;
 use super::leader_memory::LeaderMemory;
 use super::{RECHECK_MILLIS, releases};
-use crate::placement::{PlacementReason, Priority, TaskDemand};
+use crate::placement::{Priority, TaskDemand};
 use crate::queue::{LineShape, QueueArrival, TurnResult};
 
 /// Time for which the first agents that are back get no more than their share of an app. The other agents may look for the
@@ -179,8 +179,8 @@ pub(super) fn record_result(state: &State, memory: &mut LeaderMemory, app: &App,
     memory.queue.leaves_resources |= result.failures.iter().any(|failure| failure.leaves_resources);
     // No event says that a port is not kept any more, so these apps are tried again whenever their timer expires.
     let failures = result.failures.iter().filter(|failure| !failure.leaves_port);
-    // Freed resources may bring a group below its maximum.
-    let is_over_maximum = matches!(result.obstacle, Some(PlacementReason::OverMaximum(_)));
+    // Freed resources may bring a group below its maximum. If no agent was tried, that is also why there are victims.
+    let is_over_maximum = result.obstacle.is_some() && result.failures.is_empty();
     let may_fit = failures.map(|failure| failure.has_eligible_agent).chain(is_over_maximum.then_some(true));
     if let Some(may_fit) = may_fit.max() {
         memory.queue.block(app, may_fit);

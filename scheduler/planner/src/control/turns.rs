@@ -19,7 +19,7 @@ use crate::placement::{
     Demand, DemandKind, FailedAgent, PlacementReason, PlanOptions, Priority, TaskDemand,
     placement_failure_reason,
 };
-use crate::queue::{PassSettings, QueuePass, QueueTurn, TurnResult};
+use crate::queue::{KeptShares, PassSettings, QueuePass, QueueTurn, TurnResult};
 
 /// Maximum number of runs of a single task that one pass places. The placements fit into one log entry.
 const RUNS_PLACED_MAX: usize = 1_000;
@@ -42,12 +42,14 @@ pub(super) fn take_turns(
     let apps: BTreeMap<_, _> = builder.demands().iter().map(|tasks| (&tasks.app.id, tasks)).collect();
     builder.demands().iter().for_each(|tasks| place_tasks::join_queue(state, memory, tasks, options.now));
     let mut kept = memory.lost_places.kept_ports(state, builder.demands());
+    let mut kept_shares = KeptShares::new();
     // While tasks wait for their launch delays, most passes place nothing, and resources are kept for up to a thousand tasks.
     if !apps.is_empty() || memory.waiting.has_runs() {
         kept.append(&mut memory.kept_resources(state, options.now));
+        kept_shares = memory.lost_places.kept_shares(state);
     }
     let (takes_runs, is_sweep_near) = (memory.runs.knows_all(), memory.queue.has_freed_resources());
-    let settings = PassSettings { options, kept, takes_runs, is_sweep_near, evicts_from };
+    let settings = PassSettings { options, kept, kept_shares, takes_runs, is_sweep_near, evicts_from };
     let mut pass = QueuePass::begin(state, &mut memory.waiting, &mut memory.index, settings);
     let mut of_runs = RunTurns::new(state, &mut memory.runs, options);
     let mut of_apps = Vec::new();

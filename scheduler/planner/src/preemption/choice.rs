@@ -1,14 +1,17 @@
 //! Chooses agents for the tasks of a demand, and on each the occupants that have to be gone: one task after the other, where
-//! it costs least. The [`Terms`] say who may go, and at what price.
+//! it costs least. The [`Terms`] say who may go, and at what price. If a quota's maximum leaves no room for the task, occupants of
+//! its group have to go as well, on any site.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use spec::app::App;
+use spec::resources::Resources;
 use state::Agent;
 use state::feasibility::{AppTaskCounts, Feasibility, Requirements};
 
+use super::allowance::Allowance;
 use super::occupancy::{Occupancy, SiteClaim};
 use super::terms::{Harm, ShortList, Terms, VacancyPrice};
 
@@ -38,15 +41,17 @@ pub(super) fn choose(
     occupancy: &Occupancy<'_>,
     batches: &[TaskBatch],
     needs_all: bool,
+    allowances: &[Allowance],
     terms: impl Terms,
 ) -> Option<RoomChoice> {
-    let first = Chooser::new(occupancy, terms).place_all(batches, needs_all)?;
-    if first.places.len() == 1 || first.gone.len() <= 1 {
+    let first = Chooser::new(occupancy, allowances, terms).place_all(batches, needs_all)?;
+    if first.places.len() == 1 && allowances.is_empty() || first.gone.len() <= 1 {
         return Some(first);
     }
     // An occupant that was chosen late may leave room for earlier tasks as well. So those are tried first now, and the others
     // stay unless they are still needed.
-    let second = Chooser::new(occupancy, ShortList::of(occupancy, &first.gone)).place_all(batches, needs_all);
+    let terms = ShortList::of(occupancy, &first.gone);
+    let second = Chooser::new(occupancy, allowances, terms).place_all(batches, needs_all);
     Some(second.filter(|second| second.places.len() == first.places.len()).unwrap_or(first))
 }
 
@@ -60,18 +65,24 @@ struct Vacancy {
     gone: Vec<usize>,
 }
 
+/// Occupants with their prices, the cheapest first. A price may have risen since.
+type GroupOffers = BinaryHeap<Reverse<(VacancyPrice, usize)>>;
+
 struct Chooser<'a, T> {
     occupancy: &'a Occupancy<'a>,
     terms: T,
+    /// The outermost first.
+    allowances: Vec<Allowance>,
     /// By occupant.
     is_gone: Vec<bool>,
     choice: RoomChoice,
 }
 
 impl<'a, T: Terms> Chooser<'a, T> {
-    fn new(occupancy: &'a Occupancy<'a>, terms: T) -> Self {
+    fn new(occupancy: &'a Occupancy<'a>, allowances: &[Allowance], terms: T) -> Self {
         let choice = RoomChoice { places: Vec::new(), claims: BTreeMap::new(), gone: Vec::new() };
-        Self { occupancy, terms, is_gone: vec![false; occupancy.occupants.len()], choice }
+        let is_gone = vec![false; occupancy.occupants.len()];
+        Self { occupancy, terms, allowances: allowances.to_vec(), is_gone, choice }
     }
 
     fn place_all(mut self, batches: &[TaskBatch], needs_all: bool) -> Option<RoomChoice> {
@@ -98,6 +109,8 @@ impl<'a, T: Terms> Chooser<'a, T> {
         let mut vacancies: BinaryHeap<_> =
             sites.filter_map(|site| self.cheapest(site, required)).map(Reverse).collect();
         let (mut missing, mut postponed) = (batch.count, Vec::new());
+        let needed = batch.app.resources_with_volumes();
+        let mut offers = self.offers_in_groups(&needed, batch.count);
         while missing > 0 {
             let Some(Reverse(known)) = vacancies.pop() else { return false };
             let (site, agent) = (known.site, occupancy.sites[known.site].agent);
@@ -116,8 +129,9 @@ impl<'a, T: Terms> Chooser<'a, T> {
                 continue;
             }
             let mut changed = vec![site];
-            for occupant in vacancy.gone {
-                self.set_gone(occupant, true);
+            let Some(gone) = self.vacate(vacancy.gone, &needed, &mut offers) else { return false };
+            self.allowances.iter_mut().for_each(|allowance| allowance.count_placed(&needed));
+            for occupant in gone {
                 self.choice.gone.push(occupant);
                 changed.extend(occupancy.sites_of(occupant));
             }
@@ -138,8 +152,61 @@ impl<'a, T: Terms> Chooser<'a, T> {
         true
     }
 
+    /// Returns for each allowance the occupants that could make room in it for `count` tasks.
+    fn offers_in_groups(&self, needed: &Resources, count: u32) -> Vec<GroupOffers> {
+        let all = needed.zip(needed, |each, _| each.saturating_mul(count.into()));
+        let offers = |allowance: &Allowance| {
+            let helpful = (0..self.is_gone.len()).filter(|occupant| allowance.is_helped_by(*occupant, &all));
+            helpful.filter_map(|occupant| Some(Reverse((self.terms.price(occupant)?, occupant)))).collect()
+        };
+        self.allowances.iter().map(offers).collect()
+    }
+
+    /// Lets the occupants `on_site` go, and the cheapest others that have to for a task to be within all maxima. Returns them all;
+    /// `None`, with nobody gone, if that is not possible.
+    fn vacate(
+        &mut self,
+        on_site: Vec<usize>,
+        needed: &Resources,
+        offers: &mut [GroupOffers],
+    ) -> Option<Vec<usize>> {
+        on_site.iter().for_each(|occupant| self.set_gone(*occupant, true));
+        let (first_offer, mut gone) = (on_site.len(), on_site);
+        // What leaves an inner group leaves the outer ones too.
+        for (number, offers) in offers.iter_mut().enumerate().rev() {
+            while !self.allowances[number].fits(needed) {
+                let Some(Reverse((known, occupant))) = offers.pop() else {
+                    gone.iter().for_each(|occupant| self.set_gone(*occupant, false));
+                    return None;
+                };
+                match self.terms.price(occupant).filter(|_| !self.is_gone[occupant]) {
+                    Some(price) if price > known => offers.push(Reverse((price, occupant))),
+                    Some(_) => {
+                        self.set_gone(occupant, true);
+                        gone.push(occupant);
+                    }
+                    None => {}
+                }
+            }
+        }
+        // The dearest are spared first.
+        for position in (first_offer..gone.len()).rev() {
+            let occupant = gone[position];
+            self.set_gone(occupant, false);
+            if !self.allowances.iter().all(|allowance| allowance.fits(needed)) {
+                self.set_gone(occupant, true);
+                continue;
+            }
+            gone.remove(position);
+            let offer = self.terms.price(occupant).map(|price| Reverse((price, occupant)));
+            offers.iter_mut().for_each(|offers| offers.extend(offer));
+        }
+        Some(gone)
+    }
+
     fn set_gone(&mut self, occupant: usize, is_gone: bool) {
         self.is_gone[occupant] = is_gone;
+        self.allowances.iter_mut().for_each(|allowance| allowance.count_gone(occupant, is_gone));
         self.terms.count_gone(occupant, is_gone);
     }
 

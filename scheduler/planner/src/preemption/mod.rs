@@ -1,8 +1,10 @@
 //! Finds room for a demand that does not fit now: by evicting other tasks, or by waiting for them to end. Pure.
 //!
 //! Both are one search. `occupancy` reads what could leave the agents, `terms` says what may and at what price, and `choice`
-//! finds the cheapest places. Whether a task fits is decided by `feasibility`, as in placement.
+//! finds the cheapest places, within the `allowance` of each quota. Whether a task fits is decided by `feasibility`, as in
+//! placement.
 
+mod allowance;
 mod choice;
 mod occupancy;
 mod terms;
@@ -20,6 +22,7 @@ use spec::time::Timestamp;
 use state::feasibility::{Amounts, Requirement};
 use state::{EvictionCause, NO_MAXIMUM, Placement, State, VolumeClaim};
 
+use self::allowance::Allowance;
 use self::choice::{RoomChoice, TaskBatch, choose};
 use self::occupancy::{Occupancy, SiteClaim};
 pub(crate) use self::terms::is_within;
@@ -112,6 +115,11 @@ impl<'a> RoomSearch<'a> {
         self.new_holds.push((agent.clone(), amounts));
     }
 
+    /// Replaces what placements and holds add to a group with a quota.
+    pub(crate) fn set_promised(&mut self, group: &GroupId, promised: Resources) {
+        self.added_in_quotas.insert(group.clone(), promised);
+    }
+
     /// Finds room by evicting as little, and of as low a priority, as it can. Tasks that are stopping count as room, so that
     /// another search for the same demand evicts no more. `None` if the demand may not evict, or would gain nothing by it.
     pub fn by_evicting(&mut self, owner: &Owner, demand: &Demand<'_>) -> Option<Room> {
@@ -122,12 +130,16 @@ impl<'a> RoomSearch<'a> {
         {
             return None;
         }
-        let batches = self.batches(owner, demand)?;
+        let mut maxima = self.maxima(owner);
+        let batches = self.batches(demand, room_under(maxima.iter().map(|(_, maximum, _)| *maximum)))?;
+        maxima.retain(|(_, maximum, used)| !demand.resources().fits(&maximum.minus(used)));
         let occupancy = self.occupancy();
         occupancy.add_services();
+        let allowance = |(group, maximum, used)| Allowance::of(occupancy, group, maximum, used);
+        let allowances: Vec<_> = maxima.into_iter().map(allowance).collect();
         let group = occupancy.groups.get(&state.share_group_of(owner)).copied();
         let terms = EvictionTerms::new(state, occupancy, Evictor { owner, priority, group, guaranteed });
-        let mut choice = choose(occupancy, &batches, demand.needs_all, terms);
+        let mut choice = choose(occupancy, &batches, demand.needs_all, &allowances, terms);
         if choice.is_none() && mutants::is_enabled(Mutant::EvictInVain) {
             let mut occupants = occupancy.occupants.iter();
             let lower =
@@ -159,14 +171,15 @@ impl<'a> RoomSearch<'a> {
     /// Finds the room that is free soonest, as runs and stopping tasks end. Services of lower priority count as well, since they
     /// are evicted once that is enough. `None` if the demand would not fit even without all these, or is over a maximum.
     pub fn by_waiting(&mut self, owner: &Owner, demand: &Demand<'_>) -> Option<Room> {
-        let batches = self.batches(owner, demand)?;
+        let rooms = self.maxima(owner).into_iter().map(|(_, maximum, used)| maximum.minus(&used));
+        let batches = self.batches(demand, room_under(rooms))?;
         let priority = self.state.priority_of_owner(owner);
         if self.has_lower(priority) {
             self.occupancy().add_services();
         }
         let occupancy = &*self.occupancy();
         let choice =
-            choose(occupancy, &batches, demand.needs_all, WaitingTerms { occupancy, owner, priority })?;
+            choose(occupancy, &batches, demand.needs_all, &[], WaitingTerms { occupancy, owner, priority })?;
         Some(self.take(owner, &batches, choice))
     }
 
@@ -234,14 +247,19 @@ impl<'a> RoomSearch<'a> {
         }
     }
 
-    /// Returns the tasks of a demand, as far as the maxima of its groups allow. `None` if it can use no room.
-    fn batches(&mut self, owner: &Owner, demand: &Demand<'_>) -> Option<Vec<TaskBatch>> {
+    /// Returns the groups with a quota around an app or a run, each with its maximum and with what it holds or is promised.
+    fn maxima(&self, owner: &Owner) -> Vec<(&'a GroupId, Resources, Resources)> {
         let (state, path) = (self.state, owner.path());
-        let rooms = state.quotas_around(&path).map(|(group, quota)| {
+        let maxima = state.quotas_around(&path).map(|(group, quota)| {
             let added = self.added_in_quotas.get(group).copied().unwrap_or_default();
-            quota.allowed().minus(&state.held_by(group).plus(&added))
+            (group, quota.allowed(), state.held_by(group).plus(&added))
         });
-        let mut left = rooms.fold(NO_MAXIMUM, |least, room| least.zip(&room, u64::min));
+        maxima.collect()
+    }
+
+    /// Returns the tasks of a demand, as far as they fit into what is `left`. `None` if it can use no room.
+    fn batches(&mut self, demand: &Demand<'_>, mut left: Resources) -> Option<Vec<TaskBatch>> {
+        let state = self.state;
         let mut wanted: Vec<_> = demand.with_data.iter().map(|(app, claim)| (app, Some(claim), 1)).collect();
         for TaskDemand { app, count } in demand.tasks {
             let mut claims = if state.claims_volumes(app) { state.idle_claims(&app.id) } else { Vec::new() };
@@ -310,6 +328,11 @@ impl<'a> RoomSearch<'a> {
             starts_at,
         }
     }
+}
+
+/// Returns what fits under all of these maxima.
+fn room_under(maxima: impl Iterator<Item = Resources>) -> Resources {
+    maxima.fold(NO_MAXIMUM, |least, room| least.zip(&room, u64::min))
 }
 
 /// Takes what up to `count` tasks need from what is `left`, and returns their number.

@@ -52,6 +52,8 @@ pub(super) struct Occupant {
     pub(super) tasks: Range<usize>,
     /// What it adds to the share of its group.
     pub(super) share: Resources,
+    /// What counts towards the maxima of its groups: the same, and best-effort tasks.
+    pub(super) held: Resources,
     pub(super) is_stopping: bool,
     /// Whether it is a task of a service that stops for a successor, which needs the room.
     pub(super) is_replaced: bool,
@@ -153,6 +155,7 @@ impl<'a> Occupancy<'a> {
                     tenant: self.tenants.len() - 1,
                     tasks: self.tasks.len()..self.tasks.len(),
                     share: Resources::default(),
+                    held: Resources::default(),
                     is_stopping: is_stopping(tasks[0]),
                     is_replaced: is_stopping(tasks[0]) && is_replaced(self.state, tasks[0]),
                     is_healthy: tasks[0].is_healthy(),
@@ -202,6 +205,7 @@ impl<'a> Occupancy<'a> {
         occupant.ends_at = occupant.ends_at.zip(ends_at).map(|(one, other)| one.max(other));
         occupant.tasks.end += 1;
         occupant.has_volumes |= app.has_persistent_volumes();
+        occupant.held = occupant.held.plus(&app.resources_with_volumes());
         if !app.best_effort {
             occupant.share = occupant.share.plus(&app.resources_with_volumes());
         }

@@ -27,7 +27,7 @@ pub(super) struct QueueHold {
     /// The priority of the line.
     pub(super) priority: Priority,
     pub(super) held: Vec<(AgentId, Amounts)>,
-    /// The sum of `held`.
+    /// What the tasks that are not placed yet will add to the quotas of their group.
     pub(super) total: Resources,
     /// Whether the tasks need ports by number, or devices that amounts do not count.
     pub(super) is_exclusive: bool,

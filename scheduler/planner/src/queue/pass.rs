@@ -6,7 +6,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-use mutants::Mutant;
 use spec::app::App;
 use spec::ids::{GroupId, Owner};
 use spec::resources::Resources;
@@ -16,12 +15,13 @@ use state::{Command, Placement, State};
 
 use super::hold::QueueHold;
 use super::line::{ClassRank, LineClass, LineKey, part_of_guarantee};
+use super::quotas::{KeptShares, QuotaTurns};
 use super::waiting::PlacementQueue;
 use crate::placement::{
-    AgentIndex, Demand, DemandKind, FailedAgent, OverMaximum, PlacementFailure, PlacementReason, PlanOptions,
-    Planner, Reservation, TaskDemand,
+    AgentIndex, Demand, DemandKind, FailedAgent, PlacementFailure, PlacementReason, PlanOptions, Planner,
+    Reservation, TaskDemand,
 };
-use crate::preemption::{RoomSearch, take_up_to};
+use crate::preemption::RoomSearch;
 
 /// Maximum number of turns of runs in one pass.
 const TURNS_MAX: usize = 4_000;
@@ -37,6 +37,8 @@ pub(crate) struct PassSettings<'a> {
     pub(crate) options: PlanOptions<'a>,
     /// The places that apps have lost for the moment.
     pub(crate) kept: Vec<Reservation>,
+    /// What they keep under the maxima of their groups.
+    pub(crate) kept_shares: KeptShares,
     /// Whether runs may have turns.
     pub(crate) takes_runs: bool,
     /// Whether resources were freed that the next sweep will hand out.
@@ -89,7 +91,8 @@ pub(crate) struct QueuePass<'a> {
     pub(super) placed: Vec<(Arc<App>, Placement, bool)>,
     /// What these add to each share group, and to each group with a quota.
     pub(super) added_shares: BTreeMap<GroupId, Resources>,
-    added_in_quotas: BTreeMap<GroupId, Resources>,
+    pub(super) added_in_quotas: BTreeMap<GroupId, Resources>,
+    pub(super) quotas: QuotaTurns,
     /// The classes with lines that are due. A rank may have become worse since it was computed.
     order: BinaryHeap<Reverse<(ClassRank, LineClass)>>,
     /// The lines that are left to the next pass.
@@ -141,6 +144,7 @@ impl<'a> QueuePass<'a> {
             placed: Vec::new(),
             added_shares: BTreeMap::new(),
             added_in_quotas: BTreeMap::new(),
+            quotas: QuotaTurns::default(),
             order: BinaryHeap::new(),
             postponed: Vec::new(),
             run_turns: 0,
@@ -269,8 +273,12 @@ impl<'a> QueuePass<'a> {
             self.count_placements(turn, &demand, plan.placements);
         }
         let is_over_maximum = result.failures.is_empty() && maximum.is_some();
+        let full_group = maximum.as_ref().filter(|_| is_over_maximum).map(|over| over.group.clone());
         if is_over_maximum {
             result.obstacle = maximum.map(PlacementReason::OverMaximum);
+        }
+        if placed > 0 || !is_over_maximum && !self.has_failed {
+            self.queue.end_quota_hold(&turn.key);
         }
         if result.is_complete() || std::mem::replace(&mut self.has_failed, true) {
             return result;
@@ -285,8 +293,12 @@ impl<'a> QueuePass<'a> {
         if has_chance {
             let tasks = with_count(&demand, allowed - placed);
             result.obstacle = self.find_room(turn, &Demand { tasks: &tasks, ..demand });
+        } else if let Some(group) = full_group.filter(|_| !demand.templates().any(is_too_large)) {
+            let victims = self.find_room_in_quota(turn, &Demand { tasks: &tasks, ..demand }, &group);
+            result.obstacle = victims.or(result.obstacle);
         } else {
             self.end_hold(&turn.key);
+            self.queue.end_quota_hold(&turn.key);
         }
         result
     }
@@ -312,40 +324,9 @@ impl<'a> QueuePass<'a> {
     }
 
     /// Whether a group has less than its guarantee of each resource that this names, with the places of this pass.
-    fn is_below_guarantee(&self, group: &GroupId) -> bool {
+    pub(super) fn is_below_guarantee(&self, group: &GroupId) -> bool {
         let added = self.added_shares.get(group).copied().unwrap_or_default();
         part_of_guarantee(self.state, group, &added).is_some()
-    }
-
-    /// Returns how many tasks of a demand the maxima of its groups allow, and the maximum that keeps the others away. What is held
-    /// for others counts, or they might be over the maximum when their room is free.
-    fn allowed_by_quotas(&self, turn: &QueueTurn, demand: &Demand<'_>) -> (u32, Option<OverMaximum>) {
-        let (state, holds) = (self.state, &self.queue.view.holds);
-        let (mut allowed, mut reached) = (demand.count(), None);
-        if state.quotas().is_empty() {
-            return (allowed, reached);
-        }
-        let is_forgotten = mutants::is_enabled(Mutant::ForgetWaiting)
-            && self.queue.lines.get(&turn.key).is_some_and(|line| line.is_over_maximum);
-        let (path, own) = (turn.owner.path(), holds.get(&turn.key).map(Arc::as_ref));
-        for (group, quota) in state.quotas_around(&path) {
-            let added = self.added_in_quotas.get(group).copied().unwrap_or_default();
-            let held = holds.iter().filter(|(key, hold)| {
-                group.contains(key.class.group.as_str()) && self.binds(key, hold, turn, own)
-            });
-            let used = held.fold(state.held_by(group).plus(&added), |sum, (_, hold)| sum.plus(&hold.total));
-            let room = if is_forgotten { Resources::default() } else { quota.allowed().minus(&used) };
-            let mut left = room;
-            let counts = demand
-                .templates()
-                .map(|(app, count)| take_up_to(count, &app.resources_with_volumes(), &mut left));
-            let count: u32 = counts.sum();
-            if count < allowed {
-                allowed = if demand.needs_all { 0 } else { count };
-                reached = Some(OverMaximum::of(group, &demand.resources(), &room, &quota.allowed()));
-            }
-        }
-        (allowed, reached)
     }
 
     /// Counts new places towards shares, quotas and the hold of the line.
@@ -373,8 +354,16 @@ impl<'a> QueuePass<'a> {
             let path = turn.owner.path();
             self.state.quotas_around(&path).for_each(|(group, _)| add(&mut self.added_in_quotas, group));
         }
+        if let Owner::App(app) = &turn.owner
+            && let Some(kept) = self.settings.kept_shares.get_mut(app)
+        {
+            *kept = kept.minus(&sum);
+        }
         match self.queue.view.holds.get_mut(&turn.key) {
-            Some(hold) if hold.count > count => Arc::make_mut(hold).count -= count,
+            Some(hold) if hold.count > count => {
+                let hold = Arc::make_mut(hold);
+                (hold.count, hold.total) = (hold.count - count, hold.total.minus(&sum));
+            }
             Some(_) => self.end_hold(&turn.key),
             None => {}
         }

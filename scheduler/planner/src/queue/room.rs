@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use mutants::Mutant;
 use spec::app::App;
-use spec::ids::Owner;
-use spec::resources::Resources;
+use spec::ids::{GroupId, Owner};
 use spec::time::Timestamp;
 use state::Command;
 
@@ -43,15 +42,47 @@ impl QueuePass<'_> {
             self.queue.retry_by(now.plus_millis(BEST_EFFORT_RETRY_MILLIS));
             return None;
         }
-        let line = self.queue.lines.get(&turn.key)?;
+        let (searches_at, searches_count) =
+            (self.queue.lines.get(&turn.key)?.searches_at, self.searches_count);
+        if !self.evict_for_line(turn, missing) {
+            self.hold(turn, missing, searches_at, self.searches_count > searches_count);
+        }
+        self.awaited_victims(turn)
+    }
+
+    /// The same for tasks that are over the maximum of `group`. Unless there are victims it holds nothing on agents, so that other
+    /// groups can use them.
+    pub(super) fn find_room_in_quota(
+        &mut self,
+        turn: &QueueTurn,
+        missing: &Demand<'_>,
+        group: &GroupId,
+    ) -> Option<PlacementReason> {
+        if turn.key.class.is_best_effort {
+            return None;
+        }
+        // A guarantee is also taken back from services of the same priority.
+        let may_fit =
+            self.hold_in_quota(turn, missing, group) || self.is_below_guarantee(&turn.key.class.group);
+        if !may_fit || mutants::is_enabled(Mutant::NeverEvictInQuota) || !self.evict_for_line(turn, missing) {
+            self.end_hold(&turn.key);
+        }
+        self.awaited_victims(turn)
+    }
+
+    /// Calls [`Self::evict`] for the missing tasks of the first member of a line, and for those that are alike.
+    fn evict_for_line(&mut self, turn: &QueueTurn, missing: &Demand<'_>) -> bool {
+        let Some(line) = self.queue.lines.get(&turn.key) else { return false };
         let members = self.unplaced_indexes(turn, missing).max(line.members.len());
         let (searches_at, members) = (line.searches_at, members.min(EVICTING_RUNS_MAX) as u32);
         let tasks =
             with_count(missing, if missing.kind == DemandKind::Run { members } else { missing.count() });
-        let searches_count = self.searches_count;
-        if !self.evict(turn, &Demand { tasks: &tasks, ..*missing }, searches_at) {
-            self.hold(turn, missing, searches_at, self.searches_count > searches_count);
-        }
+        self.evict(turn, &Demand { tasks: &tasks, ..*missing }, searches_at)
+    }
+
+    /// Has the hold of a line reviewed in time. Returns what the line waits for if there are victims.
+    fn awaited_victims(&mut self, turn: &QueueTurn) -> Option<PlacementReason> {
+        let now = self.settings.options.now;
         let hold = self.queue.view.holds.get(&turn.key)?.clone();
         self.queue.retry_by(now.plus_millis(HOLD_REVIEW_MILLIS));
         if !hold.has_victims {
@@ -99,7 +130,8 @@ impl QueuePass<'_> {
             self.pause_searches(turn);
         }
         self.queue.retry_by(now.plus_millis(if has_victims { CONFIRM_MILLIS } else { VICTIMS_RETRY_MILLIS }));
-        let Some(mut room) = room else { return false };
+        let is_over_maximum = self.queue.lines.get(&turn.key).is_some_and(|line| line.is_over_maximum);
+        let Some(mut room) = room.filter(|_| has_victims || !is_over_maximum) else { return false };
         let command = |Victims { tasks, cause }| Command::Evict { tasks, by: turn.owner.clone(), cause };
         self.evictions.extend(std::mem::take(&mut room.evictions).into_iter().map(command));
         self.set_hold(turn, demand, room, has_victims);
@@ -216,7 +248,7 @@ impl QueuePass<'_> {
         let hold = QueueHold {
             holder: turn.owner.clone(),
             priority: turn.key.class.priority,
-            total: room.held.iter().fold(Resources::default(), |sum, (_, held)| sum.plus(&held.resources)),
+            total: Demand { tasks: &with_count(demand, room.count), ..*demand }.resources(),
             held: room.held,
             is_exclusive: demand
                 .templates()
@@ -254,6 +286,10 @@ impl QueuePass<'_> {
             if let ReservedPart::Amounts(amounts) | ReservedPart::Held { amounts, .. } = reservation.part {
                 self.search.add_hold(&reservation.holder, &reservation.agent, amounts);
             }
+        }
+        for (group, _) in self.state.quotas_around(&turn.owner.path()) {
+            let promised = self.promised_in(group, turn, own);
+            self.search.set_promised(group, promised);
         }
     }
 

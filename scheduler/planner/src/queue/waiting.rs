@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use spec::ids::Owner;
+use spec::ids::{GroupId, Owner};
 use spec::resources::Resources;
 use spec::time::Timestamp;
 use state::{Event, State};
 
 use super::line::{LineClass, LineKey, LineShape, QueueLine, QueueMember};
 use super::priorities::{KnownPriorities, PrioritySource};
+use super::quotas::QuotaHold;
 use super::view::QueueView;
 use crate::placement::Priority;
 
@@ -60,6 +61,8 @@ pub struct PlacementQueue {
     /// Agents for a hold without victims are not searched before this time.
     pub(super) holds_at: Timestamp,
     pub(super) holds_count: u64,
+    /// By group: the room under its maximum that is kept for the first in line.
+    pub(super) quota_holds: BTreeMap<GroupId, QuotaHold>,
 }
 
 impl PlacementQueue {
@@ -119,6 +122,7 @@ impl PlacementQueue {
             self.lines.remove(&key);
             self.view.out_of_line.remove(&key);
             self.end_hold(&key);
+            self.end_quota_hold(&key);
         }
     }
 
@@ -129,11 +133,22 @@ impl PlacementQueue {
         }
     }
 
+    /// Ends what a line holds under a maximum, if anything.
+    pub(super) fn end_quota_hold(&mut self, key: &LineKey) {
+        let ended = self.quota_holds.extract_if(.., |_, hold| *hold.line == *key);
+        if ended.filter(|(_, hold)| hold.has_bound).count() > 0 {
+            self.retry_soon();
+        }
+    }
+
     pub(crate) fn on_event(&mut self, event: &Event) {
         self.priorities.on_event(event);
         match event {
             Event::RunEnded { run } => self.leave(&run.info.id.clone().into()),
-            Event::QuotaChanged { .. } => self.is_regrouping = true,
+            Event::QuotaChanged { group } => {
+                self.quota_holds.remove(group);
+                self.is_regrouping = true;
+            }
             Event::AgentLost { .. } if !self.view.holds.is_empty() => self.retry_soon(),
             _ => {}
         }

@@ -14,6 +14,7 @@ mod preemption;
 mod problems;
 mod properties;
 mod queue;
+mod quotas;
 mod reasons;
 mod releases;
 mod restart_policies;

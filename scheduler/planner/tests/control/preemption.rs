@@ -11,7 +11,7 @@ use crate::volumes::resident;
 
 impl TestCluster {
     /// Returns the number of tasks that were ever evicted.
-    fn evicted_count(&self) -> u64 {
+    pub(crate) fn evicted_count(&self) -> u64 {
         self.state.queue_counters.evictions.iter().sum()
     }
 
@@ -22,7 +22,7 @@ impl TestCluster {
         app_id(id)
     }
 
-    fn were_evicted<const N: usize>(&self, runs: &[RunId; N]) -> [bool; N] {
+    pub(crate) fn were_evicted<const N: usize>(&self, runs: &[RunId; N]) -> [bool; N] {
         runs.each_ref().map(|run| !self.state.runs[run].info.evictions.is_empty())
     }
 }

@@ -125,6 +125,21 @@ impl State {
         rooms.fold(NO_MAXIMUM, |least, room| least.zip(&room, u64::min))
     }
 
+    /// Returns what the apps in a group hold that have at least this priority: the part of its maximum that work with that
+    /// priority gets neither by waiting nor by evicting.
+    pub fn held_by_services(&self, group: &GroupId, priority: i32) -> Resources {
+        let apps = below(&self.apps, group.as_str()).chain(self.apps.get_key_value(group.as_str()));
+        let lasting = apps.filter(|(_, entry)| entry.app.priority >= priority);
+        lasting.fold(Resources::default(), |sum, (id, entry)| {
+            let summary = entry.task_summary;
+            if summary.outdated > 0 || !entry.unsettled.is_empty() {
+                return self.tasks_of(id).fold(sum, |sum, task| sum.plus(&task.app.resources_with_volumes()));
+            }
+            let each = entry.app.resources_with_volumes();
+            sum.zip(&each, |sum, each| sum.saturating_add(each.saturating_mul(summary.total.into())))
+        })
+    }
+
     /// Returns the outermost group whose maximum leaves an app or a run no room for `needed`.
     pub fn group_at_maximum(&self, owner: &Owner, needed: &Resources) -> Option<&GroupId> {
         let path = path_of(owner);

@@ -1,6 +1,7 @@
 //! Invariants of a full cluster. I27: no placement takes a group beyond its maximum. I28: work is evicted only for work that
 //! may displace it, and only where that gains a place. Once the faults and all runs that have a place have ended, I29: nothing
-//! waits for room that work of lower priority has, and I30: nothing waits that fits its quota and the free machines.
+//! waits for room that work of lower priority has, on machines or under a maximum, and I30: nothing waits that fits its quota and
+//! the free machines.
 //!
 //! What groups hold and what fits is computed here from the tasks, without the sums of the state or the planner's search.
 
@@ -9,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use spec::app::App;
 use spec::ids::{AgentId, GroupId, Owner, TaskId};
 use spec::resources::Resources;
-use state::{Agent, Command, Condition, Event, EvictionCause, Presence, Run, Scheduling, State, Task};
+use state::{
+    Agent, Command, Condition, Event, EvictionCause, NO_MAXIMUM, Presence, Run, Scheduling, State, Task,
+};
 
 use super::Checks;
 use crate::master::ObservedEntry;
@@ -58,16 +61,23 @@ impl LeastDemand {
         rooms.map(times).sum::<usize>() >= self.count as usize
     }
 
-    /// Whether the maxima of all groups around their owner leave room for the tasks.
-    fn is_under_maximum(&self, state: &State, owner: &Owner) -> bool {
+    /// Whether the maxima of all groups around their owner leave room for the tasks, once others are gone.
+    fn is_under_maximum(&self, state: &State, owner: &Owner, is_gone: impl Fn(&Task) -> bool) -> bool {
         let mut around = state.quotas().iter().filter(|(group, _)| group.contains(&owner.path()));
-        around.all(|(group, quota)| self.fits([quota.allowed().minus(&held_in(state, group))].into_iter()))
+        around.all(|(group, quota)| {
+            self.fits([quota.allowed().minus(&held_without(state, group, &is_gone))].into_iter())
+        })
     }
 }
 
 /// Returns what all tasks in a group hold, whatever their condition.
 fn held_in(state: &State, group: &GroupId) -> Resources {
-    let tasks = state.tasks.values().filter(|task| group.contains(&task.id.instance.owner.path()));
+    held_without(state, group, |_| false)
+}
+
+fn held_without(state: &State, group: &GroupId, is_gone: impl Fn(&Task) -> bool) -> Resources {
+    let tasks =
+        state.tasks.values().filter(|task| group.contains(&task.id.instance.owner.path()) && !is_gone(task));
     tasks.fold(Resources::default(), |sum, task| sum.plus(&task.app.resources_with_volumes()))
 }
 
@@ -122,7 +132,7 @@ impl Checks {
         let room_on = |agent: &AgentId| free_without(state, &state.agents[agent], is_gone);
         for (by, tasks) in &victims {
             let can_start = |demand: &LeastDemand| {
-                demand.is_under_maximum(state, by) && demand.fits(state.agents.keys().map(room_on))
+                demand.is_under_maximum(state, by, is_gone) && demand.fits(state.agents.keys().map(room_on))
             };
             let Some(demand) = LeastDemand::of(state, by).filter(can_start) else {
                 return self.fail(
@@ -132,8 +142,12 @@ impl Checks {
                 );
             };
             for task in tasks {
-                let helps =
-                    evicted_with(state, task).iter().any(|one| demand.each.fits(&room_on(&one.agent)));
+                let paths = [by.path(), task.id.instance.owner.path()];
+                let shares_maximum = state.quotas().iter().any(|(group, quota)| {
+                    quota.allowed() != NO_MAXIMUM && paths.iter().all(|path| group.contains(path))
+                });
+                let helps = shares_maximum
+                    || evicted_with(state, task).iter().any(|one| demand.each.fits(&room_on(&one.agent)));
                 self.require(helps, now, "I28", || {
                     format!("{} is evicted for {}, which does not fit in its place", task.id, by.path())
                 });
@@ -177,16 +191,18 @@ pub fn unmet_condition(state: &State) -> Option<UnmetSharing> {
     };
     let agents = || state.agents.values().filter(|agent| is_open(agent));
     waiting_owners(state).into_iter().find_map(|owner| {
-        let demand =
-            LeastDemand::of(state, &owner).filter(|demand| demand.is_under_maximum(state, &owner))?;
-        if demand.fits(agents().map(|agent| agent.free())) {
+        let demand = LeastDemand::of(state, &owner)?;
+        if demand.is_under_maximum(state, &owner, |_| false)
+            && demand.fits(agents().map(|agent| agent.free()))
+        {
             let text = format!("{owner:?} waits, and fits its quota and the free machines");
             return Some(UnmetSharing { invariant: "I30", text });
         }
         let is_best_effort = matches!(&owner, Owner::Run(run) if state.runs[&**run].job.run.best_effort);
         let priority = state.priority_of_owner(&owner);
         let is_lower = |task: &Task| state.priority_of(task) < priority;
-        let fits = demand.fits(agents().map(|agent| free_without(state, agent, is_lower)));
+        let fits = demand.is_under_maximum(state, &owner, is_lower)
+            && demand.fits(agents().map(|agent| free_without(state, agent, is_lower)));
         let text =
             format!("{owner:?} waits with priority {priority} for room that work of lower priority has");
         (fits && !is_best_effort).then_some(UnmetSharing { invariant: "I29", text })
