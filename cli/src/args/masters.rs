@@ -27,6 +27,12 @@ pub enum MastersVerb {
         #[arg(value_name = "NAME")]
         to: Option<String>,
     },
+    /// Set the cluster's time back to the masters' clocks, after a wrong clock has moved it ahead.
+    #[command(
+        after_help = "Example:\n  clusterctl masters repair-time\n\nCorrect the clocks first. Schedules and certificates \
+                      follow the new time, and no task restarts. Versions that are dated in the future get new dates."
+    )]
+    RepairTime,
 }
 
 #[derive(Debug, Args)]

@@ -112,11 +112,12 @@ pub struct IssuedCertificate {
 
 impl IssuedCertificate {
     /// Returns whether the certificate is to be renewed: after half of its time, and up to a tenth later, so that not all
-    /// nodes do it at once. `spread` is the same for each call, from 0 to 255.
+    /// nodes do it at once. `spread` is the same for each call, from 0 to 255. One that a wrong clock has issued, so that it is
+    /// not valid yet, is renewed as well.
     pub fn is_renewal_due(&self, spread: u8, now: Timestamp) -> bool {
         let lifetime = self.expires_at.millis_since(self.issued_at);
         let after = lifetime / 2 + lifetime / 10 * u64::from(spread) / 255;
-        now >= self.issued_at.plus_millis(after)
+        now >= self.issued_at.plus_millis(after) || now.plus_seconds(BACKDATE_SECONDS) < self.issued_at
     }
 }
 
@@ -295,6 +296,15 @@ mod tests {
             assert!(is_trusted_by_openssl(&issued.chain, known.record()), "CA {number}");
         }
         assert!(!is_trusted_by_openssl(&issued.chain, first.record()), "it was too long ago");
+    }
+
+    #[test]
+    fn a_certificate_that_is_not_valid_yet_is_renewed() {
+        let issued_at = Timestamp::default().plus_seconds(BACKDATE_SECONDS + 1);
+        let expires_at = issued_at.plus_seconds(CERTIFICATE_SECONDS);
+        let certificate = IssuedCertificate { chain: Vec::new(), root: Vec::new(), issued_at, expires_at };
+        let is_due = |millis| certificate.is_renewal_due(0, Timestamp::from_millis(millis));
+        assert!(is_due(999) && !is_due(1_000));
     }
 
     #[test]

@@ -6,12 +6,16 @@
 //! otherwise jobs would run at the wrong hour for good after one start with a wrong clock. It still jumps forward when the
 //! machine's clock is corrected, or when the machine has slept. So durations are measured with `Instant`, and code that compares
 //! the time with one that was stored earlier asks a [`JumpDetector`] first.
+//!
+//! A master also compares its machine's clock with those of the other masters ([`compare_with`]), and follows a large jump only once
+//! they share it. Otherwise one wrong clock would carry the cluster's time into the future, from where only [`set_back`] returns it.
 
 use std::cell::Cell;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::time::ClockId;
+use spec::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use spec::time::Timestamp;
 
 /// The last time that was returned, and the `Instant` at which it was.
@@ -21,7 +25,25 @@ pub struct Clock {
     at: Timestamp,
 }
 
-static CLOCK: Mutex<Option<Clock>> = Mutex::new(None);
+/// How far the machine's clock is believed.
+#[derive(Clone, Copy, Debug)]
+enum WallTrust {
+    /// Fully, until it is first compared with others.
+    Unchecked,
+    /// Fully, since there is none to compare it with.
+    Alone,
+    /// Unless it jumps ahead of this time, which others have shared at that instant.
+    Shared(Instant, Timestamp),
+}
+
+/// The clock of a process.
+#[derive(Debug)]
+struct ProcessClock {
+    clock: Option<Clock>,
+    trust: WallTrust,
+}
+
+static CLOCK: Mutex<ProcessClock> = Mutex::new(ProcessClock { clock: None, trust: WallTrust::Unchecked });
 
 /// While the time is ahead of the machine's clock, it passes more slowly by one part in this many: after ten hours it has made up
 /// for one. Timers end later by the same share.
@@ -46,7 +68,54 @@ impl Clock {
     }
 }
 
-/// Returns the current time; never earlier than an earlier result.
+impl ProcessClock {
+    fn lock() -> MutexGuard<'static, Self> {
+        CLOCK.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns `wall`, or the time without its jump.
+    fn believed(&self, instant: Instant, wall: Timestamp) -> Timestamp {
+        let WallTrust::Shared(seen, shared) = self.trust else { return wall };
+        let passed = instant.saturating_duration_since(seen).as_millis();
+        let expected = shared.plus_millis(u64::try_from(passed).unwrap_or(u64::MAX));
+        if wall > expected.plus_seconds(CLOCK_DIFFERENCE_SECONDS_MAX) { expected } else { wall }
+    }
+
+    fn read(&mut self, instant: Instant, wall: Timestamp, least: Timestamp) -> Timestamp {
+        let wall = self.believed(instant, wall).max(least);
+        self.clock.get_or_insert(Clock::new(instant, wall)).read(instant, wall)
+    }
+
+    fn compare(&mut self, instant: Instant, wall: Timestamp, others: &[Timestamp], least: Timestamp) {
+        if others.is_empty() {
+            self.trust = WallTrust::Alone;
+            return;
+        }
+        let mut times = [others, &[wall]].concat();
+        times.sort_unstable();
+        let of_majority = times[(times.len() - 1) / 2];
+        let shared = match self.trust {
+            _ if wall <= of_majority.plus_seconds(CLOCK_DIFFERENCE_SECONDS_MAX) => wall,
+            // The process has started with the wrong time.
+            WallTrust::Unchecked => {
+                self.clock = Some(Clock::new(instant, of_majority.max(least)));
+                of_majority
+            }
+            // The others may be the ones that are wrong.
+            WallTrust::Alone | WallTrust::Shared(..) => self.believed(instant, wall).max(of_majority),
+        };
+        self.trust = WallTrust::Shared(instant, shared);
+    }
+
+    fn set_back(&mut self, instant: Instant, to: Timestamp) {
+        self.clock = Some(Clock::new(instant, to));
+        if let WallTrust::Shared(..) = self.trust {
+            self.trust = WallTrust::Shared(instant, to);
+        }
+    }
+}
+
+/// Returns the current time; never earlier than an earlier result, unless the clock was set back.
 pub fn now() -> Timestamp {
     not_before(Timestamp::default())
 }
@@ -54,9 +123,20 @@ pub fn now() -> Timestamp {
 /// Returns the current time, which is never earlier than `least` from now on. `least` is the latest time in
 /// the replicated state, set by another leader or before a restart.
 pub fn not_before(least: Timestamp) -> Timestamp {
-    let (seen, wall) = (Instant::now(), wall().max(least));
-    let mut clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    clock.get_or_insert(Clock::new(seen, wall)).read(seen, wall)
+    let (seen, wall) = (Instant::now(), wall());
+    ProcessClock::lock().read(seen, wall, least)
+}
+
+/// Compares the machine's clock with what those of other machines show now. Until the next call, the time does not follow it far
+/// beyond what a majority of all has reached. If it was ahead from the start, the time goes back, but not before `least`.
+pub fn compare_with(others: &[Timestamp], least: Timestamp) {
+    let (seen, wall) = (Instant::now(), wall());
+    ProcessClock::lock().compare(seen, wall, others, least);
+}
+
+/// Forgets that the time has been later than `to`, because that of the replicated state was set back.
+pub fn set_back(to: Timestamp) {
+    ProcessClock::lock().set_back(Instant::now(), to);
 }
 
 /// Returns the time since the start of the machine. It is the same for all processes, goes on while the machine sleeps, and
@@ -99,7 +179,8 @@ fn time_of(clock: ClockId) -> Duration {
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-fn wall() -> Timestamp {
+/// Returns what the machine's clock shows, right or wrong. It is only for comparisons of clocks.
+pub fn wall() -> Timestamp {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::from_millis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
@@ -148,6 +229,57 @@ mod tests {
         ] {
             let read = clock.read(begin + Duration::from_millis(passed), Timestamp::from_millis(wall));
             assert_eq!(read, Timestamp::from_millis(now), "after {passed} ms");
+        }
+    }
+
+    const DAY: u64 = 86_400_000;
+
+    /// Returns the time of a process in each step: milliseconds passed, its machine's clock, and the clocks that it is compared with.
+    fn times_of(steps: &[(u64, u64, Option<&[u64]>)]) -> Vec<u64> {
+        let (begin, least) = (Instant::now(), Timestamp::default());
+        let mut clock = ProcessClock { clock: None, trust: WallTrust::Unchecked };
+        let step = |&(passed, wall, others): &(u64, u64, Option<&[u64]>)| {
+            let (instant, wall) = (begin + Duration::from_millis(passed), Timestamp::from_millis(wall));
+            if let Some(others) = others {
+                let others: Vec<_> = others.iter().copied().map(Timestamp::from_millis).collect();
+                clock.compare(instant, wall, &others, least);
+            }
+            clock.read(instant, wall, least).millis()
+        };
+        steps.iter().map(step).collect()
+    }
+
+    #[test]
+    fn a_jump_is_followed_only_when_a_majority_of_the_clocks_shares_it() {
+        let times = times_of(&[
+            (0, DAY, Some(&[DAY, DAY])),
+            (1, 400 * DAY, None),
+            (2, 400 * DAY, Some(&[DAY + 2, DAY + 2])),
+            (3, 400 * DAY, Some(&[DAY + 3])),
+            (4, DAY + 4, None),
+            (5, 400 * DAY, Some(&[DAY + 5, 400 * DAY])),
+        ]);
+        assert_eq!(times, [DAY, DAY + 1, DAY + 2, DAY + 3, DAY + 4, 400 * DAY]);
+        assert_eq!(
+            times_of(&[(0, DAY, Some(&[])), (1, 400 * DAY, None)]),
+            [DAY, 400 * DAY],
+            "a single master"
+        );
+    }
+
+    #[test]
+    fn a_process_that_has_started_with_its_clock_ahead_takes_the_time_of_the_others() {
+        let times =
+            times_of(&[(0, 400 * DAY, None), (1, 400 * DAY, Some(&[DAY, DAY])), (2, 400 * DAY, None)]);
+        assert_eq!(times, [400 * DAY, DAY, DAY + 1]);
+    }
+
+    #[test]
+    fn another_clock_that_falls_behind_does_not_slow_the_time() {
+        for first in [&[DAY][..], &[]] {
+            let times =
+                times_of(&[(0, DAY, Some(first)), (100, DAY + 100, Some(&[0])), (DAY, 2 * DAY, None)]);
+            assert_eq!(times, [DAY, DAY + 100, 2 * DAY]);
         }
     }
 

@@ -22,7 +22,7 @@ pub use format::encoding::{
 };
 pub use format::snapshot::{CHUNK_BYTES_MAX, ChunkEncoder, SnapshotError};
 pub use format::snapshot::{chunks_to_records, records_to_chunks};
-pub use invariants::{broken_invariants, broken_invariants_after, broken_invariants_since};
+pub use invariants::{broken_invariants, broken_invariants_after, broken_invariants_since, times_in};
 pub use model::*;
 
 /// What keeps new tasks away from agents and is not replicated.

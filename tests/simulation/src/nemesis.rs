@@ -62,6 +62,7 @@ impl SimCluster {
         }
         let pause = self.bus.between(100, 3_500);
         self.bus.after(pause, SimEvent::Nemesis);
+        self.disturb_time();
         let choice = self.bus.rng.u32(0..134);
         if self.membership_faults.is_paused() && !(53..81).contains(&choice) {
             return;

@@ -44,5 +44,6 @@ async fn a_master_that_does_not_reach_the_rest_api_of_the_leader_is_a_problem_un
     assert_eq!(request(http, "GET", "/v2/apps").await.status, 502, "as Marathon answers");
 
     let _open = closed.listen(64).unwrap();
-    problems(&leader, |listed| listed.as_array().is_some_and(Vec::is_empty)).await;
+    let left = problems(&leader, |listed| listed.as_array().is_some_and(|all| all.len() == 1)).await;
+    assert!(left[0]["reason"].to_string().contains("two masters tolerate no failure"), "{left}");
 }

@@ -1,4 +1,4 @@
-//! `clusterctl masters`: lists the masters, removes one, or transfers leadership.
+//! `clusterctl masters`: lists the masters, removes one, transfers leadership, or repairs the time.
 
 use anyhow::{Context, bail};
 use api::{Confirmation, MasterDetails, MasterList};
@@ -18,6 +18,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: MastersVerb) -> an
         MastersVerb::List => show(output, false, async || list(master, output).await).await,
         MastersVerb::Remove { name } => remove(master, output, &name).await,
         MastersVerb::Transfer { to } => transfer(master, output, to.as_deref()).await,
+        MastersVerb::RepairTime => repair_time(master, output).await,
     }
 }
 
@@ -131,6 +132,15 @@ async fn remove(master: &MasterClient, output: Output, name: &str) -> anyhow::Re
             "It still has the keys of the cluster: if its disk may be in wrong hands, `clusterctl ca rotate`",
         );
     }
+    Ok(())
+}
+
+async fn repair_time(master: &MasterClient, output: Output) -> anyhow::Result<()> {
+    let answer: Value = master.call(Method::POST, "/v1/time/repair", None).await?;
+    if output == Output::Json {
+        return print_json(&answer);
+    }
+    terminal::print(&serde_json::from_value::<Confirmation>(answer)?.message);
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
 use serde::{Deserialize, Serialize};
 use spec::ids::MasterId;
+use spec::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use state::MasterInfo;
 
 /// The status of one master, for `GET /v2/masters` and for membership decisions.
@@ -26,6 +27,9 @@ pub struct MasterStatus {
     /// Whether the master has said that it does not reach the REST API of the leader.
     #[serde(default)]
     pub cannot_proxy: bool,
+    /// By how much the clock of its machine is ahead of the cluster's time; `None` if it has not said so lately.
+    #[serde(default)]
+    pub clock_offset_millis: Option<i64>,
     /// Log entries that the master lacks; `None` when the queried master does not lead.
     pub behind: Option<u64>,
     /// The space of its disk when it last answered, also if it has ended since.
@@ -80,6 +84,14 @@ pub enum MasterRole {
     Learner,
     /// The master is being removed, or is not a member yet.
     Outside,
+}
+
+/// Returns by how many milliseconds the cluster's time is ahead of most of the masters' clocks, if that is more than is tolerated.
+pub fn time_ahead_millis(masters: &[MasterStatus]) -> Option<u64> {
+    let mut offsets: Vec<i64> = masters.iter().filter_map(|master| master.clock_offset_millis).collect();
+    offsets.sort_unstable();
+    let ahead = u64::try_from(offsets.get(offsets.len() / 2)?.saturating_neg()).ok()?;
+    (ahead > CLOCK_DIFFERENCE_SECONDS_MAX * 1000).then_some(ahead)
 }
 
 /// Whether a disk has so little space that a master should not depend on it.

@@ -1,15 +1,18 @@
 //! Finds the problems of masters.
 
+use spec::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use state::State;
 
 use super::{Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::master_status::{self, MasterRole, MasterStatus};
-use crate::reasons::ProblemReason;
+use crate::reasons::{ClockGap, ProblemReason};
 
 /// Returns the problems of all masters. `masters` is empty if their statuses are not known.
 pub(super) fn problems(state: &State, masters: &[MasterStatus]) -> impl Iterator<Item = Problem> {
     let found = masters.iter().filter_map(unreachable).chain(masters.iter().flat_map(disk_problems));
-    found.chain(proxy_problems(masters)).chain(without_keys(state)).chain(older_masters(state))
+    let found =
+        found.chain(proxy_problems(masters)).chain(clock_problems(masters)).chain(two_voters(masters));
+    found.chain(without_keys(state)).chain(older_masters(state))
 }
 
 fn problem(severity: Severity, name: String, cause: ProblemCause, reason: ProblemReason) -> Problem {
@@ -42,6 +45,35 @@ fn proxy_problems(masters: &[MasterStatus]) -> impl Iterator<Item = Problem> {
         let reason = ProblemReason::CannotProxy(leader?.http.clone());
         Some(problem(Severity::Critical, master.name(), ProblemCause::CannotProxy, reason))
     })
+}
+
+/// Returns a warning about all masters, under the name of the leader.
+fn of_all(masters: &[MasterStatus], cause: ProblemCause, reason: ProblemReason) -> Option<Problem> {
+    let leader = masters.iter().find(|master| master.leader)?;
+    Some(problem(Severity::Warning, leader.name(), cause, reason))
+}
+
+/// Two masters need each other for a majority, so they fail more often than one.
+fn two_voters(masters: &[MasterStatus]) -> Option<Problem> {
+    let voters = masters.iter().filter(|master| master.role == MasterRole::Voter).count();
+    of_all(masters, ProblemCause::TwoMasters, ProblemReason::TwoMasters).filter(|_| voters == 2)
+}
+
+/// Returns the problem that the cluster's time is ahead, and those of masters whose clocks differ from the others.
+fn clock_problems(masters: &[MasterStatus]) -> impl Iterator<Item = Problem> {
+    let ahead = master_status::time_ahead_millis(masters);
+    let of_masters = masters.iter().filter_map(move |master| {
+        let offset = master.clock_offset_millis?.saturating_add_unsigned(ahead.unwrap_or(0));
+        let gap = ClockGap(offset.unsigned_abs());
+        let reason =
+            if offset > 0 { ProblemReason::ClockAhead(gap) } else { ProblemReason::ClockBehind(gap) };
+        (gap.0 > CLOCK_DIFFERENCE_SECONDS_MAX * 1000)
+            .then(|| problem(Severity::Warning, master.name(), ProblemCause::Clock, reason))
+    });
+    let of_cluster = ahead.and_then(|millis| {
+        of_all(masters, ProblemCause::TimeAhead, ProblemReason::TimeAhead(ClockGap(millis)))
+    });
+    of_cluster.into_iter().chain(of_masters)
 }
 
 /// Returns the problems of a master whose disk is nearly full or slow.

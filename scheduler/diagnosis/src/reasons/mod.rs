@@ -12,7 +12,7 @@ use std::fmt::Display;
 
 pub use advice::{Advice, CancelAdvice};
 pub use command::{NamedAgent, SuggestedCommand};
-pub use problem::{AbsentAgents, ProblemReason, SkipReason};
+pub use problem::{AbsentAgents, ClockGap, ProblemReason, SkipReason};
 pub use wait::{
     AgentMisfit, AgentProblem, FailureReason, OutdatedReason, PortHint, RunWait, StayReason, WaitReason,
 };

@@ -145,7 +145,7 @@ fn known_task(task: &Task) -> RunTask {
         identity: task.identity.clone(),
         devices: task.devices.to_vec(),
         volumes: task.volumes().map(|key| (**key).clone()),
-        staged_at: Some(task.staged_at),
+        staged_at: Some(task.assigned_staged_at()),
         ..RunTask::new(task.id.clone(), RunTask::DEFINITION_KNOWN, task.host_ports.to_vec())
     }
 }

@@ -8,6 +8,7 @@ pub mod connections;
 pub mod disk_guard;
 pub mod keys;
 pub mod leader_probes;
+mod master_clocks;
 pub mod memory_guard;
 pub mod options;
 pub mod volume_activity;
@@ -43,6 +44,7 @@ use crate::context::app_loads::AppLoads;
 use crate::context::disk_guard::DiskGuard;
 use crate::context::keys::MasterTls;
 use crate::context::leader_probes::LeaderProbes;
+use crate::context::master_clocks::MasterClocks;
 use crate::context::memory_guard::MemoryGuard;
 use crate::context::options::MasterOptions;
 use crate::context::volume_activity::VolumeActivity;
@@ -304,6 +306,8 @@ pub struct MasterContext {
     pub volumes: VolumeActivity,
     /// The clock of the last leader, if that was another master. This one may be ahead of it, and compares them when it leads.
     pub(crate) leader_clock: ArcSwapOption<JumpDetector>,
+    /// The clocks of the masters' machines.
+    pub(crate) clocks: MasterClocks,
     started: Instant,
 }
 
@@ -331,6 +335,7 @@ impl MasterContext {
             leader_probes: LeaderProbes::default(),
             volumes: VolumeActivity::default(),
             leader_clock: ArcSwapOption::default(),
+            clocks: MasterClocks::default(),
             options,
             state: ArcSwap::default(),
             applied: broadcast::channel(APPLIED_BACKLOG).0,
@@ -473,7 +478,7 @@ impl MasterContext {
         let terms = async {
             while let Ok(term) = leadership.wait_for(|now| now.leading).await.map(|now| now.term) {
                 tokio::select! {
-                    () = work(term) => {}
+                    () = async { self.clocks.checked().await; work(term).await } => {}
                     lost = leadership.wait_for(|now| !now.leading || now.term != term) => if lost.is_err() { return },
                 }
             }

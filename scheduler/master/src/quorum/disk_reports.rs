@@ -1,6 +1,6 @@
 //! Measures this master's disk and asks the other masters for their reports: the space that each has left (a new leader has to
-//! know why the last one has ended), how long its disk takes for a commit, what time it is for the leader, and whether it reaches
-//! the leader's REST API.
+//! know why the last one has ended), how long its disk takes for a commit, what its clock shows, what time it is for the
+//! leader, and whether it reaches the leader's REST API.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use diagnosis::measured::master_status::{MasterRole, MasterStatus, is_full};
 use spec::ids::MasterId;
-use system::clock::JumpDetector;
+use system::clock::{self, JumpDetector};
 use system::disk_space::DiskSpace;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +37,8 @@ pub async fn run(
 }
 
 async fn measure(cluster: &MasterContext, peers: &Peers, data_dir: &Path) {
+    cluster.clocks.is_unchecked.send_replace(true);
+    let mut leaderships = cluster.watch_leadership();
     loop {
         let dir = data_dir.to_owned();
         // A disk that hangs must not hold up a thread of the runtime.
@@ -51,7 +53,13 @@ async fn measure(cluster: &MasterContext, peers: &Peers, data_dir: &Path) {
         publish(BTreeMap::new());
         let own_time = peers.commit_time().map(|time| (peers.own_id(), time));
         let asked_at = Instant::now();
+        let has_led = leaderships.borrow_and_update().leading;
         let reports = peers.disk_reports().await;
+        let is_compared = compare_clocks(cluster, peers, asked_at, &reports);
+        // A leader whose peers do not say their time has to go on with its own.
+        if is_compared || has_led {
+            cluster.clocks.is_unchecked.send_replace(false);
+        }
         if let Some(clock) = leader_clock(asked_at, &reports) {
             cluster.leader_clock.store(Some(Arc::new(clock)));
         }
@@ -63,8 +71,32 @@ async fn measure(cluster: &MasterContext, peers: &Peers, data_dir: &Path) {
         let is_leading = cluster.current_leadership().leading;
         let masters = if is_leading { cluster.masters().await.unwrap_or_default() } else { Vec::new() };
         cluster.disks.set_scarce(indispensable_with_full_disk(&masters));
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        let is_unchecked = *cluster.clocks.is_unchecked.borrow();
+        tokio::select! {
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            Ok(()) = leaderships.changed(), if is_unchecked => {}
+        }
     }
+}
+
+/// Compares the clock of this machine with those in the answers to a question of the time `asked_at`. Returns false if there are
+/// other masters, and none has answered.
+fn compare_clocks(
+    cluster: &MasterContext,
+    peers: &Peers,
+    asked_at: Instant,
+    reports: &BTreeMap<MasterId, DiskReport>,
+) -> bool {
+    let readings =
+        reports.iter().filter_map(|(id, report)| Some((*id, (report.machine_time?, asked_at.into_std()))));
+    let own = (peers.own_id(), (clock::wall(), std::time::Instant::now()));
+    cluster.clocks.set(readings.chain([own]).collect());
+    if reports.is_empty() && !peers.other_masters().is_empty() {
+        return false;
+    }
+    let others: Vec<_> = reports.keys().filter_map(|id| cluster.clocks.time_of(*id)).collect();
+    clock::compare_with(&others, cluster.state().now);
+    true
 }
 
 /// Returns the clock of the leader, if it has answered a question of the time `asked_at`. This copy is fast by the time that the
@@ -123,6 +155,7 @@ mod tests {
             reachable: Some(true),
             is_of_other_cluster: false,
             cannot_proxy: false,
+            clock_offset_millis: None,
             behind: Some(0),
             disk: Some(disk),
             commit_time: None,
@@ -196,6 +229,7 @@ mod tests {
             commit_time: None,
             cluster_time: millis.map(Timestamp::from_millis),
             cannot_proxy: false,
+            machine_time: None,
         };
         let (asked_at, follower) = (Instant::now(), (MasterId(1), report(None)));
         assert!(leader_clock(asked_at, &[follower].into()).is_none());

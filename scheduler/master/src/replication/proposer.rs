@@ -9,7 +9,7 @@ use std::time::Duration;
 use consensus::{ProposeError, RaftHandle};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use state::{FeatureLevel, Outcome};
+use state::{Command, FeatureLevel, Outcome};
 use system::clock;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -60,10 +60,21 @@ pub async fn run(
         while let Some(first) = queue.next_command().await {
             queue.wait_for_slot().await;
             gather_commands(&queue.commands).await;
+            if cluster.current_leadership().leading {
+                cluster.clocks.checked().await;
+            }
             let batch = queue.fill(first, cluster.state().feature_level());
             if !batch.accepted.is_empty() {
                 queue.commands_in_flight += batch.accepted.len();
+                let sets_time = |pending: &PendingCommand| {
+                    matches!(pending.command.change(), Command::SetTimeBack { .. })
+                };
+                let is_barrier = batch.accepted.iter().any(sets_time);
                 queue.in_flight.push(propose(&log, batch));
+                // An entry with the time from before would undo the change.
+                while is_barrier && let Some(count) = queue.in_flight.next().await {
+                    queue.commands_in_flight -= count;
+                }
             }
         }
     };
@@ -183,7 +194,6 @@ mod tests {
 
     use futures_util::future::Either;
     use spec::ids::AgentId;
-    use state::Command;
 
     use super::*;
 

@@ -115,6 +115,11 @@ impl RaftStateMachine for StateMachine {
         if applied.events.contains(&Event::MastersChanged) {
             self.state.check_released_levels().map_err(|error| error.to_string())?;
         }
+        if applied.events.contains(&Event::TimeSetBack) {
+            clock::set_back(self.state.now);
+            self.dropped = DroppedPlacements::default();
+            info!(to = %self.state.now, "the time of the cluster was set back");
+        }
         if self.leadership.leading {
             self.dropped.record(&applied);
         }
@@ -145,7 +150,11 @@ impl RaftStateMachine for StateMachine {
     }
 
     fn restore(&mut self, _index: u64, chunks: ChunkReader<'_>) -> Result<(), String> {
+        let before = self.state.now;
         self.state = State::restore(chunks).map_err(|error| error.to_string())?;
+        if self.state.now < before {
+            clock::set_back(self.state.now);
+        }
         self.unpublished.clear();
         clock::not_before(self.state.now);
         self.cluster.replace_state(self.state.clone());

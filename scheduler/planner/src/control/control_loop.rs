@@ -10,7 +10,7 @@ use spec::ids::{AgentId, AppId};
 use spec::protocol::{StreamError, Usage};
 use spec::time::Timestamp;
 use state::agent_condition::AgentConditions;
-use state::{AppliedEntry, Command, State};
+use state::{AppliedEntry, Command, Event, State};
 
 use super::actions::order_kills;
 use super::{
@@ -45,6 +45,8 @@ pub struct ControlLoop {
     has_failed: bool,
     /// Whether an agent has got more room for best-effort runs since the last decision.
     has_more_room: bool,
+    /// Whether the time was set back since the last decision, so that the times in `memory` are in the future.
+    is_set_back: bool,
 }
 
 impl ControlLoop {
@@ -52,11 +54,19 @@ impl ControlLoop {
     pub fn new(state: &State, settings: ControlSettings) -> Self {
         let mut memory = LeaderMemory::default();
         memory.mark_all_dirty(state);
-        Self { settings, memory, awaited_outcomes: 0, has_failed: false, has_more_room: false }
+        Self {
+            settings,
+            memory,
+            awaited_outcomes: 0,
+            has_failed: false,
+            has_more_room: false,
+            is_set_back: false,
+        }
     }
 
     /// Marks the apps that an applied entry has changed as dirty.
     pub fn on_applied(&mut self, applied: &AppliedEntry) {
+        self.is_set_back |= applied.events.iter().any(|event| matches!(event, Event::TimeSetBack));
         self.memory.on_applied(applied);
     }
 
@@ -104,6 +114,11 @@ impl ControlLoop {
 
     /// Decides what to do next. Must be called when all outcomes of the last decision are known and applied.
     pub fn decide(&mut self, state: &State, now: Timestamp, seed: u64) -> NextAction {
+        if std::mem::take(&mut self.is_set_back) {
+            let before = std::mem::take(&mut self.memory);
+            (self.memory.conditions, self.memory.ingress) = (before.conditions, before.ingress);
+            self.memory.mark_all_dirty(state);
+        }
         if std::mem::take(&mut self.has_failed) {
             self.memory.mark_all_dirty(state);
         }

@@ -209,6 +209,7 @@ impl WorkQueue {
             | Event::RunEnded { .. }
             | Event::Evicted { .. }
             | Event::Autoscaled { .. }
+            | Event::TimeSetBack
             | Event::QuotaChanged { .. } => {}
         }
     }

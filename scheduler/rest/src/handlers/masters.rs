@@ -1,5 +1,5 @@
-//! Handlers that concern the masters: list and remove them, transfer leadership, and describe this master
-//! (`/ping`, `/v2/info`, `/v2/leader`, `/config`, `/logging`).
+//! Handlers that concern the masters: list and remove them, transfer leadership, repair the time, and describe
+//! this master (`/ping`, `/v2/info`, `/v2/leader`, `/config`, `/logging`).
 //!
 //! `GET /v2/backup` streams the replicated state at one log index as a backup file. Chunks are encoded as the
 //! client reads them, so that only one is in memory; meanwhile commands are applied as usual.
@@ -11,12 +11,15 @@ use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
-use diagnosis::measured::master_status::MasterStatus;
+use diagnosis::measured::master_status::{MasterStatus, time_ahead_millis};
+use diagnosis::reasons::ClockGap;
 use futures_util::stream;
 use master::backup::{self, BackupHeader};
 use master::context::{CommandError, MembershipError};
 use serde_json::json;
 use spec::ids::MasterId;
+use spec::time::Timestamp;
+use state::Command;
 use system::clock::now;
 use views::json::masters::master_list;
 
@@ -52,6 +55,21 @@ pub(crate) async fn remove(api: &ApiContext, id_or_name: &str) -> ApiResult {
     api.cluster.record_change().await;
     changes::with_timeout(api.cluster.unrestricted().remove_master(id)).await?;
     Ok(response::ok(&Confirmation { message: format!("Master {id_or_name} is removed"), details: None }))
+}
+
+/// `POST /v1/time/repair`.
+pub(crate) async fn repair_time(api: &ApiContext) -> ApiResult {
+    // Two requests at once would each subtract the gap.
+    let _changing = api.access_changes.lock().await;
+    let message = match time_ahead_millis(&statuses_or_503(api).await?) {
+        None => "The cluster's time is not ahead of the masters' clocks".to_owned(),
+        Some(millis) => {
+            let to = Timestamp::from_millis(now().millis().saturating_sub(millis));
+            changes::execute(api, Command::SetTimeBack { to }).await?;
+            format!("The cluster's time is set back by {}, to {to}", ClockGap(millis))
+        }
+    };
+    Ok(response::ok(&Confirmation { message, details: None }))
 }
 
 /// `DELETE /v2/leader`. The parameter `to` is Gantry's own: the id or the name of the next leader.

@@ -252,6 +252,7 @@ impl EventBuilder<'_> {
             | Event::Autoscaled { .. }
             | Event::Evicted { .. }
             | Event::QuotaChanged { .. }
+            | Event::TimeSetBack
             | Event::TaskStartable { .. }
             | Event::TaskKill { .. }
             | Event::TaskExpunged { .. }

@@ -82,6 +82,7 @@ pub(crate) fn master(id: u64, name: &str) -> MasterStatus {
         reachable: Some(true),
         is_of_other_cluster: false,
         cannot_proxy: false,
+        clock_offset_millis: None,
         behind: Some(id - 1),
         disk: Some(DiskSpace { total_bytes: 40 << 30, free_bytes: 30 << 30, ..DiskSpace::default() }),
         commit_time: Some(Duration::from_millis(5)),

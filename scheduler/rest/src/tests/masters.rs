@@ -233,3 +233,51 @@ async fn a_backup_is_the_state_of_one_moment() {
     assert_eq!(reader.header().index, state.index);
     assert_eq!(reader.into_state().unwrap(), *state);
 }
+
+/// Returns the problems of masters with these clocks, in days from the cluster's time.
+async fn problems_with_clocks(leader: &TestMaster, days: &[i64]) -> Vec<String> {
+    let status = |(id, days): (u64, &i64)| MasterStatus {
+        clock_offset_millis: Some(days * 86_400_000),
+        ..master(id, &format!("m{id}"))
+    };
+    *leader.fake.known.lock().unwrap() = (1..).zip(days).map(status).collect();
+    let status = leader.get("/v1/status").await.expect(200);
+    let problems =
+        status["problems"].as_array().unwrap().iter().filter(|problem| problem["kind"] == "master");
+    let text = |problem: &serde_json::Value, key: &str| problem[key].as_str().unwrap().to_owned();
+    problems
+        .map(|one| format!("{} {}: {}", text(one, "severity"), text(one, "name"), text(one, "reason")))
+        .collect()
+}
+
+#[tokio::test]
+async fn the_status_warns_of_two_masters_and_of_wrong_clocks() {
+    let leader = TestMaster::new(0).await;
+    let two = "warning m1: two masters tolerate no failure";
+    for (days, expected) in [
+        (&[0][..], &[][..]),
+        (&[0, 0, 0], &[]),
+        (&[0, 0], &[two]),
+        (&[400, 0, 0], &["warning m1: its clock is 400 days ahead"]),
+        (&[0, -3], &["warning m2: its clock is 3 days behind", two]),
+        (&[-400], &["warning m1: the cluster's time is 400 days ahead"]),
+        (
+            &[-400, -400, 0],
+            &["warning m1: the cluster's time is 400 days", "warning m3: its clock is 400 days ahead"],
+        ),
+    ] {
+        let found = problems_with_clocks(&leader, days).await;
+        let is_found = |start: &&str| found.iter().any(|problem| problem.starts_with(start));
+        assert!(found.len() == expected.len() && expected.iter().all(is_found), "{days:?}: {found:?}");
+    }
+}
+
+#[tokio::test]
+async fn one_clock_that_is_behind_does_not_set_the_time_back() {
+    let leader = TestMaster::new(0).await;
+    problems_with_clocks(&leader, &[-400, 0, 0]).await;
+    let index = leader.cluster.state().index;
+    let answer = leader.post("/v1/time/repair", json!(null)).await.expect(200);
+    assert_eq!(answer["message"], "The cluster's time is not ahead of the masters' clocks");
+    assert_eq!(leader.cluster.state().index, index);
+}

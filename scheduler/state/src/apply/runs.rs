@@ -74,7 +74,9 @@ impl ApplyContext<'_> {
 
     /// Records starts whose deadline has passed, unless the schedule was followed or changed since the leader counted them.
     pub(super) fn miss_starts(&mut self, id: &JobId, starts: MissedStarts) {
-        let entry = self.state.jobs.get_mut(id).filter(|entry| entry.planned_until < starts.first);
+        // The time may have been set back since.
+        let is_past = starts.last <= self.state.now;
+        let entry = self.state.jobs.get_mut(id).filter(|entry| is_past && entry.planned_until < starts.first);
         let Some(entry) = entry else { return };
         Arc::make_mut(entry).planned_until = starts.last;
         self.skip_starts(id, starts, None);

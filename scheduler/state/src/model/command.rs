@@ -125,6 +125,8 @@ pub enum Command {
     Network(NetworkCommand),
     /// Scales an app as the autoscaler has decided, by the deployment `id`. Refused if the app has changed since.
     Autoscale { id: DeploymentId, app: AppId, decision: ScaleDecision },
+    /// Sets the time of the state back, with all times in it that are later. Ignored unless `to` is earlier.
+    SetTimeBack { to: Timestamp },
 }
 
 impl Command {

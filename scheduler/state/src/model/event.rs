@@ -108,6 +108,8 @@ pub enum Event {
     QuotaChanged { group: GroupId },
     /// The autoscaler has changed the number of instances of an app. The events of its deployment come before.
     Autoscaled { id: AppId, decision: ScaleDecision },
+    /// The time was set back, and with it the times and versions in the state.
+    TimeSetBack,
 }
 
 impl Event {

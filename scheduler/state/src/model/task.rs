@@ -107,17 +107,32 @@ pub struct Task {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RareFields(Option<Arc<RareValues>>);
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 struct RareValues {
     volumes: Option<Arc<VolumeKey>>,
     containers: Box<[ContainerReport]>,
+    /// What `staged_at` was before the cluster's time was set back.
+    original_staged_at: Option<Timestamp>,
 }
 
 impl RareFields {
     /// Keeps these values.
     pub fn new(volumes: Option<Arc<VolumeKey>>, containers: Box<[ContainerReport]>) -> Self {
         let has_any = volumes.is_some() || !containers.is_empty();
-        Self(has_any.then(|| Arc::new(RareValues { volumes, containers })))
+        Self(has_any.then(|| Arc::new(RareValues { volumes, containers, original_staged_at: None })))
+    }
+
+    /// Returns what [`Task::staged_at`] was before the cluster's time was set back; `None` if that has not changed it.
+    pub(crate) fn original_staged_at(&self) -> Option<Timestamp> {
+        self.0.as_ref()?.original_staged_at
+    }
+
+    /// Adds that time, if there is one.
+    pub(crate) fn with_original_staged_at(mut self, time: Option<Timestamp>) -> Self {
+        if time.is_some() {
+            Arc::make_mut(self.0.get_or_insert_default()).original_staged_at = time;
+        }
+        self
     }
 }
 
@@ -222,13 +237,19 @@ impl Task {
         self.rare.0.as_ref().map_or(&[], |rare| &rare.containers)
     }
 
+    /// Returns the time of its placement as its agent knows it. With another one the agent would take it for another task, and end it.
+    pub fn assigned_staged_at(&self) -> Timestamp {
+        self.rare.original_staged_at().unwrap_or(self.staged_at)
+    }
+
     /// Keeps the first of these reports for each container that the task has, unless there are none.
     pub fn set_containers(&mut self, reports: &[ContainerReport]) {
         let template = self.app.template();
         if template.is_composite() && !reports.is_empty() {
             let report_of = |number| reports.iter().find(|report| report.number == number).cloned();
             let known = template.containers().filter_map(|container| report_of(container.number));
-            self.rare = RareFields::new(self.volumes().cloned(), known.collect());
+            self.rare = RareFields::new(self.volumes().cloned(), known.collect())
+                .with_original_staged_at(self.rare.original_staged_at());
         }
     }
 

@@ -205,6 +205,7 @@ fn visible_event(event: &Event, group: &GroupId) -> Option<Event> {
         | Event::NamesChanged { .. }
         | Event::SchedulingChanged { .. }
         | Event::AgentForgotten { .. }
+        | Event::TimeSetBack
         | Event::MastersChanged => true,
         Event::DeploymentStarted { deployment } => {
             return of(deployment).map(|deployment| Event::DeploymentStarted { deployment });

@@ -33,6 +33,7 @@ mod routing;
 mod snapshots;
 mod store;
 mod task_inputs;
+mod time_repair;
 mod trust;
 mod volume_transfers;
 mod volumes;

@@ -101,6 +101,7 @@ fn event_line(event: &Event) -> Option<Markup> {
             };
             html! { (agent_link(agent)) (change) }
         }
+        Event::TimeSetBack => html! { "The cluster's time was set back" },
         Event::MastersChanged => html! { a href="/ui/masters" { "The masters" } " have changed" },
         Event::DeploymentStarted { deployment } => html! { (deployment_name(deployment)) " has begun" },
         Event::DeploymentStopped { deployment } => {

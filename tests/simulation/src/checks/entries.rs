@@ -129,6 +129,7 @@ impl Checks {
         self.check_runs(now, entry);
         self.check_claims(now, before, entry);
         self.check_maxima(now, before, entry);
+        self.check_time_repair(now, before, entry);
         self.check_restarts_together(now, before, entry);
     }
 

@@ -22,7 +22,7 @@ pub(super) struct ObservedRuns {
     /// The instances of active arrays that have succeeded.
     succeeded: BTreeMap<RunId, BTreeSet<InstanceId>>,
     /// The latest planned time of each job for which a run has begun.
-    planned: BTreeMap<JobId, Timestamp>,
+    pub(super) planned: BTreeMap<JobId, Timestamp>,
 }
 
 impl Checks {

@@ -6,7 +6,7 @@
 //! the definitions (I1), `jobs` the runs of jobs (I18, I19), and `volumes` persistent volumes (I21); `decisions` checks
 //! the control loop (I5, I17) and the failure detector (I24), `dns_zone` the DNS names (I11, I12) and `agents` what agents
 //! do (I3, I6, I8, I9, I10, I23, I25); `convergence` returns what is still missing after the faults have ended (I13, I14, I26).
-//! `sharing` checks quotas, evictions and what waits in a full cluster (I27 to I30).
+//! `sharing` checks quotas, evictions and what waits in a full cluster (I27 to I30), and `time_repairs` a time that is set back (I45).
 
 mod agents;
 pub mod convergence;
@@ -17,6 +17,7 @@ mod groups;
 mod jobs;
 mod log;
 pub mod sharing;
+mod time_repairs;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -149,10 +149,12 @@ impl MasterProcess {
         while self.in_flight.len() < IN_FLIGHT_MAX
             && let Some(first) = self.held_command.take().or_else(|| self.commands.pop_front())
         {
-            let commands = &mut self.commands;
+            // The checks compare the states right before and after a repair of the time.
+            let sets_time = |pending: &PendingCommand| matches!(pending.command, Command::SetTimeBack { .. });
+            let (commands, is_alone) = (&mut self.commands, sets_time(&first));
             let batch = batching::fill_entry(
                 first,
-                || commands.pop_front(),
+                || commands.pop_front_if(|next| !is_alone && !sets_time(next)),
                 &mut self.held_command,
                 level,
                 |pending| &pending.command,
@@ -172,6 +174,11 @@ impl MasterProcess {
             bus.after(0, self.event(MasterEvent::CommandOutcomes(refused)));
         }
         proposals
+    }
+
+    /// Sets the cluster's time back to the true one.
+    pub(crate) fn repair_time(&mut self, bus: &mut EventBus) {
+        self.propose(CommandSource::NoReply, Command::SetTimeBack { to: bus.wall(0) }, bus);
     }
 
     /// Queues a command.
@@ -294,6 +301,9 @@ impl MasterProcess {
                 format_args!("m{}", self.id),
                 format_args!("applies {} {commands:?}", entry.applied.index),
             );
+            if entry.applied.events.contains(&state::Event::TimeSetBack) {
+                self.clock = system::clock::Clock::new(bus.instant(), entry.after.now);
+            }
             self.on_applied(&entry, bus);
             bus.checks.applied(bus.now, self.id, entry, &mut bus.stats);
         }

@@ -67,7 +67,13 @@ async fn dispatch_requests(
                     let _ = error.into_inner().send(Err(CommandError::Busy));
                 }
             }
-            RaftRequest::List(answer) => drop(answer.send(Ok(membership.view(list_masters)))),
+            RaftRequest::List(answer) => {
+                let mut masters = membership.view(list_masters);
+                for master in &mut masters {
+                    master.clock_offset_millis = membership.cluster.clocks.offset_of(master.id);
+                }
+                let _ = answer.send(Ok(masters));
+            }
             change => {
                 if let Err(error) = changes.try_send(change)
                     && let RaftRequest::Remove { answer, .. } | RaftRequest::Transfer { answer, .. } =

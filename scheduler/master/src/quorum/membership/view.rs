@@ -124,6 +124,7 @@ fn status(view: &MembershipView<'_>, id: u64) -> MasterStatus {
         reachable: leads.then(|| view.is_active(id)),
         is_of_other_cluster: leads && !view.is_active(id) && view.of_other_cluster.contains(&id),
         cannot_proxy: false,
+        clock_offset_millis: None,
         behind: (leads && role != MasterRole::Outside && is_known).then(|| view.behind(id)),
         disk: view.disks.get(&MasterId(id)).copied(),
         commit_time: view.commit_time(id),

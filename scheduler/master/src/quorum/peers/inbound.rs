@@ -147,7 +147,14 @@ impl Peers {
                 let cluster_time = leadership.leading.then(clock::now);
                 let cannot_proxy = self.cluster.leader_probes.has_failed(&leadership);
                 spaces.get(&self.own_id()).map_or(PeerReply::TryAgain, |space| {
-                    PeerReply::Disk(DiskReport { space: *space, commit_time, cluster_time, cannot_proxy })
+                    let machine_time = Some(clock::wall());
+                    PeerReply::Disk(DiskReport {
+                        space: *space,
+                        commit_time,
+                        cluster_time,
+                        cannot_proxy,
+                        machine_time,
+                    })
                 })
             }
             PeerRequest::ConfirmLeave if self.is_leaving.load(Ordering::Relaxed) => PeerReply::Leaving,

@@ -184,7 +184,7 @@ impl Peers {
     }
 
     /// Returns every other master that is known from its own announcement, the state or the log.
-    fn other_masters(&self) -> BTreeSet<u64> {
+    pub(crate) fn other_masters(&self) -> BTreeSet<u64> {
         let members = self.log.status().borrow().members.clone();
         let state = self.cluster.state();
         let mut others: BTreeSet<u64> = state.masters.keys().map(|id| id.0).collect();

@@ -122,6 +122,9 @@ pub struct DiskReport {
     /// Whether the master does not reach the REST API of the leader.
     #[serde(deserialize_with = "default_if_absent")]
     pub cannot_proxy: bool,
+    /// What the clock of its machine shows. Masters before 0.5 do not say it.
+    #[serde(deserialize_with = "default_if_absent")]
+    pub(crate) machine_time: Option<Timestamp>,
 }
 
 /// Reads one of the last fields of a reply. Masters that do not know it yet end the reply before it.

@@ -108,10 +108,18 @@ fn later_requests_and_replies_keep_their_numbers() {
     assert_eq!(postcard::to_allocvec(&PeerRequest::Disk).unwrap(), [6]);
     let space = DiskSpace { total_bytes: 4, free_bytes: 3, total_files: 2, free_files: 1 };
     let cluster_time = Some(Timestamp::from_millis(7));
-    let report =
-        DiskReport { space, commit_time: Some(Duration::new(6, 5)), cluster_time, cannot_proxy: true };
-    assert_eq!(postcard::to_allocvec(&PeerReply::Disk(report)).unwrap(), [10, 4, 3, 2, 1, 1, 6, 5, 1, 7, 1]);
+    let report = DiskReport {
+        space,
+        commit_time: Some(Duration::new(6, 5)),
+        cluster_time,
+        cannot_proxy: true,
+        machine_time: None,
+    };
+    let reply = PeerReply::Disk(DiskReport { machine_time: Some(Timestamp::from_millis(8)), ..report });
+    assert_eq!(postcard::to_allocvec(&reply).unwrap(), [10, 4, 3, 2, 1, 1, 6, 5, 1, 7, 1, 1, 8]);
     // Masters that do not know the last fields yet.
+    let read = wire::decode_reply(&[1, 0, 10, 4, 3, 2, 1, 1, 6, 5, 1, 7, 1]).unwrap();
+    assert_eq!(read, PeerReply::Disk(report));
     let read = wire::decode_reply(&[1, 0, 10, 4, 3, 2, 1, 1, 6, 5, 1, 7]).unwrap();
     assert_eq!(read, PeerReply::Disk(DiskReport { cannot_proxy: false, ..report }));
     let read = wire::decode_reply(&[1, 0, 10, 4, 3, 2, 1, 1, 6, 5]).unwrap();

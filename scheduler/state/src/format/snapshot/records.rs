@@ -355,6 +355,8 @@ pub(super) struct TaskRecord {
     pub(super) containers: Vec<ContainerReport>,
     #[serde(skip)]
     pub(super) evicted: Option<EvictionCause>,
+    #[serde(skip)]
+    pub(super) original_staged_at: Option<Timestamp>,
 }
 
 spec::tagged_fields!(TaskRecord {
@@ -383,6 +385,7 @@ spec::tagged_fields!(TaskRecord {
     27 image_check = ImageCheck::NotAwaited;
     28 containers = Vec::new();
     29 evicted = None;
+    30 original_staged_at = None;
 });
 
 /// A run. A job may have a thousand runs, and nearly all have the same definition.
@@ -752,6 +755,7 @@ impl TaskRecord {
             waits_to_start: task.waits_to_start,
             notice: task.notice,
             evicted: task.evicted,
+            original_staged_at: task.rare.original_staged_at(),
             memory_kills: task.memory_kills,
             devices: task.devices.to_vec(),
             image_check: if format.since_0_4() { task.image_check } else { ImageCheck::NotAwaited },
