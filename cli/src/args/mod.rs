@@ -475,7 +475,7 @@ A master that lost its data directory joins again under its old name and replace
         #[command(subcommand)]
         verb: QuotaVerb,
     },
-    /// Store passwords and keys for apps and jobs. They never appear in responses, events or backups.
+    /// Store passwords and keys for apps and jobs. They never appear in responses or events, and backups have them encrypted.
     #[command(after_help = "\
 Example:
   clusterctl secret put shop/DB_PASSWORD

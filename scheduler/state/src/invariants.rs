@@ -702,3 +702,23 @@ fn check_access(state: &State, found: &mut Vec<String>) {
         require(found, are_sorted, || "the audit log is out of order".to_owned());
     }
 }
+
+/// Returns the times of the cluster's clock in a state, each with the text before it. It reads the debug output, so that it misses
+/// no field. What has a time by another clock, or expires by one, is left out.
+pub fn times_in(state: &State) -> impl Iterator<Item = (String, spec::Timestamp)> {
+    let mut state = state.clone();
+    (state.trust, state.access.audit) = Default::default();
+    for task in state.tasks.clone().keys() {
+        state.update_task(task, |task| (task.health, task.readiness, task.rare) = Default::default());
+    }
+    let text = format!("{state:?}");
+    let found = text.match_indices("Timestamp(").filter_map(|(at, start)| {
+        let before = &text[text.floor_char_boundary(at.saturating_sub(60))..at];
+        let millis = text[at + start.len()..].split(')').next()?.parse().ok()?;
+        let is_deadline = ["expires_at: ", "deadline: "]
+            .iter()
+            .any(|name| before.trim_end_matches("Some(").ends_with(name));
+        (!is_deadline).then(|| (before.to_owned(), spec::Timestamp::from_millis(millis)))
+    });
+    found.collect::<Vec<_>>().into_iter()
+}

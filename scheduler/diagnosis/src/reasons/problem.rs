@@ -46,7 +46,9 @@ pub enum ProblemReason {
          valid yet; to do: if the clocks are right, `clusterctl masters repair-time` sets it back"
     )]
     TimeAhead(ClockGap),
-    #[error("its clock is {0} ahead of those of the other masters, and is ignored; to do: synchronize the clocks")]
+    #[error(
+        "its clock is {0} ahead of those of the other masters, and is ignored; to do: synchronize the clocks"
+    )]
     ClockAhead(ClockGap),
     #[error("its clock is {0} behind those of the other masters; to do: synchronize the clocks")]
     ClockBehind(ClockGap),
@@ -247,7 +249,8 @@ pub struct ClockGap(pub u64);
 impl std::fmt::Display for ClockGap {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
-        let (millis, unit) = units.into_iter().find(|(millis, _)| self.0 >= 2 * millis).unwrap_or((1_000, "s"));
+        let (millis, unit) =
+            units.into_iter().find(|(millis, _)| self.0 >= 2 * millis).unwrap_or((1_000, "s"));
         write!(f, "{} {unit}", (self.0 + millis / 2) / millis)
     }
 }

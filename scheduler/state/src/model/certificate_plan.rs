@@ -258,7 +258,10 @@ impl State {
                 );
             }
         }
-        needs.values().map(|need| self.with_wildcard_secret(need, &needs).unwrap_or_else(|| need.clone())).collect()
+        needs
+            .values()
+            .map(|need| self.with_wildcard_secret(need, &needs).unwrap_or_else(|| need.clone()))
+            .collect()
     }
 
     /// Gives a host the secret of its group's wildcard, which served it before it had a route. One that has a certificate from
@@ -269,7 +272,8 @@ impl State {
         needs: &BTreeMap<String, CertificateNeed>,
     ) -> Option<CertificateNeed> {
         let wildcard = needs.get(&format!("*.{}", need.host.split_once('.')?.1))?;
-        let own = self.certificates.hosts.get(need.host.as_str()).and_then(|record| record.certificate.as_ref());
+        let own =
+            self.certificates.hosts.get(need.host.as_str()).and_then(|record| record.certificate.as_ref());
         let applies = need.secret.is_none()
             && wildcard.secret.is_some()
             && top_level_group(&wildcard.app) == top_level_group(&need.app)

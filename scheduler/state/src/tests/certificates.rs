@@ -87,6 +87,12 @@ pub(super) fn use_certificates(test: &mut TestState) {
     change(test, CertificateCommand::Forget { host: "gone.localhost".into(), certificate: true });
 }
 
+/// Has the authority postpone the order that [`use_certificates`] leaves.
+pub(super) fn use_postponement(test: &mut TestState) {
+    let until = now(test).plus_seconds(600);
+    fail(test, acme(), CertificateFault::Postponed { detail: "busy".to_owned(), until, holds_all: true });
+}
+
 #[test]
 fn only_a_public_name_is_ordered_and_only_once_acme_is_on() {
     let mut test = TestState::new(0);

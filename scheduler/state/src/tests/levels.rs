@@ -53,6 +53,11 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
     }
     if level >= FeatureLevel::LEVEL_17 {
         super::volume_transfers::use_set_aside(&mut test);
+        super::store::use_content_ids(&mut test);
+        super::certificates::use_postponement(&mut test);
+        let info = AgentInfo { architectures: vec!["arm64".to_owned()], ..info_with_disk() };
+        test.run(Command::RegisterAgent { id: None, info });
+        test.deploy(vec![pod("/saving", json!({"sidecars": [{"name": "upload", "image": {"id": "up"}}]}))]);
     }
     test
 }
@@ -227,6 +232,12 @@ fn check_added_fields(state: &State, level: FeatureLevel) {
         ("copies", state.volumes.values().any(|claim| claim.is_held()), level.since_0_4()),
         ("former", state.volumes.values().any(|claim| !claim.copies.former.is_empty()), level.since_0_5()),
         ("keeps_data", state.volumes.values().any(|claim| claim.keeps_data), level.since_0_5()),
+        (
+            "architectures",
+            state.agents.values().any(|agent| !agent.info.architectures.is_empty()),
+            level.since_0_5(),
+        ),
+        ("sidecars", state.apps.values().any(|entry| entry.app.has_pod_sidecars()), level.since_0_5()),
         ("array", runs().any(|run| run.array.is_some()), level.since_0_4()),
         ("dropped", runs().any(|run| run.dropped > 0), true),
         ("waited_for", ended_runs.any(|run| run.info.waited_for.is_some()), true),

@@ -79,6 +79,21 @@ pub(super) fn use_store(test: &mut TestState) {
     change(test, StoreCommand::Forget { trees: vec![(forgotten, used_at)] });
 }
 
+/// Tags the tree that [`use_store`] leaves with the id of its content.
+pub(super) fn use_content_ids(test: &mut TestState) {
+    let kept = key("/media", 101);
+    let content_id = "content".to_owned();
+    change(
+        test,
+        StoreCommand::TagContent {
+            tag: tag(&kept),
+            tree: kept.tree,
+            image_id: "sha256:1".to_owned(),
+            content_id,
+        },
+    );
+}
+
 /// Uses the tree and the tag that [`use_store`] leaves, in an app and in a run.
 pub(super) fn use_uploads(test: &mut TestState) {
     let kept = key("/media", 101);
