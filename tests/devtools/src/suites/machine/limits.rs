@@ -12,11 +12,13 @@ const MEMORY_HELD: u64 = 20_000_000;
 
 pub(super) fn deploy(machine: &VirtualMachine) -> anyhow::Result<()> {
     copy_fixture(machine, "busy.yaml")?;
-    machine.run("clusterctl deploy busy.yaml").map(drop)
+    machine.run("clusterctl deploy busy.yaml")?;
+    WEIGHTS.iter().try_for_each(|(app, _)| VirtualMachine::wait_until(app, || cgroup(machine, app)).map(drop))
 }
 
 /// Checks what the kernel is told, how it divides the processor, and what the cluster reports.
 pub(super) fn check(machine: &VirtualMachine) -> anyhow::Result<()> {
+    signal_tasks(machine, "CONT")?;
     // systemd then applies its own idea of the control groups again.
     machine.run("systemctl daemon-reload")?;
     for (app, weight) in WEIGHTS {
@@ -41,7 +43,12 @@ pub(super) fn check(machine: &VirtualMachine) -> anyhow::Result<()> {
         (2.25..4.0).contains(&ratio),
         "with three times the `cpus`, the container got {ratio:.2} times the time"
     );
-    Ok(())
+    // An emulated machine has no time to spare for them during the other steps.
+    signal_tasks(machine, "STOP")
+}
+
+fn signal_tasks(machine: &VirtualMachine, signal: &str) -> anyhow::Result<()> {
+    machine.run(&format!("kill -{signal} $(pgrep --full '^busybox awk .* busy-')")).map(drop)
 }
 
 fn check_usage(machine: &VirtualMachine, app: &str) -> anyhow::Result<()> {
