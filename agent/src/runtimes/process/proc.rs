@@ -104,8 +104,10 @@ pub fn reading_of_session(all: &HashMap<i32, ProcessStat>, session: i32) -> Opti
     members.peek()?;
     let (ticks, mem_bytes) = members.fold((0_u64, 0_u64), |(ticks, bytes), (pid, stat)| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let mapped_files = system::memory::field_bytes(&status, "RssFile").unwrap_or_default();
-        let own = stat.rss_pages.saturating_mul(page).saturating_sub(mapped_files);
+        let field = |name| system::memory::field_bytes(&status, name);
+        // The total in `stat` lags behind, and can be less than the mapped files alone.
+        let own = field("RssAnon").zip(field("RssShmem")).map(|(anonymous, shared)| anonymous + shared);
+        let own = own.unwrap_or(stat.rss_pages.saturating_mul(page));
         (ticks.saturating_add(stat.cpu_ticks), bytes.saturating_add(own))
     });
     Some(UsageReading { cpu_nanos: ticks.saturating_mul(1_000_000_000 / ticks_per_second), mem_bytes })
