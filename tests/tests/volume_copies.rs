@@ -83,6 +83,12 @@ fn a_cluster_backup_from_the_middle_of_a_move_offers_the_newest_copy() -> anyhow
         let advice = format!("`clusterctl volumes use {newest}` goes on");
         wait_for("the offer", || Ok(problems(&cluster)?.contains(&advice)))?;
         assert!(cluster.run(&["volumes"])?.contains(&newest));
+        for outdated in
+            [&["volumes", "backup", APP, "stale.tar"][..], &["volumes", "move", APP, "--to", "m3"]]
+        {
+            let said = refusal(&cluster, outdated)?;
+            assert!(said.contains("volumes use"), "{said}");
+        }
         cluster.run(&["volumes", "use", &newest])?;
         assert_eq!(rows(&cluster)?, "first\nsecond\n");
 
@@ -101,8 +107,10 @@ fn a_cluster_backup_from_the_middle_of_a_move_offers_the_newest_copy() -> anyhow
         cluster.request_ok("DELETE", &format!("/v2/apps{APP}"), &Value::Null)?;
         let [left] = await_copies(&cluster, [("m2", "kept")])?;
         assert!(refusal(&cluster, &["volumes", "use", &left])?.contains("deploy its app first"));
-        wait_until("the end of the removal", || cluster.create_app(&app(IDLE)))?;
-        cluster.wait_until_running(APP, 1)?;
+        wait_for("the end of the removal", || Ok(cluster.get("/v2/deployments")? == serde_json::json!([])))?;
+        fs::write(scratch.join("app.json"), app(IDLE).to_string())?;
+        let said = String::from_utf8(cluster.clusterctl(&["deploy", "app.json"])?.output()?.stderr)?;
+        assert!(said.contains(&format!("volumes use {left}")), "{said}");
         cluster.run(&["volumes", "use", &left])?;
         assert_eq!(rows(&cluster)?, "first\nsecond\n");
         cluster.run(&["remove", APP, "--wipe"])?;

@@ -17,6 +17,7 @@ use transfer::{CopyAction, CopyCall, TransferBody, TransferError, TransferResult
 use crate::core::LaunchRequest;
 use crate::storage::data_dir::DataDir;
 use crate::storage::volume_calls;
+use crate::storage::volumes::check_not_superseded;
 
 /// Longest time between two inventories, which finds what people have changed by hand, and a disk that fills up.
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -84,6 +85,11 @@ pub(super) async fn answer_transfer(
     if matches!(call.action, VolumeAction::Compare { .. } | VolumeAction::Unpack { .. }) {
         let key = key.clone();
         on_disk(&disk, move |disk| disk.volumes().begin_copy(&key)).await?;
+    }
+    if matches!(call.action, VolumeAction::Scan | VolumeAction::Pack) {
+        // The result would pass for the current data.
+        let key = key.clone();
+        on_disk(&disk, move |disk| check_not_superseded(&disk.volumes().path(&key))).await?;
     }
     let answer = volume_calls::answer(disk.volumes(), call, is_in_use, body).await?;
     if completes {

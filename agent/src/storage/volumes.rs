@@ -3,6 +3,8 @@
 
 mod copies;
 
+pub(crate) use copies::check_not_superseded;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -94,7 +96,7 @@ impl Volumes {
 
     fn create_one(&self, directory: &Path, name: &str, owner: Option<&UnixUser>) -> io::Result<()> {
         files::make_dir(&self.root, files::PRIVATE)?;
-        copies::check_not_superseded(directory)?;
+        check_not_superseded(directory)?;
         if !directory.try_exists()? {
             locked(&self.unused).insert(directory.to_owned());
         }

@@ -208,13 +208,13 @@ impl Volumes {
 }
 
 /// Refuses a copy that tasks have left. Only a state that is older than the disk names one.
-pub(super) fn check_not_superseded(directory: &Path) -> io::Result<()> {
+pub(crate) fn check_not_superseded(directory: &Path) -> io::Result<()> {
     if !read_label(directory).is_superseded {
         return Ok(());
     }
     Err(io::Error::other(
         "a move or a restore has replaced its volumes since the cluster's backup was taken: `clusterctl volumes` lists the copies, \
-         and `clusterctl volumes use COPY` starts the task with one",
+         and `clusterctl volumes use COPY` goes on with one",
     ))
 }
 

@@ -105,6 +105,13 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
         VolumesVerb::Cancel(volume) => {
             let volume = find(master, &volume.volume).await?;
             let answer = master.call(Method::POST, &format!("{}/cancel", path_of(&volume)), None).await?;
+            if volume.transfer.is_none() && output == Output::Table {
+                terminal::print(&format!(
+                    "`status` no longer reports the failed transfer of {}",
+                    name_of(&volume)
+                ));
+                return Ok(());
+            }
             finish(master, output, &volume, answer, true).await
         }
     }
@@ -192,6 +199,9 @@ fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a Volum
     }
     match volumes.iter().filter(is_named).collect::<Vec<_>>()[..] {
         [volume] => Ok(volume),
+        [] if name.starts_with("copy-") => {
+            bail!("no copy {name} is set aside; `clusterctl volumes` lists those that are")
+        }
         [] => bail!(
             "nothing named {name} has a persistent volume; `clusterctl volumes` lists them. An app gets its volumes when its first task \
              is placed"
@@ -297,7 +307,12 @@ async fn restore(master: &MasterClient, path: &str, file: &str) -> anyhow::Resul
             }
             match file.as_str() {
                 "-" => copy_uncompressed(io::stdin().lock(), out),
-                file => copy_uncompressed(File::open(file)?, out),
+                file => {
+                    let named = |error: io::Error| {
+                        io::Error::new(error.kind(), format!("cannot read {file}: {error}"))
+                    };
+                    copy_uncompressed(File::open(file).map_err(named)?, out)
+                }
             }
         };
         // Nothing is read for a master that cannot be reached.

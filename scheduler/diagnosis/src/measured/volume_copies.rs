@@ -23,11 +23,11 @@ pub struct SetAsideCopy {
     pub stored: StoredCopy,
     /// The key of the claim whose data it has or had, if that claim exists.
     pub volume: Option<VolumeKey>,
-    /// Whether the state knows that tasks have left it, or its agent does.
-    pub is_former: bool,
+    /// When tasks have left it, if the state knows that.
+    pub left_at: Option<Timestamp>,
     /// From when it may be deleted, if the copy in use has all of its writes. Otherwise it waits for a person.
     pub expires_at: Option<Timestamp>,
-    /// Whether the volume has no usable copy, and this one is the newest.
+    /// Whether the volume has no usable copy, and this one was the last in use.
     pub is_offered: bool,
 }
 
@@ -48,6 +48,18 @@ impl SetAsideCopy {
     /// Returns the id of the app, the job or the shared volume, or else the name of the directory.
     pub fn owner_name(&self) -> &str {
         self.owner().map_or(&self.stored.directory, VolumeKey::owner_id)
+    }
+
+    /// Whether tasks have gone on with another copy.
+    pub fn is_former(&self) -> bool {
+        self.left_at.is_some() || self.stored.label.is_superseded
+    }
+
+    /// Orders copies by when they were in use. File times are the last resort, since a restore brings old ones back. A superseded
+    /// copy that the state does not know is from before the cluster was restored, and its successor is newer.
+    fn recency(&self) -> (bool, Option<Timestamp>) {
+        let written_at = self.stored.content.map(|content| content.written_at);
+        (self.left_at.is_some() || !self.stored.label.is_superseded, self.left_at.or(written_at))
     }
 
     /// Whether a client with a token for this group sees it.
@@ -104,10 +116,8 @@ pub fn set_aside_copies(state: &State, inventories: &Inventories) -> Vec<SetAsid
             }
         }
     }
-    let age = |copy: &SetAsideCopy| {
-        (!copy.stored.label.is_superseded, copy.stored.content.map(|content| content.written_at))
-    };
-    copies.sort_by(|one, other| (one.owner_name(), age(other)).cmp(&(other.owner_name(), age(one))));
+    copies
+        .sort_by(|one, other| (one.owner_name(), other.recency()).cmp(&(other.owner_name(), one.recency())));
     let mut offered = BTreeSet::new();
     for copy in copies.iter_mut().filter(|copy| copy.is_offered) {
         copy.is_offered = offered.insert(copy.volume.clone());
@@ -133,7 +143,7 @@ fn classify(state: &State, inventories: &Inventories, agent: &AgentId, stored: &
         agent: agent.clone(),
         stored: stored.clone(),
         volume: claim.map(VolumeClaim::key),
-        is_former: former.is_some() || stored.label.is_superseded,
+        left_at: former.map(|former| former.left_at),
         expires_at,
         is_offered: is_stranded && !stored.label.is_incomplete,
     }

@@ -35,13 +35,13 @@ fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let copy = first.id();
         let host = view.state.agents.get(&first.agent)?.info.hostname.clone();
         let written_at = first.stored.content?.written_at;
-        let (severity, reason) = match first.is_offered {
-            true => (Severity::Critical, ProblemReason::CopyOffered { copy, host, written_at }),
-            false => (
-                Severity::Warning,
-                ProblemReason::CopyWaits { copy, host, written_at, others: waiting().count() - 1 },
-            ),
+        let others = waiting().count() - 1;
+        let reason = match first.volume {
+            _ if first.is_offered => ProblemReason::CopyOffered { copy, host, written_at },
+            Some(_) if first.is_former() => ProblemReason::FormerCopy { copy, host, written_at, others },
+            _ => ProblemReason::UnknownCopy { copy, host, written_at, others },
         };
+        let severity = if first.is_offered { Severity::Critical } else { Severity::Warning };
         let name = first.owner_name().to_owned();
         Some(Problem::new(severity, ProblemKind::Volume, name, ProblemCause::CopySetAside, reason))
     })

@@ -183,11 +183,18 @@ pub enum ProblemReason {
     )]
     CopyOffered { copy: String, host: String, written_at: Timestamp },
     #[error(
-        "a copy on {host}, last written at {written_at}, is set aside and may have data that exists nowhere else{}; to do: \
-         `clusterctl volumes use {copy}`, `clusterctl volumes backup {copy} FILE` or `clusterctl volumes remove {copy}`",
-        if *.others > 0 { format!(" (and {others} more)") } else { String::new() }
+        "its tasks have gone on with other data, and the earlier copy on {host}, last written at {written_at}, may have writes that \
+         exist nowhere else{}; to do: save it with `clusterctl volumes backup {copy} FILE` if you need them, and delete it with \
+         `clusterctl volumes remove {copy}`",
+        more_copies(*.others)
     )]
-    CopyWaits { copy: String, host: String, written_at: Timestamp, others: usize },
+    FormerCopy { copy: String, host: String, written_at: Timestamp, others: usize },
+    #[error(
+        "no task has its data on {host}, last written at {written_at}, as after a removal or a restore of the cluster{}; to do: \
+         `clusterctl volumes use {copy}` puts it in the place of the current data, and `clusterctl volumes remove {copy}` deletes it",
+        more_copies(*.others)
+    )]
+    UnknownCopy { copy: String, host: String, written_at: Timestamp, others: usize },
 }
 
 impl ProblemReason {
@@ -224,6 +231,10 @@ fn certificate_text(status: &HostCertificateStatus) -> String {
         .as_ref()
         .map(|it| format!("{}{}", it.fault, after("; next attempt at ", &it.retry_at)));
     warning.into_iter().chain(failure).collect::<Vec<_>>().join("; ")
+}
+
+fn more_copies(count: usize) -> String {
+    if count == 0 { String::new() } else { format!(" ({count} more set aside)") }
 }
 
 fn closed_text(tasks_left: Option<usize>) -> String {

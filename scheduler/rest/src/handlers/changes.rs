@@ -165,6 +165,7 @@ pub(crate) async fn deploy_validated<T>(
             Outcome::Deployed { id, version } => {
                 let (state, group) = (api.cluster.unrestricted().state(), api.cluster.token_group());
                 let mut warnings = shared_names(api, &created);
+                warnings.extend(earlier_data(api, &created));
                 warnings.extend(stop_warnings(api, &state, &stopped));
                 if !api.cluster.options().is_network_on_demand {
                     let of_app =
@@ -191,6 +192,18 @@ pub(crate) async fn deploy_validated<T>(
         }
     }
     Err(last.map_or_else(ApiError::internal, Into::into))
+}
+
+/// Returns a warning for each new app that starts empty beside the data of an earlier one with its id.
+fn earlier_data(api: &ApiContext, created: &[AppId]) -> Vec<String> {
+    let copies = api.cluster.set_aside();
+    let warning = |app: &AppId| {
+        let copy = copies.iter().find(|copy| copy.owner().is_some_and(|key| key.owner == app.as_str()))?.id();
+        Some(format!(
+            "{app} starts with empty volumes, and its earlier data is set aside: `clusterctl volumes use {copy}` goes on with that"
+        ))
+    };
+    created.iter().filter_map(warning).take(WARNINGS_MAX).collect()
 }
 
 /// Returns a warning for each DNS name that new apps share with others.
