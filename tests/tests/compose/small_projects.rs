@@ -78,7 +78,12 @@ fn a_project_replaces_only_what_has_changed_and_keeps_its_data() -> anyhow::Resu
         })?;
         let listed = run("compose ps")?;
         assert!(listed.contains("1 completed") && listed.contains(":8000"), "{listed}");
-        assert!(run("compose logs prepare")?.contains("prepared"));
+        let logs = cluster.clusterctl(&["compose", "logs", "prepare"]).current_dir(&shop).output()?;
+        let status = cluster.get("/v1/status/shop/prepare");
+        assert!(
+            logs.status.success() && String::from_utf8_lossy(&logs.stdout).contains("prepared"),
+            "{logs:?}\n{status:?}"
+        );
         assert!(run("exec /shop/idle -- peer ask web_server:80")?.starts_with("shop "));
         assert!(replaced_by(&cluster, || run("compose up -d"))?.is_empty());
 

@@ -116,8 +116,9 @@ impl Event {
     /// Returns the task if the event is the end of an app's task that has run.
     pub fn ended_task(&self) -> Option<&Arc<Task>> {
         match self {
-            Self::TaskEnded { task, .. } if task.id.app().is_some() && task.started_at.is_some() => {
-                Some(task)
+            Self::TaskEnded { task, state, .. } if task.id.app().is_some() => {
+                // A short task may finish before it is reported running.
+                (task.started_at.is_some() || *state == TaskState::Finished).then_some(task)
             }
             _ => None,
         }

@@ -202,3 +202,11 @@ fn the_check_of_an_image_holds_up_a_release_only_if_the_old_tasks_passed_it() {
         assert!(test.task(&new).is_serving());
     }
 }
+
+#[test]
+fn a_task_that_finishes_before_it_is_reported_running_counts_as_ended() {
+    let mut test = TestState::with_settled(1, vec![app("/short", json!({}))]);
+    let task = test.place("/short", 0, &[31_000]).remove(0);
+    test.report_state(&task, TaskState::Finished);
+    assert_eq!(test.events.iter().find_map(Event::ended_task).map(|ended| &ended.id), Some(&task));
+}
