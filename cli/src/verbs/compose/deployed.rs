@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use api::{AppStatus, RouteInfo, RouteList, SecretList, VolumeList};
 use client::{MasterClient, Method};
+use compose::translate::definition::AppDefinition;
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id, is_external_volume};
 use serde_json::Value;
 
@@ -66,17 +67,16 @@ impl DeployedProject {
 
     /// Gives the mounts of existing `volumes` the content that the deployed app names. A local change would not reach such a
     /// volume, so it must cause no upload and replace no task.
-    pub fn keep_first_contents(&self, app: &mut Value, volumes: &BTreeSet<String>) {
-        let before = self.services.iter().find(|it| it["id"] == app["id"]);
+    pub fn keep_first_contents(&self, app: &mut AppDefinition, volumes: &BTreeSet<String>) {
+        let before = self.services.iter().find(|it| it["id"] == app.id);
         let Some(before) = before.and_then(|it| it["sharedVolumes"].as_array()) else { return };
-        let mounts = app.get_mut("sharedVolumes").and_then(Value::as_array_mut).into_iter().flatten();
-        for mount in mounts.filter_map(Value::as_object_mut) {
-            let exists = mount["name"].as_str().is_some_and(|name| volumes.contains(name));
-            let Some(before) = before.iter().find(|it| exists && it["name"] == mount["name"]) else {
+        for mount in &mut app.shared_volumes {
+            let exists = volumes.contains(&mount.name);
+            let Some(before) = before.iter().find(|it| exists && it["name"] == mount.name) else {
                 continue;
             };
-            mount.remove("source");
-            mount.extend(before.get("tree").map(|tree| ("tree".to_owned(), tree.clone())));
+            mount.source = None;
+            mount.tree = serde_json::from_value(before["tree"].clone()).ok();
         }
     }
 }

@@ -1,19 +1,19 @@
-//! What `compose` does on this machine: it reads the project, looks at its files and builds its images.
+//! What `compose` does on this machine: it reads the project and looks at its files.
 
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::{env, fs};
 
-use anyhow::{Context, anyhow, ensure};
-use compose::translate::{ImageBuild, LocalPath, Surroundings, Translation, Untranslatable};
+use anyhow::{Context, anyhow};
+use compose::translate::definition::{AppDefinition, Files};
+use compose::translate::{LocalPath, Surroundings, Translation, Untranslatable};
 use compose::{Options, Project};
 
 use crate::args::{ProjectArgs, RED, YELLOW};
-use crate::host::local_docker;
 use crate::output::table::paint;
 use crate::output::terminal;
+use crate::verbs::uploads::files::LocalFiles;
 
 /// Files whose only purpose is that Git keeps their directory.
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
@@ -76,41 +76,18 @@ fn local_path(path: &Path) -> LocalPath {
     }
 }
 
-/// Has an image built for an architecture, unless its service names a platform.
-pub fn default_to_architecture(build: &mut ImageBuild, architecture: &str) {
-    if platform_of(build).is_none() {
-        build.args.insert(0, format!("--platform=linux/{architecture}"));
+/// Reads the local files of an app, and puts the ids of their content in their place.
+pub async fn read_files(files: &mut LocalFiles, app: &mut AppDefinition, place: &str) -> anyhow::Result<()> {
+    let mut document = serde_json::to_value(&*app)?;
+    files.add(&mut document, place).await?;
+    let tree = |list: &str, index: usize| serde_json::from_value(document[list][index]["tree"].clone());
+    for (index, file) in app.files.iter_mut().enumerate() {
+        *file =
+            Files { tree: tree("files", index)?, source: None, content: None, mode: None, ..file.clone() };
     }
-}
-
-fn platform_of(build: &ImageBuild) -> Option<&str> {
-    build.args.iter().find_map(|arg| arg.strip_prefix("--platform="))
-}
-
-/// Whether an image has to be built, even without `--build`: also if the local one is for another architecture.
-pub async fn needs_build(build: &ImageBuild) -> bool {
-    let Ok(found) = local_docker::inspect(&[&build.image]).await else { return true };
-    let wanted = platform_of(build).and_then(|platform| platform.split('/').nth(1));
-    let wanted = wanted.map(|name| name.replace("x86_64", "amd64").replace("aarch64", "arm64"));
-    build.is_always_built || wanted.is_some_and(|name| !found[0].architectures().contains(&name.as_str()))
-}
-
-/// Builds an image. Docker's output goes to standard error, since standard output has the result of the deployment.
-pub async fn build(build: &ImageBuild, project: &Project) -> anyhow::Result<()> {
-    terminal::print_error(&format!("building {}", build.image));
-    let mut docker = Command::new("docker");
-    docker.arg("build").args(&build.args).stdin(Stdio::piped()).stdout(std::io::stderr());
-    // The secret of a build may be a variable of `.env`.
-    let secrets = build.args.iter().filter_map(|arg| arg.strip_prefix("--secret=")?.rsplit_once(",env="));
-    docker.envs(secrets.filter_map(|(_, name)| project.environment.get_key_value(name)));
-    let dockerfile = build.dockerfile.clone().unwrap_or_default();
-    let built = tokio::task::spawn_blocking(move || {
-        let mut docker = docker.spawn()?;
-        // If Docker does not read it, its status says why.
-        let _ = docker.stdin.take().map(|mut input| input.write_all(dockerfile.as_bytes()));
-        docker.wait()
-    });
-    let status = built.await?.with_context(|| format!("cannot run `docker` to build {}", build.image))?;
-    ensure!(status.success(), "the build of {} has failed, so nothing was changed", build.image);
+    for (index, mount) in app.shared_volumes.iter_mut().enumerate() {
+        mount.tree = tree("sharedVolumes", index)?;
+        mount.source = None;
+    }
     Ok(())
 }

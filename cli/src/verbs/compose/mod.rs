@@ -1,14 +1,17 @@
 //! `clusterctl compose`: runs a Compose project as a group of apps. The crate `compose` reads and translates it.
 
+mod check;
 mod deployed;
+mod images;
 mod local;
+mod secrets;
 mod up;
 
 use std::process::ExitCode;
 
 use client::MasterClient;
 use compose::translate::{app_id, group_id};
-use serde_json::Value;
+use serde_json::json;
 
 pub use self::up::deploy_file;
 use super::listing::show;
@@ -60,7 +63,7 @@ pub async fn run(
                     build.image
                 ));
             }
-            print_json(&translation.apps.into_values().collect::<Value>())?;
+            print_json(&json!(Vec::from_iter(translation.apps.values())))?;
         }
     }
     Ok(ExitCode::SUCCESS)

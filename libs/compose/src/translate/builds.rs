@@ -43,12 +43,12 @@ pub struct ImageBuild {
 pub(super) fn read(project: &Project, root: &Setting<'_>, draft: &mut AppDraft<'_>, found: &mut Translation) {
     let service = draft.service.clone();
     let (image, is_built) = (image_of(project, root, &draft.name), service.get("build").is_set());
-    draft.set("container.docker.image", image.as_str());
+    draft.app.container.docker.image = image.clone();
     let policy = service.get("pull_policy").text().unwrap_or_default();
     if is_built || policy == "never" {
         found.local_images.insert(image.clone());
     } else if !["", "missing", "if_not_present", "build"].contains(&policy.as_str()) {
-        draft.set("container.docker.forcePullImage", true);
+        draft.app.container.docker.force_pull_image = true;
     }
     if !is_built {
         return service.get("platform").ignore("each machine pulls the image for its own architecture");

@@ -1,48 +1,38 @@
 //! The app of one service, while it is being written.
 
-use serde_json::{Value, json};
+use spec::app::DockerParameter;
 
+use super::definition::AppDefinition;
 use super::setting::Setting;
 
 pub(super) struct AppDraft<'a> {
     /// The name of the service.
     pub name: String,
     pub service: Setting<'a>,
-    pub app: Value,
+    pub app: AppDefinition,
     /// Whether it writes to storage that outlives its tasks, which two of them may not be able to share.
     pub writes_data: bool,
 }
 
 impl AppDraft<'_> {
-    /// Returns a field such as `container.docker.image`, which is created if necessary.
-    pub fn field(&mut self, path: &str) -> &mut Value {
-        path.split('.').fold(&mut self.app, |value, key| &mut value[key])
-    }
-
-    pub fn set(&mut self, path: &str, value: impl Into<Value>) {
-        *self.field(path) = value.into();
-    }
-
-    /// Adds an element to a list that does not have it yet.
-    pub fn push(&mut self, path: &str, element: Value) {
-        match self.field(path) {
-            Value::Array(list) if list.contains(&element) => {}
-            Value::Array(list) => list.push(element),
-            field => *field = json!([element]),
-        }
-    }
-
     /// Adds an option of `docker run`.
     pub fn parameter(&mut self, key: &str, value: &str) {
-        self.push("container.docker.parameters", json!({"key": key, "value": value}));
+        let parameter = DockerParameter { key: key.to_owned(), value: value.to_owned() };
+        push_unique(&mut self.app.container.docker.parameters, parameter);
     }
 
     pub fn is_global(&self) -> bool {
-        self.app["perAgent"] == true
+        self.app.per_agent
     }
 
     /// Whether it is in the network of the project.
     pub fn has_network(&self) -> bool {
         !matches!(self.service.get("network_mode").value.as_str(), Some("host" | "none"))
+    }
+}
+
+pub(super) fn push_unique<T: PartialEq>(list: &mut Vec<T>, element: T) {
+    if !list.contains(&element) {
+        list.push(element);
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
+use spec::app::{AppRestart, RestartPolicy};
 
+use super::definition::{CheckCommand, HealthCheck};
 use super::draft::AppDraft;
 use super::names::app_id;
 use super::setting::Setting;
@@ -29,7 +30,7 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
             let condition = dependency.get("condition").text().unwrap_or_default();
             // An optional service may be in a profile that is not active.
             if root.get("services").get(&name).is_set() {
-                draft.push("dependencies", app_id(&project.name, &name).into());
+                draft.app.dependencies.push(app_id(&project.name, &name));
                 awaited.insert((name, condition));
             }
         }
@@ -42,10 +43,8 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
         read_health(draft, must_be_healthy);
         read_restart(draft, must_complete || is_job);
         read_update(draft);
-        draft.set(
-            "taskKillGracePeriodSeconds",
-            draft.service.get("stop_grace_period").seconds().unwrap_or(STOP_SECONDS),
-        );
+        draft.app.task_kill_grace_period_seconds =
+            Some(draft.service.get("stop_grace_period").seconds().unwrap_or(STOP_SECONDS));
     }
 }
 
@@ -55,14 +54,14 @@ fn read_health(draft: &mut AppDraft<'_>, must_be_healthy: bool) {
     let command = match test.split_first().map(|(kind, words)| (kind.as_str(), words)) {
         _ if check.get("disable").flag() => None,
         Some(("NONE", _)) => None,
-        Some(("CMD", words)) => Some(json!({"argv": words})),
-        Some((_, words)) => Some(json!({"value": words.join(" ")})),
+        Some(("CMD", words)) => Some(CheckCommand::Argv(words.to_vec())),
+        Some((_, words)) => Some(CheckCommand::Shell(words.join(" "))),
         None => {
             for key in ["interval", "timeout", "retries", "start_period", "start_interval"] {
                 check.get(key).ignore("without `test`, the image's check runs as the image defines it");
             }
             if must_be_healthy {
-                draft.set("upgradeStrategy.imageHealthCheck", true);
+                draft.app.upgrade_strategy.image_health_check = Some(true);
             }
             return;
         }
@@ -70,22 +69,21 @@ fn read_health(draft: &mut AppDraft<'_>, must_be_healthy: bool) {
     draft.parameter("no-healthcheck", "true");
     let Some(command) = command else {
         check.accept();
-        return draft.set("upgradeStrategy.imageHealthCheck", false);
+        draft.app.upgrade_strategy.image_health_check = Some(false);
+        return;
     };
     let seconds = |key, default| check.get(key).seconds().filter(|seconds| *seconds > 0).unwrap_or(default);
     let interval = seconds("interval", CHECK_SECONDS);
-    draft.set("keepUnhealthy", true);
-    let check = json!({
-        "protocol": "COMMAND",
-        "command": command,
-        "delaySeconds": seconds("start_interval", START_CHECK_SECONDS).min(interval),
-        "intervalSeconds": interval,
-        "timeoutSeconds": seconds("timeout", CHECK_SECONDS),
+    draft.app.keep_unhealthy = true;
+    draft.app.health_checks.push(HealthCheck {
+        command: Some(command),
+        delay_seconds: seconds("start_interval", START_CHECK_SECONDS).min(interval),
+        interval_seconds: interval,
+        timeout_seconds: seconds("timeout", CHECK_SECONDS),
         // Docker's first check that counts comes one interval after the start period.
-        "gracePeriodSeconds": seconds("start_period", 0).saturating_add(interval),
-        "maxConsecutiveFailures": check.get("retries").count().filter(|count| *count > 0).unwrap_or(RETRIES),
+        grace_period_seconds: seconds("start_period", 0).saturating_add(interval),
+        max_consecutive_failures: check.get("retries").count().filter(|count| *count > 0).unwrap_or(RETRIES),
     });
-    draft.push("healthChecks", check);
 }
 
 fn read_restart(draft: &mut AppDraft<'_>, must_complete: bool) {
@@ -102,33 +100,29 @@ fn read_restart(draft: &mut AppDraft<'_>, must_complete: bool) {
         condition = long.get("condition").text().unwrap_or_else(|| "any".to_owned());
         attempts = long.get("max_attempts").count();
         long.get("window").ignore("every restart counts as an attempt");
-        long.get("delay").seconds().into_iter().for_each(|delay| draft.set("backoffSeconds", delay.max(1)));
+        draft.app.backoff_seconds = long.get("delay").seconds().map(|delay| delay.max(1));
     }
     let policy = match condition.as_str() {
-        "" | "no" | "none" | "false" => "NEVER",
-        "on-failure" => "ON_FAILURE",
+        "" | "no" | "none" | "false" => RestartPolicy::Never,
+        "on-failure" => RestartPolicy::OnFailure,
         "always" | "any" | "unless-stopped" if must_complete => {
             at.warn("applies only to failures, since the service has to complete");
-            "ON_FAILURE"
+            RestartPolicy::OnFailure
         }
         "always" | "any" | "unless-stopped" => {
             return long.get("max_attempts").ignore("only `on-failure` limits the attempts");
         }
         _ => return at.reject("must be no, always, unless-stopped or on-failure[:ATTEMPTS]"),
     };
-    if draft.is_global() || !draft.app["autoscale"].is_null() {
+    if draft.is_global() || draft.app.autoscale.is_some() {
         return match must_complete {
             true => draft.service.reject("cannot complete, since it is global or scales automatically"),
             false => at.ignore("a service that is global or scales automatically always restarts"),
         };
     }
-    draft.set("restart.policy", policy);
-    if let Some(attempts) = attempts.filter(|attempts| *attempts > 0 && policy == "ON_FAILURE") {
-        draft.set("restart.attempts", attempts);
-    }
-    if must_complete {
-        draft.set("runToCompletion", true);
-    }
+    let attempts = attempts.filter(|attempts| *attempts > 0 && policy == RestartPolicy::OnFailure);
+    draft.app.restart = Some(AppRestart { policy, attempts });
+    draft.app.run_to_completion = must_complete;
 }
 
 fn read_update(draft: &mut AppDraft<'_>) {
@@ -136,14 +130,9 @@ fn read_update(draft: &mut AppDraft<'_>) {
     let update = deploy.get("update_config");
     let stops_first = match update.get("order").text() {
         Some(order) => order == "stop-first",
-        None => {
-            draft.writes_data
-                || !draft.has_network()
-                || draft.is_global()
-                || draft.app["runToCompletion"] == true
-        }
+        None => draft.writes_data || !draft.has_network() || draft.is_global() || draft.app.run_to_completion,
     };
-    let replicas = draft.app["instances"].as_f64().unwrap_or(1.0).max(1.0);
+    let replicas = f64::from(draft.app.instances.unwrap_or(1).max(1));
     let share = match update.get("parallelism").count() {
         Some(0) => 1.0,
         Some(count) => (f64::from(count) / replicas).min(1.0),
@@ -159,14 +148,12 @@ fn read_update(draft: &mut AppDraft<'_>) {
             .iter()
             .for_each(|key| update.get(key).ignore("each machine stops its task first"));
     } else {
-        draft.set("upgradeStrategy.minimumHealthCapacity", healthy);
-        draft.set("upgradeStrategy.maximumOverCapacity", additional);
+        draft.app.upgrade_strategy.minimum_health_capacity = Some(healthy);
+        draft.app.upgrade_strategy.maximum_over_capacity = Some(additional);
     }
-    if let Some(seconds) = update.get("monitor").seconds() {
-        draft.set("upgradeStrategy.minHealthySeconds", seconds);
-    }
+    draft.app.upgrade_strategy.min_healthy_seconds = update.get("monitor").seconds();
     match update.get("failure_action").text().as_deref() {
-        Some("rollback") => draft.set("upgradeStrategy.autoRevert", true),
+        Some("rollback") => draft.app.upgrade_strategy.auto_revert = true,
         None | Some("pause") => {}
         Some(_) => update.get("failure_action").ignore("the first failure stops an update"),
     }

@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod builds;
+pub mod definition;
 mod draft;
 mod lifecycle;
 mod names;
@@ -21,9 +22,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 pub use self::builds::ImageBuild;
+use self::definition::AppDefinition;
 use self::draft::AppDraft;
 pub use self::names::{PROJECT_LABEL, SERVICE_LABEL, app_id, group_id, is_external_volume};
 pub use self::secrets::SecretOrigin;
@@ -59,7 +61,7 @@ pub struct Surroundings<'a> {
 #[derive(Debug, Default)]
 pub struct Translation {
     /// The definition of each service's app, by the name of the service.
-    pub apps: BTreeMap<String, Value>,
+    pub apps: BTreeMap<String, AppDefinition>,
     /// The images to build, in order.
     pub builds: Vec<ImageBuild>,
     /// The images that must come from the local Docker.
@@ -115,8 +117,9 @@ fn begin_drafts<'a>(project: &Project, root: &Setting<'a>) -> Vec<AppDraft<'a>> 
         } else if let Some(other) = owners.insert(id.clone(), name.clone()) {
             service.reject(format!("would be the same app as {other}, {id}: rename one of them"));
         }
-        let labels = json!({PROJECT_LABEL: project.name, SERVICE_LABEL: name});
-        let app = json!({"id": id, "labels": labels, "plainEnv": true, "container": {"type": "DOCKER"}});
+        let labels =
+            [(PROJECT_LABEL.into(), project.name.clone()), (SERVICE_LABEL.into(), name.clone())].into();
+        let app = AppDefinition { id, labels, plain_env: true, ..AppDefinition::default() };
         AppDraft { name, service, app, writes_data: false }
     };
     let drafts: Vec<_> = root.get("services").entries().into_iter().map(begin).collect();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::json;
+use spec::app::{Network, NetworkMode};
 
 use super::draft::AppDraft;
 use super::names::segment;
@@ -50,7 +50,13 @@ fn join(draft: &mut AppDraft<'_>, mut names: BTreeSet<String>) {
     service.get("external_links").ignore("names are those of the project's own services");
     let mode = service.get("network_mode");
     match mode.text().as_deref() {
-        Some("host") => return draft.set("networks", json!([{"mode": "host"}])),
+        Some("host") => {
+            return draft.app.networks.push(Network {
+                mode: NetworkMode::Host,
+                name: None,
+                labels: BTreeMap::new(),
+            });
+        }
         Some("none") => return draft.parameter("network", "none"),
         Some(shared) if shared.contains(':') => mode.refuse(SHARED_NAMESPACE),
         _ => mode.ignore("the service joins the network of the project"),
@@ -58,11 +64,12 @@ fn join(draft: &mut AppDraft<'_>, mut names: BTreeSet<String>) {
     // The last part of the id is a name in any case.
     let names: BTreeSet<String> = names.iter().map(|name| name.to_ascii_lowercase()).collect();
     let names: Vec<String> = names.into_iter().filter(|name| *name != segment(&draft.name)).collect();
-    let mut network = json!({"mode": "container", "name": "gantry"});
+    let mut network =
+        Network { mode: NetworkMode::Container, name: Some("gantry".into()), labels: BTreeMap::new() };
     if !names.is_empty() {
-        network["labels"] = json!({"GANTRY_ALIASES": names.join(",")});
+        network.labels.insert("GANTRY_ALIASES".into(), names.join(","));
     }
-    draft.push("networks", network);
+    draft.app.networks.push(network);
 }
 
 fn review(network: &Setting<'_>) {

@@ -1,7 +1,5 @@
 //! What a container runs, its variables and labels, and the keys that are options of `docker run`.
 
-use serde_json::json;
-
 use super::draft::AppDraft;
 use super::setting::Setting;
 
@@ -69,13 +67,13 @@ pub(super) fn read(draft: &mut AppDraft<'_>) {
     let service = draft.service.clone();
     read_command(draft);
     for (name, value) in service.get("environment").entries() {
-        value.text().into_iter().for_each(|value| draft.app["env"][&name] = value.into());
+        draft.app.env.extend(value.text().map(|value| (name, value)));
     }
     for (name, value) in [service.get("labels").entries(), service.at("deploy.labels").entries()].concat() {
-        if draft.app["labels"].get(&name).is_some() && name.starts_with("com.docker.compose.") {
+        if draft.app.labels.contains_key(&name) && name.starts_with("com.docker.compose.") {
             value.ignore("it tells which apps belong to the project");
         } else {
-            draft.app["labels"][&name] = value.text().unwrap_or_default().into();
+            draft.app.labels.insert(name, value.text().unwrap_or_default());
         }
     }
     service.get("labels").pairs().iter().for_each(|label| draft.parameter("label", label));
@@ -97,17 +95,12 @@ fn read_command(draft: &mut AppDraft<'_>) {
     if !entrypoint.value.is_null() {
         draft.parameter("entrypoint", &words.next().unwrap_or_default());
     }
-    let args: Vec<String> = words.chain(draft.service.get("command").texts()).collect();
-    if !args.is_empty() {
-        draft.set("args", args);
-    }
+    draft.app.args = words.chain(draft.service.get("command").texts()).collect();
 }
 
 fn read_rights(draft: &mut AppDraft<'_>) {
     let service = draft.service.clone();
-    if service.get("privileged").flag() {
-        draft.set("container.docker.privileged", json!(true));
-    }
+    draft.app.container.docker.privileged = service.get("privileged").flag();
     for key in ["ipc", "pid"] {
         match service.get(key).text() {
             Some(mode) if mode.contains(':') => service.get(key).refuse(SHARED_NAMESPACE),

@@ -1,8 +1,7 @@
 //! How many tasks a service has, what they reserve and may use, and on which machines they run.
 
-use serde_json::{Value, json};
-
-use super::draft::AppDraft;
+use super::definition::{Limits, MemoryLimit};
+use super::draft::{AppDraft, push_unique};
 use super::names::literal_pattern;
 use super::setting::Setting;
 
@@ -17,17 +16,17 @@ pub(super) fn read(draft: &mut AppDraft<'_>) {
     let service = draft.service.clone();
     let placement = service.at("deploy.placement");
     for constraint in placement.get("constraints").items().iter().filter_map(read_constraint) {
-        draft.push("constraints", constraint);
+        push_unique(&mut draft.app.constraints, constraint);
     }
     placement.get("preferences").ignore("Gantry has only constraints, which must be met");
     if let Some(max) = placement.get("max_replicas_per_node").count().filter(|max| *max > 0) {
-        draft.push("constraints", json!(["hostname", "MAX_PER", max.to_string()]));
+        push_unique(&mut draft.app.constraints, ["hostname".into(), "MAX_PER".into(), max.to_string()]);
     }
     let machines = service.get("x-machines").texts();
     let machines: Vec<String> =
         machines.iter().flat_map(|list| list.split(',')).map(|name| literal_pattern(name.trim())).collect();
     if !machines.is_empty() {
-        draft.push("constraints", json!(["hostname", "LIKE", machines.join("|")]));
+        push_unique(&mut draft.app.constraints, ["hostname".into(), "LIKE".into(), machines.join("|")]);
     }
 }
 
@@ -40,14 +39,15 @@ fn read_replicas(draft: &mut AppDraft<'_>) {
             [replicas, scale]
                 .iter()
                 .for_each(|key| key.ignore("a global service has one task on each machine"));
-            return draft.set("perAgent", true);
+            draft.app.per_agent = true;
+            return;
         }
         None | Some("replicated" | "replicated-job") => {}
         Some(_) => mode.refuse("the modes are replicated, replicated-job and global"),
     }
-    draft.set("instances", replicas.count().or(scale.count()).unwrap_or(1));
+    draft.app.instances = Some(replicas.count().or(scale.count()).unwrap_or(1));
     if service.get("x-autoscale").is_set() {
-        draft.set("autoscale", service.get("x-autoscale").value.clone());
+        draft.app.autoscale = Some(service.get("x-autoscale").value.clone());
     }
 }
 
@@ -62,10 +62,10 @@ fn read_resources(draft: &mut AppDraft<'_>) {
     let mem_max = amount(&["deploy.resources.limits.memory", "mem_limit"]).map(mib);
     let cpus = amount(&["deploy.resources.reservations.cpus"]).unwrap_or(CPUS);
     let mem = amount(&["deploy.resources.reservations.memory", "mem_reservation"]).map_or(MEM, mib);
-    draft.set("cpus", cpus_max.map_or(cpus, |max| max.min(cpus)));
-    draft.set("mem", mem_max.map_or(mem, |max| max.min(mem)));
-    draft.set("resourceLimits.mem", mem_max.map_or(json!("unlimited"), Value::from));
-    cpus_max.into_iter().for_each(|max| draft.set("resourceLimits.cpus", max));
+    draft.app.cpus = Some(cpus_max.map_or(cpus, |max| max.min(cpus)));
+    draft.app.mem = Some(mem_max.map_or(mem, |max| max.min(mem)));
+    let mem_limit = mem_max.map_or(MemoryLimit::Unlimited, MemoryLimit::Mib);
+    draft.app.resource_limits = Limits { cpus: cpus_max, mem: Some(mem_limit) };
     service.get("memswap_limit").text().iter().for_each(|bytes| draft.parameter("memory-swap", bytes));
     for gpus in service.get("gpus").items() {
         read_gpus(draft, &gpus);
@@ -91,7 +91,7 @@ fn read_gpus(draft: &mut AppDraft<'_>, request: &Setting<'_>) {
     );
 }
 
-fn read_constraint(setting: &Setting<'_>) -> Option<Value> {
+fn read_constraint(setting: &Setting<'_>) -> Option<[String; 3]> {
     let text = setting.text()?;
     let (is_equal, (name, value)) = match (text.split_once("=="), text.split_once("!=")) {
         (Some(parts), _) => (true, parts),
@@ -116,5 +116,5 @@ fn read_constraint(setting: &Setting<'_>) -> Option<Value> {
             return None;
         }
     };
-    Some(json!([attribute, if is_equal { "LIKE" } else { "UNLIKE" }, literal_pattern(value)]))
+    Some([attribute.into(), if is_equal { "LIKE" } else { "UNLIKE" }.into(), literal_pattern(value)])
 }

@@ -3,8 +3,10 @@
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
+use spec::app::{PortSelector, Publication, RouteDefinition};
 
-use super::draft::AppDraft;
+use super::definition::{PortMapping, Route};
+use super::draft::{AppDraft, push_unique};
 use super::setting::Setting;
 
 const PORT: &str = "a port from 1 to 65535";
@@ -12,14 +14,14 @@ const PORT: &str = "a port from 1 to 65535";
 pub(super) fn read(draft: &mut AppDraft<'_>) {
     let service = draft.service.clone();
     if !draft.has_network() {
-        draft.set("portDefinitions", json!([]));
+        draft.app.port_definitions = Some([]);
         service.get("expose").accept();
         service.get("ports").ignore("with this network_mode nothing is published, as under Compose");
         return ["x-routes", "x-ports"]
             .iter()
             .for_each(|key| service.get(key).refuse("it needs the project's network"));
     }
-    draft.set("container.portMappings", json!([]));
+    draft.app.container.port_mappings = Some(Vec::new());
     service.get("ports").items().iter().for_each(|port| read_port(draft, port));
     // All ports are open within the project. An exposed one is what a domain leads to unless it names another.
     for exposed in service.get("expose").texts() {
@@ -28,30 +30,32 @@ pub(super) fn read(draft: &mut AppDraft<'_>) {
     service.get("x-routes").items().iter().for_each(|route| read_route(draft, route));
     service.get("x-ports").items().iter().for_each(|port| read_uncloud_port(draft, port));
     // The masters read Traefik's labels, and look for their ports among those of the app.
-    let labels = draft.app["labels"].as_object().into_iter().flatten();
+    let labels = draft.app.labels.iter();
     let is_port = |key: &str| {
         key == "traefik.port"
             || key.starts_with("traefik.http.") && key.ends_with(".loadbalancer.server.port")
     };
     let labelled = labels.filter(|(key, _)| is_port(&key.to_ascii_lowercase()));
-    let labelled: Vec<u16> = labelled.filter_map(|(_, port)| port.as_str()?.parse().ok()).collect();
+    let labelled: Vec<u16> = labelled.filter_map(|(_, port)| port.parse().ok()).collect();
     labelled.into_iter().for_each(|port| _ = declare(draft, port, "tcp"));
 }
 
 /// Gives the app a port of its container, and returns the name of that.
 fn declare(draft: &mut AppDraft<'_>, port: u16, protocol: &str) -> String {
     let name = format!("{protocol}-{port}");
-    if !mappings(draft).iter().any(|mapping| mapping["name"] == name) {
-        draft.push(
-            "container.portMappings",
-            json!({"name": name, "containerPort": port, "protocol": protocol}),
-        );
+    if !mappings(draft).iter().any(|mapping| mapping.name == name) {
+        mappings(draft).push(PortMapping {
+            name: name.clone(),
+            container_port: port,
+            protocol: protocol.to_owned(),
+            host_port: None,
+        });
     }
     name
 }
 
-fn mappings<'d>(draft: &'d mut AppDraft<'_>) -> &'d mut [Value] {
-    draft.field("container.portMappings").as_array_mut().map(Vec::as_mut_slice).unwrap_or_default()
+fn mappings<'d>(draft: &'d mut AppDraft<'_>) -> &'d mut Vec<PortMapping> {
+    draft.app.container.port_mappings.get_or_insert_default()
 }
 
 fn read_port(draft: &mut AppDraft<'_>, port: &Setting<'_>) {
@@ -79,29 +83,38 @@ fn publish(
     target: u16,
     protocol: &str,
 ) {
-    let (protocol, key) = match protocol {
-        "" | "tcp" => ("tcp", "tcpPort"),
-        "udp" => ("udp", "udpPort"),
+    let protocol = match protocol {
+        "" | "tcp" => "tcp",
+        "udp" => "udp",
         _ => return at.refuse("the protocols are tcp and udp"),
     };
     let scope = match address.trim_matches(['[', ']']).parse::<IpAddr>() {
-        _ if address.is_empty() => "all",
-        Ok(address) if address.is_unspecified() => "all",
-        Ok(address) if address.is_loopback() => "loopback",
+        _ if address.is_empty() => Publication::All,
+        Ok(address) if address.is_unspecified() => Publication::All,
+        Ok(address) if address.is_loopback() => Publication::Loopback,
         _ => return at.refuse("machines have different addresses, so write 127.0.0.1 or none"),
     };
-    if scope == "loopback" && address != "127.0.0.1" {
+    if scope == Publication::Loopback && address != "127.0.0.1" {
         at.warn("is published on 127.0.0.1");
     }
     let name = declare(draft, target, protocol);
     match port.parse::<u16>() {
-        Ok(port @ 1..) => draft.push("routes", json!({key: port, "port": name, "publish": scope})),
+        Ok(port @ 1..) => {
+            let route = RouteDefinition {
+                tcp_port: (protocol == "tcp").then_some(port),
+                udp_port: (protocol == "udp").then_some(port),
+                port: PortSelector::Name(name),
+                publish: Some(scope),
+                ..RouteDefinition::default()
+            };
+            push_unique(&mut draft.app.routes, Route::Derived(route));
+        }
         Err(_) if !port.is_empty() => at.reject(format!("must publish {PORT}")),
-        _ if scope == "loopback" => at.refuse("on 127.0.0.1 a published port needs a number"),
+        _ if scope == Publication::Loopback => at.refuse("on 127.0.0.1 a published port needs a number"),
         _ => mappings(draft)
             .iter_mut()
-            .filter(|it| it["name"] == name)
-            .for_each(|it| it["hostPort"] = json!(0)),
+            .filter(|mapping| mapping.name == name)
+            .for_each(|mapping| mapping.host_port = Some(0)),
     }
 }
 
@@ -113,14 +126,14 @@ fn read_route(draft: &mut AppDraft<'_>, setting: &Setting<'_>) {
         _ => return setting.reject("must be a host name, or a route such as {host: example.com, port: 80}"),
     };
     let protocol = if route["udpPort"].is_null() { "tcp" } else { "udp" };
-    let known = mappings(draft).iter().filter(|mapping| mapping["protocol"] == protocol);
-    let known: Vec<Value> = known.map(|mapping| mapping["name"].clone()).collect();
+    let known = mappings(draft).iter().filter(|mapping| mapping.protocol == protocol);
+    let known: Vec<String> = known.map(|mapping| mapping.name.clone()).collect();
     route["port"] = match (setting.get("port").parsed(PORT), &known[..]) {
         (Some(port), _) => declare(draft, port, protocol).into(),
-        (None, [only]) => only.clone(),
+        (None, [only]) => only.as_str().into(),
         _ => return setting.reject("needs `port`, the port on which the container listens"),
     };
-    draft.push("routes", route);
+    push_unique(&mut draft.app.routes, Route::Written(route));
 }
 
 /// Reads `HOST[/PATH]:PORT[/https]` or `[ADDRESS:]PORT:PORT[/udp]@host`.
@@ -140,12 +153,12 @@ fn read_uncloud_port(draft: &mut AppDraft<'_>, setting: &Setting<'_>) {
         return setting.reject(FORMS);
     }
     let (host, path) = outside.split_at(outside.find('/').unwrap_or(outside.len()));
-    let mut route = json!({"host": host.to_ascii_lowercase(), "port": declare(draft, target, "tcp")});
-    if !path.is_empty() {
-        route["path"] = path.into();
-    }
-    if protocol == "http" {
-        route["httpOnly"] = true.into();
-    }
-    draft.push("routes", route);
+    let route = RouteDefinition {
+        host: Some(host.to_ascii_lowercase()),
+        path: (!path.is_empty()).then(|| path.to_owned()),
+        port: PortSelector::Name(declare(draft, target, "tcp")),
+        http_only: protocol == "http",
+        ..RouteDefinition::default()
+    };
+    push_unique(&mut draft.app.routes, Route::Derived(route));
 }

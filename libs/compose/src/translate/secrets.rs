@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
+use spec::app::Secret;
 use spec::limits::SECRET_BYTES_MAX;
 
-use super::draft::AppDraft;
+use super::definition::{ContainerMount, Files};
+use super::draft::{AppDraft, push_unique};
 use super::names::{group_id, of_path};
 use super::setting::Setting;
 use super::{LocalPath, Surroundings};
@@ -32,6 +33,7 @@ pub(super) fn read(
         for used in draft.service.get(kind).items() {
             let name = used.get("source").text().unwrap_or_default();
             let target = Path::new(directory).join(used.get("target").text().unwrap_or_else(|| name.clone()));
+            let target = target.to_string_lossy().into_owned();
             let declared = root.get(kind).get(&name);
             ["uid", "gid"]
                 .iter()
@@ -42,8 +44,13 @@ pub(super) fn read(
             let mut mount_secret = |name: &str| {
                 let name = of_path(name);
                 let source = format!("{}/{name}", &group_id(&project.name)[1..]);
-                draft.app["secrets"][&name] = json!({"source": source});
-                draft.push("container.volumes", json!({"containerPath": target, "secret": name}));
+                draft.app.secrets.insert(name.clone(), Secret { source: source.clone() });
+                let mount = ContainerMount {
+                    container_path: target.clone(),
+                    secret: Some(name),
+                    ..Default::default()
+                };
+                push_unique(&mut draft.app.container.volumes, mount);
                 used.get("mode").ignore("the container's user can read the file");
                 source
             };
@@ -62,18 +69,18 @@ pub(super) fn read(
                     false => "is uploaded without encryption, since the cluster has no CA; `clusterctl ca init` creates one",
                 });
             }
-            let mut file = json!({"target": target, "readOnly": true});
+            let mut file = Files { target, read_only: true, ..Files::default() };
             match origin {
                 SecretOrigin::File(path) => {
                     used.get("mode").ignore("the file keeps its own mode, as under Compose");
-                    file["source"] = json!(path);
+                    file.source = Some(path);
                 }
                 SecretOrigin::Text(text) => {
-                    file["mode"] = used.get("mode").text().unwrap_or_else(|| "0444".to_owned()).into();
-                    file["content"] = text.into();
+                    file.mode = used.get("mode").text().unwrap_or_else(|| "0444".to_owned()).into();
+                    file.content = text.into();
                 }
             }
-            draft.push("files", file);
+            push_unique(&mut draft.app.files, file);
         }
     }
 }

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use serde_json::{Value, json};
-
-use super::draft::AppDraft;
+use super::definition::{ContainerMount, Files, SharedMount};
+use super::draft::{AppDraft, push_unique};
 use super::names::{EXTERNAL, of_path};
 use super::setting::Setting;
 use super::{LocalPath, Surroundings};
@@ -219,10 +218,12 @@ impl StoragePlan<'_> {
                      `x-persistent`; otherwise add `:ro`"
                 ));
             }
-            return draft.push(
-                "files",
-                json!({"source": path, "target": mount.target, "readOnly": mount.is_read_only}),
-            );
+            return draft.app.files.push(Files {
+                source: Some(path.to_owned()),
+                target: mount.target.clone(),
+                read_only: mount.is_read_only,
+                ..Files::default()
+            });
         };
         let name = self.local_volume(outer);
         let is_sharer = |other: &ServiceMount<'_>| matches!(&other.source, MountSource::Local(it) if it.starts_with(outer));
@@ -230,13 +231,13 @@ impl StoragePlan<'_> {
         if found == LocalPath::Absent && (!is_written || path.extension().is_some()) {
             setting.warn(format!("mounts an empty directory, since {shown} does not exist"));
         }
-        let mut volume = json!({"name": name, "noCopy": true});
+        let mut volume = SharedMount { name, no_copy: true, ..SharedMount::default() };
         if let Some(inner) = path.strip_prefix(outer).ok().filter(|_| path != outer) {
-            volume["subPath"] = json!(inner);
+            volume.sub_path = Some(inner.to_owned());
         }
         let has_content = (self.surroundings.local_path)(outer) == LocalPath::Directory;
         if has_content {
-            volume["source"] = json!(outer);
+            volume.source = Some(outer.to_owned());
         }
         if !mount.is_read_only && (has_content || found == LocalPath::EmptyDirectory) {
             setting.warn(format!(
@@ -269,11 +270,12 @@ impl StoragePlan<'_> {
         if name.starts_with(EXTERNAL) && !self.surroundings.volumes.contains(&name) {
             declared.warn("starts empty: a volume of Docker on some machine is not a volume of the cluster");
         }
-        let mut volume = json!({"name": name});
-        if setting.at("volume.nocopy").flag() {
-            volume["noCopy"] = true.into();
-        }
-        setting.at("volume.subpath").text().into_iter().for_each(|path| volume["subPath"] = path.into());
+        let volume = SharedMount {
+            name,
+            no_copy: setting.at("volume.nocopy").flag(),
+            sub_path: setting.at("volume.subpath").text().map(PathBuf::from),
+            ..SharedMount::default()
+        };
         self.add_volume(draft, mount, volume, |other| other.source == mount.source);
     }
 
@@ -282,27 +284,27 @@ impl StoragePlan<'_> {
         &self,
         draft: &mut AppDraft<'_>,
         mount: &ServiceMount<'_>,
-        mut volume: Value,
+        mut volume: SharedMount,
         is_sharer: impl Fn(&ServiceMount<'_>) -> bool,
     ) {
         if !draft.is_global() {
-            volume["target"] = mount.target.as_str().into();
-            volume["readOnly"] = mount.is_read_only.into();
+            volume.target = mount.target.clone();
+            volume.read_only = mount.is_read_only;
             draft.writes_data |= !mount.is_read_only;
-            return draft.push("sharedVolumes", volume);
+            return push_unique(&mut draft.app.shared_volumes, volume);
         }
         if self.mounts.iter().any(|other| is_sharer(other) && !self.is_global[other.user]) {
             return mount
                 .setting
                 .refuse("a volume is on one machine, so a global service cannot share it with others");
         }
-        if !volume["subPath"].is_null() || !volume["source"].is_null() {
+        if volume.sub_path.is_some() || volume.source.is_some() {
             return mount.setting.refuse("a global service can only have whole volumes that start empty");
         }
         mount
             .setting
             .warn("is a separate volume of Docker on each machine, and `down --volumes` keeps those");
-        let name = format!("{}_{}", self.project.name, volume["name"].as_str().unwrap_or_default());
+        let name = format!("{}_{}", self.project.name, volume.name);
         add_docker_volume(draft, mount, &name, None, &[]);
     }
 
@@ -319,9 +321,12 @@ impl StoragePlan<'_> {
                 );
             }
             None => {
-                let volume =
-                    json!({"hostPath": path, "containerPath": mount.target, "mode": mode.to_uppercase()});
-                draft.push("container.volumes", volume);
+                draft.app.container.volumes.push(ContainerMount {
+                    container_path: mount.target.clone(),
+                    host_path: Some(path.to_owned()),
+                    mode: Some(if mount.is_read_only { "RO" } else { "RW" }),
+                    secret: None,
+                });
             }
         }
         if path.ends_with("docker.sock") && !draft.is_global() {
@@ -337,12 +342,17 @@ impl StoragePlan<'_> {
         });
         if let Some(outermost) = written.min().filter(|_| !draft.is_global()) {
             let name = format!("host.{}", of_path(&outermost.to_string_lossy()));
-            draft.push(
-                "sharedVolumes",
-                json!({"name": name, "target": format!("{ANCHORS}/{name}"), "noCopy": true}),
+            push_unique(
+                &mut draft.app.shared_volumes,
+                SharedMount {
+                    target: format!("{ANCHORS}/{name}"),
+                    name,
+                    no_copy: true,
+                    ..SharedMount::default()
+                },
             );
             draft.writes_data |= !mount.is_read_only;
-            if draft.app["constraints"].is_null() {
+            if draft.app.constraints.is_empty() {
                 let path = path.display();
                 setting.warn(format!(
                     "is {path} of the machine on which the service first runs, and keeps it there"
@@ -389,15 +399,20 @@ fn add_docker_volume(
 
 /// Compose passes such a volume on to the container that replaces one. With several tasks, each has its own, which ends with it.
 fn add_anonymous(draft: &mut AppDraft<'_>, mount: &ServiceMount<'_>) {
-    if draft.app["instances"].as_u64().is_none_or(|count| count > 1) || !draft.app["autoscale"].is_null() {
+    if draft.app.instances.is_none_or(|count| count > 1) || draft.app.autoscale.is_some() {
         mount.setting.warn("ends with each task, since the service has several");
         return draft.parameter("volume", &mount.target);
     }
     let name = format!("anonymous.{}.{}", draft.name, of_path(&mount.target));
     let no_copy = mount.setting.at("volume.nocopy").flag();
-    let volume =
-        json!({"name": name, "target": mount.target, "readOnly": mount.is_read_only, "noCopy": no_copy});
-    draft.push("sharedVolumes", volume);
+    let volume = SharedMount {
+        name,
+        target: mount.target.clone(),
+        read_only: mount.is_read_only,
+        no_copy,
+        ..SharedMount::default()
+    };
+    push_unique(&mut draft.app.shared_volumes, volume);
     draft.writes_data |= !mount.is_read_only;
 }
 
@@ -413,11 +428,10 @@ fn add_memory(draft: &mut AppDraft<'_>, mount: &ServiceMount<'_>) {
 
 /// Services that share a volume run on one machine, so whichever starts first has to choose one that suits them all.
 fn share_constraints(drafts: &mut [AppDraft<'_>]) {
-    let list = |draft: &AppDraft<'_>, key: &str| draft.app[key].as_array().cloned().unwrap_or_default();
     let mut groups: Vec<(BTreeSet<String>, Vec<usize>)> = Vec::new();
     for (index, draft) in drafts.iter().enumerate() {
         let mut volumes: BTreeSet<String> =
-            list(draft, "sharedVolumes").iter().map(|it| it["name"].to_string()).collect();
+            draft.app.shared_volumes.iter().map(|mount| mount.name.clone()).collect();
         let mut members = vec![index];
         let connected: Vec<_> = groups.extract_if(.., |(other, _)| !other.is_disjoint(&volumes)).collect();
         for (other, others) in connected {
@@ -427,10 +441,12 @@ fn share_constraints(drafts: &mut [AppDraft<'_>]) {
         groups.push((volumes, members));
     }
     for (_, members) in groups {
-        let constraints = members.iter().flat_map(|member| list(&drafts[*member], "constraints"));
-        let constraints: Vec<Value> = constraints.filter(|constraint| constraint[1] != "MAX_PER").collect();
+        let constraints = members.iter().flat_map(|member| drafts[*member].app.constraints.clone());
+        let constraints: Vec<_> = constraints.filter(|constraint| constraint[1] != "MAX_PER").collect();
         for member in members {
-            constraints.iter().for_each(|constraint| drafts[member].push("constraints", constraint.clone()));
+            constraints
+                .iter()
+                .for_each(|constraint| push_unique(&mut drafts[member].app.constraints, constraint.clone()));
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use serde_json::json;
+
 use super::*;
 use crate::{Options, load};
 
@@ -31,8 +33,8 @@ fn translated(text: &str) -> Translation {
 
 /// Translates the service `web` with these keys besides its image.
 fn web(keys: &str) -> (Value, String) {
-    let mut translation = translated(&format!("services:\n  web: {{image: nginx, {keys}}}\n"));
-    (translation.apps.remove("web").unwrap(), translation.warnings.join("\n"))
+    let translation = translated(&format!("services:\n  web: {{image: nginx, {keys}}}\n"));
+    (json!(translation.apps["web"]), translation.warnings.join("\n"))
 }
 
 fn parameters(app: &Value) -> Vec<String> {
@@ -87,7 +89,7 @@ fn an_entrypoint_takes_the_command_as_further_arguments() {
 fn a_service_keeps_all_its_names() {
     let text = "services:\n  My_db: {image: x, container_name: pg, networks: {default: {aliases: [sql.local]}}}\n  \
                 web: {image: x, links: ['My_db:store']}\n";
-    let apps = translated(text).apps;
+    let apps = json!(translated(text).apps);
     assert_eq!(apps["My_db"]["networks"][0]["labels"]["GANTRY_ALIASES"], "my_db,pg,sql.local,store");
     assert_eq!(apps["web"]["dependencies"], json!(["/my-shop/my-db"]));
 }
@@ -131,7 +133,7 @@ fn existing_paths_are_shipped_and_data_becomes_volumes() {
         .unwrap()
         .iter()
         .map(|file| (file["target"].clone(), file["readOnly"].clone()));
-    assert!(files.eq([(json!("/a"), json!(true)), (json!("/b"), json!(false))]));
+    assert!(files.eq([(json!("/a"), json!(true)), (json!("/b"), Value::Null)]));
     let volumes = app["sharedVolumes"].as_array().unwrap();
     assert!(
         volumes.iter().map(|it| &it["name"]).eq(["dir.new", "dir.new", "dir.empty", "dir.pgdata"].iter())
@@ -157,14 +159,15 @@ fn a_single_file_cannot_be_listed_as_persistent() {
 fn a_volume_with_an_selinux_label_causes_only_a_warning() {
     let translation =
         translated("services: {web: {image: x, volumes: ['data:/d:Z']}}\nvolumes: {data: {}}\n");
-    assert_eq!(translation.apps["web"]["sharedVolumes"][0]["name"], "data");
+    assert_eq!(json!(translation.apps)["web"]["sharedVolumes"][0]["name"], "data");
     assert!(translation.warnings[0].contains("selinux is ignored"), "{:?}", translation.warnings);
 }
 
 #[test]
 fn a_local_directory_never_takes_the_place_of_a_volume() {
     let text = "services: {web: {image: x, volumes: ['./site:/srv']}}\n";
-    let volume = |translation: Translation| translation.apps["web"]["sharedVolumes"][0]["name"].clone();
+    let volume =
+        |translation: Translation| json!(translation.apps)["web"]["sharedVolumes"][0]["name"].clone();
     assert_eq!(volume(translated(text)), Value::Null);
     assert_eq!(volume(in_cluster(text, true, &["dir.site"]).unwrap()), "dir.site");
     assert_eq!(volume(translated(&format!("{text}x-persistent: [./site]\n"))), "dir.site");
@@ -174,8 +177,8 @@ fn a_local_directory_never_takes_the_place_of_a_volume() {
 fn services_that_share_storage_share_their_constraints() {
     let text = "services:\n  a: {image: x, volumes: ['data:/d'], x-machines: [m.1]}\n  b: {image: x, volumes: ['data:/d', '/srv/b:/b']}\n  \
                 c: {image: x, volumes: ['/srv/b/c:/c:ro']}\n  d: {image: x, volumes: ['/proc:/p']}\nvolumes: {data: {}}\n";
-    let apps = translated(text).apps;
-    assert_eq!(apps["a"]["sharedVolumes"], json!([{"name": "data", "target": "/d", "readOnly": false}]));
+    let apps = json!(translated(text).apps);
+    assert_eq!(apps["a"]["sharedVolumes"], json!([{"name": "data", "target": "/d"}]));
     assert_eq!(apps["c"]["sharedVolumes"][0]["name"], "host.srv--b");
     assert_eq!(apps["c"]["constraints"], json!([["hostname", "LIKE", r"m\.1"]]));
     assert!(apps["d"]["constraints"].is_null() && apps["d"]["sharedVolumes"].is_null());
@@ -185,7 +188,7 @@ fn services_that_share_storage_share_their_constraints() {
 fn volumes_of_drivers_and_of_global_services_are_those_of_docker() {
     let text = "services:\n  a: {image: x, volumes: ['nas:/n:ro']}\n  b: {image: x, volumes: ['own:/o'], deploy: {mode: global}}\n\
                 volumes:\n  own: {}\n  nas: {driver_opts: {o: 'addr=nas,soft'}}\n";
-    let apps = translated(text).apps;
+    let apps = json!(translated(text).apps);
     let nas = r#"mount=type=volume,source=my_shop_nas,target=/n,readonly,volume-driver=local,"volume-opt=o=addr=nas,soft""#;
     assert_eq!(parameters(&apps["a"]), [nas]);
     assert_eq!(parameters(&apps["b"]), ["mount=type=volume,source=my_shop_own,target=/o"]);
@@ -196,7 +199,7 @@ fn volumes_of_drivers_and_of_global_services_are_those_of_docker() {
 fn conditions_decide_what_a_dependency_has_to_reach() {
     let text = "services:\n  db: {image: x}\n  migrate: {image: x, restart: 'on-failure:2'}\n  web:\n    image: x\n    restart: always\n    \
                 depends_on: {db: {condition: service_healthy}, migrate: {condition: service_completed_successfully}}\n";
-    let apps = translated(text).apps;
+    let apps = json!(translated(text).apps);
     assert_eq!(apps["db"]["upgradeStrategy"]["imageHealthCheck"], true);
     assert_eq!(apps["migrate"]["runToCompletion"], true);
     assert_eq!(apps["migrate"]["restart"], json!({"policy": "ON_FAILURE", "attempts": 2}));
@@ -240,9 +243,9 @@ fn secrets_stay_out_of_definitions_if_the_cluster_can_store_them() {
                 secrets: {token: {environment: TOKEN}}\nconfigs: {motd: {content: hi}}\n";
     let stored = translated(text);
     assert_eq!(stored.secrets["my-shop/token"], SecretOrigin::Text("abc".to_owned()));
-    assert_eq!(stored.apps["web"]["container"]["volumes"][0]["containerPath"], "/run/secrets/token");
+    assert_eq!(json!(stored.apps)["web"]["container"]["volumes"][0]["containerPath"], "/run/secrets/token");
     assert_eq!(
-        stored.apps["web"]["files"],
+        json!(stored.apps)["web"]["files"],
         json!([{"target": "/motd", "content": "hi", "mode": "0440", "readOnly": true}])
     );
     let shipped = in_cluster(text, false, &[]).unwrap();
