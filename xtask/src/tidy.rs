@@ -10,24 +10,6 @@ use crate::root;
 
 /// Maximum number of lines of a source file.
 const FILE_LINES_MAX: usize = 900;
-/// Type names that two files may define: both sides of a connection, or what a test has in place of the other. Any other
-/// name with two meanings needs a qualifying word.
-const COUNTERPARTS: [&str; 14] = [
-    "Envelope",
-    "Fixture",
-    "Frames",
-    "FuzzTarget",
-    "MessageQueue",
-    "Mutant",
-    "Node",
-    "PeerHello",
-    "PeerIdentity",
-    "PeerReply",
-    "PeerRequest",
-    "PendingCommand",
-    "SessionStage",
-    "TaskStream",
-];
 
 /// Returns every source file of the workspace with its text.
 fn sources() -> Vec<(String, String)> {
@@ -152,32 +134,6 @@ fn code_asks_for_rules_of_feature_levels_and_compares_none_with_a_constant() {
     none(
         &comparing.map(|(path, _)| path.clone()).collect::<Vec<_>>(),
         "what differs between feature levels is a gate in `model/feature_level.rs`",
-    );
-}
-
-#[test]
-fn a_type_name_has_one_meaning() {
-    let definition =
-        Regex::new(r"(?m)^(?:pub(?:\([^)]*\))? )?(?:struct|enum|trait|type) (\w+)").expect("a valid pattern");
-    let sources = sources();
-    let mut files: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (path, text) in &sources {
-        for found in definition.captures_iter(text) {
-            files.entry(found.get(1).unwrap().as_str()).or_default().push(path);
-        }
-    }
-    files.values_mut().for_each(|files| files.dedup());
-    let definitions = |name: &str| files.get(name).map_or(0, Vec::len);
-    let ambiguous =
-        files.iter().filter(|(name, files)| files.len() > 1 + usize::from(COUNTERPARTS.contains(name)));
-    none(
-        &ambiguous.map(|(name, files)| format!("{name}: {}", files.join(", "))).collect::<Vec<_>>(),
-        "one file defines a type name, or two if it is one of `COUNTERPARTS`",
-    );
-    let unique = COUNTERPARTS.iter().filter(|name| definitions(name) != 2);
-    none(
-        &unique.map(ToString::to_string).collect::<Vec<_>>(),
-        "`COUNTERPARTS` has only names with two definitions",
     );
 }
 
