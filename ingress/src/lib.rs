@@ -5,7 +5,7 @@
 //! | `process`, `control`, `handover` | Start and end, the control socket, and replacing a running process |
 //! | `listeners`, `inbound`, `peer`, `escaping` | Listening sockets, and the connections of HTTP clients |
 //! | `proxy`, `headers`, `exchange` | One request: routing and retries, what is rewritten, and its accounting |
-//! | `forwarding`, `datagrams` | TCP and UDP ports |
+//! | `forwarding`, `datagrams`, `shared_port` | TCP and UDP ports |
 //! | `routing`, `balancer`, `backend` | The table in effect, the choice of a backend, and connections to it |
 //!
 //! Each worker thread has a runtime and backend connections of its own, so a request never changes threads. The table is
@@ -32,6 +32,7 @@ mod peer;
 mod process;
 mod proxy;
 mod routing;
+mod shared_port;
 #[cfg(test)]
 mod tests;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -24,6 +24,7 @@ use crate::inbound::HttpFrontend;
 use crate::limits::CONNECTIONS_MAX;
 use crate::peer::Entrance;
 use crate::routing::Dataplane;
+use crate::shared_port;
 
 /// The pause after a failed `accept`, which without free descriptors would fail again at once.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -101,6 +102,11 @@ impl IngressWorkers {
         let (stream, port, dataplane) =
             (TcpStream::from_std(stream)?, listener.address.port(), &self.frontend.dataplane);
         let entrance = match listener.kind {
+            ListenerKind::Http | ListenerKind::Https
+                if shared_port::is_for_app(dataplane, &stream, port).await =>
+            {
+                return forward_tcp(dataplane, stream, port).await;
+            }
             ListenerKind::Http => Entrance::Http,
             ListenerKind::Https => Entrance::Https,
             _ if dataplane.routing.load().route_ports.contains_key(&port) => Entrance::Port(port),
@@ -154,6 +160,10 @@ impl IngressListeners {
                         (socket, runtime.spawn(self.workers.clone().listen(copy, listener))),
                     );
                 }
+                // A machine may lack IPv6, and the port works without it.
+                Err(_)
+                    if listener.address.ip() == Ipv6Addr::LOCALHOST
+                        && self.workers.frontend.dataplane.options.port_ip.is_ipv4() => {}
                 Err(error) => {
                     let problem = IngressProblem::Listen { listener, error: error.to_string() };
                     if !known.contains(&problem) {
@@ -189,8 +199,19 @@ fn wanted(dataplane: &Dataplane) -> Vec<ListenAddress> {
     let ports = routing
         .ports
         .iter()
-        .map(|(key, live)| {
-            (*key, if live.is_loopback { Ipv4Addr::LOCALHOST.into() } else { options.port_ip })
+        .flat_map(|(&(transport, port), live)| {
+            let ip = if live.is_loopback { Ipv4Addr::LOCALHOST.into() } else { options.port_ip };
+            let covers = |own: SocketAddr| {
+                port != 0 && own.port() == port && (own.ip() == ip || own.ip().is_unspecified())
+            };
+            let is_shared = live.is_published
+                && transport == PortTransport::Tcp
+                && [options.http, options.https].into_iter().flatten().any(covers);
+            // Clients may resolve `localhost` to `::1` alone.
+            let has_localhost =
+                live.is_published && (ip == Ipv4Addr::LOCALHOST || ip == Ipv4Addr::UNSPECIFIED);
+            let ips = [(!is_shared).then_some(ip), has_localhost.then_some(IpAddr::V6(Ipv6Addr::LOCALHOST))];
+            ips.into_iter().flatten().map(move |ip| ((transport, port), ip))
         })
         .chain(routing.route_ports.keys().map(|&port| ((PortTransport::Tcp, port), options.port_ip)));
     let ports = ports.map(|((transport, port), ip)| {

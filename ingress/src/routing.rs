@@ -61,14 +61,16 @@ impl AsRef<HttpRoute> for LiveRoute {
 pub struct LivePort {
     /// See [`routes::PortRoute::is_loopback`].
     pub is_loopback: bool,
+    /// See [`routes::PortRoute::is_published`].
+    pub is_published: bool,
     pub counters: Arc<TrafficCounters>,
     pub balancer: Balancer,
 }
 
 /// A table in effect.
 pub struct Routing {
-    index: RouteIndex,
-    routes: Vec<LiveRoute>,
+    pub index: RouteIndex,
+    pub routes: Vec<LiveRoute>,
     /// The positions of the routes that have a port of their own.
     pub route_ports: HashMap<u16, usize>,
     pub ports: HashMap<(PortTransport, u16), LivePort>,
@@ -134,6 +136,7 @@ impl TableCompiler {
         for port in table.ports {
             let live = || LivePort {
                 is_loopback: port.is_loopback,
+                is_published: port.is_published,
                 ..self.balance(&port.app, &port.backends, port.transport, workers)
             };
             routing.ports.entry((port.transport, port.port)).or_insert_with(live);
@@ -165,6 +168,7 @@ impl TableCompiler {
             balancer: Balancer::new(backends.collect(), counters.total()),
             counters,
             is_loopback: false,
+            is_published: false,
         }
     }
 

@@ -258,7 +258,25 @@ impl Core {
     /// Handles the event that a task is running.
     pub fn started(&mut self, found: ObservedTask, now: Timestamp) -> Vec<Effect> {
         let id = found.task.clone();
+        if self.tasks.get(&id).is_some_and(|task| task.phase == Phase::Restarting) {
+            self.restart_namespace_users(&id, now);
+        }
         self.handle(&id, now, |task, cx| task.started(found, cx))
+    }
+
+    /// A container that starts again has a new network namespace, which others enter only at their own start.
+    fn restart_namespace_users(&mut self, owner: &TaskId, now: Timestamp) {
+        let users = self.tasks.values().filter(|task| {
+            let used = task.app.as_ref().and_then(|app| app.namespace_owner());
+            used.is_some_and(|app| owner.app() == Some(&app))
+                && task.phase == Phase::Running
+                && task.stays_in_place()
+        });
+        for id in Vec::from_iter(users.map(|task| task.id().clone())) {
+            self.update_task(&id, now, |task, cx| {
+                task.control(&TaskControl::Restart { timeout_seconds: None }, cx)
+            });
+        }
     }
 
     /// Handles a progress message of a launch.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
+use routes::ListenAddress;
 use spec::network::{Ipv4Net, NetworkSettings, NetworkTable, TunnelKey, machine_address};
 use wireguard::{PrivateKey, Tunnel, TunnelBackend, TunnelConfig, TunnelPeer};
 
@@ -27,6 +28,7 @@ pub(super) struct KernelNetwork {
 /// What was set up last.
 struct InstalledNetwork {
     table: Arc<NetworkTable>,
+    listeners: Vec<ListenAddress>,
     rules: Ruleset,
     /// How many rules the kernel had then. It has fewer after a firewall has flushed them.
     rule_count: usize,
@@ -55,12 +57,13 @@ impl KernelNetwork {
     }
 
     /// Applies what differs from the last table. With `checks_all` it also repairs what others have changed. `engine_bridge` is the
-    /// machine's address on Docker's default bridge.
+    /// machine's address on Docker's default bridge, and `listeners` are those of its ingress.
     pub(super) fn update(
         &mut self,
         table: &Arc<NetworkTable>,
         subnet: Ipv4Net,
         engine_bridge: Option<Ipv4Addr>,
+        listeners: Vec<ListenAddress>,
         checks_all: bool,
     ) -> io::Result<KernelState> {
         // After a failure everything is set up anew.
@@ -79,17 +82,25 @@ impl KernelNetwork {
         let rule_count = netfilter::count_rules(rules::TABLE)?;
         let before = before.filter(|it| it.rule_count == rule_count && it.state.subnet == subnet);
         let (rules, rule_count) = match before {
-            Some(before) if Arc::ptr_eq(&before.table, table) => (before.rules, rule_count),
+            Some(before) if Arc::ptr_eq(&before.table, table) && before.listeners == listeners => {
+                (before.rules, rule_count)
+            }
             before => {
-                let rules = Ruleset::of(table, subnet, engine_bridge.unwrap_or(machine_address(subnet)));
+                let mut rules = Ruleset::of(table, subnet, engine_bridge.unwrap_or(machine_address(subnet)));
+                rules.add_direct_ports(table, subnet, &listeners);
                 (
                     install(rules, before.map(|it| it.rules), table.settings)?,
                     netfilter::count_rules(rules::TABLE)?,
                 )
             }
         };
-        self.installed =
-            Some(InstalledNetwork { table: table.clone(), rules, rule_count, state: state.clone() });
+        self.installed = Some(InstalledNetwork {
+            table: table.clone(),
+            listeners,
+            rules,
+            rule_count,
+            state: state.clone(),
+        });
         if checks_all {
             // Only now that our rules keep strangers out.
             links::pass_iptables(table.settings, true)?;
@@ -129,10 +140,12 @@ fn install(mut rules: Ruleset, before: Option<Ruleset>, settings: NetworkSetting
     if !transaction.is_empty() {
         run("nft", &["-f", "-"], &transaction)?;
     }
-    if before.is_none_or(|before| rules.drops_udp_backend(&before)) {
+    if before.as_ref().is_none_or(|before| rules.drops_udp_backend(before)) {
         let services = settings.services();
         netfilter::forget_udp_flows(|called, backend| {
-            services.contains(called.ip()) && !rules.has_udp_target(called, backend)
+            let was_ours = called != backend
+                && before.as_ref().is_some_and(|before| before.has_udp_target(called, backend));
+            (was_ours || services.contains(called.ip())) && !rules.has_udp_target(called, backend)
         })?;
     }
     Ok(rules)

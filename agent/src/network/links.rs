@@ -138,7 +138,7 @@ pub(super) fn pass_iptables(settings: NetworkSettings, is_wanted: bool) -> io::R
     // Docker puts its own rules first in `FORWARD` whenever it starts.
     let first = if has("-A FORWARD -j DOCKER-USER") { "DOCKER-USER" } else { "FORWARD" };
     let forwarded = ["DOCKER-USER", "FORWARD"].into_iter().flat_map(|chain| {
-        ["--ctorigsrc", "--ctorigdst"]
+        ["--ctorigsrc", "--ctorigdst", "--ctreplsrc"]
             .map(|end| (format!("{chain} -m conntrack {end} {}", settings.pool), chain == first))
     });
     // The machine itself answers the tests of others, has the agent's resolver, and may have the task behind a service address.

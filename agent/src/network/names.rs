@@ -1,5 +1,5 @@
-//! The names of the cluster network for the agent's resolver: those of service addresses, and short names by the group of the
-//! container that asks.
+//! The names of the cluster network for the agent's resolver: those of service addresses, and short names by the group and the
+//! segments of the container that asks.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -7,7 +7,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use dns::{NetworkName, NetworkNames};
 use spec::cluster_network::SERVICE_DOMAIN;
-use spec::network::NetworkTable;
+use spec::network::{AppAddress, NetworkContainer, NetworkTable};
+use spec::policy::ALL;
 
 /// The names in the latest table.
 #[derive(Default)]
@@ -16,25 +17,144 @@ pub(crate) struct TableNames(RwLock<Option<NameIndex>>);
 struct NameIndex {
     table: Arc<NetworkTable>,
     services: HashMap<String, Ipv4Addr>,
-    /// For each short name, the positions of the apps that have it.
-    short: HashMap<String, Vec<usize>>,
+    /// For each short name, the apps that have it.
+    short: HashMap<String, Vec<NameHolder>>,
+    /// For the name of replicas without a number, the positions of the apps that have it.
+    replicas: HashMap<String, Vec<usize>>,
+    /// The numbers and addresses of containers, by the lasting address of their app.
+    tasks: HashMap<Ipv4Addr, Vec<(u32, Ipv4Addr)>>,
+}
+
+struct NameHolder {
+    /// The position of the app in the table.
+    app: usize,
+    /// The only segment in which it has the name.
+    segment: Option<String>,
 }
 
 impl TableNames {
     pub(crate) fn set(&self, table: Option<Arc<NetworkTable>>) {
-        let index = table.map(|table| {
-            let services = table.services.iter().map(|it| (it.name.clone(), it.address)).collect();
-            let mut short: HashMap<String, Vec<usize>> = HashMap::new();
-            for (position, app) in table.apps.iter().enumerate() {
-                app.names.iter().for_each(|name| short.entry(name.clone()).or_default().push(position));
-            }
-            NameIndex { table, services, short }
-        });
+        let index = table.map(NameIndex::new);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = index;
     }
 }
 
+/// Whether a container knows a name that an app has in all of its segments, or `only` in one.
+fn knows(client: &NetworkContainer, app: &AppAddress, only: Option<&String>) -> bool {
+    let is_common = |segment| app.segments.contains_key(segment) && only.is_none_or(|only| only == segment);
+    let shares_segment = client.segments.iter().any(is_common);
+    match app.group == client.group {
+        true => shares_segment || client.segments.is_empty() || app.segments.is_empty(),
+        false => {
+            shares_segment && app.reachable_from.iter().any(|group| group == ALL || *group == client.group)
+        }
+    }
+}
+
 impl NameIndex {
+    fn new(table: Arc<NetworkTable>) -> Self {
+        let mut index = Self {
+            table: table.clone(),
+            services: table.services.iter().map(|service| (service.name.clone(), service.address)).collect(),
+            short: HashMap::new(),
+            replicas: HashMap::new(),
+            tasks: HashMap::new(),
+        };
+        for (position, app) in table.apps.iter().enumerate() {
+            let in_segments = app.segments.iter().map(|(segment, names)| (Some(segment), names));
+            for (segment, names) in in_segments.chain([(None, &app.names)]) {
+                for name in names {
+                    let holder = NameHolder { app: position, segment: segment.cloned() };
+                    index.short.entry(name.clone()).or_default().push(holder);
+                }
+            }
+            if let Some(replicas) = &app.replicas {
+                index.replicas.entry(replicas.name.clone()).or_default().push(position);
+            }
+        }
+        for (address, container) in &table.containers {
+            if let Some((app, number)) = container.replica {
+                index.tasks.entry(app).or_default().push((number, *address));
+            }
+        }
+        index
+    }
+
+    /// Returns the apps that a short name means to a container. Those of its own group hide the others.
+    fn apps(&self, name: &str, client: &NetworkContainer) -> Vec<&AppAddress> {
+        let holders = self.short.get(name).into_iter().flatten();
+        let known =
+            holders.filter(|holder| knows(client, &self.table.apps[holder.app], holder.segment.as_ref()));
+        let mut apps: Vec<_> = known.map(|holder| &self.table.apps[holder.app]).collect();
+        apps.dedup_by_key(|app| app.address);
+        if let Some(first) = apps.iter().copied().find(|app| app.group == client.group) {
+            let shares_name = |app: &AppAddress| app.replicas.is_some() && app.group == client.group;
+            apps.retain(|app| app.address == first.address || (shares_name(first) && shares_name(app)));
+        }
+        apps
+    }
+
+    fn tasks_of(&self, app: &AppAddress) -> impl Iterator<Item = (u32, Ipv4Addr)> + use<'_> {
+        self.tasks.get(&app.address).into_iter().flatten().copied()
+    }
+
+    /// Returns the records of an app's name. Its own tasks get addresses on which they can listen, and others lasting ones.
+    fn records(&self, app: &AppAddress, client: Ipv4Addr) -> Vec<Ipv4Addr> {
+        let Some(replicas) = &app.replicas else { return vec![app.address] };
+        let tasks = || self.tasks_of(app).map(|(_, address)| address);
+        if tasks().any(|task| task == client) {
+            let others = tasks().filter(|task| *task != client && replicas.count > 1);
+            return [client].into_iter().chain(others).collect();
+        }
+        let lasting = replicas.addresses.get(..replicas.count).filter(|addresses| addresses.len() > 1);
+        let mut records = lasting.map_or(vec![app.address], <[_]>::to_vec);
+        // Most clients take the first.
+        fastrand::shuffle(&mut records);
+        records
+    }
+
+    /// Reads `NAME-NUMBER`, and returns the positions of the apps whose replicas have that name.
+    fn numbered(&self, name: &str) -> Option<(&[usize], u32)> {
+        let (name, number) = name.rsplit_once('-')?;
+        Some((self.replicas.get(name)?, number.parse().ok()?))
+    }
+
+    fn replica(&self, name: &str, client: Ipv4Addr, container: &NetworkContainer) -> Option<Vec<Ipv4Addr>> {
+        let (apps, number) = self.numbered(name)?;
+        let apps = apps.iter().map(|app| &self.table.apps[*app]).filter(|app| knows(container, app, None));
+        let app = apps.min_by_key(|app| app.group != container.group)?;
+        match (app.replicas.as_ref()?.count, number) {
+            (1, 1) => Some(self.records(app, client)),
+            _ => self.tasks_of(app).find(|task| task.0 == number).map(|(_, address)| vec![address]),
+        }
+    }
+
+    fn find_short(&self, name: &str, client: Ipv4Addr) -> NetworkName {
+        let of_tasks = name.strip_prefix("tasks.");
+        let Some(container) = self.table.containers.get(&client) else {
+            let exists = of_tasks.into_iter().chain([name]).any(|name| self.short.contains_key(name));
+            return if exists || self.numbered(name).is_some() {
+                NetworkName::NotKnownYet
+            } else {
+                NetworkName::Other
+            };
+        };
+        let mut found: Vec<_> =
+            self.apps(name, container).iter().flat_map(|app| self.records(app, client)).collect();
+        if found.is_empty() {
+            let apps = of_tasks.into_iter().flat_map(|name| self.apps(name, container));
+            found.extend(apps.flat_map(|app| self.tasks_of(app)).map(|(_, address)| address));
+            found.extend(self.replica(name, client, container).unwrap_or_default());
+        }
+        match found[..] {
+            // A forwarded query would be a way out.
+            [] if container.is_internal => NetworkName::Missing,
+            [] => NetworkName::Other,
+            [address] => NetworkName::Address(address),
+            _ => NetworkName::Addresses(found),
+        }
+    }
+
     /// Returns the address of a client, if it is one for containers.
     fn container(&self, client: IpAddr) -> Option<Ipv4Addr> {
         let IpAddr::V4(client) = client else { return None };
@@ -53,13 +173,7 @@ impl NetworkNames for TableNames {
                 .get(name)
                 .map_or(NetworkName::Missing, |address| NetworkName::Address(*address));
         }
-        let Some((client, apps)) = index.container(client).zip(index.short.get(name)) else {
-            return NetworkName::Other;
-        };
-        let Some(container) = index.table.containers.get(&client) else { return NetworkName::NotKnownYet };
-        let app =
-            apps.iter().map(|position| &index.table.apps[*position]).find(|app| app.group == container.group);
-        app.map_or(NetworkName::Other, |app| NetworkName::Address(app.address))
+        index.container(client).map_or(NetworkName::Other, |client| index.find_short(name, client))
     }
 
     fn has_client(&self, client: IpAddr) -> bool {
@@ -73,6 +187,45 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn names_hold_in_common_segments_and_tell_replicas_apart() {
+        let task =
+            |number| json!({"group": "/a", "segments": ["x", "y"], "replica": ["10.223.0.100", number]});
+        let client = |group, segment| json!({"group": group, "segments": [segment]});
+        let table = json!({"cluster": uuid::Uuid::nil(), "settings": {"pool": "10.208.0.0/12", "port": 1}, "machines": [],
+            "containers": {"10.208.0.2": task(2), "10.208.0.3": task(1), "10.208.0.4": client("/a", "x"),
+                "10.208.0.5": client("/a", "z"), "10.208.0.6": client("/b", "y"), "10.208.0.7": client("/c", "y"),
+                "10.208.0.8": {"group": "/a"}},
+            "apps": [{"address": "10.223.0.100", "group": "/a", "names": ["web"], "backends": [], "reachable_from": ["/b"],
+                "segments": {"x": [], "y": ["site"]},
+                "replicas": {"name": "a-web", "count": 2, "addresses": ["10.223.0.101", "10.223.0.102", "10.223.0.103"]}}],
+            "services": []});
+        let index = NameIndex::new(serde_json::from_value(table).unwrap());
+        for (name, client, expected) in [
+            ("web", 3, &[3, 2][..]),
+            ("web", 4, &[101, 102]),
+            ("web", 5, &[]),
+            ("web", 7, &[]),
+            ("web", 8, &[101, 102]),
+            ("site", 4, &[]),
+            ("site", 6, &[101, 102]),
+            ("tasks.web", 4, &[2, 3]),
+            ("tasks.web", 5, &[]),
+            ("a-web-1", 4, &[3]),
+            ("a-web-1", 7, &[]),
+            ("a-web-3", 4, &[]),
+        ] {
+            let mut found = match index.find_short(name, Ipv4Addr::new(10, 208, 0, client)) {
+                NetworkName::Address(address) => vec![address.octets()[3]],
+                NetworkName::Addresses(all) => all.iter().map(|address| address.octets()[3]).collect(),
+                _ => Vec::new(),
+            };
+            // Only lasting addresses come in any order.
+            found.sort_by_key(|last| last.saturating_sub(100));
+            assert_eq!(found, expected, "{name} for {client}");
+        }
+    }
 
     #[test]
     fn a_short_name_means_the_app_in_the_group_of_the_container_that_asks() {

@@ -9,10 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use routes::{ListenAddress, ListenerKind};
 use spec::network::{Ipv4Net, NetworkTable};
 use spec::policy::ALL;
 
 use super::{BRIDGE, TUNNEL};
+use crate::task::ContainerNetwork;
 
 /// The name of the table.
 pub(super) const TABLE: &str = "gantry";
@@ -42,6 +44,14 @@ enum PartKind {
     Chain,
 }
 
+/// Which containers of a group are in a set of callers.
+#[derive(Clone, Copy, Hash, PartialEq, Eq, PartialOrd, Ord)]
+enum Callers<'a> {
+    All,
+    WithoutSegments,
+    In(&'a String),
+}
+
 /// An address that clients call, and a backend of it. Both ports are 0 for the address of an app, which keeps the port.
 pub(super) type UdpTarget = (SocketAddrV4, SocketAddrV4);
 
@@ -52,6 +62,10 @@ impl Ruleset {
         let mut rules = Self { base: base(table), ..Self::default() };
         for app in table.apps.iter().filter(|app| !app.backends.is_empty()) {
             rules.add_app(app.address, &app.backends);
+            let of_replicas = app.replicas.iter().flat_map(|replicas| &replicas.addresses);
+            for (address, backend) in of_replicas.zip(app.backends.iter().cycle()) {
+                rules.add_app(*address, &[*backend]);
+            }
         }
         let reachable = |it: &SocketAddrV4| match it.ip().is_loopback() {
             true => SocketAddrV4::new(loopback_as, it.port()),
@@ -67,6 +81,45 @@ impl Ruleset {
         }
         rules.add_containers(table, subnet);
         rules
+    }
+
+    /// Passes published ports to this machine's containers. It takes only what would reach the `listeners` of the ingress, and
+    /// so never the port of another program.
+    pub(super) fn add_direct_ports(
+        &mut self,
+        table: &NetworkTable,
+        subnet: Ipv4Net,
+        listeners: &[ListenAddress],
+    ) {
+        for direct in &table.direct_ports {
+            let listener = listeners.iter().find(|ListenAddress { kind, address }| {
+                let fits = match kind {
+                    ListenerKind::Udp => direct.is_udp,
+                    ListenerKind::Tcp => !direct.is_udp,
+                    ListenerKind::Http | ListenerKind::Https => !direct.is_udp && !table.has_domains,
+                };
+                fits && address.port() == direct.port && !address.ip().is_loopback()
+            });
+            let mut body = match listener.map(|listener| listener.address.ip()) {
+                Some(ip) if ip.is_unspecified() => String::new(),
+                Some(ip) if ip.is_ipv4() => format!("ip daddr != {ip} accept; "),
+                _ => continue,
+            };
+            let protocol = if direct.is_udp { "udp" } else { "tcp" };
+            let called = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, direct.port);
+            let local: Vec<_> =
+                direct.backends.iter().filter(|backend| subnet.contains(backend.ip())).collect();
+            for (nth, backend) in local.iter().enumerate() {
+                let left = local.len() - nth;
+                body += &format!("meta l4proto {protocol} numgen random mod {left} 0 dnat to {backend}; ");
+                self.udp_targets.extend(direct.is_udp.then_some((called, **backend)));
+            }
+            if !local.is_empty() {
+                let chain = name_of("direct", &body);
+                self.parts.insert((PartKind::Chain, format!("chain {chain} {{ {body}}}")));
+                self.put("direct_ports", format!("{protocol} . {}", direct.port), format!("goto {chain}"));
+            }
+        }
     }
 
     fn put(&mut self, set: &str, key: String, value: String) {
@@ -111,28 +164,37 @@ impl Ruleset {
 
     /// A connection is judged on the machine of its destination, which needs only the groups that may call its own containers.
     fn add_containers(&mut self, table: &NetworkTable, subnet: Ipv4Net) {
-        let mut callers: BTreeMap<&str, String> = BTreeMap::new();
+        let mut callers: BTreeMap<(&str, Callers<'_>), String> = BTreeMap::new();
         for (address, container) in table.containers.range(subnet.network()..=subnet.broadcast()) {
             self.put("hairpins", format!("{address} . {address}"), String::new());
             let groups: BTreeSet<&str> =
                 container.reachable_from.iter().chain([&container.group]).map(String::as_str).collect();
-            if groups.contains(ALL) {
+            if container.is_internal {
+                self.put("internal", address.to_string(), String::new());
+            }
+            if groups.contains(ALL) && container.segments.is_empty() {
                 self.put("containers", address.to_string(), "accept".to_owned());
                 continue;
             }
             let mut checks = String::new();
-            for group in &groups {
-                let set = callers.entry(group).or_insert_with(|| name_of("group", group));
-                checks += &format!("ip saddr @{set} accept; ");
+            let others = if container.segments.is_empty() { Callers::All } else { Callers::WithoutSegments };
+            for kind in container.segments.iter().map(Callers::In).chain([others]) {
+                for group in &groups {
+                    let set = callers.entry((group, kind)).or_insert_with_key(|key| name_of("group", key));
+                    checks += &format!("ip saddr @{set} accept; ");
+                }
             }
-            let chain = name_of("callers", &groups);
+            let chain = name_of("callers", &checks);
             self.parts.insert((PartKind::Chain, format!("chain {chain} {{ {checks}drop; }}")));
             self.put("containers", address.to_string(), format!("goto {chain}"));
         }
         self.parts
             .extend(callers.values().map(|set| (PartKind::Set, format!("set {set} {{ type ipv4_addr; }}"))));
         for (address, container) in &table.containers {
-            if let Some(set) = callers.get(container.group.as_str()) {
+            let kinds = container.segments.iter().map(Callers::In).chain([Callers::All]);
+            let kinds = kinds.chain(container.segments.is_empty().then_some(Callers::WithoutSegments));
+            let keys = kinds.flat_map(|kind| [(container.group.as_str(), kind), (ALL, kind)]);
+            for set in keys.filter_map(|key| callers.get(&key)) {
                 self.put(set, address.to_string(), String::new());
             }
         }
@@ -178,7 +240,8 @@ impl Ruleset {
     /// Whether the rules would still send UDP packets for `called` to `backend`.
     pub(super) fn has_udp_target(&self, called: SocketAddrV4, backend: SocketAddrV4) -> bool {
         let any_port = |address: SocketAddrV4| SocketAddrV4::new(*address.ip(), 0);
-        [(called, backend), (any_port(called), any_port(backend))]
+        let any_address = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, called.port());
+        [(called, backend), (any_address, backend), (any_port(called), any_port(backend))]
             .iter()
             .any(|it| self.udp_targets.contains(it))
     }
@@ -195,11 +258,15 @@ fn name_of(kind: &str, value: &impl Hash) -> String {
 /// its connection succeeds when TCP repeats it.
 fn base(table: &NetworkTable) -> String {
     let (pool, services) = (table.settings.pool, table.settings.services());
+    // Forwarding has lowered it by one.
+    let internal_ttl = format!("{}-{}", ContainerNetwork::INTERNAL_TTL - 1, ContainerNetwork::INTERNAL_TTL);
     format!(
         r#"table ip {TABLE} {{
 map apps {{ type ipv4_addr : verdict; }}
 map ports {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
 map containers {{ type ipv4_addr : verdict; }}
+map direct_ports {{ type inet_proto . inet_service : verdict; }}
+set internal {{ type ipv4_addr; }}
 set hairpins {{ type ipv4_addr . ipv4_addr; }}
 chain translate {{
     ip daddr . meta l4proto . th dport vmap @ports
@@ -209,8 +276,17 @@ chain refuse {{
     meta l4proto tcp reject with tcp reset
     reject
 }}
+chain leaving {{
+    ip saddr @internal goto refuse
+    ip ttl {internal_ttl} goto refuse
+}}
+chain input {{
+    type filter hook input priority -10;
+    iifname "{BRIDGE}" ip daddr != {pool} ct state new th dport != 53 jump leaving
+}}
 chain prerouting {{
     type nat hook prerouting priority -110;
+    ip saddr != {pool} fib daddr type local meta l4proto . th dport vmap @direct_ports
     ip daddr {services} iifname {{ "{BRIDGE}", {ENGINE_BRIDGES} }} goto translate
 }}
 chain output {{
@@ -227,6 +303,7 @@ chain forward {{
     oifname "{TUNNEL}" tcp flags syn tcp option maxseg size set rt mtu
     ct state established,related accept
     ip saddr {pool} oifname {{ {ENGINE_BRIDGES} }} ct status ! dnat drop comment "containers of other networks"
+    iifname "{BRIDGE}" ip daddr != {pool} jump leaving
     ip daddr != {pool} accept
     ip daddr {services} iifname {{ "{BRIDGE}", {ENGINE_BRIDGES} }} goto refuse
     ip saddr != {pool} ct status dnat accept comment "published ports, and service addresses"
@@ -275,6 +352,34 @@ mod tests {
         let called = "10.223.0.1:53".parse().unwrap();
         assert!(second.has_udp_target(called, "10.0.0.1:31000".parse().unwrap()));
         assert!(!second.has_udp_target(called, "10.0.0.2:31000".parse().unwrap()));
+    }
+
+    #[test]
+    fn a_port_is_passed_on_only_where_the_ingress_would_have_forwarded_it() {
+        for (kind, address, has_domains, is_passed) in [
+            (ListenerKind::Tcp, "0.0.0.0:80", true, true),
+            (ListenerKind::Tcp, "0.0.0.0:81", false, false),
+            (ListenerKind::Tcp, "127.0.0.1:80", false, false),
+            (ListenerKind::Udp, "0.0.0.0:80", false, false),
+            (ListenerKind::Http, "10.0.0.1:80", false, true),
+            (ListenerKind::Http, "0.0.0.0:80", true, false),
+        ] {
+            let table = json!({"cluster": uuid::Uuid::nil(), "settings": {"pool": "10.208.0.0/12", "port": 1}, "machines": [],
+                "containers": {}, "apps": [], "services": [], "has_domains": has_domains,
+                "direct_ports": [{"port": 80, "is_udp": false, "backends": ["10.208.0.2:1", "10.208.2.2:1"]}]});
+            let listener = ListenAddress { kind, address: address.parse().unwrap() };
+            let mut rules = Ruleset::default();
+            rules.add_direct_ports(
+                &serde_json::from_value(table).unwrap(),
+                "10.208.0.0/23".parse().unwrap(),
+                &[listener],
+            );
+            let text = rules.transaction(None);
+            assert!(
+                text.contains("10.208.0.2:1") == is_passed && !text.contains("10.208.2.2"),
+                "{listener:?}: {text}"
+            );
+        }
     }
 
     #[test]

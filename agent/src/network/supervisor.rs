@@ -21,12 +21,15 @@ use super::routes::ForeignRoutes;
 use super::tunnel_watch::WorkingNetwork;
 use super::{TABLE_FILE, resets, saved_table};
 use crate::host::programs::find_program;
+use crate::ingress_supervisor;
 use crate::task::{ContainerNetwork, Runtime};
 
 /// Time between two checks of everything, which repair what a firewall or Docker has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Time for Docker to answer, so that a hanging one does not hold up service addresses for long.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for the ingress.
+const INGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the agent loop has for the supervisor.
 #[derive(Clone, Default)]
@@ -212,7 +215,17 @@ impl NetworkSupervisor {
         };
         let bridge = input.engine_bridge.and_then(|ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None });
         let table = table.clone();
-        match self.with_kernel(move |kernel| kernel.update(&table, subnet, bridge, checks_all)).await {
+        let mut listeners = Vec::new();
+        if !table.direct_ports.is_empty()
+            && let Ok(Ok(status)) =
+                timeout(INGRESS_TIMEOUT, ingress_supervisor::client(&self.data_dir).status()).await
+        {
+            listeners = status.listeners;
+        }
+        match self
+            .with_kernel(move |kernel| kernel.update(&table, subnet, bridge, listeners, checks_all))
+            .await
+        {
             Ok(KernelState { subnet, mtu, tunnel }) => NetworkOutcome {
                 containers: ContainerNetwork::Bridge { cluster, subnet, mtu },
                 has_kernel_tunnel: tunnel.clone().and_then(Result::ok).map(|it| it == TunnelBackend::Kernel),

@@ -19,3 +19,8 @@ pub enum ContainerNetwork {
     /// An ordinary Docker network for each top-level group, in which Docker answers the short names.
     PerGroup { cluster: Uuid },
 }
+
+impl ContainerNetwork {
+    /// The time to live that marks the packets of internal containers, which send before a table lists them. No system uses it.
+    pub(crate) const INTERNAL_TTL: u8 = 201;
+}

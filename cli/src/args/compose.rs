@@ -93,6 +93,9 @@ pub enum ConfigFormat {
 
 #[derive(Debug, Default, Args)]
 pub struct UpArgs {
+    /// Publish a port of the files under another number, such as 8080:8081. That holds until `down`, or 8080:8080.
+    #[arg(long, value_name = "FROM:TO", value_parser = super::network::port_move)]
+    pub move_port: Vec<(u16, u16)>,
     /// Deploy only these services and those that they depend on.
     #[arg(value_name = "SERVICE")]
     pub services: Vec<String>,

@@ -28,3 +28,10 @@ The machines must reach each other on the UDP port. If they do not, the command 
     #[command(after_help = "Example:\n  clusterctl network check")]
     Check,
 }
+
+/// Reads the value of `--move-port`.
+pub(super) fn port_move(text: &str) -> Result<(u16, u16), &'static str> {
+    let port = |text: &str| text.parse().ok().filter(|port| *port != 0);
+    let ports = text.split_once(':').and_then(|(from, to)| port(from).zip(port(to)));
+    ports.ok_or("use two ports from 1 to 65535, such as 8080:8081")
+}

@@ -11,18 +11,20 @@ use tokio::time::{Instant, sleep};
 use crate::wire::answer::{self, ZoneAnswer};
 use crate::wire::packet::{DnsTransport, Query};
 
-/// An address lasts as long as its app, so this only matters when an app is removed and deployed again.
+/// An address lasts as long as its app, so this matters mostly for the addresses of single tasks.
 const TTL_SECONDS: u32 = 5;
 /// How long a query waits until its container is known, and how often it looks. glibc asks again after 5 s.
 const WAIT_MAX: Duration = Duration::from_secs(4);
 const WAIT_STEP: Duration = Duration::from_millis(10);
 
 /// What a name means to a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NetworkName {
     /// It has this address.
     Address(Ipv4Addr),
-    /// It is in the domain of service addresses, and does not exist.
+    /// It has these.
+    Addresses(Vec<Ipv4Addr>),
+    /// It does not exist, and no other server is to be asked.
     Missing,
     /// That depends on the group of the container that asks, which has only just started.
     NotKnownYet,
@@ -60,14 +62,13 @@ impl NetworkName {
     /// Returns the reply, if the name is one of the network.
     pub(crate) fn reply(self, query: &Query, via: DnsTransport) -> Option<Vec<u8>> {
         let found = match self {
-            Self::Address(address) if matches!(query.kind, RecordType::A | RecordType::ANY) => {
-                ZoneAnswer::of(vec![Record::from_rdata(
-                    query.name.clone(),
-                    TTL_SECONDS,
-                    RData::A(A(address)),
-                )])
+            Self::Address(address) => return Self::Addresses(vec![address]).reply(query, via),
+            Self::Addresses(addresses) if matches!(query.kind, RecordType::A | RecordType::ANY) => {
+                let record =
+                    |address| Record::from_rdata(query.name.clone(), TTL_SECONDS, RData::A(A(address)));
+                ZoneAnswer::of(addresses.into_iter().map(record).collect())
             }
-            Self::Address(_) => ZoneAnswer::of(Vec::new()),
+            Self::Addresses(_) => ZoneAnswer::of(Vec::new()),
             Self::Missing => ZoneAnswer::code(ResponseCode::NXDomain),
             Self::NotKnownYet | Self::Other => return None,
         };

@@ -45,6 +45,12 @@ described_objects! {
         pub address: String,
         /// The names of an app within its top-level group.
         pub short_names: Vec<String>,
+        /// The segments that an app is limited to.
+        #[serde(default)]
+        pub segments: Vec<String>,
+        /// The other top-level groups that may connect to an app; `*` stands for all.
+        #[serde(default)]
+        pub reachable_from: Vec<String>,
         /// Those of a service address that have a task, such as `5432/tcp`. The address of an app has all ports.
         pub ports: Vec<String>,
         /// Number of tasks that get its connections.

@@ -87,6 +87,11 @@ impl HttpRoute {
 pub struct RouteIndex(HostMap<Vec<usize>>);
 
 impl RouteIndex {
+    /// Whether a route has this host, with whatever path.
+    pub fn has_host(&self, host: &str) -> bool {
+        self.0.get(host).is_some()
+    }
+
     /// Indexes `routes`.
     pub fn new(routes: &[HttpRoute]) -> Self {
         let mut order: Vec<_> = routes.iter().enumerate().collect();

@@ -2,6 +2,10 @@
 
 mod applications;
 mod debian;
+mod differential;
+mod networks;
+mod reference;
+mod restarts;
 mod small_projects;
 
 use std::collections::BTreeSet;

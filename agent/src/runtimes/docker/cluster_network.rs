@@ -1,20 +1,27 @@
 //! The Docker networks behind the cluster network, and how a container joins one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::Path;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bollard::models::{ContainerCreateBody, Ipam, IpamConfig, NetworkCreateRequest, NetworkInspect};
+use bollard::models::{
+    ContainerCreateBody, ContainerSummaryStateEnum, EndpointSettings, Ipam, IpamConfig, NetworkCreateRequest,
+    NetworkInspect,
+};
 use bollard::query_parameters::ListNetworksOptionsBuilder;
+use spec::app::{App, TASK_LABEL};
 use spec::cluster_network::{NETWORK_NAMES, top_level_group};
+use spec::ids::AppId;
 use spec::network::{Ipv4Net, machine_address};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::create::host;
-use super::{DockerRuntime, errors};
+use super::{DockerRuntime, errors, parts, task_of};
 use crate::sandbox::ConfinedDir;
 use crate::task::{CLUSTER_BRIDGE, ContainerNetwork, LaunchSpec, RuntimeError};
 
@@ -28,6 +35,8 @@ const SUBNET_LABEL: &str = "gantry.subnet";
 const ROUTED_LABEL: &str = "gantry.routed";
 /// The first Engine that drops what is routed to a container, unless the network has the gateway mode `nat-unprotected`.
 const FILTERING_ENGINE: u32 = 28;
+/// The first Engine that creates a container in several networks.
+const SEVERAL_NETWORKS_ENGINE: u32 = 25;
 /// How long a launch waits for the network, which may just have been enabled, and how often it looks.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const WAIT_STEP: Duration = Duration::from_millis(100);
@@ -37,8 +46,15 @@ const RESOLVER_PATH: &str = "/etc/resolv.conf";
 
 /// Locked while a network is created. Engines before 25 accept a name twice.
 static CREATING: Mutex<()> = Mutex::const_new(());
+/// The position of the next address in the subnet. Agents that share a machine begin at different ones.
+static NEXT_ADDRESS: LazyLock<AtomicUsize> = LazyLock::new(|| usize::from(fastrand::u16(..)).into());
 
 impl DockerRuntime {
+    async fn is_engine_at_least(&self, wanted: u32) -> Result<bool, RuntimeError> {
+        let version = self.api.version().await.map_err(errors::runtime_error)?.version.unwrap_or_default();
+        Ok(version.split('.').next().and_then(|major| major.parse().ok()) >= Some(wanted))
+    }
+
     /// Describes a network; `None` if it does not exist.
     pub(super) async fn find_network(&self, name: &str) -> Result<Option<NetworkInspect>, RuntimeError> {
         match self.api.inspect_network(name, None).await {
@@ -65,9 +81,7 @@ impl DockerRuntime {
         if is_ours && (is_used || found_labels.contains_key(ROUTED_LABEL)) {
             return Ok(());
         }
-        let version = self.api.version().await.map_err(errors::runtime_error)?.version.unwrap_or_default();
-        let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
-        let is_filtering = major.is_some_and(|major| major >= FILTERING_ENGINE);
+        let is_filtering = self.is_engine_at_least(FILTERING_ENGINE).await?;
         if is_ours && !is_filtering {
             return Ok(());
         }
@@ -124,22 +138,113 @@ impl DockerRuntime {
         if self.find_network(&named).await?.is_some() {
             return Ok(());
         }
-        let deadline = Instant::now() + WAIT_MAX;
-        let network = loop {
-            match self.network_for(launch).await {
-                Err(RuntimeError::Failed(_)) if Instant::now() < deadline => sleep(WAIT_STEP).await,
-                found => break found?,
-            }
-        };
+        let network = patiently(|| self.network_for(launch)).await?;
+        if network == NETWORK {
+            use_agent_resolver(launch, body).await?;
+        }
+        if let Some(owner) = launch.app.namespace_owner() {
+            parts::join_namespace(&patiently(|| self.running_container_of(&owner)).await?, body);
+            return Ok(());
+        }
         let endpoints =
             body.networking_config.get_or_insert_default().endpoints_config.get_or_insert_default();
         let mut endpoint = endpoints.remove(&named).unwrap_or_default();
-        if network != NETWORK {
-            endpoint.aliases.get_or_insert_default().extend(launch.app.short_names());
+        if network == NETWORK {
+            let address = &mut endpoint.ipam_config.get_or_insert_default().ipv4_address;
+            *address = address.take().or(self.free_address().await?);
+            endpoints.insert(network, endpoint);
+        } else {
+            endpoints.extend(self.plain_endpoints(&launch.app, network, endpoint).await?);
         }
-        endpoints.insert(network.clone(), endpoint);
-        host(body).network_mode = Some(network.clone());
-        if network == NETWORK { use_agent_resolver(launch, body).await } else { Ok(()) }
+        host(body).network_mode = endpoints.keys().min().cloned();
+        if launch.app.is_internal() {
+            let ttl = ContainerNetwork::INTERNAL_TTL.to_string();
+            host(body).sysctls.get_or_insert_default().insert("net.ipv4.ip_default_ttl".to_owned(), ttl);
+        }
+        Ok(())
+    }
+
+    /// Chooses the address of a new container. Docker would pass on that of a stopped one at once, with the rights that the
+    /// table still gives it, and a container that starts again would get another.
+    async fn free_address(&self) -> Result<Option<String>, RuntimeError> {
+        let network = self.find_network(NETWORK).await?.unwrap_or_default();
+        let subnet = network.labels.and_then(|labels| labels.get(SUBNET_LABEL)?.parse::<Ipv4Net>().ok());
+        let containers = self.exec_transport.version.list(TASK_LABEL).await.map_err(errors::runtime_error)?;
+        let endpoints = containers
+            .into_iter()
+            .filter_map(|container| container.network_settings?.networks?.remove(NETWORK));
+        let mut taken: HashSet<String> =
+            endpoints.filter_map(|endpoint| endpoint.ipam_config?.ipv4_address).collect();
+        let running = network.containers.into_iter().flat_map(HashMap::into_values);
+        taken.extend(
+            running.filter_map(|container| Some(container.ipv4_address?.split_once('/')?.0.to_owned())),
+        );
+        // The first is the machine's.
+        let all: Vec<_> = subnet.iter().flat_map(Ipv4Net::hosts).skip(1).collect();
+        let next = || all[NEXT_ADDRESS.fetch_add(1, Ordering::Relaxed) % all.len()].to_string();
+        Ok(std::iter::repeat_with(next).take(all.len()).find(|address| !taken.contains(address)))
+    }
+
+    async fn running_container_of(&self, app: &AppId) -> Result<String, RuntimeError> {
+        let containers = self.exec_transport.version.list(TASK_LABEL).await.map_err(errors::runtime_error)?;
+        let running = containers.into_iter().filter(|container| {
+            container.state == Some(ContainerSummaryStateEnum::RUNNING)
+                && task_of(container).is_some_and(|task| task.app() == Some(app))
+        });
+        running.max_by_key(|container| container.created).and_then(|container| container.id).ok_or_else(
+            || {
+                RuntimeError::Failed(format!(
+                    "it uses the network of {app}, which does not run on this machine"
+                ))
+            },
+        )
+    }
+
+    /// Returns the ordinary Docker networks that stand in for the segments of an app, or else that of its group.
+    async fn plain_endpoints(
+        &self,
+        app: &App,
+        of_group: String,
+        mut endpoint: EndpointSettings,
+    ) -> Result<Vec<(String, EndpointSettings)>, RuntimeError> {
+        let first = app.replica_name().filter(|_| app.instances == 1).map(|name| format!("{name}-1"));
+        let names = app.short_names().into_iter().flat_map(|name| [format!("tasks.{name}"), name]);
+        endpoint.aliases.get_or_insert_default().extend(names.chain(first));
+        let with_aliases = |aliases: Vec<String>| {
+            let mut endpoint = endpoint.clone();
+            endpoint.aliases.get_or_insert_default().extend(aliases);
+            endpoint
+        };
+        let segments = app.segments();
+        if segments.is_empty() || !self.is_engine_at_least(SEVERAL_NETWORKS_ENGINE).await? {
+            self.keep_plain_network(&of_group, false).await?;
+            return Ok(vec![(of_group, with_aliases(segments.into_values().flatten().collect()))]);
+        }
+        let mut endpoints = Vec::new();
+        for (segment, aliases) in segments {
+            let is_internal = app.is_internal_segment(&segment);
+            let segment = segment.replace(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c), ".");
+            let name = format!("{of_group}_{segment}{}", if is_internal { ".internal" } else { "" });
+            self.keep_plain_network(&name, is_internal).await?;
+            endpoints.push((name, with_aliases(aliases)));
+        }
+        Ok(endpoints)
+    }
+
+    async fn keep_plain_network(&self, name: &str, is_internal: bool) -> Result<(), RuntimeError> {
+        let ContainerNetwork::PerGroup { cluster } = *self.container_network.borrow() else { return Ok(()) };
+        let _one_at_a_time = CREATING.lock().await;
+        if self.find_network(name).await?.is_none() {
+            let labels = Some(texts([(CLUSTER_LABEL, &cluster.to_string())]));
+            let request = NetworkCreateRequest {
+                name: name.to_owned(),
+                labels,
+                internal: Some(is_internal),
+                ..Default::default()
+            };
+            self.api.create_network(request).await.map_err(errors::runtime_error)?;
+        }
+        Ok(())
     }
 
     /// Returns the name of the Docker network for a container.
@@ -159,26 +264,30 @@ impl DockerRuntime {
                     false => Err(RuntimeError::Failed(NO_NETWORK.to_owned())),
                 }
             }
-            ContainerNetwork::PerGroup { cluster } => {
-                let name = format!(
-                    "gantry-{:.8}{}",
-                    cluster.to_string(),
-                    top_level_group(&launch.app.id).replace('/', "_")
-                );
-                let _one_at_a_time = CREATING.lock().await;
-                if self.find_network(&name).await?.is_none() {
-                    let labels = Some(texts([(CLUSTER_LABEL, &cluster.to_string())]));
-                    let request = NetworkCreateRequest { name: name.clone(), labels, ..Default::default() };
-                    self.api.create_network(request).await.map_err(errors::runtime_error)?;
-                }
-                Ok(name)
-            }
+            ContainerNetwork::PerGroup { cluster } => Ok(format!(
+                "gantry-{:.8}{}",
+                cluster.to_string(),
+                top_level_group(&launch.app.id).replace('/', "_")
+            )),
         }
     }
 }
 
 const GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
 const NO_NETWORK: &str = "the cluster network is not set up on this machine, or another cluster has it: `clusterctl network` shows its state";
+
+/// Repeats a search for something that may be about to appear.
+async fn patiently<F: Future<Output = Result<String, RuntimeError>>>(
+    search: impl Fn() -> F,
+) -> Result<String, RuntimeError> {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        match search().await {
+            Err(RuntimeError::Failed(_)) if Instant::now() < deadline => sleep(WAIT_STEP).await,
+            found => return found,
+        }
+    }
+}
 
 fn texts<const N: usize>(pairs: [(&str, &str); N]) -> HashMap<String, String> {
     pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()

@@ -40,13 +40,18 @@ pub(super) fn apply(launch: &LaunchSpec, body: &mut ContainerCreateBody) {
         body.entrypoint = body.cmd.take();
     }
     if let Some(holder) = &part.network_holder {
-        // The Engine refuses all this from a container that joins another. It gets the holder's name, `hosts` and `resolv.conf`.
-        (body.hostname, body.exposed_ports, body.networking_config) = (None, None, None);
-        let host = host(body);
-        (host.port_bindings, host.publish_all_ports, host.links, host.extra_hosts) = (None, None, None, None);
-        (host.dns, host.dns_search, host.dns_options) = (None, None, None);
-        host.network_mode = Some(format!("container:{}", container_name(holder)));
+        join_namespace(&container_name(holder), body);
     }
+}
+
+/// Puts a container into the network namespace of another.
+pub(super) fn join_namespace(holder: &str, body: &mut ContainerCreateBody) {
+    // The Engine refuses all this from a container that joins another. It gets the holder's name, `hosts` and `resolv.conf`.
+    (body.hostname, body.exposed_ports, body.networking_config) = (None, None, None);
+    let host = host(body);
+    (host.port_bindings, host.publish_all_ports, host.links, host.extra_hosts) = (None, None, None, None);
+    (host.dns, host.dns_search, host.dns_options) = (None, None, None);
+    host.network_mode = Some(format!("container:{holder}"));
 }
 
 /// Writes the holder's program into its sandbox.

@@ -98,11 +98,18 @@ fn status_lines(status: NetworkStatus) -> Vec<String> {
         ]);
         machine.problem.iter().for_each(|problem| machines.add_note(problem));
     }
-    let mut addresses = table(&["NAME", "ADDRESS", "PORTS", "TASKS", "SHORT NAMES"]);
+    let mut addresses = table(&["NAME", "ADDRESS", "PORTS", "TASKS", "SHORT NAMES", "SEGMENTS"]);
     for it in status.addresses {
-        let ports = if it.short_names.is_empty() { it.ports.join(" ") } else { "all".to_owned() };
+        let ports = if it.name.starts_with('/') { "all".to_owned() } else { it.ports.join(" ") };
         let tasks = if it.backend_count == 0 { paint(RED, "0") } else { it.backend_count.to_string() };
-        addresses.add_row([it.name, it.address, ports, tasks, it.short_names.join(" ")]);
+        addresses.add_row([
+            it.name,
+            it.address,
+            ports,
+            tasks,
+            it.short_names.join(" "),
+            it.segments.join(" "),
+        ]);
     }
     let (pool, port) = (text(status.pool), text(status.port));
     [

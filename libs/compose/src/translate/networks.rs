@@ -3,10 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use spec::app::{Network, NetworkMode};
+use spec::cluster_network::{
+    ALIASES_LABEL, DIRECT_PORTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL, NETWORK_NAMES, REPLICAS_LABEL,
+    SEGMENTS_LABEL, SEGMENTS_MAX,
+};
 
-use super::draft::AppDraft;
-use super::names::segment;
-use super::options::SHARED_NAMESPACE;
+use super::definition::SharedMount;
+use super::draft::{AppDraft, push_unique};
+use super::names::{PROJECT_LABEL, segment};
 use super::setting::Setting;
 
 pub(super) fn read(root: &Setting<'_>, drafts: &mut [AppDraft<'_>]) {
@@ -17,29 +21,65 @@ pub(super) fn read(root: &Setting<'_>, drafts: &mut [AppDraft<'_>]) {
     }
     for draft in drafts.iter_mut() {
         let linked = aliases.remove(&draft.name).unwrap_or_default();
-        join(draft, linked);
+        let mode = draft.service.get("network_mode");
+        match mode.text().as_deref() {
+            Some(mode @ ("host" | "none")) => stay_outside(draft, mode),
+            Some(shared) if shared.contains(':') => {}
+            _ => {
+                mode.ignore("the service joins the networks of the project");
+                join(root, draft, linked);
+            }
+        }
+        draft.service.get("container_name").accept();
+        draft.service.get("external_links").ignore("on a shared network, use the other service's own name");
     }
-    let joined = drafts.iter().map(|draft| draft.service.get("networks").entries());
-    let joined: Vec<BTreeSet<String>> =
-        joined.map(|all| all.into_iter().map(|(name, _)| name).collect()).collect();
-    let joined: Vec<_> = joined.into_iter().filter(|networks| !networks.is_empty()).collect();
-    if joined.iter().any(|one| joined.iter().any(|other| one.is_disjoint(other))) {
-        root.get("networks").warn("separate nothing: all services of a project can reach each other");
-    }
+    (0..drafts.len()).for_each(|user| share_namespace(drafts, user));
     for (name, network) in root.get("networks").entries() {
-        if joined.iter().any(|networks| networks.contains(&name)) {
+        if drafts.iter().any(|draft| draft.service.value["networks"].get(&name).is_some()) {
             review(&network);
         }
     }
 }
 
-fn join(draft: &mut AppDraft<'_>, mut names: BTreeSet<String>) {
+fn stay_outside(draft: &mut AppDraft<'_>, mode: &str) {
+    match mode {
+        "host" => {
+            draft.app.networks.push(Network { mode: NetworkMode::Host, name: None, labels: BTreeMap::new() })
+        }
+        _ => draft.parameter("network", mode),
+    }
+}
+
+fn cluster_network(labels: BTreeMap<String, String>) -> Network {
+    Network { mode: NetworkMode::Container, name: Some(NETWORK_NAMES[0].into()), labels }
+}
+
+/// Each network becomes a segment with the name that it has in Docker, by which other projects refer to it.
+fn join(root: &Setting<'_>, draft: &mut AppDraft<'_>, mut names: BTreeSet<String>) {
     let service = draft.service.clone();
-    names
-        .extend([service.get("container_name").text(), service.get("hostname").text()].into_iter().flatten());
+    let project = &draft.app.labels[PROJECT_LABEL];
+    names.extend(["container_name", "hostname"].into_iter().filter_map(|key| service.get(key).text()));
     names.insert(draft.name.clone());
-    for (_, network) in service.get("networks").entries() {
-        names.extend(network.get("aliases").texts());
+    let mut names: BTreeSet<String> = names.iter().map(|name| name.to_ascii_lowercase()).collect();
+    // The last part of the id is a name in any case.
+    names.remove(&segment(&draft.name));
+    let mut labels = BTreeMap::from([
+        (ALIASES_LABEL.to_owned(), Vec::from_iter(names).join(",")),
+        (REPLICAS_LABEL.to_owned(), format!("{project}-{}", draft.name)),
+    ]);
+    let mut segments = Vec::new();
+    let mut internal = Vec::new();
+    for (key, network) in service.get("networks").entries() {
+        let declared = root.get("networks").get(&key);
+        let name = declared.get("name").text().unwrap_or_else(|| format!("{project}_{key}"));
+        if name == "host" {
+            return network.reject("is the machine's own network: write `network_mode: host`");
+        } else if name.contains(',') || name.trim() != name || !(1..=255).contains(&name.len()) {
+            declared.reject("needs a name of up to 255 characters, without commas or outer spaces");
+        }
+        labels.insert(format!("{ALIASES_LABEL}.{name}"), network.get("aliases").texts().join(","));
+        internal.extend(declared.get("internal").flag().then(|| name.clone()));
+        segments.push(name);
         for key in ["ipv4_address", "ipv6_address"] {
             network.get(key).refuse("tasks change their addresses, so use the name of the service");
         }
@@ -47,38 +87,64 @@ fn join(draft: &mut AppDraft<'_>, mut names: BTreeSet<String>) {
             network.get(key).ignore("a container has one interface");
         }
     }
-    service.get("external_links").ignore("names are those of the project's own services");
-    let mode = service.get("network_mode");
-    match mode.text().as_deref() {
-        Some("host") => {
-            return draft.app.networks.push(Network {
-                mode: NetworkMode::Host,
-                name: None,
-                labels: BTreeMap::new(),
-            });
-        }
-        Some("none") => return draft.parameter("network", "none"),
-        Some(shared) if shared.contains(':') => mode.refuse(SHARED_NAMESPACE),
-        _ => mode.ignore("the service joins the network of the project"),
+    if segments.len() > SEGMENTS_MAX {
+        service.get("networks").reject(format!("may have at most {SEGMENTS_MAX} entries"));
     }
-    // The last part of the id is a name in any case.
-    let names: BTreeSet<String> = names.iter().map(|name| name.to_ascii_lowercase()).collect();
-    let names: Vec<String> = names.into_iter().filter(|name| *name != segment(&draft.name)).collect();
-    let mut network =
-        Network { mode: NetworkMode::Container, name: Some("gantry".into()), labels: BTreeMap::new() };
-    if !names.is_empty() {
-        network.labels.insert("GANTRY_ALIASES".into(), names.join(","));
+    labels.insert(SEGMENTS_LABEL.to_owned(), segments.join(","));
+    labels.insert(INTERNAL_LABEL.to_owned(), internal.join(","));
+    if !internal.is_empty() && internal == segments {
+        super::ports::unpublish(draft);
+    } else if !draft.app.routes.is_empty() && draft.app.autoscale.is_none() {
+        // Autoscaling needs the load balancer to spread connections over all machines.
+        labels.insert(DIRECT_PORTS_LABEL.to_owned(), true.to_string());
     }
-    draft.app.networks.push(network);
+    labels.retain(|_, value| !value.is_empty());
+    draft.app.networks.push(cluster_network(labels));
+}
+
+/// Reads a `network_mode` that names another service, or the container of one.
+fn share_namespace(drafts: &mut [AppDraft<'_>], user: usize) {
+    let mode = drafts[user].service.get("network_mode");
+    let mode_of = |index: usize| drafts[index].service.get("network_mode").text().unwrap_or_default();
+    if !mode_of(user).contains(':') {
+        return;
+    }
+    let named_by = |index: &usize| {
+        drafts.iter().position(|other| match mode_of(*index).split_once(':') {
+            Some(("service", name)) => other.name == name,
+            Some(("container", name)) => other.service.value["container_name"] == name,
+            _ => false,
+        })
+    };
+    let mut chain = std::iter::successors(Some(user), named_by).take(drafts.len());
+    let Some(owner) = chain.find(|index| !mode_of(*index).contains(':')) else {
+        return mode.refuse("it must name a service of this project that has a network of its own");
+    };
+    if let outside @ ("host" | "none") = mode_of(owner).as_str() {
+        return stay_outside(&mut drafts[user], outside);
+    }
+    let app = &drafts[owner].app;
+    if app.instances > Some(1) || app.autoscale.is_some() || app.per_agent || drafts[user].is_global() {
+        return mode.refuse("the other service must have a single task, and neither can be global");
+    }
+    let id = app.id.clone();
+    // `service:` has implied the dependency already.
+    if drafts[user].service.value["depends_on"].get(&drafts[owner].name).is_none() {
+        drafts[user].app.dependencies.push(id.clone());
+    }
+    drafts[user].app.networks.push(cluster_network([(NAMESPACE_LABEL.to_owned(), id)].into()));
+    // An empty volume keeps both on one machine.
+    let name = format!("network.{}", segment(&drafts[owner].name));
+    let anchor =
+        SharedMount { target: format!("/.gantry/{name}"), name, no_copy: true, ..SharedMount::default() };
+    for index in [owner, user] {
+        push_unique(&mut drafts[index].app.shared_volumes, anchor.clone());
+        // Two tasks at a time would compete for the namespace and its ports.
+        drafts[index].writes_data = true;
+    }
 }
 
 fn review(network: &Setting<'_>) {
-    if network.get("external").flag() {
-        network.warn("is not shared: the names of services work only within their project");
-    }
-    if network.get("internal").flag() {
-        network.get("internal").ignore("services can reach other networks");
-    }
     if network.get("enable_ipv6").flag() {
         network.get("enable_ipv6").ignore("the cluster network has IPv4 only");
     }

@@ -22,6 +22,11 @@ pub(super) fn read(draft: &mut AppDraft<'_>) {
             .for_each(|key| service.get(key).refuse("it needs the project's network"));
     }
     draft.app.container.port_mappings = Some(Vec::new());
+    if service.get("network_mode").text().is_some_and(|mode| mode.contains(':')) {
+        service.get("expose").accept();
+        let keys = ["ports", "x-routes", "x-ports"].map(|key| service.get(key));
+        return keys.iter().for_each(|key| key.refuse("put it on the service whose network this one uses"));
+    }
     service.get("ports").items().iter().for_each(|port| read_port(draft, port));
     // All ports are open within the project. An exposed one is what a domain leads to unless it names another.
     for exposed in service.get("expose").texts() {
@@ -38,6 +43,13 @@ pub(super) fn read(draft: &mut AppDraft<'_>) {
     let labelled = labels.filter(|(key, _)| is_port(&key.to_ascii_lowercase()));
     let labelled: Vec<u16> = labelled.filter_map(|(_, port)| port.parse().ok()).collect();
     labelled.into_iter().for_each(|port| _ = declare(draft, port, "tcp"));
+}
+
+/// Takes back the published ports of a service that has only internal networks.
+pub(super) fn unpublish(draft: &mut AppDraft<'_>) {
+    draft.service.get("ports").ignore("on internal networks nothing is published, as under Compose");
+    draft.app.routes.retain(|route| !matches!(route, Route::Derived(route) if route.publish.is_some()));
+    mappings(draft).iter_mut().for_each(|mapping| mapping.host_port = None);
 }
 
 /// Gives the app a port of its container, and returns the name of that.
@@ -59,11 +71,9 @@ fn mappings<'d>(draft: &'d mut AppDraft<'_>) -> &'d mut Vec<PortMapping> {
 }
 
 fn read_port(draft: &mut AppDraft<'_>, port: &Setting<'_>) {
-    ["name", "app_protocol"].iter().for_each(|key| port.get(key).accept());
-    if port.get("mode").text().is_some_and(|mode| mode == "host") || draft.is_global() {
-        port.warn(
-            "is forwarded by every machine to any task; for the machine's own port, use `network_mode: host`",
-        );
+    ["name", "app_protocol", "mode"].iter().for_each(|key| port.get(key).accept());
+    if port.get("mode").text().is_some_and(|mode| mode == "host") && !draft.is_global() {
+        port.warn("is also open on the machines without a task, which forward it");
     }
     let text = |key| port.get(key).text().unwrap_or_default();
     let (address, published, protocol) = (text("host_ip"), text("published"), text("protocol"));
@@ -94,7 +104,7 @@ fn publish(
         Ok(address) if address.is_loopback() => Publication::Loopback,
         _ => return at.refuse("machines have different addresses, so write 127.0.0.1 or none"),
     };
-    if scope == Publication::Loopback && address != "127.0.0.1" {
+    if scope == Publication::Loopback && !["127.0.0.1", "::1"].contains(&address.trim_matches(['[', ']'])) {
         at.warn("is published on 127.0.0.1");
     }
     let name = declare(draft, target, protocol);

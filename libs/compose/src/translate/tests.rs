@@ -61,7 +61,7 @@ fn a_service_has_the_defaults_of_compose() {
 #[test]
 fn all_keys_that_cannot_be_honoured_are_rejected_at_once_with_their_lines() {
     let text = "services:\n  a_b:\n    image: x\n    mac_address: 02:42:ac:11:00:02\n    ports: ['10.0.0.1:80:80']\n  a-b:\n    \
-                image: x\n    network_mode: service:a_b\n    blkio_config:\n      weight: 10\n      weight_device: [{path: /a, weight: 1}]\n";
+                image: x\n    network_mode: container:other\n    blkio_config:\n      weight: 10\n      weight_device: [{path: /a, weight: 1}]\n";
     let Untranslatable(errors) = in_cluster(text, true, &[]).unwrap_err();
     for part in [
         "compose.yaml:4: services.a_b.mac_address is not supported",
@@ -90,15 +90,21 @@ fn a_service_keeps_all_its_names() {
     let text = "services:\n  My_db: {image: x, container_name: pg, networks: {default: {aliases: [sql.local]}}}\n  \
                 web: {image: x, links: ['My_db:store']}\n";
     let apps = json!(translated(text).apps);
-    assert_eq!(apps["My_db"]["networks"][0]["labels"]["GANTRY_ALIASES"], "my_db,pg,sql.local,store");
+    assert_eq!(apps["My_db"]["networks"][0]["labels"]["GANTRY_ALIASES"], "my_db,pg,store");
+    assert_eq!(apps["My_db"]["networks"][0]["labels"]["GANTRY_ALIASES.my_shop_default"], "sql.local");
     assert_eq!(apps["web"]["dependencies"], json!(["/my-shop/my-db"]));
 }
 
 #[test]
-fn networks_that_separate_services_cause_a_warning() {
-    let text = "services:\n  a: {image: x, networks: [one]}\n  b: {image: x, networks: [NETWORK]}\nnetworks: {one: {}, two: {}}\n";
-    assert!(translated(&text.replace("NETWORK", "two")).warnings[0].contains("separate nothing"));
-    assert!(translated(&text.replace("NETWORK", "one")).warnings.is_empty());
+fn networks_become_segments_and_a_shared_namespace_keeps_services_together() {
+    let text = "services:\n  a: {image: x, networks: [one], ports: ['80:80']}\n  b: {image: x, network_mode: 'service:a'}\n  \
+                c: {image: x, network_mode: 'service:b'}\nnetworks: {one: {name: inner, internal: true}}\n";
+    let apps = translated(text).apps;
+    let label = |service: &str, key: &str| &apps[service].networks[0].labels[key];
+    assert_eq!([label("a", "GANTRY_SEGMENTS"), label("a", "GANTRY_INTERNAL")], ["inner"; 2]);
+    assert!(apps["a"].routes.is_empty());
+    assert_eq!(label("c", "GANTRY_NAMESPACE_OF"), "/my-shop/a");
+    assert!(apps.values().all(|app| app.shared_volumes[0].name == "network.a"));
 }
 
 #[test]

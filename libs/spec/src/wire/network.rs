@@ -95,6 +95,23 @@ pub struct NetworkTable {
     /// The tasks in `lost` that are not given up yet. Port 0 stands for all.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub awaited: BTreeSet<SocketAddrV4>,
+    /// The published ports that a machine passes straight to its own containers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub direct_ports: Vec<DirectPort>,
+    /// Whether a route has a host name, so that ingresses must see the connections to their own ports.
+    #[serde(default)]
+    pub has_domains: bool,
+}
+
+/// A published port whose tasks see the address of the client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectPort {
+    /// The port of the machines.
+    pub port: u16,
+    /// Otherwise it is for TCP.
+    pub is_udp: bool,
+    /// The tasks that get its connections.
+    pub backends: Vec<SocketAddrV4>,
 }
 
 impl NetworkTable {
@@ -140,6 +157,15 @@ pub struct NetworkContainer {
     /// The other top-level groups that its policy lets in; `*` stands for all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reachable_from: Vec<String>,
+    /// Its segments; none stands for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub segments: Vec<String>,
+    /// Whether it reaches nothing outside the network.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_internal: bool,
+    /// The lasting address of its app, and its number there from 1, unless it is ending or belongs to a run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<(Ipv4Addr, u32)>,
 }
 
 /// The lasting address of an app, for all ports.
@@ -153,6 +179,27 @@ pub struct AppAddress {
     pub names: Vec<String>,
     /// The containers that get the connections.
     pub backends: Vec<Ipv4Addr>,
+    /// Its segments, each with the names that hold only there; none stands for all.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub segments: BTreeMap<String, Vec<String>>,
+    /// The other top-level groups that know its names in a common segment; `*` stands for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reachable_from: Vec<String>,
+    /// How its tasks are told apart, if the app asks for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<Replicas>,
+}
+
+/// The names and addresses of an app's single tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replicas {
+    /// The name of the tasks before their numbers.
+    pub name: String,
+    /// The number of tasks that the app wants.
+    pub count: usize,
+    /// Lasting addresses that lead to one backend each, for clients that resolve a name once. Those beyond `count` are left from
+    /// a larger scale: they work, and are in no answer.
+    pub addresses: Vec<Ipv4Addr>,
 }
 
 /// The address of a name in `VIP_n` labels.

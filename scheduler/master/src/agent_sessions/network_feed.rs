@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use spec::ids::AgentId;
 use spec::network::{DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkReport, NetworkSettings, NetworkTable};
-use state::{Command, NetworkCommand, State};
+use state::{Command, KillReason, NetworkCommand, State};
 use tracing::debug;
 
 use super::AgentServer;
@@ -71,7 +71,7 @@ async fn feed(server: &AgentServer) {
         is_delivered = is_delivered || offer(server, &reports, &latest.encoded);
         if let Some(command) = command {
             // The table that follows from the command should not wait for a pause.
-            match cluster.propose(Command::Network(command)).await {
+            match cluster.propose(command).await {
                 Ok(_) => continue,
                 Err(error) => debug!(%error, "the cluster network was not updated"),
             }
@@ -91,16 +91,19 @@ fn with_unready(mut table: NetworkTable, reports: &NetworkReports) -> NetworkTab
     table
 }
 
-fn next_command(state: &State, reports: &NetworkReports, is_on_demand: bool) -> Option<NetworkCommand> {
+fn next_command(state: &State, reports: &NetworkReports, is_on_demand: bool) -> Option<Command> {
     if state.network.is_none() && is_on_demand && state.needs_network() {
         let mut all =
             DEFAULT_POOLS.into_iter().map(|pool| NetworkSettings { pool, port: DEFAULT_TUNNEL_PORT });
         let free = all.clone().find(|it| reports.values().all(|report| it.overlap(&report.routes).is_none()));
         // If none is free, the agent says why.
-        return free.or_else(|| all.next()).map(NetworkCommand::Enable);
+        return free.or_else(|| all.next()).map(NetworkCommand::Enable).map(Command::Network);
     }
     let keys = reports.iter().filter_map(|(agent, report)| Some((agent.clone(), report.key?)));
-    state.network_update(&keys.collect()).map(NetworkCommand::Update)
+    state.network_update(&keys.collect()).map(NetworkCommand::Update).map(Command::Network).or_else(|| {
+        let tasks = state.stranded_tasks();
+        (!tasks.is_empty()).then_some(Command::KillTasks { tasks, wipe: false, reason: KillReason::Outdated })
+    })
 }
 
 /// Returns whether all agents are getting the table.

@@ -7,11 +7,11 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::cluster_network::top_level_group;
-use spec::ids::{AgentId, AppId};
+use spec::ids::{AgentId, AppId, TaskId};
 use spec::limits::NETWORK_ADDRESSES_MAX;
 use spec::network::{Ipv4Net, NetworkSettings, TunnelKey};
 
-use super::State;
+use super::{Condition, Goal, State};
 
 /// The cluster network while it is enabled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub struct NetworkMember {
 pub enum AddressName {
     /// An app on the network.
     App(AppId),
-    /// A name in `VIP_n` labels.
+    /// A name in `VIP_n` labels, or the id of an app and the number of a replica. Only the latter has slashes.
     Service(String),
 }
 
@@ -93,8 +93,16 @@ pub enum NetworkRefusal {
 
 /// Entries of each list of an update, which bounds its size.
 const UPDATE_ENTRIES_MAX: usize = 500;
+/// Replicas of an app that get lasting addresses. Their records fit into a DNS answer of 512 bytes.
+const REPLICA_ADDRESSES_MAX: u32 = 16;
 
 impl AddressName {
+    /// Returns the names that the replicas of an app can have addresses for.
+    pub(super) fn of_replicas(app: &App) -> impl Iterator<Item = Self> + use<'_> {
+        let count = app.replica_name().map_or(0, |_| REPLICA_ADDRESSES_MAX);
+        (1..=count).map(|number| Self::Service(format!("{}/{number}", app.id)))
+    }
+
     /// Returns the names that a definition asks addresses for.
     pub fn of(app: &App) -> impl Iterator<Item = Self> + use<> {
         let own = app.cluster_network().map(|_| Self::App(app.id.clone()));
@@ -159,6 +167,24 @@ impl State {
             || self.tasks.values().filter(is_of_run).any(|task| task.app.cluster_network().is_some())
     }
 
+    /// Returns the tasks that are left in the network namespace of a task that has been replaced.
+    pub fn stranded_tasks(&self) -> Vec<TaskId> {
+        let running = |app: &AppId| -> Vec<_> {
+            let tasks = self.tasks_of(app);
+            tasks.filter(|task| task.goal == Goal::Running && task.condition == Condition::Running).collect()
+        };
+        // A command that is to run once must not be repeated.
+        let apps = self
+            .definitions()
+            .filter(|app| !app.run_to_completion && !app.start_on_attach && app.namespace_owner().is_some());
+        let stranded = apps.flat_map(|app| running(&app.id)).filter(|task| {
+            let owners = task.app.namespace_owner().into_iter().flat_map(|owner| running(&owner));
+            owners.filter(|owner| owner.agent == task.agent).map(|owner| owner.staged_at).min()
+                > task.started_at
+        });
+        stranded.map(|task| task.id.clone()).take(UPDATE_ENTRIES_MAX).collect()
+    }
+
     /// Returns what the leader has to assign and to release, if anything. `keys` are those that connected agents report.
     pub fn network_update(&self, keys: &BTreeMap<AgentId, TunnelKey>) -> Option<NetworkUpdate> {
         let network = self.network.as_deref()?;
@@ -182,7 +208,11 @@ impl State {
 
         let (mut kept, mut missing) = (BTreeSet::new(), BTreeMap::new());
         for app in self.definitions() {
-            for name in AddressName::of(app) {
+            // Clients may still use the addresses of a larger scale.
+            let replicas = AddressName::of_replicas(app).zip(0..).take_while(|(name, index)| {
+                (app.instances > 1 && *index < app.instances) || network.addresses.contains_key(name)
+            });
+            for name in AddressName::of(app).chain(replicas.map(|(name, _)| name)) {
                 if network.address_for(&app.id, &name).is_some() {
                     kept.insert(name);
                 } else if !network.addresses.contains_key(&name) {

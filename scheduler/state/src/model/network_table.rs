@@ -3,15 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
-use spec::app::{App, Protocol};
-use spec::cluster_network::{ServiceLabel, top_level_group};
+use spec::app::{App, Protocol, Publication};
+use spec::cluster_network::{DIRECT_PORTS_LABEL, ServiceLabel, top_level_group};
 use spec::ids::AppId;
 use spec::network::{
-    AppAddress, NetworkContainer, NetworkMachine, NetworkTable, ServiceAddress, machine_address,
+    AppAddress, DirectPort, NetworkContainer, NetworkMachine, NetworkTable, Replicas, ServiceAddress,
+    machine_address,
 };
+use spec::routing::RouteAddress;
 use spec::task_ports::task_ports;
 
-use super::{AddressName, Agent, ClusterNetwork, Condition, Goal, NetworkMember, Presence, State, Task};
+use super::{
+    AddressName, Agent, ClusterNetwork, Condition, Goal, NetworkMember, Presence, RoutingScope, State, Task,
+};
 
 impl ClusterNetwork {
     /// Returns the address of a task on the network. A Docker network with one of its names has other addresses.
@@ -58,9 +62,34 @@ impl State {
             away: BTreeSet::new(),
             lost: BTreeSet::new(),
             awaited: BTreeSet::new(),
+            direct_ports: self.definitions().flat_map(|app| self.direct_ports(app)).collect(),
+            has_domains: self
+                .routes(RoutingScope::Declared)
+                .any(|status| status.route.address.host().is_some()),
         };
         self.add_absent_machines(network, &mut table);
         Some(table)
+    }
+
+    fn direct_ports(&self, app: &App) -> Vec<DirectPort> {
+        if app.network_label(DIRECT_PORTS_LABEL) != Some("true") {
+            return Vec::new();
+        }
+        let mut routes = self.routes_of(&app.id, RoutingScope::Declared);
+        routes.retain(|status| {
+            status.obstacle.is_none() && status.route.options.publish == Some(Publication::All)
+        });
+        let ports = routes.iter().map(|status| &status.route).filter_map(|route| {
+            let backends = self.backends(&app.id, route).into_iter().map(|backend| backend.address);
+            Some(DirectPort {
+                port: route.address.port()?,
+                is_udp: matches!(route.address, RouteAddress::Udp(_)),
+                backends: backends
+                    .filter_map(|at| Some(SocketAddrV4::new(ipv4(at.ip())?, at.port())))
+                    .collect(),
+            })
+        });
+        ports.collect()
     }
 
     fn add_absent_machines(&self, network: &ClusterNetwork, table: &mut NetworkTable) {
@@ -99,15 +128,32 @@ impl State {
             self.tasks.values().filter_map(|task| Some((network.address_of(task)?, task))).collect();
         // Docker gives an address to the next container before the end of the last one is reported.
         tasks.sort_by_key(|(_, task)| task.staged_at);
-        let mut of_apps: BTreeMap<&AppId, NetworkContainer> = BTreeMap::new();
-        let containers = tasks.into_iter().map(|(address, task)| {
-            let container = of_apps.entry(&task.app.id).or_insert_with(|| NetworkContainer {
-                group: top_level_group(&task.app.id).to_owned(),
-                reachable_from: self.whole_policy_of(&task.app.id).reachable_from.unwrap_or_default(),
+        let mut replicas = BTreeMap::new();
+        for (name, assigned) in &network.addresses {
+            let AddressName::App(app) = name else { continue };
+            // A task that is restarted holds the number for its successor.
+            let wanted = self.tasks_of(app).filter(|task| {
+                task.goal != Goal::Decommissioned && task.condition != Condition::UnreachableInactive
             });
-            (address, container.clone())
+            replicas.extend(wanted.zip(1..).map(|(task, number)| (&task.id, (assigned.address, number))));
+        }
+        let mut callers: BTreeMap<&AppId, Vec<String>> = BTreeMap::new();
+        let containers = tasks.into_iter().map(|(address, task)| {
+            let app = &task.app;
+            let container = NetworkContainer {
+                group: top_level_group(&app.id).to_owned(),
+                reachable_from: callers.entry(&app.id).or_insert_with(|| self.reachable_from(app)).clone(),
+                segments: app.segments().into_keys().collect(),
+                is_internal: app.is_internal(),
+                replica: replicas.get(&task.id).copied(),
+            };
+            (address, container)
         });
         containers.collect()
+    }
+
+    fn reachable_from(&self, app: &App) -> Vec<String> {
+        self.whole_policy_of(&app.id).reachable_from.unwrap_or_default()
     }
 
     /// While no task is ready, those that run get the connections: programs call themselves and each other as they start.
@@ -124,6 +170,15 @@ impl State {
             address,
             group: top_level_group(&app.id).to_owned(),
             names: app.short_names(),
+            segments: app.segments(),
+            reachable_from: self.reachable_from(app),
+            replicas: app.replica_name().map(|name| Replicas {
+                name,
+                count: app.instances as usize,
+                addresses: AddressName::of_replicas(app)
+                    .map_while(|name| network.address_for(&app.id, &name))
+                    .collect(),
+            }),
             backends,
         })
     }

@@ -91,3 +91,26 @@ fn a_task_of_a_lost_agent_keeps_its_connections_until_another_one_serves() {
     assert!(now.gives_up_more_than(&before) && now.has_given_up(backend));
     assert!(!now.has_given_up(now.services[0].tcp[&5432][0]));
 }
+
+fn on_network(id: &str, instances: u32, labels: serde_json::Value) -> App {
+    app(
+        id,
+        json!({"instances": instances, "networks": [{"mode": "container", "name": "gantry", "labels": labels}]}),
+    )
+}
+
+#[test]
+fn the_addresses_of_replicas_last_as_long_as_their_app() {
+    let mut test = TestState::new(1);
+    test.run(Command::Network(NetworkCommand::Enable(SETTINGS)));
+    for (instances, expected) in [(1, 0), (3, 3), (1, 3), (40, 16)] {
+        test.deploy(vec![on_network("/shop/web", instances, json!({"GANTRY_REPLICAS": "web"}))]);
+        test.complete_all();
+        assign(&mut test);
+        let replicas = test.state.network_table().unwrap().apps.remove(0).replicas.unwrap();
+        assert_eq!(replicas.addresses.len(), expected);
+    }
+    test.remove("/shop/web");
+    assign(&mut test);
+    assert!(test.state.network.as_ref().unwrap().addresses.is_empty());
+}

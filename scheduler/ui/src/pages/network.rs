@@ -85,7 +85,10 @@ fn address_row(address: &NetworkAddressInfo) -> TableRow {
     let cells = vec![
         html! { @if is_app { a href={ "/ui/app" (name) } { (name) } } @else { (name) } },
         html! { (address.address) },
-        html! { (address.short_names.join(", ")) },
+        html! {
+            (address.short_names.join(", "))
+            @if !address.segments.is_empty() { " (in " (address.segments.join(", ")) ")" }
+        },
         html! { @if is_app { "all" } @else { (address.ports.join(", ")) } },
         html! { (address.backend_count) },
     ];

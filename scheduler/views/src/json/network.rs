@@ -53,6 +53,8 @@ fn addresses(network: &ClusterNetwork, table: NetworkTable) -> Vec<NetworkAddres
             name: id.to_string(),
             address: app.address.to_string(),
             short_names: app.names,
+            segments: app.segments.into_keys().collect(),
+            reachable_from: app.reachable_from,
             ports: Vec::new(),
             backend_count: app.backends.len(),
         })
@@ -64,6 +66,8 @@ fn addresses(network: &ClusterNetwork, table: NetworkTable) -> Vec<NetworkAddres
             name: format!("{}.{SERVICE_DOMAIN}", service.name),
             address: service.address.to_string(),
             short_names: Vec::new(),
+            segments: Vec::new(),
+            reachable_from: Vec::new(),
             ports: ports()
                 .flat_map(|(name, ports)| ports.keys().map(move |port| format!("{port}/{name}")))
                 .collect(),

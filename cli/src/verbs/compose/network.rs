@@ -1,0 +1,133 @@
+//! Fits a project to the ports and the networks that the cluster has already.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, bail, ensure};
+use api::{MasterList, NetworkAddressInfo, NetworkStatus, RouteList};
+use client::MasterClient;
+use compose::translate::Translation;
+use compose::translate::definition::{AppDefinition, Route};
+use spec::policy::ALL;
+
+use super::deployed::DeployedProject;
+use super::local;
+use crate::output::shell::quote;
+use crate::output::terminal;
+
+/// The label of an app, before the number of a port in the files, that has the port which it publishes instead.
+const MOVED_PORT_LABEL: &str = "gantry.moved-port.";
+/// What is added to a privileged port to suggest another.
+const UNPRIVILEGED_OFFSET: u16 = 8000;
+
+/// Publishes ports where `moves` or an earlier `up` have put them. Fails if the masters have one of them.
+pub async fn move_ports(
+    master: &MasterClient,
+    deployed: &DeployedProject,
+    translation: &mut Translation,
+    moves: &[(u16, u16)],
+) -> anyhow::Result<()> {
+    // Each port of the files, where it is published, and whether for TCP.
+    let mut published = BTreeSet::new();
+    for AppDefinition { routes, labels, .. } in translation.apps.values_mut() {
+        for route in routes {
+            let Route::Derived(route) = route else { continue };
+            let is_tcp = route.tcp_port.is_some();
+            let Some(port) = route.tcp_port.as_mut().or(route.udp_port.as_mut()) else { continue };
+            let written = *port;
+            let label = format!("{MOVED_PORT_LABEL}{written}");
+            let earlier =
+                deployed.services.iter().find_map(|app| app["labels"][&label].as_str()?.parse().ok());
+            let given = moves.iter().rfind(|(from, _)| *from == written).map(|(_, to)| *to);
+            *port = given.or(earlier).unwrap_or(written);
+            if *port != written {
+                terminal::print_error(&format!("note: the port {written} is published as {port}"));
+                labels.insert(label, port.to_string());
+            }
+            published.insert((written, *port, is_tcp));
+        }
+    }
+    for (from, _) in moves {
+        ensure!(
+            published.iter().any(|(written, ..)| written == from),
+            "--move-port: no service publishes {from}"
+        );
+    }
+    if published.is_empty() { Ok(()) } else { avoid_masters(master, &published).await }
+}
+
+async fn avoid_masters(master: &MasterClient, published: &BTreeSet<(u16, u16, bool)>) -> anyhow::Result<()> {
+    let port_of = |address: &String| address.rsplit(':').next()?.parse::<u16>().ok();
+    let MasterList { masters, .. } = master.get("/v2/masters").await?;
+    let is_of_masters = |port, is_tcp| {
+        let has = |address: &Option<String>| address.as_ref().and_then(port_of) == Some(port);
+        masters.iter().any(|master| has(&master.dns) || is_tcp && (has(&master.http) || has(&master.rpc)))
+    };
+    let clashes = published.iter().filter(|(_, port, is_tcp)| is_of_masters(*port, *is_tcp));
+    let clashes: BTreeMap<u16, u16> = clashes.map(|(written, port, _)| (*written, *port)).collect();
+    if clashes.is_empty() {
+        return Ok(());
+    }
+    let RouteList { routes, .. } = master.get("/v1/routes").await?;
+    let mut taken: BTreeSet<u16> = routes.iter().filter_map(|route| port_of(&route.url)).collect();
+    taken.extend(published.iter().map(|(_, port, _)| port));
+    let mut words: Vec<String> =
+        std::env::args_os().skip(1).map(|word| quote(&word.to_string_lossy()).to_string()).collect();
+    // `deploy` and `run` lack the option.
+    if !words.iter().any(|word| word == "up") {
+        words = vec!["compose up".to_owned()];
+    }
+    for (written, port) in &clashes {
+        let first = if *port < 1024 { port + UNPRIVILEGED_OFFSET } else { *port };
+        let free = (first..=u16::MAX).find(|port| !is_of_masters(*port, true) && taken.insert(*port));
+        words.push(format!("--move-port {written}:{}", free.context("no port is free")?));
+    }
+    bail!(
+        "nothing was changed, because the masters listen on port {}, which only their own options, such as --http, move. \
+         To publish on another port, run `clusterctl {}`",
+        Vec::from_iter(clashes.values().map(u16::to_string)).join(" and "),
+        words.join(" ")
+    )
+}
+
+/// Says which policies keep a deployed project apart from others on its networks.
+pub async fn report_shared(master: &MasterClient, project: &str, group: &str) {
+    if let Ok(NetworkStatus { addresses, .. }) = master.get("/v1/network").await {
+        separations(&addresses, project, group).iter().for_each(|warning| local::warn(warning));
+    }
+}
+
+fn group_of(app: &NetworkAddressInfo) -> &str {
+    app.name.match_indices('/').nth(1).map_or("/", |(end, _)| &app.name[..end])
+}
+
+fn separations(apps: &[NetworkAddressInfo], project: &str, group: &str) -> Vec<String> {
+    let command = |to: &str, from: &str| format!("clusterctl policy set {to} --reachable-from {from}");
+    let admits = |app: &NetworkAddressInfo, from| {
+        app.reachable_from.iter().any(|allowed| allowed == ALL || allowed == from)
+    };
+    let (own, others): (Vec<_>, Vec<_>) = apps.iter().partition(|app| group_of(app) == group);
+    let segments: BTreeMap<_, _> =
+        own.into_iter().flat_map(|app| app.segments.iter().map(move |name| (name, app))).collect();
+    let mut warnings = Vec::new();
+    for (name, own) in segments {
+        let on_it = others.iter().filter(|app| app.segments.contains(name));
+        let neighbours: BTreeMap<_, _> = on_it.map(|app| (group_of(app), *app)).collect();
+        // A connection in one direction shows that somebody has decided, as for a proxy and the apps behind it.
+        if neighbours.iter().any(|(other, app)| admits(own, *other) || admits(app, group)) {
+            continue;
+        }
+        warnings.extend(neighbours.keys().map(|other| {
+            let commands = [command(group, other), command(other, group)].join(" && ");
+            format!("{other} is on the network {name} too, but groups are kept apart. An administrator connects them with `{commands}`")
+        }));
+        // The token of a group does not see the others.
+        if neighbours.is_empty() && own.reachable_from.is_empty() && !name.starts_with(&format!("{project}_"))
+        {
+            warnings.push(format!(
+                "another project on the network {name} reaches this one only after `{}`",
+                command(group, "/OTHER")
+            ));
+        }
+    }
+    warnings
+}
