@@ -648,7 +648,9 @@ impl AgentLoop {
                 sender.end(Ok(())).await;
             });
         }
-        let runtime = self.core.runtime_of(&request.task).and_then(|kind| self.registry.get(kind));
+        // A client that attaches may be here before its task.
+        let kind = self.core.runtime_of(&request.task).or(request.attaches().then_some(RuntimeKind::Docker));
+        let runtime = kind.and_then(|kind| self.registry.get(kind));
         let (input, messages) = mpsc::channel(INPUT_WINDOW as usize);
         self.start_task_stream(stream, Some(input), |sender| exec::run(request, runtime, messages, sender));
     }

@@ -29,7 +29,7 @@ pub(super) async fn run(
         None => Err(RuntimeError::NotFound),
     };
     let result = match session {
-        Ok(session) => relay(session, request.terminal.is_some(), messages, &sender).await,
+        Ok(session) => relay(session, &request, messages, &sender).await,
         Err(RuntimeError::NotFound) => {
             ExecResult::failed(format!("task '{}' does not run on this agent", request.task))
         }
@@ -42,15 +42,16 @@ pub(super) async fn run(
 
 async fn relay(
     ExecSession { output, input }: ExecSession,
-    has_terminal: bool,
+    request: &OpenExec,
     messages: mpsc::Receiver<Vec<u8>>,
     sender: &TaskStreamSender,
 ) -> ExecResult {
+    let has_terminal = request.terminal.is_some();
     let idle = IdleTimer(Mutex::new(Instant::now()));
     tokio::select! {
         result = send_output(output, sender, &idle) => result,
         () = write_input(messages, has_terminal, input, sender, &idle) => ExecResult::failed("the client has left"),
-        () = idle.expired() => ExecResult::failed(format!(
+        () = idle.expired(), if !request.attaches() => ExecResult::failed(format!(
             "the command was killed, because it had neither input nor output for {EXEC_IDLE_SECONDS_MAX} s"
         )),
     }

@@ -353,7 +353,14 @@ impl ExecSession {
 
 /// Returns the request to run the program of a check in a task.
 pub(crate) fn check_request(task: &TaskId, command: &[String]) -> OpenExec {
-    OpenExec { stream: 0, task: task.clone(), command: command.to_vec(), terminal: None, has_input: false }
+    OpenExec {
+        stream: 0,
+        task: task.clone(),
+        command: command.to_vec(),
+        terminal: None,
+        has_input: false,
+        options: None,
+    }
 }
 
 /// What a command writes, and how it ends.

@@ -170,7 +170,7 @@ pub async fn text(log: gantry_agent::runtime::LogStream) -> String {
 /// A request to run a command in a task, without a terminal and without input.
 pub fn command_in(task: &TaskId, command: &[&str]) -> OpenExec {
     let command = command.iter().map(|word| (*word).to_owned()).collect();
-    OpenExec { stream: 0, task: task.clone(), command, terminal: None, has_input: false }
+    OpenExec { stream: 0, task: task.clone(), command, terminal: None, has_input: false, options: None }
 }
 
 /// Waits for the end of a command; returns its standard output, its standard error and its exit code.

@@ -5,6 +5,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::copy::copy_end;
+use super::{
+    ConfigLists, CopyEnd, DownArgs, FormatArgs, OneOffArgs, ProcessArgs, PsArgs, ReplicaArg, RmArgs,
+    ServiceLogsArgs, StartArgs, StopArgs,
+};
+
 #[derive(Debug, Default, Args)]
 pub struct ProjectArgs {
     /// Compose file; may be repeated, and later files override earlier ones [default: compose.yaml and compose.override.yaml, here or
@@ -20,6 +26,12 @@ pub struct ProjectArgs {
     /// File with variables for interpolation, instead of .env; may be repeated.
     #[arg(long = "env-file", value_name = "FILE")]
     pub env_files: Vec<PathBuf>,
+    /// Directory that relative paths start from [default: that of the first file].
+    #[arg(long, value_name = "DIR")]
+    pub project_directory: Option<PathBuf>,
+    /// Has no effect: only a terminal gets colors and lines that change.
+    #[arg(long, alias = "ansi", hide = true)]
+    pub progress: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -34,41 +46,127 @@ pub enum ComposeVerb {
     #[command(
         after_help = "Example:\n  clusterctl compose down\n  clusterctl compose -p shop down --volumes"
     )]
-    Down {
-        /// Also delete the project's volumes and their data, including those of relative mounts, but not `external` ones.
-        #[arg(long, short)]
-        volumes: bool,
-        /// Has no effect: all services of the project are removed, including those that its files no longer have.
-        #[arg(long, hide = true)]
-        remove_orphans: bool,
+    Down(DownArgs),
+    /// Build images with the local Docker. The next `up` sends them to the cluster.
+    #[command(after_help = "Example:\n  clusterctl compose build --no-cache web")]
+    Build(BuildArgs),
+    /// Have the agents pull images from their registries. The next `up` deploys those that have changed.
+    #[command(after_help = "Example:\n  clusterctl compose pull")]
+    Pull {
+        /// Only these services.
+        #[arg(value_name = "SERVICE")]
+        services: Vec<String>,
+        /// Go on if an image cannot be pulled.
+        #[arg(long)]
+        ignore_pull_failures: bool,
+        /// Has no effect: no progress is shown, and images with `build` are always skipped.
+        #[arg(long, short, alias = "ignore-buildable", hide = true, action = clap::ArgAction::Count)]
+        quiet: u8,
     },
     /// List the services with their state, their addresses and what they wait for.
     #[command(after_help = "Example:\n  clusterctl compose ps")]
-    Ps {
-        /// Has no effect: services that have exited are always listed.
-        #[arg(long, short, hide = true)]
-        all: bool,
-        /// Refresh the output every 2 seconds, until Ctrl-C.
-        #[arg(long, short)]
-        watch: bool,
-    },
-    /// Print the logs of all services, or of one.
+    Ps(PsArgs),
+    /// Print the logs of the services.
     #[command(after_help = "Example:\n  clusterctl compose logs -f web")]
-    Logs {
-        /// Name of a service.
-        service: Option<String>,
-        /// Keep printing new output.
+    Logs(ServiceLogsArgs),
+    /// Run a command once in a new container, with a service's image, variables, secrets, mounts and networks.
+    #[command(after_help = "Example:\n  clusterctl compose run --rm web ./manage.py migrate")]
+    Run(OneOffArgs),
+    /// Run a command in a running container of a service.
+    #[command(after_help = "Example:\n  clusterctl compose exec db psql -U postgres")]
+    Exec {
+        #[command(flatten)]
+        replica: ReplicaArg,
+        #[command(flatten)]
+        process: ProcessArgs,
+    },
+    /// Stop containers. They keep their files and their place.
+    #[command(after_help = "Example:\n  clusterctl compose stop worker")]
+    Stop(StopArgs),
+    /// Start containers that were stopped or have exited.
+    #[command(after_help = "Example:\n  clusterctl compose start worker")]
+    Start(StartArgs),
+    /// Restart containers in place. `up` applies changes of the files.
+    #[command(after_help = "Example:\n  clusterctl compose restart web")]
+    Restart {
+        #[command(flatten)]
+        stop: StopArgs,
+        /// Has no effect: only the named services restart.
+        #[arg(long, hide = true)]
+        no_deps: bool,
+    },
+    /// Kill containers, or send them a signal.
+    #[command(after_help = "Example:\n  clusterctl compose kill -s HUP proxy")]
+    Kill {
+        /// Only these services.
+        #[arg(value_name = "SERVICE")]
+        services: Vec<String>,
+        /// Name or number of the signal.
+        #[arg(long, short, default_value = "SIGKILL")]
+        signal: String,
+    },
+    /// Remove services that are stopped, and detached runs that have ended.
+    #[command(after_help = "Example:\n  clusterctl compose rm -sf worker")]
+    Rm(RmArgs),
+    /// Copy files from a container of a service, or to all of them.
+    #[command(after_help = "Example:\n  clusterctl compose cp db:/tmp/dump.sql .")]
+    Cp {
+        #[command(flatten)]
+        replica: ReplicaArg,
+        /// A local path, or SERVICE:PATH.
+        #[arg(value_parser = copy_end)]
+        source: CopyEnd,
+        /// A directory to copy it into, or its new name.
+        #[arg(value_parser = copy_end)]
+        destination: CopyEnd,
+    },
+    /// List the projects in the cluster.
+    #[command(after_help = "Example:\n  clusterctl compose ls")]
+    Ls {
+        /// Also list those that are stopped.
         #[arg(long, short)]
-        follow: bool,
-        /// Start this many lines before the end of each task's log.
-        #[arg(long, short = 'n', value_name = "LINES")]
-        tail: Option<u32>,
-        /// Show only lines newer than this: 10m, or a time like 2020-01-01T00:00:00Z.
-        #[arg(long, value_name = "TIME", value_parser = super::since)]
-        since: Option<String>,
-        /// Print the time before each line.
-        #[arg(long, short)]
-        timestamps: bool,
+        all: bool,
+        #[command(flatten)]
+        format: FormatArgs,
+    },
+    /// List the processes in the containers.
+    #[command(after_help = "Example:\n  clusterctl compose top web")]
+    Top {
+        /// Only these services.
+        #[arg(value_name = "SERVICE")]
+        services: Vec<String>,
+    },
+    /// List the images of the containers.
+    #[command(after_help = "Example:\n  clusterctl compose images")]
+    Images {
+        /// Only these services.
+        #[arg(value_name = "SERVICE")]
+        services: Vec<String>,
+        #[command(flatten)]
+        format: FormatArgs,
+    },
+    /// Print where a port of a service is published. 0.0.0.0 stands for every machine.
+    #[command(after_help = "Example:\n  clusterctl compose port web 80")]
+    Port {
+        #[command(flatten)]
+        replica: ReplicaArg,
+        /// Name of the service.
+        service: String,
+        /// The port in the container.
+        port: u16,
+        /// Its protocol.
+        #[arg(long, default_value = "tcp", value_parser = ["tcp", "udp"])]
+        protocol: String,
+    },
+    /// Print the version of this program.
+    #[command(after_help = "Example:\n  clusterctl compose version --short")]
+    Version {
+        /// Print only the number.
+        #[arg(long)]
+        short: bool,
+        /// Format of the output.
+        #[arg(long, short, default_value = "pretty", value_parser = ["pretty", "json"])]
+        format: String,
     },
     /// Print the project as Compose reads it: merged, interpolated and in the long syntax. Needs no cluster.
     #[command(after_help = "Example:\n  clusterctl compose config --format json")]
@@ -76,6 +174,8 @@ pub enum ComposeVerb {
         /// Format of the output.
         #[arg(long, value_enum, default_value_t = ConfigFormat::Yaml)]
         format: ConfigFormat,
+        #[command(flatten)]
+        lists: ConfigLists,
         /// Only check the files.
         #[arg(long, short)]
         quiet: bool,
@@ -83,6 +183,25 @@ pub enum ComposeVerb {
     /// Print the definitions of the apps that the services become, as JSON. Needs no cluster.
     #[command(after_help = "Example:\n  clusterctl compose convert > shop.json")]
     Convert,
+}
+
+#[derive(Debug, Args)]
+pub struct BuildArgs {
+    /// Only these services.
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
+    /// Set a build argument; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub build_arg: Vec<String>,
+    /// Do not use the build cache.
+    #[arg(long)]
+    pub no_cache: bool,
+    /// Look for newer base images.
+    #[arg(long)]
+    pub pull: bool,
+    /// Hide the output of the build.
+    #[arg(long, short)]
+    pub quiet: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -93,6 +212,8 @@ pub enum ConfigFormat {
 
 #[derive(Debug, Default, Args)]
 pub struct UpArgs {
+    #[command(flatten)]
+    pub data: super::DataArgs,
     /// Publish a port of the files under another number, such as 8080:8081. That holds until `down`, or 8080:8080.
     #[arg(long, value_name = "FROM:TO", value_parser = super::network::port_move)]
     pub move_port: Vec<(u16, u16)>,
@@ -102,6 +223,15 @@ pub struct UpArgs {
     /// Build images even if the local Docker has them already.
     #[arg(long)]
     pub build: bool,
+    /// Build nothing, even if the local Docker lacks an image.
+    #[arg(long, conflicts_with = "build")]
+    pub no_build: bool,
+    /// When to ask the registry for images [default: each service's `pull_policy`].
+    #[arg(long, value_parser = ["always", "missing", "never", "policy"], value_name = "WHEN")]
+    pub pull: Option<String>,
+    /// Give the services new anonymous volumes. The earlier ones stay until you delete them.
+    #[arg(long, short = 'V')]
+    pub renew_anon_volumes: bool,
     /// Send the cluster all images that the local Docker has, not only those with `build`.
     #[arg(long)]
     pub push: bool,
@@ -111,14 +241,35 @@ pub struct UpArgs {
     /// First remove the services that the project no longer has. Their volumes are kept.
     #[arg(long)]
     pub remove_orphans: bool,
+    /// As an administrator, allow what the project needs without being asked: add to its policy, and enable the network.
+    #[arg(long)]
+    pub grant: bool,
+    /// Leave out the services that the named ones depend on.
+    #[arg(long)]
+    pub no_deps: bool,
+    /// Replace the containers of the named services, or of all, even if nothing has changed.
+    #[arg(long)]
+    pub force_recreate: bool,
+    /// Do not update services that are deployed already.
+    #[arg(long, conflicts_with_all = ["force_recreate", "scale"])]
+    pub no_recreate: bool,
+    /// Run this many replicas of a service, until the next `up`; may be repeated.
+    #[arg(long, value_name = "SERVICE=N", value_parser = replicas)]
+    pub scale: Vec<(String, u32)>,
+    /// Has no effect.
+    #[arg(long, aliases = ["quiet-build", "no-color"], hide = true, action = clap::ArgAction::Count)]
+    pub quiet_pull: u8,
+    /// Whether it only prepares a `run`, which is no release and needs standard output for itself.
+    #[arg(skip)]
+    pub is_for_run: bool,
     /// Return as soon as the deployment is accepted.
     #[arg(long)]
     pub no_wait: bool,
     /// Maximum time to wait for the deployment.
     #[arg(long, visible_alias = "timeout", default_value = "10m", value_parser = super::duration, value_name = "TIME")]
     pub wait_timeout: Duration,
-    /// Stop waiting after this many failures of one service; 0 means no limit.
-    #[arg(long, default_value_t = 3, value_name = "N")]
+    /// Stop waiting when a container could not be started this often, or has kept crashing for a minute; 0 means no limit.
+    #[arg(long, default_value_t = Self::FAILURES_MAX, value_name = "N")]
     pub max_failures: u32,
     /// Has no effect: `up` never attaches to the logs.
     #[arg(long, short)]
@@ -126,4 +277,13 @@ pub struct UpArgs {
     /// Has no effect: `up` waits unless --no-wait is given.
     #[arg(long, hide = true, conflicts_with = "no_wait")]
     pub wait: bool,
+}
+
+impl UpArgs {
+    pub const FAILURES_MAX: u32 = 3;
+}
+
+fn replicas(text: &str) -> Result<(String, u32), &'static str> {
+    let parsed = text.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)));
+    parsed.ok_or("write a service and a number, such as web=3")
 }

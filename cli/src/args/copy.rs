@@ -37,7 +37,7 @@ pub struct CollectArgs {
 }
 
 /// Parses a path. Ids begin with a slash or a letter, so a local path with a colon has to begin with a dot.
-fn copy_end(text: &str) -> Result<CopyEnd, String> {
+pub(super) fn copy_end(text: &str) -> Result<CopyEnd, String> {
     match text.split_once(':').filter(|_| !text.starts_with('.')) {
         None if text.is_empty() => Err("the path is empty".to_owned()),
         None if text == "-" => {

@@ -4,6 +4,7 @@ mod access;
 mod agents;
 mod array;
 mod compose;
+mod compose_containers;
 mod copy;
 mod daemon;
 mod framework;
@@ -29,6 +30,10 @@ use scheduler::api::EVENT_TYPES;
 use spec::time::Timestamp;
 
 pub use self::compose::{ComposeVerb, ConfigFormat, ProjectArgs, UpArgs};
+pub use self::compose_containers::{
+    ConfigLists, DownArgs, FormatArgs, OneOffArgs, ProcessArgs, PsArgs, ReplicaArg, RmArgs, ServiceLogsArgs,
+    StartArgs, StopArgs,
+};
 pub use self::routes::{AcmeVerb, RoutesArgs};
 pub use access::{
     AuditArgs, CreateTokenArgs, LoginArgs, PolicyArgs, PolicyVerb, SecretVerb, TokenRole, TokenVerb,
@@ -641,7 +646,7 @@ pub struct QueueArgs {
     pub list: ListArgs,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct LogsArgs {
     /// App, pod, group, task or run id, or the id of a job for its last run.
     pub id: String,

@@ -62,23 +62,16 @@ const FOREIGN_VERBS: &[(&[&str], &str)] = &[
 /// The same for verbs below `compose`.
 const COMPOSE_VERBS: &[(&[&str], &str)] = &[
     (
-        &["exec", "attach"],
-        "`clusterctl exec APP -- sh` opens a shell; `clusterctl compose ps` shows the app of each service",
+        &["attach"],
+        "`clusterctl compose exec SERVICE sh` opens a shell, and `clusterctl compose logs` prints the output",
     ),
-    (&["cp"], "`clusterctl cp` copies files; `clusterctl compose ps` shows the app of each service"),
+    (&["scale"], "`clusterctl compose up --scale web=3` sets the number of replicas"),
     (
-        &["restart", "pull"],
-        "`clusterctl restart APP` replaces all tasks; `clusterctl compose ps` shows the app of each service",
+        &["pause", "unpause"],
+        "`clusterctl compose stop` and `clusterctl compose start` keep the files of containers",
     ),
-    (
-        &["stop", "start", "scale"],
-        "`clusterctl scale APP 0` stops a service until the next `clusterctl compose up`",
-    ),
-    (&["build", "push"], "`clusterctl compose up --build` builds the images and sends them to the cluster"),
-    (
-        &["run"],
-        "`clusterctl exec APP -- COMMAND` runs a command in a service, and `clusterctl run` in a new container",
-    ),
+    (&["create", "push", "watch"], "`clusterctl compose up --build` builds the images and deploys them"),
+    (&["stats"], "`clusterctl top` shows which agents and tasks use the most"),
 ];
 
 /// What takes the place of `token reset`.

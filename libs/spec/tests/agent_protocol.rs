@@ -304,6 +304,7 @@ fn master_streams() -> Vec<MasterMessage> {
             command: command.clone(),
             terminal,
             has_input,
+            options: None,
         })
     };
     let mut messages = vec![master_v1().swap_remove(2), open(terminal, true), open(plain, false)];

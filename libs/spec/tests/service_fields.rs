@@ -59,6 +59,7 @@ fn a_setting_that_cannot_work_is_rejected_at_its_field() {
         (json!({"autoscale": autoscale(), "cpus": 0}), "/autoscale/cpuPercent"),
         (json!({"autoscale": autoscale(), "perAgent": true}), "/autoscale"),
         (json!({"runToCompletion": true}), "/runToCompletion"),
+        (json!({"startOnAttach": true}), "/startOnAttach"),
         (json!({"restart": {"policy": "NEVER", "attempts": 1}}), "/restart/attempts"),
         (json!({"restart": never, "perAgent": true}), "/restart"),
         (json!({"routes": [{"host": "a.example.com", "publish": "all"}]}), "/routes(0)/publish"),

@@ -93,8 +93,14 @@ pub(crate) fn master_examples() -> Vec<Vec<u8>> {
         raft_group: Some(Uuid::from_u128(8)),
     };
     let terminal = Some(TerminalSize { width: 80, height: 24 });
-    let exec =
-        OpenExec { stream: 2, task: id.clone(), command: vec!["sh".to_owned()], terminal, has_input: true };
+    let exec = OpenExec {
+        stream: 2,
+        task: id.clone(),
+        command: vec!["sh".to_owned()],
+        terminal,
+        has_input: true,
+        options: Some(Box::default()),
+    };
     let log = OpenLog { stream: 1, tail_lines: Some(10), follow: true, ..OpenLog::new(id, LogFile::Stdout) };
     let messages = [
         MasterMessage::Welcome(welcome),

@@ -138,7 +138,8 @@ async fn until_closed(agent: &mut TestAgent, stream: u64) {
 fn command_in(task: &TaskId) -> (StreamSource, mpsc::Sender<Vec<u8>>) {
     let (input, messages) = mpsc::channel(1);
     let command = vec!["cat".to_owned()];
-    let request = OpenExec { stream: 0, task: task.clone(), command, terminal: None, has_input: true };
+    let request =
+        OpenExec { stream: 0, task: task.clone(), command, terminal: None, has_input: true, options: None };
     (StreamSource::Exec(request, messages), input)
 }
 

@@ -1,6 +1,7 @@
 //! Tests of `clusterctl compose`: small projects on one machine, and real applications on three.
 
 mod applications;
+mod commands;
 mod debian;
 mod differential;
 mod networks;

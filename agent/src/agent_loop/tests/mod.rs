@@ -485,7 +485,14 @@ async fn an_image_is_pulled_on_request_with_the_login_of_its_app() {
 
 fn open_exec(n: u32, stream: u64) -> MasterMessage {
     let command = vec!["cat".to_owned()];
-    MasterMessage::OpenExec(OpenExec { stream, task: task(n), command, terminal: None, has_input: true })
+    MasterMessage::OpenExec(OpenExec {
+        stream,
+        task: task(n),
+        command,
+        terminal: None,
+        has_input: true,
+        options: None,
+    })
 }
 
 #[tokio::test]

@@ -22,9 +22,9 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::attach::FirstReader;
 use super::create::container_name;
 use super::engine::AT_AGENT_LABEL;
-use super::log::OutputRelay;
 use super::transport::{ApiVersion, ContainerEnd};
 use super::{errors, network, usage};
 use crate::runtimes::cgroup::Cgroup;
@@ -145,7 +145,7 @@ pub(super) async fn start_container(
     task: &TaskId,
     requests: CreateRequests,
     ports: Option<HostPorts>,
-    relay: Option<OutputRelay>,
+    relay: Option<FirstReader>,
     guard: OwnedMutexGuard<()>,
     silence: &mut EngineSilence,
 ) -> Result<String, RuntimeError> {
@@ -205,7 +205,7 @@ async fn create_and_start(
     name: &str,
     body: ContainerCreateBody,
     ports: Option<HostPorts>,
-    relay: Option<OutputRelay>,
+    relay: Option<FirstReader>,
     created: oneshot::Sender<()>,
 ) -> Result<String, RuntimeError> {
     let id = create(api, name, body).await?;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bollard::exec::ResizeExecOptions;
+use bollard::exec::{ResizeExecOptions, StartExecOptions};
 use bollard::models::ExecConfig;
+use bollard::query_parameters::ResizeContainerTTYOptions;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::upgrade::Upgraded;
@@ -30,24 +31,128 @@ pub(super) async fn open(
     container: &str,
     request: &OpenExec,
 ) -> Result<ExecSession, RuntimeError> {
+    let options = *request.options.clone().unwrap_or_default();
+    if options.processes {
+        let top = api.top_processes(container, None).await.map_err(errors::container_error)?;
+        let rows = top.titles.into_iter().chain(top.processes.unwrap_or_default());
+        return Ok(finished(&rows.map(|row| row.join("\t") + "\n").collect::<String>()));
+    }
     let config = ExecConfig {
-        attach_stdin: Some(request.has_input),
-        attach_stdout: Some(true),
-        attach_stderr: Some(true),
+        attach_stdin: Some(request.has_input && !options.detach),
+        attach_stdout: Some(!options.detach),
+        attach_stderr: Some(!options.detach),
+        user: options.user,
+        working_dir: options.workdir,
+        env: Some(options.env),
         tty: Some(request.terminal.is_some()),
         cmd: Some(request.command.clone()),
         ..ExecConfig::default()
     };
+    if options.detach {
+        let exec = api.create_exec(container, config).await.map_err(errors::container_error)?.id;
+        let options = StartExecOptions { detach: true, ..StartExecOptions::default() };
+        api.start_exec(&exec, Some(options)).await.map_err(errors::container_error)?;
+        return Ok(finished(""));
+    }
     let (output, mut input) = start(api, transport, container, config).await?;
     if let Some(size) = request.terminal {
         input.resize(size).await;
     }
+    Ok(session(output, input))
+}
+
+/// Attaches to the program of a container that is about to start. Empty output tells the client so.
+pub(super) async fn attach(
+    api: &bollard::Docker,
+    transport: &ExecTransport,
+    container: String,
+    has_terminal: bool,
+    request: &OpenExec,
+) -> Result<ExecSession, RuntimeError> {
+    let ExecSession { output, input } = if request.options.as_ref().is_some_and(|options| options.detach) {
+        finished("")
+    } else {
+        let connection = transport.attach(&container, request.has_input).await;
+        let (reader, writer) = tokio::io::split(connection.map_err(errors::container_error)?);
+        let program = AttachedProgram::Main(container);
+        if let Some(size) = request.terminal {
+            tokio::spawn(program.clone().resize(api.clone(), size));
+        }
+        let guard = KillOnDrop { api: api.clone(), exec: None };
+        let frame = (LogFile::Stdout, 0);
+        let output = ContainerOutput { reader, has_terminal, frame, guard, program: program.clone() };
+        session(output, ContainerInput { api: api.clone(), program, writer })
+    };
+    let first = stream::iter([Ok(ExecOutput::Data(LogFile::Stdout, Bytes::new()))]);
+    Ok(ExecSession { output: first.chain(output).boxed(), input })
+}
+
+/// Returns a session that has only this output.
+fn finished(text: &str) -> ExecSession {
+    let parts = text.as_bytes().chunks(EXEC_PART_BYTES).map(Bytes::copy_from_slice);
+    let parts = parts.map(|part| ExecOutput::Data(LogFile::Stdout, part)).chain([ExecOutput::Exited(0)]);
+    ExecSession {
+        output: stream::iter(Vec::from_iter(parts)).map(Ok).boxed(),
+        input: Box::new(DetachedInput),
+    }
+}
+
+struct DetachedInput;
+
+#[async_trait]
+impl ExecInput for DetachedInput {
+    async fn write(&mut self, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::BrokenPipe.into())
+    }
+
+    async fn close(&mut self) {}
+
+    async fn resize(&mut self, _: TerminalSize) {}
+}
+
+/// The other end of a session, with the Engine's id of the command or the container.
+#[derive(Clone)]
+enum AttachedProgram {
+    Command(String),
+    Main(String),
+}
+
+impl AttachedProgram {
+    /// Whether the Engine confirms that it runs. Newer ones do not answer while they wait for its last output to be read.
+    async fn is_running(&self, api: &bollard::Docker) -> bool {
+        let running = async {
+            match self {
+                Self::Command(id) => api.inspect_exec(id).await.ok()?.running,
+                Self::Main(id) => api.inspect_container(id, None).await.ok()?.state?.running,
+            }
+        };
+        timeout(EXIT_CHECK_INTERVAL, running).await == Ok(Some(true))
+    }
+
+    async fn resize(self, api: bollard::Docker, TerminalSize { width, height }: TerminalSize) {
+        for _ in 0..RESIZES_MAX {
+            let resized = match &self {
+                Self::Command(id) => api.resize_exec(id, ResizeExecOptions { width, height }).await,
+                Self::Main(id) => {
+                    let size = ResizeContainerTTYOptions { w: width.into(), h: height.into() };
+                    api.resize_container_tty(id, size).await
+                }
+            };
+            if resized.is_ok() {
+                return;
+            }
+            tokio::time::sleep(RESIZE_PAUSE).await;
+        }
+    }
+}
+
+fn session(output: ContainerOutput, input: ContainerInput) -> ExecSession {
     let (sender, parts) = mpsc::unbounded_channel();
     let reading = AbortOnDropHandle::new(tokio::spawn(output.forward(sender)));
     let output = stream::unfold((parts, reading), |(mut parts, reading)| async move {
         Some((parts.recv().await?.0, (parts, reading)))
     });
-    Ok(ExecSession { output: output.boxed(), input: Box::new(input) })
+    ExecSession { output: output.boxed(), input: Box::new(input) }
 }
 
 async fn start(
@@ -61,8 +166,15 @@ async fn start(
     let guard = KillOnDrop { api: api.clone(), exec: Some(exec.clone()) };
     let connection = transport.start_exec(&exec, has_terminal).await.map_err(errors::container_error)?;
     let (reader, writer) = tokio::io::split(connection);
-    let output = ContainerOutput { reader, has_terminal, frame: (LogFile::Stdout, 0), guard };
-    Ok((output, ContainerInput { api: api.clone(), exec, writer }))
+    let program = AttachedProgram::Command(exec);
+    let output = ContainerOutput {
+        reader,
+        has_terminal,
+        frame: (LogFile::Stdout, 0),
+        guard,
+        program: program.clone(),
+    };
+    Ok((output, ContainerInput { api: api.clone(), program, writer }))
 }
 
 /// Shortest and longest delay before the Engine is asked again whether a command has exited.
@@ -88,6 +200,7 @@ struct ContainerOutput {
     /// The current frame, and how much of it is left.
     frame: (LogFile, usize),
     guard: KillOnDrop,
+    program: AttachedProgram,
 }
 
 impl ContainerOutput {
@@ -99,7 +212,8 @@ impl ContainerOutput {
         loop {
             while WAITING_AFTER_EXIT_MAX - room.available_permits() >= WAITING_BYTES_MAX {
                 if checked_at.elapsed() >= EXIT_CHECK_INTERVAL {
-                    (has_exited, checked_at) = (!self.guard.is_running().await, Instant::now());
+                    has_exited = !self.program.is_running(&self.guard.api).await;
+                    checked_at = Instant::now();
                 }
                 if has_exited {
                     break;
@@ -120,6 +234,8 @@ impl ContainerOutput {
     async fn next(&mut self) -> Result<ExecOutput, RuntimeError> {
         let (file, data) = match self.read().await {
             Ok(Some(output)) => output,
+            // The exit of a container is in the report of its task.
+            Ok(None) if matches!(self.program, AttachedProgram::Main(_)) => return Ok(ExecOutput::Exited(0)),
             Ok(None) => return self.exit_code().await.map(ExecOutput::Exited),
             Err(error) => {
                 return Err(RuntimeError::Unavailable(format!("the connection to Docker broke: {error}")));
@@ -182,7 +298,7 @@ impl ContainerOutput {
 
 struct ContainerInput {
     api: bollard::Docker,
-    exec: String,
+    program: AttachedProgram,
     writer: WriteHalf<TokioIo<Upgraded>>,
 }
 
@@ -202,13 +318,7 @@ impl ExecInput for ContainerInput {
     }
 
     async fn resize(&mut self, size: TerminalSize) {
-        let TerminalSize { width, height } = size;
-        for _ in 0..RESIZES_MAX {
-            if self.api.resize_exec(&self.exec, ResizeExecOptions { width, height }).await.is_ok() {
-                return;
-            }
-            tokio::time::sleep(RESIZE_PAUSE).await;
-        }
+        self.program.clone().resize(self.api.clone(), size).await;
     }
 }
 
@@ -220,13 +330,6 @@ struct KillOnDrop {
 }
 
 impl KillOnDrop {
-    /// Whether the Engine confirms that the command runs. Newer ones do not answer while they wait for its last output to be read.
-    async fn is_running(&self) -> bool {
-        let Some(exec) = &self.exec else { return false };
-        let state = timeout(EXIT_CHECK_INTERVAL, self.api.inspect_exec(exec)).await;
-        matches!(state, Ok(Ok(state)) if state.running == Some(true))
-    }
-
     /// Whether the Engine could not start the command. It notes that before it writes the reason, while a command may write the
     /// same words, from a log for example.
     async fn has_failed_to_start(&self) -> Result<bool, RuntimeError> {

@@ -3,6 +3,7 @@
 //! The containers themselves hold all persistent state: their names follow from the task ids, and their
 //! labels identify task and agent. What this module keeps in memory only saves requests.
 
+mod attach;
 mod client_config;
 mod cluster_network;
 mod container;
@@ -89,6 +90,7 @@ pub struct DockerRuntime {
     images: images::Images,
     loads: pushed_images::ImageLoads,
     locks: TaskLocks,
+    attaching: attach::AttachingClients,
     known: Mutex<HashMap<TaskId, KnownContainer>>,
     meter: TaskMeter,
     /// Processes that were killed for memory in containers that run on.
@@ -136,6 +138,7 @@ impl DockerRuntime {
             ),
             loads: pushed_images::ImageLoads::default(),
             locks: TaskLocks::default(),
+            attaching: attach::AttachingClients::default(),
             known: Mutex::default(),
             meter: TaskMeter::default(),
             memory_kills: Mutex::default(),
@@ -350,7 +353,7 @@ impl DockerRuntime {
         let guard = container::unless_silent(&mut silence, holding).await?;
         let ports = self.host_ports(launch, &body);
         self.logs.choose_driver(&launch.app, &mut body);
-        let relay = self.logs.relay(launch, &body, &self.exec_transport.version);
+        let relay = self.first_reader(launch, &mut body);
         let cpu_shares = usage::cpu_shares(body.host_config.as_ref());
         let requests = container::CreateRequests { body, filler };
         let starting =
@@ -632,6 +635,9 @@ impl Runtime for DockerRuntime {
     }
 
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {
+        if request.attaches() {
+            return self.attach(request).await;
+        }
         exec::open(&self.api, &self.exec_transport, &container_name(&request.task), request).await
     }
 

@@ -246,9 +246,19 @@ pub(super) struct ExecTransport {
 impl ExecTransport {
     /// Starts a command; the connection then carries its input and output.
     pub(super) async fn start_exec(&self, exec: &str, tty: bool) -> Result<TokioIo<Upgraded>, Error> {
-        let mut sender = self.version.open_connection().await?;
         let body = serde_json::json!({"Detach": false, "Tty": tty}).to_string();
-        let request = Request::post(format!("{}/exec/{exec}/start", self.version.prefix()))
+        self.upgrade(&format!("/exec/{exec}/start"), body).await
+    }
+
+    /// Attaches to the program of a container.
+    pub(super) async fn attach(&self, container: &str, has_input: bool) -> Result<TokioIo<Upgraded>, Error> {
+        let path = format!("/containers/{container}/attach?stream=1&stdout=1&stderr=1&stdin={has_input}");
+        self.upgrade(&path, String::new()).await
+    }
+
+    async fn upgrade(&self, path: &str, body: String) -> Result<TokioIo<Upgraded>, Error> {
+        let mut sender = self.version.open_connection().await?;
+        let request = Request::post(format!("{}{path}", self.version.prefix()))
             .header(header::HOST, "docker")
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::CONNECTION, "Upgrade")

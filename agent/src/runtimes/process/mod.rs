@@ -336,6 +336,10 @@ impl Runtime for ProcessRuntime {
     }
 
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError> {
+        if request.options.is_some() {
+            let reason = "user, workdir, env, detach, attach and processes are only for containers";
+            return Err(RuntimeError::Unsupported(reason.to_owned()));
+        }
         self.run_command(request, KillScope::Session).await
     }
 

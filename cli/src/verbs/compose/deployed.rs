@@ -1,21 +1,19 @@
-//! What the cluster has of a project: `compose ps` lists it, and `compose down` removes it.
+//! What the cluster has of a project, and the table of `compose ps`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use api::{AppStatus, RouteInfo, RouteList, SecretList, VolumeList};
-use client::{MasterClient, Method};
+use client::MasterClient;
 use compose::translate::definition::AppDefinition;
-use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id, is_external_volume};
+use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id};
 use serde_json::Value;
 
 use crate::args::{GREEN, Output, RED, WaitArgs, YELLOW};
-use crate::output::table::{paint, print_done, table, text};
-use crate::output::terminal;
+use crate::output::table::{paint, table, text};
+use crate::verbs::apps::below;
 use crate::verbs::apps::status::app_status;
-use crate::verbs::apps::{self, below};
 use crate::verbs::ids::url_segment;
 use crate::verbs::listing::{Listing, parse, take_field};
 use crate::verbs::wait::reason_and_advice;
@@ -28,14 +26,17 @@ pub struct DeployedProject {
     pub group: String,
     /// The apps that `up` has made, as the masters list them.
     pub services: Vec<Value>,
-    has_other_apps: bool,
+    /// Those that `run` has made.
+    pub one_offs: Vec<Value>,
+    pub has_other_apps: bool,
 }
 
 impl DeployedProject {
     /// Fails if the group belongs to a project with a similar name.
     pub async fn read(master: &MasterClient, project: &str) -> anyhow::Result<Self> {
         let group = group_id(project);
-        let listed = master.get_optional(&format!("{}?embed=apps.counts", below(&group))).await?;
+        let listed =
+            master.get_optional(&format!("{}?embed=apps.counts&embed=apps.tasks", below(&group))).await?;
         let apps: Vec<Value> = parse(&take_field(listed.unwrap_or_default(), "*"))?;
         let is_service = |app: &Value| {
             app["labels"][PROJECT_LABEL].is_string()
@@ -48,7 +49,8 @@ impl DeployedProject {
                 "the group {group} belongs to the project {owner}: choose a name with -p"
             );
         }
-        Ok(Self { group, services, has_other_apps: !others.is_empty() })
+        let (one_offs, services) = services.into_iter().partition(|app| app["startOnAttach"] == true);
+        Ok(Self { group, services, one_offs, has_other_apps: !others.is_empty() })
     }
 
     /// Returns the ids of the group's shared volumes, by their names.
@@ -96,8 +98,11 @@ pub async fn secrets(master: &MasterClient) -> anyhow::Result<SecretList> {
 }
 
 /// Lists the services.
-pub async fn list(master: &MasterClient, output: Output, project: &str) -> anyhow::Result<Listing> {
-    let deployed = DeployedProject::read(master, project).await?;
+pub async fn list(
+    master: &MasterClient,
+    output: Output,
+    deployed: DeployedProject,
+) -> anyhow::Result<Listing> {
     if output == Output::Json {
         return Ok(Listing::Json(deployed.services.into()));
     }
@@ -114,14 +119,19 @@ pub async fn list(master: &MasterClient, output: Output, project: &str) -> anyho
         let status: AppStatus = app_status(master, id_of(app)).await.unwrap_or_default();
         status.waits.iter().take(1).for_each(|wait| rows.add_note(&reason_and_advice(wait)));
     }
-    Ok(Listing::Lines(rows.lines(&[], &format!("the project {project} is not deployed"))))
+    Ok(Listing::Lines(rows.lines(&[], &format!("no such service is deployed in {}", deployed.group))))
 }
 
 fn state(app: &Value) -> String {
     let count = |value: &Value| value.as_u64().unwrap_or(0);
     let (wanted, running) = (count(&app["instances"]), count(&app["tasksRunning"]));
     let (succeeded, failed) = (count(&app["finished"]["succeeded"]), count(&app["finished"]["failed"]));
+    let tasks: Vec<api::TaskInfo> = parse(&app["tasks"]).unwrap_or_default();
+    let in_state =
+        |state| tasks.iter().filter(|task| super::services::state_of(task) == state).count() as u64;
     let others = [
+        (in_state("exited"), "stopped", YELLOW),
+        (in_state("restarting"), "restarting", RED),
         (count(&app["tasksHealthy"]), "healthy", GREEN),
         (count(&app["tasksUnhealthy"]), "unhealthy", RED),
         (succeeded, "completed", GREEN),
@@ -133,42 +143,4 @@ fn state(app: &Value) -> String {
     let others = others.into_iter().filter(|(count, ..)| *count > 0);
     let others = others.map(|(count, word, style)| paint(style, &format!("{count} {word}")));
     running.into_iter().chain(others).collect::<Vec<_>>().join(", ")
-}
-
-/// Removes the services, and then the volumes if that is asked for. Other apps in the group stay.
-pub async fn down(
-    master: &MasterClient,
-    output: Output,
-    project: &str,
-    deletes_volumes: bool,
-) -> anyhow::Result<ExitCode> {
-    let deployed = DeployedProject::read(master, project).await?;
-    let ids: Vec<String> = deployed.services.iter().map(|app| id_of(app).to_owned()).collect();
-    let exit = if ids.is_empty() {
-        print_done(output, &format!("the project {project} has no services in the cluster"))?;
-        ExitCode::SUCCESS
-    } else if deployed.has_other_apps {
-        apps::remove(master, output, &ids, false, &REMOVAL).await?
-    } else {
-        apps::remove_groups(master, output, std::slice::from_ref(&deployed.group), false, &REMOVAL).await?
-    };
-    if exit != ExitCode::SUCCESS {
-        return Ok(exit);
-    }
-    let mut kept = Vec::new();
-    for (name, key) in deployed.volumes(master).await? {
-        let id = format!("{}/{name}", deployed.group);
-        if !deletes_volumes || is_external_volume(&id) {
-            kept.push(id);
-            continue;
-        }
-        let deleted =
-            master.execute(Method::DELETE, &format!("/v1/volumes/{}", url_segment(&key)), None).await;
-        deleted.with_context(|| format!("the volume {id} is not deleted"))?;
-        terminal::print_error(&format!("the volume {id} is deleted"));
-    }
-    if !kept.is_empty() {
-        terminal::print_error(&format!("these volumes are kept: {}", kept.join(", ")));
-    }
-    Ok(exit)
 }

@@ -10,7 +10,7 @@ use compose::translate::definition::{AppDefinition, Files};
 use compose::translate::{LocalPath, Surroundings, Translation, Untranslatable};
 use compose::{Options, Project};
 
-use crate::args::{ProjectArgs, RED, YELLOW};
+use crate::args::{ConfigLists, ProjectArgs, RED, YELLOW};
 use crate::output::table::paint;
 use crate::output::terminal;
 use crate::verbs::uploads::files::LocalFiles;
@@ -19,11 +19,20 @@ use crate::verbs::uploads::files::LocalFiles;
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 
 pub fn options(args: ProjectArgs) -> anyhow::Result<Options> {
-    let ProjectArgs { files, project_name, profiles, env_files } = args;
+    let ProjectArgs { files, project_name, profiles, env_files, project_directory, .. } = args;
     let directory = env::current_dir().context("cannot find the working directory")?;
     let variables =
         env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    Ok(Options { directory, files, project_name, profiles, env_files, environment: variables.collect() })
+    Ok(Options {
+        directory,
+        files,
+        project_name,
+        profiles,
+        env_files,
+        project_directory,
+        environment: variables.collect(),
+        ..Options::default()
+    })
 }
 
 /// Reads a project, and prints its warnings.
@@ -31,6 +40,42 @@ pub fn load(options: &Options) -> anyhow::Result<Project> {
     let project = compose::load(options)?;
     project.warnings.iter().for_each(|warning| warn(warning));
     Ok(project)
+}
+
+/// Reads a project with the profiles of these services, which must exist.
+pub fn load_for(options: &Options, services: &[String]) -> anyhow::Result<Project> {
+    let project = load(&Options { services: services.to_vec(), ..options.clone() })?;
+    match services.iter().find(|name| project.config["services"].get(name).is_none()) {
+        Some(name) => Err(anyhow!("no such service: {name}")),
+        None => Ok(project),
+    }
+}
+
+/// Prints a project, or one of its lists.
+pub fn print_config(mut options: Options, lists: &ConfigLists, is_json: bool) -> anyhow::Result<()> {
+    options.profiles.extend(lists.profiles.then(|| "*".to_owned()));
+    let project = load(&options)?;
+    let section = |key: &str| project.config[key].as_object().into_iter().flatten();
+    let text = |value: &serde_json::Value| value.as_str().map(str::to_owned);
+    let sections = [("services", lists.services), ("volumes", lists.volumes), ("networks", lists.networks)];
+    let names: BTreeSet<String> = match sections.into_iter().find(|(_, is_asked)| *is_asked) {
+        Some((key, _)) => section(key).map(|(name, _)| name.clone()).collect(),
+        None if lists.images => section("services")
+            .map(|(name, service)| text(&service["image"]).unwrap_or(format!("{}-{name}", project.name)))
+            .collect(),
+        None if lists.profiles => {
+            let profiles = section("services").filter_map(|(_, service)| service["profiles"].as_array());
+            profiles.flatten().filter_map(text).collect()
+        }
+        None => {
+            terminal::print_json(
+                if is_json { project.to_json() } else { project.to_yaml() }.trim_end_matches('\n'),
+            );
+            return Ok(());
+        }
+    };
+    names.iter().for_each(|name| terminal::print(name));
+    Ok(())
 }
 
 /// Translates a project, and prints what that changes.

@@ -1,24 +1,36 @@
 //! `clusterctl compose`: runs a Compose project as a group of apps. The crate `compose` reads and translates it.
 
+mod access;
+mod anonymous;
 mod check;
+mod control;
 mod deployed;
+mod down;
+mod grants;
 mod images;
+mod lists;
 mod local;
+mod network;
+mod one_off;
+mod progress;
 mod secrets;
+mod services;
 mod up;
+mod volumes;
 
 use std::process::ExitCode;
 
 use client::MasterClient;
-use compose::translate::{app_id, group_id};
 use serde_json::json;
+use spec::protocol::TaskControl;
 
 pub use self::up::deploy_file;
 use super::listing::show;
-use super::logs;
-use crate::args::{ComposeVerb, ConfigFormat, LogsArgs, Output, ProjectArgs};
+use crate::args::{ComposeVerb, ConfigFormat, Output, ProjectArgs};
 use crate::output::table::print_json;
 use crate::output::terminal;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Runs a verb below `compose`.
 pub async fn run(
@@ -28,32 +40,72 @@ pub async fn run(
     verb: ComposeVerb,
 ) -> anyhow::Result<ExitCode> {
     let options = local::options(project)?;
-    let name = || compose::project_name(&options);
+    let named = async |names: &[String]| anyhow::Ok(services::read(master, &options, names).await?.1);
     match verb {
-        ComposeVerb::Up(args) => return up::run(master, output, &local::load(&options)?, &args).await,
-        ComposeVerb::Down { volumes, .. } => return deployed::down(master, output, &name()?, volumes).await,
-        ComposeVerb::Ps { watch, .. } => {
-            let name = name()?;
-            show(output, watch, async || deployed::list(master, output, &name).await).await?;
+        ComposeVerb::Up(args) => {
+            let mut project = local::load_for(&options, &args.services)?;
+            up::scale(&mut project, &args.scale)?;
+            return up::run(master, output, &project, &args).await;
         }
-        ComposeVerb::Logs { service, follow, tail, since, timestamps } => {
-            let name = name()?;
-            let id = service.map_or_else(|| group_id(&name), |service| app_id(&name, &service));
-            let (container, index, file) = (None, None, None);
-            let args =
-                LogsArgs { id, follow, tail, since, timestamps, container, index, file, previous: false };
-            logs::run(master, output, args).await?;
+        ComposeVerb::Down(args) => down::down(master, output, &options, &args).await?,
+        ComposeVerb::Build(args) => {
+            images::build_all(master, &local::load_for(&options, &args.services)?, &args).await?
         }
-        ComposeVerb::Config { quiet: true, .. } => drop(local::load(&options)?),
-        ComposeVerb::Config { format, .. } => {
-            let project = local::load(&options)?;
-            let is_json = format == ConfigFormat::Json || output == Output::Json;
-            terminal::print_json(
-                if is_json { project.to_json() } else { project.to_yaml() }.trim_end_matches('\n'),
+        ComposeVerb::Pull { services, ignore_pull_failures, .. } => {
+            images::pull(master, &local::load_for(&options, &services)?, &services, ignore_pull_failures)
+                .await?;
+        }
+        ComposeVerb::Rm(args) => down::rm(master, output, &options, &args).await?,
+        ComposeVerb::Run(args) => return one_off::run(master, &options, &args).await,
+        ComposeVerb::Exec { replica, process } => {
+            return access::exec(master, &options, replica, &process).await;
+        }
+        ComposeVerb::Cp { replica, source, destination } => {
+            return access::cp(master, &options, replica, [source, destination]).await;
+        }
+        ComposeVerb::Top { services } => access::top(master, &options, &services).await?,
+        ComposeVerb::Logs(args) => access::logs(master, output, &options, args).await?,
+        ComposeVerb::Start(args) => {
+            let services = control::with_dependencies(named(&args.services).await?, named(&[]).await?);
+            anyhow::ensure!(!services.is_empty(), "there is no container to start; `up` creates them");
+            control::apply_within(master, services, &TaskControl::Start, args.wait, args.wait_timeout)
+                .await?;
+        }
+        ComposeVerb::Stop(stop) => {
+            let action = TaskControl::Stop { timeout_seconds: stop.timeout };
+            control::apply(master, named(&stop.services).await?, &action).await?;
+        }
+        ComposeVerb::Restart { stop, .. } => {
+            let action = TaskControl::Restart { timeout_seconds: stop.timeout };
+            control::apply(master, named(&stop.services).await?, &action).await?;
+        }
+        ComposeVerb::Kill { services, signal } => {
+            control::apply(master, named(&services).await?, &control::kill_action(&signal)).await?;
+        }
+        ComposeVerb::Ps(args) => {
+            show(output, args.watch, async || lists::ps(master, output, &options, &args).await).await?;
+        }
+        ComposeVerb::Ls { all, format } => lists::ls(master, output, all, &format).await?.print()?,
+        ComposeVerb::Images { services, format } => {
+            lists::images(output, &named(&services).await?, &format)?.print()?;
+        }
+        ComposeVerb::Port { replica, service, port, protocol } => {
+            terminal::print(
+                &lists::port(master, &options, &service, replica, &format!("{port}/{protocol}")).await?,
             );
         }
+        ComposeVerb::Version { short: true, .. } => terminal::print(VERSION),
+        ComposeVerb::Version { format, .. } if format == "json" || output == Output::Json => {
+            print_json(&json!({"version": VERSION}))?;
+        }
+        ComposeVerb::Version { .. } => terminal::print(&format!("clusterctl compose version {VERSION}")),
+        ComposeVerb::Config { quiet: true, .. } => drop(local::load(&options)?),
+        ComposeVerb::Config { format, lists, .. } => {
+            local::print_config(options, &lists, format == ConfigFormat::Json || output == Output::Json)?;
+        }
         ComposeVerb::Convert => {
-            let translation = local::translate(&local::load(&options)?, true, Default::default())?;
+            let mut translation = local::translate(&local::load(&options)?, true, Default::default())?;
+            volumes::name_sources(&mut translation);
             for name in translation.secrets.keys() {
                 local::warn(&format!("the definitions need a secret: clusterctl secret put {name}"));
             }

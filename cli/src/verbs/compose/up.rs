@@ -11,19 +11,27 @@ use compose::Project;
 use compose::translate::Translation;
 use compose::translate::definition::AppDefinition;
 use serde_json::Value;
+use spec::protocol::TaskControl;
+use spec::time::Timestamp;
 
-use super::deployed::{DeployedProject, REMOVAL, id_of, service_of};
-use super::{check, images, local, secrets};
+use super::deployed::{DeployedProject, id_of, service_of};
+use super::progress::{self, ServiceLines};
+use super::{check, control, down, images, local, network, secrets, services};
 use crate::args::{ChangeArgs, Output, ProjectArgs, UpArgs, WaitArgs};
+use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::verbs::apps;
-use crate::verbs::changes::deploy::{require_0_4, wait_and_print_urls};
+use crate::verbs::changes::deploy::require_0_4;
 use crate::verbs::changes::plan;
+use crate::verbs::listing::parse;
+use crate::verbs::routes;
 use crate::verbs::uploads::files::LocalFiles;
 use crate::verbs::wait::AcceptedChange;
 
 /// The files describe the whole project, so they supersede any deployment of it.
 pub(super) const QUERY: &str = "force=true&partialUpdate=false&strict=true";
+
+/// The label whose change replaces the containers for `--force-recreate`.
+const RECREATED_LABEL: &str = "gantry.recreatedAt";
 
 /// Deploys a Compose file that `deploy` was given, together with its override file.
 pub async fn deploy_file(
@@ -52,24 +60,44 @@ pub async fn deploy_file(
     .await
 }
 
-pub async fn run(
+/// Sets the numbers of replicas, as if the files had them.
+pub fn scale(project: &mut Project, counts: &[(String, u32)]) -> anyhow::Result<()> {
+    for (name, count) in counts {
+        let service =
+            project.config["services"].get_mut(name).with_context(|| format!("no such service: {name}"))?;
+        service["scale"] = (*count).into();
+        service["deploy"]["replicas"] = (*count).into();
+    }
+    Ok(())
+}
+
+/// Definitions for which the cluster has all that they need.
+pub(super) struct PreparedProject {
+    deployed: DeployedProject,
+    pub translation: Translation,
+    /// The apps that were asked for, including those that `--no-recreate` leaves as they are.
+    selected: BTreeSet<String>,
+}
+
+/// Checks the services, and unless this is a plan, sends their images, secrets and files.
+pub(super) async fn prepare(
     master: &MasterClient,
-    output: Output,
     project: &Project,
     args: &UpArgs,
-) -> anyhow::Result<ExitCode> {
+) -> anyhow::Result<PreparedProject> {
     require_0_4(master, "Compose projects").await?;
     let deployed = DeployedProject::read(master, &project.name).await?;
     // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
     let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
     let volumes: BTreeSet<String> = deployed.volumes(master).await?.into_keys().collect();
     let mut translation = local::translate(project, stores_secrets, volumes.clone())?;
+    network::move_ports(master, &deployed, &mut translation, &args.move_port).await?;
     let is_orphan = |app: &&Value| {
         let service = service_of(app);
         !translation.apps.contains_key(service) && !project.disabled.iter().any(|name| name == service)
     };
     let mut orphans: Vec<&Value> = deployed.services.iter().filter(is_orphan).collect();
-    select(&mut translation, &args.services)?;
+    let selected = select(&mut translation, args, &deployed.services, master.now())?;
     let mut files = LocalFiles::default();
     for (service, app) in &mut translation.apps {
         deployed.keep_first_contents(app, &volumes);
@@ -83,34 +111,70 @@ pub async fn run(
     images::build(master, project, &mut translation, args).await?;
     images::send(master, &translation, args).await?;
     secrets::send(master, &mut translation, args.plan).await?;
-    let document = serde_json::to_value(Vec::from_iter(translation.apps.values()))?;
-    let orphans: Vec<String> = orphans.into_iter().map(|app| id_of(app).to_owned()).collect();
     if args.plan {
-        orphans.iter().for_each(|id| terminal::print_error(&format!("note: {id} would be removed")));
+        orphans
+            .iter()
+            .for_each(|app| terminal::print_error(&format!("note: {} would be removed", id_of(app))));
+    } else {
+        files.upload(master).await?;
+        // They go first, since they may hold the ports and names that their successors need.
+        down::remove(master, &orphans.into_iter().map(parse).collect::<Result<Vec<_>, _>>()?, None).await?;
+    }
+    Ok(PreparedProject { deployed, translation, selected })
+}
+
+pub async fn run(
+    master: &MasterClient,
+    output: Output,
+    project: &Project,
+    args: &UpArgs,
+) -> anyhow::Result<ExitCode> {
+    let PreparedProject { deployed, translation, selected } = prepare(master, project, args).await?;
+    let document = serde_json::to_value(Vec::from_iter(translation.apps.values()))?;
+    if args.plan {
         return plan::show(master, output, Method::POST, format!("/v1/plan?{QUERY}"), &document).await;
     }
-    files.upload(master).await?;
-    if !orphans.is_empty() {
-        // They go first, since they may hold the ports and names that their successors need.
-        let exit = apps::remove(master, output, &orphans, false, &REMOVAL).await?;
-        ensure!(exit == ExitCode::SUCCESS, "nothing was deployed");
+    if translation.apps.is_empty() {
+        return start_stopped(master, project, &selected, args).await.map(|()| ExitCode::SUCCESS);
     }
     let answer: DeploymentResult =
         master.call(Method::PUT, &format!("/v2/apps?{QUERY}"), Some(&document)).await?;
-    let ids = translation.apps.values().map(|app| app.id.clone()).collect();
-    let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids, Vec::new());
+    start_stopped(master, project, &selected, args).await?;
+    let ids: Vec<String> = translation.apps.values().map(|app| app.id.clone()).collect();
+    let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids.clone(), Vec::new());
+    let lines = ServiceLines::new(translation.apps.iter().map(|(name, app)| (&*app.id, &**name)));
     let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
-    let exit = wait_and_print_urls(master, output, change, &wait, args.max_failures).await?;
-    if exit == ExitCode::SUCCESS && !args.no_wait {
-        let is_unserved = |route: &RouteInfo| {
-            route.problem.is_some() && translation.apps.values().any(|app| app.id == route.app)
-        };
+    let (has_succeeded, result) = progress::follow(master, change, lines, &wait, args.max_failures).await?;
+    network::report_shared(master, &project.name, &deployed.group).await;
+    if output == Output::Json {
+        print_json(&result)?;
+    } else if has_succeeded && !args.is_for_run {
+        routes::print_urls(master, &ids).await;
+    }
+    if has_succeeded && !args.no_wait {
+        let is_unserved = |route: &RouteInfo| route.problem.is_some() && ids.contains(&route.app);
         ensure!(
             !deployed.routes(master).await?.iter().any(is_unserved),
             "the services run, but not all of their ports and domains are served"
         );
     }
-    Ok(exit)
+    Ok(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Starts the stopped containers of some apps, unless they are about to be replaced.
+async fn start_stopped(
+    master: &MasterClient,
+    project: &Project,
+    ids: &BTreeSet<String>,
+    args: &UpArgs,
+) -> anyhow::Result<()> {
+    let is_stopped =
+        |task: &api::TaskInfo| services::state_of(task) == "exited" && task.outdated != Some(true);
+    let mut stopped = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
+    stopped.retain(|app| ids.contains(&app.definition.id) && app.tasks.iter().flatten().any(is_stopped));
+    // No deployment watches the services that are left as they are.
+    let awaits_health = args.no_recreate && !args.no_wait;
+    control::apply_within(master, stopped, &TaskControl::Start, awaits_health, args.wait_timeout).await
 }
 
 pub(super) fn place(project: &Project, service: &str) -> String {
@@ -118,27 +182,35 @@ pub(super) fn place(project: &Project, service: &str) -> String {
     format!("{at}services.{service}")
 }
 
-/// Keeps only the named services, if there are any, and what they need.
-fn select(translation: &mut Translation, services: &[String]) -> anyhow::Result<()> {
-    if services.is_empty() {
-        return Ok(());
-    }
+/// Keeps only the services that are to be created or updated, and what they need. Returns the ids of all that are to run.
+fn select(
+    translation: &mut Translation,
+    args: &UpArgs,
+    deployed: &[Value],
+    now: Timestamp,
+) -> anyhow::Result<BTreeSet<String>> {
     let Translation { apps, builds, secrets, .. } = translation;
-    let find = |name: &String| {
-        apps.get(name).with_context(|| format!("there is no service {name} in the active profiles"))
-    };
-    let (mut open, mut ids) =
-        (services.iter().map(find).collect::<anyhow::Result<Vec<_>>>()?, BTreeSet::new());
+    let named = if args.services.is_empty() { apps.keys().cloned().collect() } else { args.services.clone() };
+    let find = |name: &String| apps.get(name).with_context(|| format!("no such service: {name}"));
+    let mut open = named.iter().map(find).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut ids = BTreeSet::new();
     while let Some(app) = open.pop() {
-        if ids.insert(app.id.clone()) {
+        if ids.insert(app.id.clone()) && !args.no_deps {
             let needed = app.dependencies.iter();
             open.extend(needed.filter_map(|id| apps.values().find(|other| other.id == *id)));
         }
     }
-    apps.retain(|_, app| ids.contains(&app.id));
+    apps.retain(|name, app| {
+        let before = deployed.iter().find(|before| id_of(before) == app.id);
+        let recreated = (args.force_recreate && named.contains(name)).then(|| now.to_string());
+        let recreated = recreated.or_else(|| Some(before?["labels"][RECREATED_LABEL].as_str()?.to_owned()));
+        app.labels.extend(recreated.map(|time| (RECREATED_LABEL.to_owned(), time)));
+        app.dependency_conditions.take_if(|_| args.no_deps);
+        ids.contains(&app.id) && !(args.no_recreate && before.is_some())
+    });
     builds.retain(|build| apps.values().any(|app| app.image() == build.image));
     secrets.retain(|name, _| apps.values().flat_map(AppDefinition::secret_names).any(|used| used == name));
-    Ok(())
+    Ok(ids)
 }
 
 #[cfg(test)]
@@ -170,8 +242,12 @@ mod tests {
         let secrets = ["a/pw", "a/k"].map(|name| (name.to_owned(), SecretOrigin::Text("x".into()))).into();
 
         let mut translation = Translation { apps, secrets, ..Translation::default() };
-        assert!(select(&mut translation, &["nope".to_owned()]).is_err());
-        select(&mut translation, &["web".to_owned()]).unwrap();
+        let mut up = |name: &str| {
+            let args = UpArgs { services: vec![name.to_owned()], ..UpArgs::default() };
+            select(&mut translation, &args, &[], Timestamp::default())
+        };
+        assert!(up("nope").is_err());
+        up("web").unwrap();
         assert!(translation.apps.keys().eq(["db", "web"]) && translation.secrets.keys().eq(["a/pw"]));
     }
 }

@@ -98,13 +98,30 @@ pub async fn follow_task(
 }
 
 /// Prints logs until they end, or until interrupted with `--follow`.
-pub async fn run(master: &MasterClient, output: Output, mut args: LogsArgs) -> anyhow::Result<()> {
+pub async fn run(master: &MasterClient, output: Output, args: LogsArgs) -> anyhow::Result<()> {
+    print(master, output, args, None).await
+}
+
+/// How the log of a group is printed for `compose`. As under Compose, all lines go to standard output.
+#[derive(Default)]
+pub struct ProjectLog {
+    /// The names of tasks and apps, by their ids. Other apps are left out.
+    pub names: BTreeMap<String, String>,
+    pub has_prefix: bool,
+}
+
+pub async fn print(
+    master: &MasterClient,
+    output: Output,
+    mut args: LogsArgs,
+    project: Option<ProjectLog>,
+) -> anyhow::Result<()> {
     args.id = find_logged(master, &args.id).await?;
     if let Some(index) = args.index {
         args.id = log_tasks::task_of_index(master, &args.id, index).await?;
     }
     let unended = RefCell::default();
-    let printer = LogPrinter::new(master, output, &args, &unended);
+    let printer = LogPrinter { project, ..LogPrinter::new(master, output, &args, &unended) };
     let (mut tasks, is_task) = printer.find_tasks().await?;
     cut_tasks(&mut tasks);
     if is_task || run_id(&args.id).is_some() {
@@ -221,6 +238,7 @@ struct LogPrinter<'a> {
     names: RefCell<Vec<String>>,
     /// Whether the tasks are those of a group.
     is_group: Cell<bool>,
+    project: Option<ProjectLog>,
     /// Lines that wait for older ones of other tasks.
     sorter: RefCell<LineSorter>,
     /// Locked while lines are written. Both outputs may be one pipe, in which lines have to stay whole.
@@ -284,6 +302,7 @@ impl<'a> LogPrinter<'a> {
             amount: Cell::default(),
             names: RefCell::default(),
             is_group: Cell::default(),
+            project: None,
             sorter: RefCell::default(),
             writing: Mutex::default(),
             begun: Instant::now(),
@@ -404,7 +423,10 @@ impl<'a> LogPrinter<'a> {
             return Ok(answer.map(|OneApp { app }| vec![app]));
         }
         let answer = self.master.get_optional(&below(id)).await?;
-        Ok(answer.map(|AppsBelow { apps }| apps))
+        let is_wanted = |app: &ListedApp| {
+            self.project.as_ref().is_none_or(|project| project.names.contains_key(&app.definition.id))
+        };
+        Ok(answer.map(|AppsBelow { apps }| apps.into_iter().filter(is_wanted).collect()))
     }
 
     /// Returns the tasks of a followed app, group or run, and whether no others will follow: the app or the group was
@@ -472,7 +494,12 @@ impl<'a> LogPrinter<'a> {
     fn name(&self, task: &LogTask) -> String {
         let id: Option<TaskId> = if self.is_group.get() { task.id.parse().ok() } else { None };
         match id.as_ref().and_then(TaskId::app) {
-            Some(app) => format!("{app} {}", task.name()),
+            Some(app) => {
+                let given = |id: &str| self.project.as_ref()?.names.get(id).cloned();
+                given(&task.id)
+                    .or_else(|| given(&app.to_string()))
+                    .unwrap_or_else(|| format!("{app} {}", task.name()))
+            }
             None => task.name(),
         }
     }
@@ -755,7 +782,7 @@ impl<'a> LogPrinter<'a> {
             return self.print_ready(order).await;
         }
         let _writing = self.writing.lock().await;
-        write_all(vec![(text, is_error(self.output, log.file))]).await
+        write_all(vec![(text, is_error(self.output, self.shown_as(log.file)))]).await
     }
 
     /// Prints the lines of a task that no older ones can follow. With `--timestamps` they wait for those of other tasks, unless
@@ -765,7 +792,7 @@ impl<'a> LogPrinter<'a> {
         let _writing = self.writing.lock().await;
         let (ready, mut texts) = (order.borrow_mut().take_ready(), Vec::<(Vec<u8>, bool)>::new());
         for ((time, file, _), line) in ready {
-            let is_error = is_error(self.output, file);
+            let is_error = is_error(self.output, self.shown_as(file));
             if self.args.timestamps && !self.args.follow {
                 self.sorter.borrow_mut().add(time, line, is_error)?;
                 continue;
@@ -782,12 +809,17 @@ impl<'a> LogPrinter<'a> {
     /// a run with roles.
     fn format<'t>(&self, task: &'t LogTask, file: LogFile) -> LineFormat<'t> {
         let (format, name, names) =
-            (LineFormat::new(self.output, task, file), self.name(task), self.names.borrow());
+            (LineFormat::new(self.output, task, self.shown_as(file)), self.name(task), self.names.borrow());
         // Other instances may start later.
-        if names.len() < 2 && task.instance.is_none() {
+        let is_only = names.len() < 2 && task.instance.is_none();
+        if self.project.as_ref().map_or(is_only, |project| !project.has_prefix) {
             return format;
         }
         format.with_name(&name, names.iter().position(|known| *known == name).unwrap_or(0))
+    }
+
+    fn shown_as(&self, file: LogFile) -> LogFile {
+        if self.project.is_some() && self.output == Output::Table { LogFile::Stdout } else { file }
     }
 
     /// Prints one message when log streams break.

@@ -10,9 +10,9 @@ use anyhow::{Context, anyhow, bail};
 use api::{RunDetails, TaskList};
 use client::{MasterClient, RestSocket, app_path};
 use futures_util::stream::{SplitSink, SplitStream};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{SinkExt, Stream, StreamExt};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
-use spec::exec::{ExecMessage, ExecResult, TerminalSize};
+use spec::exec::{ExecMessage, ExecOptions, ExecResult, TerminalSize};
 use spec::ids::TaskId;
 use spec::protocol::LogFile;
 use tokio::signal::unix::{SignalKind, signal};
@@ -55,16 +55,87 @@ pub async fn run(master: &MasterClient, args: ExecArgs) -> anyhow::Result<ExitCo
     let size = has_terminal.then(terminal_size);
     let mut path = path(&task, &args.command, size, has_input);
     path.extend(container.map(|name| format!("&container={}", url_segment(name))));
-    let mut socket = master.open_socket(&path).await?;
-    let raw_mode = if has_terminal && is_terminal { Some(RawMode::enter()?) } else { None };
-    let result = connect(&mut socket, has_input, has_terminal).await;
-    drop(raw_mode);
-    // The master waits for this, so that no output is lost.
-    let _closed_already = socket.close(None).await;
-    match result? {
-        ExecResult { exit_code: Some(code), .. } => Ok(ExitCode::from(code.to_le_bytes()[0])),
-        ExecResult { error, .. } => {
-            Err(anyhow!(error.unwrap_or_else(|| "the command has no result".to_owned())))
+    let socket = master.open_socket(&path).await?;
+    Session { socket, streams: Streams { has_input, has_terminal }, outlives_client: false }.run().await
+}
+
+/// What a command gets of this program.
+#[derive(Clone, Copy, Default)]
+pub struct Streams {
+    pub has_input: bool,
+    pub has_terminal: bool,
+}
+
+/// A connection to a command in a task.
+pub struct Session {
+    socket: RestSocket,
+    streams: Streams,
+    outlives_client: bool,
+}
+
+impl Session {
+    /// Starts a command. With `attach`, this returns when the container is about to start.
+    pub async fn open(
+        master: &MasterClient,
+        task: &str,
+        command: &[String],
+        streams: Streams,
+        options: &ExecOptions,
+    ) -> anyhow::Result<Self> {
+        let ExecOptions { user, workdir, env, detach, attach, processes } = options;
+        if *options != ExecOptions::default() {
+            // Older masters would ignore the options.
+            crate::verbs::changes::deploy::require_0_4(master, "these options").await?;
+        }
+        let path = path(task, command, streams.has_terminal.then(terminal_size), streams.has_input);
+        let mut path = format!("{path}&detach={detach}&attach={attach}&processes={processes}");
+        for (key, values) in [("user", user.as_slice()), ("workdir", workdir.as_slice()), ("env", env)] {
+            form_urlencoded::Serializer::new(&mut path).extend_pairs(values.iter().map(|value| (key, value)));
+        }
+        let mut socket = master.open_socket(&path).await?;
+        if *attach && let ExecMessage::Result(result) = next_message(&mut socket).await? {
+            bail!(result.error.unwrap_or_default());
+        }
+        Ok(Self { socket, streams, outlives_client: *attach || *detach })
+    }
+
+    /// Connects the command with the standard streams, and returns its exit code.
+    pub async fn run(mut self) -> anyhow::Result<ExitCode> {
+        let Streams { has_input, has_terminal } = self.streams;
+        let raw_mode =
+            (has_terminal && has_input && io::stdin().is_terminal()).then(RawMode::enter).transpose()?;
+        let result = connect(&mut self.socket, has_input, has_terminal).await;
+        drop(raw_mode);
+        // The master waits for this, so that no output is lost.
+        let _closed_already = self.socket.close(None).await;
+        match result {
+            Ok(ExecResult { exit_code: Some(code), .. }) => Ok(ExitCode::from(code.to_le_bytes()[0])),
+            Ok(ExecResult { error, .. }) => {
+                Err(anyhow!(error.unwrap_or_else(|| "the command has no result".to_owned())))
+            }
+            Err(error) if error.is::<Disconnected>() && !self.outlives_client => bail!("{error}; {KILLED}"),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Disconnected(&'static str);
+
+async fn next_message<E>(
+    source: &mut (impl Stream<Item = Result<Message, E>> + Unpin),
+) -> Result<ExecMessage, Disconnected> {
+    loop {
+        match timeout(SILENCE_MAX, source.next()).await {
+            Ok(Some(Ok(Message::Binary(message)))) => {
+                if let Some(message) = ExecMessage::decode(&message) {
+                    return Ok(message);
+                }
+            }
+            Ok(Some(Ok(Message::Close(_)))) => return Err(Disconnected("the master closed the connection")),
+            Ok(Some(Ok(_))) => {}
+            _ => return Err(Disconnected("the connection to the master broke off")),
         }
     }
 }
@@ -139,22 +210,14 @@ async fn connect(socket: &mut RestSocket, has_input: bool, has_terminal: bool) -
 async fn receive_output(source: &mut SplitStream<&mut RestSocket>) -> anyhow::Result<ExecResult> {
     let mut printer = Printer::start();
     let result = loop {
-        let message = timeout(SILENCE_MAX, source.next()).await.ok().flatten();
-        let Some(Ok(message)) = message else {
-            bail!("the connection to the master broke off; {KILLED}");
-        };
-        match message {
-            Message::Binary(message) => match ExecMessage::decode(&message) {
-                Some(ExecMessage::Output(file, data)) => {
-                    if let Err(error) = printer.print(file, data).await {
-                        // The thread has ended, and knows why.
-                        return printer.finish().await.and(Err(error));
-                    }
+        match next_message(source).await? {
+            ExecMessage::Output(file, data) => {
+                if let Err(error) = printer.print(file, data).await {
+                    // The thread has ended, and knows why.
+                    return printer.finish().await.and(Err(error));
                 }
-                Some(ExecMessage::Result(result)) => break result,
-                _ => {}
-            },
-            Message::Close(_) => bail!("the master closed the connection; {KILLED}"),
+            }
+            ExecMessage::Result(result) => break result,
             _ => {}
         }
     };

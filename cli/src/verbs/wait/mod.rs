@@ -31,7 +31,7 @@ use crate::output::table::{paint, print_json};
 use crate::output::terminal;
 
 /// Shortest pause between two polls. Each poll is a few cheap requests, and a shorter pause would not be noticed.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time for tasks that fail after the end of the deployment to run elsewhere. Masters try another machine after the first
 /// failures on one, with pauses of a second or two.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);
@@ -134,7 +134,9 @@ pub async fn wait_for_all(
 ) -> anyhow::Result<ExitCode> {
     let (mut results, mut exit) = (Vec::new(), ExitCode::SUCCESS);
     for change in changes {
-        let outcome = follow(master, change, args, failures_max).await?;
+        let mut bars = ProgressBars::new(&change.apps, args.timeout);
+        let outcome = follow(master, change, args, failures_max, &mut bars).await?;
+        bars.end();
         let mut result = outcome.json();
         if let Err(reasons) = report(master, output, &outcome).await {
             exit = ExitCode::FAILURE;
@@ -148,11 +150,26 @@ pub async fn wait_for_all(
     Ok(exit)
 }
 
-async fn follow(
+/// Shows a deployment while it is waited for.
+pub trait DeploymentView {
+    /// Shows the state of one poll.
+    fn show(&mut self, status: &DeploymentStatus, now: Timestamp);
+
+    /// Has the last word on whether the wait ends after that poll.
+    fn verdict(&self, end: Option<WaitResult>) -> Option<WaitResult> {
+        end
+    }
+
+    /// Takes what changes off the terminal.
+    fn clear(&self);
+}
+
+pub async fn follow(
     master: &MasterClient,
     change: AcceptedChange,
     args: &WaitArgs,
     failures_max: u32,
+    view: &mut impl DeploymentView,
 ) -> anyhow::Result<DeploymentReport> {
     anyhow::ensure!(
         !change.deployment.is_empty(),
@@ -182,10 +199,11 @@ async fn follow(
                 biased;
                 signal = signal => {
                     let signal = signal?;
+                    view.clear();
                     terminal::print_error(&watch.interrupt_text());
                     return Err(signal.into());
                 }
-                end = watch.until_ended(master, args.timeout) => end?,
+                end = watch.until_ended(master, args.timeout, view) => end?,
             }
         }
     };
@@ -256,9 +274,13 @@ impl DeploymentWatch {
     }
 
     /// Polls until the deployment has ended or the time is over.
-    async fn until_ended(&mut self, master: &MasterClient, timeout: Duration) -> anyhow::Result<WaitResult> {
+    async fn until_ended(
+        &mut self,
+        master: &MasterClient,
+        timeout: Duration,
+        view: &mut impl DeploymentView,
+    ) -> anyhow::Result<WaitResult> {
         let deadline = tokio::time::Instant::now() + timeout;
-        let mut bars = ProgressBars::new(&self.change.apps, timeout);
         master.discover_masters().await;
         let end = loop {
             let asked = Instant::now();
@@ -268,11 +290,11 @@ impl DeploymentWatch {
                 break WaitResult::TimedOut;
             };
             let mut status = status?;
-            bars.show(&status, master.now());
+            view.show(&status, master.now());
             if status.needs_event(&self.change) {
                 status.ended_well = events::ended_well(master, &self.deployment).await;
             }
-            if let Some(end) = self.evaluate(status, Instant::now()) {
+            if let Some(end) = view.verdict(self.evaluate(status, Instant::now())) {
                 break end;
             }
             if tokio::time::Instant::now() >= deadline {
@@ -280,7 +302,6 @@ impl DeploymentWatch {
             }
             tokio::time::sleep(POLL_INTERVAL.max(asked.elapsed())).await;
         };
-        bars.end();
         if end != WaitResult::TimedOut {
             return Ok(end);
         }
@@ -483,6 +504,14 @@ impl DeploymentStatus {
         told.or_else(|| waits().find_map(|wait| wait.progress.clone()))
     }
 
+    /// Returns what holds an app up, beyond the usual steps of a start.
+    pub fn obstacle(&self, app: &str) -> Option<String> {
+        let is_obstacle =
+            |wait: &WaitInfo| wait.advice.is_some() || wait.cause == "placement" || wait.has_failed_check();
+        let mut waits = self.waits.iter().filter(|wait| wait.app == app);
+        waits.find_map(|wait| is_obstacle(wait).then(|| reason_and_advice(wait)).or(wait.progress.clone()))
+    }
+
     /// Returns what keeps an agent from ending the tasks of an app that is removed, and what a person has to do.
     pub fn removal_reason(&self, app: &str) -> Option<String> {
         let wait = self.waits.iter().find(|wait| wait.app == app && wait.cause == "end")?;
@@ -680,7 +709,7 @@ pub enum WaitResult {
 
 impl WaitResult {
     /// Returns the app whose failure has ended the wait.
-    fn failed_app(&self) -> Option<&String> {
+    pub fn failed_app(&self) -> Option<&String> {
         match self {
             Self::Unstable { app }
             | Self::Exited { app }
@@ -694,7 +723,7 @@ impl WaitResult {
 }
 
 /// The result of a wait, with what is needed to print it.
-struct DeploymentReport {
+pub struct DeploymentReport {
     /// The change that was made.
     change: AcceptedChange,
     /// Id of the deployment that was waited for.
@@ -702,7 +731,7 @@ struct DeploymentReport {
     /// Apps that the deployment has created.
     created: Vec<String>,
     /// How the wait ended.
-    end: WaitResult,
+    pub end: WaitResult,
     /// Duration of the wait.
     took: Duration,
     /// Maximum duration of the wait. The last poll may end a little later.
@@ -765,17 +794,21 @@ fn result_word(end: &WaitResult) -> (&'static str, bool) {
 }
 
 impl DeploymentReport {
+    pub fn has_succeeded(&self) -> bool {
+        result_word(&self.end).1
+    }
+
     /// Returns the result for programs.
-    fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         let Self { change, deployment, end, took, .. } = self;
         value!({"deploymentId": deployment, "version": change.version, "apps": change.apps,
             "result": result_word(end).0, "message": self.describe(), "seconds": took.as_secs_f64()})
     }
 
     /// Says how the wait ended and, unless all is well, what to do next.
-    fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let id = &self.deployment;
-        let app = self.change.apps.first().map_or("", String::as_str);
+        let app = self.end.failed_app().or(self.change.apps.first()).map_or("", String::as_str);
         match &self.end {
             WaitResult::Complete => format!("deployment {id} is complete, {:.1} s", self.took.as_secs_f64()),
             WaitResult::Unwatched => format!(

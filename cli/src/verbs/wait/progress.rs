@@ -11,7 +11,7 @@ use spec::agent_text::without_counts;
 use spec::app::ReleaseOptions;
 use spec::time::Timestamp;
 
-use super::{DeploymentStatus, runs_all_tasks};
+use super::{DeploymentStatus, DeploymentView, runs_all_tasks};
 use crate::output::standing::with_standing;
 use crate::output::table::{age, in_one_unit};
 use crate::output::terminal;
@@ -64,8 +64,16 @@ impl ProgressBars {
         Self { all, bars, last, suspended, terminal, text_column, printed_at, deadline, has_failed_check }
     }
 
-    /// Shows the state of one poll.
-    pub fn show(&mut self, status: &DeploymentStatus, now: Timestamp) {
+    /// Removes the bars, and says how suspended apps are started.
+    pub fn end(mut self) {
+        let suspended = std::mem::take(&mut self.suspended);
+        drop(self);
+        suspended_line(&suspended).iter().for_each(|line| terminal::print_error(line));
+    }
+}
+
+impl DeploymentView for ProgressBars {
+    fn show(&mut self, status: &DeploymentStatus, now: Timestamp) {
         let is_suspended = |app: &ListedApp| app.definition.instances == 0 && !app.definition.per_agent;
         let suspended = status.apps.iter().filter(|(_, app)| app.as_ref().is_some_and(is_suspended));
         self.suspended = suspended.map(|(id, _)| id.clone()).collect();
@@ -113,11 +121,10 @@ impl ProgressBars {
         }
     }
 
-    /// Removes the bars, and says how suspended apps are started.
-    pub fn end(mut self) {
-        let suspended = std::mem::take(&mut self.suspended);
-        drop(self);
-        suspended_line(&suspended).iter().for_each(|line| terminal::print_error(line));
+    fn clear(&self) {
+        if self.terminal {
+            let _ = self.all.clear();
+        }
     }
 }
 
@@ -140,9 +147,7 @@ fn new_part<'l>(line: &'l str, last: &str) -> &'l str {
 /// Removes the bars from the terminal, also after Ctrl-C.
 impl Drop for ProgressBars {
     fn drop(&mut self) {
-        if self.terminal {
-            let _ = self.all.clear();
-        }
+        self.clear();
     }
 }
 

@@ -24,6 +24,8 @@ const OVERRIDE_NAMES: [&str; 4] = [
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 ];
+/// What messages call the overlay of the options.
+const OVERLAY_NAME: &str = "the command line";
 
 /// Returns the content of a file.
 pub(super) type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<Vec<u8>>;
@@ -161,16 +163,18 @@ impl<'a> ProjectReader<'a> {
 
         let mut files = self.options.files.clone();
         let searches = files.is_empty();
+        let given = self.options.project_directory.as_ref().map(resolve);
+        let start = given.as_ref().unwrap_or(&here);
         if searches {
             // It may set COMPOSE_FILE.
             if reads_dot_env {
-                self.add_variables(0, &[here.join(".env")], false, None)?;
+                self.add_variables(0, &[start.join(".env")], false, None)?;
             }
             let separator = self.setting("COMPOSE_PATH_SEPARATOR").unwrap_or(":");
             files.extend(self.settings("COMPOSE_FILE", separator).into_iter().map(PathBuf::from));
         }
         if files.is_empty() {
-            for directory in here.ancestors() {
+            for directory in start.ancestors() {
                 if let Some(file) = self.first_of(directory, FILE_NAMES) {
                     files.push(file);
                     files.extend(self.first_of(directory, OVERRIDE_NAMES));
@@ -180,12 +184,12 @@ impl<'a> ProjectReader<'a> {
         }
         let files: Vec<_> = files.iter().map(resolve).collect();
         let first = files.iter().find(|file| *file != Path::new("-"));
-        let directory = first.and_then(|file| file.parent()).unwrap_or(&here);
-        if reads_dot_env && !(searches && directory == here) {
+        let directory = given.as_deref().or(first.and_then(|file| file.parent())).unwrap_or(&here);
+        if reads_dot_env && !(searches && directory == start) {
             self.add_variables(0, &[directory.join(".env")], false, None)?;
         }
         self.scopes[0].directory = directory.to_owned();
-        Ok(files)
+        Ok(files.into_iter().chain(self.options.overlay.as_ref().map(|_| OVERLAY_NAME.into())).collect())
     }
 
     fn first_of(&mut self, directory: &Path, names: [&str; 4]) -> Option<PathBuf> {
@@ -240,7 +244,10 @@ impl<'a> ProjectReader<'a> {
     ) -> ComposeResult<Vec<ComposeItem>> {
         let mut documents = Vec::new();
         for path in files {
-            let text = self.text(path, true, from)?.unwrap_or_default();
+            let text = match self.options.overlay.clone().filter(|_| path == Path::new(OVERLAY_NAME)) {
+                Some(overlay) => overlay,
+                None => self.text(path, true, from)?.unwrap_or_default(),
+            };
             let file = self.start_of(path, scope);
             for mut document in
                 yaml::parse(&text, &file, &mut self.tally.allowance, &mut self.tally.warnings)?

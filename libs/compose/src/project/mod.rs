@@ -175,11 +175,14 @@ fn read_project(mut reader: ProjectReader<'_>, options: &Options) -> ComposeResu
     let mut tree = reader.assemble(documents, &files)?;
     convert::check_complete(&tree, &schema::PROJECT)?;
 
-    let profiles = if options.profiles.is_empty() {
+    let mut profiles = if options.profiles.is_empty() {
         reader.settings("COMPOSE_PROFILES", ",")
     } else {
         options.profiles.clone()
     };
+    for service in options.services.iter().filter_map(|name| tree.entries_of("services").get(name)) {
+        profiles.extend(service.items_of("profiles").iter().filter_map(ComposeItem::text).map(str::to_owned));
+    }
     let disabled = complete::take_disabled(&mut tree, &profiles);
     complete::fill_in(&mut tree, &name, &mut reader)?;
     validate::validate(&tree, &disabled)?;

@@ -12,6 +12,12 @@ pub struct Options {
     pub files: Vec<PathBuf>,
     /// `-p`.
     pub project_name: Option<String>,
+    /// `--project-directory`.
+    pub project_directory: Option<PathBuf>,
+    /// The services that the command names. Their profiles are active.
+    pub services: Vec<String>,
+    /// The text of one more file, which overrides all others.
+    pub overlay: Option<String>,
     /// `--profile`.
     pub profiles: Vec<String>,
     /// `--env-file`.

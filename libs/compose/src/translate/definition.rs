@@ -52,6 +52,8 @@ objects! {
         keep_unhealthy: bool,
         restart: Option<AppRestart>,
         run_to_completion: bool,
+        start_on_attach: bool,
+        unreachable_strategy: Option<&'static str>,
         backoff_seconds: Option<u32>,
         upgrade_strategy: UpgradeStrategy,
         task_kill_grace_period_seconds: Option<u32>,

@@ -29,6 +29,23 @@ pub enum ExecMessage {
     Result(ExecResult),
 }
 
+/// What only a session in a container can ask for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecOptions {
+    /// The user of the command, in place of the container's.
+    pub user: Option<String>,
+    /// Its working directory.
+    pub workdir: Option<String>,
+    /// Further variables, as `NAME=VALUE`.
+    pub env: Vec<String>,
+    /// The session ends at once, and the command runs on.
+    pub detach: bool,
+    /// There is no command: the session is that of the container's own program, which has `startOnAttach`.
+    pub attach: bool,
+    /// There is no command: the output lists the container's processes.
+    pub processes: bool,
+}
+
 /// The size of a terminal in characters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TerminalSize {

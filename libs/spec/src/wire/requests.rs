@@ -8,7 +8,7 @@ use crate::app::JsonApp;
 use crate::ids::TaskId;
 use crate::primitives::time::Timestamp;
 use crate::tagged_fields;
-use crate::wire::exec::TerminalSize;
+use crate::wire::exec::{ExecOptions, TerminalSize};
 
 /// A request for a task's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +105,9 @@ pub struct OpenExec {
     pub terminal: Option<TerminalSize>,
     /// Whether the client sends input; otherwise the command reads an empty one.
     pub has_input: bool,
+    /// Since version 10.
+    #[serde(skip)]
+    pub options: Option<Box<ExecOptions>>,
 }
 
 tagged_fields!(OpenExec {
@@ -113,7 +116,20 @@ tagged_fields!(OpenExec {
     3 command;
     4 terminal = None;
     5 has_input = false;
+    6 options = None;
 });
+
+impl OpenExec {
+    /// Returns the oldest version of an agent that knows every part of the request.
+    pub fn version(&self) -> u16 {
+        if self.options.is_some() { 10 } else { VERSION_0_3 }
+    }
+
+    /// Whether it asks for the container's own program.
+    pub fn attaches(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.attach)
+    }
+}
 
 /// A pre-pull: a request to pull the image of tasks that start on the agent as soon as older ones have ended. `D` is the
 /// form of definitions.

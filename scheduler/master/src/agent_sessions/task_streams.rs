@@ -96,7 +96,8 @@ pub(super) fn open(connection: Arc<Connection>, request: TaskStreamRequest) {
     let TaskStreamRequest { agent, source, parts: reader, unread, answer } = request;
     let needed = match &source {
         StreamSource::Log(request) => request.version(),
-        StreamSource::Exec(..) | StreamSource::Usage(_) | StreamSource::PrePull(_) => VERSION_0_3,
+        StreamSource::Exec(request, _) => request.version(),
+        StreamSource::Usage(_) | StreamSource::PrePull(_) => VERSION_0_3,
         StreamSource::Tunnel(_) => transfer::tunnel::PROTOCOL_MIN,
     };
     if connection.update(|session| session.protocol()) < needed {

@@ -17,7 +17,7 @@ use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{Sink, SinkExt, Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use master::context::{Leadership, StreamPart, StreamSource};
-use spec::exec::{ExecMessage, ExecResult, TerminalSize};
+use spec::exec::{ExecMessage, ExecOptions, ExecResult, TerminalSize};
 use spec::ids::{AgentId, TaskId};
 use spec::limits::EXEC_MESSAGE_BYTES_MAX;
 use spec::protocol::OpenExec;
@@ -47,6 +47,9 @@ pub(crate) async fn open(api: &ApiContext, request: &ApiRequest, task: &str) -> 
     let running = state.tasks.get(&id.of_container(0)).ok_or_else(|| ApiError::no_task(task))?;
     let agent = agent_unless_lost(&state, &running.agent, &running.id)?;
     let command = exec_request(id, &request.query)?;
+    if command.attaches() && (!running.app.start_on_attach || running.started_at.is_some()) {
+        return Err(ApiError::unprocessable("attach is for a task with startOnAttach that has not started"));
+    }
     let upgrade = web_socket(request).await?;
     let permit = api.client_limits.admit_exec(request, &state)?;
     let (input, messages) = mpsc::channel(1);
@@ -84,7 +87,15 @@ fn agent_unless_lost(state: &State, agent: &AgentId, task: &TaskId) -> ApiResult
 
 fn exec_request(task: TaskId, query: &QueryParams) -> ApiResult<OpenExec> {
     let command: Vec<String> = query.get_all("command").map(str::to_owned).collect();
-    if command.first().is_none_or(String::is_empty) {
+    let options = ExecOptions {
+        user: query.get("user").map(str::to_owned),
+        workdir: query.get("workdir").map(str::to_owned),
+        env: query.get_all("env").map(str::to_owned).collect(),
+        detach: query.flag("detach", false),
+        attach: query.flag("attach", false),
+        processes: query.flag("processes", false),
+    };
+    if !options.attach && !options.processes && command.first().is_none_or(String::is_empty) {
         return Err(ApiError::unprocessable("command must name a program; repeat it for each argument"));
     }
     let size = |key| match query.get(key) {
@@ -100,6 +111,7 @@ fn exec_request(task: TaskId, query: &QueryParams) -> ApiResult<OpenExec> {
         command,
         terminal: query.flag("tty", false).then_some(terminal),
         has_input: query.flag("stdin", false),
+        options: (options != ExecOptions::default()).then(|| options.into()),
     })
 }
 

@@ -223,6 +223,12 @@ pub(crate) static ROUTES: &[Route] = &[
                 Field("tty", Flag, "Gives the command a terminal."),
                 Field("width", Integer, "The width of the terminal in characters."),
                 Field("height", Integer, "Its height in lines."),
+                Field("user", Text, "In a container: the user of the command."),
+                Field("workdir", Text, "In a container: its working directory."),
+                Field("env[]", Text, "In a container: a further variable, as `NAME=VALUE`."),
+                Field("detach", Flag, "In a container: ends the session at once, and lets the command run on."),
+                Field("processes", Flag, "In place of a command: lists the processes of a container."),
+                Field("attach", Flag, "In place of a command: starts a task with `startOnAttach`, and connects to its program. The first message is empty output. The result is 0 at the end of the output; the app's status has the exit code."),
             ]),
     ]),
     // Files may hold secrets, so reading them needs the same role as a command in the task.

@@ -166,6 +166,9 @@ app_fields! {
     /// The volumes of the app's group that its tasks mount.
     55 shared_volumes "sharedVolumes": omitted Vec<SharedVolume>,
         read |node| node.list(super::read::files::shared_volume), stored json, extension Run;
+    /// The container starts only once a client attaches to it through `/v1/exec`, so it never runs unasked. It needs `restart`.
+    69 start_on_attach "startOnAttach": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
+        after "restart.attempts", extension Run;
     // Our field of `unreachableStrategy`, which is `None` if it contains only this. 0 is the same as none.
     also stop_after_seconds: Option<u32> = stop_after;
     /// Time from leaving DNS to SIGTERM; a second more than names may be cached without it.

@@ -8,6 +8,10 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     app.autoscale.into_iter().for_each(|bounds| autoscale(subject, bounds, found));
     let message = "needs the field restart, since a task that is always started again never completes";
     found.require(app.run_to_completion != Some(true) || app.restart.is_some(), "/runToCompletion", message);
+    let runs_once = app.restart.is_some_and(|restart| restart.policy == RestartPolicy::Never);
+    let has_image = app.container.as_ref().is_some_and(|container| container.docker.is_some());
+    let message = "needs an image, and the field restart with the policy NEVER";
+    found.require(app.start_on_attach != Some(true) || runs_once && has_image, "/startOnAttach", message);
     let Some(restart) = app.restart else { return };
     let has_attempts = restart.attempts.is_some() && restart.policy == RestartPolicy::Never;
     found.require(!has_attempts, "/restart/attempts", "is only for the policy ON_FAILURE");

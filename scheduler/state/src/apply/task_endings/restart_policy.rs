@@ -19,7 +19,8 @@ impl ApplyContext<'_> {
     pub(super) fn count_exit(&mut self, task: &Task, ending: &Ending) -> InstanceFate {
         let has_exited = task.goal == Goal::Running
             && task.fills_instance()
-            && ending.exit.is_some()
+            // No client would attach to the next task.
+            && (ending.exit.is_some() || task.app.start_on_attach)
             && !ending.unhealthy
             && matches!(ending.state, TaskState::Finished | TaskState::Failed);
         let Some(restart) = task.app.restart.filter(|_| has_exited) else { return InstanceFate::GoesOn };

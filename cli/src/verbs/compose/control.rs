@@ -1,0 +1,180 @@
+//! `compose stop`, `start`, `restart` and `kill`. They act on containers in place, so these keep their files.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use api::{OneApp, TaskInfo};
+use client::{MasterClient, Method, app_path};
+use futures_util::future::join_all;
+use serde_json::json;
+use spec::app::DependencyCondition;
+use spec::protocol::TaskControl;
+
+use super::deployed::REMOVAL;
+use super::progress::ServiceLines;
+use super::services::{Service, ServiceOutline, containers, state_of};
+use crate::verbs::wait::POLL_INTERVAL;
+
+/// Returns what `kill` asks for. As under Docker, a container stays down after SIGKILL.
+pub fn kill_action(signal: &str) -> TaskControl {
+    let signal = signal.to_ascii_uppercase();
+    match signal.trim_start_matches("SIG") {
+        "KILL" | "9" => TaskControl::Stop { timeout_seconds: Some(0) },
+        _ => TaskControl::Signal { signal },
+    }
+}
+
+pub async fn apply(
+    master: &MasterClient,
+    services: Vec<Service>,
+    action: &TaskControl,
+) -> anyhow::Result<()> {
+    apply_within(master, services, action, false, REMOVAL.timeout).await
+}
+
+/// Carries out an action in the order of `depends_on`, or in the reverse one if it stops containers.
+pub async fn apply_within(
+    master: &MasterClient,
+    mut services: Vec<Service>,
+    action: &TaskControl,
+    awaits_health: bool,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    services.retain(|service| !service.definition.start_on_attach);
+    let (doing, done) = match action {
+        TaskControl::Start => ("Starting", "Started"),
+        TaskControl::Restart { .. } => ("Restarting", "Started"),
+        TaskControl::Stop { .. } => ("Stopping", "Stopped"),
+        TaskControl::Signal { .. } => ("Killing", "Killed"),
+    };
+    let mut waves = waves(&services);
+    if matches!(action, TaskControl::Stop { .. }) {
+        waves.reverse();
+    }
+    let lines = ServiceLines::of(&services);
+    let deadline = Instant::now() + timeout;
+    let is_awaited = |id: &String| {
+        let mut conditions =
+            services.iter().filter_map(|other| other.definition.dependency_conditions.get(id));
+        *action == TaskControl::Start && conditions.any(|condition| *condition == DependencyCondition::Ready)
+    };
+    for wave in waves {
+        let steps = wave.into_iter().map(async |service| {
+            let id = &service.definition.id;
+            lines.set(id, doing, None);
+            let result = apply_to(master, service, action, awaits_health || is_awaited(id), deadline).await;
+            lines.finish(id, if result.is_ok() { done } else { "Error" });
+            result.with_context(|| format!("service {}", service.definition.name()))
+        });
+        join_all(steps).await.into_iter().collect::<anyhow::Result<()>>()?;
+    }
+    Ok(())
+}
+
+async fn apply_to(
+    master: &MasterClient,
+    service: &Service,
+    action: &TaskControl,
+    awaits_readiness: bool,
+    deadline: Instant,
+) -> anyhow::Result<()> {
+    let ServiceOutline { id, instances, run_to_completion, health_checks, .. } = &service.definition;
+    let starts = matches!(action, TaskControl::Start | TaskControl::Restart { .. });
+    let has_ended = service.finished.is_some() && containers(service).is_empty();
+    if starts && has_ended {
+        master.execute(Method::POST, &format!("{}/restart?force=true", app_path(id)), None).await?;
+    }
+    let action = if starts && has_ended { &TaskControl::Start } else { action };
+    let mut asked = BTreeMap::new();
+    loop {
+        let OneApp::<ServiceOutline> { app } = master.get(&app_path(id)).await?;
+        let tasks = containers(&app);
+        let pending: Vec<_> =
+            tasks.iter().filter(|task| !is_done(task, action, asked.get(&task.id).copied())).collect();
+        for task in pending.iter().filter(|task| state_of(task) != "created") {
+            if !asked.contains_key(&task.id) {
+                asked.insert(task.id.clone(), starts_of(task));
+                send(master, task, action).await?;
+            }
+        }
+        let finished = app.finished.clone().unwrap_or_default();
+        ensure!(
+            !awaits_readiness || finished.failed == 0,
+            "it has failed; `clusterctl status {id}` says why"
+        );
+        let has_all = tasks.len() as u32 + finished.succeeded + finished.failed >= *instances;
+        let is_ready = match run_to_completion {
+            true => tasks.is_empty(),
+            false => health_checks.is_empty() || app.tasks_serving >= Some(tasks.len()),
+        };
+        if pending.is_empty() && (!starts || has_all) && (!awaits_readiness || is_ready) {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the time to wait is over; `clusterctl status {id}` says why");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn send(master: &MasterClient, task: &TaskInfo, action: &TaskControl) -> anyhow::Result<()> {
+    Ok(master.execute(Method::POST, &format!("/v1/control/{}", task.id), Some(&json!(action))).await?)
+}
+
+fn starts_of(task: &TaskInfo) -> u32 {
+    task.restarts.as_ref().map_or(0, |restarts| restarts.starts)
+}
+
+/// Whether a task is as the action wants it. `asked_at` is the number of its starts when it was asked.
+fn is_done(task: &TaskInfo, action: &TaskControl, asked_at: Option<u32>) -> bool {
+    match (action, asked_at) {
+        (TaskControl::Stop { .. }, _) => state_of(task) == "exited",
+        (TaskControl::Signal { .. }, _) => asked_at.is_some() || state_of(task) != "running",
+        (_, Some(starts)) => starts_of(task) > starts,
+        (TaskControl::Start, None) => matches!(state_of(task), "running" | "restarting"),
+        (TaskControl::Restart { .. }, None) => false,
+    }
+}
+
+/// Adds what the services depend on, directly or not.
+pub fn with_dependencies(mut services: Vec<Service>, mut others: Vec<Service>) -> Vec<Service> {
+    others.retain(|other| services.iter().all(|service| service.definition.id != other.definition.id));
+    while let Some(next) =
+        others.iter().position(|other| services.iter().any(|service| needs(service, other)))
+    {
+        services.push(others.remove(next));
+    }
+    services
+}
+
+fn needs(service: &Service, other: &Service) -> bool {
+    service.definition.dependencies.contains(&other.definition.id)
+}
+
+/// Groups services so that each comes after those that it depends on.
+fn waves(services: &[Service]) -> Vec<Vec<&Service>> {
+    let mut left = Vec::from_iter(services);
+    let mut waves = Vec::new();
+    while !left.is_empty() {
+        let (later, now): (Vec<_>, Vec<_>) =
+            left.iter().partition(|service| left.iter().any(|other| needs(service, other)));
+        left = later;
+        // A cycle has no order.
+        waves.push(if now.is_empty() { std::mem::take(&mut left) } else { now });
+    }
+    waves
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::verbs::testing::typed;
+
+    #[test]
+    fn a_service_starts_after_all_that_it_depends_on() {
+        let all: Vec<Service> = typed!([{"id": "web", "dependencies": ["api", "db"]},
+            {"id": "api", "dependencies": ["db"]}, {"id": "db"}, {"id": "other"}]);
+        let started = with_dependencies(all[..1].to_vec(), all);
+        let ids = |wave: Vec<&Service>| Vec::from_iter(wave.iter().map(|app| app.definition.id.clone()));
+        assert_eq!(Vec::from_iter(waves(&started).into_iter().map(ids)), [["db"], ["api"], ["web"]]);
+    }
+}

@@ -1,0 +1,133 @@
+//! `compose down` and `compose rm`: they remove services, and on request their volumes. Other apps in the group stay.
+
+use anyhow::{Context, ensure};
+use api::DeploymentResult;
+use client::{MasterClient, Method, app_path};
+use compose::Options;
+use serde_json::Value;
+use spec::protocol::TaskControl;
+
+use super::control;
+use super::deployed::{DeployedProject, REMOVAL};
+use super::progress::{self, ServiceLines};
+use super::services::{self, Service, containers, state_of};
+use crate::args::{DownArgs, Output, RmArgs};
+use crate::output::table::{print_done, print_json};
+use crate::output::terminal;
+use crate::verbs::ids::url_segment;
+use crate::verbs::wait::AcceptedChange;
+
+pub async fn down(
+    master: &MasterClient,
+    output: Output,
+    options: &Options,
+    args: &DownArgs,
+) -> anyhow::Result<()> {
+    let (deployed, services) = services::read(master, options, &args.stop.services).await?;
+    let is_whole = args.stop.services.is_empty();
+    if let timeout_seconds @ Some(_) = args.stop.timeout {
+        let runs = |service: &&Service| {
+            let mut tasks = containers(service).into_iter();
+            service.definition.restart_in_place
+                && tasks.all(|task| state_of(task) != "created" && task.agent_silent_seconds.is_none())
+        };
+        let running = services.iter().filter(runs).cloned().collect();
+        control::apply(master, running, &TaskControl::Stop { timeout_seconds }).await?;
+    }
+    let group = (is_whole && !deployed.has_other_apps).then_some(&*deployed.group);
+    print_results(output, remove(master, &services, group).await?)?;
+    let is_deleted = |name: &str| args.volumes && !compose::translate::is_external_volume(name);
+    delete_volumes(master, &deployed, (!is_whole).then_some(&services), is_deleted).await?;
+    Ok(())
+}
+
+pub async fn rm(
+    master: &MasterClient,
+    output: Output,
+    options: &Options,
+    args: &RmArgs,
+) -> anyhow::Result<()> {
+    let (deployed, mut services) = services::read(master, options, &args.services).await?;
+    services.retain(|service| args.stop || has_exited(service));
+    if !args.force && !services.is_empty() {
+        let ids = Vec::from_iter(services.iter().map(|service| &*service.definition.id));
+        terminal::print_error(&format!("Remove {}? [y/N]", ids.join(", ")));
+        let answer = std::io::stdin().lines().next().transpose()?.unwrap_or_default();
+        if !["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
+            return print_done(output, "nothing was removed; --force does not ask");
+        }
+    }
+    print_results(output, remove(master, &services, None).await?)?;
+    delete_volumes(master, &deployed, Some(&services), |name| args.volumes && name.starts_with("anonymous."))
+        .await
+}
+
+fn has_exited(service: &Service) -> bool {
+    let tasks = containers(service);
+    tasks.iter().all(|task| state_of(task) == "exited") && (service.finished.is_some() || !tasks.is_empty())
+}
+
+fn print_results(output: Output, results: Vec<Value>) -> anyhow::Result<()> {
+    match (&results[..], output) {
+        ([], _) => print_done(output, "the project has no services to remove"),
+        (_, Output::Table) => Ok(()),
+        ([result], Output::Json) => print_json(result),
+        (_, Output::Json) => print_json(&results.into()),
+    }
+}
+
+/// Removes services, at once if they are all that is in a `group`. Returns the results of the deployments.
+pub async fn remove(
+    master: &MasterClient,
+    services: &[Service],
+    group: Option<&str>,
+) -> anyhow::Result<Vec<Value>> {
+    let mut changes = Vec::new();
+    for part in services.chunks(if group.is_some() { usize::MAX } else { 1 }) {
+        let ids: Vec<String> = part.iter().map(|service| service.definition.id.clone()).collect();
+        let path = group.map_or_else(|| app_path(&ids[0]), |group| format!("/v2/groups{group}"));
+        let answer: DeploymentResult =
+            master.call(Method::DELETE, &format!("{path}?force=true"), None).await?;
+        changes.push((part, AcceptedChange::of_many(&answer, ids.join(", "), Vec::new(), ids)));
+    }
+    let mut results = Vec::new();
+    for (part, change) in changes {
+        let (is_removed, result) =
+            progress::follow(master, change, ServiceLines::of(part), &REMOVAL, 0).await?;
+        ensure!(is_removed, "the removal is not complete");
+        results.push(result);
+    }
+    Ok(results)
+}
+
+/// Deletes or names the volumes of the project, or those that only the `removed` services have mounted.
+async fn delete_volumes(
+    master: &MasterClient,
+    deployed: &DeployedProject,
+    removed: Option<&Vec<Service>>,
+    is_deleted: impl Fn(&str) -> bool,
+) -> anyhow::Result<()> {
+    let all = services::all_of(deployed)?;
+    let mut kept = Vec::new();
+    for (name, key) in deployed.volumes(master).await? {
+        let mounts =
+            |service: &&Service| service.definition.shared_volumes.iter().any(|mount| mount["name"] == name);
+        let users = all.iter().filter(mounts).count();
+        if removed.is_some_and(|removed| removed.iter().filter(mounts).count() < users.max(1)) {
+            continue;
+        }
+        let id = format!("{}/{name}", deployed.group);
+        if !is_deleted(&name) {
+            kept.push(id);
+            continue;
+        }
+        let deleted =
+            master.execute(Method::DELETE, &format!("/v1/volumes/{}", url_segment(&key)), None).await;
+        deleted.with_context(|| format!("the volume {id} is not deleted"))?;
+        terminal::print_error(&format!("the volume {id} is deleted"));
+    }
+    if !kept.is_empty() {
+        terminal::print_error(&format!("these volumes are kept: {}", kept.join(", ")));
+    }
+    Ok(())
+}

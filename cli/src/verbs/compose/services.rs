@@ -1,0 +1,108 @@
+//! Deployed services and their containers in Compose's terms, and how a command line names them.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, ensure};
+use api::{AppInfo, TaskInfo};
+use client::MasterClient;
+use compose::Options;
+use compose::translate::{PROJECT_LABEL, SERVICE_LABEL};
+use serde::Deserialize;
+use serde_json::Value;
+use spec::app::DependencyCondition;
+use spec::protocol::RestartStage;
+
+use super::deployed::DeployedProject;
+use crate::args::ReplicaArg;
+use crate::verbs::listing::parse;
+
+/// The app of a service or of `run`, with its tasks.
+pub type Service = AppInfo<ServiceOutline>;
+
+/// The fields of a definition that the verbs read.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ServiceOutline {
+    pub id: String,
+    pub labels: BTreeMap<String, String>,
+    pub instances: u32,
+    pub container: Value,
+    pub routes: Vec<Value>,
+    pub shared_volumes: Vec<Value>,
+    pub health_checks: Vec<Value>,
+    pub dependencies: Vec<String>,
+    pub dependency_conditions: BTreeMap<String, DependencyCondition>,
+    pub run_to_completion: bool,
+    pub start_on_attach: bool,
+    pub restart_in_place: bool,
+}
+
+impl ServiceOutline {
+    pub fn name(&self) -> &str {
+        self.labels.get(SERVICE_LABEL).map_or("", String::as_str)
+    }
+
+    pub fn project(&self) -> &str {
+        self.labels.get(PROJECT_LABEL).map_or("", String::as_str)
+    }
+}
+
+/// Reads the services with these names, or all, and what `run` has made of them. A service need not be deployed.
+pub async fn read(
+    master: &MasterClient,
+    options: &Options,
+    names: &[String],
+) -> anyhow::Result<(DeployedProject, Vec<Service>)> {
+    let deployed = DeployedProject::read(master, &compose::project_name(options)?).await?;
+    let mut services = all_of(&deployed)?;
+    for name in names.iter().filter(|name| services.iter().all(|service| service.definition.name() != *name))
+    {
+        let project =
+            compose::load(options).with_context(|| format!("the service {name} is not deployed"))?;
+        let exists = project.config["services"].get(name).is_some() || project.disabled.contains(name);
+        ensure!(exists, "no such service: {name}");
+    }
+    services.retain(|service| names.is_empty() || names.iter().any(|name| name == service.definition.name()));
+    Ok((deployed, services))
+}
+
+pub fn all_of(deployed: &DeployedProject) -> anyhow::Result<Vec<Service>> {
+    Ok(deployed.services.iter().chain(&deployed.one_offs).map(parse).collect::<Result<_, _>>()?)
+}
+
+/// Returns the tasks of a service in the order of their numbers.
+pub fn containers(service: &Service) -> Vec<&TaskInfo> {
+    let mut tasks: Vec<_> = service.tasks.iter().flatten().collect();
+    tasks.sort_by_key(|task| (task.state == "TASK_KILLING", task.index, &task.id));
+    tasks
+}
+
+/// Returns the state of a task as Docker names it.
+pub fn state_of(task: &TaskInfo) -> &'static str {
+    match task.restarts.as_ref().map(|restarts| restarts.stage) {
+        Some(RestartStage::Stopped) => "exited",
+        Some(RestartStage::Restarting) => "restarting",
+        None if task.started_at.is_none() => "created",
+        _ => "running",
+    }
+}
+
+/// Returns a service with the container that `--index` names, or with all that have started, running ones first. There is at least one.
+pub async fn replicas(
+    master: &MasterClient,
+    options: &Options,
+    name: &str,
+    replica: ReplicaArg,
+) -> anyhow::Result<(Service, Vec<TaskInfo>)> {
+    let (_, services) = read(master, options, &[name.to_owned()]).await?;
+    let service = services.into_iter().next().unwrap_or_default();
+    let mut tasks: Vec<TaskInfo> = containers(&service).into_iter().cloned().collect();
+    if let Some(index) = replica.index {
+        ensure!(index.get() <= tasks.len(), "the service {name} has no container {index}");
+        tasks = vec![tasks.swap_remove(index.get() - 1)];
+    }
+    tasks.retain(|task| state_of(task) != "created");
+    tasks.sort_by_key(|task| (state_of(task) != "running", task.agent_silent_seconds.is_some()));
+    ensure!(!tasks.is_empty(), "the service {name} is not running");
+    Ok((service, tasks))
+}
