@@ -201,6 +201,11 @@ impl TreeCache {
                 let missing = missing.await?;
                 Ok(TransferBody::json(&missing))
             }
+            StoreCall::Borrow { lenders } => {
+                let manifest = body.into_bytes(MANIFEST_BYTES_MAX).await?;
+                self.on_disk(&key, move |store, key| store.borrow_blocks(key, &manifest, &lenders)).await?;
+                Ok(TransferBody::default())
+            }
             StoreCall::AddBlocks => Ok(self.add_blocks(key, body).await.map(|()| TransferBody::default())?),
             StoreCall::Hold { sources } => {
                 let held = self.complete(&key, &sources, &mut Vec::new(), &mut 0).await?;

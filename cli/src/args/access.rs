@@ -51,7 +51,7 @@ pub struct CreateTokenArgs {
     /// Name of the user or script, which the audit log shows. [default: the role and some digits]
     #[arg(long)]
     pub name: Option<String>,
-    /// Group that the token is restricted to. [default: /]
+    /// Group that the token is restricted to, or a pattern of top-level groups such as '/shop-pr-*'. [default: /]
     #[arg(long)]
     pub group: Option<String>,
     /// Let any number of machines join with a master token, each as a master and an agent, as `clusterctl join` needs.
@@ -133,7 +133,7 @@ Apps that run stay as they are until they are changed. To allow in a new cluster
 
 #[derive(Debug, Args)]
 pub struct PolicyArgs {
-    /// Group, for example /shop.
+    /// Group, for example /shop, or a pattern of top-level groups such as '/shop-pr-*'.
     pub group: String,
     /// Begin with the policy of a new cluster, which rejects anything that gives a task privileges on its machine.
     #[arg(long)]

@@ -158,6 +158,17 @@ pub enum ComposeVerb {
         #[arg(long, default_value = "tcp", value_parser = ["tcp", "udp"])]
         protocol: String,
     },
+    /// List the releases of the project: who deployed which commit, and when.
+    #[command(after_help = "Example:\n  clusterctl compose versions")]
+    Versions,
+    /// Return all services to an earlier release, with its images and files. No data is deleted.
+    #[command(after_help = "Example:\n  clusterctl compose rollback\n  clusterctl compose rollback 12")]
+    Rollback {
+        /// Number of the release. [default: the last one that differs and has not failed]
+        release: Option<String>,
+        #[command(flatten)]
+        wait: super::WaitArgs,
+    },
     /// Print the version of this program.
     #[command(after_help = "Example:\n  clusterctl compose version --short")]
     Version {
@@ -259,6 +270,10 @@ pub struct UpArgs {
     /// Has no effect.
     #[arg(long, aliases = ["quiet-build", "no-color"], hide = true, action = clap::ArgAction::Count)]
     pub quiet_pull: u8,
+    #[command(flatten)]
+    pub release: super::ReleaseArgs,
+    #[command(flatten)]
+    pub expiry: super::ExpiryArgs,
     /// Whether it only prepares a `run`, which is no release and needs standard output for itself.
     #[arg(skip)]
     pub is_for_run: bool,

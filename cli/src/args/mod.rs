@@ -15,6 +15,7 @@ mod masters;
 mod names;
 mod network;
 mod quotas;
+mod releases;
 mod routes;
 mod run;
 mod tls;
@@ -49,6 +50,7 @@ pub use masters::{BackupArgs, MastersVerb, RecoverArgs, RestoreArgs};
 pub use names::{ForwardArgs, MesosDnsArgs, ZoneArgs};
 pub use network::NetworkVerb;
 pub use quotas::{QuotaArgs, QuotaVerb};
+pub use releases::{Expires, ExpiryArgs, ReleaseArgs};
 pub use run::RunArgs;
 pub use spec::protocol::LogFile;
 pub use tls::{CaVerb, InstallArgs, InstallVerb};
@@ -292,24 +294,25 @@ A master that lost its data directory joins again under its old name and replace
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// List the versions of an app, with what has changed.
-    #[command(after_help = "Example:\n  clusterctl versions /shop/web")]
+    /// List the versions of an app, or the releases of a group or project.
+    #[command(after_help = "Example:\n  clusterctl versions /shop/web\n  clusterctl versions /shop")]
     Versions {
-        /// App id.
+        /// App or group id.
         app: String,
         #[command(flatten)]
         list: ListArgs,
     },
-    /// Roll back an app or pod to an earlier version and wait until it runs.
+    /// Roll back an app, a pod or a whole group and wait until it runs.
     #[command(
         after_help = "Example:\n  clusterctl rollback /shop/web\n\nWithout a version it is the last one that \
                             worked and differs from the current one. The number of tasks stays, or is that from before the \
-                            release if a failure has stopped it, unless the version differs in nothing else."
+                            release if a failure has stopped it, unless the version differs in nothing else.\n\nA group gets \
+                            all definitions of the release, and apps that were added since are removed. No data is deleted."
     )]
     Rollback {
-        /// App id.
+        /// App or group id.
         app: String,
-        /// The version, as `clusterctl versions` shows it.
+        /// The version, or the number of a group's release, as `clusterctl versions` shows it.
         #[arg(id = "to_version", value_name = "VERSION")]
         version: Option<String>,
         #[command(flatten)]
@@ -591,6 +594,8 @@ pub struct ApplyArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ChangeArgs {
     #[command(flatten)]
+    pub release: ReleaseArgs,
+    #[command(flatten)]
     pub wait: WaitArgs,
     /// Stop waiting after this many failures of one app during the deployment; 0 means no limit.
     #[arg(long, default_value_t = 3, value_name = "N")]
@@ -721,7 +726,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         "" | "s" => number.checked_mul(1000),
         "m" => number.checked_mul(60_000),
         "h" => number.checked_mul(3_600_000),
-        unit => return Err(format!("`{unit}` is not a unit of time: use ms, s, m or h")),
+        "d" => number.checked_mul(86_400_000),
+        unit => return Err(format!("`{unit}` is not a unit of time: use ms, s, m, h or d")),
     };
     millis.map(Duration::from_millis).ok_or_else(|| format!("`{text}` is too long"))
 }

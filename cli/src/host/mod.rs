@@ -2,6 +2,7 @@
 
 pub mod allocator;
 pub mod ended_by_signal;
+pub mod git;
 pub mod hidden_tokens;
 pub mod local_docker;
 pub mod name_lookup;

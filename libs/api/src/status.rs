@@ -269,6 +269,9 @@ described_objects! {
         /// The digest or the id of the image that its tasks run.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub image_digest: Option<String>,
+        /// The release of its group that has made it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub release: Option<crate::ReleaseOrigin>,
         /// Fields that differ from the version before.
         pub changes: Vec<String>,
     }

@@ -94,6 +94,19 @@ impl BlockStore {
         Ok(LocalTree { tree, blocks: self.blocks(&key.group), _lock: lock_for_use(&path)? })
     }
 
+    /// Adds the manifest of a tree, and hard links to those of its blocks that other groups have. No block is changed in place,
+    /// so each group can still lose or collect its own.
+    pub fn borrow_blocks(&self, key: &TreeKey, manifest: &[u8], lenders: &[GroupId]) -> io::Result<()> {
+        let local = self.add_manifest(key, manifest)?;
+        let lenders: Vec<GroupBlocks> = lenders.iter().map(|group| self.blocks(group)).collect();
+        for name in local.tree.distinct_blocks().iter().map(|block| block.hash.to_string()) {
+            let link = local.blocks.0.join(&name);
+            let _else_it_is_uploaded = link.exists()
+                || lenders.iter().any(|lender| fs::hard_link(lender.0.join(&name), &link).is_ok());
+        }
+        Ok(())
+    }
+
     /// Returns a manifest; `None` if it is missing or damaged.
     pub fn manifest(&self, key: &TreeKey) -> io::Result<Option<Vec<u8>>> {
         Ok(read(&self.manifest_path(key))?.filter(|manifest| Tree::id_of(manifest) == key.tree))

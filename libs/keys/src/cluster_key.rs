@@ -5,6 +5,7 @@ use std::fmt;
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom, SystemRandom};
+use ring::{hkdf, hmac};
 use serde::{Deserialize, Serialize};
 
 /// A key of 256 bits for ChaCha20-Poly1305 (RFC 8439).
@@ -44,6 +45,15 @@ impl ClusterKey {
         let (nonce, mut text) = (Nonce::assume_unique_for_key(*nonce), text.to_vec());
         let opened = self.cipher().open_in_place(nonce, Aad::from(purpose.as_bytes()), &mut text);
         opened.ok().map(|opened| opened.to_vec())
+    }
+
+    /// Returns a keyed hash, by which a text can be recognized later. Without the key, it does not confirm a guess.
+    pub fn fingerprint(&self, purpose: &str, text: &[u8]) -> [u8; 16] {
+        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"fingerprint").extract(&self.0);
+        let info = [purpose.as_bytes()];
+        let key =
+            hmac::Key::from(secret.expand(&info, hmac::HMAC_SHA256).expect("one block is not too long"));
+        *hmac::sign(&key, text).as_ref().first_chunk().expect("SHA-256 has 32 bytes")
     }
 
     fn cipher(&self) -> LessSafeKey {

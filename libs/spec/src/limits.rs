@@ -162,6 +162,18 @@ limits! {
     /// Bytes of the definitions that are kept for these versions because they were replaced. Beyond, fewer versions
     /// are kept, but always the one before the current one.
     GROUP_VERSIONS_BYTES_MAX: usize = 32 << 20;
+    /// Releases that are kept of a group. Each keeps its images and files on two agents.
+    RELEASES_MAX: usize = 20;
+    /// Bytes of the definitions in a release, as many as a request may have. A larger one is listed, but cannot be restored.
+    RELEASE_BYTES_MAX: usize = 1 << 20;
+    /// Bytes of the releases of all groups, which every snapshot has. Beyond, the group with the most loses its oldest.
+    ALL_RELEASES_BYTES_MAX: usize = 32 << 20;
+    /// Bytes of the message of a release, and of its user and its commit. 422 beyond.
+    RELEASE_TEXT_BYTES_MAX: usize = 500;
+    /// Groups that expire. Each costs a log entry every five minutes. 409 beyond.
+    EXPIRING_GROUPS_MAX: usize = 1000;
+    /// Earlier values of a secret that are recognized, at 16 bytes each.
+    EARLIER_SECRETS_MAX: usize = 100;
     /// Latest failures of tasks that are kept of an app, each with a message of at most 4 KiB.
     FAILURES_MAX: usize = 10;
     /// Latest evictions that are kept of an app or a run.

@@ -17,6 +17,11 @@ pub enum StoreCall {
     },
     /// Sends a part of the tree.
     Read(TreePart),
+    /// Takes the manifest in the body, and those of its blocks that the agent has for other groups. Since 0.5.
+    Borrow {
+        /// These groups, all of which the uploader may use.
+        lenders: Vec<spec::ids::GroupId>,
+    },
 }
 
 /// A part of a tree.

@@ -91,6 +91,12 @@ pub enum Mutant {
     NeverEvictInQuota,
     /// Launch delays stay in the future when the cluster's time is set back.
     KeepFutureDelays,
+    /// A release records only the apps that its change names.
+    PartialRelease,
+    /// A group that exists already can be made to expire.
+    ExpireExisting,
+    /// Time that was counted before an expiry was renewed is taken off the new one.
+    IgnoreRenewal,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

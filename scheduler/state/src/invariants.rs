@@ -103,6 +103,8 @@ fn shares_entities(before: &State, state: &State) -> bool {
         condition_counts,
         holdings,
         queue_counters: _,
+        group_releases: _,
+        expiries: _,
     } = before;
     // Invariants bound other times by this one, which only grows.
     *now <= state.now

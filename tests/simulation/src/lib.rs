@@ -19,6 +19,7 @@ pub mod mutants;
 pub mod nemesis;
 pub mod network;
 pub mod queue;
+mod release_histories;
 pub mod stats;
 pub mod tenants;
 mod time_repairs;
@@ -62,6 +63,9 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
     let result = catch_unwind(AssertUnwindSafe(|| {
         if let Err(loss) = volume_histories::run(seed) {
             return cluster.bus.checks.fail(0, "I42", loss);
+        }
+        if let Err((invariant, text)) = release_histories::run(seed) {
+            return cluster.bus.checks.fail(0, invariant, text);
         }
         cluster.run();
     }));

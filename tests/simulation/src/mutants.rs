@@ -18,7 +18,7 @@ pub enum SimMutant {
 }
 
 /// All mutants, each with the maximum number of seeds that it may take to catch it.
-pub const ALL: [(SimMutant, u64); 49] = [
+pub const ALL: [(SimMutant, u64); 53] = [
     (SimMutant::LyingDisks, 10),
     (SimMutant::Master(MasterMutant::PromiseBeforeSync), 60),
     (SimMutant::Master(MasterMutant::DroppedIsRefused), 60),
@@ -62,12 +62,16 @@ pub const ALL: [(SimMutant, u64); 49] = [
     (SimMutant::Master(MasterMutant::ForgetWaiting), 120),
     (SimMutant::Master(MasterMutant::NeverEvictInQuota), 300),
     (SimMutant::Master(MasterMutant::KeepFutureDelays), 300),
+    (SimMutant::Master(MasterMutant::PartialRelease), 5),
+    (SimMutant::Master(MasterMutant::ExpireExisting), 5),
+    (SimMutant::Master(MasterMutant::IgnoreRenewal), 5),
     (SimMutant::Agent(AgentMutant::OldFences), 30),
     (SimMutant::Agent(AgentMutant::LaunchTwice), 5),
     (SimMutant::Agent(AgentMutant::IgnoreKill), 5),
     (SimMutant::Agent(AgentMutant::ForgetEnding), 10),
     (SimMutant::Agent(AgentMutant::ForgetFence), 5),
     (SimMutant::Agent(AgentMutant::DeleteUnclaimed), 5),
+    (SimMutant::Agent(AgentMutant::ServeCrashLoop), 60),
 ];
 
 /// The result of a run that caught a mutant.

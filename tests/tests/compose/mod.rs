@@ -6,6 +6,7 @@ mod debian;
 mod differential;
 mod networks;
 mod reference;
+mod releases;
 mod restarts;
 mod small_projects;
 

@@ -32,6 +32,7 @@ use crate::args::{GREEN, Output, WaitArgs, YELLOW};
 use crate::connection::has_status;
 use crate::output::table::{age, number, paint, print_json, table, text};
 use crate::output::terminal;
+use crate::verbs::changes::releases;
 
 /// Time for which the list of apps shows a failure if the app is not well.
 const FAILURE_SHOWN_MILLIS: u64 = 24 * 60 * 60 * 1000;
@@ -264,7 +265,13 @@ pub async fn rollback(
     args: &WaitArgs,
 ) -> anyhow::Result<ExitCode> {
     require_app(app)?;
-    let (status, is_named): (AppStatus, _) = (app_status(master, app).await?, version.is_some());
+    let status: AppStatus = match app_status(master, app).await {
+        Err(error) if error.is::<IsGroup>() => {
+            return releases::roll_back(master, output, app, version, args).await;
+        }
+        status => status?,
+    };
+    let is_named = version.is_some();
     let proposed = version.or_else(|| status.rollback.map(|version| version.to_string()));
     let version = proposed.with_context(|| {
         format!(

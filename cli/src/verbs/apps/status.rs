@@ -19,6 +19,7 @@ use super::deployments::wait_line;
 use super::{IsGroup, get_of_app, is_missing, list_group, one_line, version_path};
 use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::output::table::{age, number, paint, table};
+use crate::verbs::changes::releases;
 use crate::verbs::cluster::agents::mebibytes;
 use crate::verbs::containers;
 use crate::verbs::ids::{find_app_or_task, short_deployment, short_task};
@@ -87,7 +88,9 @@ pub async fn status(master: &MasterClient, output: Output, app: Option<&str>) ->
         return Listing::of(output, answer, |status| cluster_lines(&status, now, is_copy));
     };
     let status = match app_status(master, app).await {
-        Err(error) if error.is::<IsGroup>() => return list_group(master, output, app).await,
+        Err(error) if error.is::<IsGroup>() => {
+            return Ok(releases::with_expiries(master, app, list_group(master, output, app).await?).await);
+        }
         Err(error) if is_missing(&error) => match find_app_or_task(master, app).await?.parse::<TaskId>() {
             Ok(task) => task_status(master, &task).await?,
             Err(_) => return Err(error),
@@ -110,7 +113,10 @@ pub async fn status(master: &MasterClient, output: Output, app: Option<&str>) ->
 
 /// Lists the versions of an app.
 pub async fn versions(master: &MasterClient, output: Output, app: &str) -> anyhow::Result<Listing> {
-    let versions = take_field(app_status(master, app).await?, "versions");
+    let versions = match app_status(master, app).await {
+        Err(error) if error.is::<IsGroup>() => return releases::list(master, output, app).await,
+        status => take_field(status?, "versions"),
+    };
     let now = master.now();
     Listing::of(output, versions, |versions: Vec<_>| version_lines(&versions, now))
 }
@@ -479,6 +485,7 @@ fn version_lines(versions: &[VersionStatus], now: Timestamp) -> Vec<String> {
         // As many digits as Docker shows.
         let image = version.image_digest.as_deref().map(|digest| format!("image: {digest:.19}"));
         rows.add_note(&changed.into_iter().chain(runs).chain(image).collect::<Vec<_>>().join("; "));
+        version.release.iter().for_each(|release| rows.add_note(&releases::origin(release)));
     }
     rows.lines(&[1, 2], "no versions")
 }

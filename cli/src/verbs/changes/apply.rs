@@ -117,7 +117,8 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         Listing::of(output, plan, |plan| plan::lines(&plan))?.print()?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut change = PlannedChange::ask(master, path(args.prune, wait.force), &documents).await?;
+    let release = super::releases::query(&args.change.release, Some(&folder));
+    let mut change = PlannedChange::ask(master, path(args.prune, wait.force) + &release, &documents).await?;
     change.plan.jobs = planned;
     let (changed, removed) = (change.changed_apps(), change.removed_apps());
     if output == Output::Table {

@@ -43,9 +43,10 @@ pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> any
         files.upload(master).await?;
     }
     LocalImages::of(args.change.push, args.change.plan).handle(master, &definition.json).await?;
+    let release = super::releases::query(&args.change.release, Some(args.file.as_ref()));
     let deployed = match group::is_group(&definition.json) {
-        true => deploy_group(master, output, args.change, &definition.json).await,
-        false => deploy_apps(master, output, args.change, &definition.json).await,
+        true => deploy_group(master, output, args.change, &release, &definition.json).await,
+        false => deploy_apps(master, output, args.change, &release, &definition.json).await,
     };
     deployed.map_err(|error| definition.locate(error))
 }
@@ -106,6 +107,7 @@ async fn deploy_apps(
     master: &MasterClient,
     output: Output,
     args: ChangeArgs,
+    release: &str,
     document: &Value,
 ) -> anyhow::Result<ExitCode> {
     let ChangeArgs { wait, max_failures, plan: only_plan, strict, .. } = args;
@@ -129,6 +131,7 @@ async fn deploy_apps(
         name_kept_instances(master, output, document, only_plan).await;
         return Ok(exit);
     }
+    path.push_str(release);
     let answer = change(master, Method::PUT, &mut path, Some(document)).await?;
     name_kept_instances(master, output, document, only_plan).await;
     let change = AcceptedChange::update(&answer, apps.iter().map(String::as_str));
@@ -172,6 +175,7 @@ async fn deploy_group(
     master: &MasterClient,
     output: Output,
     args: ChangeArgs,
+    release: &str,
     document: &Value,
 ) -> anyhow::Result<ExitCode> {
     let ChangeArgs { wait, max_failures, plan: only_plan, wipe, strict, .. } = args;
@@ -181,7 +185,7 @@ async fn deploy_group(
     if only_plan {
         return plan::show(master, output, Method::PUT, path + "&dryRun=true", document).await;
     }
-    let mut change = PlannedChange::ask(master, path, document).await?;
+    let mut change = PlannedChange::ask(master, path + release, document).await?;
     plan::removal_lines(&change.plan).iter().for_each(|line| terminal::print_error(line));
     change.check_data(wipe)?;
     let (changed, removed) = (change.changed_apps(), change.removed_apps());

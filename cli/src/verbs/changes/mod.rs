@@ -7,3 +7,4 @@ pub mod folder;
 pub mod locks;
 pub mod misspelt;
 pub mod plan;
+pub mod releases;

@@ -13,6 +13,7 @@ use super::deployed;
 use super::services::{self, Service, ServiceOutline, containers, state_of};
 use crate::args::{FormatArgs, Output, PsArgs, ReplicaArg};
 use crate::output::table::table;
+use crate::verbs::changes::releases::with_expiries;
 use crate::verbs::listing::Listing;
 
 pub async fn ps(
@@ -26,7 +27,8 @@ pub async fn ps(
     if args.format.format == "table" && !args.format.quiet && !args.services && args.status.is_empty() {
         deployed.services.append(&mut deployed.one_offs);
         deployed.services.retain(|app| services.iter().any(|service| app["id"] == service.definition.id));
-        return deployed::list(master, output, deployed).await;
+        let group = deployed.group.clone();
+        return Ok(with_expiries(master, &group, deployed::list(master, output, deployed).await?).await);
     }
     let mut records: Vec<Value> = services.iter().flat_map(records_of).collect();
     records.retain(|record| match &args.status[..] {

@@ -13,6 +13,7 @@ mod local;
 mod network;
 mod one_off;
 mod progress;
+mod releases;
 mod secrets;
 mod services;
 mod up;
@@ -25,6 +26,7 @@ use serde_json::json;
 use spec::protocol::TaskControl;
 
 pub use self::up::deploy_file;
+use super::changes::releases::{list as list_releases, roll_back};
 use super::listing::show;
 use crate::args::{ComposeVerb, ConfigFormat, Output, ProjectArgs};
 use crate::output::table::print_json;
@@ -41,7 +43,12 @@ pub async fn run(
 ) -> anyhow::Result<ExitCode> {
     let options = local::options(project)?;
     let named = async |names: &[String]| anyhow::Ok(services::read(master, &options, names).await?.1);
+    let group = || compose::project_name(&options).map(|name| compose::translate::group_id(&name));
     match verb {
+        ComposeVerb::Versions => list_releases(master, output, &group()?).await?.print()?,
+        ComposeVerb::Rollback { release, wait } => {
+            return roll_back(master, output, &group()?, release, &wait).await;
+        }
         ComposeVerb::Up(args) => {
             let mut project = local::load_for(&options, &args.services)?;
             up::scale(&mut project, &args.scale)?;

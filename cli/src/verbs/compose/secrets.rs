@@ -1,39 +1,92 @@
-//! Stores the secrets of a project in the cluster.
+//! Stores the secrets of a project in the cluster, unless that has newer values.
 
 use anyhow::Context;
-use client::MasterClient;
+use api::SecretOutcome;
+use client::{MasterClient, Method};
 use compose::translate::{SecretOrigin, Translation};
+use serde_json::Value;
+use spec::time::Timestamp;
 
-use super::deployed;
+use super::{deployed, local};
+use crate::output::shell::quote;
 use crate::output::terminal;
+use crate::verbs::apps::below;
 use crate::verbs::ids::url_segment;
 
-/// Stores the secrets, and labels each app with the time at which its own last changed, so that a new value replaces its tasks. A
-/// hash would let all who see the app guess the value.
+/// When the secrets of an app last changed, so that a new value replaces its tasks. A hash would let all who see the app guess the
+/// value.
+const CHANGED_LABEL: &str = "gantry.secrets.changedAt";
+
+/// Offers the secrets to the cluster, and labels the apps that use them.
 pub async fn send(
     master: &MasterClient,
     translation: &mut Translation,
     only_plans: bool,
 ) -> anyhow::Result<()> {
-    if only_plans && !translation.secrets.is_empty() {
-        terminal::print_error("note: the plan does not show changed values of secrets");
-    }
-    for (name, origin) in translation.secrets.iter().filter(|_| !only_plans) {
-        let value = match origin {
-            SecretOrigin::File(path) => {
-                std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?
-            }
-            SecretOrigin::Text(text) => text.clone().into_bytes(),
-        };
-        master.put_bytes(&format!("/v1/secrets/{}", url_segment(name)), value).await?;
+    // All are read first, so that an unreadable file changes none.
+    let values = translation.secrets.values().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+    let apps: Value = match translation.secrets.keys().find_map(|name| name.split_once('/')) {
+        Some((group, _)) => master.get_optional(&below(group)).await?.unwrap_or_default(),
+        None => Value::Null,
+    };
+    for ((name, origin), value) in translation.secrets.iter().zip(values) {
+        let age = age_millis(origin).map(|age| format!("&ageMillis={age}")).unwrap_or_default();
+        let seen = last_seen(&apps["*"], name).unwrap_or_default();
+        let path = format!("/v1/secrets/{}?dryRun={only_plans}&seen={seen}{age}", url_segment(name));
+        report(name, origin, &master.call_with_bytes(Method::POST, &path, value).await?, only_plans);
     }
     let stored = deployed::secrets(master).await?.secrets;
     for app in translation.apps.values_mut() {
         app.remove_secrets(|name| stored.iter().all(|secret| secret.name != name));
-        let used: Vec<String> = app.secret_names().cloned().collect();
-        if let Some(time) = stored.iter().filter(|it| used.contains(&it.name)).map(|it| it.changed_at).max() {
-            app.labels.insert("gantry.secrets.changedAt".to_owned(), time.to_string());
+        let used = stored.iter().filter(|secret| app.secret_names().any(|name| *name == secret.name));
+        if let Some(time) = used.map(|secret| secret.changed_at).max() {
+            app.labels.insert(CHANGED_LABEL.to_owned(), time.to_string());
         }
     }
     Ok(())
+}
+
+fn read(origin: &SecretOrigin) -> anyhow::Result<Vec<u8>> {
+    match origin {
+        SecretOrigin::File(path) => {
+            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+        }
+        SecretOrigin::Text(text) => Ok(text.clone().into_bytes()),
+    }
+}
+
+/// An age, unlike a time, does not depend on how this machine's clock differs from the cluster's.
+fn age_millis(origin: &SecretOrigin) -> Option<u128> {
+    let SecretOrigin::File(path) = origin else { return None };
+    Some(path.metadata().ok()?.modified().ok()?.elapsed().ok()?.as_millis())
+}
+
+/// Returns up to which time the deployed `apps` know the changes of a secret.
+fn last_seen(apps: &Value, name: &str) -> Option<Timestamp> {
+    let uses = |app: &&Value| {
+        app["secrets"].as_object().into_iter().flatten().any(|(_, secret)| secret["source"] == name)
+    };
+    apps.as_array()?
+        .iter()
+        .filter(uses)
+        .filter_map(|app| app["labels"][CHANGED_LABEL].as_str()?.parse().ok())
+        .max()
+}
+
+fn report(name: &str, origin: &SecretOrigin, outcome: &SecretOutcome, only_plans: bool) {
+    if outcome.outdated {
+        let input = match origin {
+            SecretOrigin::File(path) => format!(" < {}", quote(&path.to_string_lossy())),
+            SecretOrigin::Text(_) => String::new(),
+        };
+        local::warn(&format!(
+            "the secret {name} keeps its value, which is newer than yours. To replace it anyway: clusterctl secret put {name}{input}"
+        ));
+    } else if outcome.created || outcome.changed {
+        let verb = if only_plans { "would be" } else { "is" };
+        terminal::print_error(&format!(
+            "the secret {name} {verb} {}",
+            if outcome.created { "created" } else { "changed" }
+        ));
+    }
 }

@@ -16,11 +16,11 @@ use spec::time::Timestamp;
 
 use super::deployed::{DeployedProject, id_of, service_of};
 use super::progress::{self, ServiceLines};
-use super::{check, control, down, images, local, network, secrets, services};
+use super::{check, control, down, images, local, network, releases, secrets, services, volumes};
 use crate::args::{ChangeArgs, Output, ProjectArgs, UpArgs, WaitArgs};
 use crate::output::table::print_json;
 use crate::output::terminal;
-use crate::verbs::changes::deploy::require_0_4;
+use crate::verbs::changes::deploy::require_0_5;
 use crate::verbs::changes::plan;
 use crate::verbs::listing::parse;
 use crate::verbs::routes;
@@ -49,13 +49,13 @@ pub async fn deploy_file(
     let overriding = overrides.into_iter().find(|file| file.is_file());
     let files = [file.to_owned()].into_iter().chain(overriding).collect();
     let project = local::load(&local::options(ProjectArgs { files, ..ProjectArgs::default() })?)?;
-    let ChangeArgs { wait, max_failures, plan, push, .. } = change;
+    let ChangeArgs { wait, max_failures, plan, push, release, .. } = change;
     let (no_wait, wait_timeout) = (wait.detach, wait.timeout);
     run(
         master,
         output,
         &project,
-        &UpArgs { push, plan, no_wait, wait_timeout, max_failures, ..UpArgs::default() },
+        &UpArgs { push, release, plan, no_wait, wait_timeout, max_failures, ..UpArgs::default() },
     )
     .await
 }
@@ -85,12 +85,12 @@ pub(super) async fn prepare(
     project: &Project,
     args: &UpArgs,
 ) -> anyhow::Result<PreparedProject> {
-    require_0_4(master, "Compose projects").await?;
+    require_0_5(master, "Compose projects from this version of clusterctl").await?;
     let deployed = DeployedProject::read(master, &project.name).await?;
     // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
     let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
-    let volumes: BTreeSet<String> = deployed.volumes(master).await?.into_keys().collect();
-    let mut translation = local::translate(project, stores_secrets, volumes.clone())?;
+    let volumes = volumes::names(master, &deployed.group).await?;
+    let mut translation = local::translate(project, stores_secrets, volumes)?;
     network::move_ports(master, &deployed, &mut translation, &args.move_port).await?;
     let is_orphan = |app: &&Value| {
         let service = service_of(app);
@@ -100,16 +100,25 @@ pub(super) async fn prepare(
     let selected = select(&mut translation, args, &deployed.services, master.now())?;
     let mut files = LocalFiles::default();
     for (service, app) in &mut translation.apps {
-        deployed.keep_first_contents(app, &volumes);
         local::read_files(&mut files, app, &place(project, service)).await?;
     }
     if !orphans.is_empty() && !args.remove_orphans {
         let ids: Vec<&str> = orphans.drain(..).map(id_of).collect();
         local::warn(&format!("the project no longer has {}; --remove-orphans removes them", ids.join(", ")));
     }
-    check::check(master, project, &translation, &orphans).await?;
-    images::build(master, project, &mut translation, args).await?;
-    images::send(master, &translation, args).await?;
+    check::check(master, project, &translation, &orphans, args).await?;
+    let checked = translation.apps.clone();
+    let images = images::prepare(master, project, &mut translation, args).await?;
+    let mut apps = translation.apps.values().zip(checked.values());
+    if apps
+        .any(|(now, before)| now.container != before.container || now.shared_volumes != before.shared_volumes)
+    {
+        // The images have added mounts.
+        check::check(master, project, &translation, &orphans, args).await?;
+    }
+    let data = volumes::plan(master, project, &deployed, &mut translation, &args.data, args.plan).await?;
+    releases::begin(master, &deployed.group, args).await?;
+    images.send(master, &translation).await?;
     secrets::send(master, &mut translation, args.plan).await?;
     if args.plan {
         orphans
@@ -117,6 +126,7 @@ pub(super) async fn prepare(
             .for_each(|app| terminal::print_error(&format!("note: {} would be removed", id_of(app))));
     } else {
         files.upload(master).await?;
+        data.send(master, &translation).await?;
         // They go first, since they may hold the ports and names that their successors need.
         down::remove(master, &orphans.into_iter().map(parse).collect::<Result<Vec<_>, _>>()?, None).await?;
     }
@@ -129,23 +139,28 @@ pub async fn run(
     project: &Project,
     args: &UpArgs,
 ) -> anyhow::Result<ExitCode> {
+    let release = releases::query(project, args);
     let PreparedProject { deployed, translation, selected } = prepare(master, project, args).await?;
     let document = serde_json::to_value(Vec::from_iter(translation.apps.values()))?;
     if args.plan {
-        return plan::show(master, output, Method::POST, format!("/v1/plan?{QUERY}"), &document).await;
+        return plan::show(master, output, Method::POST, format!("/v1/plan?{QUERY}{release}"), &document)
+            .await;
     }
     if translation.apps.is_empty() {
         return start_stopped(master, project, &selected, args).await.map(|()| ExitCode::SUCCESS);
     }
+    super::anonymous::carry_over(master, &translation).await?;
     let answer: DeploymentResult =
-        master.call(Method::PUT, &format!("/v2/apps?{QUERY}"), Some(&document)).await?;
+        master.call(Method::PUT, &format!("/v2/apps?{QUERY}{release}"), Some(&document)).await?;
     start_stopped(master, project, &selected, args).await?;
     let ids: Vec<String> = translation.apps.values().map(|app| app.id.clone()).collect();
     let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids.clone(), Vec::new());
     let lines = ServiceLines::new(translation.apps.iter().map(|(name, app)| (&*app.id, &**name)));
     let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
-    let (has_succeeded, result) = progress::follow(master, change, lines, &wait, args.max_failures).await?;
+    let (has_succeeded, mut result) =
+        progress::follow(master, change, lines, &wait, args.max_failures).await?;
     network::report_shared(master, &project.name, &deployed.group).await;
+    releases::report(master, &deployed, &answer, &mut result).await?;
     if output == Output::Json {
         print_json(&result)?;
     } else if has_succeeded && !args.is_for_run {
@@ -172,9 +187,7 @@ async fn start_stopped(
         |task: &api::TaskInfo| services::state_of(task) == "exited" && task.outdated != Some(true);
     let mut stopped = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
     stopped.retain(|app| ids.contains(&app.definition.id) && app.tasks.iter().flatten().any(is_stopped));
-    // No deployment watches the services that are left as they are.
-    let awaits_health = args.no_recreate && !args.no_wait;
-    control::apply_within(master, stopped, &TaskControl::Start, awaits_health, args.wait_timeout).await
+    control::apply_within(master, stopped, &TaskControl::Start, args.wait, args.wait_timeout).await
 }
 
 pub(super) fn place(project: &Project, service: &str) -> String {

@@ -187,9 +187,17 @@ impl MasterClient {
 
     /// Sends a request with a body of any bytes.
     pub async fn put_bytes(&self, path: &str, bytes: Vec<u8>) -> Result<(), ClientError> {
-        let answer =
-            self.exchange(Method::PUT, path, Some(("application/octet-stream", bytes.into()))).await?;
-        self.decode::<Value>(&answer).map(drop)
+        self.call_with_bytes::<Value>(Method::PUT, path, bytes).await.map(drop)
+    }
+
+    /// Like [`Self::call`], for a body that is no JSON.
+    pub async fn call_with_bytes<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        bytes: Vec<u8>,
+    ) -> Result<T, ClientError> {
+        self.decode(&self.exchange(method, path, Some(("application/octet-stream", bytes.into()))).await?)
     }
 
     async fn exchange(

@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer};
 
 use super::{AppId, IdError, canonical_path, is_below};
 
-/// An absolute, canonical path: `/shop`, or `/` for the root, which contains everything.
+/// An absolute, canonical path: `/shop`, or `/` for the root, which contains everything. Access tokens and policies can also be
+/// for a [pattern](Self::parse_pattern).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(Arc<str>);
 
@@ -22,6 +23,29 @@ impl GroupId {
     /// Parses a path relative to the root, as [`AppId::parse`] does.
     pub fn parse(text: &str) -> Result<Self, IdError> {
         canonical_path(text).map(|path| Self(path.into()))
+    }
+
+    /// Like [`Self::parse`], and also accepts a pattern such as `/shop-pr-*`, which contains every top-level group that begins so.
+    pub fn parse_pattern(text: &str) -> Result<Self, IdError> {
+        match text.strip_suffix("-*").filter(|stem| !stem.ends_with('/')).map(Self::parse) {
+            Some(Ok(stem)) if stem.is_top_level() => Ok(Self(format!("{stem}-*").into())),
+            _ => Self::parse(text),
+        }
+    }
+
+    /// Whether this is a pattern.
+    pub fn is_pattern(&self) -> bool {
+        self.0.ends_with('*')
+    }
+
+    /// Returns this group, and all groups and patterns that contain it, the innermost first.
+    pub fn enclosing(&self) -> impl Iterator<Item = Self> + use<> {
+        std::iter::successors(Some(self.clone()), |group| {
+            match group.0.trim_end_matches("-*").rsplit_once('-').filter(|_| group.is_top_level()) {
+                Some((stem, _)) => Some(Self(format!("{stem}-*").into())),
+                None => group.parent(),
+            }
+        })
     }
 
     /// Returns the group that `path` names in a document of this group. An absolute path means the same in each.
@@ -51,7 +75,10 @@ impl GroupId {
 
     /// Whether `path`, that of an app, a job or a group, is this one or in it.
     pub fn contains(&self, path: &str) -> bool {
-        path == &*self.0 || is_below(path, &self.0)
+        match self.0.strip_suffix('*') {
+            Some(prefix) => path.starts_with(prefix),
+            None => path == &*self.0 || is_below(path, &self.0),
+        }
     }
 
     /// Returns the group that directly contains this one; `None` for the root.
@@ -92,7 +119,7 @@ impl FromStr for GroupId {
 
 impl<'de> Deserialize<'de> for GroupId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::parse(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+        Self::parse_pattern(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 
@@ -117,6 +144,21 @@ mod tests {
             assert_eq!(group(of).join(path).unwrap().as_str(), joined, "{of} {path}");
         }
         assert!(group("/").join("Bad_Group").is_err());
+    }
+
+    #[test]
+    fn a_pattern_contains_the_top_level_groups_that_begin_with_it() {
+        let pattern = GroupId::parse_pattern("shop-pr-*").unwrap();
+        assert!(["/shop-pr-7", "/shop-pr-7/web", "/shop-pr-a-*"].iter().all(|path| pattern.contains(path)));
+        assert!(
+            !["/", "/shop", "/shop-pr", "/shop-prod", "/shop-*"].iter().any(|path| pattern.contains(path))
+        );
+        for wrong in ["*", "/-*", "/shop*", "/shop/-*", "/shop/pr-*", "/a-*-*", "/a-*/b"] {
+            assert!(GroupId::parse_pattern(wrong).is_err(), "{wrong}");
+        }
+        assert!(GroupId::parse("/shop-pr-*").is_err());
+        let enclosing: Vec<_> = group("/shop-pr-7/a-b").enclosing().map(|id| id.to_string()).collect();
+        assert_eq!(enclosing, ["/shop-pr-7/a-b", "/shop-pr-7", "/shop-pr-*", "/shop-*", "/"]);
     }
 
     #[test]

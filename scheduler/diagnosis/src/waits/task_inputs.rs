@@ -84,7 +84,7 @@ mod tests {
     fn a_secret_is_named_once_it_is_removed() {
         let mut state = State::default();
         add_app(&mut state, app("/web", json!({"secrets": {"a": {"source": "old"}}})));
-        let secret = SecretRecord { sealed: vec![1], changed_at: state.now };
+        let secret = SecretRecord { sealed: vec![1], changed_at: state.now, ..Default::default() };
         state.access.secrets.insert("old".into(), Arc::new(secret));
         let warning = |state: &State| missing_secret(state, &state.apps[&app_id("/web")]);
         assert_eq!(warning(&state), None);

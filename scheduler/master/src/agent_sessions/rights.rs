@@ -90,7 +90,7 @@ mod tests {
         fixture::update_task(&mut state, &task, |task| {
             (task.condition, task.started_at) = (state::Condition::Staging, None)
         });
-        let sealed = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+        let sealed = SecretRecord { sealed: vec![7], ..Default::default() };
         state.access.secrets.insert("key".into(), Arc::new(sealed));
         let mut assignments = complete_set(&state, &agent, 1, &BTreeSet::from([task]));
         assert!(add(&state, &mut assignments) && assignments.apps.is_empty());
@@ -118,7 +118,7 @@ mod tests {
             rights.filter_map(|(path, rights)| Some((path, rights?))).collect::<Vec<_>>()
         };
         assert!(rights(&state).is_empty(), "nothing is forbidden or secret");
-        let sealed = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+        let sealed = SecretRecord { sealed: vec![7], ..Default::default() };
         state.access.secrets.insert("shop/key".into(), Arc::new(sealed));
         let policy = GroupPolicy { policy: Policy::strict(), limits: GroupLimits::default() };
         state.access.policies.insert(GroupId::parse("/shop").unwrap(), Arc::new(policy));

@@ -33,6 +33,7 @@ pub fn restored_state(mut state: State) -> State {
     state.last_master = state.last_master.max(1).saturating_add(1);
     state.masters = MasterTable::default();
     state.store.doubt_all();
+    state.pause_expiries();
     state.doubt_volumes();
     let trust = Arc::make_mut(&mut state.trust);
     trust.master_keys.clear();
@@ -46,6 +47,7 @@ pub fn restored_state(mut state: State) -> State {
 pub fn recovered_state(mut state: State, name: &str) -> State {
     state.next_agent = state.next_agent.saturating_add(AGENTS_SKIPPED);
     state.doubt_volumes();
+    state.pause_expiries();
     let named = state.masters.iter().filter(|(_, master)| master.info.name == name);
     state.masters = named.map(|(id, master)| (*id, master.clone())).collect();
     let masters = &state.masters;

@@ -1,6 +1,7 @@
 //! The loops that do their work while this master leads.
 
 pub mod control_driver;
+pub mod expiry_driver;
 pub mod load_driver;
 pub mod problem_reporter;
 mod usage_feed;

@@ -105,7 +105,7 @@ fn a_secret_is_served_until_a_good_value_replaces_it_and_nothing_is_ordered() {
         let chain = to_pem("CERTIFICATE", &own.issue_for_host(&key, host, NOW).unwrap());
         let text = format!("{chain}{}", to_pem("PRIVATE KEY", &key.to_pkcs8()));
         let sealed = cluster.tls.cluster_key().unwrap().seal(&secret_purpose("shop/TLS"), text.as_bytes());
-        let secret = SecretRecord { sealed, changed_at: NOW };
+        let secret = SecretRecord { sealed, changed_at: NOW, ..Default::default() };
         test.advance(1);
         test.run(Command::Access(AccessCommand::PutSecret { name: "shop/TLS".into(), secret }));
         chain

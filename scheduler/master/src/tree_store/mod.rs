@@ -3,9 +3,10 @@
 
 mod agent_requests;
 mod holders;
+mod lenders;
 mod upkeep;
 mod upload;
 
 pub(crate) use agent_requests::answer;
 pub use upkeep::run;
-pub use upload::{OfferedTree, TreeUpload, offer};
+pub use upload::{OfferedTree, TreeUpload, offer, offer_within};

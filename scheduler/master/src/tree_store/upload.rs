@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join, try_join_all};
 use futures_util::stream;
-use spec::ids::{AgentId, TreeKey};
+use spec::ids::{AgentId, GroupId, TreeKey};
 use spec::limits::MANIFEST_BYTES_MAX;
 use state::StoreCommand;
 use tokio::sync::mpsc;
 use transfer::{StoreCall, TransferBody, TransferError, TransferResult};
 
 use super::holders;
+use super::lenders::related_trees;
 use crate::context::MasterContext;
 
 /// Parts of the body by which one holder may be ahead of the other.
@@ -29,14 +30,29 @@ pub struct OfferedTree {
 
 /// Offers a manifest to agents until enough of them have room for its tree.
 pub async fn offer(cluster: &MasterContext, key: &TreeKey, manifest: Bytes) -> TransferResult<OfferedTree> {
-    let (wanted, candidates) = {
+    offer_within(cluster, key, manifest, &key.group).await
+}
+
+/// Like [`offer`], for a client with a token for `token_group`. It need not send the blocks that related groups in there have.
+pub async fn offer_within(
+    cluster: &MasterContext,
+    key: &TreeKey,
+    manifest: Bytes,
+    token_group: &GroupId,
+) -> TransferResult<OfferedTree> {
+    let (wanted, candidates, lenders) = {
         let (state, conditions) = (cluster.state(), cluster.observed_conditions());
         if !state.feature_level().since_0_4() {
             return Err(TransferError::Conflict(
                 "Uploads need masters of 0.4 or later: upgrade all of them".to_owned(),
             ));
         }
-        (state.wanted_copies().all, state.holder_candidates(key, conditions.of_agents()))
+        let related = related_trees(&state.store, key, token_group);
+        let lenders: Vec<GroupId> =
+            related.iter().map(|other| other.group.clone()).filter(|group| *group != key.group).collect();
+        // The blocks are where the closest relative is.
+        let near = if lenders.is_empty() { key } else { related[0] };
+        (state.wanted_copies().all, state.holder_candidates(near, conditions.of_agents()), lenders)
     };
     if wanted == 0 {
         let reason = "No agent can store files: start one of 0.4 or later that runs real tasks";
@@ -50,7 +66,7 @@ pub async fn offer(cluster: &MasterContext, key: &TreeKey, manifest: Bytes) -> T
         untried = rest;
         let mut answers = Vec::new();
         for agent in next {
-            answers.push(offer_to(cluster, agent, key, manifest.clone()));
+            answers.push(offer_to(cluster, agent, key, manifest.clone(), &lenders));
         }
         for (agent, answer) in next.iter().zip(join_all(answers).await) {
             match answer {
@@ -70,7 +86,13 @@ async fn offer_to(
     agent: &AgentId,
     key: &TreeKey,
     manifest: Bytes,
+    lenders: &[GroupId],
 ) -> TransferResult<Vec<u32>> {
+    if !lenders.is_empty() {
+        let borrow = StoreCall::Borrow { lenders: lenders.to_vec() };
+        let _older_agents_get_all_blocks =
+            holders::call(cluster, agent, key, borrow, manifest.clone().into()).await;
+    }
     let answer = holders::call(cluster, agent, key, StoreCall::Offer, manifest.into()).await?;
     Ok(answer.into_json(MANIFEST_BYTES_MAX).await?)
 }

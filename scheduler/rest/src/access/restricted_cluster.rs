@@ -25,6 +25,7 @@ use views::request::principal::Principal;
 use super::visible_states::VisibleStates;
 use crate::admission::client_limits::client_address;
 use crate::admission::large_changes::LargeChanges;
+use crate::requests::release::release_of;
 use crate::requests::request::ApiRequest;
 
 /// Longest method and path that the audit log keeps, in characters.
@@ -38,6 +39,8 @@ pub(crate) struct RestrictedCluster {
     requester: Option<Arc<Requester>>,
     /// Whether the client uses Marathon's routes without `extensions=true`.
     expects_marathon: bool,
+    /// The release that the query asks for, or what is wrong with it.
+    release: Result<Option<state::ReleaseRequest>, String>,
     /// Large changes wait here for a free slot.
     large_changes: LargeChanges,
     /// What clients with tokens for groups see.
@@ -52,6 +55,7 @@ impl RestrictedCluster {
             master,
             requester: None,
             expects_marathon: false,
+            release: Ok(None),
             large_changes,
             visible_states: Arc::default(),
         }
@@ -64,7 +68,14 @@ impl RestrictedCluster {
         let requester = Some(Arc::new(Requester { group: token_group, ..requester }));
         let expects_marathon =
             !request.path.starts_with("/v1/") && !FieldSet::of(&request.query).is_extended();
-        Self { requester, expects_marathon, ..self.clone() }
+        Self { requester, expects_marathon, release: release_of(&request.query), ..self.clone() }
+    }
+
+    /// Returns the release that a change of apps is to be. While masters are too old to record it, only an expiry is worth a
+    /// refusal.
+    pub fn release(&self) -> Result<Option<state::ReleaseRequest>, String> {
+        let is_recorded = || self.master.state().feature_level().since_0_5();
+        Ok(self.release.clone()?.filter(|release| release.lifetime.is_some() || is_recorded()))
     }
 
     /// Whether changes that Marathon rejects have to be rejected for this client.

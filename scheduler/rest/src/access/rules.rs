@@ -219,6 +219,8 @@ mod tests {
         ("/v1/network/enable", Admin, Admin, CLUSTER, CLUSTER),
         ("/v1/network/disable", Admin, Admin, CLUSTER, CLUSTER),
         ("/v1/network/check", Operate, Operate, CLUSTER, CLUSTER),
+        ("/v1/releases/shop/web", View, Deploy, VISIBLE, APP),
+        ("/v1/expiries/shop/web", View, Deploy, APP, APP),
         ("/v1/quotas", View, Admin, VISIBLE, CLUSTER),
         ("/v1/quotas/shop", View, Admin, VISIBLE, CLUSTER),
         ("/v1/trees/0f4a/manifest", Deploy, Deploy, VISIBLE, VISIBLE),

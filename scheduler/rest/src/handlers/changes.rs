@@ -52,19 +52,21 @@ pub(crate) struct AppChanges {
     /// Whether the client only changes the number of tasks. While a failure has stopped a release, such a change also replaces
     /// the new definition by the earlier one, whose tasks serve.
     pub is_scaling: bool,
+    /// The release that the change is, if not the one that the query asks for.
+    pub release: Option<state::ReleaseRequest>,
 }
 
 impl AppChanges {
     /// Returns the command that makes these changes.
     pub fn into_command(self, force: bool) -> Command {
-        let Self { put, remove, restart, kill, groups, if_match, is_scaling: _ } = self;
+        let Self { put, remove, restart, kill, groups, if_match, release, is_scaling: _ } = self;
         let id = DeploymentId(Uuid::new_v4());
         let deploy = Deploy { force, put, remove, restart, kill, ..Deploy::new(id) };
-        if groups.is_none() && if_match.is_none() {
+        if groups.is_none() && if_match.is_none() && release.is_none() {
             return Command::Deploy(deploy);
         }
         let (address, request) = groups.unwrap_or_else(|| (GroupId::root(), GroupRequest::Apps));
-        let change = GroupDeploy { deploy, request, address, if_match };
+        let change = GroupDeploy { deploy, request, address, if_match, release };
         Command::Group(GroupCommand::Deploy(Box::new(change)))
     }
 }
@@ -87,7 +89,8 @@ fn computed_command<T>(
     compute: impl FnOnce(&State) -> ApiResult<(AppChanges, T)>,
 ) -> ApiResult<ComputedCommand<T>> {
     let (visible, state) = (api.cluster.state(), api.cluster.unrestricted().state());
-    let (changes, value) = compute(&visible)?;
+    let (mut changes, value) = compute(&visible)?;
+    changes.release = changes.release.or(api.cluster.release().map_err(ApiError::unprocessable)?);
     let is_scaling = changes.is_scaling;
     let command = api.cluster.requested(changes.into_command(force));
     check_step_count(&state, &command)?;

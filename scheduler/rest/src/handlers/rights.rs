@@ -12,10 +12,8 @@ use diagnosis::changes::removal_warnings;
 use identity::AccessToken;
 use spec::hex;
 use spec::ids::GroupId;
-use spec::limits::SECRET_BYTES_MAX;
 use spec::policy::{GroupLimits, Policy};
-use spec::time::Timestamp;
-use state::{AccessCommand, AccessRole, AccessTokenRecord, Command, SecretRecord, secret_purpose};
+use state::{AccessCommand, AccessRole, AccessTokenRecord, Command};
 use system::clock::now;
 
 use crate::context::ApiContext;
@@ -39,7 +37,7 @@ pub(crate) async fn change_policy(
     group: &str,
 ) -> ApiResult {
     let _changing = api.access_changes.lock().await;
-    let (group, change) = (group_id(group)?, request::parse_json(&request.headers, body)?);
+    let (group, change) = (group_or_pattern(group)?, request::parse_json(&request.headers, body)?);
     let state = api.cluster.state();
     let before = state.access.policies.get(&group).cloned();
     let mut before = before.as_deref().cloned().unwrap_or_default();
@@ -53,7 +51,7 @@ pub(crate) async fn change_policy(
 /// Removes the policy of a group.
 pub(crate) async fn remove_policy(api: &ApiContext, group: &str) -> ApiResult {
     let _changing = api.access_changes.lock().await;
-    execute(api, AccessCommand::SetPolicy { group: group_id(group)?, policy: None }).await
+    execute(api, AccessCommand::SetPolicy { group: group_or_pattern(group)?, policy: None }).await
 }
 
 /// Proposes a command, and warns of what uses the secret or the policy that it removes.
@@ -71,6 +69,15 @@ pub(crate) async fn execute(api: &ApiContext, command: AccessCommand) -> ApiResu
         _ => Vec::new(),
     };
     Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), &warnings))
+}
+
+fn group_or_pattern(path: &str) -> ApiResult<GroupId> {
+    GroupId::parse_pattern(path).map_err(|error| match path.contains('*') {
+        true => ApiError::unprocessable(
+            "A pattern is the name of a top-level group followed by -*, such as /shop-pr-*",
+        ),
+        false => ApiError::unprocessable(error.to_string()),
+    })
 }
 
 pub(super) fn group_id(path: &str) -> ApiResult<GroupId> {
@@ -98,7 +105,7 @@ fn caller(name: &str, role: AccessRole, group: &GroupId) -> CallerInfo {
 pub(crate) async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiResult {
     let role = request.query.get("role").unwrap_or_default();
     let role: AccessRole = role.parse().map_err(ApiError::unprocessable)?;
-    let group = group_id(request.query.get("group").unwrap_or("/"))?;
+    let group = group_or_pattern(request.query.get("group").unwrap_or("/"))?;
     let seconds = request.query.get("seconds").map(|text| {
         let seconds = text.parse::<u64>().ok().filter(|seconds| (1..=u64::from(u32::MAX)).contains(seconds));
         seconds
@@ -123,7 +130,7 @@ pub(crate) async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiR
 
 /// Returns what applies in a group, and the policies of all groups around it and in it.
 pub(crate) fn policies(api: &ApiContext, group: &str) -> ApiResult {
-    let group = &group_id(group)?;
+    let group = &group_or_pattern(group)?;
     let state = api.cluster.state();
     let concerns = |other: &GroupId| other.contains(group.as_str()) || group.contains(other.as_str());
     let policies = state.access.policies.iter().filter(|(other, _)| concerns(other));
@@ -139,34 +146,6 @@ pub(crate) fn secrets(api: &ApiContext) -> Response {
     let secrets =
         secrets.map(|(name, secret)| SecretInfo { name: name.to_string(), changed_at: secret.changed_at });
     response::ok(&SecretList { secrets: secrets.collect() })
-}
-
-/// Encrypts the value of a secret, which is the body of the request as it is.
-pub(crate) async fn put_secret(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult {
-    if value.is_empty() || value.len() > SECRET_BYTES_MAX {
-        let message = format!(
-            "The value of a secret has 1 to {SECRET_BYTES_MAX} bytes, and this one has {}",
-            value.len()
-        );
-        return Err(ApiError::unprocessable(message));
-    }
-    let Some(key) = api.cluster.unrestricted().tls.cluster_key() else {
-        let way_out = match api.cluster.state().trust.authority {
-            None => "`clusterctl ca init` creates one for a cluster without it",
-            Some(_) => {
-                "`clusterctl masters transfer` lets one lead that has it, and `clusterctl status` says more"
-            }
-        };
-        return Err(ApiError::conflict(format!(
-            "Secrets are encrypted with the key of the cluster, which this master does not have: {way_out}"
-        )));
-    };
-    let (state, purpose) = (api.cluster.unrestricted().state(), secret_purpose(name));
-    let known = state.access.secrets.get(name).map(|known| &known.sealed);
-    let same = known.filter(|sealed| key.open(&purpose, sealed).is_some_and(|text| text == *value));
-    let sealed = same.cloned().unwrap_or_else(|| key.seal(&purpose, value));
-    let secret = SecretRecord { sealed, changed_at: Timestamp::default() };
-    execute(api, AccessCommand::PutSecret { name: name.into(), secret }).await
 }
 
 pub(crate) fn principal(request: &ApiRequest) -> Response {

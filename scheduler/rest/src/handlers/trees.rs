@@ -20,7 +20,7 @@ pub(crate) async fn offer(api: &ApiContext, request: &ApiRequest, id: &str) -> A
     // The commit checks this too, but only after all the data.
     master.state().store.check_new_tree(&key, &api.cluster.token_group())?;
     let manifest = request.take_upload().into_bytes(MANIFEST_BYTES_MAX).await.map_err(TransferError::from)?;
-    let offered = tree_store::offer(master, &key, manifest.into()).await?;
+    let offered = tree_store::offer_within(master, &key, manifest.into(), &api.cluster.token_group()).await?;
     Ok(response::ok(&api::TreeOffer {
         group: key.group.to_string(),
         holders: offered.holders.iter().map(AgentId::to_string).collect(),
@@ -60,7 +60,7 @@ pub(super) fn group_of(api: &ApiContext, request: &ApiRequest) -> ApiResult<Grou
     if asked.as_str().len() > ID_BYTES_MAX {
         return Err(ApiError::unprocessable("The id of the group is too long"));
     }
-    if asked.contains(own.as_str()) {
+    if asked.contains(own.as_str()) && !own.is_pattern() {
         Ok(own)
     } else if own.contains(asked.as_str()) {
         Ok(asked)

@@ -77,6 +77,7 @@ const HELP: &[(&str, &str)] = &[
         "CPU cores of all agents: their capacity, what tasks have reserved, what the machines use.",
     ),
     ("gantry_evictions_total", "Tasks that were evicted, by cause."),
+    ("gantry_expiring_groups", "Groups that are removed when their time is over, such as previews."),
     (
         "gantry_group_cpus",
         "CPU cores of a group: what its tasks have reserved, and the guarantee and the maximum of its quota.",

@@ -4,4 +4,5 @@ pub(crate) mod cost;
 pub(crate) mod credentials;
 pub(crate) mod etag;
 pub(crate) mod paging;
+pub(crate) mod release;
 pub(crate) mod request;

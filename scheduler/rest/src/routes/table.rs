@@ -19,8 +19,8 @@ use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
 use crate::access::{Right, RoutePermission, Subject};
 use crate::handlers::{
     agents, apply_set, apps, deployments, docs, events, exec, groups, images, ingress, jobs, logs, masters,
-    metrics, network, pods, queue, quotas, rejections, rights, status, task_files, tasks, trees, trust,
-    volume_copies, volumes,
+    metrics, network, pods, queue, quotas, rejections, releases, rights, secret_values, shared_volumes,
+    status, task_files, tasks, trees, trust, volume_copies, volumes,
 };
 use crate::requests::cost::Cost::{
     Constant, EventStream, LogStream, Long, Measured, Plan, Search, Session, Transfer, Waiting,
@@ -64,6 +64,13 @@ const KEEP_INSTANCES_OF_APP: Field = Field(
     "The app keeps its number of instances if the document names none, and the smaller capacities of its \
      `upgradeStrategy` if it rolls back to a `version`, unless nothing else differs.",
 );
+const RELEASE: Field =
+    Field("release", Text, "Records the change as a release with this message, which may be empty.");
+const USER: Field = Field("user", Text, "Who makes the release.");
+const COMMIT: Field = Field("commit", Text, "The commit of the release.");
+const DIRTY: Field = Field("dirty", Flag, "The working tree differed from that commit.");
+const EXPIRES: Field =
+    Field("expires", Text, "Seconds until the top-level group is deleted with its data, or `never`.");
 const STRICT: Field = Field("strict", Flag, "Refuses documents with unknown fields.");
 const EXTENSIONS: Field = Field("extensions", Flag, "Shows fields that Marathon and Metronome do not have.");
 const JOB_EXTENSIONS: Field = Field(
@@ -124,7 +131,8 @@ pub(crate) static ROUTES: &[Route] = &[
             .query(&[FORCE, STRICT, EXTENSIONS]).takes::<spec::App>().returns::<api::AppInfo>().with_status(201),
         change("PUT", Log, Measured, &[IfNoneMatch], "Creates or changes several apps with one deployment.",
             |call| Box::pin(apps::put_many(call.api, call.request, call.body)))
-            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES]).takes::<[openapi::NamedAppPatch]>().returns::<api::DeploymentResult>(),
+            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES, RELEASE, USER, COMMIT, DIRTY, EXPIRES])
+            .takes::<[openapi::NamedAppPatch]>().returns::<api::DeploymentResult>(),
         change("PATCH", Log, Measured, &[], "Changes several apps, which must exist, with one deployment.",
             |call| Box::pin(apps::patch_many(call.api, call.request, call.body)))
             .query(&[FORCE, STRICT]).takes::<[openapi::NamedAppPatch]>().returns::<api::DeploymentResult>(),
@@ -136,7 +144,7 @@ pub(crate) static ROUTES: &[Route] = &[
         change("PUT", Log, Measured, &[IfMatch, IfNoneMatch],
             "Changes an app or creates it. With only a `version` it rolls back to that one.",
             |call| Box::pin(apps::put(call.api, call.request, call.body, call.id)))
-            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES_OF_APP]).takes::<openapi::AppPatch>().may_create()
+            .query(&[FORCE, PARTIAL, STRICT, KEEP_INSTANCES_OF_APP, RELEASE, USER, COMMIT, DIRTY]).takes::<openapi::AppPatch>().may_create()
             .returns::<api::DeploymentResult>(),
         change("PATCH", Log, Measured, &[IfMatch], "Changes an app, which must exist.",
             |call| Box::pin(apps::patch(call.api, call.request, call.body, call.id)))
@@ -231,6 +239,12 @@ pub(crate) static ROUTES: &[Route] = &[
                 Field("attach", Flag, "In place of a command: starts a task with `startOnAttach`, and connects to its program. The first message is empty output. The result is 0 at the end of the output; the app's status has the exit code."),
             ]),
     ]),
+    Route::new(Tasks, "/v1/control/{taskId}", always(Deploy, Task), &[
+        change("POST", LeaderBarrier, Measured, &[],
+            "Begins to restart, stop or start the container of a task with `restartInPlace`, or signals it.",
+            |call| Box::pin(crate::handlers::task_control::control(call.api, call.request, call.id, call.body)))
+            .takes::<spec::protocol::TaskControl>().with_status(204),
+    ]),
     // Files may hold secrets, so reading them needs the same role as a command in the task.
     Route::new(Tasks, "/v1/files/{taskId}", always(Deploy, Task), &[
         read(LeaderBarrier, Transfer, "Sends a file or a directory of a task as a tar archive. Of an ended task, only the sandbox is left.",
@@ -239,6 +253,12 @@ pub(crate) static ROUTES: &[Route] = &[
                 Field("path", Text, "The file or directory. A relative path is in the sandbox."),
                 CONTAINER,
                 Field("agent", Text, "The id of the agent, for a task that the masters have forgotten."),
+            ]),
+        change("POST", LeaderBarrier, Transfer, &[], "Has an anonymous Docker volume of a task set aside when the task ends.",
+            |call| Box::pin(task_files::keep(call.api, call.request, call.id))).with_status(204).query(&[
+                Field("path", Text, "Where the container has the volume."),
+                Field("name", Text, "The name of the volume in the copy."),
+                CONTAINER,
             ]),
         change("PUT", LeaderBarrier, Transfer, &[], "Unpacks a tar archive in a running task.",
             |call| Box::pin(task_files::upload(call.api, call.request, call.id)))
@@ -381,6 +401,17 @@ pub(crate) static ROUTES: &[Route] = &[
             |call| Box::pin(async move { groups::version(call.api, call.request, call.id, call.item) }))
             .query(&[EMBED_GROUP, EXTENSIONS, STALE]).returns::<api::GroupInfo>(),
     ]),
+    Route::new(Groups, "/v1/releases/{group}", OF_GROUP, &[
+        read(Barrier, Measured, "Lists the releases of a group, and says when it expires.",
+            |call| Box::pin(async move { releases::list(call.api, call.id) })).query(&[STALE]).returns::<api::ReleaseList>(),
+        change("POST", Barrier, Measured, &[], "Rolls all apps of a group back to a release. No data is deleted.",
+            |call| Box::pin(releases::roll_back(call.api, call.request, call.id))).returns::<api::GroupRollback>()
+            .query(&[Field("to", Text, "Its number; without it, the last other one that has not failed."), FORCE, RELEASE, USER]),
+    ]),
+    Route::new(Groups, "/v1/expiries/{group}", OF_APP, &[
+        change("PUT", Barrier, Measured, &[], "Renews or lifts the expiry of a top-level group, or gives an unused one an expiry.",
+            |call| Box::pin(releases::set_lifetime(call.api, call.request, call.id))).query(&[EXPIRES]).with_status(204),
+    ]),
     Route::new(Groups, "/v1/apply", VISIBLE, &[
         change("PUT", Barrier, Measured, &[DryRun],
             "Makes the apps and groups of an array what their documents say, and leaves others as they are.",
@@ -388,7 +419,7 @@ pub(crate) static ROUTES: &[Route] = &[
             .takes::<[openapi::AppOrGroup]>().returns::<api::DeploymentResult>().query(&[
                 Field("name", Text, "Must be given. Requests with the same name belong together."),
                 Field("prune", Flag, "Removes what earlier requests of this name have made and this one lacks."),
-                FORCE, STRICT, DRY_RUN, KEEP_INSTANCES,
+                FORCE, STRICT, DRY_RUN, KEEP_INSTANCES, RELEASE, USER, COMMIT, DIRTY,
             ]),
     ]),
     Route::new(Groups, "/v1/plan/apply", VISIBLE, &[
@@ -622,6 +653,15 @@ pub(crate) static ROUTES: &[Route] = &[
             |call| Box::pin(trees::commit(call.api, call.request, call.id)))
             .query(&[TREE_GROUP, HOLDER]).returns::<api::StoredTree>(),
     ]),
+    Route::new(Uploads, "/v1/image-lookups/{appId}", OF_APP, &[
+        change("POST", LeaderBarrier, Transfer, &[], "Has agents pull and describe an image for an app, which need not exist.",
+            |call| Box::pin(crate::handlers::image_lookups::resolve(call.api, call.request, call.id)))
+            .returns::<api::ResolvedImage>().query(&[
+                Field("image", Text, "The name of the image. Must be given."),
+                Field("pull", Text, "`always`, `never`, or by default `missing`."),
+                Field("constraints", Text, "The constraints of the app as JSON, which choose the agents."),
+            ]),
+    ]),
     Route::new(Uploads, "/v1/images", VISIBLE, &[
         read(Barrier, Measured, "Lists the images that were pushed to the cluster.",
             |call| Box::pin(async move { Ok(images::list(call.api)) })).query(&[STALE]).returns::<api::ImageList>(),
@@ -640,6 +680,14 @@ pub(crate) static ROUTES: &[Route] = &[
     Route::new(Volumes, "/v1/volumes", VISIBLE, &[
         read(LeaderBarrier, Waiting, "Lists persistent volumes.", |call| Box::pin(volumes::list(call.api, call.request)))
             .returns::<api::VolumeList>().query(&[Field("measure", Flag, "Has the agents measure how much is used.")]),
+        change("POST", Barrier, Measured, &[], "Creates a shared volume on an agent that can run this app, so that a restore can fill it first.",
+            |call| Box::pin(shared_volumes::create(call.api, call.request, call.body))).takes::<spec::App>()
+            .returns::<api::VolumeInfo>().query(&[Field("name", Text, "Which of the app's `sharedVolumes`.")]),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}/sync", OF_TASK, &[
+        change("POST", LeaderBarrier, Transfer, &[], "Brings local edits into a shared volume, in the binary format of `clusterctl`.",
+            |call| Box::pin(shared_volumes::sync(call.api, call.request, call.id))).takes_bytes().sends("application/octet-stream")
+            .query(&[Field("step", Text, "`record` returns what the last edit has noted, `compare` hashes files, and `edit` changes them.")]),
     ]),
     Route::new(Volumes, "/v1/volumes/{taskId}", OF_TASK, &[
         read(LeaderBarrier, Measured, "Shows the volumes of an instance.",
@@ -818,7 +866,14 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     Route::new(Rights, "/v1/secrets/{secretName}", always(Deploy, Visible), &[
         change("PUT", Barrier, Measured, &[], "Saves a secret. The body is its value, as it is.",
-            |call| Box::pin(rights::put_secret(call.api, call.id, call.body))).takes_bytes().with_status(204),
+            |call| Box::pin(secret_values::put(call.api, call.id, call.body))).takes_bytes().with_status(204),
+        change("POST", Barrier, Measured, &[DryRun], "Saves a secret, unless it has had this value before or has a newer one.",
+            |call| Box::pin(secret_values::offer(call.api, call.request, call.id, call.body)))
+            .takes_bytes().returns::<api::SecretOutcome>().query(&[
+                Field("ageMillis", Integer, "The age of the value. One that was saved with `PUT` since then stays."),
+                Field("seen", Text, "A value that masters before 0.5 have saved stays if its `changedAt` is later."),
+                DRY_RUN,
+            ]),
         change("DELETE", Barrier, Measured, &[], "Removes a secret.",
             |call| Box::pin(rights::execute(call.api, AccessCommand::RemoveSecret { name: call.id.into() })))
             .with_status(204),

@@ -118,9 +118,9 @@ impl ApplyContext<'_> {
             return Err(AccessRefusal::TooManySecrets(SECRETS_MAX).into());
         }
         // Encryption never gives the same bytes twice, so these are the ones that the leader has found unchanged.
-        if !(keeps_time && secrets.get(&name).is_some_and(|known| known.sealed == secret.sealed)) {
-            secrets.insert(name, Arc::new(SecretRecord { changed_at, ..secret }));
-        }
+        let unchanged = secrets.get(&name).filter(|known| keeps_time && known.sealed == secret.sealed);
+        let changed_at = unchanged.map_or(changed_at, |known| known.changed_at);
+        secrets.insert(name, Arc::new(SecretRecord { changed_at, ..secret }));
         Ok(())
     }
 }

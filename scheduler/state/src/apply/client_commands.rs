@@ -15,6 +15,7 @@ use spec::{Resources, Violation, Violations};
 use super::ApplyContext;
 use super::deploy::PreparedDeploy;
 use crate::model::definition_changes::ChangeKind;
+use crate::model::group::below;
 use crate::model::group_use::{Use, use_of_app, use_of_instances};
 use crate::model::{
     AccessCommand, AccessRefusal, AuditEntry, ClientCommand, Command, Deploy, Deployment, GroupCommand,
@@ -46,7 +47,7 @@ impl ApplyContext<'_> {
     }
 
     /// Checks that a path is in the group that the client's token is for.
-    fn check_path(&self, path: &str) -> Result<(), RefusalReason> {
+    pub(super) fn check_path(&self, path: &str) -> Result<(), RefusalReason> {
         match &self.requester {
             Some(by) if !by.group.contains(path) && !mutants::is_enabled(Mutant::IgnoreTokens) => {
                 let (name, group) = (by.name.clone(), by.group.clone());
@@ -75,7 +76,9 @@ impl ApplyContext<'_> {
         match command {
             Command::Deploy(deploy) => self.check_ids(deploy),
             Command::Group(GroupCommand::Deploy(change)) => self.check_ids(&change.deploy),
-            Command::Group(GroupCommand::EnforceRole { group, .. }) => self.check_path(group.as_str()),
+            Command::Group(
+                GroupCommand::EnforceRole { group, .. } | GroupCommand::SetLifetime { group, .. },
+            ) => self.check_path(group.as_str()),
             Command::CancelDeployment { id }
             | Command::RevertDeployment { id, .. }
             | Command::RetryDeployment { id } => {
@@ -320,7 +323,7 @@ impl State {
                 found.push(Violation::new(format!("/routes({n})"), message));
             }
         }
-        let mut around = std::iter::successors(Some(GroupId::with_path_of(&definition.id)), GroupId::parent);
+        let mut around = GroupId::with_path_of(&definition.id).enclosing();
         let has_cap = |group: &GroupId| {
             self.access.policies.get(group).is_some_and(|own| own.policy.max_priority.is_some())
         };
@@ -488,6 +491,13 @@ impl State {
 
     /// Returns what all apps and jobs of a group use.
     fn use_in(&self, group: &GroupId) -> Use {
+        if group.is_pattern() {
+            let apps = below(&self.apps, group.as_str()).filter(|(_, entry)| !entry.is_removed);
+            let jobs = self.job_use.iter().filter(|(id, _)| group.contains(&id.path()));
+            return total(
+                apps.map(|(_, entry)| use_of_app(&entry.app)).chain(jobs.map(|(_, used)| used.total())),
+            );
+        }
         let sums = self.group_use.get(group.as_str()).copied().unwrap_or_default();
         let path = group.as_str();
         // The sums leave these out, since each app and each job would need an entry.

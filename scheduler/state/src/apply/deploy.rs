@@ -121,6 +121,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn accept(&mut self, prepared: PreparedDeploy) -> Outcome {
+        self.state.lift_abandoned_expiries(&prepared);
         let PreparedDeploy {
             changed,
             conflicts,
@@ -319,7 +320,8 @@ impl State {
     /// versions that groups can return to.
     pub fn is_unchanged_by(&self, command: &Command) -> bool {
         let Command::Group(GroupCommand::Deploy(change)) = command.change() else { return false };
-        if !matches!(change.request, GroupRequest::Apply { .. }) {
+        let sets_lifetime = change.release.as_ref().is_some_and(|release| release.lifetime.is_some());
+        if sets_lifetime || !matches!(change.request, GroupRequest::Apply { .. }) {
             return false;
         }
         let resolved = self.resolve_for(command, change);

@@ -56,7 +56,18 @@ impl From<Deploy> for ResolvedDeploy {
 impl ApplyContext<'_> {
     pub(super) fn apply_group_command(&mut self, command: GroupCommand) -> Result<Outcome, RefusalReason> {
         match command {
-            GroupCommand::Deploy(change) => {
+            GroupCommand::CountDown { group, seen, seconds, removal } => {
+                self.count_down(group, seen, seconds, removal)
+            }
+            GroupCommand::SetLifetime { group, lifetime, renewal } => {
+                let expiry = self.state.expiry_after(&group, lifetime, renewal)?;
+                self.state.set_expiry(group, expiry);
+                Ok(Outcome::Done)
+            }
+            GroupCommand::Deploy(mut change) => {
+                if let Some(request) = change.release.take() {
+                    return self.deploy_release(*change, request);
+                }
                 let token_group = self.token_group();
                 self.deploy(change.deploy.id, |state| resolve(state, *change, &token_group))
             }
@@ -89,6 +100,9 @@ impl ApplyContext<'_> {
                 Some(group) => drop(self.state.groups.insert(id, group)),
                 None => {
                     self.state.groups.remove(&id);
+                    if !id.is_root() {
+                        self.state.group_releases.remove(&id);
+                    }
                     self.state.apply_sets.remove(id.as_str());
                 }
             }
@@ -103,7 +117,7 @@ pub(super) fn resolve(
     change: GroupDeploy,
     token_group: &GroupId,
 ) -> Result<ResolvedDeploy, RefusalReason> {
-    let GroupDeploy { deploy, request, address, if_match } = change;
+    let GroupDeploy { deploy, request, address, if_match, release: _ } = change;
     if let Some((path, version)) = if_match
         && state.version_of(&path) != Some(version)
     {
@@ -170,7 +184,7 @@ impl ResolvedDeploy {
     }
 
     /// Removes a group with everything in it.
-    fn remove(&mut self, state: &State, group: &GroupId) {
+    pub(super) fn remove(&mut self, state: &State, group: &GroupId) {
         self.deploy.remove.extend(state.apps_below(group.as_str()).map(|entry| entry.app.id.clone()));
         self.groups.extend(state.groups_below(group.as_str()).map(|group| (group.id.clone(), None)));
         self.groups.insert(group.clone(), None);

@@ -128,7 +128,20 @@ impl<'a> TimeVisitor<'a> {
         change_all(&mut state.store.trees, |tree| self.times([&mut tree.used_at, &mut tree.checked_at]));
         change_all(&mut state.store.images, |image| self.times([&mut image.pushed_at]));
         change_all(&mut state.access.tokens, |token| self.times([&mut token.created_at]));
-        change_all(&mut state.access.secrets, |secret| self.times([&mut secret.changed_at]));
+        change_all(&mut state.access.secrets, |secret| {
+            self.times(secret.put_at.iter_mut().chain([&mut secret.changed_at]))
+        });
+        for (group, mut releases) in state.group_releases.clone() {
+            for release in Arc::make_mut(&mut releases).iter_mut().map(Arc::make_mut) {
+                self.times([&mut release.version]);
+                release.apps.iter_mut().flatten().for_each(|app| self.definition(&mut app.0));
+            }
+            state.group_releases.insert(group, releases);
+        }
+        for (group, mut expiry) in state.expiries.clone() {
+            self.times([&mut expiry.since, &mut expiry.counted_at]);
+            state.expiries.insert(group, expiry);
+        }
         let certificates = Arc::make_mut(&mut state.certificates);
         self.times(certificates.acme.as_mut().map(|acme| &mut acme.refilled_at));
         change_all(&mut certificates.hosts, |host| {

@@ -56,15 +56,11 @@ impl Access {
 
     /// Returns the policy that applies in a group.
     pub fn policy_in(&self, group: &GroupId) -> Policy {
-        let mut policy = Policy::default();
-        let mut next = Some(group.clone()).filter(|_| !self.policies.is_empty());
-        while let Some(group) = next {
-            if let Some(outer) = self.policies.get(&group) {
-                policy = policy.within(&outer.policy);
-            }
-            next = group.parent();
+        if self.policies.is_empty() {
+            return Policy::default();
         }
-        policy
+        let policies = group.enclosing().filter_map(|group| self.policies.get(&group));
+        policies.fold(Policy::default(), |policy, outer| policy.within(&outer.policy))
     }
 }
 
@@ -144,17 +140,23 @@ spec::tagged_fields!(GroupPolicy {
 });
 
 /// A secret as the masters keep it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecretRecord {
     /// The value, encrypted with the cluster key.
     pub sealed: Vec<u8>,
     /// The time of the last change.
     pub changed_at: Timestamp,
+    /// Keyed hashes of the values that are out of date, the oldest first.
+    pub earlier: Vec<[u8; 16]>,
+    /// When a value was last stored unconditionally; 0 if none was. `None` if the value was stored before 0.5.
+    pub put_at: Option<Timestamp>,
 }
 
 spec::tagged_fields!(SecretRecord {
     1 sealed;
     2 changed_at;
+    3 earlier = Vec::new();
+    4 put_at = None;
 });
 
 /// Who has sent a request to the REST API, and what it was.

@@ -36,6 +36,18 @@ pub enum AccessCommand {
     SetQuota { group: GroupId, quota: Option<Quota> },
 }
 
+impl AccessCommand {
+    /// Whether it has a pattern of groups, or the history of a secret.
+    pub(super) fn needs_0_5(&self) -> bool {
+        match self {
+            Self::AddToken { token, .. } => token.group.is_pattern(),
+            Self::SetPolicy { group, .. } => group.is_pattern(),
+            Self::PutSecret { secret, .. } => secret.put_at.is_some() || !secret.earlier.is_empty(),
+            _ => false,
+        }
+    }
+}
+
 /// Why a change was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessRefusal {

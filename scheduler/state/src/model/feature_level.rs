@@ -159,6 +159,13 @@ impl Command {
             | Command::MarkAgentLost { .. }
             | Command::ForgetAgent { .. }
             | Command::Report { .. } => FeatureLevel::ONE_MASTER,
+            Command::Group(GroupCommand::CountDown { .. } | GroupCommand::SetLifetime { .. }) => {
+                FeatureLevel::LEVEL_17
+            }
+            Command::Group(GroupCommand::Deploy(change)) if change.release.is_some() => {
+                FeatureLevel::LEVEL_17
+            }
+            Command::Access(command) if command.needs_0_5() => FeatureLevel::LEVEL_17,
             Command::AddMaster { .. } | Command::SetMaster { .. } | Command::RemoveMaster { .. } => {
                 FeatureLevel::SEVERAL_MASTERS
             }

@@ -98,7 +98,10 @@ pub(crate) fn below<'m, K: Ord + Borrow<str>, V>(
     map: &'m OrdMap<K, V>,
     group: &str,
 ) -> impl Iterator<Item = (&'m K, &'m V)> + use<'m, K, V> {
-    let prefix = format!("{}/", group.trim_end_matches('/'));
+    let prefix = match group.strip_suffix('*') {
+        Some(of_pattern) => of_pattern.to_owned(),
+        None => format!("{}/", group.trim_end_matches('/')),
+    };
     let entries = map.range::<_, str>((Bound::Excluded(prefix.as_str()), Bound::Unbounded));
     entries.take_while(move |(id, _)| text(*id).starts_with(&prefix))
 }

@@ -8,10 +8,10 @@
 
 use serde::{Deserialize, Serialize};
 use spec::app::group::GroupDefinition;
-use spec::ids::GroupId;
+use spec::ids::{DeploymentId, GroupId};
 use spec::time::Timestamp;
 
-use super::Deploy;
+use super::{Deploy, GroupExpiry, Lifetime, ReleaseRequest};
 
 /// One change of groups.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,6 +20,11 @@ pub enum GroupCommand {
     Deploy(Box<GroupDeploy>),
     /// Sets whether the apps of a top-level group must have its name as their role. The root keeps its version.
     EnforceRole { group: GroupId, enforce_role: bool },
+    /// Takes `seconds` off the expiry of a group, if that is still as `seen`. When none are left, the deployment `removal` removes
+    /// the group, and its data is deleted.
+    CountDown { group: GroupId, seen: GroupExpiry, seconds: u32, removal: DeploymentId },
+    /// Sets the lifetime of a top-level group, which need not exist yet.
+    SetLifetime { group: GroupId, lifetime: Lifetime, renewal: DeploymentId },
 }
 
 /// A change of groups and apps, carried out by one deployment.
@@ -34,6 +39,8 @@ pub struct GroupDeploy {
     /// The app or group that the client has read, and the version that it had then ([`super::State::version_of`]). If it has
     /// another one, the change is refused, and not computed again as for [`super::PutApp::expect`].
     pub if_match: Option<(String, Timestamp)>,
+    /// What the groups record of the change, if it is a release.
+    pub release: Option<ReleaseRequest>,
 }
 
 spec::tagged_fields!(GroupDeploy {
@@ -41,6 +48,7 @@ spec::tagged_fields!(GroupDeploy {
     2 request;
     3 address;
     4 if_match = None;
+    5 release = None;
 });
 spec::serde_as_tagged_fields!(GroupDeploy);
 
@@ -79,4 +87,12 @@ pub enum GroupRefusal {
     NoVersion { group: GroupId, version: Timestamp },
     #[error("'{0}' has changed since you have read it: read it again, and repeat your change")]
     Modified(String),
+    #[error("Only a whole top-level group can expire, so all apps of the change must be in the same one")]
+    NotOneGroup,
+    #[error(
+        "The group {0} has apps, jobs or volumes that were not created to expire, and they would be deleted: choose another name, or remove them first"
+    )]
+    Permanent(GroupId),
+    #[error("There are {0} groups that expire already")]
+    TooManyExpiries(usize),
 }

@@ -21,11 +21,13 @@ pub(crate) mod definition_changes;
 pub(crate) mod deployment;
 pub(crate) mod event;
 pub(crate) mod eviction;
+pub(crate) mod expiry;
 pub(crate) mod failure;
 pub(crate) mod feature_level;
 pub(crate) mod gang;
 pub(crate) mod group;
 pub(crate) mod group_command;
+pub(crate) mod group_releases;
 pub(crate) mod group_use;
 pub(crate) mod instance_ids;
 pub(crate) mod job;
@@ -76,11 +78,13 @@ pub use counters::UnsettledTasks;
 pub use deployment::*;
 pub use event::*;
 pub use eviction::*;
+pub use expiry::{GroupExpiry, Lifetime};
 pub use failure::*;
 pub use feature_level::{FeatureLevel, UnreleasedLevel};
 pub use gang::*;
 pub use group::*;
 pub use group_command::*;
+pub use group_releases::{GroupRelease, ReleaseNote, ReleaseRequest};
 pub use group_use::GroupUse;
 pub use job::*;
 pub use job_command::*;
@@ -139,6 +143,10 @@ pub struct State {
     pub root_changes: Vector<Arc<RootChange>>,
     /// Derived: the size of all definitions that `root_changes` keep, in bytes.
     pub root_changes_bytes: u64,
+    /// The latest releases of groups, the oldest first. They are removed with their group.
+    pub group_releases: OrdMap<GroupId, Arc<[Arc<GroupRelease>]>>,
+    /// The top-level groups that expire, also those of which only data is left.
+    pub expiries: OrdMap<GroupId, GroupExpiry>,
     /// The apps and groups that `clusterctl apply` has made, each with the name of its apply set.
     pub apply_sets: OrdMap<Arc<str>, Arc<str>>,
     /// Every task that may exist on an agent. A task is removed by the log entry that reports its end.

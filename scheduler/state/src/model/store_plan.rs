@@ -170,6 +170,8 @@ impl State {
             job.trees().for_each(|tree| add(&job.id.path(), tree));
         }
         let mut add_app = |app: &App| app.trees().for_each(|tree| add(app.id.as_str(), tree));
+        let releases = self.group_releases.values().flat_map(|releases| releases.iter());
+        releases.flat_map(|release| release.definitions()).for_each(|app| add_app(app));
         for entry in self.apps.values() {
             add_app(&entry.app);
             entry.versions.kept().0.into_iter().for_each(|newest| add_app(newest));

@@ -79,6 +79,13 @@ impl State {
             groups,
             root_changes: Vector::new(),
             root_changes_bytes: 0,
+            group_releases: filtered(
+                visible.group_releases,
+                &earlier.group_releases,
+                &self.group_releases,
+                |id| group.contains(id.as_str()),
+            ),
+            expiries: filtered(visible.expiries, &earlier.expiries, &self.expiries, is_usable),
             apply_sets: filtered(visible.apply_sets, &earlier.apply_sets, &self.apply_sets, is_below),
             agents: self.agents.clone(),
             jobs: updated(visible.jobs, &earlier.jobs, &self.jobs, |id, entry| {

@@ -257,7 +257,13 @@ impl TestState {
             _ => return GroupCommand::EnforceRole { group, enforce_role: variant.is_multiple_of(2) },
         };
         let deploy = Deploy { force, ..self.change(if has_apps { put } else { Vec::new() }) };
-        GroupCommand::Deploy(Box::new(GroupDeploy { deploy, request, address: group, if_match: None }))
+        GroupCommand::Deploy(Box::new(GroupDeploy {
+            deploy,
+            request,
+            address: group,
+            if_match: None,
+            release: None,
+        }))
     }
 
     pub fn placements(&self, app: usize, agent: usize, ports: &[u16]) -> Option<Vec<Placement>> {

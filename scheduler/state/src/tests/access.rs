@@ -49,12 +49,12 @@ impl TestState {
         let deploy = self.change(vec![app(put, json!({}))]);
         let groups = vec![GroupDefinition::of(group(defined))];
         let request = GroupRequest::Apply { name: "production".to_owned(), prune: true, groups };
-        let change = GroupDeploy { deploy, request, address: GroupId::root(), if_match: None };
+        let change = GroupDeploy { deploy, request, address: GroupId::root(), if_match: None, release: None };
         Command::Group(GroupCommand::Deploy(Box::new(change)))
     }
 
     fn put_secret(&mut self, name: &str) -> Outcome {
-        let secret = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+        let secret = SecretRecord { sealed: vec![7], ..Default::default() };
         self.access(AccessCommand::PutSecret { name: name.into(), secret })
     }
 }
@@ -83,7 +83,7 @@ pub(super) fn every_access_command() -> (Vec<Command>, State) {
         AccessCommand::SetPolicy { group: group("/shop"), policy },
         AccessCommand::PutSecret {
             name: "key".into(),
-            secret: SecretRecord { sealed: vec![7], changed_at: at },
+            secret: SecretRecord { sealed: vec![7], changed_at: at, ..Default::default() },
         },
         AccessCommand::RemoveSecret { name: other },
         AccessCommand::Record { changes, refusals: vec![refusal] },
@@ -130,7 +130,7 @@ fn a_token_changes_nothing_outside_of_its_group() {
     let remove = Deploy { remove: vec![id("/db/main")], ..test.change(vec![]) };
     let policy = AccessCommand::SetPolicy { group: group("/shop"), policy: None };
     let new_job = |id| Command::Job(JobCommand::Create { job: job(id, json!({}), json!({"cmd": "x"})) });
-    let secret = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+    let secret = SecretRecord { sealed: vec![7], ..Default::default() };
     let put_secret =
         |name: &str| Command::Access(AccessCommand::PutSecret { name: name.into(), secret: secret.clone() });
     for (command, is_refused) in [
@@ -622,7 +622,7 @@ fn new_apps_of_one_group_leave_deployments_to_others() {
 fn secrets_of_one_group_leave_places_to_others() {
     let mut test = TestState::new(0);
     let put = |test: &mut TestState, by: &str, name: String| {
-        let secret = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+        let secret = SecretRecord { sealed: vec![7], ..Default::default() };
         let command = AccessCommand::PutSecret { name: name.into(), secret };
         test.requested(by, Command::Access(command)) == Outcome::Done
     };

@@ -215,7 +215,7 @@ fn a_bad_value_of_a_secret_leaves_the_last_certificate_in_use_and_its_removal_do
     let put = |test: &mut TestState| {
         test.advance(1);
         let sealed = test.state.index.to_be_bytes().to_vec();
-        let secret = SecretRecord { sealed, changed_at: Timestamp::default() };
+        let secret = SecretRecord { sealed, ..Default::default() };
         test.run(Command::Access(AccessCommand::PutSecret { name: name.into(), secret }));
         let wanted = source(Some(now(test)));
         assert_eq!(work(test, &needs), [CertificateWork::Import(wanted.clone())]);

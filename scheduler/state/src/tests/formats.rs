@@ -319,8 +319,13 @@ fn tasks_that_end_without_a_leader_are_of_format_15() {
     let restart = json!({"policy": "ON_FAILURE", "stopAfterSeconds": 60});
     let job = crate::testing::fixture::job("nightly", json!({}), json!({ "restart": restart }));
     let address = spec::ids::GroupId::root();
-    let of_group =
-        GroupDeploy { deploy: deploy.clone(), request: GroupRequest::Apps, address, if_match: None };
+    let of_group = GroupDeploy {
+        deploy: deploy.clone(),
+        request: GroupRequest::Apps,
+        address,
+        if_match: None,
+        release: None,
+    };
     let commands = vec![
         Command::Deploy(deploy),
         Command::Group(GroupCommand::Deploy(Box::new(of_group))),

@@ -29,7 +29,7 @@ fn small(path: &str) -> App {
 impl TestState {
     fn request(&mut self, put: Vec<App>, request: GroupRequest) -> Outcome {
         let (deploy, address) = (self.change(put), group("/at/this"));
-        let change = GroupDeploy { deploy, request, address, if_match: None };
+        let change = GroupDeploy { deploy, request, address, if_match: None, release: None };
         self.run(Command::Group(GroupCommand::Deploy(Box::new(change))))
     }
 
@@ -249,7 +249,8 @@ fn a_change_of_another_version_than_the_expected_one_is_refused() {
     for (path, is_accepted) in [("/g", false), ("/g/x", true)] {
         let deploy = Deploy { remove: vec![id("/g/x")], ..test.change(vec![]) };
         let if_match = version.map(|version| (path.to_owned(), version));
-        let change = GroupDeploy { deploy, request: GroupRequest::Apps, address: group("/"), if_match };
+        let change =
+            GroupDeploy { deploy, request: GroupRequest::Apps, address: group("/"), if_match, release: None };
         let outcome = test.run(Command::Group(GroupCommand::Deploy(Box::new(change))));
         assert_eq!(matches!(outcome, Outcome::Deployed { .. }), is_accepted, "{path}: {outcome:?}");
     }
@@ -328,7 +329,8 @@ fn groups_are_of_format_15() {
     ];
     let changes = requests.map(|request| {
         let if_match = Some(("/g".to_owned(), version));
-        let change = GroupDeploy { deploy: deploy.clone(), request, address: group("/g"), if_match };
+        let change =
+            GroupDeploy { deploy: deploy.clone(), request, address: group("/g"), if_match, release: None };
         Command::Group(GroupCommand::Deploy(Box::new(change)))
     });
     let enforce = Command::Group(GroupCommand::EnforceRole { group: group("/g"), enforce_role: true });
@@ -369,7 +371,7 @@ proptest! {
         apply_history(&mut test, &after, TestState::command)?;
         let (deploy, root) = (Deploy { force: true, ..test.change(vec![]) }, group("/"));
         let request = GroupRequest::RollBack { group: root.clone(), version };
-        let change = GroupDeploy { deploy, request, address: root, if_match: None };
+        let change = GroupDeploy { deploy, request, address: root, if_match: None, release: None };
         let outcome = test.run(Command::Group(GroupCommand::Deploy(Box::new(change))));
         prop_assert!(matches!(outcome, Outcome::Deployed { .. }), "{outcome:?}");
         prop_assert_eq!(visible(&test.state), expected);

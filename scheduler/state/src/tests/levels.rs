@@ -54,6 +54,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
     if level >= FeatureLevel::LEVEL_17 {
         super::volume_transfers::use_set_aside(&mut test);
         super::store::use_content_ids(&mut test);
+        super::group_releases::use_releases(&mut test);
         super::certificates::use_postponement(&mut test);
         let info = AgentInfo { architectures: vec!["arm64".to_owned()], ..info_with_disk() };
         test.run(Command::RegisterAgent { id: None, info });

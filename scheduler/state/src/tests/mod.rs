@@ -14,6 +14,7 @@ mod external_volumes;
 mod failures;
 mod formats;
 mod gangs;
+mod group_releases;
 mod groups;
 mod histories;
 mod jobs;

@@ -46,7 +46,7 @@ fn tasks_with_volumes_or_secrets_get_no_place_on_older_agents() {
         let mut test = TestState::new(0);
         let info = AgentInfo { version: agent.to_owned(), ..info_with_disk() };
         test.run(Command::RegisterAgent { id: None, info });
-        let record = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+        let record = SecretRecord { sealed: vec![7], changed_at: Timestamp::default(), ..Default::default() };
         test.state.access.secrets.insert("key".into(), Arc::new(record));
         test.settle(vec![resident(json!({})), app("/web", json!({ "secrets": secret }))]);
         for (path, port) in [("/db", 31_000), ("/web", 31_001)] {

@@ -166,7 +166,7 @@ fn the_policy_decides_which_ports_a_group_takes() {
 #[test]
 fn a_certificate_must_be_a_secret_of_the_group() {
     let mut test = TestState::new(0);
-    let secret = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+    let secret = SecretRecord { sealed: vec![7], changed_at: Timestamp::default(), ..Default::default() };
     test.run(Command::Access(AccessCommand::PutSecret { name: "a/tls".into(), secret }));
     let own = |path: &str| routed(path, json!([{"host": HOST, "certificate": "a/tls"}]));
     assert!(
@@ -338,7 +338,7 @@ fn masters_of_0_3_get_neither_routes_nor_the_times_of_claims() {
 #[test]
 fn a_host_under_a_wildcard_of_its_group_keeps_the_certificate_of_the_wildcard() {
     let mut test = TestState::new(0);
-    let secret = SecretRecord { sealed: vec![7], changed_at: Timestamp::default() };
+    let secret = SecretRecord { sealed: vec![7], changed_at: Timestamp::default(), ..Default::default() };
     test.run(Command::Access(AccessCommand::PutSecret { name: "a/tls".into(), secret }));
     test.settle(vec![
         routed("/a/sites", json!([{"host": "*.example.com", "certificate": "a/tls"}])),

@@ -167,7 +167,10 @@ fn a_revert_names_changed_secrets_and_artifacts_without_a_checksum() {
         serving(shop(json!({"secrets": secrets, "fetch": [artifact(Some("ab")), artifact(None)]})), None);
     let now = Timestamp::from_millis(test.at);
     for (name, changed_at) in [("old", Timestamp::default()), ("new", now)] {
-        test.state.access.secrets.insert(name.into(), Arc::new(SecretRecord { sealed: vec![1], changed_at }));
+        test.state.access.secrets.insert(
+            name.into(),
+            Arc::new(SecretRecord { sealed: vec![1], changed_at, ..Default::default() }),
+        );
     }
     restart(&mut test);
     let new = place(&mut test);

@@ -672,6 +672,9 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
                         @if app.version == entry.app.version { (current) " " }
                         @if has_failed { (badge("red", "failed")) " " }
                         @else if verdict == Some(&VersionVerdict::Working) { (badge("blue", "stable")) " " }
+                        @if let Some(release) = &views::json::releases::origin_of(context.state, app) {
+                            (super::releases::origin(release))
+                        }
                         @if let Some(changes) = changes(number) { (change_list(&changes)) }
                         @if app.version != entry.app.version {
                             @let warning = if has_failed { "Its tasks have failed. " } else { "" };

@@ -16,6 +16,7 @@ mod masters;
 mod network;
 pub(crate) mod overview;
 mod queue;
+mod releases;
 mod routes;
 mod secrets;
 mod shares;

@@ -9,7 +9,8 @@ use super::*;
 fn a_secret_names_the_apps_that_may_use_it_and_do() {
     let mut state = cluster(&[]);
     for name in ["shop/KEY", "UNUSED"] {
-        let secret = SecretRecord { sealed: b"sealed".into(), changed_at: Timestamp::default() };
+        let secret =
+            SecretRecord { sealed: b"sealed".into(), changed_at: Timestamp::default(), ..Default::default() };
         state.access.secrets.insert(name.into(), secret.into());
     }
     for id in ["/shop/web", "/other"] {

@@ -282,6 +282,7 @@ fn versions(state: &State, entry: &AppEntry, tasks: &[&Arc<Task>], now: Timestam
             tasks: running.get(&app.version).copied().unwrap_or_default(),
             runs: runs(app),
             image_digest: entry.image_of(app.config_version()).map(|image| image.shown().to_owned()),
+            release: super::releases::origin_of(state, app),
             changes: changes.into_iter().map(|change| change.field).collect(),
         });
         before = Some(app);

@@ -14,6 +14,7 @@ pub mod measured_agents;
 pub mod network;
 pub mod pod;
 pub mod queue;
+pub mod releases;
 pub mod shares;
 pub mod task;
 pub mod volumes;

@@ -240,7 +240,9 @@ fn plan_group(state: &State, group: &GroupId, action: &GroupAction, mut deploy: 
             return Some(Command::Group(command));
         }
     };
-    let change = GroupDeploy { deploy, request, address, if_match: None };
+    // So that releases go through elections, snapshots and repairs of the time.
+    let release = state.feature_level().since_0_5().then(state::ReleaseRequest::default);
+    let change = GroupDeploy { deploy, request, address, if_match: None, release };
     Some(Command::Group(GroupCommand::Deploy(Box::new(change))))
 }
 
@@ -286,10 +288,9 @@ fn access_command(client: usize, nth: usize) -> AccessCommand {
             AccessCommand::SetPolicy { group, policy: Some(GroupPolicy { policy: Policy::strict(), limits }) }
         }
         4 | 5 => AccessCommand::SetPolicy { group, policy: None },
-        6 => AccessCommand::PutSecret {
-            name,
-            secret: SecretRecord { sealed: vec![1], changed_at: Timestamp::default() },
-        },
+        6 => {
+            AccessCommand::PutSecret { name, secret: SecretRecord { sealed: vec![1], ..Default::default() } }
+        }
         _ => AccessCommand::RemoveSecret { name },
     }
 }

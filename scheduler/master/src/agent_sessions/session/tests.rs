@@ -278,7 +278,7 @@ fn tasks_with_large_secrets_come_in_several_messages() {
         let task = fixture::add_task(&mut master.state, &app, &AgentId::new("a"), &[port]);
         fixture::update_task(&mut master.state, &task, |task| task.started_at = None);
     }
-    let sealed = SecretRecord { sealed: vec![7; 600 << 10], changed_at: Timestamp::default() };
+    let sealed = SecretRecord { sealed: vec![7; 600 << 10], ..Default::default() };
     master.state.access.secrets.insert("key".into(), Arc::new(sealed));
     let mut session = master.admitted(1);
     assert_eq!(proposed(&mut session), [1]);

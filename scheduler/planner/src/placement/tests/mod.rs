@@ -145,7 +145,7 @@ fn older_agents_take_no_tasks_with_volumes_or_secrets() {
         ("/plain", json!({}), true, &["new", "old"]),
     ] {
         if has_secrets {
-            let secret = SecretRecord { sealed: vec![7], changed_at: NOW };
+            let secret = SecretRecord { sealed: vec![7], changed_at: NOW, ..Default::default() };
             state.access.secrets.insert("key".into(), Arc::new(secret));
         }
         let app = add_app(&mut state, app(path, fields));

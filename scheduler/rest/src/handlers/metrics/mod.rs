@@ -218,6 +218,7 @@ fn add_network(samples: &mut Samples, state: &State) {
 fn add_store(samples: &mut Samples, state: &State) {
     let (trees, unprotected) = (&state.store.trees, state.unprotected_trees());
     samples.gauge("gantry_store_bytes", trees.values().map(|record| record.bytes).sum::<u64>() as f64);
+    samples.gauge("gantry_expiring_groups", state.expiries.len() as f64);
     samples.gauge("gantry_store_trees", trees.len() as f64);
     for (name, health) in [("degraded", TreeHealth::Degraded), ("unavailable", TreeHealth::Unavailable)] {
         let count: usize =

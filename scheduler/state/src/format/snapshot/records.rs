@@ -64,6 +64,10 @@ pub(super) enum SnapshotRecord {
     Store(StoreRecord),
     /// Written after those if the cluster network is enabled.
     Network(Arc<crate::model::ClusterNetwork>),
+    /// Written after that for each group with releases.
+    Releases(GroupId, Arc<[Arc<crate::model::GroupRelease>]>),
+    /// Written after those for each group that expires.
+    Expiry(GroupId, crate::model::GroupExpiry),
 }
 
 /// A record that no release has written, and that cannot be read.
@@ -555,6 +559,10 @@ pub(super) fn snapshot_records(
     let headers = headers.chain(certificates::records(&state.certificates).map(SnapshotRecord::Certificates));
     let headers = headers.chain(store::records(&state.store).map(SnapshotRecord::Store));
     let headers = headers.chain(state.network.clone().map(SnapshotRecord::Network));
+    let releases =
+        state.group_releases.clone().into_iter().map(|(id, all)| SnapshotRecord::Releases(id, all));
+    let expiries = state.expiries.clone().into_iter().map(|(id, expiry)| SnapshotRecord::Expiry(id, expiry));
+    let headers = headers.chain(releases).chain(expiries);
     let headers = headers.chain(job_header.map(SnapshotRecord::JobHeader)).chain(groups);
     let headers = headers.chain(volumes_records(state).map(SnapshotRecord::Volumes));
     headers.chain(agents).chain(apps).chain(root_changes).chain(jobs).chain(tasks).chain(deployments)

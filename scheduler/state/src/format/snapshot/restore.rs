@@ -176,6 +176,8 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
             state.masters = masters.into_iter().map(entry).collect();
         }
         SnapshotRecord::Trust(trust) => state.trust = trust,
+        SnapshotRecord::Releases(group, releases) => drop(state.group_releases.insert(group, releases)),
+        SnapshotRecord::Expiry(group, expiry) => drop(state.expiries.insert(group, expiry)),
         SnapshotRecord::Network(network) => state.network = Some(network),
         SnapshotRecord::Agent(record) => {
             let agent = agent(record);

@@ -1,0 +1,197 @@
+//! Stores the values of secrets: unconditionally, or only if they are newer than what the cluster has.
+
+use api::SecretOutcome;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use identity::ClusterKey;
+use spec::limits::{EARLIER_SECRETS_MAX, SECRET_BYTES_MAX};
+use spec::time::Timestamp;
+use state::{
+    AccessCommand, AccessRefusal, Command, RefusalReason, SecretRecord, secret_group, secret_purpose,
+};
+use system::clock::now;
+
+use crate::context::ApiContext;
+use crate::handlers::changes;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+
+/// How a value comes to the cluster.
+#[derive(Clone, Copy, Debug)]
+enum Submission {
+    /// It is stored in any case, at this time.
+    Put(Timestamp),
+    /// It comes from a checkout, which may be out of date.
+    Offer {
+        /// When its file was written, if it has one.
+        written_at: Option<Timestamp>,
+        /// The `changed_at` that the last deployment has seen.
+        seen: Timestamp,
+    },
+}
+
+/// `PUT /v1/secrets/{secretName}`.
+pub(crate) async fn put(api: &ApiContext, name: &str, value: &Bytes) -> ApiResult {
+    let key = key_for(api, value)?;
+    let _changing = api.access_changes.lock().await;
+    let state = api.cluster.unrestricted().state();
+    let known = state.access.secrets.get(name).map(|known| &**known);
+    let (mut secret, _) = submit(&key, name, known, value, Submission::Put(now()));
+    if !state.feature_level().since_0_5() {
+        secret = SecretRecord { sealed: secret.sealed, ..SecretRecord::default() };
+    }
+    changes::execute(api, Command::Access(AccessCommand::PutSecret { name: name.into(), secret })).await?;
+    Ok(response::plain(StatusCode::NO_CONTENT, ""))
+}
+
+/// `POST /v1/secrets/{secretName}`.
+pub(crate) async fn offer(api: &ApiContext, request: &ApiRequest, name: &str, value: &Bytes) -> ApiResult {
+    // The answer confirms a guess, so only those get one who could read the value in a task of their own.
+    let group =
+        secret_group(name).ok_or_else(|| RefusalReason::from(AccessRefusal::InvalidSecret(name.into())))?;
+    let own = api.cluster.token_group();
+    if !own.contains(group.as_str()) {
+        return Err(ApiError::forbidden(format!(
+            "The access token is for the group {own}, and this is about {group}"
+        )));
+    }
+    let age = request.query.get("ageMillis").map(str::parse::<u64>).transpose();
+    let age = age.map_err(|_| ApiError::unprocessable("ageMillis must be a number"))?;
+    let written_at = age.map(|age| Timestamp::from_millis(now().millis().saturating_sub(age)));
+    let seen = request.query.get("seen").map(str::parse::<Timestamp>).transpose();
+    let seen = seen.map_err(|_| ApiError::unprocessable("seen must be a time"))?.unwrap_or_default();
+    let key = key_for(api, value)?;
+    let _changing = api.access_changes.lock().await;
+    let known = api.cluster.unrestricted().state().access.secrets.get(name).cloned();
+    let (secret, outcome) =
+        submit(&key, name, known.as_deref(), value, Submission::Offer { written_at, seen });
+    if known.as_deref() != Some(&secret) && !request.query.flag("dryRun", false) {
+        changes::execute(api, Command::Access(AccessCommand::PutSecret { name: name.into(), secret }))
+            .await?;
+    }
+    Ok(response::ok(&outcome))
+}
+
+/// Returns the key with which a value can be stored.
+fn key_for(api: &ApiContext, value: &Bytes) -> ApiResult<ClusterKey> {
+    if value.is_empty() || value.len() > SECRET_BYTES_MAX {
+        let message = format!(
+            "The value of a secret has 1 to {SECRET_BYTES_MAX} bytes, and this one has {}",
+            value.len()
+        );
+        return Err(ApiError::unprocessable(message));
+    }
+    api.cluster.unrestricted().tls.cluster_key().ok_or_else(|| {
+        let way_out = match api.cluster.state().trust.authority {
+            None => "`clusterctl ca init` creates one for a cluster without it",
+            Some(_) => {
+                "`clusterctl masters transfer` lets one lead that has it, and `clusterctl status` says more"
+            }
+        };
+        ApiError::conflict(format!(
+            "Secrets are encrypted with the key of the cluster, which this master does not have: {way_out}"
+        ))
+    })
+}
+
+/// Returns a secret after a value was submitted.
+fn submit(
+    key: &ClusterKey,
+    name: &str,
+    known: Option<&SecretRecord>,
+    value: &[u8],
+    submission: Submission,
+) -> (SecretRecord, SecretOutcome) {
+    let purpose = secret_purpose(name);
+    let mut secret = known.cloned().unwrap_or_default();
+    let current = key.open(&purpose, &secret.sealed);
+    if current.as_deref() == Some(value) {
+        return (secret, SecretOutcome::default());
+    }
+    // Editors and checkouts change line ends, which makes no leaked value a new one.
+    let fingerprint = |value: &[u8]| key.fingerprint(&purpose, value.trim_ascii_end());
+    let submitted = fingerprint(value);
+    let put_at = secret.put_at.unwrap_or(secret.changed_at);
+    // A value that the key does not open, as after a restore without it, is worth nothing.
+    let outdated = current.is_some()
+        && match submission {
+            Submission::Put(_) => false,
+            Submission::Offer { written_at, seen } => {
+                secret.earlier.contains(&submitted)
+                    || written_at.is_some_and(|written_at| written_at < put_at)
+                    // Masters before 0.5 kept no earlier values, so any other one may be the one that was replaced.
+                    || secret.put_at.is_none() && secret.changed_at > seen
+            }
+        };
+    let current = current.map(|current| fingerprint(&current)).filter(|current| *current != submitted);
+    secret.earlier.retain(|earlier| *earlier != submitted);
+    if outdated {
+        secret.earlier.push(submitted);
+    } else {
+        secret.earlier.extend(current);
+        secret.sealed = key.seal(&purpose, value);
+        secret.put_at = Some(if let Submission::Put(now) = submission { now } else { put_at });
+    }
+    secret.earlier.drain(..secret.earlier.len().saturating_sub(EARLIER_SECRETS_MAX));
+    (secret, SecretOutcome { created: known.is_none(), changed: known.is_some() && !outdated, outdated })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PUT: Submission = Submission::Put(Timestamp::from_millis(50));
+
+    fn offered(written_at: u64, seen: u64) -> Submission {
+        Submission::Offer {
+            written_at: Some(Timestamp::from_millis(written_at)),
+            seen: Timestamp::from_millis(seen),
+        }
+    }
+
+    /// Each step has a value, how it is submitted, and the value of the secret afterwards.
+    fn check(key: &ClusterKey, mut known: Option<SecretRecord>, steps: &[(&str, Submission, &str)]) {
+        for (value, submission, expected) in steps {
+            let (secret, outcome) = submit(key, "a/b", known.as_ref(), value.as_bytes(), *submission);
+            let stored = key.open(&secret_purpose("a/b"), &secret.sealed).unwrap();
+            assert_eq!((&*stored, outcome.outdated), (expected.as_bytes(), value != expected), "{value}");
+            known = Some(secret);
+        }
+    }
+
+    #[test]
+    fn an_offer_stores_new_values_and_never_earlier_ones() {
+        let steps = [
+            ("first", offered(10, 0), "first"),
+            ("colleague", offered(5, 0), "colleague"),
+            ("first", offered(20, 0), "colleague"),
+            ("rotated", PUT, "rotated"),
+            ("colleague\r\n", offered(60, 0), "rotated"),
+            ("placeholder", offered(40, 0), "rotated"),
+            ("new", offered(60, 0), "new"),
+            ("new\n", offered(60, 0), "new\n"),
+            ("new", offered(60, 0), "new"),
+            ("first", PUT, "first"),
+        ];
+        check(&ClusterKey::generate(), None, &steps);
+    }
+
+    #[test]
+    fn a_secret_of_0_4_stays_if_it_is_newer_than_the_file_or_the_last_deployment() {
+        let key = ClusterKey::generate();
+        let sealed = key.seal(&secret_purpose("a/b"), b"stored");
+        let known =
+            SecretRecord { sealed, changed_at: Timestamp::from_millis(50), ..SecretRecord::default() };
+        let steps = [
+            ("leaked", offered(60, 10), "stored"),
+            ("leaked", offered(60, 50), "stored"),
+            ("old file", offered(40, 50), "stored"),
+            ("new", offered(60, 50), "new"),
+            ("older file", offered(30, 70), "new"),
+            ("stored", offered(80, 70), "new"),
+        ];
+        check(&key, Some(known.clone()), &steps);
+        check(&ClusterKey::generate(), Some(known), &[("other key", offered(10, 0), "other key")]);
+    }
+}
