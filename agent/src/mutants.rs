@@ -17,6 +17,8 @@ pub enum Mutant {
     ForgetFence,
     /// A copy of a volume is deleted because the state does not name it.
     DeleteUnclaimed,
+    /// A container in a crash loop serves whenever it runs.
+    ServeCrashLoop,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

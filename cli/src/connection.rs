@@ -252,8 +252,14 @@ mod tests {
     #[test]
     fn each_error_of_a_document_is_printed_on_a_line() {
         let (status, message) = (StatusCode::UNPROCESSABLE_ENTITY, "a\nb\nc".to_owned());
-        let refused =
-            ErrorResponse { status, message, lacks_agent: false, has_leader: false, locks: Vec::new() };
+        let refused = ErrorResponse {
+            status,
+            message,
+            lacks_agent: false,
+            has_leader: false,
+            locks: Vec::new(),
+            grants: Vec::new(),
+        };
         let error = anyhow::Error::new(ClientError::Refused(refused)).context("web.json");
         let joined = format!("{error:#}");
         assert_eq!(joined, "web.json: a; b; c");

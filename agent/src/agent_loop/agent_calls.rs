@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use spec::protocol::StreamError;
+use spec::Timestamp;
+use spec::protocol::{StreamError, TaskControl};
 use spec::runtime::RuntimeKind;
 use tokio::sync::oneshot;
 use tracing::debug;
@@ -12,6 +13,7 @@ use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
 use super::operations::AgentEvent;
 use super::{AgentLoop, volume_copies};
 use crate::connection::leader_client::SessionAddress;
+use crate::core::Effect;
 use crate::sandbox::task_view::TaskView;
 use crate::storage::data_dir::DataDir;
 use crate::storage::volume_calls;
@@ -82,8 +84,19 @@ impl AgentLoop {
         });
     }
 
-    pub(super) fn on_call(&self, ArrivedCall { call, context }: ArrivedCall) {
-        let _caller_gone = context.send((self.call_context(&call), call));
+    pub(super) fn on_call(
+        &mut self,
+        ArrivedCall { call, context }: ArrivedCall,
+        now: Timestamp,
+    ) -> Vec<Effect> {
+        let mut prepared = self.call_context(&call);
+        let mut effects = None;
+        if let AgentCall::Control(task, control) = &call {
+            effects = self.core.control(task, control, now);
+            prepared.runtime = self.registry.get(RuntimeKind::Docker).filter(|_| effects.is_some());
+        }
+        let _caller_gone = context.send((prepared, call));
+        effects.unwrap_or_default()
     }
 
     fn call_context(&self, call: &AgentCall) -> CallContext {
@@ -126,6 +139,17 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         }
         AgentCall::Copy(call) => {
             volume_copies::answer(context.disk, call, context.is_volume_in_use, context.docker_socket).await
+        }
+        AgentCall::Control(task, control) => {
+            let refusal = || TransferError::Conflict(format!("task '{task}' has not started, or is ending"));
+            let runtime = context.runtime.ok_or_else(refusal)?;
+            if let TaskControl::Signal { signal } = control {
+                runtime
+                    .send_signal(&task, &signal)
+                    .await
+                    .map_err(|error| TransferError::Refused(error.to_string()))?;
+            }
+            Ok(TransferBody::default())
         }
         AgentCall::MeasureVolumes => volume_calls::measure(context.disk.volumes(), body).await,
         AgentCall::ProbeNetwork(machines) => {

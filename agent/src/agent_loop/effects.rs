@@ -243,6 +243,11 @@ impl AgentLoop {
                     self.operations.start(runtime, launch, secrets, volumes, self.disk.clone());
                 }
             }
+            Effect::Restart { task, host_ports } => {
+                if let Some(runtime) = self.registry.get(RuntimeKind::Docker) {
+                    self.operations.restart(runtime, task, host_ports, self.reserved_ports());
+                }
+            }
             Effect::CancelLaunch(task) => self.operations.cancel_launch(&task),
             Effect::AwaitExit { task, runtime } => {
                 if let Some(runtime) = self.registry.get(runtime) {
@@ -571,10 +576,7 @@ impl AgentLoop {
                 self.on_memory_measured();
                 self.core.memory_measured(&memory, now)
             }
-            AgentEvent::Called(call) => {
-                self.on_call(*call);
-                return Ok(());
-            }
+            AgentEvent::Called(call) => self.on_call(*call, now),
             AgentEvent::TaskStreamEnded(stream) => {
                 self.task_streams.remove(&stream);
                 return Ok(());

@@ -265,6 +265,23 @@ impl Operations {
         self.spawn(async move { drop(events.send(starting.await).await) });
     }
 
+    /// Starts the container of a task again.
+    pub(super) fn restart(
+        &mut self,
+        runtime: Arc<dyn Runtime>,
+        task: TaskId,
+        host_ports: Vec<u16>,
+        reserved_ports: Vec<(u16, u16)>,
+    ) {
+        let slow_launches = self.events();
+        let starting = self.run_launch_step(task.clone(), async move {
+            let restarting = runtime.restart(&task, host_ports, reserved_ports);
+            start_container(restarting, &slow_launches).await.map(AgentEvent::Started)
+        });
+        let events = self.events();
+        self.spawn(async move { drop(events.send(starting.await).await) });
+    }
+
     /// Starts a simulated task, which has no files. There can be many at once. One that has no start delay is ready
     /// immediately, and needs nothing with which it could wait or be cancelled.
     fn start_simulated(&mut self, runtime: Arc<dyn Runtime>, launch: LaunchSpec) {

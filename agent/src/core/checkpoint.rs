@@ -22,7 +22,7 @@ use spec::volumes::{SharedCopy, VolumeKey};
 use super::Core;
 use super::effect::Effect;
 use super::task::{LocalTask, Phase, TaskContext};
-use crate::task::{ObservedTask, RunStatus};
+use crate::task::{Exit, ObservedTask, RunStatus};
 
 /// The checkpoint of the agent itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +94,9 @@ pub struct TaskCheckpoint {
     /// The last reported results of its readiness checks.
     #[serde(default)]
     pub readiness: Vec<ReadinessReport>,
+    /// Its restarts in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarts: Option<Box<spec::protocol::TaskRestarts>>,
     /// The image to run, while it has not started.
     #[serde(default)]
     pub image: Option<Box<ImagePin>>,
@@ -124,6 +127,7 @@ impl Core {
             (task.report.exit, task.report.fault) = (checkpoint.exit, checkpoint.fault);
             task.has_disk_limit = checkpoint.has_disk_limit;
             task.has_rights = checkpoint.has_rights;
+            task.report.restarts = checkpoint.restarts;
             task.set_extras(checkpoint.image, checkpoint.peers, checkpoint.shared_volumes);
             (task.identity, task.term_at) = (checkpoint.identity, checkpoint.term_at);
             (task.devices, task.volumes) = (checkpoint.devices.into(), checkpoint.volumes.map(Box::new));
@@ -208,9 +212,12 @@ fn reconcile_task(
             RunStatus::Running => task.on_running(observed, cx),
             RunStatus::Exited(exit) => {
                 let exit = exit.clone();
+                task.note_unseen_start(observed.started_at);
                 task.report.addresses = observed.addresses;
                 if has_machine_restarted && task.id().app().is_some() {
-                    task.lost("It ended when the machine was restarted", cx);
+                    if !task.keep_exited(&Exit { engine_stopped: true, ..exit }, cx) {
+                        task.lost("It ended when the machine was restarted", cx);
+                    }
                 } else {
                     // An earlier run of the agent, or its standby process, has killed it because there was no leader.
                     task.is_isolated |=

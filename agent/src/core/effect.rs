@@ -34,6 +34,8 @@ pub enum Effect {
     Fetch(LaunchRequest),
     /// Start the task; answered by `started`, `launch_failed` or, after `CancelLaunch`, `launch_cancelled`.
     Start(LaunchRequest),
+    /// Start the container of the task again; answered by `started` or `launch_failed`.
+    Restart { task: TaskId, host_ports: Vec<u16> },
     /// Cancel fetching or starting by dropping its future.
     CancelLaunch(TaskId),
     /// Wait until the task ends; answered by `exited` or `vanished`.

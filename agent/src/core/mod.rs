@@ -41,7 +41,7 @@ use spec::app::App;
 use spec::ids::{InstanceId, TaskId};
 use spec::image::ImageHealth;
 use spec::limits::AGENT_TASKS_HELD_MAX;
-use spec::protocol::{Assignments, Fence, KillTask, RunTask, Runtimes, TaskReport, TaskState};
+use spec::protocol::{Assignments, Fence, KillTask, RunTask, Runtimes, TaskControl, TaskReport, TaskState};
 use spec::resources::Resources;
 use spec::runtime::RuntimeKind;
 use spec::time::Timestamp;
@@ -297,6 +297,12 @@ impl Core {
     /// Handles the end of a launch that [`Effect::CancelLaunch`] cancelled.
     pub fn launch_cancelled(&mut self, id: &TaskId, now: Timestamp) -> Vec<Effect> {
         self.handle(id, now, |task, cx| task.launch_cancelled(cx))
+    }
+
+    /// Handles a request to stop or start the container of a task; `None` if it has none that would be kept.
+    pub fn control(&mut self, id: &TaskId, control: &TaskControl, now: Timestamp) -> Option<Vec<Effect>> {
+        self.tasks.get(id).filter(|task| task.stays_in_place() && task.phase != Phase::Unknown)?;
+        Some(self.handle(id, now, |task, cx| task.control(control, cx)))
     }
 
     /// Handles the exit of a task.

@@ -5,6 +5,7 @@ mod composite;
 mod launch_gate;
 mod memory_pressure;
 mod random_histories;
+mod restarts;
 mod saved_core;
 
 use serde_json::{Value, json};
@@ -73,6 +74,7 @@ fn short(effects: Vec<Effect>) -> Vec<String> {
             Effect::SaveCheckpoint(_) | Effect::DeleteCheckpoint(_) => return None,
             Effect::Fetch(_) => "fetch".to_owned(),
             Effect::Start(request) => format!("start {}", request.runtime),
+            Effect::Restart { .. } => "restart".to_owned(),
             Effect::CancelLaunch(_) => "cancel".to_owned(),
             Effect::AwaitExit { .. } => "await exit".to_owned(),
             Effect::Signal { signal, .. } => format!("{signal:?}"),

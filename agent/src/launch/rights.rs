@@ -32,6 +32,9 @@ const SHARED_USER: u32 = 65_534;
 /// needs no access token.
 const SERVICE_USERS: RangeInclusive<u32> = 61_184..=65_519;
 
+/// Directories with links such as `/var/run` and `/etc/localtime`. A task that could replace those controls the machine anyway.
+const SYSTEM_DIRECTORIES: [&str; 5] = ["/", "/dev", "/etc", "/run", "/var"];
+
 /// The secrets of one launch. They are never logged.
 #[derive(Default)]
 pub(crate) struct LaunchSecrets {
@@ -49,8 +52,9 @@ pub(crate) fn apply(
     disk: &DataDir,
 ) -> Result<LaunchSecrets, RuntimeError> {
     let rights = request.rights.take().unwrap_or_default();
-    let mut violations = rights.policy.violations(&request.app);
-    violations.extend(rights.policy.raised_limits(&request.app));
+    let judged = spec::policy::without_harmless(&request.app);
+    let mut violations = rights.policy.violations(&judged);
+    violations.extend(rights.policy.raised_limits(&judged));
     violations.extend(rights.policy.joined_containers(&request.app));
     violations.extend(rights.policy.taken_names_since_0_4(&request.app));
     violations.extend(rights.policy.changed_mounts(&request.app));
@@ -112,13 +116,22 @@ fn uses_rights_of_user(app: &App) -> bool {
     !has_image(app) || fetches_files(app)
 }
 
-/// Returns an error if a link leads out of the directory that a host path has to be in.
+/// Returns an error if a link leads out of the directory that a host path has to be in. What a policy names may itself be a link, a
+/// file or missing, unless it is inside another allowed directory, where a task may have put that link.
 fn check_links(policy: &Policy, app: &App) -> Result<(), RuntimeError> {
     for volume in app.container.iter().flat_map(|container| &container.volumes) {
         let Volume::Host { host_path, .. } = volume else { continue };
-        let Some(root) = policy.allowed_root_of(host_path).filter(|root| *root != ALL) else { continue };
-        let path = Path::new(host_path).strip_prefix(root).unwrap_or(Path::new(""));
-        let checked = ConfinedDir::open(Path::new(root)).and_then(|root| root.check_no_link(path));
+        if policy.allowed_root_of(host_path) == Some(ALL) {
+            continue;
+        }
+        let path = Path::new(host_path);
+        let roots = policy.host_paths.iter().flatten().map(Path::new).filter(|root| path.starts_with(root));
+        let of_tasks = roots.clone().filter(|root| !SYSTEM_DIRECTORIES.map(Path::new).contains(root));
+        let Some(root) = of_tasks.min().or(roots.max()).filter(|root| *root != path) else { continue };
+        let checked = match root.canonicalize().and_then(|root| ConfinedDir::open(&root)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            opened => opened.and_then(|opened| opened.check_no_link(path.strip_prefix(root).unwrap_or(path))),
+        };
         checked.map_err(|error| RuntimeError::Failed(format!("volume `{host_path}`: {error}")))?;
     }
     Ok(())
@@ -461,6 +474,29 @@ mod tests {
             assert_eq!(fetched(user, file, Policy::default()), accepted);
         }
         assert_eq!(fetched("4242", file, strict), Ok(Some("4242".to_owned())));
+    }
+
+    #[test]
+    fn a_policy_may_name_a_file_a_missing_path_or_a_link_that_no_task_can_replace() {
+        let machine = tempfile::tempdir().unwrap();
+        let path = |name: &str| machine.path().join(name).display().to_string();
+        fs::write(path("file"), "").unwrap();
+        symlink(machine.path(), path("link")).unwrap();
+        let check = |mounted: &str, allowed: &[&str]| {
+            let volume = json!({"containerPath": "x", "hostPath": path(mounted), "mode": "RO"});
+            let policy =
+                Policy { host_paths: Some(allowed.iter().copied().map(path).collect()), ..Policy::default() };
+            apply(
+                &mut launch(json!({"container": {"type": "MESOS", "volumes": [volume]}}), policy, &[]),
+                false,
+            )
+            .is_ok()
+        };
+        for mounted in ["file", "new/deep", "link", "link/file"] {
+            assert!(check(mounted, &[mounted]), "{mounted}");
+        }
+        assert!(check("link/file", &["link"]) && check("link/file", &["link/file", "/"]));
+        assert!(!check("link", &["link", ""]));
     }
 
     #[test]

@@ -492,6 +492,7 @@ pub(crate) mod tests {
             kill_reason: "".into(),
             health: Vec::new(),
             readiness: Vec::new(),
+            restarts: None,
             image: None,
         }
     }

@@ -473,6 +473,21 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// the future is dropped, `remove` has to be able to clean up everything that is left.
     async fn start(&self, launch: &LaunchSpec, progress: ProgressFn) -> Result<ObservedTask, RuntimeError>;
 
+    /// Starts the container of a task again. The ports are those of [`LaunchSpec`].
+    async fn restart(
+        &self,
+        _task: &TaskId,
+        _host_ports: Vec<u16>,
+        _reserved_ports: Vec<(u16, u16)>,
+    ) -> Result<ObservedTask, RuntimeError> {
+        Err(RuntimeError::Unsupported("only containers restart in place".to_owned()))
+    }
+
+    /// Sends a container the signal that a person has named.
+    async fn send_signal(&self, _task: &TaskId, _name: &str) -> Result<(), RuntimeError> {
+        Err(RuntimeError::Unsupported("only containers take signals by name".to_owned()))
+    }
+
     /// Waits until the task has ended; returns at once if it already has.
     async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError>;
 

@@ -42,6 +42,9 @@ described_objects! {
         /// The details in words, and what to write instead, from `/v1/plan`, `/v1/plan/job` and dry runs of groups.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub hints: Option<Vec<String>>,
+        /// Beside `hints`: the changes of policies that resolve the details, if they resolve all of them.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub grants: Vec<spec::MissingGrant>,
     }
 
     /// What is wrong with one field.

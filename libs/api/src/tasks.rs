@@ -38,6 +38,9 @@ described_objects! {
         /// The attribute `region` of its agent.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub region: Option<String>,
+        /// Extension: its restarts in place, once its container has exited or was asked to.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub restarts: Option<RestartInfo>,
         /// The role of its app.
         pub role: String,
         /// Only filled in by `/v2/tasks`.
@@ -58,6 +61,19 @@ described_objects! {
         /// The attribute `zone` of its agent.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub zone: Option<String>,
+    }
+
+    /// The restarts of a task with `restartInPlace`.
+    pub struct RestartInfo {
+        pub stage: spec::protocol::RestartStage,
+        /// Exits that nobody asked for.
+        pub crashes: u32,
+        /// Starts after the first one.
+        pub starts: u32,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub last_exit_code: Option<i32>,
+        /// How the container last exited, or why it does not start.
+        pub last_exit: String,
     }
 
     /// One container of a task that has several.

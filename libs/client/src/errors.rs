@@ -68,6 +68,8 @@ pub struct ErrorResponse {
     pub has_leader: bool,
     /// The deployments that lock apps of a change.
     pub locks: Vec<BlockingDeployment>,
+    /// See [`api::ErrorBody::grants`].
+    pub grants: Vec<spec::MissingGrant>,
 }
 
 /// Describes an answer without JSON, which no master sends: another program often has port 8080.

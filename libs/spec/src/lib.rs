@@ -52,4 +52,5 @@ pub use ids::{AgentId, AppId, DeploymentId, GroupId, InstanceId, JobId, KeyId, R
 pub use job::Job;
 pub use resources::Resources;
 pub use time::Timestamp;
+pub use validation::grant::{Grant, MissingGrant};
 pub use violation::{Violation, Violations};

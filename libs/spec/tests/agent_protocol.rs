@@ -79,6 +79,7 @@ fn report(state: TaskState) -> TaskReport {
         image: None,
         fault: None,
         containers: Box::default(),
+        restarts: None,
     }
 }
 

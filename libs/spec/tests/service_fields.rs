@@ -28,6 +28,8 @@ fn each_field_is_stored_read_back_and_hidden_from_marathons_clients() {
         json!({"restart": {"policy": "ON_FAILURE", "attempts": 3}, "runToCompletion": true}),
         json!({"autoscale": autoscale()}),
         json!({"keepUnhealthy": true, "plainEnv": true}),
+        json!({"restartInPlace": true, "dependencyConditions": {}}),
+        json!({"dependencies": ["/db"], "dependencyConditions": {"/db": "READY"}}),
         json!({"routes": [{"tcpPort": 5432, "publish": "loopback"}]}),
         json!({"healthChecks": [{"protocol": "COMMAND", "command": {"argv": ["check", "it's"]}}]}),
     ] {
@@ -59,6 +61,8 @@ fn a_setting_that_cannot_work_is_rejected_at_its_field() {
         (json!({"autoscale": autoscale(), "cpus": 0}), "/autoscale/cpuPercent"),
         (json!({"autoscale": autoscale(), "perAgent": true}), "/autoscale"),
         (json!({"runToCompletion": true}), "/runToCompletion"),
+        (json!({"restartInPlace": true, "restartTogether": true}), "/restartInPlace"),
+        (json!({"dependencyConditions": {"/db": "READY"}}), "/dependencyConditions"),
         (json!({"startOnAttach": true}), "/startOnAttach"),
         (json!({"restart": {"policy": "NEVER", "attempts": 1}}), "/restart/attempts"),
         (json!({"restart": never, "perAgent": true}), "/restart"),

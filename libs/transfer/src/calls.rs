@@ -2,7 +2,10 @@
 //! new field needs a default.
 
 use serde::{Deserialize, Serialize};
+use spec::app::App;
 use spec::ids::{TaskId, TreeKey};
+use spec::image::ImageHashes;
+use spec::time::Timestamp;
 
 use crate::store_calls::{StoreCall, StoreRequest};
 
@@ -13,6 +16,13 @@ pub enum AgentCall {
     ReadFiles(TaskPath),
     /// Unpacks the tar archive in the body into a directory. [`NotFound`](crate::TransferError::NotFound) if the path is none.
     WriteFiles(TaskPath),
+    /// Has the anonymous Docker volume at a path set aside under this name when the task ends.
+    /// [`NotFound`](crate::TransferError::NotFound) if there is none.
+    KeepVolume(TaskPath, String),
+    /// Answers with [`FoundImages`], as JSON.
+    Image(Box<ImageCall>),
+    /// Stops, starts or signals the container of a task that restarts in place. Since protocol 10.
+    Control(TaskId, spec::protocol::TaskControl),
     /// Does something with a tree in the agent's store.
     Store(TreeKey, StoreCall),
     /// Copies, packs or unpacks persistent volumes.
@@ -39,4 +49,37 @@ pub struct TaskPath {
     pub task: TaskId,
     /// A relative path begins in the task's sandbox.
     pub path: String,
+}
+
+/// A question about the image of a definition.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ImageCall {
+    /// The definition.
+    pub app: App,
+    /// Whether the image is first fetched, as for a task.
+    pub fetches: bool,
+    /// The image that tasks run under its name now.
+    pub pinned: Option<ImageHashes>,
+}
+
+/// What one machine has of the images in an [`ImageCall`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundImages {
+    /// The one that the name means there.
+    pub tagged: Option<FoundImage>,
+    /// The one that tasks run.
+    pub pinned: Option<FoundImage>,
+}
+
+/// An image on a machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundImage {
+    /// Which one it is.
+    pub hashes: ImageHashes,
+    /// When it was built.
+    pub created_at: Timestamp,
+    /// When it was built or last tagged there.
+    pub tagged_at: Timestamp,
+    /// The paths that it declares with `VOLUME`.
+    pub volumes: Vec<String>,
 }

@@ -560,6 +560,8 @@ impl SimClient {
         }
         if has_options && number % 4 == 1 {
             document["restartTogether"] = json!(true);
+        } else if has_options && !document["container"].is_null() && number < 700 {
+            document["restartInPlace"] = json!(true);
         }
         let is_indexed = has_options && number.is_multiple_of(3);
         if is_indexed {

@@ -62,7 +62,7 @@ impl LocalTask {
     }
 
     pub(in crate::core) fn report_results(&mut self, cx: &mut TaskContext<'_>) {
-        self.timer = None;
+        self.timer = self.prove(cx.now);
         self.queue_report(cx);
         self.save_checkpoint(cx);
     }

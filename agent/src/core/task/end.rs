@@ -14,11 +14,14 @@ use crate::task::Exit;
 impl LocalTask {
     /// The task has exited, by itself or after a signal.
     pub(in crate::core) fn exited(&mut self, exit: &Exit, cx: &mut TaskContext<'_>) {
+        if self.keep_exited(exit, cx) {
+            return;
+        }
         let has_own_cause = self.is_kill_requested() || self.limit_exceeded.is_some() || exit.out_of_memory;
         if exit.engine_stopped && !has_own_cause {
             return self.lost("It ended when the Docker Engine was stopped", cx);
         }
-        if matches!(self.phase, Phase::Running | Phase::Killing | Phase::Unknown) {
+        if matches!(self.phase, Phase::Running | Phase::Stopping | Phase::Killing | Phase::Unknown) {
             let (state, message) = match self.limit_exceeded.take() {
                 _ if self.is_isolated => (TaskState::Killed, ISOLATED_MESSAGE.to_owned()),
                 Some(message) if !self.is_kill_requested() => (TaskState::Failed, message.to_string()),
@@ -37,7 +40,7 @@ impl LocalTask {
 
     /// The task has ended without a fault of its own.
     pub(in crate::core) fn lost(&mut self, message: &str, cx: &mut TaskContext<'_>) {
-        if !matches!(self.phase, Phase::Running | Phase::Killing | Phase::Unknown) {
+        if !matches!(self.phase, Phase::Running | Phase::Stopping | Phase::Killing | Phase::Unknown) {
             return;
         }
         let kill_requested = self.is_kill_requested();

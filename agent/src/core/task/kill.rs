@@ -35,7 +35,8 @@ impl LocalTask {
         match self.phase {
             // Its containers get the signals.
             Phase::Launching | Phase::Running | Phase::Killing if self.has_parts => {}
-            Phase::Running => self.begin_kill(grace_millis, notice, cx),
+            Phase::Down => self.end(TaskState::Killed, "Killed while its container was down", cx.now, cx),
+            Phase::Running | Phase::Stopping => self.begin_kill(grace_millis, notice, cx),
             Phase::Killing if self.term_at.is_some() && notice.is_none() => {
                 self.terminate(self.kill_grace_millis.unwrap_or(grace_millis), cx);
             }

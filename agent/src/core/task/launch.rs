@@ -92,7 +92,7 @@ impl LocalTask {
 
     /// The runtime has started the task.
     pub(in crate::core) fn started(&mut self, found: ObservedTask, cx: &mut TaskContext<'_>) {
-        if matches!(self.phase, Phase::Launching | Phase::Cancelling) {
+        if matches!(self.phase, Phase::Launching | Phase::Cancelling | Phase::Restarting) {
             // The clock of the runtime may differ from that of the agent, by which checks are judged.
             self.on_running(ObservedTask { started_at: Some(cx.now), ..found }, cx);
         }
@@ -127,6 +127,7 @@ impl LocalTask {
                 if !self.report_state(TaskState::Running, "", cx) && changed {
                     self.queue_report(cx);
                 }
+                self.follow_start(cx);
             }
         }
     }
@@ -137,6 +138,7 @@ impl LocalTask {
         self.may_run |= matches!(error, RuntimeError::Unconfirmed(_));
         match (self.phase, error) {
             (Phase::Cancelling, _) => self.clean_up(cx),
+            (Phase::Restarting, error) => self.restart_failed(error, cx),
             // Its job decides whether it may run a second time.
             (Phase::Launching, RuntimeError::Unconfirmed(reason)) if self.id().run().is_some() => {
                 self.end(TaskState::Gone, &format!("It may have run: {reason}"), cx.now, cx);

@@ -18,6 +18,8 @@
 //!
 //! A task without a checkpoint, such as a simulated one, passes through Accepted and Ending at once.
 //!
+//! A task that restarts in place has three more ([`restart`]).
+//!
 //! A task with several containers has fewer phases, and follows them ([`super::composite`]).
 //!
 //! It never talks to a runtime: it yields effects.
@@ -27,6 +29,7 @@ mod end;
 pub(super) mod exit;
 pub(super) mod kill;
 mod launch;
+mod restart;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -79,6 +82,12 @@ pub(super) enum Phase {
     Cancelling,
     /// The task is running.
     Running,
+    /// Its container has got SIGTERM on request, and is kept.
+    Stopping,
+    /// Its container has exited, and waits for the backoff or for a request.
+    Down,
+    /// Its container is being started again.
+    Restarting,
     /// The end was announced, and SIGTERM follows; or SIGTERM has been sent, and SIGKILL follows after the grace
     /// period.
     Killing,
@@ -352,7 +361,8 @@ impl LocalTask {
             Phase::Killing if self.term_at.is_some() => {
                 self.terminate(self.kill_grace_millis.unwrap_or(KILL_GRACE_MILLIS), cx);
             }
-            Phase::Killing => {
+            Phase::Down => self.restart(cx),
+            Phase::Killing | Phase::Stopping => {
                 self.signal(Signal::Kill, cx);
                 self.timer = Some(cx.now.plus_millis(KILL_REPEAT_MILLIS));
             }
@@ -431,6 +441,7 @@ impl LocalTask {
             kill_reason: self.kill_reason.clone(),
             health: self.report.health.clone(),
             readiness: self.report.readiness.clone(),
+            restarts: self.report.restarts.clone(),
             image: self.image(),
         })));
     }

@@ -212,6 +212,7 @@ fn a_launch_still_waits_after_an_agent_restart() {
         kill_reason: "".into(),
         health: Vec::new(),
         readiness: Vec::new(),
+        restarts: None,
         image: None,
     };
     let mut core = machine();

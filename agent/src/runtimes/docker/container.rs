@@ -118,7 +118,7 @@ pub(super) struct HostPorts {
 impl HostPorts {
     /// Creates the control group of a container before the Engine does, and keeps its processes off the ports of other
     /// tasks. The Engine and systemd use a group that exists.
-    async fn reserve(self, id: &str) -> Cgroup {
+    pub(super) async fn reserve(self, id: &str) -> Cgroup {
         let cgroup = usage::cgroup(id, self.by_systemd);
         let group = cgroup.clone();
         let reserved = spawn_blocking(move || group.reserve_ports(&self.reserved, &self.own)).await;

@@ -119,6 +119,7 @@ impl ContainerLogs {
     pub(super) async fn read(
         &self,
         api: &bollard::Docker,
+        engine: &ApiVersion,
         container: InspectedContainer,
         request: &OpenLog,
     ) -> Result<LogStream, RuntimeError> {
@@ -128,6 +129,9 @@ impl ContainerLogs {
         };
         let mut reader = ContainerLogReader {
             api: api.clone(),
+            engine: engine.clone(),
+            last_start: container.started_at,
+            last_position: None,
             directory: self.containers_dir.as_ref().map(|directory| directory.join(&container.id)),
             started_at: container
                 .started_at
@@ -150,7 +154,11 @@ impl ContainerLogs {
 /// Reads a log, and finds out where rotation has dropped lines. The Engine does not report that.
 struct ContainerLogReader {
     api: bollard::Docker,
+    engine: ApiVersion,
     container: String,
+    /// The Engine ends a log when the container exits. These say where it continues after a restart in place.
+    last_start: Option<spec::Timestamp>,
+    last_position: Option<u64>,
     /// The container's directory in the Engine's storage.
     directory: Option<PathBuf>,
     /// This and the other times are nanoseconds since the Unix epoch.
@@ -191,6 +199,24 @@ impl ContainerLogReader {
     }
 
     async fn next(mut self) -> Result<Option<(LogPart, Self)>, RuntimeError> {
+        loop {
+            match self.next_of_run().await? {
+                Some(part) => return Ok(Some((part, self))),
+                None if !self.request.follow => return Ok(None),
+                None => {
+                    self.last_start =
+                        super::restart::next_start(&self.engine, &self.container, self.last_start).await
+                }
+            }
+            if self.last_start.is_none() {
+                return Ok(None);
+            }
+            self.request.after = self.last_position.or(Some(self.opened_at));
+            self.open(TailStart { tail: None, skip: 0 }).await?;
+        }
+    }
+
+    async fn next_of_run(&mut self) -> Result<Option<LogPart>, RuntimeError> {
         while let Some(line) = self.lines.try_next().await.map_err(errors::runtime_error)? {
             let mut line = line.into_bytes();
             let (time, time_bytes) = parse_line_time(&line).unwrap_or_default();
@@ -211,7 +237,8 @@ impl ContainerLogReader {
             if let Some(part) = self.times.select(line) {
                 let is_late = nanos(SystemTime::now()) > part.position + ROTATION_NANOS_MIN;
                 self.lagging_at = (is_late && part.position > 0).then_some(part.position);
-                return Ok(Some((part, self)));
+                self.last_position = Some(part.position);
+                return Ok(Some(part));
             }
         }
         Ok(None)

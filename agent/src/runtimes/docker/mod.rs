@@ -30,6 +30,7 @@ mod parts;
 mod pull_progress;
 mod pulled_images;
 mod pushed_images;
+mod restart;
 mod task_image;
 mod transport;
 mod unseen_exits;
@@ -353,6 +354,9 @@ impl DockerRuntime {
         let guard = container::unless_silent(&mut silence, holding).await?;
         let ports = self.host_ports(launch, &body);
         self.logs.choose_driver(&launch.app, &mut body);
+        if launch.app.restart_in_place {
+            restart::mark(&mut body);
+        }
         let relay = self.first_reader(launch, &mut body);
         let cpu_shares = usage::cpu_shares(body.host_config.as_ref());
         let requests = container::CreateRequests { body, filler };
@@ -539,6 +543,16 @@ impl Runtime for DockerRuntime {
         self.with_space(self.with_bridge_fault(self.launch(launch, progress).await).await).await
     }
 
+    async fn restart(
+        &self,
+        task: &TaskId,
+        own: Vec<u16>,
+        reserved: Vec<(u16, u16)>,
+    ) -> Result<ObservedTask, RuntimeError> {
+        self.start_again(task, container::HostPorts { reserved, own, by_systemd: self.has_systemd_cgroups })
+            .await
+    }
+
     async fn wait(&self, task: &TaskId) -> Result<Exit, RuntimeError> {
         let version = &self.exec_transport.version;
         let mut exit = container::wait_for_exit(version, &container_name(task)).await?;
@@ -577,7 +591,11 @@ impl Runtime for DockerRuntime {
                 inspected.stop_signal.unwrap_or_else(|| "SIGTERM".to_owned())
             }
         };
-        let options = KillContainerOptionsBuilder::default().signal(&name).build();
+        self.send_signal(task, &name).await
+    }
+
+    async fn send_signal(&self, task: &TaskId, name: &str) -> Result<(), RuntimeError> {
+        let options = KillContainerOptionsBuilder::default().signal(name).build();
         match self.api.kill_container(&container_name(task), Some(options)).await {
             // The container is not running.
             Err(error) if errors::is_status(&error, 409) => Ok(()),
@@ -652,7 +670,7 @@ impl Runtime for DockerRuntime {
     async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError> {
         // The log stream reports a missing container too late, so that is checked first.
         let container = self.inspect(&request.task).await?;
-        self.logs.read(&self.api, container, request).await
+        self.logs.read(&self.api, &self.exec_transport.version, container, request).await
     }
 }
 

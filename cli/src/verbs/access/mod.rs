@@ -75,7 +75,7 @@ fn warnings(args: &PolicyArgs) -> impl Iterator<Item = String> {
     root.into_iter().chain(disk)
 }
 
-fn policy_path(group: &str) -> String {
+pub fn policy_path(group: &str) -> String {
     format!("/v1/policies/{}", url_segment(group.trim_matches('/')))
 }
 

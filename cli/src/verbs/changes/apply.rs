@@ -225,7 +225,7 @@ fn default_name(folder: &Path) -> String {
 }
 
 /// Asks a question if a person can answer it. Elsewhere the answer is yes.
-async fn confirm(question: &str) -> anyhow::Result<bool> {
+pub async fn confirm(question: &str) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }

@@ -50,7 +50,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: NetworkVerb) -> an
 }
 
 /// Returns the status once every machine is ready or has a problem.
-async fn after_setup(master: &MasterClient) -> anyhow::Result<Value> {
+pub async fn after_setup(master: &MasterClient) -> anyhow::Result<Value> {
     let deadline = Instant::now() + SETUP_MAX;
     loop {
         let answer = master.get(PATH).await?;

@@ -1,6 +1,6 @@
 //! Finds everything for which the masters would reject a project, before anything changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::anyhow;
 use api::NetworkStatus;
@@ -12,15 +12,19 @@ use serde_json::{Value, json};
 use spec::app::NetworkMode;
 
 use super::deployed::{self, id_of};
+use super::grants::Needs;
 use super::local;
 use super::up::{QUERY, place};
+use crate::args::UpArgs;
 
-/// Fails with everything for which the masters would reject the project once the orphans are removed.
+/// Fails with everything for which the masters would reject the project once the orphans are removed, unless an administrator
+/// grants it now.
 pub async fn check(
     master: &MasterClient,
     project: &Project,
     translation: &Translation,
     orphans: &[&Value],
+    args: &UpArgs,
 ) -> anyhow::Result<()> {
     // A dry run cannot remove an app, but it can take its ports and names away.
     let emptied = orphans.iter().map(|app| {
@@ -42,10 +46,12 @@ pub async fn check(
         errors
             .push("its services need the cluster network: `clusterctl network enable` sets it up".to_owned());
     }
+    let mut needs = Some(Needs { network: !errors.is_empty(), grants: Vec::new() });
     for (service, app) in &mut apps {
         for name in
             app.secret_names().filter(|it| !stored.contains(*it) && !translation.secrets.contains_key(*it))
         {
+            needs = None;
             errors.push(format!(
                 "{}: its external secret is missing: clusterctl secret put {name}",
                 place(project, service)
@@ -58,60 +64,33 @@ pub async fn check(
         let known = errors.len();
         for (service, mut app) in apps {
             app.dependencies.clear();
-            let refusal = refusal_of(master, &document(vec![app])).await?.unwrap_or_default();
-            errors.extend(refusal.lines().map(|line| format!("{}: {line}", place(project, &service))));
+            app.dependency_conditions = None;
+            let Some(refusal) = refusal_of(master, &document(vec![app])).await? else { continue };
+            errors
+                .extend(refusal.message.lines().map(|line| format!("{}: {line}", place(project, &service))));
         }
         if errors.len() == known {
-            errors.extend(refusal.lines().map(str::to_owned));
+            errors.extend(refusal.message.lines().map(str::to_owned));
         }
+        needs = needs
+            .filter(|_| !refusal.grants.is_empty())
+            .map(|needs| Needs { grants: refusal.grants, ..needs });
     }
-    if errors.is_empty() {
-        return Ok(());
+    match needs {
+        _ if errors.is_empty() => Ok(()),
+        Some(needs) => needs.grant(master, &errors, args).await,
+        None => Err(local::refusal(&errors, &[])),
     }
-    Err(local::refusal(&errors, &policy_commands(&errors)))
 }
 
-async fn refusal_of(master: &MasterClient, document: &Value) -> anyhow::Result<Option<String>> {
+async fn refusal_of(master: &MasterClient, document: &Value) -> anyhow::Result<Option<ErrorResponse>> {
     match master.execute(Method::POST, &format!("/v1/plan?{QUERY}"), Some(document)).await {
         Ok(()) => Ok(None),
-        Err(ClientError::Refused(ErrorResponse {
-            status: StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY,
-            message,
-            ..
-        })) => Ok(Some(message)),
+        Err(ClientError::Refused(
+            refusal @ ErrorResponse {
+                status: StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY, ..
+            },
+        )) => Ok(Some(refusal)),
         Err(error) => Err(anyhow!(error)),
-    }
-}
-
-/// Joins the `policy set` commands that errors quote into one for each group, unless there is only one anyway.
-fn policy_commands(errors: &[String]) -> Vec<String> {
-    const COMMAND: &str = "clusterctl policy set";
-    let quoted =
-        errors.iter().flat_map(|error| error.split('`')).filter_map(|part| part.strip_prefix(COMMAND));
-    let mut options: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (group, option) in quoted.filter_map(|rest| rest.trim_start().split_once(' ')) {
-        options.entry(group).or_default().insert(option);
-    }
-    options.retain(|_, options| options.len() > 1);
-    let command = |(group, options)| {
-        format!("{COMMAND} {group} {}", Vec::from_iter::<BTreeSet<&str>>(options).join(" "))
-    };
-    options.into_iter().map(command).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_commands_of_several_policy_errors_become_one() {
-        let error =
-            |option: &str| format!("no. An administrator allows it with `clusterctl policy set /a {option}`");
-        let errors = ["--privileged yes", "--host-path '/srv/x y'", "--privileged yes"].map(error);
-        assert_eq!(
-            policy_commands(&errors),
-            ["clusterctl policy set /a --host-path '/srv/x y' --privileged yes"]
-        );
-        assert!(policy_commands(&errors[..1]).is_empty());
     }
 }

@@ -193,7 +193,9 @@ pub fn cut_tasks(tasks: &mut Vec<LogTask>) {
 /// Returns those tasks of an app that have been started, or whose `container` has.
 pub fn started_tasks(app: &ListedApp, container: Option<&str>) -> Vec<LogTask> {
     let tasks = app.tasks.iter().flatten();
-    let started = tasks.filter(|task| is_started(state_of(&task.state, &task.containers, container)));
+    let started = tasks.filter(|task| {
+        task.restarts.is_some() || is_started(state_of(&task.state, &task.containers, container))
+    });
     started.map(|task| LogTask::of_app(task).in_container(container)).collect()
 }
 

@@ -60,10 +60,15 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
     let mut said = BTreeSet::new();
     let mut rows = table(&["APP", "TASK", "STATE", "HEALTH", "HOST", "PORTS", "AGE"]);
     for task in tasks {
+        let shown = match task.restarts.as_ref().filter(|_| task.state == "TASK_STARTING") {
+            Some(restarts) if restarts.stage == spec::protocol::RestartStage::Restarting => "RESTARTING",
+            Some(_) => "STOPPED",
+            None => &task.state,
+        };
         rows.add_row([
             task.app_id.to_string(),
             short_task(&task.id),
-            state(&task.state, task.outdated == Some(true), task.agent_silent_seconds),
+            state(shown, task.outdated == Some(true), task.agent_silent_seconds),
             health(task),
             task.host.to_string(),
             ports(&task.ports),

@@ -131,8 +131,14 @@ mod tests {
     fn an_error_that_has_nothing_to_do_with_a_leader_names_none() {
         let refused = |has_leader| {
             let (status, message) = (StatusCode::SERVICE_UNAVAILABLE, "Too much to do".to_owned());
-            let refusal =
-                ErrorResponse { status, message, lacks_agent: false, has_leader, locks: Vec::new() };
+            let refusal = ErrorResponse {
+                status,
+                message,
+                lacks_agent: false,
+                has_leader,
+                locks: Vec::new(),
+                grants: Vec::new(),
+            };
             let mut errors = FailoverErrors::default();
             errors.record(
                 "a".to_owned(),

@@ -590,10 +590,19 @@ async fn error_response(
         }
         None => foreign_answer(base, status),
     };
-    let locks = locking_deployments(&body.unwrap_or_default());
+    let body = body.unwrap_or_default();
+    let locks = locking_deployments(&body);
+    let grants = serde_json::from_value::<api::ErrorBody>(body).unwrap_or_default().grants;
     FailedRequest {
         failure,
-        error: ClientError::Refused(ErrorResponse { status, message, lacks_agent, has_leader, locks }),
+        error: ClientError::Refused(ErrorResponse {
+            status,
+            message,
+            lacks_agent,
+            has_leader,
+            locks,
+            grants,
+        }),
     }
 }
 

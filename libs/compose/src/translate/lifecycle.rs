@@ -1,8 +1,8 @@
 //! When the tasks of a service start, count as healthy, restart, stop and are replaced.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use spec::app::{AppRestart, RestartPolicy};
+use spec::app::{AppRestart, DependencyCondition, RestartPolicy};
 
 use super::definition::{CheckCommand, HealthCheck};
 use super::draft::AppDraft;
@@ -18,10 +18,23 @@ const CHECK_SECONDS: u32 = 30;
 const START_CHECK_SECONDS: u32 = 5;
 /// Docker's number of failed checks after which a container is unhealthy.
 const RETRIES: u32 = 3;
+/// Keys of a service that have an effect in Swarm or Uncloud, and none under Compose.
+const CLUSTER_KEYS: [&str; 8] = [
+    "deploy.endpoint_mode",
+    "deploy.labels",
+    "deploy.placement",
+    "deploy.rollback_config",
+    "deploy.update_config",
+    "x-caddy",
+    "x-machines",
+    "x-ports",
+];
 
 pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft<'_>]) {
     let mut awaited = BTreeSet::new();
     for draft in drafts.iter_mut() {
+        let implied = draft.app.dependencies.drain(..);
+        let mut conditions: BTreeMap<_, _> = implied.map(|id| (id, DependencyCondition::Started)).collect();
         for (name, dependency) in draft.service.get("depends_on").entries() {
             dependency.get("required").accept();
             if dependency.get("restart").flag() {
@@ -30,22 +43,54 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
             let condition = dependency.get("condition").text().unwrap_or_default();
             // An optional service may be in a profile that is not active.
             if root.get("services").get(&name).is_set() {
-                draft.app.dependencies.push(app_id(&project.name, &name));
+                let wanted = match condition.as_str() {
+                    "service_healthy" | "service_completed_successfully" => DependencyCondition::Ready,
+                    _ => DependencyCondition::Started,
+                };
+                conditions.insert(app_id(&project.name, &name), wanted);
                 awaited.insert((name, condition));
             }
         }
+        draft.app.dependencies = conditions.keys().cloned().collect();
+        draft.app.dependency_conditions = Some(conditions);
     }
+    let restarts_by_default = is_for_cluster(project, root, drafts);
+    let mut staying_down = Vec::new();
     for draft in drafts {
         let is_awaited = |condition: &str| awaited.contains(&(draft.name.clone(), condition.to_owned()));
         let (must_be_healthy, must_complete) =
             (is_awaited("service_healthy"), is_awaited("service_completed_successfully"));
         let is_job = draft.service.at("deploy.mode").value == "replicated-job";
         read_health(draft, must_be_healthy);
-        read_restart(draft, must_complete || is_job);
+        let is_decided = must_complete
+            || is_job
+            || ["restart", "deploy.restart_policy"].iter().any(|key| !draft.service.at(key).value.is_null());
+        if is_decided || !restarts_by_default {
+            read_restart(draft, must_complete || is_job);
+        }
+        if !is_decided && draft.app.restart.is_some() {
+            staying_down.push(draft.name.clone());
+        }
+        draft.app.restart_in_place = true;
         read_update(draft);
         draft.app.task_kill_grace_period_seconds =
             Some(draft.service.get("stop_grace_period").seconds().unwrap_or(STOP_SECONDS));
     }
+    if !staying_down.is_empty() {
+        root.get("services")
+            .warn(format!("without `restart` stay down after a crash: {}", staying_down.join(", ")));
+    }
+}
+
+/// Whether the project was written for Swarm or Uncloud, which restart every service unless it says otherwise.
+fn is_for_cluster(project: &Project, root: &Setting<'_>, drafts: &[AppDraft<'_>]) -> bool {
+    let place = project.locate(&["services"]).map(|place| place.to_string()).unwrap_or_default();
+    let mut file_name = place.rsplit('/').take(1).flat_map(|name| name.split(['.', '-', '_']));
+    let has_key =
+        |draft: &AppDraft<'_>| CLUSTER_KEYS.iter().any(|key| !draft.service.at(key).value.is_null());
+    file_name.any(|word| ["stack", "swarm"].contains(&word))
+        || drafts.iter().any(|draft| draft.is_global() || has_key(draft))
+        || root.get("networks").entries().iter().any(|(_, network)| network.get("driver").value == "overlay")
 }
 
 fn read_health(draft: &mut AppDraft<'_>, must_be_healthy: bool) {

@@ -1,5 +1,7 @@
 //! How many tasks a service has, what they reserve and may use, and on which machines they run.
 
+use spec::policy::DOCKER_CPU_SHARES;
+
 use super::definition::{Limits, MemoryLimit};
 use super::draft::{AppDraft, push_unique};
 use super::names::literal_pattern;
@@ -63,6 +65,10 @@ fn read_resources(draft: &mut AppDraft<'_>) {
     let cpus = amount(&["deploy.resources.reservations.cpus"]).unwrap_or(CPUS);
     let mem = amount(&["deploy.resources.reservations.memory", "mem_reservation"]).map_or(MEM, mib);
     draft.app.cpus = Some(cpus_max.map_or(cpus, |max| max.min(cpus)));
+    // The weight would follow the reservation, and Docker's is that of one core.
+    if cpus < 1.0 && !service.get("cpu_shares").is_set() {
+        draft.parameter("cpu-shares", &DOCKER_CPU_SHARES.to_string());
+    }
     draft.app.mem = Some(mem_max.map_or(mem, |max| max.min(mem)));
     let mem_limit = mem_max.map_or(MemoryLimit::Unlimited, MemoryLimit::Mib);
     draft.app.resource_limits = Limits { cpus: cpus_max, mem: Some(mem_limit) };

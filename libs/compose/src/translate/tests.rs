@@ -55,7 +55,23 @@ fn a_service_has_the_defaults_of_compose() {
         (&app["restart"], &app["taskKillGracePeriodSeconds"]),
         (&json!({"policy": "NEVER"}), &json!(10))
     );
-    assert_eq!((capacities(&app), warnings.as_str()), ([1.0, 1.0], ""));
+    assert_eq!((capacities(&app), parameters(&app)), ([1.0, 1.0], vec!["cpu-shares=1024".to_owned()]));
+    assert!(
+        warnings.ends_with("services without `restart` stay down after a crash: web")
+            && warnings.lines().count() == 1
+    );
+}
+
+#[test]
+fn a_project_for_swarm_or_uncloud_restarts_unless_it_says_otherwise() {
+    for origin in ["deploy: {update_config: {parallelism: 1}}", "x-machines: a"] {
+        let text = format!(
+            "services: {{a: {{image: x, {origin}}}, b: {{image: x}}, c: {{image: x, restart: 'no'}}}}"
+        );
+        let translation = translated(&text);
+        assert!(translation.apps.values().map(|app| app.restart.is_none()).eq([true, true, false]));
+        assert_eq!(translation.warnings, [""; 0]);
+    }
 }
 
 #[test]

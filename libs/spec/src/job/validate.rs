@@ -277,7 +277,7 @@ fn other_containers(run: &RunSpec, at: &str, require: &mut Require<'_>) {
         &format!("{shared} is the directory that all containers have"),
     );
     for (path, container) in pod.containers_with_paths() {
-        for Violation { path, message } in job_container_violations(&format!("{at}{path}"), container) {
+        for Violation { path, message, .. } in job_container_violations(&format!("{at}{path}"), container) {
             require(false, &path, &message);
         }
     }

@@ -15,8 +15,12 @@ use crate::limits::{
     DOCKER_LOG_BUFFER_BYTES_MAX, DOCKER_LOG_BYTES_MAX, DOCKER_LOG_FILES_MAX, DOCKER_STOP_SECONDS_MAX,
 };
 use crate::primitives::resources::Resources;
+use crate::validation::grant::Grant;
 use crate::validation::violation::Violation;
 
+pub use harmless::{DOCKER_CPU_SHARES, without_harmless};
+
+mod harmless;
 mod log_template;
 #[cfg(test)]
 mod tests;
@@ -54,6 +58,8 @@ pub struct Policy {
     pub route_ports: Option<Vec<String>>,
     /// The other top-level groups whose containers may connect to those of this group on the cluster network.
     pub reachable_from: Option<Vec<String>>,
+    /// The shared volumes of other groups that apps may mount, by their ids. Only masters judge them.
+    pub volumes: Option<Vec<String>>,
 }
 
 crate::tagged_fields!(Policy {
@@ -68,6 +74,7 @@ crate::tagged_fields!(Policy {
     9 max_priority = None;
     10 route_ports = None;
     11 reachable_from = None;
+    15 volumes = None;
 });
 crate::serde_as_tagged_fields!(Policy);
 
@@ -203,6 +210,7 @@ impl Policy {
             max_priority: self.max_priority.or(outer.max_priority),
             route_ports: list(&self.route_ports, &outer.route_ports),
             reachable_from: list(&self.reachable_from, &outer.reachable_from),
+            volumes: list(&self.volumes, &outer.volumes),
         }
     }
 
@@ -235,7 +243,7 @@ impl Policy {
         let mut found = PolicyViolations { app: &app.id, list: Vec::new() };
         if let Some(max) = self.max_priority.filter(|max| app.priority > *max) {
             let what = format!("a priority above {max} is not allowed");
-            found.add_in(capped, "/priority", &what, &format!("--max-priority {}", app.priority));
+            found.add_in(capped, "/priority", &what, Grant::MaxPriority(app.priority));
         }
         found.list
     }
@@ -259,12 +267,12 @@ impl Policy {
             && !is_listed(allowed, &docker.image)
         {
             let what = format!("the image {} is not allowed", docker.image);
-            found.add("/container/docker/image", &what, &format!("--image '{}'", docker.image));
+            found.add("/container/docker/image", &what, Grant::Images(docker.image.clone()));
         }
         for artifact in &app.fetch {
             if self.fetch.as_ref().is_some_and(|allowed| !is_listed(allowed, &artifact.uri)) {
                 let what = format!("fetching {} is not allowed", artifact.uri);
-                found.add("/fetch", &what, &format!("--fetch '{}'", artifact.uri));
+                found.add("/fetch", &what, Grant::Fetch(artifact.uri.clone()));
             }
         }
         if let Some(container) = &app.container {
@@ -405,6 +413,32 @@ impl Policy {
                 );
             }
         }
+        found.list
+    }
+
+    /// Whether containers may mount any directory of a machine, and so any volume on it.
+    pub fn allows_all_host_paths(&self) -> bool {
+        self.host_paths.as_ref().is_none_or(|allowed| allows_all(allowed))
+    }
+
+    /// Returns the volumes of other groups that an app may not mount.
+    pub fn foreign_volumes(&self, app: &App) -> Vec<Violation> {
+        let mut found = PolicyViolations { app: &app.id, list: Vec::new() };
+        for id in app.shared_volumes.iter().map(|mount| &mount.name).filter(|name| name.starts_with('/')) {
+            if !self.volumes.as_ref().map_or(self.allows_all_host_paths(), |allowed| is_listed(allowed, id)) {
+                let what = format!("the volume {id} of another group is not allowed");
+                found.add("/sharedVolumes", &what, Grant::Volumes(id.clone()));
+            }
+        }
+        found.list
+    }
+
+    /// Returns the mounts of shared volumes that a cluster of 0.4 cannot make, or not safely.
+    pub fn shared_mounts_before_0_5(&self, app: &App) -> Vec<Violation> {
+        let mut found = PolicyViolations { app: &app.id, list: Vec::new() };
+        if app.shared_volumes.iter().any(|volume| volume.name.starts_with('/')) {
+            found.list.push(Violation::new("/sharedVolumes", "volumes of other groups need version 0.5"));
+        }
         // A running task could replace that part by a link just before Docker mounts it for the next one.
         if app.shared_volumes.iter().any(|volume| volume.sub_path.is_some()) {
             self.check_permission("/sharedVolumes", Permission::AnyHostPath, "subPath", &mut found);
@@ -419,7 +453,7 @@ impl Policy {
                     if host_path.starts_with('/') && self.allowed_root_of(host_path).is_none() =>
                 {
                     let what = format!("volumes of the host path {host_path} are not allowed");
-                    found.add("/container/volumes", &what, &format!("--host-path '{host_path}'"));
+                    found.add("/container/volumes", &what, Grant::HostPaths(host_path.clone()));
                 }
                 Volume::External { external, .. } => {
                     let what = format!("the Docker volume {}", external.name.as_deref().unwrap_or_default());
@@ -473,22 +507,22 @@ impl Policy {
         what: &str,
         found: &mut PolicyViolations<'_>,
     ) {
-        let (is_allowed, option) = match needed {
-            Permission::Privileged => (self.allow_privileged != Some(false), "--privileged yes".to_owned()),
+        let (is_allowed, grant) = match needed {
+            Permission::Privileged => (self.allow_privileged != Some(false), Grant::AllowPrivileged),
             Permission::HostNamespace => {
-                (self.allow_host_namespaces != Some(false), "--host-namespaces yes".to_owned())
+                (self.allow_host_namespaces != Some(false), Grant::AllowHostNamespaces)
             }
-            Permission::AnyHostPath => (
-                self.host_paths.as_ref().is_none_or(|allowed| allows_all(allowed)),
-                "--host-path '*'".to_owned(),
-            ),
+            Permission::AnyHostPath => (self.allows_all_host_paths(), Grant::HostPaths(ALL.to_owned())),
             Permission::Option(key) => {
                 let allowed = self.docker_parameters.as_ref();
-                (allowed.is_none_or(|allowed| is_listed(allowed, key)), format!("--docker-parameter {key}"))
+                (
+                    allowed.is_none_or(|allowed| is_listed(allowed, key)),
+                    Grant::DockerParameters(key.to_owned()),
+                )
             }
         };
         if !is_allowed {
-            found.add(path, &format!("{what} is not allowed"), &option);
+            found.add(path, &format!("{what} is not allowed"), grant);
         }
     }
 
@@ -559,7 +593,11 @@ fn check_networks(app: &App, allowed: &[String], found: &mut PolicyViolations<'_
     let fields = fields.map(|name| ("/networks", name));
     let parameters = networks_of_parameters(app).map(|name| ("/container/docker/parameters", name));
     for (path, name) in fields.chain(parameters).filter(|(_, name)| !is_allowed(name)) {
-        found.add(path, &format!("the Docker network {name} is not allowed"), &format!("--network '{name}'"));
+        found.add(
+            path,
+            &format!("the Docker network {name} is not allowed"),
+            Grant::Networks(name.to_owned()),
+        );
     }
 }
 
@@ -628,7 +666,7 @@ fn names_root(app: &App) -> bool {
 /// Checks a command without an image, which sees the files and processes of the machine.
 fn check_process(app: &App, found: &mut PolicyViolations<'_>) {
     if names_root(app) {
-        found.add("/user", "commands without an image may not run as root", "--root yes");
+        found.add("/user", "commands without an image may not run as root", Grant::AllowRoot);
     }
     let volumes = app.container.iter().flat_map(|container| &container.volumes);
     check_mount_paths(volumes.map(Volume::container_path), found);
@@ -640,7 +678,7 @@ fn check_mount_paths<'p>(mut paths: impl Iterator<Item = &'p str>, found: &mut P
     if paths.any(|path| path.starts_with('/')) {
         let what =
             "commands without an image may have volumes in their sandbox only: give a relative containerPath";
-        found.add("/container/volumes", what, "--root yes");
+        found.add("/container/volumes", what, Grant::AllowRoot);
     }
 }
 
@@ -660,7 +698,7 @@ fn check_fetched_files(app: &App, found: &mut PolicyViolations<'_>) {
     if names_root(app) && fetches_files(app) {
         let what = "containers may not fetch files of the machine as root (without `user` they get those that all users may \
                     read)";
-        found.add("/user", what, "--root yes");
+        found.add("/user", what, Grant::AllowRoot);
     }
 }
 
@@ -706,16 +744,16 @@ struct PolicyViolations<'a> {
 }
 
 impl PolicyViolations<'_> {
-    fn add(&mut self, path: &str, what: &str, option: &str) {
+    fn add(&mut self, path: &str, what: &str, grant: Grant) {
         // Each launch is checked, and few launches violate a policy, so only these pay for the name.
-        self.add_in(&GroupId::of_app(self.app), path, what, option);
+        self.add_in(&GroupId::of_app(self.app), path, what, grant);
     }
 
-    fn add_in(&mut self, group: &GroupId, path: &str, what: &str, option: &str) {
+    fn add_in(&mut self, group: &GroupId, path: &str, what: &str, grant: Grant) {
         let message = format!(
-            "{what} in the group {group}. An administrator allows it with `clusterctl policy set {group} {option}`"
+            "{what} in the group {group}. An administrator allows it with `clusterctl policy set {group} {grant}`"
         );
-        self.list.push(Violation::new(path, message));
+        self.list.push(Violation::new(path, message).with_grant(group, grant));
     }
 }
 

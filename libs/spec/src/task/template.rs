@@ -153,6 +153,11 @@ impl<'a> Template<'a> {
         !self.0.shared_volumes.is_empty() || self.0.plain_env || self.0.has_check_without_shell()
     }
 
+    /// Whether it has a field that agents before protocol 10 would ignore.
+    pub fn has_fields_after_0_4(self) -> bool {
+        self.0.has_fields_after_0_4()
+    }
+
     /// Whether it is a pod with sidecars, which agents before protocol 10 would not start.
     pub fn has_pod_sidecars(self) -> bool {
         self.0.has_pod_sidecars()

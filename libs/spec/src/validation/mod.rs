@@ -2,6 +2,7 @@
 
 pub mod features;
 pub mod field;
+pub(crate) mod grant;
 pub(crate) mod other_names;
 pub mod repeated_fields;
 pub mod violation;

@@ -6,6 +6,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use crate::validation::grant::{Grant, MissingGrant};
 use crate::validation::other_names::{fields_called, without_field};
 
 /// The error for a text with the character NUL. Commands, variables and paths end there, so no task could start with it.
@@ -45,6 +46,8 @@ pub struct Violation {
     pub path: String,
     /// The message, in Marathon's words.
     pub message: String,
+    /// The change of a policy that resolves it.
+    pub grant: Option<Box<MissingGrant>>,
 }
 
 /// All violations for which a document was refused. Both kinds give HTTP 422.
@@ -60,7 +63,13 @@ pub struct Violations {
 impl Violation {
     /// Creates a violation at `path`.
     pub fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { path: path.into(), message: message.into() }
+        Self { path: path.into(), message: message.into(), grant: None }
+    }
+
+    /// Adds the change of a group's policy that resolves it.
+    #[must_use]
+    pub fn with_grant(self, group: impl fmt::Display, grant: Grant) -> Self {
+        Self { grant: Some(Box::new(MissingGrant { group: group.to_string(), grant })), ..self }
     }
 
     /// Creates the one for the field `name` at `path`, which `subject` does not have there. It names the one of the `known`
@@ -134,6 +143,11 @@ impl Violations {
     /// Returns `Ok` when the list is empty, else the error for violated rules.
     pub fn check(list: Vec<Violation>) -> Result<(), Self> {
         if list.is_empty() { Ok(()) } else { Err(Self::invalid(list)) }
+    }
+
+    /// Returns the changes of policies that resolve all violations; `None` if that takes more.
+    pub fn grants(&self) -> Option<BTreeSet<MissingGrant>> {
+        self.list.iter().map(|violation| violation.grant.as_deref().cloned()).collect()
     }
 
     /// Returns `Invalid JSON` or `Object is not valid`.

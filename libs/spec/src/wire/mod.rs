@@ -43,6 +43,7 @@ mod fence;
 pub mod network;
 mod reports;
 mod requests;
+mod restarts;
 mod rights;
 pub mod volume_copies;
 
@@ -61,6 +62,7 @@ pub use assignments::*;
 pub use fence::{Fence, FenceCheck, epoch_first_term, next_epoch_term};
 pub use reports::*;
 pub use requests::*;
+pub use restarts::*;
 pub use rights::{TaskRights, TaskSecret};
 
 /// Version of this protocol.

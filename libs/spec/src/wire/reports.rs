@@ -48,6 +48,9 @@ pub struct TaskReport {
     /// Of a task with several containers: those that were begun, in their order. Since version 9.
     #[serde(skip)]
     pub containers: Box<[ContainerReport]>,
+    /// Of a task that restarts in place, once its container has exited or was asked to. Since version 10.
+    #[serde(skip)]
+    pub restarts: Option<Box<super::TaskRestarts>>,
 }
 
 /// The state of one container of a task that has several.
@@ -81,6 +84,7 @@ impl TaskReport {
             image: None,
             fault: None,
             containers: Box::default(),
+            restarts: None,
         }
     }
 }
@@ -100,6 +104,7 @@ tagged_fields!(TaskReport {
     12 image = None;
     13 fault = None;
     14 containers = Box::default();
+    20 restarts = None;
 });
 
 /// How the main process of a task exited.

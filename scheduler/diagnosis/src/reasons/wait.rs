@@ -69,6 +69,12 @@ pub enum WaitReason {
     Delayed,
     #[error("started again{}: {failure}", only_if(*.is_own_fault, " after a failure"))]
     Restarted { is_own_fault: bool, failure: String },
+    #[error("its container is restarting (crashes: {crashes}): {last_exit}")]
+    RestartsInPlace { crashes: u32, last_exit: String },
+    #[error("its container was restarted (crashes: {crashes}): {last_exit}")]
+    RestartedInPlace { crashes: u32, last_exit: String },
+    #[error("its container is stopped on request")]
+    StoppedInPlace,
     #[error("it has used up its memory ({mem} MiB): {kills} of its processes were killed")]
     MemoryKills { mem: f64, kills: u32 },
 

@@ -111,6 +111,7 @@ pub fn app_waits_without_advice(
     let others = drained
         .into_iter()
         .chain(held)
+        .chain(super::pending::condition_wait(state, entry))
         .chain(failed_instances(state, entry))
         .chain(outdated(state, entry, now));
     let waits = failure.into_iter().chain(promotion).chain(missing).chain(tasks).chain(others).collect();
@@ -139,7 +140,14 @@ pub(super) fn step_waits(
     let missing = examined.map(|entry| missing(state, entry, reports, now)).unwrap_or_default();
     let tasks = task_waits(state, app, promotion.is_some());
     let failed = entry.and_then(|entry| failed_instances(state, entry));
-    promotion.into_iter().chain(missing).chain(failed).chain(tasks).chain(pre_pull_wait(state, app, reports))
+    let unmet = entry.and_then(|entry| super::pending::condition_wait(state, entry));
+    promotion
+        .into_iter()
+        .chain(missing)
+        .chain(unmet)
+        .chain(failed)
+        .chain(tasks)
+        .chain(pre_pull_wait(state, app, reports))
 }
 
 /// Returns why tasks of an app are in the launch queue, and since when: they are not placed, or their agent has not confirmed

@@ -131,7 +131,9 @@ fn pending_cause(
     if entry.stable_version.is_none()
         && let AppPhase::Paused(deployment) = state.phase(&entry.app.id)
     {
-        return (WaitCause::Dependency, paused_reason(state, deployment, reports, now), None);
+        let unmet = state.unmet_dependency(entry).map(|dependency| dependency_reason(state, dependency));
+        let reason = unmet.unwrap_or_else(|| paused_reason(state, deployment, reports, now));
+        return (WaitCause::Dependency, reason, None);
     }
     if let Some(dependency) = state.awaited_dependency(entry) {
         return (WaitCause::Dependency, dependency_reason(state, dependency), None);
@@ -207,6 +209,13 @@ fn paused_reason(
         Some(wait) => WaitReason::AfterStep(wait.app, wait.reason.into()),
         None => WaitReason::AfterOthers,
     }
+}
+
+/// Returns what the update of an app waits for, if its `dependencyConditions` do not hold.
+pub(super) fn condition_wait(state: &State, entry: &AppEntry) -> Option<Wait> {
+    let dependency = state.unmet_dependency(entry).filter(|_| entry.stable_version.is_some())?;
+    let since = state.deployment_of(&entry.app.id)?.version;
+    Some(Wait::new(&entry.app.id, WaitCause::Dependency, dependency_reason(state, dependency), since))
 }
 
 /// Says which app has to run first, and why it does not. That it waits for a further one is left out: there may be many in a row.

@@ -6,7 +6,7 @@ use spec::agent_text;
 use spec::app::UnreachableStrategy;
 use spec::fault::PullStage;
 use spec::ids::{AgentId, AppId};
-use spec::protocol::{HealthReport, TaskState};
+use spec::protocol::{HealthReport, RestartStage, TaskState};
 use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::{AppPhase, Condition, Goal, ImageCheck, State, Task, TaskFailure};
@@ -95,6 +95,12 @@ pub fn task_reason(state: &State, task: &Task) -> Option<WaitReason> {
     if task.is_outdated(&entry.app) {
         return Some(WaitReason::Outdated(outdated_reason(state, entry)));
     }
+    if let Some(restarts) = task.restarts().filter(|restarts| restarts.crashes > 0) {
+        return Some(WaitReason::RestartedInPlace {
+            crashes: restarts.crashes,
+            last_exit: restarts.message.clone(),
+        });
+    }
     // An instance goes on when its app changes, and what an earlier definition did wrong may be corrected.
     let mut failures = entry.failures.iter().rev().filter(|failure| entry.is_of_current_config(failure));
     let last = failures.find(|failure| failure.task.instance == task.id.instance)?;
@@ -143,6 +149,18 @@ fn cause_of(state: &State, task: &Task) -> Option<(WaitCause, WaitReason, Timest
         Condition::Unreachable if !task.is_active() => return None,
         Condition::Unreachable => (WaitCause::Start, unreachable_reason(task), since),
         Condition::Killing => (WaitCause::End, WaitReason::Ending(None), since),
+        // It is no problem, however long it lasts.
+        _ if matches!(task.restart_stage(), RestartStage::Stopping | RestartStage::Stopped) => {
+            (WaitCause::Watch, WaitReason::StoppedInPlace, since)
+        }
+        _ if task.restart_stage() != RestartStage::Running => {
+            let restarts = task.restarts()?;
+            let reason = WaitReason::RestartsInPlace {
+                crashes: restarts.crashes,
+                last_exit: restarts.message.clone(),
+            };
+            (WaitCause::Start, reason, since)
+        }
         Condition::Provisioned | Condition::Staging | Condition::Starting => {
             (WaitCause::Start, start_reason(state, task), task.staged_at)
         }

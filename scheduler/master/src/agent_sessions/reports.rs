@@ -132,6 +132,9 @@ fn truncated(mut report: TaskReport) -> TaskReport {
         truncate_text(path, REPORT_TEXT_BYTES_MAX);
     }
     report.containers = report.containers.iter().take(TaskId::CONTAINER_MAX.into()).cloned().collect();
+    if let Some(restarts) = &mut report.restarts {
+        truncate_text(&mut restarts.message, REPORT_TEXT_BYTES_MAX);
+    }
     truncate_list(&mut report.addresses, REPORT_ADDRESSES_MAX);
     truncate_list(&mut report.health, HEALTH_CHECKS_MAX);
     for HealthReport { last_failure_cause, .. } in &mut report.health {

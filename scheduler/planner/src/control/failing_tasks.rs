@@ -10,7 +10,7 @@
 
 use mutants::Mutant;
 use spec::app::{App, Operator, UnreachableStrategy};
-use spec::protocol::{LEADER_OVERLAP_MILLIS, RENEWALS_SINCE, TaskState};
+use spec::protocol::{LEADER_OVERLAP_MILLIS, RENEWALS_SINCE, RestartStage, TaskState};
 use spec::time::Timestamp;
 use state::feasibility::speaks;
 use state::{Condition, Goal, ImageCheck, KillReason, Presence, Task};
@@ -67,9 +67,27 @@ pub(super) fn replace_overdue(view: &AppView<'_>, actions: &mut AppActions) {
     }
 }
 
+/// Replaces tasks that cannot restart in place because Docker stays down, unless they have nowhere else to go.
+pub(super) fn replace_stranded(view: &AppView<'_>, actions: &mut AppActions) {
+    /// Long enough for an upgrade of Docker.
+    const PATIENCE_MILLIS: u64 = 60_000;
+    let may_leave = |task: &Task| task.can_move() && !task.app.per_agent && view.state.agents.len() > 1;
+    let restarting = view.unsettled.iter().filter(|task| task.restart_stage() == RestartStage::Restarting);
+    for task in restarting.filter(|task| task.condition == Condition::Starting && may_leave(task)) {
+        let due = view.on_current_clock(task.condition_since).plus_millis(PATIENCE_MILLIS);
+        let lacks_docker =
+            view.conditions.get(&task.agent).is_some_and(|agent| agent.machine.docker.is_some());
+        if due <= view.now && lacks_docker {
+            actions.restart.push((task.id.clone(), KillReason::Overdue));
+        } else {
+            actions.set_due(due.max(view.now.plus_millis(RECHECK_MILLIS)));
+        }
+    }
+}
+
 fn is_starting(task: &Task) -> bool {
     let starting = [Condition::Provisioned, Condition::Staging, Condition::Starting];
-    task.goal == Goal::Running && starting.contains(&task.condition)
+    task.goal == Goal::Running && starting.contains(&task.condition) && task.restarts().is_none()
 }
 
 /// Replaces tasks that an unresponsive agent has not confirmed, so that they start on another one long before the agent is

@@ -191,9 +191,15 @@ pub fn decide(view: &AppView<'_>) -> AppActions {
     let mut actions = AppActions::default();
     failing_tasks::handle_unreachable(view, &mut actions);
     failing_tasks::replace_overdue(view, &mut actions);
+    failing_tasks::replace_stranded(view, &mut actions);
     failing_tasks::replace_unconfirmed(view, &mut actions);
     failing_tasks::replace_unhealthy(view, &mut actions);
     releases::end_watch(view, &mut actions);
+    let paused = view.entry.filter(|_| matches!(view.phase, AppPhase::Paused(_)));
+    if paused.is_some_and(|entry| view.state.unmet_dependency(entry).is_some()) {
+        // No event of the other app has this one examined.
+        actions.set_due(view.now.plus_millis(RECHECK_MILLIS / 2));
+    }
     if let Some((entry, app)) = view.entry.zip(view.per_agent_definition()) {
         per_agent::decide(view, entry, app, &mut actions);
         kill_delay::delay_kills(view, &mut actions);

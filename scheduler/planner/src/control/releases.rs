@@ -85,6 +85,8 @@ pub(super) fn late_failure(view: &AppView<'_>, app: &App, deployment: &Deploymen
     let is_watched = deployment.release(view.id).is_some()
         && deployment.reverts.is_none()
         && !app.run_to_completion
+        // `apply` judges its crashes, also after the watch.
+        && !app.restart_in_place
         && app.upgrade_strategy.release.watches_tasks();
     // A stop ends the launch delay. So a release that is tried again does not stop for the earlier failure.
     let entry = view.entry.filter(|entry| is_watched && entry.delay.is_some())?;

@@ -190,3 +190,82 @@ fn an_unhealthy_task_stays_unless_it_is_new_in_a_release() {
     cluster.rounds(50);
     assert!(stopped(&cluster).is_some());
 }
+
+/// Returns an app that restarts in place, and has these `dependencyConditions`.
+fn service(id: &str, release: u32, conditions: Value) -> App {
+    let dependencies: Vec<_> = conditions.as_object().unwrap().keys().collect();
+    app(
+        id,
+        json!({
+            "env": {"RELEASE": release.to_string()}, "dependencies": dependencies, "dependencyConditions": conditions,
+            "container": {"type": "DOCKER", "docker": {"image": "x"}}, "restartInPlace": true,
+        }),
+    )
+}
+
+/// Reports the restarts of the task of `/web` that has its current definition.
+fn report_crashes(cluster: &mut TestCluster, crashes: u32, state: TaskState) {
+    use spec::protocol::{RestartStage, TaskRestarts};
+    let task = cluster.state.tasks_of(&app_id("/web")).max_by_key(|task| task.app.version).cloned().unwrap();
+    let is_down = state == TaskState::Starting;
+    let stage = if is_down { RestartStage::Restarting } else { RestartStage::Running };
+    let exit = Some(TaskExit { code: Some(1), out_of_memory: false });
+    let restarts =
+        TaskRestarts { stage, crashes, starts: crashes - u32::from(is_down), exit, ..Default::default() };
+    let reports =
+        vec![TaskReport { restarts: Some(restarts.into()), ..cluster.report_of(&task, state, true) }];
+    cluster.apply(vec![Command::Report { agent: task.agent.clone(), complete: false, reports }]);
+}
+
+#[test]
+fn an_app_with_conditions_waits_only_for_them_even_if_another_app_stops_the_deployment() {
+    let mut cluster = TestCluster::with_docker(2, 1);
+    cluster.answers_pre_pulls = true;
+    let apps = |release| {
+        vec![
+            service("/eager", release, json!({"/migrate": "STARTED"})),
+            service("/last", release, json!({"/eager": "READY"})),
+            shop(release, never()).remove(0),
+            service("/web", release, json!({"/migrate": "READY"})),
+        ]
+    };
+    deploy(&mut cluster, apps(1));
+    assert_eq!(running(&cluster), ["/eager 1", "/last 1", "/migrate 1"]);
+    let waits =
+        app_waits(&cluster.state, &cluster.state.apps[&app_id("/web")], &Default::default(), cluster.now);
+    assert!(waits[0].reason.to_string().starts_with("/migrate has to run first"));
+    exit(&mut cluster, "/migrate", 0);
+    assert!(cluster.state.deployments.is_empty());
+
+    cluster.hanging.insert(app_id("/eager"));
+    deploy(&mut cluster, apps(2));
+    cluster.hanging.clear();
+    exit(&mut cluster, "/migrate", 1);
+    assert_eq!(running(&cluster), ["/eager 2", "/last 2", "/web 1"]);
+    cluster.apply(vec![Command::RetryDeployment { id: stopped(&cluster).unwrap() }]);
+    cluster.run(MINUTE);
+    exit(&mut cluster, "/migrate", 0);
+    assert_eq!(running(&cluster), ["/eager 2", "/last 2", "/web 2"]);
+}
+
+#[test]
+fn crashes_in_place_fail_a_release_unless_they_end_while_its_other_apps_start() {
+    for (db_release, recovers, web) in [(1, false, "/web 1"), (2, false, "/web 1"), (2, true, "/web 2")] {
+        let mut cluster = TestCluster::with_docker(2, 1);
+        cluster.answers_pre_pulls = true;
+        let apps = |db, web| vec![service("/db", db, json!({})), service("/web", web, json!({}))];
+        deploy(&mut cluster, apps(1, 1));
+        cluster.deploy(apps(db_release, 2));
+        cluster.run(500);
+        report_crashes(&mut cluster, 1, TaskState::Starting);
+        assert_eq!(stopped(&cluster).is_some(), db_release == 1);
+        assert_eq!(cluster.count(&app_id("/web")), (2, 1));
+        if db_release == 2 {
+            cluster.run(10 * MINUTE);
+            report_crashes(&mut cluster, if recovers { 1 } else { 2 }, TaskState::Running);
+        }
+        cluster.run(MINUTE);
+        assert_eq!(running(&cluster)[1..], [web]);
+        assert_eq!(cluster.state.deployments.is_empty(), recovers);
+    }
+}

@@ -154,6 +154,7 @@ mod tests {
         ("/v1/logs/none", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/logs/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1", View, Deploy, APP, APP),
         ("/v1/exec/shop.web__1.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1", View, Deploy, APP, APP),
+        ("/v1/control/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1", Deploy, Deploy, APP, APP),
         ("/v1/files/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1", Deploy, Deploy, APP, APP),
         ("/v1/volumes", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/volume-copies", View, Deploy, VISIBLE, VISIBLE),

@@ -207,7 +207,7 @@ async fn with_log(
 fn started_tasks(state: &State, app: &AppId) -> Vec<(TaskId, AgentId)> {
     let is_started =
         |condition| !matches!(condition, Condition::Provisioned | Condition::Staging | Condition::Starting);
-    let tasks = state.tasks_of(app).filter(|task| is_started(task.condition));
+    let tasks = state.tasks_of(app).filter(|task| is_started(task.condition) || task.restarts().is_some());
     tasks.map(|task| (task.id.clone(), task.agent.clone())).collect()
 }
 

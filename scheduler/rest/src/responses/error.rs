@@ -36,6 +36,8 @@ pub(crate) struct ApiError {
     allowed_methods: Box<str>,
     /// The deployments that lock apps of a refused change. The body has their ids, as in Marathon.
     lock_holders: Box<[LockHolder]>,
+    /// See [`ErrorBody::grants`], which Marathon's clients must not get.
+    grants: Vec<spec::MissingGrant>,
 }
 
 /// The result of a handler, or of a part of one.
@@ -66,6 +68,7 @@ impl ApiError {
             try_later: false,
             allowed_methods: Box::default(),
             lock_holders: Box::default(),
+            grants: Vec::new(),
         }
     }
 
@@ -129,6 +132,7 @@ impl ApiError {
     pub fn with_hints(mut self, document: &Value) -> Self {
         if matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY) {
             self.body.hints = Some(explain(document, &json!(self.body)));
+            self.body.grants.append(&mut self.grants);
         }
         self
     }
@@ -391,7 +395,7 @@ impl ApiError {
 impl From<Violations> for ApiError {
     fn from(violations: Violations) -> Self {
         let body = serde_json::from_value(violations.to_json()).unwrap_or_default();
-        Self { body, ..Self::unprocessable("") }
+        Self { body, grants: violations.grants().into_iter().flatten().collect(), ..Self::unprocessable("") }
     }
 }
 

@@ -315,12 +315,16 @@ impl State {
     /// Returns what a definition uses that its policy forbids, or that does not exist. `path` is that of its app or job.
     pub fn violations(&self, definition: &App, path: &str) -> Vec<Violation> {
         let policy = self.whole_policy_of(&definition.id);
+        let judged = self.feature_level().since_0_5().then(|| spec::policy::without_harmless(definition));
+        let definition = judged.as_deref().unwrap_or(definition);
         let mut found = policy.violations(definition);
         for (n, route) in definition.routes.iter().enumerate() {
             let address = route.address();
-            if address.port().is_some_and(|port| !policy.allows_route_port(port)) {
+            if let Some(port) = address.port().filter(|port| !policy.allows_route_port(*port)) {
                 let message = RouteObstacle::PortNotAllowed.reason(&definition.id, &address);
-                found.push(Violation::new(format!("/routes({n})"), message));
+                let violation = Violation::new(format!("/routes({n})"), message);
+                let grant = spec::Grant::RoutePorts(port.to_string());
+                found.push(violation.with_grant(GroupId::of_app(&definition.id), grant));
             }
         }
         let mut around = GroupId::with_path_of(&definition.id).enclosing();

@@ -175,7 +175,9 @@ impl<'a> DependencyGraph<'a> {
             let named = app.dependencies.iter().filter_map(|path| canonical_path(path).ok());
             let named = named.map(DependencyKey::Path);
             let inherited = inherited.find(app.id.as_str()).map(DependencyKey::Inherited);
-            let node = DependencyNode { is_app: true, ..DependencyNode::default() };
+            let has_own_step =
+                app.dependency_conditions.is_none() || app.dependencies.is_empty() || inherited.is_some();
+            let node = DependencyNode { has_own_step, ..DependencyNode::default() };
             return Some((node, named.chain(inherited).collect()));
         }
         let (mut node, mut dependent) = (DependencyNode::default(), Vec::new());
@@ -236,6 +238,9 @@ impl State {
     pub fn awaited_dependency(&self, entry: &AppEntry) -> Option<&Arc<AppEntry>> {
         if !entry.has_never_started() || self.deployment_of(&entry.app.id).is_some() {
             return None;
+        }
+        if entry.app.dependency_conditions.is_some() {
+            return self.unmet_dependency(entry);
         }
         let (target, groups) = (TargetApps::new(self, &[], &[]), GroupEdits::new());
         let paths = DependencyGraph::new(&target, &groups).direct(entry.app.id.as_str())?;
@@ -314,7 +319,8 @@ impl<'g, 'a> InheritedOf<'g, 'a> {
 /// A node of the dependency graph.
 #[derive(Clone, Debug, Default)]
 struct DependencyNode {
-    is_app: bool,
+    /// Whether it is an app that comes a step after its dependencies.
+    has_own_step: bool,
     /// Numbers of the nodes that this one depends on.
     dependencies: Vec<usize>,
     /// Height of the apps in a group that have no dependencies: 1 if there are any. They get no nodes, since
@@ -334,7 +340,7 @@ fn heights(nodes: &[DependencyNode]) -> Option<Vec<usize>> {
     let mut resolved = 0;
     while let Some(number) = ready.pop() {
         resolved += 1;
-        heights[number] += usize::from(nodes[number].is_app);
+        heights[number] += usize::from(nodes[number].has_own_step);
         for &dependent in &dependents[number] {
             heights[dependent] = heights[dependent].max(heights[number]);
             unresolved[dependent] -= 1;

@@ -1,5 +1,5 @@
 //! Applies the task reports of agents. An agent only decides the condition, addresses and check results of
-//! its own tasks: the goal of a task is set elsewhere, and its condition only moves forward.
+//! its own tasks: the goal of a task is set elsewhere, and its condition only moves forward, except in a restart in place.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,6 +59,9 @@ impl ApplyContext<'_> {
             if is_evicted && task.app.best_effort && task.goal == Goal::Running {
                 self.record_pressure_eviction(&report.task);
             }
+            if report.restarts.is_some() {
+                self.state.update_task(&report.task, |task| task.follow_restarts(report, now));
+            }
             self.end_task(&report.task, ending);
         } else if presence == Presence::NotLost {
             let before = task.clone();
@@ -69,7 +72,8 @@ impl ApplyContext<'_> {
                 self.record_image(&after, image);
             }
             self.count_memory_kills(&before, after.memory_kills);
-            self.emit_task_changes(before, after, &report.message);
+            self.emit_task_changes(before.clone(), after.clone(), &report.message);
+            self.record_crashes(&before, &after);
         }
     }
 
@@ -138,6 +142,8 @@ fn update_reported_task(
     stable_passes: bool,
 ) {
     let was_serving = task.is_serving();
+    task.follow_restarts(report, now);
+    let was_serving = was_serving && task.condition == Condition::Running;
     let keeps_results = level.since_0_3();
     if !keeps_results {
         task.health = MostlyEmpty::default();

@@ -3,6 +3,7 @@
 //! unreachable for too long. Then its resources are released, its instance waits for its next task if it is
 //! still wanted, and a failure is recorded in the app. What follows for the task of a run is decided in `runs`.
 
+mod in_place;
 mod restart_policy;
 
 use std::collections::BTreeSet;

@@ -83,7 +83,7 @@ impl Requirement {
             || template.has_trees()
             || template.has_recent_fields())
         .then_some(CONTAINERS_SINCE);
-        let protocol = template.has_pod_sidecars().then_some(POD_SIDECARS_SINCE).or(protocol);
+        let protocol = template.has_fields_after_0_4().then_some(POD_SIDECARS_SINCE).or(protocol);
         let protocol =
             protocol.or(template.is_indexed().then_some(ROLES_SINCE)).map(RequirementKind::Protocol);
         let kinds = std::iter::once(role).chain(template.runtimes().map(RequirementKind::Runtime));
@@ -251,7 +251,7 @@ impl Requirement {
             }
             RequirementKind::Protocol(POD_SIDECARS_SINCE) => {
                 format!(
-                    "agents run sidecars in pods since version 0.5, this one has {}: upgrade it",
+                    "agents run Compose services, restartInPlace and sidecars in pods since version 0.5, this one has {}: upgrade it",
                     info.version
                 )
             }

@@ -286,6 +286,8 @@ pub enum KillReason {
     Preempted,
     /// A backup, a restore or a move needs the volumes of the task for itself.
     VolumesHeld,
+    /// The task restarts in place, and has crashed while a release watched it.
+    Crashed,
 }
 
 impl KillReason {
@@ -297,6 +299,7 @@ impl KillReason {
             Self::Outdated => "since its app was changed or restarted",
             Self::Removed => "since its app was removed",
             Self::Unhealthy => "since it was not healthy",
+            Self::Crashed => "since it crashed during its release",
             Self::Overdue => "since it did not start in time",
             Self::Returned => "since another task has replaced it while its agent was away",
             Self::Drained => "since its agent is drained",

@@ -169,8 +169,8 @@ impl Command {
             Command::AddMaster { .. } | Command::SetMaster { .. } | Command::RemoveMaster { .. } => {
                 FeatureLevel::SEVERAL_MASTERS
             }
-            Command::Deploy(deploy) if has_pod_sidecars(deploy) => FeatureLevel::LEVEL_17,
-            Command::Group(GroupCommand::Deploy(change)) if has_pod_sidecars(&change.deploy) => {
+            Command::Deploy(deploy) if sets_field_of_0_5(deploy) => FeatureLevel::LEVEL_17,
+            Command::Group(GroupCommand::Deploy(change)) if sets_field_of_0_5(&change.deploy) => {
                 FeatureLevel::LEVEL_17
             }
             Command::Deploy(deploy) if sets_new_field(deploy) => FeatureLevel::LEVEL_16,
@@ -235,8 +235,8 @@ impl Command {
     }
 }
 
-fn has_pod_sidecars(deploy: &Deploy) -> bool {
-    deploy.put.iter().any(|put| put.app.0.has_pod_sidecars())
+fn sets_field_of_0_5(deploy: &Deploy) -> bool {
+    deploy.put.iter().any(|put| put.app.0.has_fields_after_0_4())
 }
 
 /// Whether one of the apps has `imageHealthCheck` or a newer field, which masters of 0.3 would lose.

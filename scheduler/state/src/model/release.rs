@@ -52,6 +52,7 @@ pub enum AppPhase<'s> {
     /// - The running step of the deployment has no action for the app.
     /// - A failure has stopped the deployment.
     /// - The deployment waits for another one.
+    /// - The `dependencyConditions` of the app do not hold yet.
     Paused(&'s Arc<Deployment>),
 }
 
@@ -138,7 +139,12 @@ impl State {
             return AppPhase::Maintained;
         };
         match lock.action {
-            Some(ActionKind::RestartApplication) if deployment.is_paused() => AppPhase::Paused(deployment),
+            Some(ActionKind::RestartApplication) if self.pauses(deployment, app) => {
+                AppPhase::Paused(deployment)
+            }
+            Some(_) if self.app(app).is_some_and(|entry| self.unmet_dependency(entry).is_some()) => {
+                AppPhase::Paused(deployment)
+            }
             Some(kind) => AppPhase::Changing(kind, deployment),
             None => AppPhase::Paused(deployment),
         }

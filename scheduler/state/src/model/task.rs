@@ -11,7 +11,9 @@ use spec::app::App;
 use spec::devices::DeviceId;
 use spec::ids::{AgentId, TaskId};
 use spec::job::Notice;
-use spec::protocol::{ContainerReport, HealthReport, InstanceIdentity, ReadinessReport, TaskState};
+use spec::protocol::{
+    ContainerReport, HealthReport, InstanceIdentity, ReadinessReport, RestartStage, TaskRestarts, TaskState,
+};
 use spec::template::{ContainerRole, Template};
 use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
@@ -111,6 +113,7 @@ pub struct RareFields(Option<Arc<RareValues>>);
 struct RareValues {
     volumes: Option<Arc<VolumeKey>>,
     containers: Box<[ContainerReport]>,
+    restarts: Option<TaskRestarts>,
     /// What `staged_at` was before the cluster's time was set back.
     original_staged_at: Option<Timestamp>,
 }
@@ -119,7 +122,7 @@ impl RareFields {
     /// Keeps these values.
     pub fn new(volumes: Option<Arc<VolumeKey>>, containers: Box<[ContainerReport]>) -> Self {
         let has_any = volumes.is_some() || !containers.is_empty();
-        Self(has_any.then(|| Arc::new(RareValues { volumes, containers, original_staged_at: None })))
+        Self(has_any.then(|| Arc::new(RareValues { volumes, containers, ..RareValues::default() })))
     }
 
     /// Returns what [`Task::staged_at`] was before the cluster's time was set back; `None` if that has not changed it.
@@ -127,7 +130,15 @@ impl RareFields {
         self.0.as_ref()?.original_staged_at
     }
 
-    /// Adds that time, if there is one.
+    /// Adds the restarts in place, if there were any.
+    pub(crate) fn with_restarts(mut self, restarts: Option<TaskRestarts>) -> Self {
+        if restarts.is_some() {
+            Arc::make_mut(self.0.get_or_insert_default()).restarts = restarts;
+        }
+        self
+    }
+
+    /// Adds the original time of the placement, if there is one.
     pub(crate) fn with_original_staged_at(mut self, time: Option<Timestamp>) -> Self {
         if time.is_some() {
             Arc::make_mut(self.0.get_or_insert_default()).original_staged_at = time;
@@ -237,6 +248,16 @@ impl Task {
         self.rare.0.as_ref().map_or(&[], |rare| &rare.containers)
     }
 
+    /// Returns its restarts in place, once its container has exited or was asked to.
+    pub fn restarts(&self) -> Option<&TaskRestarts> {
+        self.rare.0.as_ref()?.restarts.as_ref()
+    }
+
+    /// Returns how far a restart in place is; `Running` if there is none.
+    pub fn restart_stage(&self) -> RestartStage {
+        self.restarts().map_or(RestartStage::Running, |restarts| restarts.stage)
+    }
+
     /// Returns the time of its placement as its agent knows it. With another one the agent would take it for another task, and end it.
     pub fn assigned_staged_at(&self) -> Timestamp {
         self.rare.original_staged_at().unwrap_or(self.staged_at)
@@ -342,7 +363,7 @@ impl Task {
             true => self.image_check == ImageCheck::NotAwaited,
             false => self.health_verdict() == Some(true),
         };
-        self.condition == Condition::Running && passes
+        self.condition == Condition::Running && passes && self.restart_stage() == RestartStage::Running
     }
 
     /// Returns how the `HEALTHCHECK` of the task's image has last failed, unless it passes.

@@ -97,6 +97,7 @@ fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
         image: None,
         fault: None,
         containers: Box::default(),
+        restarts: None,
     };
     [Staging, Starting, Running, Killing, Finished, Failed, Killed, Error, Gone, Dropped].map(report).to_vec()
 }

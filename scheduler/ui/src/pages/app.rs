@@ -629,6 +629,10 @@ fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Opti
 pub(super) fn task_badge(task: &Task) -> Markup {
     let (colour, text) = match task.condition {
         _ if task.waits_to_start => ("grey", "waiting"),
+        Condition::Starting if task.restart_stage() == spec::protocol::RestartStage::Restarting => {
+            ("orange", "restarting")
+        }
+        Condition::Starting if task.restarts().is_some() => ("grey", "stopped"),
         Condition::Provisioned | Condition::Staging | Condition::Starting => ("blue", "starting"),
         Condition::Running if task.is_unhealthy() => ("red", "unhealthy"),
         Condition::Running if !task.is_serving() => ("blue", "not ready"),

@@ -141,7 +141,11 @@ fn task_statuses<'s>(
             agent_silent_seconds: silent_seconds,
             // What a silent agent has last reported says nothing of now.
             healthy: if answers { task.health_verdict() } else { None },
-            restarts: task.id.incarnation.saturating_sub(1),
+            restarts: task
+                .id
+                .incarnation
+                .saturating_sub(1)
+                .saturating_add(task.restarts().map_or(0, |restarts| restarts.starts)),
             used: used.get(&task.id).copied(),
             devices: texts(task.devices.iter()),
             containers: container_states(task),

@@ -47,6 +47,13 @@ pub fn task_info(
         ports: if active { task.host_ports.to_vec() } else { Vec::new() },
         reason: fields.extension(reason).flatten(),
         region: attribute("region"),
+        restarts: fields.extension(|| task.restarts()).flatten().map(|restarts| api::RestartInfo {
+            stage: restarts.stage,
+            crashes: restarts.crashes,
+            starts: restarts.starts,
+            last_exit_code: restarts.exit.and_then(|exit| exit.code),
+            last_exit: restarts.message.clone(),
+        }),
         role: task.app.role.clone(),
         service_ports: Vec::new(),
         slave_id: task.agent.as_str().to_owned(),

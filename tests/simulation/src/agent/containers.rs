@@ -198,6 +198,27 @@ impl AgentMachine {
         }
     }
 
+    /// Starts a container again that has exited. It often crashes once more.
+    fn restart_container(&mut self, task: &TaskId, bus: &mut EventBus) -> Result<ObservedTask, RuntimeError> {
+        let now = self.now(bus);
+        if let Some(reason) = &self.conditions.docker {
+            return Err(RuntimeError::Unavailable(reason.clone()));
+        }
+        let container = self.containers.get_mut(task).ok_or(RuntimeError::NotFound)?;
+        bus.checks.check_restart(bus.now, task, container, self.disk.checkpoints.get(task));
+        container.state = ContainerState::Running;
+        container.started_at = Some(now);
+        let found = container.found(task);
+        bus.record(self.place(), format_args!("{task} runs again"));
+        bus.checks.check_running(bus.now, self.number, &self.containers, &MACHINE_CAPACITY);
+        if self.container_faults.crash > 0 && bus.chance(700) {
+            bus.stats.count_fault("crash after a restart in place");
+            let millis = bus.between(50, 3_000);
+            bus.after(millis, self.container_event(task, ContainerEvent::Exit(1)));
+        }
+        Ok(found)
+    }
+
     /// Handles an event in the agent's process.
     pub fn on_process_event(&mut self, event: AgentProcessEvent, bus: &mut EventBus) {
         let now = self.now(bus);
@@ -230,6 +251,10 @@ impl AgentMachine {
                     self.update_core(bus, |core| core.launch_failed(&task, &error, now));
                 }
             }
+            AgentProcessEvent::RestartContainer(task) => match self.restart_container(&task, bus) {
+                Ok(found) => self.update_core(bus, |core| core.started(found, now)),
+                Err(error) => self.update_core(bus, |core| core.launch_failed(&task, &error, now)),
+            },
             AgentProcessEvent::LaunchCancelled(task) => {
                 self.update_core(bus, |core| core.launch_cancelled(&task, now))
             }

@@ -47,6 +47,7 @@ impl AgentMachine {
         match effect {
             Effect::KeepSandbox { .. } => {}
             Effect::SaveCheckpoint(checkpoint) => {
+                bus.checks.check_crash_loop(bus.now, &checkpoint, self.now(bus));
                 if let Some(process) = &mut self.process {
                     process.unsaved.insert(checkpoint.task.clone(), Some(*checkpoint));
                 }
@@ -60,6 +61,10 @@ impl AgentMachine {
             }
             Effect::Fetch(request) => self.fetch(request.task, bus),
             Effect::Start(request) => self.start_task(request, bus),
+            Effect::Restart { task, .. } => {
+                let millis = bus.between(5, 400);
+                self.schedule_event(millis, AgentProcessEvent::RestartContainer(task), bus);
+            }
             Effect::CancelLaunch(task) => self.cancel(task, bus),
             Effect::AwaitExit { task, .. } => self.watch(task, bus),
             Effect::Signal { task, signal, .. } => self.signal(&task, signal, bus),

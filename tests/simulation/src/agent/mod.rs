@@ -54,6 +54,8 @@ pub enum AgentProcessEvent {
     ConnectFailed,
     /// The timer expires.
     TimerExpired,
+    /// Docker starts a container again.
+    RestartContainer(TaskId),
     /// A launch has fetched its artifacts.
     Fetched { task: TaskId, launch: u64 },
     /// A launch creates the container.

@@ -72,6 +72,39 @@ impl Checks {
         });
     }
 
+    /// Checks that only an exited container with `restartInPlace` starts again, and never after the end of its task (I46).
+    pub fn check_restart(
+        &mut self,
+        now: Millis,
+        task: &TaskId,
+        container: &SimContainer,
+        saved: Option<&agent::core::TaskCheckpoint>,
+    ) {
+        let has_ended = saved.is_some_and(|saved| matches!(saved.stage, agent::core::TaskStage::Ended(..)));
+        let may_start =
+            container.app.restart_in_place && matches!(container.state, ContainerState::Exited(_));
+        self.require(may_start && !has_ended, now, "I46", || {
+            format!("{task} starts again from {:?}", container.state)
+        });
+    }
+
+    /// Checks that a container in a crash loop does not serve as soon as it runs (I47).
+    pub fn check_crash_loop(
+        &mut self,
+        now: Millis,
+        saved: &agent::core::TaskCheckpoint,
+        clock: spec::Timestamp,
+    ) {
+        let Some(restarts) = saved.restarts.as_ref().filter(|restarts| restarts.crashes_in_a_row > 1) else {
+            return;
+        };
+        let is_fresh = saved.stage == agent::core::TaskStage::Started(clock);
+        let serves = restarts.stage == spec::protocol::RestartStage::Running;
+        self.require(!(is_fresh && serves), now, "I47", || {
+            format!("{} serves after {restarts:?}", saved.task)
+        });
+    }
+
     /// Forgets the start of a task whose launch was interrupted and whose container was removed again.
     pub fn start_undone(&mut self, task: &TaskId) {
         self.came_up.remove(task);

@@ -44,3 +44,11 @@ impl AppRestart {
         }
     }
 }
+
+/// What an app waits for at one of its dependencies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum DependencyCondition {
+    Started,
+    Ready,
+}

@@ -2,7 +2,7 @@
 
 use super::grammar::count;
 use super::json::JsonNode;
-use crate::app::model::{AppRestart, Autoscale, RestartPolicy};
+use crate::app::model::{AppRestart, Autoscale, DependencyCondition, RestartPolicy};
 
 const POLICIES: &[(&str, RestartPolicy)] =
     &[("NEVER", RestartPolicy::Never), ("ON_FAILURE", RestartPolicy::OnFailure)];
@@ -14,6 +14,10 @@ pub(in crate::app) fn autoscale(node: JsonNode<'_>) -> Option<Autoscale> {
     let [cpu_percent, mem_percent, requests_per_second] =
         ["cpuPercent", "memPercent", "requestsPerSecond"].map(|name| object.optional(name, positive));
     Some(Autoscale { min: min?, max: max?, cpu_percent, mem_percent, requests_per_second })
+}
+
+pub(in crate::app) fn condition(node: JsonNode<'_>) -> Option<DependencyCondition> {
+    node.choice(&[("STARTED", DependencyCondition::Started), ("READY", DependencyCondition::Ready)])
 }
 
 pub(in crate::app) fn restart(node: JsonNode<'_>) -> Option<AppRestart> {

@@ -145,6 +145,12 @@ impl App {
         self.stored_bytes_after(LAST_TAG_OF_0_3) > 0 || self.has_check_without_shell()
     }
 
+    /// Whether it sets a field that 0.4 does not know.
+    pub fn has_fields_after_0_4(&self) -> bool {
+        const LAST_TAG_OF_0_4: u8 = 55;
+        self.stored_bytes_after(LAST_TAG_OF_0_4) > 0 || self.has_pod_sidecars()
+    }
+
     /// Returns the size of the fields with higher tags than `last` in the binary form.
     pub(super) fn stored_bytes_after(&self, last: u8) -> usize {
         let mut bytes = Vec::new();

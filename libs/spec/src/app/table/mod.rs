@@ -77,6 +77,11 @@ app_fields! {
     /// Apps and groups that have to run first when they are deployed together.
     17 dependencies "dependencies": omitted Vec<String>, read |node| node.set(path_id), stored plain,
         shown List(Text), after "role";
+    /// Has a deployment change the app as soon as each of its `dependencies`, by absolute id, is in this state, whatever other apps do.
+    61 dependency_conditions "dependencyConditions": optional BTreeMap<String, DependencyCondition>,
+        read |node| node.map(lifecycle::condition), stored json,
+        shown Map(Choice(&["STARTED", "READY"]), "`READY` tasks pass their checks, or have completed."),
+        after "dependencies[]", extension Rollout;
     /// Other devices of each task, by the names that the agents give them.
     40 devices "devices": omitted BTreeMap<String, u32>, read |node| node.map(|count| count.int(1, u32::MAX)),
         stored plain, shown Map(Integer, "Their number."), after "gpus", extension Run;
@@ -110,7 +115,7 @@ app_fields! {
         shown One(Choice(&["YOUNGEST_FIRST", "OLDEST_FIRST"])), after "taskKillDelaySeconds";
     /// Texts of your own, by which `clusterctl` and REST select apps.
     10 labels "labels": always BTreeMap<String, String> = BTreeMap::new(), read labels, stored plain,
-        shown Map(Text, ""), after "dependencies[]";
+        shown Map(Text, ""), after "dependencyConditions.*";
     /// Longest such pause.
     22 max_launch_delay_seconds "maxLaunchDelaySeconds": always u32 = 300, read count, stored plain,
         shown One(Integer), after "backoffFactor";
@@ -151,6 +156,9 @@ app_fields! {
         from RawLimits: finish::limits, update::limits;
     /// What follows when a task exits by itself; without it, the next task.
     53 restart "restart": optional AppRestart, read lifecycle::restart, stored json, extension Run;
+    /// The agent starts a container that has exited again, with its files, also without masters. It follows `restart`.
+    60 restart_in_place "restartInPlace": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
+        after "restartTogether", extension Run;
     /// When a task ends, all tasks of the apps in this group that have this field start again.
     49 restart_together "restartTogether": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "priority", extension Rollout;

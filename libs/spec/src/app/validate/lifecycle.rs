@@ -12,6 +12,18 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     let has_image = app.container.as_ref().is_some_and(|container| container.docker.is_some());
     let message = "needs an image, and the field restart with the policy NEVER";
     found.require(app.start_on_attach != Some(true) || runs_once && has_image, "/startOnAttach", message);
+    let can_stay = has_image && app.restart_together != Some(true) && app.start_on_attach != Some(true);
+    let message = "needs an image, and cannot be combined with restartTogether or startOnAttach";
+    found.require(app.restart_in_place != Some(true) || can_stay, "/restartInPlace", message);
+    if let Some(conditions) = &app.dependency_conditions {
+        let ids = app.dependencies.as_deref().unwrap_or_default();
+        let is_same = ids.len() == conditions.len() && ids.iter().all(|id| conditions.contains_key(id));
+        found.require(
+            is_same,
+            "/dependencyConditions",
+            "must have exactly the absolute ids of the dependencies",
+        );
+    }
     let Some(restart) = app.restart else { return };
     let has_attempts = restart.attempts.is_some() && restart.policy == RestartPolicy::Never;
     found.require(!has_attempts, "/restart/attempts", "is only for the policy ON_FAILURE");

@@ -32,6 +32,7 @@ impl ApplyContext<'_> {
         let counts = &mut inputs.finished;
         let (count, fate) = match ending.state {
             TaskState::Finished => (&mut counts.succeeded, InstanceFate::Succeeded),
+            _ if task.crashes() >= restart.restarts_max() => (&mut counts.failed, InstanceFate::Failed),
             _ if counts.retried < restart.restarts_max().saturating_mul(task.app.instances) => {
                 (&mut counts.retried, InstanceFate::GoesOn)
             }

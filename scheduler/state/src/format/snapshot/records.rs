@@ -361,6 +361,8 @@ pub(super) struct TaskRecord {
     pub(super) evicted: Option<EvictionCause>,
     #[serde(skip)]
     pub(super) original_staged_at: Option<Timestamp>,
+    #[serde(skip)]
+    pub(super) restarts: Option<spec::protocol::TaskRestarts>,
 }
 
 spec::tagged_fields!(TaskRecord {
@@ -390,6 +392,7 @@ spec::tagged_fields!(TaskRecord {
     28 containers = Vec::new();
     29 evicted = None;
     30 original_staged_at = None;
+    40 restarts = None;
 });
 
 /// A run. A job may have a thousand runs, and nearly all have the same definition.
@@ -764,6 +767,7 @@ impl TaskRecord {
             notice: task.notice,
             evicted: task.evicted,
             original_staged_at: task.rare.original_staged_at(),
+            restarts: task.restarts().cloned(),
             memory_kills: task.memory_kills,
             devices: task.devices.to_vec(),
             image_check: if format.since_0_4() { task.image_check } else { ImageCheck::NotAwaited },

@@ -338,6 +338,7 @@ fn task(state: &State, record: TaskRecord) -> Result<Task, SnapshotError> {
     let claim = of_job.and_then(|(run, identity)| state.job_claim(&run.job, &identity.name()));
     Ok(Task {
         rare: RareFields::new(claim.and_then(|claim| claim.job_key.clone()), record.containers.into())
+            .with_restarts(record.restarts)
             .with_original_staged_at(record.original_staged_at),
         agent: agent.id.clone(),
         is_migrating: false,

@@ -1,0 +1,81 @@
+//! Follows the restarts that an agent carries out by itself (`restartInPlace`).
+
+use spec::protocol::{TaskReport, TaskRestarts, TaskState};
+use spec::time::Timestamp;
+
+use super::Ending;
+use crate::apply::ApplyContext;
+use crate::apply::reports::truncated;
+use crate::model::{Condition, Goal, KillReason, MostlyEmpty, State, Task};
+
+/// Time from its placement in which a task may crash because another app of its deployment is still starting.
+const PEERS_START_MILLIS: u64 = 60_000;
+
+impl Task {
+    /// Takes the restarts of a report. What the task has shown before its container exited counts no longer.
+    pub(in crate::apply) fn follow_restarts(&mut self, report: &TaskReport, now: Timestamp) {
+        let Some(restarts) = report.restarts.as_deref().filter(|_| self.app.restart_in_place) else { return };
+        let has_started = restarts.starts != self.restarts().map_or(0, |known| known.starts);
+        if has_started || self.started_at.is_none() {
+            self.started_at = Some(now);
+            self.checks_passed_at = None;
+        }
+        if has_started || report.state == TaskState::Starting {
+            self.health = MostlyEmpty::default();
+            self.readiness = MostlyEmpty::default();
+            if self.condition == Condition::Running {
+                self.condition = Condition::Starting;
+                self.condition_since = now;
+            }
+        }
+        let restarts = TaskRestarts { message: truncated(&restarts.message), ..restarts.clone() };
+        self.rare = self.rare.clone().with_restarts(Some(restarts));
+    }
+
+    pub(super) fn crashes(&self) -> u32 {
+        self.restarts().map_or(0, |restarts| restarts.crashes)
+    }
+}
+
+impl State {
+    /// Whether a crash says nothing against the release of a task yet.
+    fn excuses_crash(&self, task: &Task) -> bool {
+        let mut actions = self.deployment_of(&task.app.id).into_iter().flat_map(|change| change.actions());
+        let is_early = self.now.millis_since(task.staged_at) < PEERS_START_MILLIS;
+        task.app.run_to_completion || is_early && actions.any(|action| action.app != task.app.id)
+    }
+}
+
+impl ApplyContext<'_> {
+    /// Records the crashes that a report has added as a failure. A task that fails its release ends, so that the stable
+    /// definition can take its place.
+    pub(in crate::apply) fn record_crashes(&mut self, before: &Task, after: &Task) {
+        let count = after.crashes().saturating_sub(before.crashes());
+        let Some(restarts) = after.restarts().filter(|_| count > 0 && after.goal == Goal::Running) else {
+            return;
+        };
+        let now = self.state.now;
+        let Some(entry) = self.entry_of(&after.id) else { return };
+        entry.restarts = entry.restarts.saturating_add(count);
+        let is_current = !after.is_outdated(&entry.app);
+        let is_watched =
+            is_current && (after.watched_since.is_some() || self.state.watches_new_tasks(&after.app.id));
+        let fails_release = is_watched && !self.state.excuses_crash(after);
+        let is_clean = restarts.exit.is_some_and(|exit| exit.code == Some(0));
+        let state = if is_clean { TaskState::Finished } else { TaskState::Failed };
+        let ending = Ending {
+            exit: restarts.exit,
+            fault: restarts.fault,
+            ..Ending::new(state, &restarts.message, now)
+        };
+        let started_at = before.started_at.or(Some(now));
+        let crashed = Task { watched_since: fails_release.then_some(now), started_at, ..before.clone() };
+        self.record_service(&crashed, now);
+        self.record_ending(&crashed, &ending);
+        if fails_release {
+            self.set_goal(&after.id, Goal::Restarting, KillReason::Crashed);
+        } else if is_watched {
+            self.state.update_task(&after.id, |task| task.watched_since = Some(now));
+        }
+    }
+}
