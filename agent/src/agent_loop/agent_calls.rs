@@ -11,6 +11,7 @@ use tracing::debug;
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
 
 use super::operations::AgentEvent;
+use super::pre_pulls::PrePullLaunch;
 use super::{AgentLoop, volume_copies};
 use crate::connection::leader_client::SessionAddress;
 use crate::core::Effect;
@@ -29,6 +30,8 @@ pub(super) struct CallContext {
     /// Whether a task may still run that has to have ended before volumes are copied.
     is_volume_in_use: bool,
     docker_socket: Option<PathBuf>,
+    /// The pull of the image that the call is about.
+    pull: Result<PrePullLaunch, crate::task::RuntimeError>,
 }
 
 /// A call that waits for the agent loop, which alone knows the tasks.
@@ -100,7 +103,12 @@ impl AgentLoop {
     }
 
     fn call_context(&self, call: &AgentCall) -> CallContext {
+        let pull = match call {
+            AgentCall::Image(call) => self.pre_pull_launch(call.app.clone(), None),
+            _ => Err(crate::task::RuntimeError::NotFound),
+        };
         let runtime = match call {
+            AgentCall::KeepVolume(at, _) => self.core.runtime_of(&at.task),
             AgentCall::ReadFiles(at) | AgentCall::WriteFiles(at) => self.core.runtime_of(&at.task),
             _ => None,
         };
@@ -110,12 +118,21 @@ impl AgentLoop {
                 .as_ref()
                 .is_some_and(|instance| self.core.may_write_to(&call.directory, instance)),
             AgentCall::Copy(call) => {
+                // The changed files of a task may be listed and read while it runs.
+                let is_read = matches!(
+                    call.action,
+                    transfer::CopyAction::Pack
+                        | transfer::CopyAction::Release(spec::wire::volume_copies::ReleaseGround::Unclaimed)
+                );
+                let mut files = self.core.disk_users().map(|(task, _)| self.disk.volumes().files_of(task));
                 self.core.volumes_in_use().iter().any(|key| key.directory_name() == call.directory)
+                    || !is_read && files.any(|directory| directory.ends_with(&call.directory))
             }
             _ => false,
         };
         CallContext {
             is_volume_in_use,
+            pull,
             docker_socket: self.options.docker_socket.clone(),
             disk: self.disk.clone(),
             trees: self.trees.clone(),
@@ -139,6 +156,13 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         }
         AgentCall::Copy(call) => {
             volume_copies::answer(context.disk, call, context.is_volume_in_use, context.docker_socket).await
+        }
+        AgentCall::KeepVolume(at, name) => {
+            super::task_writes::keep_volume(context.runtime, &context.disk, at, name).await
+        }
+        AgentCall::Image(call) => {
+            let described = async { context.pull?.describe(&call).await }.await;
+            described.map_err(|error| TransferError::Refused(error.to_string()))
         }
         AgentCall::Control(task, control) => {
             let refusal = || TransferError::Conflict(format!("task '{task}' has not started, or is ending"));

@@ -349,6 +349,8 @@ impl AgentLoop {
         }
         let part = parts::describe(&request, self.disk.sandboxes());
         let has_raw_sockets = request.rights.as_ref().is_none_or(|rights| rights.policy.allows_raw_sockets());
+        let is_confined =
+            request.rights.as_ref().is_some_and(|rights| !rights.policy.allows_all_host_paths());
         let no_new_privs =
             request.rights.as_ref().is_some_and(|rights| rights.policy.allow_root == Some(false));
         // Simulated tasks have no files and no user, and never read their environment.
@@ -365,7 +367,11 @@ impl AgentLoop {
             true => self.disk.volumes().path(&request.volume_key()),
             false => PathBuf::new(),
         };
-        let shared_volumes = self.disk.volumes().shared_directories(&request.shared_volumes);
+        let mut shared_volumes = self.disk.volumes().shared_directories(&request.shared_volumes);
+        let index = request.identity.as_ref().map_or(0, |identity| identity.index);
+        shared_volumes.iter_mut().for_each(|place| place.instance = index);
+        let kept_files = request.app.keep_changed_files.then(|| self.disk.volumes().files_of(&request.task));
+        shared_volumes.iter_mut().for_each(|place| place.is_confined = is_confined);
         let LaunchRequest { task, runtime: kind, app, host_ports, devices, has_data, image, .. } = request;
         if kind == RuntimeKind::Process {
             // As with Mesos' executor, programs that a command starts have to be found.
@@ -395,6 +401,7 @@ impl AgentLoop {
             devices,
             has_raw_sockets,
             no_new_privs,
+            kept_files,
             part,
         };
         Ok((runtime, launch, secrets))
@@ -447,9 +454,7 @@ impl AgentLoop {
     fn remove(&mut self, task: TaskId, kind: RuntimeKind) {
         match self.registry.get(kind) {
             Some(runtime) => {
-                // Only the log of a container is saved there. Sandboxes of containers have no user of their own.
-                let sandbox = self.disk.sandboxes().new_path(&task, false);
-                self.operations.remove(runtime, task, sandbox);
+                self.operations.remove(runtime, task, self.disk.clone());
             }
             None => {
                 let events = self.operations.events();

@@ -18,6 +18,7 @@ mod runtime_registry;
 mod sandbox_collector;
 mod task_streams;
 mod task_trees;
+mod task_writes;
 mod timer;
 mod volume_copies;
 
@@ -211,6 +212,7 @@ fn start_log_rotator() -> io::Result<SyncSender<LogRotation>> {
 
 /// One running agent: its core, its runtimes and its connection to the leader.
 struct AgentLoop {
+    files_review: Arc<std::sync::Mutex<task_writes::FilesReview>>,
     options: AgentOptions,
     disk: Arc<DataDir>,
     registry: RuntimeRegistry,
@@ -358,6 +360,7 @@ impl AgentLoop {
             meter: Arc::default(),
             usage_history: UsageHistory::default(),
             collector: None,
+            files_review: Arc::default(),
             next_disk_check: Arc::default(),
             deleting_image: Arc::default(),
             log_rotator: None,
@@ -598,6 +601,7 @@ impl AgentLoop {
     fn maintain(&mut self) {
         self.rotate_logs(|sandbox, _| rotate(sandbox));
         self.check_disk_limits();
+        self.review_task_files();
         self.delete_unused_image();
         self.check_machine();
         self.save_contact();

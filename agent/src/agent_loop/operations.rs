@@ -221,7 +221,7 @@ impl Operations {
             with_room(collector.as_ref(), Some(disk.root()), fetch).await?;
             let pull = || fetch_image(&*runtime, &launch, &trees, &progress);
             with_room(collector.as_ref(), runtime.storage_dirs().first().map(PathBuf::as_path), pull).await?;
-            let copy = || fetch_files(&*runtime, &launch, &trees, bytes_max, &progress);
+            let copy = || fetch_files(&*runtime, &launch, &disk, &trees, bytes_max, &progress);
             with_room(collector.as_ref(), Some(disk.root()), copy).await?;
             let seed = || seed_volumes(&*runtime, &launch, &trees);
             with_room(collector.as_ref(), Some(disk.root()), seed).await?;
@@ -411,8 +411,8 @@ impl Operations {
     }
 
     /// Removes a task from its runtime. Removing a container deletes its log, so the last lines are saved in
-    /// `sandbox` first.
-    pub(super) fn remove(&mut self, runtime: Arc<dyn Runtime>, task: TaskId, sandbox: PathBuf) {
+    /// its sandbox first.
+    pub(super) fn remove(&mut self, runtime: Arc<dyn Runtime>, task: TaskId, disk: Arc<DataDir>) {
         if self.is_simulated_and_idle(&*runtime, &task)
             && let Ok(permit) = self.events.try_reserve()
             && let Some(Ok(())) = runtime.remove(&task).now_or_never()
@@ -424,6 +424,13 @@ impl Operations {
         self.spawn(async move {
             let _guard = task_lock.lock().await;
             let _permit = limit.acquire().await;
+            // This has no timeout, since a volume may have any size.
+            if let Err(error) = super::task_writes::save_volumes(&*runtime, &disk, &task).await {
+                warn!(%task, %error, "saving a volume failed, so its container stays; it will be tried again");
+                return drop(events.send(AgentEvent::RemoveFailed(task)).await);
+            }
+            // Sandboxes of containers have no user of their own.
+            let sandbox = disk.sandboxes().new_path(&task, false);
             let removing = async {
                 if runtime.kind() == RuntimeKind::Docker {
                     logs::save_container_log(&*runtime, &task, &sandbox).await?;

@@ -7,6 +7,7 @@ use spec::app::App;
 use spec::ids::{InstanceId, TaskId};
 use spec::protocol::{PrePull, TaskRights};
 use spec::template::TemplateContainer;
+use transfer::{ImageCall, TransferBody};
 use uuid::Uuid;
 
 use super::sandbox_collector::{SandboxChange, with_room};
@@ -20,7 +21,7 @@ use crate::task::{LaunchSpec, ProgressFn, Runtime, RuntimeError};
 use crate::trees::TreeCache;
 
 /// A pre-pull, as the launch of a task that is never started.
-struct PrePullLaunch {
+pub(super) struct PrePullLaunch {
     runtime: Arc<dyn Runtime>,
     launch: LaunchSpec,
     disk: Arc<DataDir>,
@@ -41,8 +42,7 @@ impl AgentLoop {
         self.start_task_stream(stream, None, |sender| async move {
             let pulling = async {
                 for launch in launches? {
-                    let dir = launch.runtime.storage_dirs().first().map(AsRef::as_ref);
-                    with_room(launch.collector.as_ref(), dir, || launch.run()).await?;
+                    launch.pull().await?;
                 }
                 Ok(())
             };
@@ -50,7 +50,7 @@ impl AgentLoop {
         });
     }
 
-    fn pre_pull_launch(
+    pub(super) fn pre_pull_launch(
         &self,
         mut app: App,
         rights: Option<Box<TaskRights>>,
@@ -95,6 +95,20 @@ impl AgentLoop {
 }
 
 impl PrePullLaunch {
+    /// Answers the call for whose definition this launch was made.
+    pub(super) async fn describe(&self, call: &ImageCall) -> Result<TransferBody, RuntimeError> {
+        if call.fetches {
+            self.pull().await?;
+        }
+        let found = operations::ask_docker(self.runtime.find_images(call)).await;
+        Ok(TransferBody::json(&found.map_err(RuntimeError::Unavailable)?))
+    }
+
+    async fn pull(&self) -> Result<(), RuntimeError> {
+        let dir = self.runtime.storage_dirs().first().map(AsRef::as_ref);
+        with_room(self.collector.as_ref(), dir, || self.run()).await
+    }
+
     async fn run(&self) -> Result<(), RuntimeError> {
         let Self { runtime, launch, disk, rules, trees, artifact_bytes_max, .. } = self;
         let progress: ProgressFn = Arc::new(|_: &str| {});

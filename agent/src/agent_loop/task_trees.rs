@@ -2,6 +2,7 @@
 //! shared volumes.
 
 use std::io;
+use std::sync::Arc;
 
 use blobs::FileOwner;
 use spec::image_pull::progress_text;
@@ -10,6 +11,7 @@ use transfer::TransferBody;
 
 use crate::sandbox::FetchUsers;
 use crate::sandbox::task_files::{needs_seed, write_files, write_seed};
+use crate::storage::data_dir::DataDir;
 use crate::task::{FilesUser, LaunchSpec, ProgressFn, Runtime, RuntimeError};
 use crate::trees::TreeCache;
 
@@ -36,6 +38,7 @@ pub(super) async fn fetch_image(
 pub(super) async fn fetch_files(
     runtime: &dyn Runtime,
     launch: &LaunchSpec,
+    disk: &Arc<DataDir>,
     trees: &TreeCache,
     bytes_max: u64,
     progress: &ProgressFn,
@@ -59,10 +62,17 @@ pub(super) async fn fetch_files(
                 "its files take at least {needed} MiB, but its `disk` is {disk} MiB"
             )));
         }
+        let kept = launch.kept_place(position).map(|(_, name)| (name, disk.clone(), launch.task.clone()));
         let (sandbox, user) = (launch.sandbox.clone(), launch.app.user.clone());
         let write = move || {
             let user = of_image.map_or_else(|| user_of_machine(kind, user.as_deref()), Ok)?;
-            write_files(&sandbox, &files, position, &found.tree, user, &mut &found)
+            let Some((name, disk, task)) = kept else {
+                return write_files(&sandbox, &files, position, &found.tree, user, &mut &found);
+            };
+            let renamed = spec::app::TaskFiles { target: name.clone(), ..files.clone() };
+            disk.volumes().add_files(&task, &files.target, &name, |directory| {
+                write_files(directory, &renamed, position, &found.tree, user, &mut &found)
+            })
         };
         blocking(write).await.map_err(|error| failure(&error, &what))?;
     }

@@ -98,7 +98,7 @@ pub(super) async fn answer_transfer(
     Ok(answer)
 }
 
-async fn on_disk<T: Send + 'static>(
+pub(super) async fn on_disk<T: Send + 'static>(
     disk: &Arc<DataDir>,
     work: impl FnOnce(&DataDir) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

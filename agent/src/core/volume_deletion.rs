@@ -23,6 +23,12 @@ pub enum CopyFate {
 pub fn fate(ground: ReleaseGround, label: &CopyLabel, may_have_writes: bool) -> CopyFate {
     match ground {
         ReleaseGround::Requested => CopyFate::Deleted,
+        // The store has the files that a task has not changed.
+        ReleaseGround::Redundant if label.writes.as_ref().is_some_and(|writes| writes.paths.is_empty()) => {
+            CopyFate::Deleted
+        }
+        // Even an empty one may be mounted in its task.
+        _ if label.writes.is_some() => CopyFate::SetAside,
         ReleaseGround::Redundant if label.is_superseded || label.is_incomplete => CopyFate::Deleted,
         ReleaseGround::Unclaimed if !may_have_writes || mutants::is_enabled(Mutant::DeleteUnclaimed) => {
             CopyFate::Deleted

@@ -316,6 +316,7 @@ mod tests {
             shared_volumes: Vec::new(),
             image: None,
             no_new_privs: false,
+            kept_files: None,
             part: None,
         }
     }

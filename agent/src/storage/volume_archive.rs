@@ -46,7 +46,10 @@ fn discard_unpacked(directory: &Path) -> io::Result<()> {
 fn check_volumes(directory: &Path, names: &[String]) -> io::Result<()> {
     let is_directory =
         |name: &String| fs::symlink_metadata(directory.join(name)).is_ok_and(|found| found.is_dir());
-    match names.iter().find(|name| !is_directory(name)) {
+    let found = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let found = found.collect::<io::Result<Vec<String>>>()?;
+    match names.iter().chain(found.iter().filter(|name| name.contains('+'))).find(|name| !is_directory(name))
+    {
         Some(name) => {
             Err(invalid(format!("the archive has no directory `{name}` for the volume of that name")))
         }
@@ -55,7 +58,12 @@ fn check_volumes(directory: &Path, names: &[String]) -> io::Result<()> {
 }
 
 fn check_path(path: &Path, names: &[String]) -> io::Result<()> {
-    if names.iter().any(|name| path.iter().next() == Some(name.as_ref())) {
+    let top = path.iter().next().and_then(|top| top.to_str()).unwrap_or_default();
+    // See `SharedDirectory::source`.
+    let of_instance = top.rsplit_once('+').filter(|(_, index)| index.parse::<u32>().is_ok());
+    if path == Path::new(super::volume_sync::RECORD)
+        || names.iter().any(|name| name == top || of_instance.is_some_and(|(volume, _)| volume == name))
+    {
         return Ok(());
     }
     Err(invalid(format!(

@@ -2,6 +2,7 @@
 //! deletes them.
 
 mod copies;
+mod task_writes;
 
 pub(crate) use copies::check_not_superseded;
 
@@ -115,7 +116,14 @@ impl Volumes {
     pub fn shared_directories(&self, copies: &[SharedCopy]) -> Vec<SharedDirectory> {
         let places = copies.iter().filter_map(|SharedCopy { key, has_data }| {
             let name = key.shared_name().filter(|name| SharedVolume::is_name(name))?.to_owned();
-            Some(SharedDirectory { name, parent: self.path(key), has_data: *has_data })
+            Some(SharedDirectory {
+                id: key.owner_id().to_owned(),
+                is_confined: true,
+                name,
+                parent: self.path(key),
+                has_data: *has_data,
+                instance: 0,
+            })
         });
         places.collect()
     }
@@ -128,7 +136,7 @@ impl Volumes {
         owner: Option<&UnixUser>,
     ) -> io::Result<()> {
         for SharedVolume { name, .. } in &app.shared_volumes {
-            let place = places.iter().find(|place| place.name == *name);
+            let place = places.iter().find(|place| place.id == app.shared_volume_id(name));
             let place =
                 place.ok_or_else(|| io::Error::other(format!("its shared volume {name} was deleted")))?;
             if place.has_data && !place.path().try_exists()? {
@@ -138,7 +146,7 @@ impl Volumes {
                     place.path().display()
                 )));
             }
-            self.create_one(&place.parent, name, owner)?;
+            self.create_one(&place.parent, &place.name, owner)?;
         }
         Ok(())
     }

@@ -62,6 +62,8 @@ pub struct LaunchSpec {
     pub has_data: bool,
     /// Where its shared volumes are.
     pub shared_volumes: Vec<SharedDirectory>,
+    /// The directory of its writable `files`, if changes to them are kept.
+    pub kept_files: Option<PathBuf>,
     /// The image to run, whatever its tag means now.
     pub image: Option<Box<ImagePin>>,
     /// DNS servers for the task.
@@ -82,6 +84,8 @@ pub struct LaunchSpec {
 pub struct SharedDirectory {
     /// Its name in the definition.
     pub name: String,
+    /// The index of the task's instance, which decides what a `perInstance` mount shows.
+    pub instance: u32,
     /// The directory that contains it under that name.
     pub parent: PathBuf,
     /// Whether it has been used before, so that it must not be created again.
@@ -96,6 +100,11 @@ impl SharedDirectory {
 
     /// Returns what a mount shows of the volume.
     pub(crate) fn source(&self, mount: &SharedVolume) -> PathBuf {
+        if mount.per_instance && self.instance > 0 {
+            let mut beside = self.path().into_os_string();
+            beside.push(format!("+{}", self.instance));
+            return beside.into();
+        }
         mount.sub_path.iter().fold(self.path(), |path, part| path.join(part))
     }
 }
@@ -124,6 +133,13 @@ impl LaunchSpec {
     pub(crate) fn shared_mounts(&self) -> impl Iterator<Item = (&SharedVolume, &SharedDirectory)> {
         let place = |name: &str| self.shared_volumes.iter().find(|place| place.name == name);
         self.app.shared_volumes.iter().filter_map(move |mount| Some((mount, place(&mount.name)?)))
+    }
+
+    /// Returns the directory and the name of the copy of an entry of `files`, if changes to it are kept.
+    pub(crate) fn kept_place(&self, position: usize) -> Option<(&Path, String)> {
+        let files =
+            self.app.files.get(position).filter(|files| !files.read_only && files.path().is_absolute())?;
+        Some((self.kept_files.as_ref()?, format!("{position}-{}", files.path().file_name()?.display())))
     }
 
     /// Returns its mounts of ephemeral volumes, each with the directory on the machine.
@@ -456,6 +472,16 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Fetches what a launch needs from servers (an image). There is no timeout, because servers may be slow.
     async fn fetch(&self, _launch: &LaunchSpec, _progress: &ProgressFn) -> Result<(), RuntimeError> {
         Ok(())
+    }
+
+    /// Describes the images of a call that are on this machine.
+    async fn find_images(&self, _call: &transfer::ImageCall) -> Result<transfer::FoundImages, RuntimeError> {
+        Ok(transfer::FoundImages::default())
+    }
+
+    /// Returns a tar archive of the anonymous volume at a path, also of an ended task; `None` if there is none.
+    async fn read_anonymous_volume(&self, _at: &TaskPath) -> TransferResult<Option<TransferBody>> {
+        Ok(None)
     }
 
     /// Loads an image that was pushed to the cluster. `archive` is only awaited if the image is not on this machine.

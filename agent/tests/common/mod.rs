@@ -145,6 +145,7 @@ pub fn launch(task: &TaskId, sandbox: PathBuf, fields: Value) -> LaunchSpec {
         shared_volumes: Vec::new(),
         image: None,
         no_new_privs: false,
+        kept_files: None,
         part: None,
     }
 }

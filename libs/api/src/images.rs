@@ -17,6 +17,19 @@ described_objects! {
         pub agents: usize,
     }
 
+    /// The image that a name stands for on the agents.
+    pub struct ResolvedImage {
+        /// The value for `pinnedImages`. A pushed image has none.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub pin: Option<String>,
+        /// When it was built.
+        pub created_at: Timestamp,
+        /// The paths that it declares with `VOLUME`.
+        pub volumes: Vec<String>,
+        /// Whether every agent that was asked has this image.
+        pub everywhere: bool,
+    }
+
     /// An image that agents get from the cluster.
     pub struct PushedImageInfo {
         /// The name with its tag.

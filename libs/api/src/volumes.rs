@@ -74,6 +74,12 @@ described_objects! {
         pub expires_at: Option<Timestamp>,
         /// Whether the volumes have no usable copy, and this is the newest one.
         pub offered: bool,
+        /// The task, if this is what one has written outside its volumes.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub written_by: Option<String>,
+        /// The paths in that task.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub paths: Vec<String>,
     }
 
     /// A transfer of volumes that is in progress.

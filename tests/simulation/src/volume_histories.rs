@@ -235,7 +235,7 @@ impl VolumeHistory {
         let directory = key.directory_name();
         let copies = &mut self.machine(agent).copies;
         let is_incomplete = !is_complete && copies.get(&directory).is_none_or(|old| old.label.is_incomplete);
-        let label = CopyLabel { key: Some(key), is_incomplete, is_superseded: false };
+        let label = CopyLabel { key: Some(key), is_incomplete, ..CopyLabel::default() };
         let old = copies.insert(directory, ModelCopy { label, is_measured: false, writes });
         old.map_or(Ok(()), |old| self.check_gone(&old, "overwritten"))
     }

@@ -48,6 +48,23 @@ pub(super) async fn read(engine: &ApiVersion, at: &TaskPath) -> TransferResult<O
     }
 }
 
+/// Returns a tar archive of an anonymous volume, with its owners; `None` if the container has none at this path.
+pub(super) async fn read_anonymous_volume(
+    engine: &ApiVersion,
+    at: &TaskPath,
+) -> TransferResult<Option<TransferBody>> {
+    let container = match engine.inspect(&container_name(&at.task)).await {
+        Err(error) if errors::is_status(&error, 404) => return Ok(None),
+        inspected => inspected.map_err(|error| failure(at, error))?,
+    };
+    let path = Path::new(&at.path);
+    if !super::task_image::anonymous_volumes(container.mounts).any(|target| Path::new(&target) == path) {
+        return Ok(None);
+    }
+    let answer = ask(engine, Method::GET, at, &query(path), TransferBody::default()).await?;
+    Ok(Some(TransferBody::new(answer.into_body())))
+}
+
 /// Unpacks a tar archive into a directory.
 pub(super) async fn write(engine: &ApiVersion, at: &TaskPath, archive: TransferBody) -> TransferResult<()> {
     match copier(engine, at).await?.ok_or_else(|| not_running(&at.task))? {

@@ -535,6 +535,14 @@ impl Runtime for DockerRuntime {
         self.with_space(container::unless_silent(&mut silence, self.load_pushed(tree, archive)).await).await
     }
 
+    async fn find_images(&self, call: &transfer::ImageCall) -> Result<transfer::FoundImages, RuntimeError> {
+        self.describe_images(call).await
+    }
+
+    async fn read_anonymous_volume(&self, at: &TaskPath) -> TransferResult<Option<TransferBody>> {
+        copy::read_anonymous_volume(&self.exec_transport.version, at).await
+    }
+
     async fn files_user(&self, launch: &LaunchSpec) -> Result<Option<FilesUser>, RuntimeError> {
         self.user_of_files(launch).await
     }

@@ -4,10 +4,11 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::{Health, HealthStatusEnum, ImageInspect};
+use bollard::models::{Health, HealthStatusEnum, ImageInspect, MountPoint};
 use spec::ids::TaskId;
 use spec::image::{ImageHashes, ImageHealth, ImagePin, TaskImage, repository};
 use spec::time::Timestamp;
+use transfer::{FoundImage, FoundImages, ImageCall};
 
 use super::create::{container_name, image_of};
 use super::{DockerRuntime, errors, pushed_images};
@@ -26,12 +27,7 @@ impl DockerRuntime {
             let (id, name) = (container.image?, container.config?.image?);
             let found = self.find_image(&id).await.ok().flatten();
             let hashes = found.map_or(ImageHashes { id, digest: None }, |found| hashes(&found, &name));
-            // Docker names an anonymous volume with 64 hexadecimal digits.
-            let is_generated =
-                |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-            let mounts = container.mounts.into_iter().flatten();
-            let anonymous = mounts.filter(|mount| mount.name.as_deref().is_some_and(is_generated));
-            let anonymous_volume = anonymous.filter_map(|mount| mount.destination).min();
+            let anonymous_volume = anonymous_volumes(container.mounts).min();
             Some(Box::new(TaskImage {
                 hashes,
                 health: container.state?.health.and_then(health),
@@ -39,6 +35,25 @@ impl DockerRuntime {
             }))
         };
         tokio::time::timeout(INSPECT_TIMEOUT, inspect).await.ok()?
+    }
+
+    /// Describes the image that a definition names, and the pinned one.
+    pub(super) async fn describe_images(&self, call: &ImageCall) -> Result<FoundImages, RuntimeError> {
+        let tag = &image_of(&call.app)?.image;
+        let describe = |image: ImageInspect| FoundImage {
+            hashes: hashes(&image, tag),
+            created_at: image.created.as_ref().and_then(|time| time.parse().ok()).unwrap_or_default(),
+            tagged_at: tagged_at(&image).unwrap_or_default(),
+            volumes: image.config.and_then(|config| config.volumes).unwrap_or_default(),
+        };
+        let name = call.app.pushed_image().map_or_else(|| tag.clone(), pushed_images::local_name);
+        let mut found = FoundImages { tagged: self.find_image(&name).await?.map(describe), pinned: None };
+        if let Some(pin) = &call.pinned {
+            for name in pin.reference(tag).iter().chain([&pin.id]) {
+                found.pinned = found.pinned.or(self.find_image(name).await?.map(describe));
+            }
+        }
+        Ok(found)
     }
 
     /// Returns the state of the check that Docker runs in a task's container.
@@ -106,6 +121,14 @@ impl DockerRuntime {
             found => found.map(Some).map_err(errors::runtime_error),
         }
     }
+}
+
+/// Returns the paths of a container's anonymous volumes, which Docker names with 64 hexadecimal digits.
+pub(super) fn anonymous_volumes(mounts: Option<Vec<MountPoint>>) -> impl Iterator<Item = String> {
+    let is_generated = |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let anonymous =
+        mounts.into_iter().flatten().filter(move |mount| mount.name.as_deref().is_some_and(is_generated));
+    anonymous.filter_map(|mount| mount.destination)
 }
 
 /// Explains a failed pull of a pinned image. With the containerd image store, even an image that no registry has ever had is

@@ -48,7 +48,8 @@ pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), St
         // Other copies are already at their targets in the sandbox.
         if files.read_only || files.path().is_absolute() {
             let mode = if files.read_only { VolumeMode::Ro } else { VolumeMode::Rw };
-            let source = launch.sandbox.join(files.place(position));
+            let kept = launch.kept_place(position).map(|(directory, name)| directory.join(name));
+            let source = kept.unwrap_or_else(|| launch.sandbox.join(files.place(position)));
             binds.push(bind(text(&source)?, &inside(text(&files.path())?), mode)?);
         }
     }

@@ -34,7 +34,10 @@ impl Volumes {
             if VolumeKey::is_directory_name(&directory) {
                 let path = self.root.join(&directory);
                 let content = locked(&self.contents).get(&path).copied();
-                copies.push(StoredCopy { directory, label: read_label(&path), content });
+                let label = read_label(&path);
+                if label.writes.as_ref().is_none_or(|writes| !writes.paths.is_empty()) {
+                    copies.push(StoredCopy { directory, label, content });
+                }
             }
         }
         copies.sort_by(|one, other| one.directory.cmp(&other.directory));
@@ -80,7 +83,7 @@ impl Volumes {
             return Ok(());
         }
         files::make_dir(&self.root, files::PRIVATE)?;
-        let label = CopyLabel { key: Some(key.clone()), is_incomplete: true, is_superseded: false };
+        let label = CopyLabel { key: Some(key.clone()), is_incomplete: true, ..CopyLabel::default() };
         self.write_label(&directory, &label)?;
         files::make_dir(&directory, files::PRIVATE)?;
         self.changed.notify_one();
@@ -200,7 +203,7 @@ impl Volumes {
         work()
     }
 
-    fn write_label(&self, directory: &Path, label: &CopyLabel) -> io::Result<()> {
+    pub(super) fn write_label(&self, directory: &Path, label: &CopyLabel) -> io::Result<()> {
         files::write_atomic(&label_path(directory), &serde_json::to_vec(label)?, true)?;
         self.changed.notify_one();
         Ok(())
@@ -222,7 +225,7 @@ fn label_path(directory: &Path) -> PathBuf {
     directory.with_added_extension("json")
 }
 
-fn read_label(directory: &Path) -> CopyLabel {
+pub(super) fn read_label(directory: &Path) -> CopyLabel {
     let stored = fs::read(label_path(directory)).ok();
     stored.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
 }

@@ -45,6 +45,9 @@ pub(super) fn lines(copies: Vec<VolumeCopyInfo>) -> Vec<String> {
             format!("{} ago", age(copy.written_at, now())),
             state,
         ]);
+        if !copy.paths.is_empty() {
+            rows.add_note(&format!("a task's changes to {}", copy.paths.join(", ")));
+        }
         if copy.offered {
             rows.add_note(&paint(
                 RED,

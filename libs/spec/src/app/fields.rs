@@ -118,6 +118,11 @@ const OTHER_FIELDS: &[Field] = &[
         Text,
         "The part of the volume that is mounted; all of it without this field.",
     ),
+    Field(
+        "sharedVolumes[].perInstance",
+        Flag,
+        "Each instance of an `indexed` app has its own data in the volume.",
+    ),
     Field("sharedVolumes[].noCopy", Flag, "An empty volume does not get what the image has at `target`."),
     Field(
         "sharedVolumes[].source",

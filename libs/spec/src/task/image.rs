@@ -22,6 +22,25 @@ impl ImageHashes {
         self.id == other.id || self.digest.is_some() && self.digest == other.digest
     }
 
+    /// Reads the value that `pinnedImages` has for the image `name`. With the containerd store, an id is also a digest.
+    pub fn of_pin(name: &str, pin: &str) -> Self {
+        match pin.strip_prefix('@') {
+            Some(digest) => {
+                Self { id: format!("{}{pin}", repository(name)), digest: Some(digest.to_owned()) }
+            }
+            None => Self { id: pin.to_owned(), digest: Some(pin.to_owned()) },
+        }
+    }
+
+    /// Returns the value for `pinnedImages`.
+    pub fn to_pin(&self) -> String {
+        match &self.digest {
+            Some(digest) if *digest != self.id => format!("@{digest}"),
+            // Podman leaves the algorithm out.
+            _ => format!("sha256:{}", self.id.trim_start_matches("sha256:")),
+        }
+    }
+
     /// Returns the hash that people know the image by.
     pub fn shown(&self) -> &str {
         self.digest.as_deref().unwrap_or(&self.id)

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::TaskId;
 use crate::primitives::time::Timestamp;
 use crate::task::volumes::VolumeKey;
 
@@ -40,6 +41,17 @@ pub struct CopyLabel {
     pub is_incomplete: bool,
     /// Whether tasks have gone on with another copy. No task starts with this one, whatever an older state says.
     pub is_superseded: bool,
+    /// Set if it has the files of one task, rather than volumes.
+    pub writes: Option<TaskWrites>,
+}
+
+/// What a task has written outside its volumes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskWrites {
+    /// The task.
+    pub task: TaskId,
+    /// The paths in its container. A copy without any is not listed.
+    pub paths: Vec<String>,
 }
 
 /// The result of reading all directories of a copy.

@@ -38,6 +38,7 @@ pub use masters::no_leader;
 pub use problem::{Problem, ProblemCause, ProblemKind, Severity};
 pub use problem_times::ProblemTimes;
 pub use silent_tasks::{SilentCounts, SilentTasks};
+pub use volumes::changed_files;
 
 /// Time that tasks may take to start, to become healthy or to end before it counts as a problem.
 const EXPECTED_MILLIS: u64 = 60_000;

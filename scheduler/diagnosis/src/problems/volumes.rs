@@ -3,6 +3,7 @@
 use state::short_task;
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
+use crate::measured::volume_copies::SetAsideCopy;
 use crate::reasons::ProblemReason;
 
 /// Returns the problems of volumes.
@@ -27,6 +28,18 @@ fn of_transfers(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     })
 }
 
+/// Names the newest of the copies that hold what tasks of an app have written outside their volumes.
+pub fn changed_files(copies: &[SetAsideCopy], app: &str) -> Option<ProblemReason> {
+    let own = copies.iter().filter(|copy| copy.owner_name() == app);
+    let mut changed = own.filter_map(|copy| Some((copy, copy.stored.label.writes.as_ref()?)));
+    let (copy, writes) = changed.next()?;
+    Some(ProblemReason::ChangedFiles {
+        copy: copy.id(),
+        paths: writes.paths.clone(),
+        others: changed.count(),
+    })
+}
+
 /// Returns one problem for each owner, which names the copy that it needs or else its newest.
 fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.set_aside.chunk_by(|one, other| one.owner_name() == other.owner_name()).filter_map(move |copies| {
@@ -38,6 +51,7 @@ fn of_copies(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let others = waiting().count() - 1;
         let reason = match first.volume {
             _ if first.is_offered => ProblemReason::CopyOffered { copy, host, written_at },
+            _ if first.stored.label.writes.is_some() => changed_files(copies, first.owner_name())?,
             Some(_) if first.is_former() => ProblemReason::FormerCopy { copy, host, written_at, others },
             _ => ProblemReason::UnknownCopy { copy, host, written_at, others },
         };

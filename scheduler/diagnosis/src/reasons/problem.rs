@@ -195,6 +195,13 @@ pub enum ProblemReason {
         more_copies(*.others)
     )]
     UnknownCopy { copy: String, host: String, written_at: Timestamp, others: usize },
+    #[error(
+        "a task has changed its own copy of {}, which no other task gets{}; to do: fetch it with `clusterctl volumes backup {copy} \
+         FILE.tar`, and once the task has ended, delete it with `clusterctl volumes remove {copy}`",
+        .paths.join(", "),
+        more_copies(*.others)
+    )]
+    ChangedFiles { copy: String, paths: Vec<String>, others: usize },
 }
 
 impl ProblemReason {

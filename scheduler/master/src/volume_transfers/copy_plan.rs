@@ -77,7 +77,8 @@ mod tests {
         for (number, agent) in [(0, 0), (1, 0), (2, 1)] {
             let key = test.state.volumes[&volume].directory(number);
             let content = CopyContent { bytes: number, written_at: Timestamp::from_millis(9 - number) };
-            let label = CopyLabel { key: Some(key.clone()), is_incomplete: false, is_superseded: number < 2 };
+            let label =
+                CopyLabel { key: Some(key.clone()), is_superseded: number < 2, ..CopyLabel::default() };
             let copy = StoredCopy { directory: key.directory_name(), label, content: Some(content) };
             Arc::make_mut(inventories.entry(test.agent(agent)).or_default()).copies.push(copy);
         }

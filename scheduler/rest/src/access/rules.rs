@@ -227,6 +227,7 @@ mod tests {
         ("/v1/trees/0f4a/manifest", Deploy, Deploy, VISIBLE, VISIBLE),
         ("/v1/trees/0f4a/blocks", Deploy, Deploy, VISIBLE, VISIBLE),
         ("/v1/trees/0f4a/commit", Deploy, Deploy, VISIBLE, VISIBLE),
+        ("/v1/image-lookups/shop/web", View, Deploy, APP, APP),
         ("/v1/images", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/images/shop/web:1", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/secrets", Deploy, Deploy, VISIBLE, VISIBLE),

@@ -374,8 +374,11 @@ pub(crate) async fn restart(api: &ApiContext, request: &ApiRequest, path: &str) 
         // A restart takes the image that a tag means now. If that was pushed, it is a part of the definition.
         if let Some(app) = state.app(&id).map(|entry| &entry.app) {
             let pushed_images = app.find_pushed_images(|name| state.pushed_image(id.as_str(), name));
-            if pushed_images != app.pushed_images {
-                let app = App { pushed_images, version_info: None, ..App::clone(app) };
+            let docker = app.container.as_ref().and_then(|container| container.docker.as_ref());
+            let mut pinned_images = app.pinned_images.clone();
+            pinned_images.retain(|_, _| !docker.is_some_and(|docker| docker.force_pull_image));
+            if pushed_images != app.pushed_images || pinned_images != app.pinned_images {
+                let app = App { pushed_images, pinned_images, version_info: None, ..App::clone(app) };
                 let put = vec![PutApp::replacing_current(state, app)];
                 return Ok((AppChanges { put, if_match, ..AppChanges::default() }, ()));
             }

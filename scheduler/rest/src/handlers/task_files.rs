@@ -33,6 +33,17 @@ pub(crate) async fn upload(api: &ApiContext, request: &ApiRequest, task: &str) -
     Ok(response::plain(StatusCode::NO_CONTENT, ""))
 }
 
+/// Has an anonymous Docker volume of a task set aside when the task ends.
+pub(crate) async fn keep(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult {
+    let (agent, at) = locate(api, request, task)?;
+    let name = request.query.get("name").filter(|name| spec::app::SharedVolume::is_name(name));
+    let name = name.ok_or_else(|| ApiError::unprocessable("name must be the name of a volume"))?;
+    api.cluster.record_change().await;
+    let call = AgentCall::KeepVolume(at, name.to_owned());
+    api.cluster.unrestricted().call_agent(&agent, &call, TransferBody::default()).await?;
+    Ok(response::plain(StatusCode::NO_CONTENT, ""))
+}
+
 fn locate(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult<(AgentId, TaskPath)> {
     let state = api.cluster.state();
     let task = logs::asked_container(&state, task, &request.query)?;

@@ -130,8 +130,16 @@ impl State {
 
     /// Returns the image that tasks of a definition of an app have to run.
     pub fn pinned_image_of(&self, app: &App) -> Option<ImagePin> {
-        let inputs = self.app(&app.id)?.inputs_of(app.config_version())?;
-        Some(ImagePin { hashes: inputs.image.clone()?, resolved_at: inputs.since })
+        if let Some(inputs) = self.app(&app.id)?.inputs_of(app.config_version())
+            && let Some(hashes) = inputs.image.clone()
+        {
+            return Some(ImagePin { hashes, resolved_at: inputs.since });
+        }
+        let (name, pin) = app.pinned_images.get_key_value(app.image()?)?;
+        // A hash could stand for any image, whatever names the policy allows.
+        let is_free = self.policy_of(&app.id).images.is_none();
+        is_free
+            .then(|| ImagePin { hashes: ImageHashes::of_pin(name, pin), resolved_at: app.config_version() })
     }
 
     /// Returns the image that a task has to run.

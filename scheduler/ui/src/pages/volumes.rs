@@ -70,7 +70,7 @@ fn copy_row(context: &PageContext<'_>, copy: VolumeCopyInfo) -> TableRow {
     let effect = "The task restarts on this machine with this copy. Its current data is set aside.";
     let using =
         Action::new("Use", effect, "POST", format!("{url}/use"), format!("clusterctl volumes use {id}"));
-    let using = (copy.state != "incomplete").then_some(using);
+    let using = (copy.state != "incomplete" && copy.written_by.is_none()).then_some(using);
     let removal = Action::removal(
         "Remove",
         "Deletes the copy with all its data.",
@@ -87,6 +87,7 @@ fn copy_row(context: &PageContext<'_>, copy: VolumeCopyInfo) -> TableRow {
         html! {
             (badge(if copy.expires_at.is_some() { "grey" } else { "orange" }, &copy.state))
             @if let Some(at) = copy.expires_at { p.note { "Deleted " (until(at, context.now)) } }
+            @if !copy.paths.is_empty() { p.note { "A task's changes to " (copy.paths.join(", ")) } }
             @if copy.offered { p { "The volume has no usable data, and this is its newest copy." } }
             p.note { "Download: " code { "clusterctl volumes backup " (id) " FILE" } }
         },

@@ -94,7 +94,13 @@ pub fn app_status(
         srv_record,
         routes: routes_of_app(state, &app.id, measured, now),
         warnings,
-        task_warnings: input_warnings(state, entry),
+        task_warnings: input_warnings(state, entry)
+            .into_iter()
+            .chain(
+                diagnosis::problems::changed_files(&measured.set_aside, entry.app.id.as_str())
+                    .map(|reason| reason.to_string()),
+            )
+            .collect(),
         waits: present_cause_first(state, entry, &measured.conditions, waits, now)
             .into_iter()
             .map(|wait| wait_info(wait, &measured.standings))

@@ -99,5 +99,7 @@ pub fn copy_info(state: &State, copy: &SetAsideCopy) -> VolumeCopyInfo {
         .into(),
         expires_at: copy.expires_at,
         offered: copy.is_offered,
+        written_by: copy.stored.label.writes.as_ref().map(|writes| writes.task.to_string()),
+        paths: copy.stored.label.writes.iter().flat_map(|writes| writes.paths.clone()).collect(),
     }
 }

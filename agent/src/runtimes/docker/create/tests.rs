@@ -60,6 +60,7 @@ pub(crate) fn launch(fields: Value) -> LaunchSpec {
         shared_volumes: Vec::new(),
         image: None,
         no_new_privs: false,
+        kept_files: None,
         part: None,
     }
 }

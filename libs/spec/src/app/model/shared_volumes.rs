@@ -18,6 +18,8 @@ pub struct SharedVolume {
     #[serde(default, skip_serializing_if = "is_default")]
     pub no_copy: bool,
     #[serde(default, skip_serializing_if = "is_default")]
+    pub per_instance: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub tree: Option<TreeId>,
 }
 

@@ -1,4 +1,4 @@
-//! Parses `files` and `sharedVolumes`.
+//! Parses `files`, `sharedVolumes` and `pinnedImages`.
 
 use super::grammar::*;
 use super::json::JsonNode;
@@ -38,10 +38,21 @@ pub(in crate::app) fn shared_volume(node: JsonNode<'_>) -> Option<SharedVolume> 
     if entry.optional("source", JsonNode::text).is_some() {
         return entry.field_error("source", TaskFiles::SOURCE_MESSAGE);
     }
-    Some(SharedVolume { name: name?, target: target?, read_only, sub_path, no_copy, tree })
+    let per_instance = flag("perInstance");
+    Some(SharedVolume { name: name?, per_instance, target: target?, read_only, sub_path, no_copy, tree })
 }
 
 fn tree(node: JsonNode<'_>) -> Option<TreeId> {
     let id = node.clone().text()?.parse().ok();
     id.or_else(|| node.error("must be the id of an upload: 64 hexadecimal digits"))
+}
+
+pub(in crate::app) fn image_pin(node: JsonNode<'_>) -> Option<String> {
+    let pin = node.clone().text()?;
+    match pin.strip_prefix('@').unwrap_or(&pin).strip_prefix("sha256:") {
+        Some(digits) if digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
+            Some(pin)
+        }
+        _ => node.error("must be sha256: or @sha256: and 64 hexadecimal digits"),
+    }
 }

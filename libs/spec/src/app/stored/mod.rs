@@ -148,7 +148,9 @@ impl App {
     /// Whether it sets a field that 0.4 does not know.
     pub fn has_fields_after_0_4(&self) -> bool {
         const LAST_TAG_OF_0_4: u8 = 55;
-        self.stored_bytes_after(LAST_TAG_OF_0_4) > 0 || self.has_pod_sidecars()
+        self.stored_bytes_after(LAST_TAG_OF_0_4) > 0
+            || self.has_pod_sidecars()
+            || self.shared_volumes.iter().any(|mount| mount.per_instance)
     }
 
     /// Returns the size of the fields with higher tags than `last` in the binary form.

@@ -106,6 +106,9 @@ app_fields! {
     /// Number of tasks; 0 suspends the app.
     4 instances "instances": always u32 = 1, read count, stored plain, shown One(Integer), after "tty";
     also ip_address: Option<RawIpAddress> = |app| app.optional("ipAddress", network::ip_address);
+    /// If a task changes its copy of `files` at an absolute target, that copy is set aside until a person deletes it.
+    63 keep_changed_files "keepChangedFiles": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
+        after "sharedVolumes[].perInstance", extension Run;
     /// A running task that fails its health checks gets no traffic, but is not replaced.
     51 keep_unhealthy "keepUnhealthy": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "healthChecks[].ipProtocol", extension Run;
@@ -128,6 +131,10 @@ app_fields! {
     /// Runs one instance on every agent that meets the constraints, also on agents that join later. The masters set `instances`.
     43 per_agent "perAgent": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "indexed",
         extension Run;
+    /// The image that tasks run, by its name in the definition: an id, or a digest after `@`. Without it, the first task decides.
+    64 pinned_images "pinnedImages": omitted BTreeMap<String, String>,
+        read |node| node.map(super::read::files::image_pin), stored plain, shown Map(Text, ""),
+        after "keepChangedFiles", extension Run;
     /// Leaves out `$HOST`, `$PORT` and the other variables of ports, which many images read as their own settings.
     52 plain_env "plainEnv": omitted bool, read JsonNode::flag, stored plain, shown One(Flag), after "env.*.secret",
         extension Run;

@@ -29,7 +29,11 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     found.require(!has_attempts, "/restart/attempts", "is only for the policy ON_FAILURE");
     for (name, is_set) in [
         ("perAgent", app.per_agent == Some(true)),
-        ("indexed", app.indexed == Some(true)),
+        // A finished instance gives up its index, which does no harm if the index only chooses among its data.
+        (
+            "indexed",
+            app.indexed == Some(true) && !app.shared_volumes.iter().flatten().any(|mount| mount.per_instance),
+        ),
         ("restartTogether", app.restart_together == Some(true)),
         ("autoscale", app.autoscale.is_some()),
     ] {

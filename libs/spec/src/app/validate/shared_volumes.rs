@@ -35,6 +35,9 @@ pub(super) fn shared_volumes(subject: ValidationInput<'_>, found: &mut Findings)
         let message = "must be an absolute path below /, without .. or a colon";
         found.require(target.strip_prefix('/').is_some_and(is_plain), at("target"), message);
         found.require(targets.insert(Path::new(target)), at("target"), "is also the path of another mount");
+        let is_divisible = app.indexed == Some(true) && sub_path.is_none() && volumes[n].tree.is_none();
+        let message = "needs indexed, and cannot be combined with subPath or source";
+        found.require(!volumes[n].per_instance || is_divisible, at("perInstance"), message);
         let message = "must be a relative path without .. or a colon";
         found.require(sub_path.as_deref().is_none_or(is_plain), at("subPath"), message);
     }

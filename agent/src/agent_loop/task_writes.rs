@@ -1,0 +1,93 @@
+//! Looks for changes in the `files` of tasks, and saves anonymous volumes before their containers are removed.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use spec::ids::TaskId;
+use spec::runtime::RuntimeKind;
+use tracing::{debug, warn};
+use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
+
+use super::AgentLoop;
+use super::volume_copies::on_disk;
+use crate::storage::data_dir::DataDir;
+use crate::task::Runtime;
+
+/// Shortest pause between two reviews, in durations of one: they take at most 2 % of the time.
+const PAUSE_FACTOR: u32 = 50;
+
+/// What one review leaves for the next. It is locked during a review.
+#[derive(Debug, Default)]
+pub(super) struct FilesReview {
+    next_at: Option<Instant>,
+    /// The core knew these tasks before they were found, so one that it does not know later is gone.
+    found: Vec<TaskId>,
+}
+
+impl AgentLoop {
+    /// Compares the files of tasks with what they were, if the last review was long enough ago.
+    pub(super) fn review_task_files(&self) {
+        let shared: Arc<Mutex<FilesReview>> = self.files_review.clone();
+        let Ok(last) = self.files_review.try_lock() else { return };
+        if self.registry.get(RuntimeKind::Docker).is_none() || last.next_at > Some(Instant::now()) {
+            return;
+        }
+        let gone: Vec<TaskId> =
+            last.found.iter().filter(|task| self.core.runtime_of(task).is_none()).cloned().collect();
+        let disk = self.disk.clone();
+        let socket = self.options.docker_socket.clone();
+        // A review that a hung disk holds up must not be waited for when the agent ends.
+        let reviewing = std::thread::Builder::new().name("task-files".to_owned()).spawn(move || {
+            let Ok(mut review) = shared.lock() else { return };
+            let began = Instant::now();
+            review.found = disk.volumes().watched_tasks();
+            for task in &review.found {
+                if let Err(error) = disk.volumes().review_files(task, gone.contains(task), socket.as_deref())
+                {
+                    warn!(%task, %error, "looking for changed files failed; it will be tried again");
+                }
+            }
+            review.next_at = Some(Instant::now() + (began.elapsed() * PAUSE_FACTOR));
+        });
+        if let Err(error) = reviewing {
+            debug!(%error, "files not reviewed: starting a thread failed");
+        }
+    }
+}
+
+/// Answers [`AgentCall::KeepVolume`](transfer::AgentCall::KeepVolume).
+pub(super) async fn keep_volume(
+    runtime: Option<Arc<dyn Runtime>>,
+    disk: &Arc<DataDir>,
+    at: TaskPath,
+    name: String,
+) -> TransferResult {
+    let none = || TransferError::NotFound(format!("the task has no anonymous volume at {}", at.path));
+    runtime.ok_or_else(none)?.read_anonymous_volume(&at).await?.ok_or_else(none)?;
+    on_disk(disk, move |disk| disk.volumes().keep_anonymous(&at.task, at.path, name)).await?;
+    Ok(TransferBody::default())
+}
+
+/// Sets those volumes of an ended task aside.
+pub(super) async fn save_volumes(
+    runtime: &dyn Runtime,
+    disk: &Arc<DataDir>,
+    task: &TaskId,
+) -> io::Result<()> {
+    if runtime.kind() != RuntimeKind::Docker {
+        return Ok(());
+    }
+    let asked = task.clone();
+    for (path, name) in on_disk(disk, move |disk| disk.volumes().anonymous_to_keep(&asked)).await? {
+        let at = TaskPath { task: task.clone(), path };
+        let Some(archive) = runtime.read_anonymous_volume(&at).await? else { continue };
+        let disk = disk.clone();
+        archive
+            .read_by(move |mut input| {
+                disk.volumes().set_anonymous_aside(&at.task, &at.path, &name, &mut input)
+            })
+            .await?;
+    }
+    Ok(())
+}

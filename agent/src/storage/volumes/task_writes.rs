@@ -1,0 +1,206 @@
+//! Keeps what tasks write outside their volumes, as copies that are set aside.
+//!
+//! With `keepChangedFiles`, a task's writable `files` are in such a copy from the start, so no cleanup of sandboxes can reach them.
+//! The copy is listed once they have changed, and otherwise deleted when the task is gone.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use blobs::ScanMode;
+use serde::{Deserialize, Serialize};
+use spec::ids::{TaskId, TreeId};
+use spec::volumes::VolumeKey;
+use spec::wire::volume_copies::{CopyLabel, ReleaseGround, TaskWrites};
+use system::files;
+
+use super::copies::read_label;
+use super::{Volumes, locked};
+use crate::sandbox::ConfinedDir;
+use crate::storage::volume_archive;
+use crate::task::task_key::task_key;
+
+/// The directory of the [`Watch`]es, among the volumes.
+const WATCHES: &str = "watches";
+
+/// What is to be kept of a task. It is stored until the task is gone.
+#[derive(Debug, Serialize, Deserialize)]
+struct Watch {
+    task: TaskId,
+    /// By their paths in the container: the names of `files` in the copy, and what they were at the start.
+    files: BTreeMap<String, (String, TreeId)>,
+    /// By the same: the names under which anonymous Docker volumes are set aside.
+    volumes: BTreeMap<String, String>,
+}
+
+impl Volumes {
+    /// Returns the directory for the writable `files` of a task.
+    pub(crate) fn files_of(&self, task: &TaskId) -> PathBuf {
+        self.path(&key_of(task, ""))
+    }
+
+    /// Has `write` create the entry `name` in that directory, which the task sees at `path`, and notes its content.
+    pub(crate) fn add_files(
+        &self,
+        task: &TaskId,
+        path: &str,
+        name: &str,
+        write: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut watch = self.watch_of(task)?;
+        // A launch that is repeated must not overwrite what its first container has written.
+        if watch.files.contains_key(path) {
+            return Ok(());
+        }
+        let directory = self.files_of(task);
+        if watch.files.is_empty() {
+            self.save_watch(&watch)?;
+            self.label_writes(task, "", Vec::new())?;
+            files::make_dir(&directory, files::PRIVATE)?;
+        }
+        write(&directory)?;
+        watch.files.insert(path.to_owned(), (name.to_owned(), content_of(&directory.join(name))?));
+        self.save_watch(&watch)
+    }
+
+    /// Returns the tasks of which something is to be kept.
+    pub(crate) fn watched_tasks(&self) -> Vec<TaskId> {
+        let entries = fs::read_dir(self.root.join(WATCHES)).into_iter().flatten().flatten();
+        entries
+            .filter_map(|entry| {
+                Some(serde_json::from_slice::<Watch>(&fs::read(entry.path()).ok()?).ok()?.task)
+            })
+            .collect()
+    }
+
+    /// Lists the copy of a task's files if they have changed. What cannot be read counts as changed.
+    pub(crate) fn review_files(
+        &self,
+        task: &TaskId,
+        is_gone: bool,
+        docker_socket: Option<&Path>,
+    ) -> io::Result<()> {
+        let directory = self.files_of(task);
+        if let Some(TaskWrites { paths: known, .. }) = read_label(&directory).writes {
+            let changed = self.watch_of(task)?.files.into_iter().filter(|(path, (name, first))| {
+                !is_gone && known.contains(path) || content_of(&directory.join(name)).ok() != Some(*first)
+            });
+            let paths: Vec<String> = changed.map(|(path, _)| path).collect();
+            if is_gone && paths.is_empty() {
+                self.label_writes(task, "", paths)?;
+                self.release(&directory, ReleaseGround::Redundant, docker_socket)?;
+            } else if is_gone || paths != known {
+                self.label_writes(task, "", paths)?;
+            }
+        }
+        if is_gone { fs::remove_file(self.watch_path(task)) } else { Ok(()) }
+    }
+
+    /// Notes that the anonymous Docker volume at `path` is to be set aside under `name`.
+    pub(crate) fn keep_anonymous(&self, task: &TaskId, path: String, name: String) -> io::Result<()> {
+        let mut watch = self.watch_of(task)?;
+        watch.volumes.insert(path, name);
+        self.save_watch(&watch)
+    }
+
+    /// Returns the paths and names of those that are not set aside yet.
+    pub(crate) fn anonymous_to_keep(&self, task: &TaskId) -> io::Result<BTreeMap<String, String>> {
+        Ok(self.watch_of(task)?.volumes)
+    }
+
+    /// Makes a copy of Docker's archive of one.
+    pub(crate) fn set_anonymous_aside(
+        &self,
+        task: &TaskId,
+        path: &str,
+        name: &str,
+        archive: &mut dyn Read,
+    ) -> io::Result<()> {
+        let directory = self.label_writes(task, name, Vec::new())?;
+        // An earlier attempt may have left a part. The container still has all of it.
+        ConfinedDir::open(&self.root)?.remove_tree(directory.file_name().unwrap_or_default())?;
+        files::make_dir(&directory, files::PRIVATE)?;
+        let top = path.rsplit('/').next().unwrap_or_default();
+        volume_archive::unpack(archive, &directory, &[top.to_owned()])?;
+        fs::rename(directory.join(top), directory.join(name))?;
+        self.label_writes(task, name, vec![path.to_owned()])?;
+        let mut watch = self.watch_of(task)?;
+        watch.volumes.remove(path);
+        self.save_watch(&watch)
+    }
+
+    fn label_writes(&self, task: &TaskId, part: &str, paths: Vec<String>) -> io::Result<PathBuf> {
+        let key = key_of(task, part);
+        let directory = self.path(&key);
+        // The leader then has it measured again.
+        locked(&self.contents).remove(&directory);
+        let writes = Some(TaskWrites { task: task.clone(), paths });
+        self.write_label(&directory, &CopyLabel { key: Some(key), writes, ..CopyLabel::default() })?;
+        Ok(directory)
+    }
+
+    fn watch_path(&self, task: &TaskId) -> PathBuf {
+        self.root.join(WATCHES).join(task_key(task))
+    }
+
+    fn watch_of(&self, task: &TaskId) -> io::Result<Watch> {
+        match fs::read(self.watch_path(task)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                Ok(Watch { task: task.clone(), files: BTreeMap::new(), volumes: BTreeMap::new() })
+            }
+            stored => Ok(serde_json::from_slice(&stored?)?),
+        }
+    }
+
+    fn save_watch(&self, watch: &Watch) -> io::Result<()> {
+        files::make_dir(&self.root, files::PRIVATE)?;
+        files::make_dir(&self.root.join(WATCHES), files::PRIVATE)?;
+        files::write_atomic(&self.watch_path(&watch.task), &serde_json::to_vec(watch)?, true)
+    }
+}
+
+fn key_of(task: &TaskId, part: &str) -> VolumeKey {
+    let member = format!("{}.{}.{}{part}", task.instance.uuid, task.incarnation, task.container());
+    VolumeKey { owner: format!("files:{}", task.instance.owner.path()), member }
+}
+
+/// Hashes names and bytes. Entrypoints set owners and modes, and Docker creates empty directories as mount points.
+fn content_of(path: &Path) -> io::Result<TreeId> {
+    let tree = blobs::scan(path, ScanMode::Plain)?.tree;
+    let mut content = Vec::new();
+    for entry in tree.entries().iter().filter(|entry| entry.kind != blobs::TreeEntryKind::Directory) {
+        content.extend(entry.path.as_os_str().as_encoded_bytes());
+        content.push(0);
+        if let blobs::TreeEntryKind::Symlink { target } = &entry.kind {
+            content.extend(target.as_os_str().as_encoded_bytes());
+        }
+        entry.blocks().for_each(|block| content.extend(block.hash.0));
+    }
+    Ok(TreeId(blobs::BlockHash::of(&content).0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_of_a_task_outlive_it_only_if_their_content_has_changed() {
+        let task: TaskId = "shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1".parse().unwrap();
+        for (written, is_kept) in [("first", false), ("other", true), ("", true)] {
+            let data = tempfile::tempdir().unwrap();
+            let volumes = Volumes::new(data.path());
+            volumes.add_files(&task, "/a.db", "a", |copy| fs::write(copy.join("a"), "first")).unwrap();
+            assert!(volumes.inventory(0.0).unwrap().copies.is_empty());
+            let file = volumes.files_of(&task).join("a");
+            fs::write(&file, written).unwrap();
+
+            let restarted = Volumes::new(data.path());
+            assert_eq!(restarted.watched_tasks(), std::slice::from_ref(&task));
+            restarted.review_files(&task, true, None).unwrap();
+            assert_eq!(file.exists(), is_kept, "{written}");
+            assert_eq!(restarted.inventory(0.0).unwrap().copies.len(), usize::from(is_kept));
+            assert!(restarted.watched_tasks().is_empty());
+        }
+    }
+}
