@@ -1,6 +1,6 @@
 //! Answers the leader's calls that copy, pack, unpack and measure persistent volumes.
 //!
-//! Nothing here changes the copy that tasks use: a move or a restore writes to a directory of its own.
+//! Only a sync changes the copy that tasks use: a move or a restore writes to a directory of its own.
 
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
@@ -68,6 +68,15 @@ pub(crate) async fn answer(
             body.read_by(move |mut input| write(&path, &mut locked(&progress), pass, is_last, &mut input))
                 .await?;
             TransferBody::default()
+        }
+        VolumeAction::Sync(step) => {
+            let name = call.directory.shared_name().map(str::to_owned);
+            let name = name.ok_or_else(|| io::Error::other("only shared volumes can be edited"))?;
+            let answer = body.read_by(move |mut input| {
+                let _writing = locked(&progress);
+                super::volume_sync::answer(&path, &name, step, &mut input)
+            });
+            answer.await?.into()
         }
         VolumeAction::Pack => {
             TransferBody::written_by(move |out| {

@@ -82,7 +82,11 @@ pub struct LaunchSpec {
 /// The place of a shared volume on this machine.
 #[derive(Clone, Debug)]
 pub struct SharedDirectory {
-    /// Its name in the definition.
+    /// Its id, such as `/shop/db_data`.
+    pub id: String,
+    /// Whether the policy forbids host paths, so that a mount of a part must never lead out of it.
+    pub is_confined: bool,
+    /// Its name in its group.
     pub name: String,
     /// The index of the task's instance, which decides what a `perInstance` mount shows.
     pub instance: u32,
@@ -131,7 +135,8 @@ pub struct TaskPart {
 impl LaunchSpec {
     /// Returns its mounts of shared volumes, each with the place of the volume.
     pub(crate) fn shared_mounts(&self) -> impl Iterator<Item = (&SharedVolume, &SharedDirectory)> {
-        let place = |name: &str| self.shared_volumes.iter().find(|place| place.name == name);
+        let place =
+            |name: &str| self.shared_volumes.iter().find(|place| place.id == self.app.shared_volume_id(name));
         self.app.shared_volumes.iter().filter_map(move |mount| Some((mount, place(&mount.name)?)))
     }
 

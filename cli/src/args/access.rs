@@ -168,7 +168,10 @@ pub struct PolicyArgs {
     /// Let the containers of this top-level group connect to the group's containers on the cluster network; * allows all.
     #[arg(long, value_name = "GROUP")]
     pub reachable_from: Vec<String>,
-    /// Replace the lists of these seven options instead of adding to them. '' is an empty list.
+    /// Allow this shared volume of another group, such as /library/media; * allows all.
+    #[arg(long, value_name = "VOLUME")]
+    pub volume: Vec<String>,
+    /// Replace the lists of these options instead of adding to them. '' is an empty list.
     #[arg(long)]
     pub replace: bool,
     /// Highest `priority` that apps, pods and jobs in the group may have; `none` removes the limit.

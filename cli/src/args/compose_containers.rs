@@ -36,6 +36,8 @@ pub struct ProcessArgs {
 
 #[derive(Debug, Args)]
 pub struct OneOffArgs {
+    #[command(flatten)]
+    pub data: super::DataArgs,
     /// Do not start the services that it depends on.
     #[arg(long)]
     pub no_deps: bool,

@@ -54,7 +54,7 @@ pub use releases::{Expires, ExpiryArgs, ReleaseArgs};
 pub use run::RunArgs;
 pub use spec::protocol::LogFile;
 pub use tls::{CaVerb, InstallArgs, InstallVerb};
-pub use volumes::VolumesVerb;
+pub use volumes::{DataArgs, VolumesVerb};
 
 /// The socket of an installed master, which the other verbs use by default.
 pub const INSTALLED_SOCKET: &str = "/run/gantry/rest.sock";

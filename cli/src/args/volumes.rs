@@ -1,6 +1,38 @@
 //! Options of `volumes`.
 
+use std::path::{Component, PathBuf};
+
 use clap::{Args, Subcommand};
+
+// The options of `compose up` about local data.
+#[derive(Clone, Debug, Default, Args)]
+pub struct DataArgs {
+    /// Copy the project's volumes from the local Docker into the cluster, without asking.
+    #[arg(long)]
+    pub take_over: bool,
+    /// Start with empty volumes, although the local Docker has some of the project.
+    #[arg(long, conflicts_with = "take_over")]
+    pub start_empty: bool,
+    /// Where both sides have changed this file, or files in this folder, overwrite the cluster's.
+    #[arg(long, value_name = "PATH", value_parser = local_path)]
+    pub keep_local: Vec<PathBuf>,
+    /// Where both sides have changed this file, or files in this folder, keep the cluster's. Also skips the edits of files there that
+    /// git doesn't track.
+    #[arg(long, value_name = "PATH", value_parser = local_path)]
+    pub keep_cluster: Vec<PathBuf>,
+}
+
+/// Resolves a path as Compose does that of a mount: without following links. The file may be deleted.
+fn local_path(text: &str) -> std::io::Result<PathBuf> {
+    let mut path = PathBuf::new();
+    for part in std::path::absolute(text)?.components() {
+        match part {
+            Component::ParentDir => _ = path.pop(),
+            part => path.push(part),
+        }
+    }
+    Ok(path)
+}
 
 #[derive(Debug, Subcommand)]
 pub enum VolumesVerb {

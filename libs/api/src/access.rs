@@ -126,6 +126,9 @@ described_objects! {
         /// Other top-level groups whose containers may connect to those of this group on the cluster network, or `*`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub reachable_from: Option<Vec<String>>,
+        /// The shared volumes of other groups that its apps may mount, or `*`. Without a list they may if all host paths are allowed.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub volumes: Option<Vec<String>>,
         /// The highest `priority` of its apps, pods and jobs.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub max_priority: Option<i32>,

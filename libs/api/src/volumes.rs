@@ -20,6 +20,9 @@ described_objects! {
         /// Only of a shared volume: the apps that mount it.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub shared_by: Option<Vec<String>>,
+        /// Only of a shared volume: whether a task has run with it, or a restore has filled it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub has_data: Option<bool>,
         /// The index of the instance, or its name in a job, if it has one.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub instance: Option<String>,

@@ -8,6 +8,7 @@ mod archive;
 #[cfg(test)]
 mod archive_tests;
 mod block;
+pub mod edits;
 mod frames;
 mod metadata;
 mod open;
@@ -26,7 +27,7 @@ mod write;
 pub use archive::{scan_tar, write_tar};
 pub use block::{BlockHash, BlockRef, BlockSource};
 pub use frames::{BLOCK_REF_BYTES, BlockReader, decode_refs, encode_refs, send_blocks};
-pub use pack::pack_tar;
+pub use pack::{pack_selection, pack_tar};
 pub use project::IgnoredFiles;
 pub use scan::{Scan, ScanMode, scan};
 pub use store::{BlockStore, GroupBlocks, LocalTree};

@@ -32,9 +32,24 @@ const RANGES_IN_EXTENSION: usize = 21;
 
 /// Writes an archive of everything in `directory` except sockets, with a checksum that [`unpack_tar`](crate::unpack_tar) verifies.
 pub fn pack_tar(directory: &Path, out: impl Write) -> io::Result<()> {
-    let mut packer = TarPacker { out: Hashed::new(out), linked: HashMap::new() };
+    pack_selection(directory, Path::new(""), &|_| true, out)
+}
+
+/// Like [`pack_tar`], with the directory itself as `top`, and only the paths below it that `selects` accepts with all their parents.
+pub fn pack_selection(
+    directory: &Path,
+    top: &Path,
+    selects: &dyn Fn(&Path) -> bool,
+    out: impl Write,
+) -> io::Result<()> {
+    let selects = &|path: &Path| selects(path.strip_prefix(top).unwrap_or(path));
+    let mut packer = TarPacker { out: Hashed::new(out), linked: HashMap::new(), selects };
     packer.out.write_all(&extension(EntryType::XGlobalHeader, CHECKSUM_NOTICE))?;
-    packer.add_children(&look_at(directory)?, Path::new(""))?;
+    let root = look_at(directory)?;
+    if !top.as_os_str().is_empty() {
+        packer.add(&root, &root.metadata()?, top)?;
+    }
+    packer.add_children(&root, top)?;
     packer.out.write_all(&[0; 2 * RECORD_BYTES])?;
     packer.out.write_all(&checksum_trailer(packer.out.hash()))
 }
@@ -46,18 +61,22 @@ pub(crate) fn check_levels(directory: &Path) -> io::Result<()> {
     }
 }
 
-struct TarPacker<W> {
+struct TarPacker<'a, W> {
+    selects: &'a dyn Fn(&Path) -> bool,
     out: Hashed<W>,
     /// The first paths of files with several names, by device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
 }
 
-impl<W: Write> TarPacker<W> {
+impl<W: Write> TarPacker<'_, W> {
     fn add_children(&mut self, directory: &File, path: &Path) -> io::Result<()> {
         let top = Path::new("");
         check_levels(path)?;
         for name in sorted_names(directory, |_| Ok(())).map_err(naming(top, path))? {
             let path = path.join(&name);
+            if !(self.selects)(&path) {
+                continue;
+            }
             let named = naming(top, &path);
             let handle = match look_in(directory, &name) {
                 Err(error) if is_gone(&error) => continue,

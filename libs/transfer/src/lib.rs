@@ -17,4 +17,4 @@ pub use calls::*;
 pub use error::{TransferError, TransferResult};
 pub use patience::Patience;
 pub use store_calls::{StoreCall, StoreRequest, TreePart, TreeSources};
-pub use volume_calls::{CopyAction, CopyCall, VolumeAction, VolumeCall};
+pub use volume_calls::{CopyAction, CopyCall, SyncStep, VolumeAction, VolumeCall};

@@ -43,6 +43,19 @@ pub enum VolumeAction {
         /// The names of the volumes. The archive must have exactly these.
         names: Vec<String>,
     },
+    /// Works on a shared volume while tasks use it. Since protocol 10.
+    Sync(SyncStep),
+}
+
+/// The steps in which a client brings its edits into a shared volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SyncStep {
+    /// Answers with what the client of the last edit has recorded.
+    Record,
+    /// Answers with the fingerprints of the paths in the body.
+    Compare,
+    /// Applies the edits in the body, and stores their record.
+    Edit,
 }
 
 /// A call about a copy that no task is to use. Since protocol 10.

@@ -17,7 +17,7 @@ use harness::{RestClient, cargo, packages, programs_dir, wait_for, wait_until};
 use super::debian::{DebianSystem, fixture};
 use super::{failing, replaced_by, succeeding};
 
-const FLASK: DebianSystem = DebianSystem {
+pub(super) const FLASK: DebianSystem = DebianSystem {
     name: "flask",
     packages: "gunicorn,python3-flask,python3-psycopg2,python3-redis,postgresql,redis-server",
     images: &["postgres", "redis"],

@@ -4,6 +4,8 @@ mod applications;
 mod commands;
 mod debian;
 mod differential;
+mod folders;
+mod images;
 mod networks;
 mod reference;
 mod releases;

@@ -35,6 +35,7 @@ mod task_image;
 mod transport;
 mod unseen_exits;
 mod usage;
+mod volume_parts;
 mod volumes;
 
 use std::collections::{BTreeMap, HashMap};
@@ -338,6 +339,7 @@ impl DockerRuntime {
         let mut silence = container::engine_silence(&self.api, progress.clone());
         let launch = &*container::unless_silent(&mut silence, self.with_pinned_image(launch)).await?;
         volumes::check_links(launch)?;
+        volume_parts::prepare(launch, self.engine)?;
         if launch.holds_network() {
             parts::write_pause_program(launch.sandbox.clone()).await?;
         }

@@ -41,6 +41,10 @@ pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), St
         binds.push(bind(text(&source)?, &inside(&mount.mount_path), mode)?);
     }
     for (mount, place) in launch.shared_mounts() {
+        if let Some(part) = super::volume_parts::confined(mount, place) {
+            mounts.push(part);
+            continue;
+        }
         let mode = if mount.read_only { VolumeMode::Ro } else { VolumeMode::Rw };
         binds.push(bind(text(&place.source(mount))?, &mount.target, mode)?);
     }

@@ -17,7 +17,7 @@ use crate::output::table::{age, paint, print_done, print_json, table, text};
 use crate::output::terminal;
 
 /// The fields of a policy and the options that set them.
-const SETTINGS: [(&str, &str); 16] = [
+const SETTINGS: [(&str, &str); 17] = [
     ("allowRoot", "root"),
     ("allowPrivileged", "privileged"),
     ("allowHostNamespaces", "host-namespaces"),
@@ -28,6 +28,7 @@ const SETTINGS: [(&str, &str); 16] = [
     ("networks", "network"),
     ("routePorts", "route-port"),
     ("reachableFrom", "reachable-from"),
+    ("volumes", "volume"),
     ("maxPriority", "max-priority"),
     ("maxTasks", "max-tasks"),
     ("maxCpus", "max-cpus"),
@@ -120,6 +121,7 @@ fn policy_change(args: &PolicyArgs) -> Map<String, Value> {
         ("networks", &args.network),
         ("routePorts", &args.route_port),
         ("reachableFrom", &args.reachable_from),
+        ("volumes", &args.volume),
     ];
     let lists = lists.into_iter().filter(|(_, given)| !given.is_empty()).map(|(field, given)| {
         let given: Value = given.iter().filter(|entry| !entry.is_empty()).cloned().collect();

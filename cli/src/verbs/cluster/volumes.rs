@@ -72,7 +72,10 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             finish(master, output, &volume, answer, detach).await
         }
         VolumesVerb::Move { volume, to, detach } => {
-            let volume = find(master, &volume.volume).await?;
+            let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
+            // The shared volumes of an app move together, so any one stands for them.
+            let any = mounted_by(&all, &volume.volume).pop();
+            let volume = choose(&all, &volume.volume).or_else(|error| any.ok_or(error))?.clone();
             let path = path_with_target(master, &volume, "move", to).await?;
             finish(master, output, &volume, master.call(Method::POST, &path, None).await?, detach).await
         }
@@ -192,13 +195,14 @@ fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a Volum
         let is_owner = volume.owner == name || volume.owner.strip_prefix('/') == Some(name);
         is_owner || volume.task_id == name || short_task(&volume.task_id) == name
     };
-    let is_mounted = |volume: &&VolumeInfo| volume.shared_by.iter().flatten().any(|app| app == name);
-    if let Some(shared) = volumes.iter().find(is_mounted).filter(|_| !volumes.iter().any(|it| is_named(&it)))
-    {
-        bail!("{name} mounts shared volumes: name one of these, such as {}", shared.owner);
-    }
+    let mounted = mounted_by(volumes, name);
     match volumes.iter().filter(is_named).collect::<Vec<_>>()[..] {
         [volume] => Ok(volume),
+        [] if mounted.len() == 1 => Ok(mounted[0]),
+        [] if !mounted.is_empty() => {
+            let ids: Vec<&str> = mounted.iter().map(|volume| volume.owner.as_str()).collect();
+            bail!("{name} mounts several volumes: name one of {}", ids.join(", "))
+        }
         [] if name.starts_with("copy-") => {
             bail!("no copy {name} is set aside; `clusterctl volumes` lists those that are")
         }
@@ -213,7 +217,12 @@ fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a Volum
     }
 }
 
-fn path_of(volume: &VolumeInfo) -> String {
+fn mounted_by<'a>(volumes: &'a [VolumeInfo], app: &str) -> Vec<&'a VolumeInfo> {
+    let is_app = |id: &String| id.trim_start_matches('/') == app.trim_start_matches('/');
+    volumes.iter().filter(|volume| volume.shared_by.iter().flatten().any(is_app)).collect()
+}
+
+pub fn path_of(volume: &VolumeInfo) -> String {
     format!("/v1/volumes/{}", url_segment(&volume.task_id))
 }
 

@@ -1,12 +1,11 @@
 //! What the cluster has of a project, and the table of `compose ps`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
 use api::{AppStatus, RouteInfo, RouteList, SecretList, VolumeList};
 use client::MasterClient;
-use compose::translate::definition::AppDefinition;
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, group_id};
 use serde_json::Value;
 
@@ -65,21 +64,6 @@ impl DeployedProject {
 
     pub async fn routes(&self, master: &MasterClient) -> anyhow::Result<Vec<RouteInfo>> {
         Ok(master.get::<RouteList>(&format!("/v1/routes?id={}", url_segment(&self.group))).await?.routes)
-    }
-
-    /// Gives the mounts of existing `volumes` the content that the deployed app names. A local change would not reach such a
-    /// volume, so it must cause no upload and replace no task.
-    pub fn keep_first_contents(&self, app: &mut AppDefinition, volumes: &BTreeSet<String>) {
-        let before = self.services.iter().find(|it| it["id"] == app.id);
-        let Some(before) = before.and_then(|it| it["sharedVolumes"].as_array()) else { return };
-        for mount in &mut app.shared_volumes {
-            let exists = volumes.contains(&mount.name);
-            let Some(before) = before.iter().find(|it| exists && it["name"] == mount.name) else {
-                continue;
-            };
-            mount.source = None;
-            mount.tree = serde_json::from_value(before["tree"].clone()).ok();
-        }
     }
 }
 

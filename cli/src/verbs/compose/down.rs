@@ -24,6 +24,13 @@ pub async fn down(
     args: &DownArgs,
 ) -> anyhow::Result<()> {
     let (deployed, services) = services::read(master, options, &args.stop.services).await?;
+    // As in Compose, a name without files is enough.
+    let project = match compose::load(options) {
+        Err(error) if args.volumes && (options.project_name.is_none() || !options.files.is_empty()) => {
+            return Err(error.into());
+        }
+        loaded => loaded.ok(),
+    };
     let is_whole = args.stop.services.is_empty();
     if let timeout_seconds @ Some(_) = args.stop.timeout {
         let runs = |service: &&Service| {
@@ -36,7 +43,8 @@ pub async fn down(
     }
     let group = (is_whole && !deployed.has_other_apps).then_some(&*deployed.group);
     print_results(output, remove(master, &services, group).await?)?;
-    let is_deleted = |name: &str| args.volumes && !compose::translate::is_external_volume(name);
+    let is_deleted =
+        |name: &str| args.volumes && compose::translate::is_deleted_by_down(project.as_ref(), name);
     delete_volumes(master, &deployed, (!is_whole).then_some(&services), is_deleted).await?;
     Ok(())
 }

@@ -82,6 +82,7 @@ async fn prepare(
         wait_timeout: REMOVAL.timeout,
         max_failures: UpArgs::FAILURES_MAX,
         is_for_run: true,
+        data: args.data.clone(),
         ..UpArgs::default()
     };
     let mut services = names_in(&project.config["services"][service]["depends_on"]);

@@ -60,6 +60,11 @@ pub struct Project {
 }
 
 impl Project {
+    /// Returns an `x-` flag of an entry in a service's `volumes`, which `config` lacks.
+    pub(crate) fn mount_flag(&self, service: &str, index: usize, key: &str) -> Option<bool> {
+        self.tree.find(&["services", service, "volumes"])?.items().get(index)?.flag_of(key)
+    }
+
     /// The text of `config --format json`.
     pub fn to_json(&self) -> String {
         print::json(&self.config)

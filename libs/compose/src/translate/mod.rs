@@ -30,6 +30,7 @@ use self::draft::AppDraft;
 pub use self::names::{PROJECT_LABEL, SERVICE_LABEL, app_id, group_id, is_external_volume};
 pub use self::secrets::SecretOrigin;
 use self::setting::{KeyReview, Setting};
+pub use self::storage::{KeptFolder, LocalStorage, is_deleted_by_down, nested_volume};
 use crate::project::Project;
 
 /// What a local path is.
@@ -53,7 +54,7 @@ pub struct Surroundings<'a> {
     pub local_path: &'a dyn Fn(&Path) -> LocalPath,
     /// Whether the cluster can store secrets.
     pub stores_secrets: bool,
-    /// The names of the shared volumes that the project's group has already.
+    /// The names of the shared volumes that the project's group has already, and the ids of those of other groups.
     pub volumes: BTreeSet<String>,
 }
 
@@ -68,6 +69,8 @@ pub struct Translation {
     pub local_images: BTreeSet<String>,
     /// The secrets to store, by their names in the cluster.
     pub secrets: BTreeMap<String, SecretOrigin>,
+    /// Where the data of the volumes is on this machine.
+    pub storage: LocalStorage,
     /// The keys that have no effect, or another one than under Compose.
     pub warnings: Vec<String>,
 }
@@ -98,7 +101,7 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
     }
     builds::order(&mut translation.builds);
     networks::read(&root, &mut drafts);
-    storage::read(project, &root, surroundings, &mut drafts);
+    translation.storage = storage::read(project, &root, surroundings, &mut drafts);
     lifecycle::read(project, &root, &mut drafts);
     // A declaration matters only to the services that use it.
     ["name", "volumes", "secrets", "configs", "networks"].iter().for_each(|key| root.get(key).accept());

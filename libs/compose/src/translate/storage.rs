@@ -1,33 +1,36 @@
 //! Decides what each mount becomes: shipped files, a shared volume, a volume of Docker, or a directory of the machine.
 
+mod folders;
+mod named;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::definition::{ContainerMount, Files, SharedMount};
+pub use self::folders::{KeptFolder, nested_volume};
+pub use self::named::is_deleted_by_down;
+use super::Surroundings;
+use super::definition::{ContainerMount, SharedMount};
 use super::draft::{AppDraft, push_unique};
-use super::names::{EXTERNAL, of_path};
+use super::names::of_path;
 use super::setting::Setting;
-use super::{LocalPath, Surroundings};
 use crate::project::Project;
 
-/// Directories of a machine that hold no data of a service.
-const SYSTEM_PATHS: &[&str] = &[
-    "/dev",
-    "/etc",
-    "/lib",
-    "/proc",
-    "/run",
-    "/sys",
-    "/tmp",
-    "/usr",
-    "/var/lib/docker",
-    "/var/log",
-    "/var/run",
-];
-/// Names of directories that programs write to, besides those that end in `data`.
-const DATA_NAMES: &[&str] = &["backups", "database", "db", "logs", "storage", "uploads"];
+/// Paths of a machine that hold no data of a service.
+const SYSTEM_PATHS: &[&str] =
+    &["/dev", "/etc/localtime", "/etc/timezone", "/lib/modules", "/proc", "/run", "/sys", "/var/run"];
 /// Where a container has the empty volumes that keep it on the machine with its host directories.
 const ANCHORS: &str = "/.gantry";
+
+/// What the shared volumes of a project stand for on this machine, by their names.
+#[derive(Debug, Default)]
+pub struct LocalStorage {
+    /// Those of local folders.
+    pub folders: BTreeMap<String, KeptFolder>,
+    /// The volumes of Docker that Compose uses in place of the others.
+    pub docker_names: BTreeMap<String, String>,
+    /// Those that the project expects to exist.
+    pub external: BTreeSet<String>,
+}
 
 /// One entry of `volumes`.
 #[derive(Clone)]
@@ -38,6 +41,8 @@ struct ServiceMount<'a> {
     source: MountSource,
     target: String,
     is_read_only: bool,
+    /// What `x-persistent` says about it.
+    is_persistent: Option<bool>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -68,22 +73,24 @@ pub(super) fn read<'a>(
     root: &'a Setting<'a>,
     surroundings: &'a Surroundings<'a>,
     drafts: &mut [AppDraft<'a>],
-) {
+) -> LocalStorage {
     let mounts = (0..drafts.len()).flat_map(|user| mounts_of(project, root, drafts, user, 0)).collect();
     let is_global = drafts.iter().map(AppDraft::is_global).collect();
     let mut plan = StoragePlan { project, root, surroundings, mounts, is_global, kept: BTreeSet::new() };
-    plan.kept = plan.kept_directories();
+    plan.kept = plan.kept_folders(drafts);
+    let mut storage = LocalStorage::default();
     for mount in &plan.mounts {
         let draft = &mut drafts[mount.user];
         match &mount.source {
-            MountSource::Local(path) => plan.add_local(draft, mount, path),
+            MountSource::Local(path) => plan.add_local(draft, mount, path, &mut storage),
             MountSource::Host(path) => plan.add_host(draft, mount, path),
-            MountSource::Named(key) => plan.add_named(draft, mount, key),
-            MountSource::Anonymous => add_anonymous(draft, mount),
+            MountSource::Named(key) => plan.add_named(draft, mount, key, &mut storage),
+            MountSource::Anonymous => {}
             MountSource::Memory => add_memory(draft, mount),
         }
     }
     share_constraints(drafts);
+    storage
 }
 
 /// Returns the mounts of a service, with those that it has from others.
@@ -102,16 +109,13 @@ fn mounts_of<'a>(
             from.refuse("name a service of the project that has the volumes itself");
             continue;
         };
-        from.warn(format!("takes the volumes that {name} lists, but not those that only its image declares"));
         for mount in mounts_of(project, root, drafts, other, depth + 1) {
-            if mount.source == MountSource::Anonymous {
-                from.refuse(&format!("give the volume at {} a name", mount.target));
-            }
             let is_read_only = mount.is_read_only || mode == "ro";
             mounts.insert(mount.target.clone(), ServiceMount { user, is_read_only, ..mount });
         }
     }
-    for setting in service.get("volumes").items() {
+    let [of_service, of_project] = [service, root].map(|scope| scope.get("x-persistent"));
+    for (index, setting) in service.get("volumes").items().into_iter().enumerate() {
         let Some(source) = source_of(project, root, &setting) else { continue };
         let (target, is_read_only) =
             (setting.get("target").text().unwrap_or_default(), setting.get("read_only").flag());
@@ -120,7 +124,16 @@ fn mounts_of<'a>(
         if matches!(source, MountSource::Named(_) | MountSource::Anonymous) {
             setting.at("bind.selinux").ignore("it is for the paths of a machine, not for volumes");
         }
-        mounts.insert(target.clone(), ServiceMount { setting, user, source, target, is_read_only });
+        let own = project.mount_flag(&drafts[user].name, index, "x-persistent");
+        let is_persistent = own.or_else(|| {
+            [&of_service, &of_project]
+                .into_iter()
+                .find_map(|scope| folders::persistence(project, scope, &source))
+        });
+        mounts.insert(
+            target.clone(),
+            ServiceMount { setting, user, source, target, is_read_only, is_persistent },
+        );
     }
     mounts.into_values().collect()
 }
@@ -153,132 +166,6 @@ fn source_of(project: &Project, root: &Setting<'_>, mount: &Setting<'_>) -> Opti
 }
 
 impl StoragePlan<'_> {
-    /// Returns the local directories whose content has to outlive tasks. Those within another one are left out.
-    fn kept_directories(&self) -> BTreeSet<PathBuf> {
-        let listed = self.root.get("x-persistent").texts();
-        let listed: Vec<PathBuf> = listed.iter().map(|path| self.project.directory.join(path)).collect();
-        if listed.iter().any(|path| matches!((self.surroundings.local_path)(path), LocalPath::File(_))) {
-            self.root
-                .get("x-persistent")
-                .reject("takes only directories: move the file into one, and mount that");
-        }
-        let is_kept = |mount: &ServiceMount<'_>, path: &PathBuf| match (self.surroundings.local_path)(path) {
-            LocalPath::Absent => true,
-            LocalPath::File(_) | LocalPath::Special => false,
-            _ if listed.contains(path) => true,
-            _ if mount.is_read_only => false,
-            LocalPath::EmptyDirectory => true,
-            // A directory may appear after the first deployment, and must not take the place of the cluster's data.
-            LocalPath::Directory => {
-                self.surroundings.volumes.contains(&self.local_volume(path))
-                    || holds_data(path, &mount.target)
-            }
-        };
-        let kept = self.mounts.iter().filter_map(|mount| match &mount.source {
-            MountSource::Local(path) if is_kept(mount, path) => Some(path.clone()),
-            _ => None,
-        });
-        let kept: BTreeSet<PathBuf> = kept.collect();
-        kept.iter()
-            .filter(|path| !path.ancestors().skip(1).any(|outer| kept.contains(outer)))
-            .cloned()
-            .collect()
-    }
-
-    /// Returns the name of the volume of a local directory, which is the same wherever the project is checked out.
-    fn local_volume(&self, path: &Path) -> String {
-        let mut around = self.project.directory.ancestors().enumerate();
-        let (up, inner) =
-            around.find_map(|(up, base)| Some((up, path.strip_prefix(base).ok()?))).unwrap_or((0, path));
-        format!("dir.{}", of_path(&("../".repeat(up) + &inner.to_string_lossy())))
-    }
-
-    fn add_local(&self, draft: &mut AppDraft<'_>, mount: &ServiceMount<'_>, path: &Path) {
-        let (setting, found) = (&mount.setting, (self.surroundings.local_path)(path));
-        let shown = Path::new(".").join(path.strip_prefix(&self.project.directory).unwrap_or(path));
-        let shown = shown.display();
-        // The agent makes the directory, so it needs no label and has no mounts below it.
-        ["bind", "volume.nocopy"].iter().for_each(|key| setting.at(key).accept());
-        if found == LocalPath::Special {
-            return setting
-                .refuse(&format!("{shown} is a socket, a pipe or a device, which cannot be shipped"));
-        }
-        if found == LocalPath::Absent && setting.at("bind.create_host_path").value == false {
-            return setting.reject(format!("mounts {shown}, which does not exist"));
-        }
-        let outer = path.ancestors().find(|outer| self.kept.contains(*outer));
-        let Some(outer) = outer.filter(|_| !matches!(found, LocalPath::File(_))) else {
-            if !mount.is_read_only {
-                let way = match found {
-                    LocalPath::File(_) => "mount a directory that contains it, and list that",
-                    _ => "list it",
-                };
-                setting.warn(format!(
-                    "gives each task its own copy of {shown}, whose changes are lost. To keep and share them, {way} in \
-                     `x-persistent`; otherwise add `:ro`"
-                ));
-            }
-            return draft.app.files.push(Files {
-                source: Some(path.to_owned()),
-                target: mount.target.clone(),
-                read_only: mount.is_read_only,
-                ..Files::default()
-            });
-        };
-        let name = self.local_volume(outer);
-        let is_sharer = |other: &ServiceMount<'_>| matches!(&other.source, MountSource::Local(it) if it.starts_with(outer));
-        let is_written = self.mounts.iter().any(|other| is_sharer(other) && !other.is_read_only);
-        if found == LocalPath::Absent && (!is_written || path.extension().is_some()) {
-            setting.warn(format!("mounts an empty directory, since {shown} does not exist"));
-        }
-        let mut volume = SharedMount { name, no_copy: true, ..SharedMount::default() };
-        if let Some(inner) = path.strip_prefix(outer).ok().filter(|_| path != outer) {
-            volume.sub_path = Some(inner.to_owned());
-        }
-        let has_content = (self.surroundings.local_path)(outer) == LocalPath::Directory;
-        if has_content {
-            volume.source = Some(outer.to_owned());
-        }
-        if !mount.is_read_only && (has_content || found == LocalPath::EmptyDirectory) {
-            setting.warn(format!(
-                "copies {shown} into a new volume once, and ignores later local changes; `:ro` ships them"
-            ));
-        }
-        self.add_volume(draft, mount, volume, is_sharer);
-    }
-
-    fn add_named(&self, draft: &mut AppDraft<'_>, mount: &ServiceMount<'_>, key: &str) {
-        let (declared, setting) = (self.root.get("volumes").get(key), &mount.setting);
-        let full_name = declared.get("name").text().unwrap_or_else(|| key.to_owned());
-        [declared.get("labels"), setting.at("volume.labels")]
-            .iter()
-            .for_each(|it| it.ignore("volumes have no labels"));
-        let driver = declared.get("driver").text().unwrap_or_else(|| "local".to_owned());
-        let mut options = declared.get("driver_opts").pairs();
-        options.retain(|option| !option.ends_with('='));
-        if driver != "local" || !options.is_empty() {
-            declared
-                .warn("is made by the Docker of each machine that needs it, and `down --volumes` keeps it");
-            return add_docker_volume(draft, mount, &full_name, Some(&driver), &options);
-        }
-        let own_name = full_name.strip_prefix(&format!("{}_", self.project.name));
-        let own_name = own_name.filter(|name| name.starts_with(|c: char| c.is_ascii_alphanumeric()));
-        let name = match declared.get("external").flag() {
-            true => format!("{EXTERNAL}{full_name}"),
-            false => own_name.unwrap_or(&full_name).to_owned(),
-        };
-        if name.starts_with(EXTERNAL) && !self.surroundings.volumes.contains(&name) {
-            declared.warn("starts empty: a volume of Docker on some machine is not a volume of the cluster");
-        }
-        let volume = SharedMount {
-            name,
-            no_copy: setting.at("volume.nocopy").flag(),
-            sub_path: setting.at("volume.subpath").text().map(PathBuf::from),
-            ..SharedMount::default()
-        };
-        self.add_volume(draft, mount, volume, |other| other.source == mount.source);
-    }
-
     /// Adds a shared volume or, for a global service, one on each machine.
     fn add_volume(
         &self,
@@ -298,7 +185,7 @@ impl StoragePlan<'_> {
                 .setting
                 .refuse("a volume is on one machine, so a global service cannot share it with others");
         }
-        if volume.sub_path.is_some() || volume.source.is_some() {
+        if volume.sub_path.is_some() {
             return mount.setting.refuse("a global service can only have whole volumes that start empty");
         }
         mount
@@ -363,18 +250,12 @@ impl StoragePlan<'_> {
 }
 
 fn is_system_path(path: &Path) -> bool {
-    path.parent().is_none() || SYSTEM_PATHS.iter().any(|system| path.starts_with(system))
-}
-
-/// Whether the names of a directory suggest that a program keeps its data there, rather than reading its configuration.
-fn holds_data(source: &Path, target: &str) -> bool {
-    let target = Path::new(target);
-    let is_data = |path: &Path| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-        name.ends_with("data") || DATA_NAMES.contains(&name.as_str())
-    };
-    let is_program = ["/etc", "/docker-entrypoint-initdb.d"].iter().any(|path| target.starts_with(path));
-    !is_program && (is_data(source) || is_data(target) || target.parent() == Some(Path::new("/var/lib")))
+    let is_socket = path.extension().is_some_and(|ending| ending == "sock");
+    // Desktops mount disks there.
+    let is_disk = path.starts_with("/run/media");
+    path.parent().is_none()
+        || is_socket
+        || !is_disk && SYSTEM_PATHS.iter().any(|system| path.starts_with(system))
 }
 
 fn add_docker_volume(
@@ -394,25 +275,6 @@ fn add_docker_volume(
         if field.contains([',', '"']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field }
     };
     draft.parameter("mount", &fields.into_iter().map(quoted).collect::<Vec<_>>().join(","));
-    draft.writes_data |= !mount.is_read_only;
-}
-
-/// Compose passes such a volume on to the container that replaces one. With several tasks, each has its own, which ends with it.
-fn add_anonymous(draft: &mut AppDraft<'_>, mount: &ServiceMount<'_>) {
-    if draft.app.instances.is_none_or(|count| count > 1) || draft.app.autoscale.is_some() {
-        mount.setting.warn("ends with each task, since the service has several");
-        return draft.parameter("volume", &mount.target);
-    }
-    let name = format!("anonymous.{}.{}", draft.name, of_path(&mount.target));
-    let no_copy = mount.setting.at("volume.nocopy").flag();
-    let volume = SharedMount {
-        name,
-        target: mount.target.clone(),
-        read_only: mount.is_read_only,
-        no_copy,
-        ..SharedMount::default()
-    };
-    push_unique(&mut draft.app.shared_volumes, volume);
     draft.writes_data |= !mount.is_read_only;
 }
 

@@ -146,28 +146,49 @@ fn ports_and_domains_become_routes() {
 }
 
 #[test]
-fn existing_paths_are_shipped_and_data_becomes_volumes() {
-    let (app, warnings) = web(
-        "volumes: ['./app.conf:/a:ro', '../conf:/b', './new:/c', './new/x:/d', './empty:/e', './pgdata:/f']",
-    );
-    let files = app["files"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|file| (file["target"].clone(), file["readOnly"].clone()));
-    assert!(files.eq([(json!("/a"), json!(true)), (json!("/b"), Value::Null)]));
-    let volumes = app["sharedVolumes"].as_array().unwrap();
-    assert!(
-        volumes.iter().map(|it| &it["name"]).eq(["dir.new", "dir.new", "dir.empty", "dir.pgdata"].iter())
-    );
-    assert!(
-        volumes[1]["subPath"] == "x" && volumes[2]["source"].is_null() && volumes[3]["source"].is_string()
-    );
-    assert!(
-        warnings.contains("whose changes are lost") && warnings.contains("into a new volume once"),
-        "{warnings}"
-    );
+fn writable_folders_are_kept_whatever_their_names_and_others_are_copied() {
+    let (app, _) =
+        web("volumes: ['./app.conf:/a', '../conf:/b', './new:/c', './empty:/e', './pgdata:/f:ro']");
+    assert!(app["files"].as_array().unwrap().iter().map(|file| &file["target"]).eq(["/a", "/f"].iter()));
+    let names = app["sharedVolumes"].as_array().unwrap().iter().map(|mount| &mount["name"]);
+    assert!(names.eq(["dir...--conf", "dir.new", "dir.empty"].iter()));
     assert_eq!(capacities(&app), [0.0, 0.0]);
+    for keys in [
+        "volumes: ['./site:/a'], x-persistent: false",
+        "volumes: [{type: bind, source: ./site, target: /a, x-persistent: false}]",
+        "volumes: ['./site:/a'], deploy: {mode: global}",
+    ] {
+        let (app, _) = web(keys);
+        assert!(app["sharedVolumes"].is_null() && app["files"][0]["target"] == "/a", "{keys}");
+    }
+}
+
+/// Returns the mounts of all services as `VOLUME[/PART]:TARGET`.
+fn shared_mounts(text: &str, existing: &[&str]) -> String {
+    let apps = in_cluster(text, true, existing).unwrap().apps.into_values();
+    let mounts = apps.flat_map(|app| app.shared_volumes).map(|mount| {
+        let part = mount.sub_path.map(|part| format!("/{}", part.display())).unwrap_or_default();
+        format!("{}{part}:{}", mount.name, mount.target)
+    });
+    Vec::from_iter(mounts).join(" ")
+}
+
+#[test]
+fn a_named_volume_keeps_its_data_when_its_declaration_changes() {
+    for (declared, existing, expected) in [
+        ("{external: true}", "data", "data"),
+        ("{external: true, name: my_shop_data}", "data", "data"),
+        ("{}", "external.data", "external.data"),
+        ("{name: media}", "media", "media"),
+        ("{name: media, external: true}", "named.media", "named.media"),
+        ("{name: media}", "/other/named.media", "/other/named.media"),
+        ("{name: media}", "/other/media", "named.media"),
+        ("{name: other_media, external: true}", "/other/media", "/other/media"),
+    ] {
+        let text =
+            format!("services: {{a: {{image: x, volumes: ['data:/d']}}}}\nvolumes: {{data: {declared}}}");
+        assert_eq!(shared_mounts(&text, &[existing]), format!("{expected}:/d"), "{declared}");
+    }
 }
 
 #[test]
@@ -186,13 +207,20 @@ fn a_volume_with_an_selinux_label_causes_only_a_warning() {
 }
 
 #[test]
-fn a_local_directory_never_takes_the_place_of_a_volume() {
-    let text = "services: {web: {image: x, volumes: ['./site:/srv']}}\n";
-    let volume =
-        |translation: Translation| json!(translation.apps)["web"]["sharedVolumes"][0]["name"].clone();
-    assert_eq!(volume(translated(text)), Value::Null);
-    assert_eq!(volume(in_cluster(text, true, &["dir.site"]).unwrap()), "dir.site");
-    assert_eq!(volume(translated(&format!("{text}x-persistent: [./site]\n"))), "dir.site");
+fn nested_folders_stay_in_their_volumes_and_are_seen_from_outside() {
+    for (inner, outer, existing, expected) in [
+        ("'./site/db:/d'", "", "", "dir.site--db:/d"),
+        ("'./site/db:/d'", "'./site:/s'", "", "dir.site--db:/d dir.site:/s dir.site--db:/s/db"),
+        ("", "'./site:/s:ro'", "dir.site--db", "view.site:/s dir.site--db:/s/db"),
+        ("'./site/db:/d'", "", "dir.site", "dir.site/db:/d"),
+        ("'./site/db:/d:ro'", "'./site:/s'", "", "dir.site/db:/d dir.site:/s"),
+    ] {
+        let text =
+            format!("services: {{a: {{image: x, volumes: [{inner}]}}, b: {{image: x, volumes: [{outer}]}}}}");
+        assert_eq!(shared_mounts(&text, &[existing]), expected);
+    }
+    let listed = "services: {web: {image: x, volumes: ['./site:/srv:ro']}}\nx-persistent: [./site]";
+    assert_eq!(shared_mounts(listed, &[]), "dir.site:/srv");
 }
 
 #[test]

@@ -110,7 +110,11 @@ const OTHER_FIELDS: &[Field] = &[
         Object,
         "Volumes that belong to the app's group and outlive its apps. All apps that mount one run on its machine. Marathon does not have this field.",
     ),
-    Field("sharedVolumes[].name", Text, "Required. The name of the volume in the group."),
+    Field(
+        "sharedVolumes[].name",
+        Text,
+        "Required. The name of the volume in the group, or the id of another group's, such as `/library/media`.",
+    ),
     Field("sharedVolumes[].target", Text, "Required. The absolute path in the container."),
     Field("sharedVolumes[].readOnly", Flag, "Whether the task may only read it."),
     Field(

@@ -157,8 +157,22 @@ impl App {
 
     /// Returns the ids of the shared volumes that the tasks mount, each once.
     pub fn shared_volume_ids(&self) -> BTreeSet<String> {
-        let group = || GroupId::of_app(&self.id).as_str().trim_end_matches('/').to_owned();
-        self.shared_volumes.iter().map(|volume| format!("{}/{}", group(), volume.name)).collect()
+        self.shared_volumes.iter().map(|volume| self.shared_volume_id(&volume.name)).collect()
+    }
+
+    /// Returns the id of the shared volume that a mount names.
+    pub fn shared_volume_id(&self, name: &str) -> String {
+        match name.starts_with('/') {
+            true => name.to_owned(),
+            false => format!("{}/{name}", GroupId::of_app(&self.id).as_str().trim_end_matches('/')),
+        }
+    }
+
+    /// Whether the tasks mount the shared volume with this id.
+    pub fn mounts_volume(&self, id: &str) -> bool {
+        self.shared_volumes
+            .iter()
+            .any(|mount| id.ends_with(&mount.name) && self.shared_volume_id(&mount.name) == id)
     }
 
     /// Returns the resources of a task and of its persistent volumes.

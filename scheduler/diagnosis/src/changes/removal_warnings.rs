@@ -149,7 +149,12 @@ pub enum AgentWithdrawal {
 /// Returns the warnings about an agent that is taken away. `state` is the one before.
 pub fn of_agent(state: &State, id: &AgentId, withdrawal: AgentWithdrawal) -> Vec<String> {
     let Some(agent) = state.agents.get(id) else { return Vec::new() };
-    let (host, owners) = (&agent.info.hostname, state.owners_of_data_on(id));
+    let host = &agent.info.hostname;
+    let is_leaving = |claim: &state::VolumeClaim| {
+        withdrawal == AgentWithdrawal::Stop
+            && claim.transfer_target().is_some_and(|target| target.agent != *id)
+    };
+    let owners = state.owners_of_claims_on(id, |claim| !is_leaving(claim));
     let effect = match withdrawal {
         AgentWithdrawal::Cordon => "tasks that stop there cannot restart until the agent is resumed",
         AgentWithdrawal::Stop => "these tasks cannot move, and are down until the agent takes tasks again",
@@ -166,6 +171,8 @@ pub fn of_agent(state: &State, id: &AgentId, withdrawal: AgentWithdrawal) -> Vec
         apps.into_iter().filter_map(|app| state.app(app)).flat_map(|entry| workloads_of_app(state, entry));
     let stranded =
         apps.chain(workloads_of_jobs(state)).filter(|user| fits_only_on(state, &user.definition, agent));
+    let stranded =
+        stranded.filter(|user| !state.shared_claims(&user.definition).any(|claim| is_leaving(claim)));
     let is_named = |name: &String| withdrawal != AgentWithdrawal::Removal && owners.contains(name);
     let stranded = listed(&stranded.map(|user| user.name()).filter(|name| !is_named(name)).collect());
     let stranded = stranded.map(|users| {

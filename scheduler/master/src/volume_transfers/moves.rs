@@ -43,7 +43,8 @@ async fn pull_images(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> Tran
     let apps: Vec<_> = {
         let state = transfer.cluster.state();
         let own = state.app_of(&claim.task).filter(|_| claim.shared_id().is_none());
-        own.into_iter().chain(state.apps_sharing(&claim)).map(|entry| entry.app.clone()).collect()
+        let sharing = state.in_same_transfer(&claim).into_iter().flat_map(|claim| state.apps_sharing(&claim));
+        own.into_iter().chain(sharing).map(|entry| entry.app.clone()).collect()
     };
     for app in apps {
         if app.images().next().is_some() {
@@ -82,6 +83,14 @@ fn is_worth_repeating(last: Duration, before: Option<Duration>) -> bool {
 
 /// Makes the target equal to the source: exactly if the volumes are held, and otherwise as far as the task allows.
 async fn pass(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> TransferResult<()> {
+    let claims = transfer.cluster.state().in_same_transfer(&claim);
+    for claim in claims {
+        copy(transfer, claim).await?;
+    }
+    Ok(())
+}
+
+async fn copy(transfer: &ServedTransfer, claim: VolumeClaim) -> TransferResult<()> {
     let (source, target, pass) = (claim.current_copy(), target_of(&claim)?, fastrand::u64(..));
     let manifest = transfer.call(&claim, &source, VolumeAction::Scan, TransferBody::default()).await?;
     let needed = transfer.call(&claim, target, VolumeAction::Compare { pass }, manifest).await?;

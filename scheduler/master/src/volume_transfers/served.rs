@@ -161,7 +161,11 @@ impl ServedTransfer {
     /// Stops the task, and waits until it has ended.
     pub(super) async fn hold(&self) -> TransferResult<()> {
         self.step(VolumeStep::Hold).await?;
-        while !self.cluster.state().is_at_rest(&*self.claim()?) {
+        let is_at_rest = |claim: &VolumeClaim| {
+            let state = self.cluster.state();
+            state.in_same_transfer(claim).iter().all(|claim| state.is_at_rest(claim))
+        };
+        while !is_at_rest(&*self.claim()?) {
             sleep(PAUSE_MIN).await;
         }
         Ok(())

@@ -156,11 +156,40 @@ fn a_move_stops_all_apps_of_a_volume_and_starts_them_on_the_target() {
 }
 
 #[test]
-fn a_volume_does_not_move_away_from_another_one_of_its_app() {
-    let mut cluster = settled(vec![sharer("db", &["data", "logs"], json!({}))], 1);
-    let begin = VolumeStep::Begin { kind: VolumeTransferKind::Move, to: Some(other_agent(&cluster)) };
-    assert_eq!(
-        step(&mut cluster, begin),
-        Outcome::Refused(VolumeRefusal::NotAlone("/shop/logs".into()).into())
-    );
+fn connected_volumes_move_together_or_not_at_all() {
+    let apps =
+        vec![sharer("db", &["data", "logs"], json!({})), sharer("ship", &["logs", "queue"], json!({}))];
+    let mut cluster = settled(apps, 1);
+    let from = data(&cluster).agent.clone();
+    let to = other_agent(&cluster);
+    for (last, expected) in [(VolumeStep::End { failure: None }, &from), (VolumeStep::Switch, &to)] {
+        let begin = VolumeStep::Begin { kind: VolumeTransferKind::Move, to: Some(to.clone()) };
+        for next in [begin, VolumeStep::Hold, last] {
+            assert_eq!(step(&mut cluster, next), Outcome::Done);
+            cluster.run(MINUTE);
+        }
+        assert!(
+            cluster
+                .state
+                .volumes
+                .values()
+                .all(|claim| claim.agent == *expected && claim.copies.transfer.is_none())
+        );
+        assert_eq!(only_agent(&cluster), (expected.clone(), 2));
+    }
+}
+
+#[test]
+fn a_volume_that_is_created_first_decides_where_its_apps_run() {
+    let mut cluster = TestCluster::with_docker(3, 1);
+    cluster.answers_pre_pulls = true;
+    let agents: Vec<AgentId> = cluster.state.agents.keys().cloned().collect();
+    for on in [&agents[2], &agents[0]] {
+        let volume = spec::volumes::VolumeKey::first_of_shared("/shop/data");
+        let command = VolumeCommand { volume, id: 0, step: VolumeStep::Create { on: on.clone() } };
+        assert_eq!(cluster.apply(vec![Command::Volume(command)]), [Outcome::Done]);
+    }
+    cluster.deploy(vec![sharer("db", &["data"], json!({}))]);
+    cluster.run(MINUTE);
+    assert_eq!(only_agent(&cluster), (agents[2].clone(), 1));
 }

@@ -157,6 +157,7 @@ mod tests {
         ("/v1/control/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1", Deploy, Deploy, APP, APP),
         ("/v1/files/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1", Deploy, Deploy, APP, APP),
         ("/v1/volumes", View, Deploy, VISIBLE, VISIBLE),
+        ("/v1/volumes/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1/sync", View, Deploy, APP, APP),
         ("/v1/volume-copies", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/volume-copies/copy-0f4a3c5e8d", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/volume-copies/copy-0f4a3c5e8d/backup", View, Deploy, VISIBLE, VISIBLE),

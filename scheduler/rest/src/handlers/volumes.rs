@@ -161,13 +161,20 @@ pub(crate) async fn move_all_from(api: &ApiContext, agent: &AgentId) -> ApiResul
     let state = api.cluster.state();
     let is_moving =
         |claim: &VolumeClaim| claim.transfer_target().is_some_and(|target| target.agent != *agent);
-    let claims = state
-        .volumes
-        .values()
-        .filter(|claim| claim.agent == *agent && !claim.is_released && !is_moving(claim));
+    let claims = state.volumes.values().filter(|claim| claim.agent == *agent && !claim.is_released);
     let claims: Vec<Arc<VolumeClaim>> = claims.cloned().collect();
     let mut warnings = Vec::new();
     for claim in claims {
+        // The move of a connected volume may have taken it along.
+        if api
+            .cluster
+            .state()
+            .volumes
+            .get(&claim.key())
+            .is_none_or(|now| now.agent != *agent || is_moving(now))
+        {
+            continue;
+        }
         let why = match chosen_target(api, &claim) {
             None => NO_TARGET.to_owned(),
             to => {

@@ -31,6 +31,7 @@ pub(crate) fn policy_info(policy: &Policy, limits: &GroupLimits) -> PolicyInfo {
         route_ports,
         reachable_from,
         max_priority,
+        volumes: policy.volumes.clone(),
         max_tasks: tasks,
         max_cpus: cpus,
         max_mem: mem,
@@ -91,6 +92,7 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
             networks: policy.networks,
             route_ports: policy.route_ports,
             reachable_from: policy.reachable_from,
+            volumes: policy.volumes,
             max_priority: policy.max_priority,
         },
         limits: GroupLimits {

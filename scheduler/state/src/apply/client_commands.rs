@@ -19,7 +19,8 @@ use crate::model::group::below;
 use crate::model::group_use::{Use, use_of_app, use_of_instances};
 use crate::model::{
     AccessCommand, AccessRefusal, AuditEntry, ClientCommand, Command, Deploy, Deployment, GroupCommand,
-    JobCommand, Outcome, RefusalReason, Requester, RouteObstacle, Run, State, definitions_of, secret_group,
+    JobCommand, Outcome, RefusalReason, Requester, RouteObstacle, Run, State, VolumeStep, definitions_of,
+    secret_group,
 };
 
 impl ApplyContext<'_> {
@@ -90,6 +91,11 @@ impl ApplyContext<'_> {
             }
             Command::KillTasks { tasks, .. } => tasks.iter().try_for_each(|task| self.check_task(task)),
             Command::Volume(command) => {
+                if let VolumeStep::Create { .. } = command.step {
+                    self.check_path(
+                        command.volume.owner_id().rsplit_once('/').map_or("/", |(group, _)| group),
+                    )?;
+                }
                 self.state.volumes.get(&command.volume).map_or(Ok(()), |claim| self.check_task(&claim.task))
             }
             Command::ResetDelay { app: id } | Command::PromoteCanaries { app: id } => app(id),
@@ -302,7 +308,13 @@ impl State {
 
     /// Returns the policy that agents apply to the tasks of a definition with this id. Those of 0.3 know no priorities or routes.
     pub fn policy_of(&self, app: &AppId) -> Policy {
-        Policy { max_priority: None, route_ports: None, reachable_from: None, ..self.whole_policy_of(app) }
+        Policy {
+            max_priority: None,
+            route_ports: None,
+            reachable_from: None,
+            volumes: None,
+            ..self.whole_policy_of(app)
+        }
     }
 
     pub(crate) fn whole_policy_of(&self, app: &AppId) -> Policy {
@@ -343,6 +355,10 @@ impl State {
             });
             found.extend(policy.changed_mounts(definition));
             found.extend(policy.many_log_files(definition));
+            found.extend(match self.feature_level().since_0_5() {
+                true => policy.foreign_volumes(definition),
+                false => policy.shared_mounts_before_0_5(definition),
+            });
         }
         // A task without `disk` may fill the disk of its machine, so it would exceed any limit.
         if definition.template().containers().any(|it| it.definition().resources().disk_mib == 0)

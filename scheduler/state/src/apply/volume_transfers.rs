@@ -19,16 +19,41 @@ const EXACT_COPIES_SINCE: u16 = 10;
 impl ApplyContext<'_> {
     pub(super) fn apply_volume_command(&mut self, command: VolumeCommand) -> Result<Outcome, RefusalReason> {
         let VolumeCommand { volume, id, step } = command;
+        if let VolumeStep::Create { on } = &step {
+            self.create_shared_volume(&volume, on)?;
+            return Ok(Outcome::Done);
+        }
         let mut claim = VolumeClaim::clone(self.state.volumes.get(&volume).ok_or(VolumeRefusal::NoVolume)?);
         let transfer = claim.copies.transfer.clone().filter(|it| it.id == id).ok_or(VolumeRefusal::Ended);
         match step {
-            VolumeStep::Begin { kind, to } => self.begin_transfer(claim, id, kind, to)?,
-            VolumeStep::Hold => self.hold_volumes(claim, transfer?)?,
-            VolumeStep::Switch => self.finish_transfer(claim, &transfer?)?,
+            VolumeStep::Create { .. } => {}
+            VolumeStep::Begin { kind, to } => {
+                let claims = self.state.transferred_together(&claim, kind).into_iter();
+                let begun = claims.map(|claim| self.with_transfer(claim, id, kind, to.clone()));
+                begun.collect::<Result<Vec<_>, _>>()?.into_iter().for_each(|claim| self.replace_claim(claim));
+            }
+            VolumeStep::Hold => {
+                transfer?;
+                for (claim, transfer) in self.checked_parts(&claim)? {
+                    self.hold_volumes(claim, transfer)?;
+                }
+            }
+            VolumeStep::Switch => {
+                transfer?.target.ok_or(VolumeRefusal::Ended)?;
+                let parts = self.checked_parts(&claim)?;
+                if !parts.iter().all(|(claim, _)| self.state.is_at_rest(claim)) {
+                    return Err(VolumeRefusal::InUse.into());
+                }
+                for (claim, transfer) in parts {
+                    self.finish_transfer(claim, &transfer)?;
+                }
+            }
             VolumeStep::End { failure } => {
                 transfer?;
-                self.end_transfer(&mut claim, failure.as_deref());
-                self.replace_claim(claim);
+                for mut claim in self.state.in_same_transfer(&claim) {
+                    self.end_transfer(&mut claim, failure.as_deref());
+                    self.replace_claim(claim);
+                }
             }
             VolumeStep::Delete => self.delete_shared_volume(&claim)?,
             VolumeStep::DismissFailure => {
@@ -48,13 +73,25 @@ impl ApplyContext<'_> {
         Ok(Outcome::Done)
     }
 
-    fn begin_transfer(
-        &mut self,
+    /// Returns the claims of a transfer if it can go on for all of them, so that a step changes all or none.
+    fn checked_parts(
+        &self,
+        claim: &VolumeClaim,
+    ) -> Result<Vec<(VolumeClaim, VolumeTransfer)>, VolumeRefusal> {
+        let checked = self.state.in_same_transfer(claim).into_iter().map(|claim| {
+            let transfer = claim.copies.transfer.clone().ok_or(VolumeRefusal::Ended)?;
+            self.state.check_transfer(&claim, &transfer).map(|()| (claim, transfer))
+        });
+        checked.collect()
+    }
+
+    fn with_transfer(
+        &self,
         mut claim: VolumeClaim,
         id: u64,
         kind: VolumeTransferKind,
         to: Option<AgentId>,
-    ) -> Result<(), VolumeRefusal> {
+    ) -> Result<VolumeClaim, VolumeRefusal> {
         if let Some(other) = &claim.copies.transfer {
             return Err(VolumeRefusal::Busy(other.kind));
         }
@@ -79,8 +116,7 @@ impl ApplyContext<'_> {
         }
         (claim.copies.transfer, claim.copies.failure) = (Some(transfer), None);
         claim.copies.is_failure_dismissed = false;
-        self.replace_claim(claim);
-        Ok(())
+        Ok(claim)
     }
 
     /// A run would count the end of its task as a failure, or start all of its instances again.
@@ -94,7 +130,6 @@ impl ApplyContext<'_> {
         mut claim: VolumeClaim,
         transfer: VolumeTransfer,
     ) -> Result<(), VolumeRefusal> {
-        self.state.check_transfer(&claim, &transfer)?;
         self.check_no_run(&claim)?;
         let is_wanted = |task: &&Arc<Task>| task.goal == Goal::Running && task.id.run().is_none();
         let tasks = self.state.tasks_with_volumes(&claim).into_iter().filter(is_wanted);
@@ -114,17 +149,16 @@ impl ApplyContext<'_> {
         transfer: &VolumeTransfer,
     ) -> Result<(), VolumeRefusal> {
         let target = transfer.target.clone().ok_or(VolumeRefusal::Ended)?;
-        self.state.check_transfer(&claim, transfer)?;
-        if !self.state.is_at_rest(&claim) {
-            return Err(VolumeRefusal::InUse);
-        }
         // A task on a lost agent is given up. If the agent returns, it is told to kill the task.
         let tasks: Vec<TaskId> =
             self.state.tasks_with_volumes(&claim).iter().map(|task| task.id.clone()).collect();
         self.expunge(&tasks);
         let claim = self.state.volumes.get(&claim.key()).cloned().ok_or(VolumeRefusal::NoVolume)?;
         let mut claim = Arc::unwrap_or_clone(claim);
-        claim.copies.previous.push(claim.current_copy());
+        // A volume that is filled before its first task has nothing to go back to.
+        if claim.has_data || claim.shared_id().is_none() || !self.state.feature_level().since_0_5() {
+            claim.copies.previous.push(claim.current_copy());
+        }
         // Older agents leave out extended attributes and special files.
         let source = self.state.agents.get(&claim.agent);
         let is_exact = transfer.kind == VolumeTransferKind::Move

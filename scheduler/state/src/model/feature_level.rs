@@ -207,7 +207,15 @@ impl Command {
             Command::SetTimeBack { .. } => FeatureLevel::LEVEL_17,
             Command::Autoscale { .. } => FeatureLevel::LEVEL_16,
             Command::Certificates(_) | Command::Store(_) | Command::Network(_) => FeatureLevel::LEVEL_16,
-            Command::Volume(VolumeCommand { step: VolumeStep::DismissFailure, .. }) => FeatureLevel::LEVEL_17,
+            Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })
+                if set.policy.volumes.is_some() =>
+            {
+                FeatureLevel::LEVEL_17
+            }
+            Command::Volume(VolumeCommand {
+                step: VolumeStep::DismissFailure | VolumeStep::Create { .. },
+                ..
+            }) => FeatureLevel::LEVEL_17,
             Command::Volume(_) | Command::ExpireLeases { .. } => FeatureLevel::LEVEL_16,
             Command::Evict { .. } | Command::Access(AccessCommand::SetQuota { .. }) => FeatureLevel::LEVEL_16,
             Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })

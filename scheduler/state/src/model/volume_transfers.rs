@@ -169,6 +169,11 @@ pub enum VolumeStep {
     Delete,
     /// Notes that a person knows of the last failure.
     DismissFailure,
+    /// Creates the shared volume that the key's owner names, unless it exists, so that a restore can fill it before its first task.
+    Create {
+        /// The agent that is to have it.
+        on: AgentId,
+    },
 }
 
 /// Why a [`VolumeCommand`] was refused.
@@ -327,7 +332,9 @@ impl State {
         let Some(target) = &transfer.target else { return Ok(()) };
         let agent = self.agent_not_lost(&target.agent)?;
         let host = || agent.info.hostname.clone();
-        if let Some(other) = self.volume_beside(claim).filter(|_| transfer.kind == VolumeTransferKind::Move) {
+        if let Some(other) =
+            (transfer.kind == VolumeTransferKind::Move).then(|| self.volume_left_behind(claim)).flatten()
+        {
             return Err(VolumeRefusal::NotAlone(other.to_owned()));
         }
         match transfer.kind {
@@ -382,7 +389,9 @@ impl State {
         claim: &VolumeClaim,
         is_usable: impl Fn(&Agent) -> bool,
     ) -> Option<&Agent> {
-        let fit = self.fit_of_claim(claim)?;
+        let moved = self.transferred_together(claim, VolumeTransferKind::Move);
+        let fits: Vec<_> = moved.iter().map(|claim| self.fit_of_claim(claim)).collect::<Option<_>>()?;
+        let fit = |agent: &Agent| fits.iter().try_for_each(|fit| fit(agent));
         let mut arriving: BTreeMap<&AgentId, Resources> = BTreeMap::new();
         for other in self.volumes.values() {
             if let Some(target) = other.transfer_target().filter(|target| target.agent != other.agent) {

@@ -129,10 +129,22 @@ impl State {
     /// Returns the names of the apps and jobs that have data on an agent. They would begin again without it if the agent was
     /// forgotten.
     pub fn owners_of_data_on(&self, agent: &AgentId) -> BTreeSet<String> {
+        self.owners_of_claims_on(agent, |_| true)
+    }
+
+    /// Like [`Self::owners_of_data_on`], for the claims that pass `counts`.
+    pub fn owners_of_claims_on(
+        &self,
+        agent: &AgentId,
+        counts: impl Fn(&VolumeClaim) -> bool,
+    ) -> BTreeSet<String> {
         // The claim of an instance says that there is data only after its first task has ended.
         let has_started = |task: &TaskId| self.tasks.get(task).is_some_and(|task| task.started_at.is_some());
         let claims = self.volumes.values().filter(|claim| {
-            claim.agent == *agent && !claim.is_released && (claim.has_data || has_started(&claim.task))
+            claim.agent == *agent
+                && counts(claim)
+                && !claim.is_released
+                && (claim.has_data || has_started(&claim.task))
         });
         let name = |task: &TaskId| match task.run() {
             Some(run) => format!("job {}", run.job),

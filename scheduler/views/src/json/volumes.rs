@@ -48,6 +48,7 @@ pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasureme
             _ => claim.task.instance.owner.path(),
         },
         shared_by: claim.shared_id().map(|_| texts(apps.iter().map(|entry| &entry.app.id))),
+        has_data: claim.shared_id().map(|_| claim.has_data),
         instance: claim.job_instance().map(str::to_owned).or(index),
         host: host(&claim.agent),
         agent_id: claim.agent.to_string(),

@@ -5,6 +5,7 @@ use std::path::{Component, Path};
 
 use super::{Findings, ValidationInput};
 use crate::app::model::{SharedVolume, Volume};
+use crate::ids::GroupId;
 use crate::limits::VOLUMES_MAX;
 
 const AT: &str = "/sharedVolumes";
@@ -31,7 +32,11 @@ pub(super) fn shared_volumes(subject: ValidationInput<'_>, found: &mut Findings)
             "must be at most {} letters, digits, _, . and -, and begin with a letter or a digit",
             SharedVolume::NAME_BYTES_MAX
         );
-        found.require(SharedVolume::is_name(name), at("name"), message);
+        let is_group =
+            |path: &str| GroupId::parse(path).is_ok_and(|group| group.as_str() == path && !group.is_root());
+        let own_name =
+            name.rsplit_once('/').filter(|(group, _)| is_group(group)).map_or(&**name, |(_, own)| own);
+        found.require(SharedVolume::is_name(own_name), at("name"), message);
         let message = "must be an absolute path below /, without .. or a colon";
         found.require(target.strip_prefix('/').is_some_and(is_plain), at("target"), message);
         found.require(targets.insert(Path::new(target)), at("target"), "is also the path of another mount");

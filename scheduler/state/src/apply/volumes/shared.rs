@@ -2,13 +2,19 @@
 
 use std::sync::Arc;
 
-use spec::ids::{AppId, GroupId, InstanceId, TaskId};
+use spec::ids::{AgentId, AppId, InstanceId, TaskId};
 use spec::resources::Resources;
+use spec::time::Timestamp;
 use spec::volumes::VolumeKey;
 
 use super::Disposal;
 use crate::apply::ApplyContext;
 use crate::model::{Task, VolumeClaim, VolumeCopies, VolumeRefusal};
+
+/// Returns a path in the group of a volume, so that the tokens of that group see it.
+fn owner_of(id: &str) -> Option<AppId> {
+    AppId::parse(&format!("{}/volume", id.rsplit_once('/')?.0)).ok()
+}
 
 impl ApplyContext<'_> {
     /// Creates the missing shared volumes of a task that is about to be added, on its agent. Returns whether there were any.
@@ -16,27 +22,44 @@ impl ApplyContext<'_> {
         let mut ids = task.app.shared_volume_ids();
         ids.retain(|id| self.state.shared_claim(id).is_none());
         for id in &ids {
-            // Tokens of the group see what is at a path in it.
-            let path = GroupId::of_app(&task.app.id).join("volume").ok();
-            let owner =
-                path.and_then(|path| AppId::parse(path.as_str()).ok()).unwrap_or_else(|| task.app.id.clone());
-            let instance = InstanceId { owner: owner.into(), uuid: self.ids.generate() };
-            // An agent that still deletes an earlier volume of this name leaves the new one alone.
-            let key = VolumeKey { member: instance.uuid.to_string(), ..VolumeKey::first_of_shared(id) };
-            self.state.insert_claim(VolumeClaim {
-                task: TaskId { instance, incarnation: 1 },
-                agent: task.agent.clone(),
-                reserved: Resources::default(),
-                has_data: false,
-                used_at: task.staged_at,
-                is_released: false,
-                keeps_data: false,
-                index: 0,
-                job_key: Some(Arc::new(key)),
-                copies: VolumeCopies::default(),
-            });
+            let owner = owner_of(id).unwrap_or_else(|| task.app.id.clone());
+            self.claim_shared_volume(id, owner, &task.agent, task.staged_at);
         }
         !ids.is_empty()
+    }
+
+    /// Creates a shared volume before any task mounts it.
+    pub(in crate::apply) fn create_shared_volume(
+        &mut self,
+        key: &VolumeKey,
+        agent: &AgentId,
+    ) -> Result<(), VolumeRefusal> {
+        let id = key.shared_id().ok_or(VolumeRefusal::NotShared)?;
+        if !self.state.agents.contains_key(agent) {
+            return Err(VolumeRefusal::AgentLost(agent.to_string()));
+        }
+        if self.state.shared_claim(id).is_none() {
+            self.claim_shared_volume(id, owner_of(id).ok_or(VolumeRefusal::NoVolume)?, agent, self.state.now);
+        }
+        Ok(())
+    }
+
+    fn claim_shared_volume(&mut self, id: &str, owner: AppId, agent: &AgentId, used_at: Timestamp) {
+        let instance = InstanceId { owner: owner.into(), uuid: self.ids.generate() };
+        // An agent that still deletes an earlier volume of this name leaves the new one alone.
+        let key = VolumeKey { member: instance.uuid.to_string(), ..VolumeKey::first_of_shared(id) };
+        self.state.insert_claim(VolumeClaim {
+            task: TaskId { instance, incarnation: 1 },
+            agent: agent.clone(),
+            reserved: Resources::default(),
+            has_data: false,
+            used_at,
+            is_released: false,
+            keeps_data: false,
+            index: 0,
+            job_key: Some(Arc::new(key)),
+            copies: VolumeCopies::default(),
+        });
     }
 
     /// Notes that a task has run with its shared volumes.
@@ -70,12 +93,11 @@ impl ApplyContext<'_> {
             return Err(VolumeRefusal::Busy(transfer.kind));
         }
         // Until a deployment is complete, an app may go back to the definition before.
-        let group = claim.task.app().map_or_else(GroupId::root, GroupId::of_app);
-        let user = self.state.apps_in(group.as_str()).find(|entry| {
+        let user = self.state.apps.values().find(|entry| {
             [Some(&entry.app), entry.stable_definition()]
                 .into_iter()
                 .flatten()
-                .any(|app| app.shared_volume_ids().contains(id))
+                .any(|app| app.mounts_volume(id))
         });
         if let Some(entry) = user {
             return Err(VolumeRefusal::Mounted(entry.app.id.clone()));

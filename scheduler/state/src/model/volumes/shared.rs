@@ -3,6 +3,7 @@
 //! Each has a claim that reserves nothing. Its `task` is an id of its own that no task has, its `job_key` is its key, and its
 //! `used_at` is the time of its creation. So it is stored, shown, guarded and copied like the volumes of an instance.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use spec::ids::{AgentId, GroupId};
 use spec::volumes::VolumeKey;
 
 use super::VolumeClaim;
-use crate::feasibility::{Requirement, RequirementKind, Requirements};
-use crate::model::{AppEntry, State, Task};
+use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirement, RequirementKind, Requirements};
+use crate::model::{Agent, AppEntry, State, Task, VolumeTransferKind};
 
 impl VolumeClaim {
     /// Returns the id of the shared volume, such as `/shop/db_data`, if this is the claim of one.
@@ -55,9 +56,8 @@ impl State {
 
     /// Returns the apps whose definitions mount a shared volume; none for other claims.
     pub fn apps_sharing(&self, claim: &VolumeClaim) -> Vec<&Arc<AppEntry>> {
-        let Some((id, app)) = claim.shared_id().zip(claim.task.app()) else { return Vec::new() };
-        let apps = self.apps_in(GroupId::of_app(app).as_str());
-        apps.filter(|entry| entry.app.shared_volume_ids().contains(id)).collect()
+        let Some(id) = claim.shared_id() else { return Vec::new() };
+        self.apps.values().filter(|entry| entry.app.mounts_volume(id)).collect()
     }
 
     /// Whether the volumes of a claim have tasks, all of these pass `is_well`, and none has failed and waits for its restart.
@@ -108,10 +108,73 @@ impl State {
         }
     }
 
-    /// Returns another volume that an app mounts together with this shared one, and that is on the same agent.
-    pub(crate) fn volume_beside(&self, claim: &VolumeClaim) -> Option<&str> {
-        let mut others =
-            self.apps_sharing(claim).into_iter().flat_map(|entry| self.shared_claims(&entry.app));
-        others.find(|other| other.task != claim.task && other.agent == claim.agent)?.shared_id()
+    /// Returns the agent for a new shared volume of an app, or why each one is unsuitable.
+    pub fn agent_for_volume(
+        &self,
+        app: &App,
+        is_usable: impl Fn(&Agent) -> bool,
+    ) -> Result<&Agent, Vec<Reason>> {
+        let mut required = self.requirements_of(app);
+        if self.shared_claims(app).next().is_some() {
+            // There is no choice, and tasks that are about to be replaced may hold the resources.
+            required.amounts.resources = Default::default();
+        }
+        let counts = AppTaskCounts::of(app);
+        let check = |agent: &Agent| required.check(agent.view(), &counts, Allocated::Any);
+        let agents = || self.agents.values().map(|agent| &**agent).filter(|agent| is_usable(agent));
+        // Volumes reserve nothing, so by memory alone all those of one deployment would go to one agent.
+        let volumes = |agent: &Agent| self.volumes.values().filter(|claim| claim.agent == agent.id).count();
+        let suitable = agents().filter(|agent| check(agent).is_ok());
+        suitable
+            .min_by_key(|agent| (volumes(agent), Reverse(agent.free().mem_mib)))
+            .ok_or_else(|| agents().filter_map(|agent| check(agent).err()).collect())
+    }
+
+    /// Returns the other volumes that an app mounts together with this shared one, and that are on the same agent.
+    fn volumes_beside(&self, claim: &VolumeClaim) -> Vec<&Arc<VolumeClaim>> {
+        let others = self.apps_sharing(claim).into_iter().flat_map(|entry| self.shared_claims(&entry.app));
+        others.filter(|other| other.task != claim.task && other.agent == claim.agent).collect()
+    }
+
+    /// Returns a volume that a move would part from this one. Since 0.5 that is one which an app has got after the move began.
+    pub(crate) fn volume_left_behind(&self, claim: &VolumeClaim) -> Option<&str> {
+        let stays = |other: &&Arc<VolumeClaim>| {
+            !self.feature_level().since_0_5()
+                || claim.transfer_target().is_some_and(|target| other.transfer_target() != Some(target))
+        };
+        self.volumes_beside(claim).into_iter().find(stays)?.shared_id()
+    }
+
+    /// Returns the claims for which a new transfer of this one begins. Connected volumes move, and go back, together.
+    pub(crate) fn transferred_together(
+        &self,
+        claim: &VolumeClaim,
+        kind: VolumeTransferKind,
+    ) -> Vec<VolumeClaim> {
+        let mut found = vec![claim.clone()];
+        let mut next = 0;
+        while next < found.len() && !kind.needs_client() && self.feature_level().since_0_5() {
+            for other in self.volumes_beside(&found[next]) {
+                let follows = kind == VolumeTransferKind::Move || other.copies.number == claim.copies.number;
+                if follows && found.iter().all(|known| known.task != other.task) {
+                    found.push(VolumeClaim::clone(other));
+                }
+            }
+            next += 1;
+        }
+        found
+    }
+
+    /// Returns all claims that take part in the transfer of this one.
+    pub fn in_same_transfer(&self, claim: &VolumeClaim) -> Vec<VolumeClaim> {
+        if claim.shared_id().is_none()
+            || claim.transfer_target().is_none()
+            || !self.feature_level().since_0_5()
+        {
+            return vec![claim.clone()];
+        }
+        let id = |claim: &VolumeClaim| claim.copies.transfer.as_ref().map(|transfer| transfer.id);
+        let shared = self.volumes.range(VolumeKey::first_of_shared("")..).map(|(_, other)| &**other);
+        shared.filter(|other| id(other) == id(claim)).cloned().collect()
     }
 }

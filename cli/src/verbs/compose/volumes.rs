@@ -1,0 +1,271 @@
+//! Brings the data of a project into its volumes: what Compose has left in Docker, local folders, and later edits of those.
+
+mod docker;
+mod folder;
+mod merge;
+mod task_copies;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal};
+
+use anyhow::Context;
+use api::{VolumeInfo, VolumeList};
+use client::{MasterClient, Method};
+use compose::Project;
+use compose::translate::definition::{AppDefinition, SharedMount};
+use compose::translate::{LocalPath, Translation, nested_volume};
+use serde_json::Value;
+use tokio::signal::unix::{SignalKind, signal};
+use transfer::TransferBody;
+
+use self::docker::DockerData;
+use self::folder::FolderUpdate;
+use super::deployed::DeployedProject;
+use super::local;
+use crate::args::DataArgs;
+use crate::output::terminal;
+use crate::output::transfer_progress::TransferProgress;
+use crate::verbs::changes::apply::confirm;
+use crate::verbs::cluster::volumes::path_of;
+use crate::verbs::ids::url_segment;
+
+/// The label whose change replaces the tasks of an app after an edit of its folders.
+const EDITS_LABEL: &str = "gantry.folders.revision";
+
+/// What is to be copied.
+#[derive(Default)]
+pub struct DataPlan {
+    /// The names of new volumes, each with the one in Docker that fills it.
+    taken_over: Vec<(String, String)>,
+    folders: Vec<FolderUpdate>,
+}
+
+/// Returns the shared volumes that have data: those of `group` by their names, and others by their ids.
+async fn existing(master: &MasterClient, group: &str) -> anyhow::Result<BTreeMap<String, VolumeInfo>> {
+    let volumes = master.get::<VolumeList>("/v1/volumes").await?.volumes.into_iter();
+    let named = volumes.filter(|volume| volume.has_data == Some(true)).map(|volume| {
+        let own = volume.owner.rsplit_once('/').filter(|(of, _)| *of == group);
+        (own.map_or(&*volume.owner, |(_, name)| name).to_owned(), volume)
+    });
+    Ok(named.collect())
+}
+
+/// Returns what a translation has to know of the cluster's volumes.
+pub async fn names(master: &MasterClient, group: &str) -> anyhow::Result<BTreeSet<String>> {
+    Ok(existing(master, group).await?.into_keys().collect())
+}
+
+/// Lets definitions that are deployed without `up` fill their volumes from the local folders.
+pub fn name_sources(translation: &mut Translation) {
+    for mount in translation.apps.values_mut().flat_map(|app| &mut app.shared_volumes) {
+        let folder = translation.storage.folders.get(&mount.name);
+        mount.source =
+            folder.filter(|folder| folder.found == LocalPath::Directory).map(|folder| folder.path.clone());
+    }
+}
+
+/// Finds out what has to be copied, and fails if data would be lost. Changes nothing in the cluster.
+pub async fn plan(
+    master: &MasterClient,
+    project: &Project,
+    deployed: &DeployedProject,
+    translation: &mut Translation,
+    args: &DataArgs,
+    only_plans: bool,
+) -> anyhow::Result<DataPlan> {
+    let existing = existing(master, &deployed.group).await?;
+    let mut errors = task_copies::unsaved(master, deployed, translation, args).await?;
+    let before: Vec<&Value> =
+        deployed.services.iter().filter_map(|app| app["sharedVolumes"].as_array()).flatten().collect();
+    for (name, part) in
+        before.iter().filter_map(|mount| mount["name"].as_str().zip(mount["subPath"].as_str()))
+    {
+        if let Some(older) = existing.get(&nested_volume(name, part)) {
+            errors.push(format!(
+                "{part} in {name} is in use, and {0} has earlier data of the same folder: back that up, and then `clusterctl volumes \
+                 remove {0}`",
+                older.owner
+            ));
+        }
+    }
+    let taken_over = offer_take_over(translation, &existing, args, only_plans, &mut errors).await?;
+    let mut folders = Vec::new();
+    // Inner folders come first: once an outer volume exists, they would count as parts of it.
+    let mut kept =
+        Vec::from_iter(translation.storage.folders.iter().filter(|(name, _)| is_mounted(translation, name)));
+    kept.sort_by(|(_, one), (_, other)| other.path.cmp(&one.path));
+    for (name, folder) in kept {
+        if folder.found == LocalPath::Absent && name.starts_with("dir.") {
+            note(&format!(
+                "what is written to {} stays in the cluster: `clusterctl volumes backup {}/{name} FILE.tar --live` fetches it",
+                folder.shown, deployed.group
+            ));
+        }
+        let seed =
+            before.iter().filter(|mount| mount["name"] == **name).find_map(|mount| mount["tree"].as_str());
+        let update = FolderUpdate::plan(master, project, name, folder, existing.get(name), seed, args).await;
+        let update = update.with_context(|| format!("cannot compare {} with the cluster", folder.shown))?;
+        errors.extend(update.obstacles(project, only_plans).await);
+        update.summary().filter(|_| only_plans).inspect(|summary| note(&format!("would copy {summary}")));
+        folders.push(update);
+    }
+    if !errors.is_empty() {
+        return Err(local::refusal(&errors, &[]));
+    }
+    for app in translation.apps.values_mut() {
+        let revisions = app
+            .shared_volumes
+            .iter()
+            .flat_map(|mount| folders.iter().map(|folder| folder.revision_of(mount)));
+        let revision: u64 = revisions.sum();
+        app.labels.extend((revision > 0).then(|| (EDITS_LABEL.to_owned(), revision.to_string())));
+    }
+    note_ties(translation);
+    Ok(DataPlan { taken_over, folders })
+}
+
+/// Whether one of the selected services mounts a volume.
+fn is_mounted(translation: &Translation, name: &str) -> bool {
+    translation.apps.values().any(|app| mounts(app, name))
+}
+
+fn mounts(app: &AppDefinition, name: &str) -> bool {
+    app.shared_volumes.iter().any(|mount| mount.name == name)
+}
+
+fn note(text: &str) {
+    terminal::print_error(&format!("note: {text}"));
+}
+
+fn note_ties(translation: &Translation) {
+    let shown = |mount: &SharedMount| match translation.storage.folders.get(&mount.name) {
+        Some(folder) => folder.shown.clone(),
+        None if mount.per_instance => mount.target.clone(),
+        None => mount.name.clone(),
+    };
+    let tied =
+        translation.apps.iter().filter(|(_, app)| !app.shared_volumes.is_empty()).map(|(service, app)| {
+            format!("{service} ({})", Vec::from_iter(app.shared_volumes.iter().map(shown)).join(", "))
+        });
+    let tied = Vec::from_iter(tied).join(", ");
+    let advice = match translation.storage.folders.is_empty() {
+        true => "",
+        false => "; a folder with `:ro` or `x-persistent: false` is copied anywhere",
+    };
+    if !tied.is_empty() {
+        note(&format!("these mounts tie services to a machine: {tied}{advice}"));
+    }
+}
+
+/// Returns the volumes of the local Docker that the user wants in the cluster.
+async fn offer_take_over(
+    translation: &Translation,
+    existing: &BTreeMap<String, VolumeInfo>,
+    args: &DataArgs,
+    only_plans: bool,
+    errors: &mut Vec<String>,
+) -> anyhow::Result<Vec<(String, String)>> {
+    let is_unused =
+        |name: &str| existing.get(name).is_none_or(|volume| volume.shared_by.iter().all(Vec::is_empty));
+    let all = translation.storage.docker_names.iter();
+    let wanted: Vec<_> = all
+        .filter(|(name, _)| is_mounted(translation, name) && (args.take_over || is_unused(name)))
+        .collect();
+    let left = if wanted.is_empty() { Vec::new() } else { docker::volumes().await };
+    let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
+    let mut taken = Vec::new();
+    for (name, source) in wanted {
+        let offer = format!("the local Docker has the volume {source}");
+        match existing.get(name) {
+            None if !left.contains(source) && translation.storage.external.contains(name) => {
+                local::warn(&format!(
+                    "the external volume {source} starts empty: neither the cluster nor the local Docker has it"
+                ));
+            }
+            _ if !left.contains(source) => {}
+            Some(volume) => note(&format!(
+                "{offer}, but {} keeps its data until `clusterctl volumes remove` deletes it",
+                volume.owner
+            )),
+            None if args.start_empty => note(&format!("{offer}, and the one in the cluster starts empty")),
+            None if only_plans => note(&format!("{offer}, which --take-over copies into the cluster")),
+            None if args.take_over
+                || can_ask && confirm(&format!("{offer}. Copy it into the cluster? [y/N]")).await? =>
+            {
+                errors.extend(docker::writer_of(source, |mount| mount.name == *source).await);
+                taken.push((name.clone(), source.clone()));
+            }
+            None => errors.push(format!(
+                "{offer}: --take-over copies it into the cluster, and --start-empty leaves it out"
+            )),
+        }
+    }
+    Ok(taken)
+}
+
+impl DataPlan {
+    /// Copies the data. After an interruption each new volume is complete or counts as missing.
+    pub async fn send(self, master: &MasterClient, translation: &Translation) -> anyhow::Result<()> {
+        for (name, source) in &self.taken_over {
+            terminal::print_error(&format!("copying the volume {source}"));
+            let data = DockerData::open(source, name).await?;
+            fill(master, translation, name, || data.archive()).await?;
+        }
+        for folder in self.folders {
+            folder.summary().inspect(|summary| terminal::print_error(&format!("copying {summary}")));
+            folder.send(master, translation).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Creates a shared volume where its services can run, from a tar archive whose top directory is `name`.
+pub async fn fill(
+    master: &MasterClient,
+    translation: &Translation,
+    name: &str,
+    archive: impl Fn() -> TransferBody,
+) -> anyhow::Result<VolumeInfo> {
+    let failed = || format!("cannot fill the volume {name}, so nothing was deployed");
+    let needs = serde_json::to_value(joint_needs(translation, name).with_context(failed)?)?;
+    let path = format!("/v1/volumes?name={}", url_segment(name));
+    let volume: VolumeInfo = master.call(Method::POST, &path, Some(&needs)).await.with_context(failed)?;
+    anyhow::ensure!(volume.has_data != Some(true), "{} has just got data; try again", volume.owner);
+    // A master that refuses the archive may close the connection, which must not kill this process.
+    let _broken = signal(SignalKind::pipe())?;
+    let progress = TransferProgress::new("sending", None);
+    let path = format!("{}/restore", path_of(&volume));
+    master.transfer_json(Method::POST, &path, || progress.counting(archive())).await.with_context(failed)
+}
+
+/// Returns one definition that needs as much of a machine as all services that have to run with a volume.
+fn joint_needs(translation: &Translation, name: &str) -> Option<AppDefinition> {
+    let mut left: Vec<&AppDefinition> = translation.apps.values().collect();
+    let mut names = BTreeSet::from([name]);
+    let mut apps = Vec::new();
+    while let Some(at) = left.iter().position(|app| names.iter().any(|name| mounts(app, name))) {
+        let app = left.remove(at);
+        names.extend(app.shared_volumes.iter().map(|mount| mount.name.as_str()));
+        apps.push(app);
+    }
+    let sum = |amount: fn(&AppDefinition) -> Option<f64>| {
+        apps.iter().map(|app| Some(amount(app)? * f64::from(app.instances.unwrap_or(1).max(1)))).sum()
+    };
+    let mount = |name: &str| SharedMount {
+        name: name.to_owned(),
+        target: format!("/volumes/{name}"),
+        ..SharedMount::default()
+    };
+    let first = apps.first()?;
+    let mut needs = AppDefinition {
+        id: first.id.clone(),
+        cpus: sum(|app| app.cpus),
+        mem: sum(|app| app.mem),
+        constraints: first.constraints.clone(),
+        port_definitions: Some([]),
+        shared_volumes: names.into_iter().map(mount).collect(),
+        ..AppDefinition::default()
+    };
+    first.image().clone_into(&mut needs.container.docker.image);
+    Some(needs)
+}

@@ -1,0 +1,216 @@
+//! Decides whether a local path is copied for each task or kept in a volume.
+//!
+//! Each writable folder has a volume of its own, unless an existing volume contains it. A mount of a folder also mounts the volumes
+//! within it. So no change of a project moves a file from one volume to another.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use super::{LocalStorage, MountSource, ServiceMount, StoragePlan};
+use crate::project::Project;
+use crate::translate::LocalPath;
+use crate::translate::definition::{Files, SharedMount};
+use crate::translate::draft::AppDraft;
+use crate::translate::names::of_path;
+use crate::translate::setting::Setting;
+
+/// The beginning of the names of volumes of folders.
+const WRITTEN: &str = "dir.";
+/// The same for a folder that tasks only read, but that is missing or has volumes within it.
+const READ: &str = "view.";
+
+/// A local folder whose content is in a shared volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeptFolder {
+    /// Where it is.
+    pub path: PathBuf,
+    /// What is there.
+    pub found: LocalPath,
+    /// Its path from the project's directory, such as `./data`.
+    pub shown: String,
+    /// The relative paths in it that belong to other volumes.
+    pub inner: Vec<PathBuf>,
+}
+
+/// Returns the name that a part of a folder's volume has as a volume of its own.
+pub fn nested_volume(volume: &str, part: &str) -> String {
+    format!("{volume}{}{}", if volume == WRITTEN { "" } else { "--" }, of_path(part))
+}
+
+/// Reads `x-persistent` of a service or a project: a flag for all mounts, or a list of folders to keep.
+pub(super) fn persistence(project: &Project, setting: &Setting<'_>, source: &MountSource) -> Option<bool> {
+    let is_listed = |path: &String| *source == MountSource::Local(project.directory.join(path));
+    match setting.value.is_array() {
+        true => setting.texts().iter().any(is_listed).then_some(true),
+        false => setting.parsed("true, false or a list of directories"),
+    }
+}
+
+impl StoragePlan<'_> {
+    /// Returns the folders that have or get a volume which tasks write to.
+    pub(super) fn kept_folders(&self, drafts: &[AppDraft<'_>]) -> BTreeSet<PathBuf> {
+        let listed = self.root.get("x-persistent");
+        if listed.value.is_array()
+            && listed.texts().iter().any(|path| !self.is_folder(&self.project.directory.join(path)))
+        {
+            listed.reject("takes only directories: move the file into one, and mount that");
+        }
+        let names = self.surroundings.volumes.iter().filter_map(|name| name.strip_prefix(WRITTEN));
+        let existing: BTreeSet<PathBuf> =
+            names.map(|name| self.path_named(name)).filter(|path| self.is_folder(path)).collect();
+        let new = self.local_mounts().filter(|(mount, path)| {
+            (!mount.is_read_only || mount.is_persistent == Some(true))
+                && !self.is_copied(&drafts[mount.user], mount, path)
+                && !path.ancestors().any(|outer| existing.contains(outer))
+        });
+        new.map(|(_, path)| path.to_owned()).chain(existing.iter().cloned()).collect()
+    }
+
+    fn local_mounts(&self) -> impl Iterator<Item = (&ServiceMount<'_>, &Path)> {
+        self.mounts.iter().filter_map(|mount| match &mount.source {
+            MountSource::Local(path) => Some((mount, path.as_path())),
+            _ => None,
+        })
+    }
+
+    fn is_folder(&self, path: &Path) -> bool {
+        !matches!((self.surroundings.local_path)(path), LocalPath::File(_) | LocalPath::Special)
+    }
+
+    /// Whether a mount gets a copy, whoever writes to its path.
+    fn is_copied(&self, draft: &AppDraft<'_>, mount: &ServiceMount<'_>, path: &Path) -> bool {
+        let has_volume = |outer: &Path| {
+            self.surroundings.volumes.contains(&format!("{WRITTEN}{}", of_path(&self.relative(outer))))
+        };
+        let is_spread = needs_several_machines(draft)
+            && (self.surroundings.local_path)(path) == LocalPath::Directory
+            && (mount.is_read_only || !path.ancestors().any(has_volume));
+        !self.is_folder(path) || mount.is_persistent.map_or(is_spread, |is_kept| !is_kept)
+    }
+
+    /// Returns the path from the project's directory, which is the same in each checkout.
+    fn relative(&self, path: &Path) -> String {
+        let mut around = self.project.directory.ancestors().enumerate();
+        let (up, inner) =
+            around.find_map(|(up, base)| Some((up, path.strip_prefix(base).ok()?))).unwrap_or((0, path));
+        "../".repeat(up) + &inner.to_string_lossy()
+    }
+
+    fn shown(&self, path: &Path) -> String {
+        let relative = self.relative(path);
+        if relative.starts_with("../") { relative } else { format!("./{relative}") }
+    }
+
+    /// Returns the folder of a volume. A name can stand for several paths, so those that the project mounts come first.
+    fn path_named(&self, name: &str) -> PathBuf {
+        let mut known = self.local_mounts().flat_map(|(_, path)| path.ancestors());
+        if let Some(path) = known.find(|path| of_path(&self.relative(path)) == name) {
+            return path.to_owned();
+        }
+        name.split("--").fold(self.project.directory.clone(), |path, part| match part {
+            ".." => path.parent().unwrap_or(&path).to_owned(),
+            _ => path.join(part),
+        })
+    }
+
+    fn kept_within<'p>(&'p self, path: &'p Path) -> impl Iterator<Item = &'p Path> {
+        self.kept
+            .iter()
+            .filter(move |kept| *kept != path)
+            .filter_map(move |kept| kept.strip_prefix(path).ok())
+    }
+
+    pub(super) fn add_local(
+        &self,
+        draft: &mut AppDraft<'_>,
+        mount: &ServiceMount<'_>,
+        path: &Path,
+        storage: &mut LocalStorage,
+    ) {
+        let setting = &mount.setting;
+        let found = (self.surroundings.local_path)(path);
+        let shown = self.shown(path);
+        // The agent makes the directory, so it needs no label and has no mounts below it.
+        ["bind", "volume.nocopy"].iter().for_each(|key| setting.at(key).accept());
+        if found == LocalPath::Special {
+            return setting
+                .refuse(&format!("{shown} is a socket, a pipe or a device, which cannot be shipped"));
+        }
+        if found == LocalPath::Absent && setting.at("bind.create_host_path").value == false {
+            return setting.reject(format!("mounts {shown}, which does not exist"));
+        }
+        let outer = path.ancestors().find(|outer| self.kept.contains(*outer));
+        let is_written = outer.is_some() || self.kept_within(path).next().is_some();
+        if found == LocalPath::Absent && (!is_written || path.extension().is_some()) {
+            setting.warn(format!("mounts a directory, since {shown} does not exist"));
+        }
+        if self.is_copied(draft, mount, path) || !is_written && found != LocalPath::Absent {
+            if found == LocalPath::Directory
+                && mount.is_persistent.is_none()
+                && (is_written || !mount.is_read_only)
+            {
+                setting.warn(format!(
+                    "gives each task its own copy of {shown}, since the service needs several machines"
+                ));
+            }
+            return match found {
+                LocalPath::Absent => draft.parameter("volume", &mount.target),
+                _ => draft.app.files.push(Files {
+                    source: Some(path.to_owned()),
+                    target: mount.target.clone(),
+                    read_only: mount.is_read_only,
+                    ..Files::default()
+                }),
+            };
+        }
+        if needs_several_machines(draft) && (found == LocalPath::Directory || !draft.is_global()) {
+            return setting.refuse(&format!(
+                "{shown} would be kept on one machine, and the service needs several. Add `:ro`, or `x-persistent: false` for a \
+                 copy that ends with each task"
+            ));
+        }
+        self.add_folder(draft, mount, outer.unwrap_or(path), path, storage);
+        for inner in self.kept_within(path) {
+            let target = Path::new(&mount.target).join(inner);
+            let is_hidden = self.mounts.iter().filter(|other| other.user == mount.user).any(|other| {
+                target.starts_with(&other.target) && !Path::new(&mount.target).starts_with(&other.target)
+            });
+            if !is_hidden {
+                let mount = ServiceMount { target: target.display().to_string(), ..mount.clone() };
+                self.add_folder(draft, &mount, &path.join(inner), &path.join(inner), storage);
+            }
+        }
+    }
+
+    /// Mounts `path`, which is in the volume of `folder`.
+    fn add_folder(
+        &self,
+        draft: &mut AppDraft<'_>,
+        mount: &ServiceMount<'_>,
+        folder: &Path,
+        path: &Path,
+        storage: &mut LocalStorage,
+    ) {
+        let prefix = if self.kept.contains(folder) { WRITTEN } else { READ };
+        let name = format!("{prefix}{}", of_path(&self.relative(folder)));
+        let kept = KeptFolder {
+            path: folder.to_owned(),
+            found: (self.surroundings.local_path)(folder),
+            shown: self.shown(folder),
+            inner: self.kept_within(folder).map(Path::to_owned).collect(),
+        };
+        if let Some(other) = storage.folders.insert(name.clone(), kept).filter(|other| other.path != folder) {
+            mount.setting.reject(format!("would be the same volume as {}: rename one of them", other.shown));
+        }
+        let sub_path = path.strip_prefix(folder).ok().filter(|_| path != folder).map(Path::to_owned);
+        let volume = SharedMount { name, sub_path, no_copy: true, ..SharedMount::default() };
+        let is_sharer = |other: &ServiceMount<'_>| matches!(&other.source, MountSource::Local(theirs) if theirs.starts_with(folder));
+        self.add_volume(draft, mount, volume, is_sharer);
+    }
+}
+
+fn needs_several_machines(draft: &AppDraft<'_>) -> bool {
+    let is_spread =
+        |[_, operator, most]: &[String; 3]| operator == "MAX_PER" && most.parse().ok() < draft.app.instances;
+    draft.is_global() || draft.app.autoscale.is_some() || draft.app.constraints.iter().any(is_spread)
+}

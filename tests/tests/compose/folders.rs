@@ -1,0 +1,218 @@
+//! Folders and named volumes under the strict policy: no write is lost, on either side.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context;
+use gantry_tests::machines::SeparateMachines;
+use gantry_tests::{in_namespace, start_engine};
+use harness::{DevCluster, DevOptions, RestClient, docker, programs_dir, wait_until};
+
+use super::applications::FLASK;
+use super::{failing, reference, replaced_by, succeeding};
+
+const SERVICE: &str = "image: gantry-test/shell, command: sleep 1000, network_mode: none, stop_grace_period: 0s, \
+                       deploy: {update_config: {monitor: 0s}}";
+
+struct Checkout<'a> {
+    cluster: &'a DevCluster,
+    directory: &'a Path,
+}
+
+impl Checkout<'_> {
+    fn declare(&self, services: &[(&str, &str)], volumes: &str) -> anyhow::Result<()> {
+        let services =
+            services.iter().map(|(name, mounts)| format!("{name}: {{{SERVICE}, volumes: [{mounts}]}}"));
+        let text = format!(
+            "name: shop\nservices: {{{}}}\nvolumes: {{{volumes}}}",
+            Vec::from_iter(services).join(", ")
+        );
+        fs::create_dir_all(self.directory)?;
+        Ok(fs::write(self.directory.join("compose.yaml"), text)?)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = self.cluster.clusterctl(&Vec::from_iter(line.split(' ')));
+        command.current_dir(self.directory);
+        command
+    }
+
+    fn run(&self, line: &str) -> anyhow::Result<String> {
+        succeeding(&mut self.command(line))
+    }
+
+    fn refuses(&self, line: &str, reason: &str) -> anyhow::Result<()> {
+        let refusal = failing(&mut self.command(line))?;
+        anyhow::ensure!(refusal.contains(reason) && refusal.contains("nothing was changed"), "{refusal}");
+        Ok(())
+    }
+
+    fn here(&self, script: &str) -> anyhow::Result<String> {
+        succeeding(Command::new("sh").args(["-ec", script]).current_dir(self.directory))
+    }
+
+    fn there(&self, app: &str, script: &str) -> anyhow::Result<String> {
+        let text = succeeding(&mut self.cluster.clusterctl(&["exec", app, "--", "sh", "-ec", script]))?;
+        Ok(Vec::from_iter(text.split_whitespace()).join(" "))
+    }
+}
+
+fn with_checkout(test: impl FnOnce(Checkout<'_>) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        let programs =
+            ["sh", "cat", "sleep", "stat"].into_iter().map(|name| docker::which(name).context(name));
+        docker::create_image_of_programs(
+            "gantry-test/shell",
+            &programs.collect::<anyhow::Result<Vec<_>>>()?,
+        )?;
+        let options = DevOptions { runtime: "docker", http: 8080, ..DevOptions::default() };
+        let cluster = DevCluster::start(&programs_dir()?, scratch, &options)?;
+        succeeding(&mut cluster.clusterctl(&["policy", "set", "/", "--strict"]))?;
+        test(Checkout { cluster: &cluster, directory: &scratch.join("shop") })
+    })
+}
+
+#[test]
+fn a_folder_keeps_the_writes_of_tasks_and_gets_local_edits() -> anyhow::Result<()> {
+    with_checkout(|shop| {
+        let app = ("app", "./etc/app:/c");
+        shop.declare(&[app], "")?;
+        shop.here("mkdir -p etc/app/sub; cd etc/app; for f in a b c sub/s; do echo old >$f; done; chown -R 33 .; chmod 750 .; touch -d @9 a")?;
+        assert!(shop.run("compose up")?.contains("app (./etc/app)"));
+        assert_eq!(
+            shop.there("/shop/app", "stat -c '%u %a' /c; stat -c %Y /c/a; echo task >/c/a")?,
+            "33 750 9"
+        );
+
+        let files = || shop.there("/shop/app", "cat /c/?");
+        shop.here("cd etc/app; echo mine >a; echo edit >b; rm c; echo new >d")?;
+        shop.refuses("compose up", "./etc/app/a")?;
+        assert_eq!(files()?, "task old old");
+        assert_eq!(
+            replaced_by(shop.cluster, || shop.run("compose up --keep-cluster etc/app/a"))?,
+            ["/shop/app"]
+        );
+        assert_eq!(files()?, "task edit new");
+
+        let colleague = Checkout { directory: &shop.directory.with_file_name("other"), ..shop };
+        colleague.declare(&[app], "")?;
+        assert!(replaced_by(shop.cluster, || colleague.run("compose up"))?.is_empty());
+        colleague.here("mkdir -p etc/app; echo theirs >etc/app/b")?;
+        colleague.refuses("compose up", "./etc/app/b")?;
+        colleague.run("compose up --keep-local etc")?;
+
+        shop.run("compose down -v")?;
+        shop.declare(&[app, ("outer", "./etc:/e:ro"), ("inner", "./etc/app/sub:/s")], "")?;
+        shop.run("compose up")?;
+        shop.there("/shop/inner", "echo inner >>/s/s")?;
+        assert_eq!(shop.there("/shop/outer", "cat /e/app/? /e/app/sub/s")?, "task theirs new old inner");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_volume_of_docker_and_the_copy_of_a_task_are_not_left_behind() -> anyhow::Result<()> {
+    with_checkout(|shop| {
+        let copy = "m:/m, {type: bind, source: ./conf, target: /c, x-persistent: false}";
+        shop.declare(&[("app", copy)], "m: {name: media}")?;
+        shop.here("mkdir conf; echo old >conf/f; docker run --rm --network none -v media:/m gantry-test/shell sh -c 'echo film >/m/f'")?;
+        shop.refuses("compose up", "--take-over")?;
+        shop.run("compose up --take-over")?;
+        shop.there("/shop/app", "echo task >/c/f; echo more >>/m/f")?;
+
+        shop.declare(&[("app", "m:/m, ./conf:/c")], "m: {name: media, external: true}")?;
+        shop.refuses("compose up", "its copy of ./conf")?;
+        shop.run("cp /shop/app:/c/. conf")?;
+        shop.run("compose up")?;
+        assert_eq!(shop.there("/shop/app", "cat /m/f /c/f")?, "film more task");
+        shop.run("compose down -v")?;
+
+        shop.declare(&[("app", "m:/m")], "m: {name: media}")?;
+        shop.refuses("compose -p player up", "/shop/named.media")?;
+        shop.run("compose -p player up --grant")?;
+        assert_eq!(shop.there("/player/app", "cat /m/f")?, "film more");
+        failing(&mut shop.command("volumes remove /shop/named.media"))?;
+        shop.run("volumes backup /player/app media.tar --live")?;
+        assert_eq!(shop.here("tar -xOf media.tar named.media/f")?, "film\nmore\n");
+        Ok(())
+    })
+}
+
+const DATABASES: &str = "
+x-db: &db
+  image: gantry-test/postgres
+  pull_policy: never
+  restart: always
+  environment: {POSTGRES_PASSWORD_FILE: /etc/debian_version}
+  healthcheck: {test: pg_isready -h 127.0.0.1, interval: 1s, retries: 120}
+services:
+  named: {<<: *db, volumes: ['pg:/var/lib/postgresql/data', './dumps:/dumps']}
+  folder: {<<: *db, volumes: ['./pg:/var/lib/postgresql/data']}
+volumes: {pg: {}}
+";
+
+#[test]
+fn postgres_moves_from_compose_to_three_machines_with_two_commands() -> anyhow::Result<()> {
+    FLASK.download()?;
+    reference::compose()?;
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        FLASK.build_images()?;
+        let shop = scratch.join("shop");
+        fs::create_dir(&shop)?;
+        fs::write(shop.join("compose.yaml"), DATABASES)?;
+        let compose = |args: &[&str]| succeeding(reference::compose()?.args(args).current_dir(&shop));
+        compose(&[
+            "run",
+            "--rm",
+            "-u",
+            "0",
+            "--entrypoint",
+            "chown",
+            "folder",
+            "postgres:",
+            "/var/lib/postgresql/data",
+        ])?;
+        compose(&["up", "--wait"])?;
+        for service in ["named", "folder"] {
+            compose(&[
+                "exec",
+                "-T",
+                service,
+                "psql",
+                "-c",
+                "CREATE TABLE t AS SELECT generate_series(1, 100000) n",
+            ])?;
+        }
+        cluster.start()?;
+        cluster.run(&["network", "enable"])?;
+        cluster.run(&["policy", "set", "/", "--strict"])?;
+        let mut up = cluster.clusterctl(&["compose", "up", "--take-over"])?;
+        let refusal = failing(up.current_dir(&shop))?;
+        assert!(refusal.contains("is using shop_pg") && refusal.contains("is using ./pg"), "{refusal}");
+
+        compose(&["stop"])?;
+        succeeding(&mut up)?;
+        let query = |sql: &str, expected: &str| {
+            ["/shop/named", "/shop/folder"].into_iter().try_for_each(|app| {
+                let answer = cluster.run(&["exec", app, "--", "psql", "-Atc", sql])?;
+                anyhow::ensure!(answer.trim() == expected, "{app}: {answer}");
+                Ok(())
+            })
+        };
+        query("SELECT count(*), sum(n) FROM t", "100000|5000050000")?;
+
+        // The local data is outdated from here on, and both volumes of one service have to move.
+        query("INSERT INTO t VALUES (1)", "INSERT 0 1")?;
+        let host = || anyhow::Ok(cluster.app("/shop/named")?["tasks"][0]["host"].take());
+        let before = host()?;
+        let drained =
+            cluster.run(&["agents", "drain", before.as_str().context("no task")?, "--move-volumes"])?;
+        assert!(!drained.contains("warning") && host()? != before, "{drained}");
+        cluster.run(&["volumes", "move", "/shop/folder"])?;
+        assert!(replaced_by(&cluster, || succeeding(&mut up))?.is_empty());
+        wait_until("all rows", || query("SELECT count(*) FROM t", "100001"))
+    })
+}
