@@ -53,7 +53,8 @@ fn the_cause_of_a_fault_is_named_within_two_commands() {
     }
     let told = ["has no running task; `clusterctl runs t.report/"];
     cluster.run(&["exec", "t.report", "--", "true"], "").expect_exit(1, &[], &told);
-    for command in [&["versions", "/t"][..], &["restart", "/t"], &["scale", "/t", "2"]] {
+    cluster.run(&["versions", "/t"], "").expect_exit(0, &["RELEASE"], &[]);
+    for command in [&["restart", "/t"][..], &["scale", "/t", "2"]] {
         cluster.run(command, "").expect_exit(1, &[], &["is a group: `clusterctl status /t`"]);
     }
     cluster.run(&["status", "/t"], "").expect_exit(0, &ids, &[]);
@@ -181,7 +182,7 @@ fn a_deployment_that_follows_a_forced_change_is_named() {
     let file = dir.path().join("a.json");
     std::fs::write(&file, r#"{"id": "/a", "cmd": "sleep 1000"}"#).unwrap();
     let listed = json!([{"id": "f", "affectedApps": ["/b"], "after": ["e"], "waits": []}]).to_string();
-    let master = ScriptedMaster::new(move |_, line, _| match line {
+    let master = ScriptedMaster::new(move |_, line, _| match line.split("&release=").next().unwrap() {
         "GET /v2/deployments" => ok(&listed),
         "PUT /v2/apps/a?force=false&partialUpdate=false&strict=false&keepInstances=true" => {
             locked(json!({"replaceable": true, "otherApps": ["/b"]}))

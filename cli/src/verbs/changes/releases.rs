@@ -19,7 +19,9 @@ use crate::verbs::wait::{AcceptedChange, wait_for_deployment};
 pub fn query(args: &ReleaseArgs, source: Option<&Path>) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.append_pair("release", args.message.as_deref().unwrap_or_default());
-    let user = ["SUDO_USER", "USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
+    let user = ["GITHUB_ACTOR", "GITLAB_USER_LOGIN", "SUDO_USER", "USER", "LOGNAME"]
+        .iter()
+        .find_map(|name| std::env::var(name).ok());
     query.extend_pairs(user.map(|user| ("user", user)));
     let source = source.and_then(|source| std::path::absolute(source).ok());
     if let Some((commit, is_dirty)) =
@@ -55,7 +57,8 @@ pub fn expiry_line(expiry: &ExpiryInfo, now: Timestamp) -> String {
     match expiry.expires_at {
         Some(end) => format!(
             "{group} expires in {}, at {end}: its data is then deleted",
-            in_one_unit(end.millis_since(now))
+            // The unit is rounded down, and 3d must not read as 2d a moment later.
+            in_one_unit(end.millis_since(now) * 101 / 100)
         ),
         None => format!(
             "{group} does not expire until the next `compose up --expires`, because the cluster was restored"
@@ -109,7 +112,7 @@ pub async fn roll_back(
     let GroupRollback { version, deployment_id, release, apps, removed } =
         master.call(Method::POST, &path, None).await?;
     terminal::print_error(&format!(
-        "{group} rolls back to release {release}; volumes and secrets stay as they are"
+        "{group} rolls back to release {release}; volumes, writable folders and secrets stay as they are"
     ));
     removed.iter().for_each(|app| terminal::print_error(&format!("{app} was added since, and is removed")));
     let answer = DeploymentResult { version, deployment_id };

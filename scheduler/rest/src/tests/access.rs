@@ -557,6 +557,9 @@ async fn a_token_changes_only_its_group() {
         ("DELETE", "/v2/leader", json!(null)),
         ("POST", "/v1/jobs", json!({"id": "other", "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "date"}})),
         ("PUT", "/v1/secrets/KEY", json!(null)),
+        ("POST", "/v1/secrets/KEY?dryRun=true", json!(null)),
+        ("POST", "/v1/releases/concealed", json!(null)),
+        ("PUT", "/v1/expiries/other?expires=1", json!(null)),
         ("PUT", "/v1/tokens-required", json!(null)),
     ] {
         send(&master, &deploy, (method, path), &body).await.expect(403);

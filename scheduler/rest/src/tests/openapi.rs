@@ -221,6 +221,7 @@ async fn responses_have_the_fields_that_are_described() {
         ("GET", "/v1/whoami".to_owned(), Value::Null),
         ("GET", "/v1/policies/shop".to_owned(), Value::Null),
         ("GET", "/v1/quotas".to_owned(), Value::Null),
+        ("GET", "/v1/releases/shop".to_owned(), Value::Null),
         ("GET", "/v1/secrets".to_owned(), Value::Null),
         ("GET", "/v1/audit".to_owned(), Value::Null),
     ] {
