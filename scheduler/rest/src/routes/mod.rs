@@ -4,6 +4,7 @@
 
 pub(crate) mod description;
 mod matching;
+mod parameters;
 pub(crate) mod table;
 
 use std::sync::Arc;

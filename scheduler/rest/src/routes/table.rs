@@ -13,6 +13,11 @@ use super::description::Topic::{
     Agents, Apps, Certificates, Deployments, Groups, Jobs, Masters, Network, Other, Pods, Rights, Routes,
     Status, Tasks, Uploads, Volumes, WebUi,
 };
+use super::parameters::{
+    COMMIT, CONTAINER, CURSOR, DIRTY, DRY_RUN, EMBED_APP, EMBED_GROUP, EMBED_JOB, EMBED_TASKS, EXPIRES,
+    EXTENSIONS, FORCE, HOLDER, HOST, JOB_EXTENSIONS, KEEP_INSTANCES, KEEP_INSTANCES_OF_APP, LIMIT, OF_STABLE,
+    PARTIAL, RELEASE, SCALE, STALE, STRICT, TREE_GROUP, USER, WIPE, WIPE_REMOVED,
+};
 use super::{ANY_METHOD, HostCheck, Route, change, description, read, refusal};
 use crate::access::RoutePermission::{Anyone, Needs};
 use crate::access::Subject::{Cluster, Job, Path, Task, Visible};
@@ -43,70 +48,6 @@ const ADMINISTRATORS: RoutePermission = always(Admin, Cluster);
 const fn always(role: AccessRole, subject: Subject) -> RoutePermission {
     Needs { read: Right(role, subject), change: Right(role, subject) }
 }
-
-const FORCE: Field = Field("force", Flag, "Cancels other deployments of the same apps.");
-const TREE_GROUP: Field =
-    Field("group", Text, "The group whose apps and jobs may use the tree; at most that of the access token.");
-const HOLDER: Field =
-    Field("holder", Text, "One of the `holders` that the manifest was answered with. Repeat it for each.");
-const PARTIAL: Field =
-    Field("partialUpdate", Flag, "With `false` the document replaces the whole definition.");
-const OF_STABLE: Field = Field(
-    "stable",
-    Flag,
-    "While a failure has stopped a release of the app, changes the definition that serves, and rolls back to it.",
-);
-const KEEP_INSTANCES: Field =
-    Field("keepInstances", Flag, "Apps keep their number of instances if their documents name none.");
-const KEEP_INSTANCES_OF_APP: Field = Field(
-    "keepInstances",
-    Flag,
-    "The app keeps its number of instances if the document names none, and the smaller capacities of its \
-     `upgradeStrategy` if it rolls back to a `version`, unless nothing else differs.",
-);
-const RELEASE: Field =
-    Field("release", Text, "Records the change as a release with this message, which may be empty.");
-const USER: Field = Field("user", Text, "Who makes the release.");
-const COMMIT: Field = Field("commit", Text, "The commit of the release.");
-const DIRTY: Field = Field("dirty", Flag, "The working tree differed from that commit.");
-const EXPIRES: Field =
-    Field("expires", Text, "Seconds until the top-level group is deleted with its data, or `never`.");
-const STRICT: Field = Field("strict", Flag, "Refuses documents with unknown fields.");
-const EXTENSIONS: Field = Field("extensions", Flag, "Shows fields that Marathon and Metronome do not have.");
-const JOB_EXTENSIONS: Field = Field(
-    "extensions",
-    Flag,
-    "Shows fields that Metronome does not have. Without it the job keeps those that the document does not name.",
-);
-const STALE: Field = Field("stale", Flag, "Reads the copy of the master that is asked, which may be behind.");
-const SCALE: Field = Field("scale", Flag, "Lowers the number of instances instead of starting replacements.");
-const WIPE: Field = Field("wipe", Flag, "Removes the instances with their data.");
-const WIPE_REMOVED: Field =
-    Field("wipe", Flag, "Deletes the persistent volumes of what is removed. Without it they are set aside.");
-const CONTAINER: Field =
-    Field("container", Text, "The name of one of several containers; the first main one without it.");
-const HOST: Field = Field("host", Text, "Only tasks on this host.");
-const LIMIT: Field =
-    Field("limit", Integer, "Ends the list after so many items. The header `Link` leads to the next ones.");
-const CURSOR: Field = Field("cursor", Text, "Continues a list: the header `Link` of the page before has it.");
-const DRY_RUN: Field = Field("dryRun", Flag, "Says what would happen, and changes nothing.");
-const EMBED_APP: Field = Field(
-    "embed[]",
-    Choice(&["tasks", "counts", "deployments", "readiness", "lastTaskFailure", "taskStats", "failures"]),
-    "Further parts of each app.",
-);
-const EMBED_GROUP: Field = Field(
-    "embed[]",
-    Choice(&["group.groups", "group.apps", "group.pods", "apps.tasks", "apps.counts"]),
-    "Only these parts.",
-);
-const EMBED_JOB: Field = Field(
-    "embed[]",
-    Choice(&["activeRuns", "history", "historySummary", "schedules"]),
-    "Further parts of each job.",
-);
-const EMBED_TASKS: Field =
-    Field("embed[]", Choice(&["tasks"]), "Adds the tasks of each agent with their use.");
 
 /// The route of paths that no other one has.
 #[rustfmt::skip]
