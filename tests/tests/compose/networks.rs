@@ -13,7 +13,7 @@ use harness::{DevCluster, DevOptions, RestClient, docker, programs_dir, wait_unt
 
 use super::{failing, succeeding};
 
-/// Answers HTTP at `$LISTEN` with `$NAME` and the address of the client.
+/// Answers HTTP with `$NAME` and the address of the client, at the address of that name if `$BY_NAME` is set.
 const SERVER: &str = r#"
 x-server: &server
   image: gantry-test/busybox
@@ -28,14 +28,15 @@ x-server: &server
       busybox mkdir -p /www/cgi-bin
       printf '#!%s sh\nprintf "Content-Type: text/plain\\r\\n\\r\\n%s $$REMOTE_ADDR"' $$(busybox which busybox) $$NAME > /www/cgi-bin/index.cgi
       busybox chmod +x /www/cgi-bin/index.cgi
-      busybox httpd -f -h /www -p $${LISTEN:-0.0.0.0:80} & echo $$! > /pid; wait
+      [ $$BY_NAME ] && own=$$(busybox nslookup -type=a $$NAME. | busybox sed -n 's/^Address: //p')
+      busybox httpd -f -h /www -p $${own-0.0.0.0}:$${LISTEN:-80} & echo $$! > /pid; wait
 "#;
 const SHOP: &str = "
 services:
   front: {<<: *server, environment: [NAME=front], networks: [front, proxy], ports: ['8080:80', '80:80', '81:80/udp']}
-  side: {<<: *server, environment: [NAME=side, 'LISTEN=0.0.0.0:81'], network_mode: 'service:front'}
+  side: {<<: *server, environment: [NAME=side, LISTEN=81], network_mode: 'service:front'}
   api: {<<: *server, environment: [NAME=api], scale: 3, networks: {front: {}, back: {aliases: [inner]}}}
-  db: {<<: *server, environment: [NAME=db, 'LISTEN=db:80'], networks: [back]}
+  db: {<<: *server, environment: [NAME=db, BY_NAME=1], networks: [back]}
 networks: {front: {}, back: {internal: true}, proxy: {external: true}}
 ";
 const BLOG: &str = "

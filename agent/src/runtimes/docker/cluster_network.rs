@@ -35,8 +35,6 @@ const SUBNET_LABEL: &str = "gantry.subnet";
 const ROUTED_LABEL: &str = "gantry.routed";
 /// The first Engine that drops what is routed to a container, unless the network has the gateway mode `nat-unprotected`.
 const FILTERING_ENGINE: u32 = 28;
-/// The first Engine that creates a container in several networks.
-const SEVERAL_NETWORKS_ENGINE: u32 = 25;
 /// How long a launch waits for the network, which may just have been enabled, and how often it looks.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const WAIT_STEP: Duration = Duration::from_millis(100);
@@ -50,11 +48,6 @@ static CREATING: Mutex<()> = Mutex::const_new(());
 static NEXT_ADDRESS: LazyLock<AtomicUsize> = LazyLock::new(|| usize::from(fastrand::u16(..)).into());
 
 impl DockerRuntime {
-    async fn is_engine_at_least(&self, wanted: u32) -> Result<bool, RuntimeError> {
-        let version = self.api.version().await.map_err(errors::runtime_error)?.version.unwrap_or_default();
-        Ok(version.split('.').next().and_then(|major| major.parse().ok()) >= Some(wanted))
-    }
-
     /// Describes a network; `None` if it does not exist.
     pub(super) async fn find_network(&self, name: &str) -> Result<Option<NetworkInspect>, RuntimeError> {
         match self.api.inspect_network(name, None).await {
@@ -81,7 +74,9 @@ impl DockerRuntime {
         if is_ours && (is_used || found_labels.contains_key(ROUTED_LABEL)) {
             return Ok(());
         }
-        let is_filtering = self.is_engine_at_least(FILTERING_ENGINE).await?;
+        let version = self.api.version().await.map_err(errors::runtime_error)?.version.unwrap_or_default();
+        let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        let is_filtering = major.is_some_and(|major| major >= FILTERING_ENGINE);
         if is_ours && !is_filtering {
             return Ok(());
         }
@@ -210,15 +205,10 @@ impl DockerRuntime {
         let first = app.replica_name().filter(|_| app.instances == 1).map(|name| format!("{name}-1"));
         let names = app.short_names().into_iter().flat_map(|name| [format!("tasks.{name}"), name]);
         endpoint.aliases.get_or_insert_default().extend(names.chain(first));
-        let with_aliases = |aliases: Vec<String>| {
-            let mut endpoint = endpoint.clone();
-            endpoint.aliases.get_or_insert_default().extend(aliases);
-            endpoint
-        };
         let segments = app.segments();
-        if segments.is_empty() || !self.is_engine_at_least(SEVERAL_NETWORKS_ENGINE).await? {
+        if segments.is_empty() {
             self.keep_plain_network(&of_group, false).await?;
-            return Ok(vec![(of_group, with_aliases(segments.into_values().flatten().collect()))]);
+            return Ok(vec![(of_group, endpoint)]);
         }
         let mut endpoints = Vec::new();
         for (segment, aliases) in segments {
@@ -226,7 +216,9 @@ impl DockerRuntime {
             let segment = segment.replace(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c), ".");
             let name = format!("{of_group}_{segment}{}", if is_internal { ".internal" } else { "" });
             self.keep_plain_network(&name, is_internal).await?;
-            endpoints.push((name, with_aliases(aliases)));
+            let mut endpoint = endpoint.clone();
+            endpoint.aliases.get_or_insert_default().extend(aliases);
+            endpoints.push((name, endpoint));
         }
         Ok(endpoints)
     }

@@ -203,12 +203,21 @@ async fn await_created(
 async fn create_and_start(
     api: &bollard::Docker,
     name: &str,
-    body: ContainerCreateBody,
+    mut body: ContainerCreateBody,
     ports: Option<HostPorts>,
     relay: Option<FirstReader>,
     created: oneshot::Sender<()>,
 ) -> Result<String, RuntimeError> {
+    let further = super::network::take_further_networks(&mut body);
     let id = create(api, name, body).await?;
+    for (network, endpoint) in further {
+        let request =
+            bollard::models::NetworkConnectRequest { container: id.clone(), endpoint_config: Some(endpoint) };
+        if let Err(error) = api.connect_network(&network, request).await {
+            discard(api, &id).await;
+            return Err(errors::runtime_error(error));
+        }
+    }
     if created.send(()).is_err() {
         discard(api, &id).await;
         return Err(RuntimeError::Failed("the launch was cancelled".to_owned()));

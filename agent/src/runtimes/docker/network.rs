@@ -58,6 +58,15 @@ pub(super) fn replace_host_network(
     default_dns(launch, host);
 }
 
+/// Leaves one network in a request, and returns the others. Engines before 25 connect those only to a container that exists.
+pub(super) fn take_further_networks(body: &mut ContainerCreateBody) -> Vec<(String, EndpointSettings)> {
+    let first = host(body).network_mode.clone();
+    match body.networking_config.as_mut().and_then(|config| config.endpoints_config.as_mut()) {
+        Some(all) if all.len() > 1 => all.extract_if(|name, _| Some(name) != first.as_ref()).collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// The file of the network namespace of a container that runs behind the default bridge.
 pub(super) fn bridge_namespace(container: ContainerInspectResponse) -> Option<PathBuf> {
     container.host_config?.network_mode.filter(|mode| mode == BRIDGE)?;

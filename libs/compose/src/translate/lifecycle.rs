@@ -37,7 +37,8 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
         let mut conditions: BTreeMap<_, _> = implied.map(|id| (id, DependencyCondition::Started)).collect();
         for (name, dependency) in draft.service.get("depends_on").entries() {
             dependency.get("required").accept();
-            if dependency.get("restart").flag() {
+            let follows_anyway = draft.service.value["network_mode"] == format!("service:{name}");
+            if dependency.get("restart").flag() && !follows_anyway {
                 dependency.get("restart").ignore("the service keeps running when its dependency is replaced");
             }
             let condition = dependency.get("condition").text().unwrap_or_default();
