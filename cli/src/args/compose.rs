@@ -91,8 +91,8 @@ pub enum ComposeVerb {
     Restart {
         #[command(flatten)]
         stop: StopArgs,
-        /// Has no effect: only the named services restart.
-        #[arg(long, hide = true)]
+        /// Leave out the services that depend on these with `restart: true`.
+        #[arg(long)]
         no_deps: bool,
     },
     /// Kill containers, or send them a signal.

@@ -6,14 +6,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
+use gantry_tests::machines::SeparateMachines;
 use gantry_tests::{in_namespace, start_engine};
 use harness::{DevCluster, DevOptions, docker, programs_dir};
 
 use super::reference;
 
+/// The image names a closed port of the test's own namespace, so that `pull` asks no registry.
 const SHOP: &str = r#"
 x-server: &server
-  image: gantry-test/box
+  image: 127.0.0.1/box
   restart: always
   stop_grace_period: 0s
   deploy: {update_config: {monitor: 0s}}
@@ -25,12 +27,12 @@ services:
   db: *server
   web:
     <<: *server
-    depends_on: [db]
+    depends_on: {db: {condition: service_started, restart: true}}
     environment: {STAGE: '${STAGE:-live}'}
     ports: ['8000:80']
     secrets: [key]
     volumes: ['data:/data', './conf:/conf:ro']
-  tool: {image: gantry-test/box, profiles: [tools], entrypoint: [echo, tool], command: [default]}
+  tool: {image: 127.0.0.1/box, profiles: [tools], entrypoint: [echo, tool], command: [default]}
   built: {build: ., profiles: [extra], command: sleep 999, stop_grace_period: 0s}
 secrets:
   key: {file: ./key}
@@ -54,10 +56,14 @@ impl ProjectShell {
             ("compose.yaml", SHOP),
             ("key", "secret\n"),
             ("conf", "shipped\n"),
-            ("Dockerfile", "FROM gantry-test/box\nENV A=b"),
+            ("Dockerfile", "FROM 127.0.0.1/box\nENV A=b"),
         ];
         files.iter().try_for_each(|(name, text)| fs::write(directory.join("shop").join(name), text))?;
-        fs::write(directory.join("compose"), format!("#!/bin/sh\nexec {compose:?} \"$@\""))?;
+        let variables = compose.get_envs().filter_map(|(name, value)| Some(format!("{name:?}={:?}", value?)));
+        let words =
+            [compose.get_program()].into_iter().chain(compose.get_args()).map(|word| format!("{word:?}"));
+        let line = Vec::from_iter(variables.chain(words)).join(" ");
+        fs::write(directory.join("compose"), format!("#!/bin/sh\nexec env {line} \"$@\""))?;
         fs::set_permissions(directory.join("compose"), PermissionsExt::from_mode(0o755))?;
         Ok(Self(directory))
     }
@@ -80,7 +86,7 @@ fn create_image(scratch: &Path) -> anyhow::Result<()> {
     let programs = ["sh", "cat", "echo", "hostname", "id", "ls", "nc", "sleep", "stty", "true", "wc"]
         .map(|name| scratch.join(name));
     programs.iter().try_for_each(|program| fs::copy(&busybox, program).map(drop))?;
-    docker::create_image_of_programs("gantry-test/box", &programs)
+    docker::create_image_of_programs("127.0.0.1/box", &programs)
 }
 
 fn start_gantry(scratch: &Path) -> anyhow::Result<(DevCluster, ProjectShell)> {
@@ -143,7 +149,7 @@ fn up_waits_for_a_service_that_crashes_for_a_while_and_names_one_that_goes_on() 
         create_image(scratch)?;
         let (_cluster, gantry) = start_gantry(scratch)?;
         let with_service = |name: &str, script: &str| {
-            let service = serde_json::json!({"image": "gantry-test/box", "restart": "always", "command": ["sh", "-c", script]});
+            let service = serde_json::json!({"image": "127.0.0.1/box", "restart": "always", "command": ["sh", "-c", script]});
             fs::write(gantry.0.join("shop/compose.override.yaml"), format!("services: {{{name}: {service}}}"))
         };
         with_service("late", "echo >>/starts; [ $$(wc -l </starts) -gt 5 ] && exec sleep 999")?;
@@ -155,5 +161,50 @@ fn up_waits_for_a_service_that_crashes_for_a_while_and_names_one_that_goes_on() 
             assert!(text.contains(part), "{part} is missing in {text}");
         }
         Ok(())
+    })
+}
+
+#[test]
+fn a_run_with_the_token_of_a_group_outlives_its_leader_and_is_never_repeated() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        create_image(scratch)?;
+        cluster.start()?;
+        for line in ["network enable", "ca init", "policy set / --strict"] {
+            cluster.run(&Vec::from_iter(line.split(' ')))?;
+        }
+        let token = cluster.run(&["token", "create", "deploy", "--name", "ci", "--group", "/shop"])?;
+        let mut compose = cluster.clusterctl(&["compose"])?;
+        compose.env("CLUSTERCTL_TOKEN", token.lines().next().context("no token")?);
+        let gantry = ProjectShell::new(scratch.join("ours"), &compose)?;
+        let pushed = "services: {db: {pull_policy: never}, web: {pull_policy: never}}";
+        fs::write(gantry.0.join("shop/compose.override.yaml"), pushed)?;
+        let expect = |line: &str, text: &str| {
+            assert_eq!(gantry.run(line)?, (Some(0), text.to_owned()), "{line}");
+            anyhow::Ok(())
+        };
+        expect("compose run web sh -c 'cat /run/secrets/key; nc db 80'", "secret\nhello")?;
+        expect("compose up >&2 && compose restart web && starts web && compose ls -q", "2\nshop")?;
+        expect("head -c 30000000 /dev/zero | compose run web cat | (sleep 8; wc -c)", "30000000")?;
+        expect("compose run db cat /dev/zero | head -c 1 >/dev/null; compose ps -aq | wc -l", "2")?;
+        expect(
+            "compose run db sh -c 'echo up; sleep 999' >out & soon grep up out; kill $!; wait; compose ps -aq | wc -l",
+            "up\n2",
+        )?;
+
+        // Without TLS, only the first master has the key of the secrets.
+        fs::write(gantry.0.join("shop/compose.yaml"), SHOP.replace("secrets: [key]", ""))?;
+        let script =
+            "echo began >>/data/log; until cat /data/go; do sleep 1; done; echo on >>/data/log; sleep 999";
+        expect(&format!("compose run -d --name once web sh -c '{script}'"), "/shop/once")?;
+        cluster.start_master(cluster.leader()?)?;
+        expect(
+            "soon compose exec web sh -c 'echo >/data/go' && soon sh -c 'compose exec web cat /data/log | grep on'",
+            "on",
+        )?;
+        let restarted = super::failing(&mut cluster.clusterctl(&["restart", "/shop/once"])?)?;
+        assert!(restarted.contains("no client has attached"), "{restarted}");
+        expect("compose exec web cat /data/log", "began\non")?;
+        expect("compose down -v >&2 && compose ls -aq", "")
     })
 }

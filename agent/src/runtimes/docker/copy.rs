@@ -81,17 +81,19 @@ pub(super) async fn write(engine: &ApiVersion, at: &TaskPath, archive: TransferB
     }
 }
 
-/// Returns `None` if the container does not run.
+/// Returns `None` if the container is gone, or would have to run.
 async fn copier(engine: &ApiVersion, at: &TaskPath) -> TransferResult<Option<Copier>> {
     let container = match engine.inspect(&container_name(&at.task)).await {
         Err(error) if errors::is_status(&error, 404) => return Ok(None),
         inspected => inspected.map_err(|error| failure(at, error))?,
     };
-    if container.state.as_ref().and_then(|state| state.running) != Some(true) {
-        return Ok(None);
-    }
     let user = container.config.as_ref().and_then(|config| config.user.as_deref()).unwrap_or_default();
     let is_root = matches!(user.split(':').next(), Some("" | "0" | "root"));
+    if container.state.as_ref().and_then(|state| state.running) != Some(true) {
+        // The sandbox outlasts a container that is about to be removed. Another user's rights can be taken only from a process.
+        let is_in_sandbox = Path::new(SANDBOX).join(&at.path).starts_with(SANDBOX);
+        return Ok((is_root && !is_in_sandbox).then_some(Copier::Engine { is_root }));
+    }
     // An agent that is not root cannot take another user's rights. Nor does it keep tasks from the Engine's socket.
     if is_root || !rustix::process::geteuid().is_root() {
         return Ok(Some(Copier::Engine { is_root }));

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use api::{OneApp, TaskInfo};
+use anyhow::{Context, bail, ensure};
+use api::{AppStatus, OneApp, TaskInfo};
 use client::{MasterClient, Method, app_path};
 use futures_util::future::join_all;
 use serde_json::json;
@@ -14,6 +14,7 @@ use spec::protocol::TaskControl;
 use super::deployed::REMOVAL;
 use super::progress::ServiceLines;
 use super::services::{Service, ServiceOutline, containers, state_of};
+use crate::verbs::apps::status::app_status;
 use crate::verbs::wait::POLL_INTERVAL;
 
 /// Returns what `kill` asks for. As under Docker, a container stays down after SIGKILL.
@@ -30,7 +31,7 @@ pub async fn apply(
     services: Vec<Service>,
     action: &TaskControl,
 ) -> anyhow::Result<()> {
-    apply_within(master, services, action, false, REMOVAL.timeout).await
+    apply_within(master, services, action, false, REMOVAL.timeout, None).await
 }
 
 /// Carries out an action in the order of `depends_on`, or in the reverse one if it stops containers.
@@ -40,19 +41,23 @@ pub async fn apply_within(
     action: &TaskControl,
     awaits_health: bool,
     timeout: Duration,
+    lines: Option<&ServiceLines>,
 ) -> anyhow::Result<()> {
     services.retain(|service| !service.definition.start_on_attach);
     let (doing, done) = match action {
         TaskControl::Start => ("Starting", "Started"),
         TaskControl::Restart { .. } => ("Restarting", "Started"),
+        TaskControl::Signal { .. } | TaskControl::Stop { timeout_seconds: Some(0) } => ("Killing", "Killed"),
         TaskControl::Stop { .. } => ("Stopping", "Stopped"),
-        TaskControl::Signal { .. } => ("Killing", "Killed"),
     };
     let mut waves = waves(&services);
     if matches!(action, TaskControl::Stop { .. }) {
         waves.reverse();
     }
-    let lines = ServiceLines::of(&services);
+    let lines = match lines {
+        Some(lines) => lines,
+        None => &ServiceLines::of(&services),
+    };
     let deadline = Instant::now() + timeout;
     let is_awaited = |id: &String| {
         let mut conditions =
@@ -79,7 +84,7 @@ async fn apply_to(
     awaits_readiness: bool,
     deadline: Instant,
 ) -> anyhow::Result<()> {
-    let ServiceOutline { id, instances, run_to_completion, health_checks, .. } = &service.definition;
+    let ServiceOutline { id, instances, .. } = &service.definition;
     let starts = matches!(action, TaskControl::Start | TaskControl::Restart { .. });
     let has_ended = service.finished.is_some() && containers(service).is_empty();
     if starts && has_ended {
@@ -104,16 +109,26 @@ async fn apply_to(
             "it has failed; `clusterctl status {id}` says why"
         );
         let has_all = tasks.len() as u32 + finished.succeeded + finished.failed >= *instances;
-        let is_ready = match run_to_completion {
-            true => tasks.is_empty(),
-            false => health_checks.is_empty() || app.tasks_serving >= Some(tasks.len()),
-        };
-        if pending.is_empty() && (!starts || has_all) && (!awaits_readiness || is_ready) {
-            return Ok(());
+        if pending.is_empty() && (!starts || has_all) {
+            if !awaits_readiness || is_ready(&app) {
+                return Ok(());
+            }
+            let AppStatus { waits, .. } = app_status(master, id).await?;
+            if let Some(wait) = waits.into_iter().find(|wait| wait.kept_unhealthy == Some(true)) {
+                bail!(wait.reason);
+            }
         }
         ensure!(Instant::now() < deadline, "the time to wait is over; `clusterctl status {id}` says why");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether a service is healthy, or has completed if others wait for that.
+pub fn is_ready(service: &Service) -> bool {
+    let ServiceOutline { instances, run_to_completion, health_checks, .. } = &service.definition;
+    let succeeded = service.finished.as_ref().map_or(0, |finished| finished.succeeded);
+    let is_healthy = health_checks.is_empty() || service.tasks_serving >= Some(*instances as usize);
+    succeeded >= *instances || !run_to_completion && is_healthy
 }
 
 async fn send(master: &MasterClient, task: &TaskInfo, action: &TaskControl) -> anyhow::Result<()> {
@@ -144,6 +159,16 @@ pub fn with_dependencies(mut services: Vec<Service>, mut others: Vec<Service>) -
         services.push(others.remove(next));
     }
     services
+}
+
+/// Adds the services that restart with the named ones.
+pub fn add_dependents(project: &compose::Project, names: &mut Vec<String>) {
+    let all = || project.config["services"].as_object().into_iter().flatten();
+    while let Some((name, _)) = all().find(|(name, service)| {
+        !names.contains(name) && names.iter().any(|named| service["depends_on"][named]["restart"] == true)
+    }) {
+        names.push(name.clone());
+    }
 }
 
 fn needs(service: &Service, other: &Service) -> bool {

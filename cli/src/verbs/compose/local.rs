@@ -103,8 +103,12 @@ pub fn refusal(errors: &[String], commands: &[String]) -> anyhow::Error {
     }
 }
 
+/// Prints a warning once, although `run` translates a project twice.
 pub fn warn(warning: &str) {
-    terminal::print_error(&format!("{}: {warning}", paint(YELLOW, "warning")));
+    static PRINTED: std::sync::Mutex<BTreeSet<String>> = std::sync::Mutex::new(BTreeSet::new());
+    if PRINTED.lock().is_ok_and(|mut printed| printed.insert(warning.to_owned())) {
+        terminal::print_error(&format!("{}: {warning}", paint(YELLOW, "warning")));
+    }
 }
 
 /// What cannot be read counts as a directory with content, so that its upload reports the error.

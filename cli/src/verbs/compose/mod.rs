@@ -75,14 +75,17 @@ pub async fn run(
         ComposeVerb::Start(args) => {
             let services = control::with_dependencies(named(&args.services).await?, named(&[]).await?);
             anyhow::ensure!(!services.is_empty(), "there is no container to start; `up` creates them");
-            control::apply_within(master, services, &TaskControl::Start, args.wait, args.wait_timeout)
+            control::apply_within(master, services, &TaskControl::Start, args.wait, args.wait_timeout, None)
                 .await?;
         }
         ComposeVerb::Stop(stop) => {
             let action = TaskControl::Stop { timeout_seconds: stop.timeout };
             control::apply(master, named(&stop.services).await?, &action).await?;
         }
-        ComposeVerb::Restart { stop, .. } => {
+        ComposeVerb::Restart { mut stop, no_deps } => {
+            if !no_deps && let Ok(project) = compose::load(&options) {
+                control::add_dependents(&project, &mut stop.services);
+            }
             let action = TaskControl::Restart { timeout_seconds: stop.timeout };
             control::apply(master, named(&stop.services).await?, &action).await?;
         }

@@ -11,14 +11,15 @@ use compose::translate::definition::{AppDefinition, Route, UpgradeStrategy};
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, app_id};
 use compose::{Options, Project};
 use serde_json::{Value, json};
-use spec::app::{AppRestart, NetworkMode, RestartPolicy};
+use spec::app::{AppRestart, DockerParameter, NetworkMode, RestartPolicy};
 use spec::exec::ExecOptions;
+use spec::protocol::TaskControl;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-use super::deployed::REMOVAL;
+use super::deployed::{DeployedProject, REMOVAL};
 use super::progress::ServiceLines;
-use super::{local, up};
+use super::{control, local, services, up};
 use crate::args::{OneOffArgs, Output, UpArgs};
 use crate::host::ended_by_signal::StopSignals;
 use crate::output::terminal;
@@ -85,13 +86,21 @@ async fn prepare(
         data: args.data.clone(),
         ..UpArgs::default()
     };
-    let mut services = names_in(&project.config["services"][service]["depends_on"]);
+    let needed = &project.config["services"][service]["depends_on"];
+    let mut services = names_in(needed);
     services.retain(|name| !args.no_deps && !project.disabled.contains(name));
     if !services.is_empty() {
         let exit =
             up::run(master, Output::Table, project, &UpArgs { services, no_recreate: true, ..common() })
                 .await?;
         ensure!(exit == ExitCode::SUCCESS, "the command was not run");
+        // Those that were deployed before may not meet their conditions.
+        let mut unready = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
+        unready.retain(|app| {
+            let condition = needed[app.definition.name()]["condition"].as_str();
+            condition.is_some_and(|condition| condition != "service_started") && !control::is_ready(app)
+        });
+        control::apply_within(master, unready, &TaskControl::Start, true, REMOVAL.timeout, None).await?;
     }
     let alone = UpArgs { services: vec![service.clone()], no_deps: true, ..common() };
     up::prepare(master, own, &alone).await?.translation.apps.remove(service).context("the service has no app")
@@ -127,7 +136,10 @@ fn into_one_off(mut app: AppDefinition, id: &str) -> AppDefinition {
     // Other labels may be routes.
     app.labels.retain(|name, _| [PROJECT_LABEL, SERVICE_LABEL].contains(&name.as_str()));
     app.routes.retain(|route| matches!(route, Route::Derived(route) if route.publish.is_some()));
-    app.shared_volumes.retain(|mount| !mount.per_instance);
+    // Its anonymous volumes are new, and end with it.
+    for mount in app.shared_volumes.extract_if(.., |mount| mount.per_instance) {
+        app.container.docker.parameters.push(DockerParameter { key: "volume".into(), value: mount.target });
+    }
     for network in app.networks.iter_mut().filter(|network| network.mode == NetworkMode::Container) {
         network.labels.insert("GANTRY_UNNAMED".into(), "true".into());
     }
@@ -225,7 +237,7 @@ async fn end_of(
         match status.tasks.iter().find(|listed| listed.id == task) {
             Some(listed) if until_running && listed.state == "TASK_RUNNING" => return Ok(None),
             Some(_) => sleep(POLL_INTERVAL).await,
-            // Only the leader's memory has the tasks that have ended well.
+            // This count outlasts the list of ended tasks.
             None if status.finished.is_some_and(|finished| finished.succeeded > 0) => {
                 return Ok(Some(FailureInfo { exit_code: Some(0), ..FailureInfo::default() }));
             }

@@ -51,7 +51,8 @@ impl ServiceLines {
     }
 
     pub fn of(services: &[Service]) -> Self {
-        Self::new(services.iter().map(|service| (&*service.definition.id, service.definition.name())))
+        let apps = services.iter().map(|service| &service.definition);
+        Self::new(apps.map(|app| (&*app.id, if app.start_on_attach { &app.id } else { app.name() })))
     }
 
     /// Shows what a service is doing, and what it waits for.

@@ -147,15 +147,15 @@ pub async fn run(
             .await;
     }
     if translation.apps.is_empty() {
-        return start_stopped(master, project, &selected, args).await.map(|()| ExitCode::SUCCESS);
+        return start_stopped(master, project, &selected, None, args).await.map(|()| ExitCode::SUCCESS);
     }
     super::anonymous::carry_over(master, &translation).await?;
     let answer: DeploymentResult =
         master.call(Method::PUT, &format!("/v2/apps?{QUERY}{release}"), Some(&document)).await?;
-    start_stopped(master, project, &selected, args).await?;
     let ids: Vec<String> = translation.apps.values().map(|app| app.id.clone()).collect();
     let change = AcceptedChange::of_many(&answer, deployed.group.clone(), ids.clone(), Vec::new());
     let lines = ServiceLines::new(translation.apps.iter().map(|(name, app)| (&*app.id, &**name)));
+    start_stopped(master, project, &selected, Some(&lines), args).await?;
     let wait = WaitArgs { force: true, detach: args.no_wait, timeout: args.wait_timeout };
     let (has_succeeded, mut result) =
         progress::follow(master, change, lines, &wait, args.max_failures).await?;
@@ -181,13 +181,14 @@ async fn start_stopped(
     master: &MasterClient,
     project: &Project,
     ids: &BTreeSet<String>,
+    lines: Option<&ServiceLines>,
     args: &UpArgs,
 ) -> anyhow::Result<()> {
     let is_stopped =
         |task: &api::TaskInfo| services::state_of(task) == "exited" && task.outdated != Some(true);
     let mut stopped = services::all_of(&DeployedProject::read(master, &project.name).await?)?;
     stopped.retain(|app| ids.contains(&app.definition.id) && app.tasks.iter().flatten().any(is_stopped));
-    control::apply_within(master, stopped, &TaskControl::Start, args.wait, args.wait_timeout).await
+    control::apply_within(master, stopped, &TaskControl::Start, args.wait, args.wait_timeout, lines).await
 }
 
 pub(super) fn place(project: &Project, service: &str) -> String {
