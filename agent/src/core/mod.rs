@@ -184,7 +184,7 @@ impl Core {
             self.update_task(id, now, |task, cx| {
                 // A new leader repeats the order, and does not know the reason.
                 if task.kill_reason.is_empty() {
-                    task.kill_reason = reason.clone();
+                    task.kill_reason = reason.clone().into();
                 }
                 task.kill(*grace_millis, *notice, cx);
             });

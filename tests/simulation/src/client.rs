@@ -560,7 +560,7 @@ impl SimClient {
         }
         if has_options && number % 4 == 1 {
             document["restartTogether"] = json!(true);
-        } else if has_options && !document["container"].is_null() && number < 700 {
+        } else if has_options && !document["container"].is_null() {
             document["restartInPlace"] = json!(true);
         }
         let is_indexed = has_options && number.is_multiple_of(3);

@@ -71,7 +71,7 @@ pub const ALL: [(SimMutant, u64); 53] = [
     (SimMutant::Agent(AgentMutant::ForgetEnding), 10),
     (SimMutant::Agent(AgentMutant::ForgetFence), 5),
     (SimMutant::Agent(AgentMutant::DeleteUnclaimed), 5),
-    (SimMutant::Agent(AgentMutant::ServeCrashLoop), 60),
+    (SimMutant::Agent(AgentMutant::ServeCrashLoop), 120),
 ];
 
 /// The result of a run that caught a mutant.

@@ -400,6 +400,7 @@ impl SimCluster {
     fn disturb_containers(&mut self) {
         let agent = self.some_machine();
         self.record_fault("container faults", Endpoint::Agent(agent));
+        self.machines.iter_mut().for_each(|machine| machine.begin_crash_loops(&mut self.bus));
         let mut maybe = |max| if self.bus.rng.bool() { self.bus.rng.u32(0..max) } else { 0 };
         self.machines[agent].container_faults = ContainerFaults {
             fail: maybe(500),

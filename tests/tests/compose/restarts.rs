@@ -31,7 +31,8 @@ services:
 #[test]
 fn a_container_keeps_its_files_through_crashes_and_without_master_agent_or_docker() -> anyhow::Result<()> {
     in_namespace(|scratch| {
-        let mut engine = start_engine(scratch)?;
+        // The second Engine has to outlive the cluster, which removes its containers.
+        let mut engines = vec![start_engine(scratch)?];
         let programs = [docker::which("sh").context("sh")?, docker::which("sleep").context("sleep")?];
         docker::create_image_of_programs("gantry-test/shell", &programs)?;
         let cluster = ProcessCluster::new()?;
@@ -69,8 +70,8 @@ fn a_container_keeps_its_files_through_crashes_and_without_master_agent_or_docke
         assert_eq!(logs.last_lines().matches("start 3").count(), 1);
 
         master.kill()?;
-        engine.stop()?;
-        let _engine = start_engine(scratch)?;
+        engines[0].stop()?;
+        engines.push(start_engine(scratch)?);
         await_start("5")?;
         fs::write(out.join("crash-5"), "")?;
         await_start("6")?;

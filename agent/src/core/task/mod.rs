@@ -31,7 +31,6 @@ pub(super) mod kill;
 mod launch;
 mod restart;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use spec::app::App;
@@ -137,7 +136,7 @@ pub(super) struct LocalTask {
     /// Time from SIGTERM to SIGKILL; `None` until the kill of the task is requested.
     pub(super) kill_grace_millis: Option<u64>,
     /// See [`KillTask::reason`](spec::protocol::KillTask::reason).
-    pub(super) kill_reason: Cow<'static, str>,
+    pub(super) kill_reason: Box<str>,
     /// Time at which SIGTERM follows, while the task is killed and has only got notice.
     pub(super) term_at: Option<Timestamp>,
     pub(super) started_at: Option<Timestamp>,
@@ -193,7 +192,7 @@ impl LocalTask {
             awaits_rights: false,
             identity: None,
             kill_grace_millis: None,
-            kill_reason: Cow::Borrowed(""),
+            kill_reason: Box::default(),
             term_at: None,
             started_at: None,
             timer: None,
@@ -438,7 +437,7 @@ impl LocalTask {
             volumes: self.volumes.as_deref().cloned(),
             shared_volumes: self.shared_volumes().to_vec(),
             staged_at: self.staged_at,
-            kill_reason: self.kill_reason.clone(),
+            kill_reason: self.kill_reason.to_string().into(),
             health: self.report.health.clone(),
             readiness: self.report.readiness.clone(),
             restarts: self.report.restarts.clone(),

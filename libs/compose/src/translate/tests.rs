@@ -64,7 +64,7 @@ fn a_service_has_the_defaults_of_compose() {
 
 #[test]
 fn a_project_for_swarm_or_uncloud_restarts_unless_it_says_otherwise() {
-    for origin in ["deploy: {update_config: {parallelism: 1}}", "x-machines: a"] {
+    for origin in ["deploy: {placement: {max_replicas_per_node: 1}}", "x-machines: a"] {
         let text = format!(
             "services: {{a: {{image: x, {origin}}}, b: {{image: x}}, c: {{image: x, restart: 'no'}}}}"
         );
@@ -97,8 +97,11 @@ fn an_entrypoint_takes_the_command_as_further_arguments() {
         "entrypoint: [sh, -c], command: ['echo 1'], user: '1:2', sysctls: {a.b: 1}, ulimits: {nofile: 9}",
     );
     assert_eq!(app["args"], json!(["-c", "echo 1"]));
-    assert_eq!(parameters(&app), ["entrypoint=sh", "sysctl=a.b=1", "user=1:2", "ulimit=nofile=9:9"]);
-    assert_eq!(parameters(&web("entrypoint: []").0), ["entrypoint="]);
+    assert_eq!(
+        parameters(&app),
+        ["entrypoint=sh", "sysctl=a.b=1", "user=1:2", "ulimit=nofile=9:9", "cpu-shares=1024"]
+    );
+    assert_eq!(parameters(&web("entrypoint: []").0), ["entrypoint=", "cpu-shares=1024"]);
 }
 
 #[test]
@@ -240,8 +243,8 @@ fn volumes_of_drivers_and_of_global_services_are_those_of_docker() {
                 volumes:\n  own: {}\n  nas: {driver_opts: {o: 'addr=nas,soft'}}\n";
     let apps = json!(translated(text).apps);
     let nas = r#"mount=type=volume,source=my_shop_nas,target=/n,readonly,volume-driver=local,"volume-opt=o=addr=nas,soft""#;
-    assert_eq!(parameters(&apps["a"]), [nas]);
-    assert_eq!(parameters(&apps["b"]), ["mount=type=volume,source=my_shop_own,target=/o"]);
+    assert_eq!(parameters(&apps["a"]), ["cpu-shares=1024", nas]);
+    assert_eq!(parameters(&apps["b"]), ["cpu-shares=1024", "mount=type=volume,source=my_shop_own,target=/o"]);
     assert!(in_cluster(&text.replace("nas:/n", "own:/n"), true, &[]).is_err());
 }
 

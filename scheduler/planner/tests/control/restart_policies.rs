@@ -198,7 +198,8 @@ fn service(id: &str, release: u32, conditions: Value) -> App {
         id,
         json!({
             "env": {"RELEASE": release.to_string()}, "dependencies": dependencies, "dependencyConditions": conditions,
-            "container": {"type": "DOCKER", "docker": {"image": "x"}}, "restartInPlace": true,
+            "container": {"type": "DOCKER", "docker": {"image": "x", "forcePullImage": false, "privileged": false, "parameters": []}, "volumes": []},
+            "restartInPlace": true,
         }),
     )
 }

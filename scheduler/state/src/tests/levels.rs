@@ -56,11 +56,25 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::store::use_content_ids(&mut test);
         super::group_releases::use_releases(&mut test);
         super::certificates::use_postponement(&mut test);
+        use_restart_in_place(&mut test);
         let info = AgentInfo { architectures: vec!["arm64".to_owned()], ..info_with_disk() };
         test.run(Command::RegisterAgent { id: None, info });
         test.deploy(vec![pod("/saving", json!({"sidecars": [{"name": "upload", "image": {"id": "up"}}]}))]);
     }
     test
+}
+
+fn use_restart_in_place(test: &mut TestState) {
+    test.deploy(vec![app("/staying", json!({"restartInPlace": true, "dependencyConditions": {}}))]);
+    assert!(test.place("/staying", 2, &[31_077]).is_empty(), "an agent of 0.4 would ignore the field");
+    let info = AgentInfo { version: "0.5.0".to_owned(), ..info_with_disk() };
+    test.run(Command::RegisterAgent { id: None, info });
+    let agent = test.state.agents.values().position(|agent| agent.info.version == "0.5.0").unwrap();
+    let task = test.place("/staying", agent, &[31_077]).remove(0);
+    let restarts = spec::protocol::TaskRestarts { crashes: 2, starts: 2, ..Default::default() };
+    let running = test.task_report(&task, 1, TaskState::Running);
+    test.report(TaskReport { restarts: Some(restarts.into()), ..running });
+    assert_eq!(test.entry("/staying").restarts, 2);
 }
 
 fn use_autoscaling(test: &mut TestState) {

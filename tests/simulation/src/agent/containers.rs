@@ -54,6 +54,8 @@ pub struct SimContainer {
     ended_at: Option<Timestamp>,
     /// Number of its processes that were killed for memory while it ran on.
     memory_kills: u32,
+    /// Number of restarts in place after which it crashes again.
+    crashes_left: u32,
 }
 
 impl SimContainer {
@@ -76,6 +78,7 @@ impl SimContainer {
             started_at: None,
             ended_at: None,
             memory_kills: 0,
+            crashes_left: 0,
         }
     }
 
@@ -198,7 +201,19 @@ impl AgentMachine {
         }
     }
 
-    /// Starts a container again that has exited. It often crashes once more.
+    /// Lets each container that restarts in place crash a few times. Few apps have that field, so chance alone seldom hits one.
+    pub fn begin_crash_loops(&mut self, bus: &mut EventBus) {
+        let mut crashed = Vec::new();
+        for (task, container) in
+            self.containers.iter_mut().filter(|(_, container)| container.app.restart_in_place)
+        {
+            container.crashes_left = bus.rng.u32(0..4);
+            crashed.push(task.clone());
+        }
+        crashed.iter().for_each(|task| self.exit_container(task, 1, bus));
+    }
+
+    /// Starts a container again that has exited.
     fn restart_container(&mut self, task: &TaskId, bus: &mut EventBus) -> Result<ObservedTask, RuntimeError> {
         let now = self.now(bus);
         if let Some(reason) = &self.conditions.docker {
@@ -208,10 +223,12 @@ impl AgentMachine {
         bus.checks.check_restart(bus.now, task, container, self.disk.checkpoints.get(task));
         container.state = ContainerState::Running;
         container.started_at = Some(now);
+        let crashes = container.crashes_left > 0;
+        container.crashes_left -= u32::from(crashes);
         let found = container.found(task);
         bus.record(self.place(), format_args!("{task} runs again"));
         bus.checks.check_running(bus.now, self.number, &self.containers, &MACHINE_CAPACITY);
-        if self.container_faults.crash > 0 && bus.chance(700) {
+        if crashes {
             bus.stats.count_fault("crash after a restart in place");
             let millis = bus.between(50, 3_000);
             bus.after(millis, self.container_event(task, ContainerEvent::Exit(1)));

@@ -337,6 +337,9 @@ fn check_transition(was: &Task, is: &Task, entry: &ObservedEntry) -> Result<(), 
         (Condition::Unreachable, Condition::UnreachableInactive) => true,
         (_, Condition::UnreachableInactive) => lost(entry, &was.agent),
         (Condition::Unreachable | Condition::UnreachableInactive, _) => reported_by(entry, &was.agent),
+        (Condition::Running, Condition::Starting) if is.app.restart_in_place => {
+            is.restarts().is_some() && reported_by(entry, &was.agent)
+        }
         (from, Condition::Killing) => from < Condition::Killing,
         (from, to) => from < to && reported_by(entry, &was.agent),
     };
