@@ -97,8 +97,10 @@ impl AgentLoop {
 impl PrePullLaunch {
     /// Answers the call for whose definition this launch was made.
     pub(super) async fn describe(&self, call: &ImageCall) -> Result<TransferBody, RuntimeError> {
-        if call.fetches {
-            self.pull().await?;
+        match call.app.image().filter(|_| call.fetches) {
+            Some(name) if call.app.pushed_image().is_none() => self.runtime.pull_image(name).await?,
+            Some(_) => self.pull().await?,
+            None => {}
         }
         let found = operations::ask_docker(self.runtime.find_images(call)).await;
         Ok(TransferBody::json(&found.map_err(RuntimeError::Unavailable)?))

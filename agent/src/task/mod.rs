@@ -479,6 +479,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
         Ok(())
     }
 
+    /// Pulls an image for a person who waits: unlike [`Self::fetch`], it neither retries nor falls back on the one that it has.
+    async fn pull_image(&self, _name: &str) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     /// Describes the images of a call that are on this machine.
     async fn find_images(&self, _call: &transfer::ImageCall) -> Result<transfer::FoundImages, RuntimeError> {
         Ok(transfer::FoundImages::default())

@@ -241,7 +241,7 @@ pub struct UpArgs {
     #[arg(long, value_parser = ["always", "missing", "never", "policy"], value_name = "WHEN")]
     pub pull: Option<String>,
     /// Give the services new anonymous volumes. The earlier ones stay until you delete them.
-    #[arg(long, short = 'V')]
+    #[arg(long)]
     pub renew_anon_volumes: bool,
     /// Send the cluster all images that the local Docker has, not only those with `build`.
     #[arg(long)]

@@ -30,7 +30,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use scheduler::api::EVENT_TYPES;
 use spec::time::Timestamp;
 
-pub use self::compose::{ComposeVerb, ConfigFormat, ProjectArgs, UpArgs};
+pub use self::compose::{BuildArgs, ComposeVerb, ConfigFormat, ProjectArgs, UpArgs};
 pub use self::compose_containers::{
     ConfigLists, DownArgs, FormatArgs, OneOffArgs, ProcessArgs, PsArgs, ReplicaArg, RmArgs, ServiceLogsArgs,
     StartArgs, StopArgs,

@@ -41,6 +41,30 @@ impl LocalImage {
         Some(BlockHash::of(contents.concat().as_bytes()).to_string())
     }
 
+    /// Returns when it was built.
+    pub fn created_at(&self) -> spec::Timestamp {
+        self.main["Created"].as_str().and_then(|time| time.parse().ok()).unwrap_or_default()
+    }
+
+    /// Returns when it last got a name, as from a build that found everything in the cache.
+    pub fn tagged_at(&self) -> spec::Timestamp {
+        self.main["Metadata"]["LastTagTime"].as_str().and_then(|time| time.parse().ok()).unwrap_or_default()
+    }
+
+    /// Returns the paths that it declares with `VOLUME`.
+    pub fn volumes(&self) -> Vec<String> {
+        self.main["Config"]["Volumes"]
+            .as_object()
+            .into_iter()
+            .flat_map(|paths| paths.keys().cloned())
+            .collect()
+    }
+
+    /// Whether it is certain that it was neither pulled from a registry nor pushed to one.
+    pub fn has_no_digest(&self) -> bool {
+        self.texts("RepoDigests").next().is_none()
+    }
+
     fn platforms(&self) -> impl Iterator<Item = &Value> {
         std::iter::once(&self.main).chain(&self.variants)
     }
@@ -116,6 +140,13 @@ pub async fn inspect(names: &[&str]) -> anyhow::Result<Vec<LocalImage>> {
         }
     }
     Ok(images)
+}
+
+/// Returns what a command of Docker prints; `None` if it fails, or if there is no Docker.
+pub async fn output_of(args: &[&str]) -> Option<String> {
+    let output =
+        tokio::process::Command::new("docker").args(args).stdin(Stdio::null()).output().await.ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 async fn describe(names: &[&str], architecture: Option<&str>) -> anyhow::Result<Vec<Value>> {

@@ -56,7 +56,7 @@ pub struct TaskPath {
 pub struct ImageCall {
     /// The definition.
     pub app: App,
-    /// Whether the image is first fetched, as for a task.
+    /// Whether the image is first pulled, or loaded if it was pushed.
     pub fetches: bool,
     /// The image that tasks run under its name now.
     pub pinned: Option<ImageHashes>,

@@ -186,7 +186,7 @@ impl Images {
     }
 
     /// Pulls an image, or joins the pull of the same image that is already in progress.
-    async fn pull_once(
+    pub(super) async fn pull_once(
         &self,
         image: &str,
         login: Option<DockerCredentials>,

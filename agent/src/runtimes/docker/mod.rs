@@ -537,6 +537,11 @@ impl Runtime for DockerRuntime {
         self.with_space(container::unless_silent(&mut silence, self.load_pushed(tree, archive)).await).await
     }
 
+    async fn pull_image(&self, name: &str) -> Result<(), RuntimeError> {
+        let progress: ProgressFn = std::sync::Arc::new(|_: &str| {});
+        self.images.pull_once(&images::with_tag(name), None, &progress).await
+    }
+
     async fn find_images(&self, call: &transfer::ImageCall) -> Result<transfer::FoundImages, RuntimeError> {
         self.describe_images(call).await
     }

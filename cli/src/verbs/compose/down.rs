@@ -46,6 +46,9 @@ pub async fn down(
     let is_deleted =
         |name: &str| args.volumes && compose::translate::is_deleted_by_down(project.as_ref(), name);
     delete_volumes(master, &deployed, (!is_whole).then_some(&services), is_deleted).await?;
+    if let Some(which) = &args.rmi {
+        super::images::remove(master, &deployed, &args.stop.services, which == "all").await?;
+    }
     Ok(())
 }
 
@@ -125,7 +128,8 @@ async fn delete_volumes(
             continue;
         }
         let id = format!("{}/{name}", deployed.group);
-        if !is_deleted(&name) {
+        // Compose finds anonymous volumes only through their containers.
+        if !is_deleted(&name) || users == 0 && name.starts_with("anonymous.") {
             kept.push(id);
             continue;
         }

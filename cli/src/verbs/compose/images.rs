@@ -1,35 +1,92 @@
-//! Builds the images of a project, and sends them to the cluster.
+//! Decides which image each service runs: builds it here and pushes it, or has the agents pull it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, ensure};
-use client::MasterClient;
+use anyhow::{Context, bail, ensure};
+use api::{ImageList, PushedImageInfo, ResolvedImage};
+use client::{ClientError, MasterClient, Method, StatusCode};
 use compose::Project;
 use compose::translate::definition::AppDefinition;
-use compose::translate::{ImageBuild, Translation};
-use serde_json::json;
+use compose::translate::{ImageBuild, PROJECT_LABEL, Translation, group_id};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+use spec::image::pushed_name;
+use spec::{GroupId, Timestamp};
+use transfer::TransferBody;
 
-use crate::args::UpArgs;
-use crate::host::local_docker;
+use super::deployed::{DeployedProject, service_of};
+use super::{anonymous, local};
+use crate::args::{BuildArgs, UpArgs};
+use crate::host::local_docker::{self, LocalImage};
 use crate::output::terminal;
-use crate::verbs::uploads::images::{LocalImages, architecture_of_agents};
+use crate::verbs::uploads::images::{LocalImages, PATH, architecture_of_agents, current_image, is_same};
 
-/// Builds the images that are missing, or all with `--build`.
-pub async fn build(
+/// Number of images that agents are asked about at once.
+const LOOKUPS_MAX: usize = 4;
+
+/// The images of the local Docker that the cluster has to get.
+pub struct Images {
+    pushed: BTreeSet<String>,
+    only_plans: bool,
+}
+
+/// Where the tasks of a service get their image.
+enum Origin {
+    Local(LocalImage),
+    Cluster(ResolvedImage),
+    /// A plan neither builds nor pulls.
+    Unknown,
+}
+
+/// How a local image relates to the one that was pushed under its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Age {
+    /// It is the same or was built since, or none was pushed.
+    Current,
+    /// It is older, but got its name since: from a cached build of reverted sources, or from `docker tag`.
+    Retagged,
+    Outdated,
+}
+
+impl Age {
+    fn of(master: &MasterClient, local: &LocalImage, pushed: Option<&PushedImageInfo>) -> Self {
+        let Some(pushed) = pushed.filter(|pushed| !is_same(pushed, local)) else { return Self::Current };
+        // This machine's clock has dated the image, and may differ from the cluster's.
+        let millis =
+            system::clock::now().millis().saturating_sub(master.now().millis_since(pushed.pushed_at));
+        Self::by_times(local.created_at(), local.tagged_at(), Timestamp::from_millis(millis))
+    }
+
+    /// The time of the push counts, not that of its build, so that nobody undoes a deliberate return to an older build.
+    fn by_times(created_at: Timestamp, tagged_at: Timestamp, pushed_at: Timestamp) -> Self {
+        if created_at > pushed_at {
+            Self::Current
+        } else if tagged_at > pushed_at {
+            Self::Retagged
+        } else {
+            Self::Outdated
+        }
+    }
+}
+
+/// Builds and pulls the images, pins them, and gives the apps their anonymous volumes. No app changes yet.
+pub async fn prepare(
     master: &MasterClient,
     project: &Project,
     translation: &mut Translation,
-    args: &UpArgs,
-) -> anyhow::Result<()> {
-    if !translation.builds.is_empty()
-        && let Some(architecture) = architecture_of_agents(master).await
-    {
-        translation.builds.iter_mut().for_each(|build| default_to_architecture(build, &architecture));
-    }
-    for build in &translation.builds {
-        if args.build || needs_build(build).await {
-            match args.plan {
+    options: &UpArgs,
+) -> anyhow::Result<Images> {
+    let list: ImageList = master.get(PATH).await?;
+    let group = GroupId::parse(&format!("{}/service", group_id(&project.name)))?;
+    let pushed = |name: &str| current_image(&list.images, name, &group);
+    default_to_agents(master, &mut translation.builds).await;
+    let mut built = BTreeSet::new();
+    for build in translation.builds.iter().filter(|_| !options.no_build) {
+        if options.build || needs_build(master, build, pushed(&build.image)).await {
+            built.insert(build.image.as_str());
+            match options.plan {
                 true => terminal::print_error(&format!("note: {} would be built and pushed", build.image)),
                 false => build_image(build, project).await?,
             }
@@ -37,28 +94,241 @@ pub async fn build(
             terminal::print_error(&format!("note: {} is not built again without --build", build.image));
         }
     }
+    let find = async |(service, app): (&String, &AppDefinition)| {
+        let name = app.image();
+        let is_own = translation.local_images.contains(name);
+        let local = local_docker::inspect(&[name]).await.ok().and_then(|mut found| found.pop());
+        let origin = match local {
+            Some(local)
+                if built.contains(name) || options.push && !is_own && spec::image::is_pushable(name) =>
+            {
+                Origin::Local(local)
+            }
+            local => {
+                origin_of(master, app, local, pushed(name), is_own, options).await.with_context(|| {
+                    format!("services.{service}: its image is not available, so nothing was changed")
+                })?
+            }
+        };
+        anyhow::Ok((service.clone(), origin))
+    };
+    let origins: BTreeMap<String, Origin> =
+        stream::iter(&translation.apps).map(find).buffered(LOOKUPS_MAX).try_collect().await?;
+
+    let mut images = Images { pushed: BTreeSet::new(), only_plans: options.plan };
+    let mut volumes = BTreeMap::new();
+    for (app, (service, origin)) in translation.apps.values_mut().zip(origins) {
+        let name = app.image().to_owned();
+        match origin {
+            Origin::Local(image) => {
+                images.pushed.insert(name);
+                volumes.insert(service, image.volumes());
+            }
+            Origin::Cluster(image) => {
+                app.pinned_images.extend(image.pin.map(|pin| (name, pin)));
+                volumes.insert(service, image.volumes);
+            }
+            Origin::Unknown => {}
+        }
+    }
+    anonymous::add(master, project, translation, volumes, options).await?;
+    Ok(images)
+}
+
+/// `is_own`: the project builds the image, or forbids pulling it.
+async fn origin_of(
+    master: &MasterClient,
+    app: &AppDefinition,
+    mut local: Option<LocalImage>,
+    pushed: Option<&PushedImageInfo>,
+    is_own: bool,
+    options: &UpArgs,
+) -> anyhow::Result<Origin> {
+    let name = app.image();
+    if let Some(image) = local.take_if(|image| is_own || pushed.is_some() && !image.is_in_registry(name)) {
+        if Age::of(master, &image, pushed) == Age::Current {
+            return Ok(Origin::Local(image));
+        }
+        local::warn(&format!(
+            "the cluster keeps its {name}, which is more recent than the local one. To replace it, use `up --build` or `clusterctl \
+             images push {name} --group {}`",
+            pushed.map_or("/", |pushed| &pushed.group)
+        ));
+    }
+    let policy = match options.pull.as_deref().filter(|pull| *pull != "policy") {
+        _ if pushed.is_some() => "missing",
+        _ if is_own => "never",
+        Some(pull) => pull,
+        None if app.container.docker.force_pull_image => "always",
+        None => "missing",
+    };
+    let present = match look_up(master, app, "never").await {
+        Err(error) if options.plan || error.has_status(StatusCode::NOT_FOUND) => None,
+        found => Some(found?),
+    };
+    let mut local = local.filter(|_| pushed.is_none() && policy != "always");
+    let is_newer_here = local
+        .as_ref()
+        .is_some_and(|local| present.as_ref().is_none_or(|present| local.created_at() > present.created_at));
+    let is_lacking = |local: &LocalImage| {
+        present
+            .as_ref()
+            .is_some_and(|present| !present.everywhere && present.created_at == local.created_at())
+    };
+    if let Some(image) = local.take_if(|image| image.has_no_digest() && (is_newer_here || is_lacking(image)))
+    {
+        return Ok(Origin::Local(image));
+    }
+    let may_pull = !options.plan && policy != "never";
+    let pulled = match &present {
+        Some(present) if !may_pull || policy != "always" && !is_newer_here => {
+            return Ok(Origin::Cluster(present.clone()));
+        }
+        None if options.plan => return Ok(Origin::Unknown),
+        None if !may_pull => {
+            return local
+                .map(Origin::Local)
+                .with_context(|| format!("neither an agent nor the local Docker has {name}"));
+        }
+        _ => pull_image(master, app).await,
+    };
+    match (pulled, local, present) {
+        (Ok(image), ..) => Ok(Origin::Cluster(image)),
+        (Err(ClientError::Refused(_)), Some(local), _) if !local.is_in_registry(name) => {
+            Ok(Origin::Local(local))
+        }
+        (Err(error), Some(_), Some(present)) => {
+            local::warn(&format!(
+                "the local {name} is newer than the cluster's, and --push sends it: {error}"
+            ));
+            Ok(Origin::Cluster(present))
+        }
+        (Err(error), None, Some(present)) if options.pull.is_none() => {
+            local::warn(&format!("the cluster keeps the {name} that it has: {error}"));
+            Ok(Origin::Cluster(present))
+        }
+        (Err(error), Some(_), None) => bail!("{error}; --push sends the local one"),
+        (Err(error), ..) => Err(error.into()),
+    }
+}
+
+async fn pull_image(master: &MasterClient, app: &AppDefinition) -> Result<ResolvedImage, ClientError> {
+    terminal::print_error(&format!("pulling {}", app.image()));
+    look_up(master, app, "always").await
+}
+
+async fn look_up(
+    master: &MasterClient,
+    app: &AppDefinition,
+    pull: &str,
+) -> Result<ResolvedImage, ClientError> {
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs([
+            ("image", app.image()),
+            ("pull", pull),
+            ("constraints", &json!(app.constraints).to_string()),
+        ])
+        .finish();
+    master
+        .transfer_json(Method::POST, &format!("/v1/image-lookups{}?{query}", app.id), TransferBody::default)
+        .await
+}
+
+impl Images {
+    /// Pushes them.
+    pub async fn send(&self, master: &MasterClient, translation: &Translation) -> anyhow::Result<()> {
+        let apps: Vec<_> =
+            translation.apps.values().filter(|app| self.pushed.contains(app.image())).collect();
+        LocalImages::of(true, self.only_plans).handle(master, &json!(apps)).await
+    }
+}
+
+/// `compose pull`. The next `up` replaces the services whose image has changed.
+pub async fn pull(
+    master: &MasterClient,
+    project: &Project,
+    services: &[String],
+    ignores_failures: bool,
+) -> anyhow::Result<()> {
+    let translation = compose::translate::images_of(project, services)?;
+    for (service, app) in &translation.apps {
+        if translation.local_images.contains(app.image()) {
+            terminal::print_error(&format!("{service}: skipped, since its image is a local one"));
+            continue;
+        }
+        match pull_image(master, app).await {
+            Ok(ResolvedImage { pin: Some(_), .. }) => terminal::print_error(&format!("{service}: pulled")),
+            Ok(_) => local::warn(&format!(
+                "{service}: a pushed image hides the registry's, until `clusterctl images remove`"
+            )),
+            Err(error) if ignores_failures => local::warn(&format!("{service}: {error}")),
+            Err(error) => bail!("{service}: {error}"),
+        }
+    }
     Ok(())
 }
 
-/// Pushes the images that come from this machine, and the others as `--push` says.
-pub async fn send(master: &MasterClient, translation: &Translation, args: &UpArgs) -> anyhow::Result<()> {
-    let (mut pushed, mut pulled) = (Vec::new(), Vec::new());
-    for app in translation.apps.values() {
-        let is_local = args.push || translation.local_images.contains(app.image());
-        if is_local { &mut pushed } else { &mut pulled }.push(app.clone());
+/// `compose build`. Its options override those in the file.
+pub async fn build_all(master: &MasterClient, project: &Project, args: &BuildArgs) -> anyhow::Result<()> {
+    let mut builds = compose::translate::images_of(project, &args.services)?.builds;
+    let flags = [("--no-cache", args.no_cache), ("--pull", args.pull), ("--quiet", args.quiet)];
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned());
+    let options: Vec<String> =
+        flags.chain(args.build_arg.iter().map(|pair| format!("--build-arg={pair}"))).collect();
+    // A build needs no cluster.
+    master.wait_briefly();
+    default_to_agents(master, &mut builds).await;
+    for build in &mut builds {
+        let end = build.args.iter().position(|arg| arg == "--").unwrap_or(0);
+        build.args.splice(end..end, options.iter().cloned());
+        build_image(build, project).await?;
     }
-    // An image that is not built here, or not yet, may be missing. The agents say so if they lack it too.
-    let names: Vec<&str> = pushed.iter().map(AppDefinition::image).collect();
-    if !names.is_empty() && local_docker::inspect(&names).await.is_ok() {
-        LocalImages::of(true, args.plan).handle(master, &json!(pushed)).await?;
-    }
-    LocalImages::Suggest.handle(master, &json!(pulled)).await
+    Ok(())
 }
 
-/// Has an image built for an architecture, unless its service names a platform.
-fn default_to_architecture(build: &mut ImageBuild, architecture: &str) {
-    if platform_of(build).is_none() {
-        build.args.insert(0, format!("--platform=linux/{architecture}"));
+/// `down --rmi`: removes the images of the services from the project's group and the local Docker. Without `all`, only those that
+/// are named after their service. Agents delete theirs when they are unused.
+pub async fn remove(
+    master: &MasterClient,
+    deployed: &DeployedProject,
+    only: &[String],
+    all: bool,
+) -> anyhow::Result<()> {
+    let DeployedProject { group, services, .. } = deployed;
+    let image_of = |app: &Value| app["container"]["docker"]["image"].as_str().map(str::to_owned);
+    let (removed, left): (Vec<_>, Vec<_>) =
+        services.iter().partition(|app| only.is_empty() || only.iter().any(|name| name == service_of(app)));
+    let names = removed.into_iter().filter_map(|app| {
+        let name = &image_of(app).filter(|_| left.iter().all(|other| image_of(other) != image_of(app)))?;
+        (all || name.eq_ignore_ascii_case(&format!(
+            "{}-{}",
+            app["labels"][PROJECT_LABEL].as_str()?,
+            service_of(app)
+        )))
+        .then(|| pushed_name(name))
+    });
+    let pushed = master.get::<ImageList>(PATH).await?.images;
+    for name in names.collect::<BTreeSet<_>>() {
+        let is_pushed = pushed.iter().any(|image| image.group == *group && image.name == name);
+        if is_pushed {
+            master.execute(Method::DELETE, &format!("{PATH}/{name}?group={group}"), None).await?;
+        }
+        // Docker refuses an image that a container uses, and Compose goes on then.
+        if local_docker::output_of(&["image", "rm", "--", &name]).await.is_some() || is_pushed {
+            terminal::print_error(&format!("the image {name} is removed"));
+        }
+    }
+    Ok(())
+}
+
+/// Has images built for the architecture of the agents, unless their service names a platform.
+async fn default_to_agents(master: &MasterClient, builds: &mut [ImageBuild]) {
+    if !builds.is_empty()
+        && let Some(architecture) = architecture_of_agents(master).await
+    {
+        for build in builds.iter_mut().filter(|build| platform_of(build).is_none()) {
+            build.args.insert(0, format!("--platform=linux/{architecture}"));
+        }
     }
 }
 
@@ -66,12 +336,22 @@ fn platform_of(build: &ImageBuild) -> Option<&str> {
     build.args.iter().find_map(|arg| arg.strip_prefix("--platform="))
 }
 
-/// Whether an image has to be built, even without `--build`: also if the local one is for another architecture.
-async fn needs_build(build: &ImageBuild) -> bool {
-    let Ok(found) = local_docker::inspect(&[&build.image]).await else { return true };
+/// Whether an image has to be built, even without `--build`: also if the local one is for another architecture, or if only the
+/// sources can tell whether it is wanted.
+async fn needs_build(master: &MasterClient, build: &ImageBuild, pushed: Option<&PushedImageInfo>) -> bool {
+    let found = match local_docker::inspect(&[&build.image]).await {
+        _ if build.is_always_built => return true,
+        Ok(found) => found,
+        // A client without the `docker` command goes on with the cluster's build.
+        Err(error) => return pushed.is_none() || !error.is::<std::io::Error>(),
+    };
     let wanted = platform_of(build).and_then(|platform| platform.split('/').nth(1));
     let wanted = wanted.map(|name| name.replace("x86_64", "amd64").replace("aarch64", "arm64"));
-    build.is_always_built || wanted.is_some_and(|name| !found[0].architectures().contains(&name.as_str()))
+    match Age::of(master, &found[0], pushed) {
+        Age::Current => wanted.is_some_and(|name| !found[0].architectures().contains(&name.as_str())),
+        Age::Retagged => true,
+        Age::Outdated => false,
+    }
 }
 
 /// Builds an image. Docker's output goes to standard error, since standard output has the result of the deployment.
@@ -92,4 +372,17 @@ async fn build_image(build: &ImageBuild, project: &Project) -> anyhow::Result<()
     let status = built.await?.with_context(|| format!("cannot run `docker` to build {}", build.image))?;
     ensure!(status.success(), "the build of {} has failed, so nothing was changed", build.image);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_image_is_current_only_if_it_was_built_after_the_push() {
+        for (created, tagged, age) in [(6, 0, Age::Current), (4, 6, Age::Retagged), (4, 4, Age::Outdated)] {
+            let [created, tagged, pushed] = [created, tagged, 5].map(Timestamp::from_millis);
+            assert_eq!(Age::by_times(created, tagged, pushed), age);
+        }
+    }
 }

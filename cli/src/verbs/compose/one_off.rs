@@ -80,6 +80,7 @@ async fn prepare(
     let service = &args.process.words[0];
     let common = || UpArgs {
         build: args.build,
+        pull: args.pull.clone(),
         wait_timeout: REMOVAL.timeout,
         max_failures: UpArgs::FAILURES_MAX,
         is_for_run: true,

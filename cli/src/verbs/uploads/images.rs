@@ -20,7 +20,7 @@ use crate::output::table::{age, print_done, table};
 use crate::output::terminal;
 use crate::verbs::listing::Listing;
 
-const PATH: &str = "/v1/images";
+pub const PATH: &str = "/v1/images";
 /// Time for which a change waits for the local Docker, only to find out whether to suggest a push.
 const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -112,7 +112,7 @@ impl LocalImages {
     }
 }
 
-fn is_same(pushed: &PushedImageInfo, local: &LocalImage) -> bool {
+pub fn is_same(pushed: &PushedImageInfo, local: &LocalImage) -> bool {
     pushed.image_id == local.id() || pushed.content_id.is_some() && pushed.content_id == local.content_id()
 }
 
@@ -130,7 +130,7 @@ pub async fn architecture_of_agents(master: &MasterClient) -> Option<String> {
 }
 
 /// Returns the pushed image that a name stands for in the app or job at `owner`.
-fn current_image<'p>(
+pub fn current_image<'p>(
     pushed: &'p [PushedImageInfo],
     name: &str,
     owner: &GroupId,

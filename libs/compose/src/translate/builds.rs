@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use super::Translation;
 use super::draft::AppDraft;
 use super::options::ulimits;
-use super::setting::Setting;
+use super::setting::{KeyReview, Setting};
+use super::{Translation, Untranslatable};
 use crate::project::Project;
 
 /// Keys of `build` whose values are those of an option.
@@ -38,6 +38,25 @@ pub struct ImageBuild {
     pub dockerfile: Option<String>,
     /// Whether it is built even if it exists.
     pub is_always_built: bool,
+}
+
+/// Translates only the images and the placement of these services, or of all, so that no other key keeps them from being built or
+/// pulled.
+pub fn images_of(project: &Project, services: &[String]) -> Result<Translation, Untranslatable> {
+    let review = KeyReview::new(project);
+    let config = super::with_extensions(project);
+    let root = review.root(&config);
+    let mut found = Translation::default();
+    for mut draft in super::begin_drafts(project, &root) {
+        if services.is_empty() || services.contains(&draft.name) {
+            read(project, &root, &mut draft, &mut found);
+            super::placement::read(&mut draft);
+            found.apps.insert(draft.name, draft.app);
+        }
+    }
+    order(&mut found.builds);
+    found.warnings = review.finish().map_err(Untranslatable)?;
+    Ok(found)
 }
 
 pub(super) fn read(project: &Project, root: &Setting<'_>, draft: &mut AppDraft<'_>, found: &mut Translation) {

@@ -46,6 +46,9 @@ objects! {
         routes: Vec<Route>,
         secrets: BTreeMap<String, Secret>,
         files: Vec<Files>,
+        keep_changed_files: bool,
+        pinned_images: BTreeMap<String, String>,
+        indexed: bool,
         shared_volumes: Vec<SharedMount>,
         dependencies: Vec<String>,
         dependency_conditions: Option<BTreeMap<String, spec::app::DependencyCondition>>,
@@ -110,6 +113,7 @@ objects! {
         read_only: bool,
         sub_path: Option<PathBuf>,
         no_copy: bool,
+        per_instance: bool,
         source: Option<PathBuf>,
         tree: Option<TreeId>,
     }

@@ -4,6 +4,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod anonymous;
 mod builds;
 pub mod definition;
 mod draft;
@@ -24,7 +25,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-pub use self::builds::ImageBuild;
+pub use self::anonymous::{AnonymousMounts, VolumeFacts};
+pub use self::builds::{ImageBuild, images_of};
 use self::definition::AppDefinition;
 use self::draft::AppDraft;
 pub use self::names::{PROJECT_LABEL, SERVICE_LABEL, app_id, group_id, is_external_volume};
@@ -63,6 +65,8 @@ pub struct Surroundings<'a> {
 pub struct Translation {
     /// The definition of each service's app, by the name of the service.
     pub apps: BTreeMap<String, AppDefinition>,
+    /// What [`Self::add_anonymous_volumes`] needs of each service.
+    pub anonymous: BTreeMap<String, AnonymousMounts>,
     /// The images to build, in order.
     pub builds: Vec<ImageBuild>,
     /// The images that must come from the local Docker.
@@ -80,14 +84,19 @@ pub struct Translation {
 #[error("{}", .0.join("\n"))]
 pub struct Untranslatable(pub Vec<String>);
 
-/// Translates a project.
-pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<Translation, Untranslatable> {
+fn with_extensions(project: &Project) -> Value {
     let mut config = project.config.clone();
     for (name, extensions) in &project.extensions {
         if let Some(service) = config["services"].get_mut(name).and_then(Value::as_object_mut) {
             service.extend(extensions.clone());
         }
     }
+    config
+}
+
+/// Translates a project.
+pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<Translation, Untranslatable> {
+    let config = with_extensions(project);
     let review = KeyReview::new(project);
     let root = review.root(&config);
     let mut translation = Translation::default();
@@ -105,9 +114,13 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
     lifecycle::read(project, &root, &mut drafts);
     // A declaration matters only to the services that use it.
     ["name", "volumes", "secrets", "configs", "networks"].iter().for_each(|key| root.get(key).accept());
+    translation.anonymous =
+        drafts.iter_mut().map(|draft| (draft.name.clone(), anonymous::read(project, draft))).collect();
     translation.apps = drafts.into_iter().map(|draft| (draft.name.clone(), draft.app)).collect();
     root.reject_unread();
     translation.warnings = review.finish().map_err(Untranslatable)?;
+    // Its warnings come when the images are known.
+    translation.add_anonymous_volumes(&VolumeFacts::default())?;
     Ok(translation)
 }
 

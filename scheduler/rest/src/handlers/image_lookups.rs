@@ -23,6 +23,9 @@ const LOOKUPS_SINCE: u16 = 10;
 
 pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let name = request.query.get("image").unwrap_or_default();
+    if !name.split('@').all(spec::image::is_pushable) || name.contains("..") {
+        return Err(ApiError::unprocessable("image must be a name such as nginx:1.27"));
+    }
     let pull = request.query.get("pull").unwrap_or("missing");
     if !["always", "missing", "never"].contains(&pull) {
         return Err(ApiError::unprocessable("pull must be always, missing or never"));
@@ -31,7 +34,7 @@ pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) ->
     let constraints =
         constraints.map_err(|error| ApiError::unprocessable(format!("constraints: {error}")))?;
     let document = json!({"id": id, "constraints": constraints, "networks": [{"mode": "container/bridge"}],
-        "container": {"type": "DOCKER", "docker": {"image": name, "forcePullImage": pull == "always"}}});
+        "container": {"type": "DOCKER", "docker": {"image": name}}});
     let state = api.cluster.state();
     let app = app::create(&document, &api.state_context(&state))?;
     let policy = spec::policy::Policy { images: state.policy_of(&app.id).images, ..Default::default() };
