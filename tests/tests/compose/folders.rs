@@ -115,21 +115,21 @@ fn a_folder_keeps_the_writes_of_tasks_and_gets_local_edits() -> anyhow::Result<(
 #[test]
 fn a_volume_of_docker_and_the_copy_of_a_task_are_not_left_behind() -> anyhow::Result<()> {
     with_checkout(|shop| {
-        let copy = "m:/m, {type: bind, source: ./conf, target: /c, x-persistent: false}";
-        shop.declare(&[("app", copy)], "m: {name: media}")?;
+        let copy = "films:/m, {type: bind, source: ./conf, target: /c, x-persistent: false}";
+        shop.declare(&[("app", copy)], "films: {name: media}")?;
         shop.here("mkdir conf; echo old >conf/f; docker run --rm --network none -v media:/m gantry-test/shell sh -c 'echo film >/m/f'")?;
         shop.refuses("compose up", "--take-over")?;
         shop.run("compose up --take-over")?;
         shop.there("/shop/app", "echo task >/c/f; echo more >>/m/f")?;
 
-        shop.declare(&[("app", "m:/m, ./conf:/c")], "m: {name: media, external: true}")?;
+        shop.declare(&[("app", "films:/m, ./conf:/c")], "films: {name: media, external: true}")?;
         shop.refuses("compose up", "its copy of ./conf")?;
         shop.run("cp /shop/app:/c/. conf")?;
         shop.run("compose up")?;
         assert_eq!(shop.there("/shop/app", "cat /m/f /c/f")?, "film more task");
         shop.run("compose down -v")?;
 
-        shop.declare(&[("app", "m:/m")], "m: {name: media}")?;
+        shop.declare(&[("app", "films:/m")], "films: {name: media}")?;
         shop.refuses("compose -p player up", "/shop/named.media")?;
         shop.run("compose -p player up --grant")?;
         assert_eq!(shop.there("/player/app", "cat /m/f")?, "film more");
@@ -160,7 +160,9 @@ fn postgres_moves_from_compose_to_three_machines_with_two_commands() -> anyhow::
     in_namespace(|scratch| {
         let mut cluster = SeparateMachines::new(scratch)?;
         FLASK.build_images()?;
-        let shop = scratch.join("shop");
+        // The client's Docker has to see the folders, and no machine sees the scratch directory.
+        let home = tempfile::tempdir_in(scratch.parent().context("no parent")?)?;
+        let shop = home.path().join("shop");
         fs::create_dir(&shop)?;
         fs::write(shop.join("compose.yaml"), DATABASES)?;
         let compose = |args: &[&str]| succeeding(reference::compose()?.args(args).current_dir(&shop));

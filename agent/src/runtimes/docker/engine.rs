@@ -32,8 +32,6 @@ pub(super) struct EngineTraits {
     pub(super) remaps_users: bool,
     /// Whether containers run on while the engine is stopped.
     pub(super) keeps_containers: bool,
-    /// Whether it mounts a part of a volume without following a link out of it.
-    pub(super) confines_parts: bool,
     has_selinux: bool,
     lacks_limits: bool,
 }
@@ -46,8 +44,6 @@ impl EngineTraits {
         let is_podman = version.components.iter().flatten().any(|part| part.name.starts_with("Podman"));
         Self {
             is_podman,
-            confines_parts: !is_podman
-                && version.api_version.as_deref().is_some_and(|api| (api.len(), api) >= (4, "1.45")),
             is_rootless: names.contains(&"rootless"),
             remaps_users: names.contains(&"userns"),
             keeps_containers: is_podman || info.live_restore_enabled == Some(true),

@@ -339,11 +339,11 @@ impl DockerRuntime {
         let mut silence = container::engine_silence(&self.api, progress.clone());
         let launch = &*container::unless_silent(&mut silence, self.with_pinned_image(launch)).await?;
         volumes::check_links(launch)?;
-        volume_parts::prepare(launch, self.engine)?;
         if launch.holds_network() {
             parts::write_pause_program(launch.sandbox.clone()).await?;
         }
         let mut body = create_body(launch, &self.data_dir_id, &self.publish_on)?;
+        volume_parts::apply(launch, create::host(&mut body))?;
         create::limit_processes(&mut body, task_processes_max());
         container::unless_silent(&mut silence, self.check_login(launch)).await?;
         container::unless_silent(&mut silence, mesos::adapt(&self.images, &launch.app, &mut body)).await?;

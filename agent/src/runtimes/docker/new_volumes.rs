@@ -37,7 +37,7 @@ pub(super) async fn filler(launch: &LaunchSpec, body: &ContainerCreateBody) -> O
     }
     for (mount, place) in launch.shared_mounts().filter(|(mount, _)| !mount.no_copy && mount.tree.is_none()) {
         // The Engine would open a part by a path that tasks can change.
-        if super::volume_parts::confined(mount, place).is_some() {
+        if super::volume_parts::is_pinned(mount, place) {
             continue;
         }
         let dir = place.source(mount);
@@ -68,7 +68,7 @@ async fn is_empty(dir: &Path) -> Option<bool> {
 }
 
 /// An anonymous volume whose content is in a directory of the machine, and stays there when the volume is removed.
-pub(super) fn as_volume(dir: &str, target: &str) -> Mount {
+fn as_volume(dir: &str, target: &str) -> Mount {
     let options = [("type", "none"), ("o", "bind"), ("device", dir)];
     let options = HashMap::from(options.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let driver = MountVolumeOptionsDriverConfig { name: Some("local".to_owned()), options: Some(options) };

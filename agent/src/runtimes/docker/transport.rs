@@ -34,7 +34,7 @@ use crate::task::RuntimeError;
 /// The default path of the Engine's socket.
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// The newest API version that is used (Engine 25).
-const API_VERSION_MAX: (u16, u16) = (1, 45);
+const API_VERSION_MAX: (u16, u16) = (1, 44);
 /// The oldest API version with everything that is needed (`wait` with a condition, which answers at once).
 const API_VERSION_MIN: (u16, u16) = (1, 30);
 /// Timeout from a request to the head of its response. Creating and starting hundreds of containers at once

@@ -41,8 +41,7 @@ pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), St
         binds.push(bind(text(&source)?, &inside(&mount.mount_path), mode)?);
     }
     for (mount, place) in launch.shared_mounts() {
-        if let Some(part) = super::volume_parts::confined(mount, place) {
-            mounts.push(part);
+        if super::volume_parts::is_pinned(mount, place) {
             continue;
         }
         let mode = if mount.read_only { VolumeMode::Ro } else { VolumeMode::Rw };

@@ -145,7 +145,10 @@ fn note_ties(translation: &Translation) {
     };
     let tied =
         translation.apps.iter().filter(|(_, app)| !app.shared_volumes.is_empty()).map(|(service, app)| {
-            format!("{service} ({})", Vec::from_iter(app.shared_volumes.iter().map(shown)).join(", "))
+            format!(
+                "{service} ({})",
+                Vec::from_iter(BTreeSet::from_iter(app.shared_volumes.iter().map(shown))).join(", ")
+            )
         });
     let tied = Vec::from_iter(tied).join(", ");
     let advice = match translation.storage.folders.is_empty() {

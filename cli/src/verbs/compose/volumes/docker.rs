@@ -69,15 +69,20 @@ impl DockerData {
         let empty_archive = tempfile::tempfile()?;
         empty_archive.set_len(1024)?;
         let image = docker(&["import", "-"], empty_archive.into()).await?;
-        let mut data = Self { image, container: String::new(), top: top.to_owned() };
+        let container = format!("clusterctl-copy-{:x}", blobs::edits::short_hash(source.as_bytes()));
+        let data = Self { image, container, top: top.to_owned() };
         // Unlike `--volume`, this fails for a path that a remote Engine lacks.
         let kind = if source.starts_with('/') { "bind" } else { "volume" };
         let mount = format!(
             "--mount=type={kind},\"source={}\",target=/data/{top},readonly",
             source.replace('"', "\"\"")
         );
-        data.container =
-            docker(&["create", "--network=none", &mount, &data.image, "none"], Stdio::null()).await?;
+        let _left_by_an_interruption = docker(&["rm", &data.container], Stdio::null()).await;
+        docker(
+            &["create", "--name", &data.container, "--network=none", &mount, &data.image, "none"],
+            Stdio::null(),
+        )
+        .await?;
         Ok(data)
     }
 
