@@ -93,7 +93,7 @@ impl ApplyContext<'_> {
             return Err(VolumeRefusal::Busy(transfer.kind));
         }
         // Until a deployment is complete, an app may go back to the definition before.
-        let user = self.state.apps.values().find(|entry| {
+        let user = self.state.apps.values().filter(|entry| !entry.is_removed).find(|entry| {
             [Some(&entry.app), entry.stable_definition()]
                 .into_iter()
                 .flatten()

@@ -57,7 +57,7 @@ impl State {
     /// Returns the apps whose definitions mount a shared volume; none for other claims.
     pub fn apps_sharing(&self, claim: &VolumeClaim) -> Vec<&Arc<AppEntry>> {
         let Some(id) = claim.shared_id() else { return Vec::new() };
-        self.apps.values().filter(|entry| entry.app.mounts_volume(id)).collect()
+        self.apps.values().filter(|entry| !entry.is_removed && entry.app.mounts_volume(id)).collect()
     }
 
     /// Whether the volumes of a claim have tasks, all of these pass `is_well`, and none has failed and waits for its restart.
