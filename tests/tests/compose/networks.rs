@@ -80,10 +80,7 @@ impl Client<'_> {
     }
 
     fn deploy_shop(&self, cluster: &impl RestClient) -> anyhow::Result<()> {
-        docker::create_image_of_programs(
-            "gantry-test/busybox",
-            &[docker::which("busybox").context("busybox")?],
-        )?;
+        build_image()?;
         fs::write(self.1.join("compose.yaml"), format!("{SERVER}{SHOP}"))?;
         let refusal = failing(&mut self.command("compose -p shop up -d --push")?)?;
         assert_eq!(cluster.get("/v2/apps")?["apps"], serde_json::json!([]));
@@ -98,6 +95,10 @@ impl Client<'_> {
         assert!(self.get("/shop/front", &address_of(cluster, "/shop/db")?).is_err());
         Ok(())
     }
+}
+
+fn build_image() -> anyhow::Result<()> {
+    docker::create_image_of_programs("gantry-test/busybox", &[docker::which("busybox").context("busybox")?])
 }
 
 fn address_of(cluster: &impl RestClient, app: &str) -> anyhow::Result<String> {
@@ -195,7 +196,40 @@ fn dev_that_cannot_set_up_the_machine_separates_services_with_docker_networks() 
         let _other_cluster = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name("gantry-network")?)?;
         let options = DevOptions { runtime: "docker", http: 8080, ..DevOptions::default() };
         let cluster = DevCluster::start(&programs_dir()?, scratch, &options)?;
-        Client(&|args| Ok(cluster.clusterctl(args)), scratch).deploy_shop(&cluster)?;
-        fetch(Command::new("busybox"), "[::1]:8081", "any", "front")
+        let client = Client(&|args| Ok(cluster.clusterctl(args)), scratch);
+        client.deploy_shop(&cluster)?;
+        fetch(Command::new("busybox"), "[::1]:8081", "any", "front")?;
+        let removal = client.run("compose -p shop down -v")?;
+        assert!(removal.contains("/shop/network.front is deleted"), "{removal}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_port_that_0_4_has_published_stays_behind_the_firewall_until_down() -> anyhow::Result<()> {
+    harness::packages::ensure_programs(&[("busybox", "busybox")])?;
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        build_image()?;
+        let options = DevOptions { runtime: "docker", http: 8080, ..DevOptions::default() };
+        let cluster = DevCluster::start(&programs_dir()?, scratch, &options)?;
+        cluster.create_app(&serde_json::json!({"id": "/shop/db", "instances": 0,
+            "labels": {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"},
+            "container": {"docker": {"image": "gantry-test/busybox"}, "portMappings": [{"containerPort": 80}]},
+            "networks": [{"mode": "container", "name": "gantry"}], "routes": [{"tcpPort": 5432, "publish": "all"}]}))?;
+        fs::write(
+            scratch.join("compose.yaml"),
+            format!("{SERVER}services: {{db: {{<<: *server, ports: ['5432:80']}}}}"),
+        )?;
+        let client = Client(&|args| Ok(cluster.clusterctl(args)), scratch);
+        for (verb, is_direct) in [("ps", false), ("ps", false), ("down", true), ("ps", true)] {
+            client.run(&format!("compose -p shop {verb}"))?;
+            assert_eq!(client.run("compose -p shop up -d")?.contains("behind the proxy"), !is_direct);
+            assert_eq!(
+                cluster.app("/shop/db")?["networks"][0]["labels"]["GANTRY_DIRECT_PORTS"] == "true",
+                is_direct
+            );
+        }
+        Ok(())
     })
 }

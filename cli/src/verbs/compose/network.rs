@@ -7,6 +7,8 @@ use api::{MasterList, NetworkAddressInfo, NetworkStatus, RouteList};
 use client::MasterClient;
 use compose::translate::Translation;
 use compose::translate::definition::{AppDefinition, Route};
+use serde_json::{Value, json};
+use spec::cluster_network::DIRECT_PORTS_LABEL;
 use spec::policy::ALL;
 
 use super::deployed::DeployedProject;
@@ -46,6 +48,13 @@ pub async fn move_ports(
             published.insert((written, *port, is_tcp));
         }
     }
+    for (service, app) in &mut translation.apps {
+        if keep_proxied(app, &deployed.services) {
+            terminal::print_error(&format!(
+                "note: the ports of {service} stay behind the proxy and the machines' firewalls, so it sees no client's address until `down`"
+            ));
+        }
+    }
     for (from, _) in moves {
         ensure!(
             published.iter().any(|(written, ..)| written == from),
@@ -53,6 +62,17 @@ pub async fn move_ports(
         );
     }
     if published.is_empty() { Ok(()) } else { avoid_masters(master, &published).await }
+}
+
+/// Takes direct ports from an app if one of them passes the proxy now, as all did in 0.4: a firewall may be what keeps it private.
+fn keep_proxied(app: &mut AppDefinition, deployed: &[Value]) -> bool {
+    let wanted: Vec<Value> = app.routes.iter().map(|route| json!(route)).collect();
+    let has_port =
+        |old: &Value| wanted.iter().any(|new| ["tcpPort", "udpPort"].iter().all(|key| new[key] == old[key]));
+    let proxied = deployed.iter().filter(|old| old["networks"][0]["labels"][DIRECT_PORTS_LABEL].is_null());
+    let mut routes = proxied.filter_map(|old| old["routes"].as_array()).flatten();
+    routes.any(|old| old["publish"] == "all" && has_port(old))
+        && app.networks.iter_mut().any(|network| network.labels.remove(DIRECT_PORTS_LABEL).is_some())
 }
 
 async fn avoid_masters(master: &MasterClient, published: &BTreeSet<(u16, u16, bool)>) -> anyhow::Result<()> {

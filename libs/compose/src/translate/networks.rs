@@ -134,7 +134,7 @@ fn share_namespace(drafts: &mut [AppDraft<'_>], user: usize) {
     }
     drafts[user].app.networks.push(cluster_network([(NAMESPACE_LABEL.to_owned(), id)].into()));
     // An empty volume keeps both on one machine.
-    let name = format!("network.{}", segment(&drafts[owner].name));
+    let name = anchor_name(&drafts[owner].name);
     let anchor =
         SharedMount { target: format!("/.gantry/{name}"), name, no_copy: true, ..SharedMount::default() };
     for index in [owner, user] {
@@ -142,6 +142,10 @@ fn share_namespace(drafts: &mut [AppDraft<'_>], user: usize) {
         // Two tasks at a time would compete for the namespace and its ports.
         drafts[index].writes_data = true;
     }
+}
+
+pub(super) fn anchor_name(owner: &str) -> String {
+    format!("network.{}", segment(owner))
 }
 
 fn review(network: &Setting<'_>) {

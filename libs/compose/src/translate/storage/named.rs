@@ -107,7 +107,10 @@ pub fn is_deleted_by_down(project: Option<&Project>, name: &str) -> bool {
         let declared = project.config["volumes"].as_object().into_iter().flatten();
         let mut matching =
             declared.filter(|(key, _)| possible_names(project, key).iter().any(|own| own == name)).peekable();
-        matching.peek().is_some() && matching.all(|(_, volume)| volume["external"] != true)
+        // The empty volume that holds the users of a service's network on its machine.
+        let mut services = project.config["services"].as_object().into_iter().flatten();
+        let is_anchor = services.any(|(service, _)| name == crate::translate::networks::anchor_name(service));
+        (is_anchor || matching.peek().is_some()) && matching.all(|(_, volume)| volume["external"] != true)
     };
     has_prefix(&["anonymous.", "view."])
         || !has_prefix(&["dir.", "host.", EXTERNAL]) && project.is_none_or(is_own)
