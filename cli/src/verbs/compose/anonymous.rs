@@ -12,7 +12,7 @@ use compose::Project;
 use compose::translate::definition::{AppDefinition, SharedMount};
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, Translation, Untranslatable, VolumeFacts};
 use serde_json::{Value, json};
-use spec::app::SharedVolume;
+use spec::app::{DockerParameter, SharedVolume};
 use transfer::TransferBody;
 
 use super::deployed::{DeployedProject, id_of, service_of};
@@ -57,7 +57,12 @@ pub async fn add(
     // A one-off container gets Docker's own anonymous volumes.
     if args.is_for_run && args.no_deps {
         translation.apps.values_mut().for_each(|app| {
-            app.shared_volumes.retain(|mount| !mount.per_instance);
+            for mount in app.shared_volumes.extract_if(.., |mount| mount.per_instance) {
+                app.container
+                    .docker
+                    .parameters
+                    .push(DockerParameter { key: "volume".into(), value: mount.target });
+            }
             app.indexed = false;
         });
         return Ok(());

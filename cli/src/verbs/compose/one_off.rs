@@ -11,7 +11,7 @@ use compose::translate::definition::{AppDefinition, Route, UpgradeStrategy};
 use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, app_id};
 use compose::{Options, Project};
 use serde_json::{Value, json};
-use spec::app::{AppRestart, DockerParameter, NetworkMode, RestartPolicy};
+use spec::app::{AppRestart, NetworkMode, RestartPolicy};
 use spec::exec::ExecOptions;
 use spec::protocol::TaskControl;
 use tokio::signal::unix::{SignalKind, signal};
@@ -137,10 +137,6 @@ fn into_one_off(mut app: AppDefinition, id: &str) -> AppDefinition {
     // Other labels may be routes.
     app.labels.retain(|name, _| [PROJECT_LABEL, SERVICE_LABEL].contains(&name.as_str()));
     app.routes.retain(|route| matches!(route, Route::Derived(route) if route.publish.is_some()));
-    // Its anonymous volumes are new, and end with it.
-    for mount in app.shared_volumes.extract_if(.., |mount| mount.per_instance) {
-        app.container.docker.parameters.push(DockerParameter { key: "volume".into(), value: mount.target });
-    }
     for network in app.networks.iter_mut().filter(|network| network.mode == NetworkMode::Container) {
         network.labels.insert("GANTRY_UNNAMED".into(), "true".into());
     }

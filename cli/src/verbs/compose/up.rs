@@ -126,7 +126,7 @@ pub(super) async fn prepare(
             .for_each(|app| terminal::print_error(&format!("note: {} would be removed", id_of(app))));
     } else {
         files.upload(master).await?;
-        data.send(master, &translation).await?;
+        data.send(master, &mut translation).await?;
         // They go first, since they may hold the ports and names that their successors need.
         down::remove(master, &orphans.into_iter().map(parse).collect::<Result<Vec<_>, _>>()?, None).await?;
     }

@@ -659,6 +659,11 @@ pub(crate) static ROUTES: &[Route] = &[
         change("POST", Barrier, Measured, &[], "Stops a backup, a restore or a move, or dismisses the failure of the last one.",
             |call| Box::pin(volumes::cancel(call.api, call.id))).returns::<api::VolumeInfo>(),
     ]),
+    Route::new(Volumes, "/v1/path-lookups/{appId}", OF_APP, &[
+        change("POST", LeaderBarrier, Transfer, &[], "Asks up to 64 agents whether they have data at a host path that an app may mount.",
+            |call| Box::pin(crate::handlers::path_lookups::find(call.api, call.request, call.id)))
+            .returns::<api::PathLookup>().query(&[Field("path", Text, "The absolute path. Must be given.")]),
+    ]),
     Route::new(Volumes, "/v1/volume-copies", VISIBLE, &[
         read(LeaderBarrier, Measured, "Lists the copies of volumes that are set aside.",
             |call| Box::pin(async move { volume_copies::list(call.api) })).returns::<api::VolumeCopyList>(),
