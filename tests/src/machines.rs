@@ -164,7 +164,7 @@ pub struct SeparateMachines {
     network: BridgeNetwork,
     scratch: PathBuf,
     /// Has only the client's Engine.
-    _client: TestMachine,
+    pub client: TestMachine,
 }
 
 impl SeparateMachines {
@@ -181,7 +181,7 @@ impl SeparateMachines {
         let client = machines.pop().context("no machines")?;
         symlink(client.docker_socket(), "/run/docker.sock")?;
         let (master_args, agent_args) = (vec!["--agent-timeout=10s".to_owned()], Vec::new());
-        Ok(Self { machines, master_args, agent_args, network, scratch: scratch.to_owned(), _client: client })
+        Ok(Self { machines, master_args, agent_args, network, scratch: scratch.to_owned(), client })
     }
 
     /// Starts all masters and agents, and waits until the cluster survives the loss of a machine.

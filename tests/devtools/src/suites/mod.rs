@@ -34,7 +34,7 @@ pub struct TestArgs {
     /// Use the programs as they are. Only a build of all packages together makes those that the tests need.
     #[arg(long)]
     no_build: bool,
-    /// Folder with the documents for `test documents` or `test conformance`, in place of those in `tests/conformance`.
+    /// Folder with the documents for `test documents` or `test conformance`, or the projects for `test compose`, in place of our own.
     #[arg(long, value_name = "DIR", value_parser = existing_path)]
     from: Option<PathBuf>,
     /// Arguments for `cargo nextest run` (or `cargo test`). They select from the Rust tests of both tiers.
@@ -57,6 +57,8 @@ enum TestPart {
     Documents,
     /// Only the responses of a master to documents of apps and groups. It needs no Docker.
     Conformance,
+    /// Only the comparison of a folder of projects under Docker Compose and on three machines.
+    Compose,
     /// The README's example with the binaries of `cargo install --git` and of the package.
     Install,
 }
@@ -89,8 +91,12 @@ const FULL_PACKAGES: [&str; 5] = [
 
 /// Runs the tests.
 pub fn run(test: &TestArgs) -> anyhow::Result<ExitCode> {
-    let takes_folder = matches!(test.part, Some(TestPart::Documents | TestPart::Conformance));
-    ensure!(test.from.is_none() || takes_folder, "--from is for the parts `documents` and `conformance`");
+    let takes_folder =
+        matches!(test.part, Some(TestPart::Documents | TestPart::Conformance | TestPart::Compose));
+    ensure!(
+        test.from.is_none() || takes_folder,
+        "--from is for the parts `documents`, `conformance` and `compose`"
+    );
     // Arguments after `--` select Rust tests.
     let part = test.part.or((!test.rest.is_empty()).then_some(TestPart::Rust));
     // These parts need nothing but their test program.
@@ -104,6 +110,7 @@ pub fn run(test: &TestArgs) -> anyhow::Result<ExitCode> {
         Some(TestPart::Clients) => run_clients(),
         Some(TestPart::Documents) => run_command(&mut test.cluster_tests("app_documents::")),
         Some(TestPart::Conformance) => run_command(&mut test.cluster_tests("conformance::")),
+        Some(TestPart::Compose) => run_command(&mut test.cluster_tests("compose::differential::")),
         Some(TestPart::Install) => test.run_installed(),
     }?;
     Ok(ExitCode::SUCCESS)
