@@ -24,8 +24,11 @@ pub(super) fn check(
     let level = api.cluster.unrestricted().state().feature_level();
     let document = || parse_json_of_any_type(body).ok();
     let takes_pods = matches!(target.route.topic, Topic::Apps | Topic::Pods | Topic::Groups);
-    if takes_pods && !level.since_0_5() && document().as_ref().is_some_and(has_pod_sidecars) {
-        return Err(refusal("0.5", "sidecars in pods"));
+    if takes_pods
+        && !level.since_0_5()
+        && let Some(feature) = document().as_ref().and_then(feature_of_0_5)
+    {
+        return Err(refusal("0.5", feature));
     }
     if level.since_0_4() {
         return Ok(());
@@ -54,13 +57,26 @@ fn refusal(release: &str, feature: &str) -> ApiError {
     ))
 }
 
-/// Whether a document, or one that it contains, is a pod with sidecars.
-fn has_pod_sidecars(document: &Value) -> bool {
+/// Returns the first feature of 0.5 in a document, or in the documents that it contains.
+fn feature_of_0_5(document: &Value) -> Option<&'static str> {
     if let Value::Array(documents) = document {
-        return documents.iter().any(has_pod_sidecars);
+        return documents.iter().find_map(feature_of_0_5);
     }
-    spec::pod::is_pod_document(document) && document["sidecars"].get(0).is_some()
-        || ["apps", "groups"].into_iter().filter_map(|key| document.get(key)).any(has_pod_sidecars)
+    if spec::pod::is_pod_document(document) && document["sidecars"].get(0).is_some() {
+        return Some("sidecars in pods");
+    }
+    let fields = [
+        "dependencyConditions",
+        "keepChangedFiles",
+        "perInstance",
+        "pinnedImages",
+        "restartInPlace",
+        "startOnAttach",
+    ];
+    let own = fields.into_iter().find(|key| document[key] == true || document[key].is_object());
+    own.or_else(|| {
+        ["apps", "groups", "sharedVolumes"].into_iter().find_map(|key| feature_of_0_5(document.get(key)?))
+    })
 }
 
 /// Returns the first feature of 0.4 in a document, or in the documents that it contains.
@@ -89,4 +105,19 @@ fn new_feature(document: &Value) -> Option<&'static str> {
     own.or_else(|| {
         ["apps", "groups", "run", "roles"].into_iter().find_map(|key| new_feature(document.get(key)?))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_field_of_0_5_is_found_at_any_depth_unless_it_is_off() {
+        let group = json!({"groups": [{"apps": [{"sharedVolumes": [{"perInstance": true}]}]}]});
+        assert_eq!(feature_of_0_5(&group), Some("perInstance"));
+        assert_eq!(feature_of_0_5(&json!([{"dependencyConditions": {}}])), Some("dependencyConditions"));
+        assert_eq!(feature_of_0_5(&json!({"restartInPlace": false})), None);
+    }
 }
