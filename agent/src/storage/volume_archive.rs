@@ -29,7 +29,9 @@ pub(super) fn unpack(input: &mut dyn Read, directory: &Path, names: &[String]) -
         // The directories above an entry may be new too.
         check_space(DiskSpace::of(directory)?, SpaceNeed { bytes, files: path.iter().count() as u64 })
     };
-    let unpacked = blobs::unpack_tar(input, directory, admit).and_then(|()| check_volumes(directory, names));
+    let unpacked = blobs::unpack_tar(input, directory, admit)
+        .and_then(|()| rename_volumes(directory, names))
+        .and_then(|()| check_volumes(directory, names));
     unpacked.inspect_err(|_| {
         if let Err(error) = discard_unpacked(directory) {
             tracing::warn!(directory = %directory.display(), %error, "deleting a refused archive's files failed");
@@ -57,13 +59,38 @@ fn check_volumes(directory: &Path, names: &[String]) -> io::Result<()> {
     }
 }
 
+/// Returns the name that a top-level directory of an archive gets, if it belongs to a volume. A single volume also takes the data of
+/// one whose name differs by a number at the end, as `data.2` is the successor of `data`.
+fn place_of(top: &str, names: &[String]) -> Option<String> {
+    // See `SharedDirectory::source`.
+    let (volume, instance) = top.split_at(without_number(top, '+').len());
+    match names {
+        _ if names.iter().any(|name| name == top || name == volume) => Some(top.to_owned()),
+        [name] if without_number(name, '.') == without_number(volume, '.') => {
+            Some(format!("{name}{instance}"))
+        }
+        _ => None,
+    }
+}
+
+fn without_number(name: &str, separator: char) -> &str {
+    name.rsplit_once(separator)
+        .filter(|(_, number)| number.parse::<u32>().is_ok())
+        .map_or(name, |(stem, _)| stem)
+}
+
+fn rename_volumes(directory: &Path, names: &[String]) -> io::Result<()> {
+    for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {
+        if let Some(name) = place_of(&entry.file_name().to_string_lossy(), names) {
+            fs::rename(entry.path(), directory.join(name))?;
+        }
+    }
+    Ok(())
+}
+
 fn check_path(path: &Path, names: &[String]) -> io::Result<()> {
     let top = path.iter().next().and_then(|top| top.to_str()).unwrap_or_default();
-    // See `SharedDirectory::source`.
-    let of_instance = top.rsplit_once('+').filter(|(_, index)| index.parse::<u32>().is_ok());
-    if path == Path::new(super::volume_sync::RECORD)
-        || names.iter().any(|name| name == top || of_instance.is_some_and(|(volume, _)| volume == name))
-    {
+    if path == Path::new(super::volume_sync::RECORD) || place_of(top, names).is_some() {
         return Ok(());
     }
     Err(invalid(format!(
@@ -122,6 +149,18 @@ mod tests {
         let mut expected = vec![0; 40 << 20];
         (1..=30).for_each(|number: u8| expected[usize::from(number) << 20] = number);
         assert!(fs::read(data.join("sparse")).unwrap() == expected);
+    }
+
+    #[test]
+    fn an_archive_of_one_numbered_predecessor_fills_a_volume() {
+        let of = |tops: [&str; 2]| {
+            packed(|root| {
+                tops.iter().for_each(|top| fs::create_dir_all(root.join(top).join("rows")).unwrap())
+            })
+        };
+        let target = unpacked(&of(["data.2", "data.2+1"])).unwrap();
+        assert!(target.path().join("data/rows").is_dir() && target.path().join("data+1/rows").is_dir());
+        assert!(unpacked(&of(["data.2", "data.3"])).is_err() && unpacked(&of(["data", "other.2"])).is_err());
     }
 
     #[test]

@@ -69,7 +69,17 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             let volume = find(master, &volume.volume).await?;
             let answer =
                 restore(master, &path_with_target(master, &volume, "restore", to).await?, &file).await?;
-            finish(master, output, &volume, answer, detach).await
+            let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
+            let apps = volume.shared_by.iter().flatten();
+            let apart =
+                apps.flat_map(|app| mounted_by(&all, app)).find(|other| answer["agentId"] != other.agent_id);
+            if let Some(other) = apart {
+                terminal::print_error(&format!(
+                    "note: its apps wait for {}, which is on {}: restore that to the same machine",
+                    other.owner, other.host
+                ));
+            }
+            finish(master, output, &volume, answer, detach || apart.is_some()).await
         }
         VolumesVerb::Move { volume, to, detach } => {
             let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
