@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Mutex;
 
 use anyhow::{Context, bail, ensure};
 use faults::namespace;
@@ -91,6 +92,9 @@ pub fn in_namespace(body: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::R
     // A name that selects no test would pass.
     let test = std::thread::current().name().filter(|name| name.contains("::")).map(OsString::from);
     let test = test.context("only the thread of a test has its name")?;
+    // A process has one scratch directory, and without nextest its threads run several tests.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
     let status = namespace::run_inside(&[test, "--exact".into(), "--nocapture".into()])?;
     ensure!(status.success(), "the test failed inside its namespaces: {status}");
     Ok(())
