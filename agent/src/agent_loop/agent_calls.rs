@@ -164,6 +164,13 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
             let described = async { context.pull?.describe(&call).await }.await;
             described.map_err(|error| TransferError::Refused(error.to_string()))
         }
+        AgentCall::HasData(path) => {
+            let has_data = match tokio::fs::read_dir(&path).await {
+                Ok(mut entries) => entries.next_entry().await?.is_some(),
+                Err(_) => tokio::fs::metadata(&path).await.is_ok(),
+            };
+            Ok(has_data.to_string().into_bytes().into())
+        }
         AgentCall::Control(task, control) => {
             let refusal = || TransferError::Conflict(format!("task '{task}' has not started, or is ending"));
             let runtime = context.runtime.ok_or_else(refusal)?;

@@ -10,6 +10,13 @@ described_objects! {
         pub volumes: Vec<VolumeInfo>,
     }
 
+    /// The host names of the agents that have answered about a host path.
+    pub struct PathLookup {
+        /// There it is a file, or a directory that is not empty.
+        pub with_data: Vec<String>,
+        pub without_data: Vec<String>,
+    }
+
     /// The persistent volumes of one instance, or a shared volume.
     pub struct VolumeInfo {
         /// The latest task that has used them. In a path, the id of any task of the instance names them. A shared volume has an

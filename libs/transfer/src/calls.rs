@@ -21,6 +21,8 @@ pub enum AgentCall {
     KeepVolume(TaskPath, String),
     /// Answers with [`FoundImages`], as JSON.
     Image(Box<ImageCall>),
+    /// Answers whether a path of the machine is a file or a directory with entries, as JSON. Since protocol 10.
+    HasData(String),
     /// Stops, starts or signals the container of a task that restarts in place. Since protocol 10.
     Control(TaskId, spec::protocol::TaskControl),
     /// Does something with a tree in the agent's store.

@@ -113,6 +113,68 @@ fn a_folder_keeps_the_writes_of_tasks_and_gets_local_edits() -> anyhow::Result<(
 }
 
 #[test]
+fn a_single_file_that_a_task_of_0_4_has_changed_stops_up_until_it_is_fetched() -> anyhow::Result<()> {
+    with_checkout(|shop| {
+        shop.declare(&[("app", "./db:/db, ./same:/same")], "")?;
+        shop.here("echo old > db; echo same > same")?;
+        let clusterctl = programs_dir()?.join("clusterctl");
+        shop.here(&format!(
+            "{} compose convert | sed '/keepChangedFiles/s/true/false/' > apps.json",
+            clusterctl.display()
+        ))?;
+        shop.run("deploy apps.json")?;
+        shop.there("/shop/app", "echo new > /db")?;
+        shop.refuses("compose up", "its copy of /db")?;
+        shop.run("compose cp app:/db db")?;
+        shop.run("compose up")?;
+        assert_eq!(shop.there("/shop/app", "cat /db")?.trim(), "new");
+        Ok(())
+    })
+}
+
+#[test]
+fn host_paths_keep_a_service_on_the_machine_with_their_data() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let mut cluster = SeparateMachines::new(scratch)?;
+        docker::create_image_of_programs(
+            "gantry-test/shell",
+            &["sleep", "cat"].map(|name| docker::which(name).unwrap()),
+        )?;
+        for machine in &cluster.machines {
+            let script = "mount -t tmpfs machine /srv; mkdir /srv/$0; echo $0 > /srv/$0/f";
+            succeeding(machine.command("sh").args(["-ec", script, &machine.name]))?;
+        }
+        cluster.start()?;
+        cluster.run(&["policy", "set", "/", "--strict"])?;
+        let up = |more: &str| {
+            let mounts = [
+                ("reader", "'/srv/m2:/d:ro'".to_owned()),
+                ("writer", format!("'/srv/m3:/d', 'data:/data', {more}")),
+                ("fresh", "'/srv/new:/d'".to_owned()),
+            ];
+            let services =
+                mounts.map(|(name, mounts)| format!("{name}: {{{SERVICE}, volumes: [{mounts}]}}")).join(", ");
+            fs::write(
+                scratch.join("compose.yaml"),
+                format!("name: shop\nservices: {{{services}}}\nvolumes: {{data: {{}}}}"),
+            )?;
+            cluster.run(&["compose", "up", "--grant"])
+        };
+        up("")?;
+        for (app, host) in [("/shop/reader", "m2"), ("/shop/writer", "m3")] {
+            assert_eq!(cluster.run(&["exec", app, "--", "cat", "/d/f"])?.trim(), host);
+        }
+        assert_eq!(replaced_by(&cluster, || up(""))?, [""; 0]);
+        for volume in ["/shop/data", "/shop/fresh"] {
+            let refusal = failing(&mut cluster.clusterctl(&["volumes", "move", volume])?)?;
+            assert!(refusal.contains("No other agent can take"), "{refusal}");
+        }
+        assert!(up("'/srv/m1:/other:ro'").unwrap_err().to_string().contains("has data on m1"));
+        Ok(())
+    })
+}
+
+#[test]
 fn a_volume_of_docker_and_the_copy_of_a_task_are_not_left_behind() -> anyhow::Result<()> {
     with_checkout(|shop| {
         let copy = "films:/m, {type: bind, source: ./conf, target: /c, x-persistent: false}";

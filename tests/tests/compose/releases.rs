@@ -86,6 +86,8 @@ fn a_rollback_restores_images_and_files_but_neither_data_nor_secrets() -> anyhow
         ci.run("compose -p shop-pr-1 up")?;
         assert!(replaced_by(&ci.cluster, || ci.run("compose -p shop-pr-1 up -m <again>"))?.is_empty());
 
+        let tag = |from, to| succeeding(Command::new("docker").args(["tag", from, to]));
+        tag("shop-pr-1-web", "first")?;
         ci.cluster.exchange("PUT", "/v1/secrets/shop-pr-1/key", b"fresh")?;
         let larger = format!("{SHOP}  worker: {{<<: *web, x-routes: []}}");
         ci.write(&[("code", "code2 "), ("conf", "conf2 "), ("key", "leaked"), ("compose.yaml", &larger)])?;
@@ -107,6 +109,11 @@ fn a_rollback_restores_images_and_files_but_neither_data_nor_secrets() -> anyhow
         assert!(ci.run("versions /shop-pr-1/web")?.contains(&format!("from {commit:.10}-dirty")));
         let page = ci.cluster.exchange("GET", "/ui/apps?group=/shop-pr-1", b"")?;
         assert!(page.body.contains("&lt;again&gt;"));
+
+        tag("shop-pr-1-web", "second")?;
+        tag("first", "shop-pr-1-web")?;
+        ci.refuse("compose -p shop-pr-1 up --no-build", "was rolled back")?;
+        tag("second", "shop-pr-1-web")?;
 
         ci.write(&[("key", "newest")])?;
         assert!(ci.run("compose -p shop-pr-1 up --plan")?.contains("shop-pr-1/key would be changed"));

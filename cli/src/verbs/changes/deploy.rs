@@ -76,9 +76,20 @@ pub async fn require_support(master: &MasterClient, document: &Value) -> anyhow:
 
 /// Fails if the leader is older than 0.4, and so would ignore `what`.
 pub async fn require_0_4(master: &MasterClient, what: &str) -> anyhow::Result<()> {
-    match master.get::<Value>("/v2/pods?limit=1").await {
+    require_route(master, "/v2/pods?limit=1", "0.4", what).await
+}
+
+/// Fails if the leader is older than 0.5.
+pub async fn require_0_5(master: &MasterClient, what: &str) -> anyhow::Result<()> {
+    require_route(master, "/v1/volume-copies", "0.5", what).await
+}
+
+async fn require_route(master: &MasterClient, path: &str, release: &str, what: &str) -> anyhow::Result<()> {
+    match master.get::<Value>(path).await {
         Err(error) if error.has_status(StatusCode::NOT_FOUND) => {
-            bail!("the masters do not support {what}: upgrade them to 0.4 or later. Nothing was changed")
+            bail!(
+                "the masters do not support {what}: upgrade them to {release} or later. Nothing was changed"
+            )
         }
         // The change itself reports any other error.
         _ => Ok(()),

@@ -36,7 +36,10 @@ pub async fn add(
     args: &UpArgs,
 ) -> anyhow::Result<()> {
     let deployed = DeployedProject::read(master, &project.name).await?;
+    let generation =
+        deployed.services.iter().find_map(|app| app["labels"][VolumeFacts::GENERATION_LABEL].as_str());
     let mut facts = VolumeFacts {
+        generation: generation.map_or_else(|| format!(".{}", master.now().millis()), str::to_owned),
         of_images,
         taken: volumes::names(master, &deployed.group).await?,
         ..VolumeFacts::default()

@@ -17,6 +17,23 @@ use super::local;
 use super::up::{QUERY, place};
 use crate::args::UpArgs;
 
+/// Fails if a task of the project runs on an older agent, where an update could stop it but not start its successor.
+pub async fn require_current_agents(master: &MasterClient, services: &[Value]) -> anyhow::Result<()> {
+    /// The first protocol whose agents run what a service becomes.
+    const PROTOCOL: u16 = 10;
+    let tasks =
+        services.iter().filter(|app| app["restartInPlace"] != true).filter_map(|app| app["tasks"].as_array());
+    for id in BTreeSet::from_iter(tasks.flatten().filter_map(|task| task["slaveId"].as_str())) {
+        let api::OneAgent { agent } = master.get(&format!("/v2/agents/{id}")).await?;
+        anyhow::ensure!(
+            scheduler::feasibility::speaks(&agent.version, PROTOCOL),
+            "the project runs on {}, so upgrade that agent to 0.5 or later first. Nothing was changed",
+            agent.hostname
+        );
+    }
+    Ok(())
+}
+
 /// Fails with everything for which the masters would reject the project once the orphans are removed, unless an administrator
 /// grants it now.
 pub async fn check(

@@ -149,6 +149,13 @@ async fn origin_of(
         if Age::of(master, &image, pushed) == Age::Current {
             return Ok(Origin::Local(image));
         }
+        // The name then leads to the build that was taken back, which is neither the one that runs nor this one.
+        let deployed =
+            master.get_optional::<Value>(&format!("/v2/apps{}", app.id)).await?.unwrap_or_default();
+        ensure!(
+            !pushed.is_some_and(|pushed| is_rolled_back(&deployed["app"], name, pushed)),
+            "the last build of {name} was rolled back, and the local one is older: `up --build` deploys yours"
+        );
         local::warn(&format!(
             "the cluster keeps its {name}, which is more recent than the local one. To replace it, use `up --build` or `clusterctl \
              images push {name} --group {}`",
@@ -212,6 +219,13 @@ async fn origin_of(
     }
 }
 
+/// Whether an app was given another build after this one was pushed.
+fn is_rolled_back(app: &Value, image: &str, pushed: &PushedImageInfo) -> bool {
+    let changed_at = serde_json::from_value::<Timestamp>(app["versionInfo"]["lastConfigChangeAt"].clone());
+    app["pushedImages"].get(image).is_some_and(|tree| *tree != json!(pushed.tree))
+        && changed_at.is_ok_and(|at| at > pushed.pushed_at)
+}
+
 async fn pull_image(master: &MasterClient, app: &AppDefinition) -> Result<ResolvedImage, ClientError> {
     terminal::print_error(&format!("pulling {}", app.image()));
     look_up(master, app, "always").await
@@ -259,7 +273,7 @@ pub async fn pull(
         match pull_image(master, app).await {
             Ok(ResolvedImage { pin: Some(_), .. }) => terminal::print_error(&format!("{service}: pulled")),
             Ok(_) => local::warn(&format!(
-                "{service}: a pushed image hides the registry's, until `clusterctl images remove`"
+                "{service}: a pushed image hides the registry's, until `clusterctl images remove IMAGE`"
             )),
             Err(error) if ignores_failures => local::warn(&format!("{service}: {error}")),
             Err(error) => bail!("{service}: {error}"),

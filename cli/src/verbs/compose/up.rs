@@ -87,6 +87,7 @@ pub(super) async fn prepare(
 ) -> anyhow::Result<PreparedProject> {
     require_0_5(master, "Compose projects from this version of clusterctl").await?;
     let deployed = DeployedProject::read(master, &project.name).await?;
+    check::require_current_agents(master, &deployed.services).await?;
     // A token of one group may not be allowed to ask, but only a cluster with a CA has tokens.
     let stores_secrets = !matches!(master.get_optional::<Value>("/v1/ca").await, Ok(None));
     let volumes = volumes::names(master, &deployed.group).await?;

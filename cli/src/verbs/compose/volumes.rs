@@ -2,6 +2,7 @@
 
 mod docker;
 mod folder;
+mod host_paths;
 mod merge;
 mod task_copies;
 
@@ -74,6 +75,7 @@ pub async fn plan(
     only_plans: bool,
 ) -> anyhow::Result<DataPlan> {
     let existing = existing(master, &deployed.group).await?;
+    host_paths::locate(master, deployed, translation).await?;
     let mut errors = task_copies::unsaved(master, deployed, translation, args).await?;
     let before: Vec<&Value> =
         deployed.services.iter().filter_map(|app| app["sharedVolumes"].as_array()).flatten().collect();
@@ -187,7 +189,7 @@ async fn offer_take_over(
             }
             _ if !left.contains(source) => {}
             Some(volume) => note(&format!(
-                "{offer}, but {} keeps its data until `clusterctl volumes remove` deletes it",
+                "{offer}, but {0} keeps its data until `clusterctl volumes remove {0}` deletes it",
                 volume.owner
             )),
             None if args.start_empty => note(&format!("{offer}, and the one in the cluster starts empty")),
@@ -208,7 +210,7 @@ async fn offer_take_over(
 
 impl DataPlan {
     /// Copies the data. After an interruption each new volume is complete or counts as missing.
-    pub async fn send(self, master: &MasterClient, translation: &Translation) -> anyhow::Result<()> {
+    pub async fn send(self, master: &MasterClient, translation: &mut Translation) -> anyhow::Result<()> {
         for (name, source) in &self.taken_over {
             terminal::print_error(&format!("copying the volume {source}"));
             let data = DockerData::open(source, name).await?;
@@ -218,7 +220,7 @@ impl DataPlan {
             folder.summary().inspect(|summary| terminal::print_error(&format!("copying {summary}")));
             folder.send(master, translation).await?;
         }
-        Ok(())
+        host_paths::settle(master, translation).await
     }
 }
 
@@ -230,15 +232,19 @@ pub async fn fill(
     archive: impl Fn() -> TransferBody,
 ) -> anyhow::Result<VolumeInfo> {
     let failed = || format!("cannot fill the volume {name}, so nothing was deployed");
-    let needs = serde_json::to_value(joint_needs(translation, name).with_context(failed)?)?;
-    let path = format!("/v1/volumes?name={}", url_segment(name));
-    let volume: VolumeInfo = master.call(Method::POST, &path, Some(&needs)).await.with_context(failed)?;
+    let volume = create(master, translation, name).await.with_context(failed)?;
     anyhow::ensure!(volume.has_data != Some(true), "{} has just got data; try again", volume.owner);
     // A master that refuses the archive may close the connection, which must not kill this process.
     let _broken = signal(SignalKind::pipe())?;
     let progress = TransferProgress::new("sending", None);
     let path = format!("{}/restore", path_of(&volume));
     master.transfer_json(Method::POST, &path, || progress.counting(archive())).await.with_context(failed)
+}
+
+/// Creates an empty shared volume where its services can run, unless it exists.
+async fn create(master: &MasterClient, translation: &Translation, name: &str) -> anyhow::Result<VolumeInfo> {
+    let needs = serde_json::to_value(joint_needs(translation, name).context("no service mounts it")?)?;
+    Ok(master.call(Method::POST, &format!("/v1/volumes?name={}", url_segment(name)), Some(&needs)).await?)
 }
 
 /// Returns one definition that needs as much of a machine as all services that have to run with a volume.
@@ -264,7 +270,7 @@ fn joint_needs(translation: &Translation, name: &str) -> Option<AppDefinition> {
         id: first.id.clone(),
         cpus: sum(|app| app.cpus),
         mem: sum(|app| app.mem),
-        constraints: first.constraints.clone(),
+        constraints: Vec::from_iter(BTreeSet::from_iter(apps.iter().flat_map(|app| app.constraints.clone()))),
         port_definitions: Some([]),
         shared_volumes: names.into_iter().map(mount).collect(),
         ..AppDefinition::default()

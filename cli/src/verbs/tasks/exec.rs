@@ -85,7 +85,7 @@ impl Session {
         let ExecOptions { user, workdir, env, detach, attach, processes } = options;
         if *options != ExecOptions::default() {
             // Older masters would ignore the options.
-            crate::verbs::changes::deploy::require_0_4(master, "these options").await?;
+            crate::verbs::changes::deploy::require_0_5(master, "these options").await?;
         }
         let path = path(task, command, streams.has_terminal.then(terminal_size), streams.has_input);
         let mut path = format!("{path}&detach={detach}&attach={attach}&processes={processes}");

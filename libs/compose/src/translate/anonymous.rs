@@ -30,6 +30,13 @@ pub struct VolumeFacts {
     pub deployed: BTreeMap<String, Vec<SharedVolume>>,
     /// The names of the shared volumes that exist.
     pub taken: BTreeSet<String>,
+    /// Ends the names of the Docker volumes of global services, since nobody knows which of those exist. It lasts until `down`.
+    pub generation: String,
+}
+
+impl VolumeFacts {
+    /// The label of an app with its [`Self::generation`].
+    pub const GENERATION_LABEL: &str = "gantry.volumes.generation";
 }
 
 /// What the file says about the anonymous volumes of a service.
@@ -119,7 +126,8 @@ impl Translation {
                 ));
             } else if app.per_agent {
                 warnings.push(format!("services.{service}: {first} is a volume of Docker on each machine, and `down` keeps those"));
-                mounts.iter().for_each(|mount| add_to_each_machine(app, mount));
+                mounts.iter().for_each(|mount| add_to_each_machine(app, mount, &facts.generation));
+                app.labels.insert(VolumeFacts::GENERATION_LABEL.to_owned(), facts.generation.clone());
             } else {
                 app.indexed |= mounts.iter().any(|mount| mount.per_instance);
                 if app.indexed || !own.starts_first && mounts.iter().any(|mount| !mount.read_only) {
@@ -146,11 +154,11 @@ fn spreading_key(app: &AppDefinition) -> Option<&'static str> {
     app.autoscale.as_ref().map(|_| "`x-autoscale`").or(limit)
 }
 
-fn add_to_each_machine(app: &mut AppDefinition, mount: &SharedMount) {
+fn add_to_each_machine(app: &mut AppDefinition, mount: &SharedMount, generation: &str) {
     let project = app.labels.get(PROJECT_LABEL).map_or("", String::as_str);
     let mode = if mount.read_only { "ro" } else { "rw" };
     let copying = if mount.no_copy { ",nocopy" } else { "" };
-    let value = format!("{project}_{}:{}:{mode}{copying}", mount.name, mount.target);
+    let value = format!("{project}_{}{generation}:{}:{mode}{copying}", mount.name, mount.target);
     push_unique(&mut app.container.docker.parameters, DockerParameter { key: "volume".to_owned(), value });
 }
 

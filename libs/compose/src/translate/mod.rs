@@ -30,9 +30,10 @@ pub use self::builds::{ImageBuild, images_of};
 use self::definition::AppDefinition;
 use self::draft::AppDraft;
 pub use self::names::{PROJECT_LABEL, SERVICE_LABEL, app_id, group_id, is_external_volume};
+pub use self::placement::on_machines;
 pub use self::secrets::SecretOrigin;
 use self::setting::{KeyReview, Setting};
-pub use self::storage::{KeptFolder, LocalStorage, is_deleted_by_down, nested_volume};
+pub use self::storage::{KeptFolder, LocalStorage, anchor_of, is_deleted_by_down, nested_volume};
 use crate::project::Project;
 
 /// What a local path is.

@@ -25,11 +25,15 @@ pub(super) fn read(draft: &mut AppDraft<'_>) {
         push_unique(&mut draft.app.constraints, ["hostname".into(), "MAX_PER".into(), max.to_string()]);
     }
     let machines = service.get("x-machines").texts();
-    let machines: Vec<String> =
-        machines.iter().flat_map(|list| list.split(',')).map(|name| literal_pattern(name.trim())).collect();
     if !machines.is_empty() {
-        push_unique(&mut draft.app.constraints, ["hostname".into(), "LIKE".into(), machines.join("|")]);
+        push_unique(&mut draft.app.constraints, on_machines(&machines.join(",")));
     }
+}
+
+/// Returns the constraint for host names that are separated by commas.
+pub fn on_machines(hosts: &str) -> [String; 3] {
+    let patterns: Vec<String> = hosts.split(',').map(|name| literal_pattern(name.trim())).collect();
+    ["hostname".into(), "LIKE".into(), patterns.join("|")]
 }
 
 fn read_replicas(draft: &mut AppDraft<'_>) {

@@ -30,6 +30,8 @@ pub struct LocalStorage {
     pub docker_names: BTreeMap<String, String>,
     /// Those that the project expects to exist.
     pub external: BTreeSet<String>,
+    /// The absolute paths that may hold data, by the services that mount them.
+    pub host_paths: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// One entry of `volumes`.
@@ -83,7 +85,16 @@ pub(super) fn read<'a>(
         let draft = &mut drafts[mount.user];
         match &mount.source {
             MountSource::Local(path) => plan.add_local(draft, mount, path, &mut storage),
-            MountSource::Host(path) => plan.add_host(draft, mount, path),
+            MountSource::Host(path) => {
+                plan.add_host(draft, mount, path);
+                if !is_system_path(path) && !draft.is_global() {
+                    storage
+                        .host_paths
+                        .entry(draft.name.clone())
+                        .or_default()
+                        .insert(path.display().to_string());
+                }
+            }
             MountSource::Named(key) => plan.add_named(draft, mount, key, &mut storage),
             MountSource::Anonymous => {}
             MountSource::Memory => add_memory(draft, mount),
@@ -242,11 +253,17 @@ impl StoragePlan<'_> {
             if draft.app.constraints.is_empty() {
                 let path = path.display();
                 setting.warn(format!(
-                    "is {path} of the machine on which the service first runs, and keeps it there"
+                    "is {path} of the machine that has data there, or else of any, and keeps the service there"
                 ));
             }
         }
     }
+}
+
+/// Returns the name of a volume that holds an app on the machine where its host directories are written.
+pub fn anchor_of(app: &super::AppDefinition) -> Option<&str> {
+    let mut anchors = app.shared_volumes.iter().filter(|mount| mount.target.starts_with(ANCHORS));
+    anchors.find(|mount| mount.name.starts_with("host.")).map(|mount| &*mount.name)
 }
 
 fn is_system_path(path: &Path) -> bool {

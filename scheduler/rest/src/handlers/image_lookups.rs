@@ -18,8 +18,8 @@ use crate::responses::response;
 /// Each agent that is asked opens a connection. Those with the app's tasks come first.
 const AGENTS_MAX: usize = 16;
 const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// The first protocol whose agents describe images.
-const LOOKUPS_SINCE: u16 = 10;
+/// The first protocol whose agents describe images and host paths.
+pub(super) const LOOKUPS_SINCE: u16 = 10;
 
 pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let name = request.query.get("image").unwrap_or_default();

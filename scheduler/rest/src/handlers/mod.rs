@@ -17,6 +17,7 @@ pub(crate) mod logs;
 pub(crate) mod masters;
 pub(crate) mod metrics;
 pub(crate) mod network;
+pub(crate) mod path_lookups;
 pub(crate) mod pods;
 pub(crate) mod queue;
 pub(crate) mod quotas;

@@ -89,6 +89,10 @@ impl StandInProject {
     fn confine(&mut self, name: &str, service: &mut Value) {
         let paths = self.paths.entry(name.to_owned()).or_insert(IMAGE_PATHS.map(str::to_owned).into());
         for mount in items_mut(service, "volumes") {
+            // Docker has a file there, and a missing source becomes a directory.
+            if ["/etc/hostname", "/etc/hosts"].contains(&&*text(&mount["target"])) {
+                mount["target"] = format!("/host{}", text(&mount["target"])).into();
+            }
             paths.push(text(&mount["target"]));
             let source = text(&mount["source"]);
             if mount["type"] == "bind" && source.starts_with('/') {

@@ -94,13 +94,13 @@ impl FolderUpdate {
                 folder.shown
             ));
         }
-        let paths = update.record.edited(&update.local);
+        let chosen = |path: &Path| choice(args, &folder.path.join(path));
+        let paths = update.record.edited(&update.local, chosen);
         let question = edits::encode(&paths)?;
         let found: Vec<Fingerprint> =
             edits::decode(&*sync(master, volume, "compare", || question.clone().into()).await?)?;
         let remote = paths.into_iter().zip(found).collect();
-        update.merge =
-            update.record.merge(&update.local, remote, |path| choice(args, &folder.path.join(path)));
+        update.merge = update.record.merge(&update.local, remote, chosen);
         Ok(update)
     }
 
@@ -112,6 +112,7 @@ impl FolderUpdate {
         let tracked = git_paths(&self.folder.path, "--cached");
         let untracked = git_paths(&self.folder.path, "--others");
         self.local.is_in_git = tracked.is_some();
+        self.local.committed_at = commit_time(&self.folder.path).unwrap_or(0);
         let mut open = vec![PathBuf::new()];
         while let Some(path) = open.pop() {
             let git = match tracked.as_ref().zip(untracked.as_ref()) {
@@ -266,6 +267,15 @@ async fn sync(
     let answer =
         master.transfer(Method::POST, &format!("{}/sync?step={step}", path_of(volume)), body).await?;
     Ok(answer.into_bytes(MANIFEST_BYTES_MAX).await?)
+}
+
+fn commit_time(folder: &Path) -> Option<u64> {
+    let log = Command::new("git")
+        .current_dir(folder)
+        .args(["log", "-1", "--no-show-signature", "--format=%ct"])
+        .output()
+        .ok()?;
+    String::from_utf8_lossy(&log.stdout).trim().parse().ok()
 }
 
 /// Returns the files that git lists, with their directories; `None` outside of a repository.

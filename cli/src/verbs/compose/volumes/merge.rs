@@ -1,7 +1,7 @@
 //! Decides which differences between a local folder and its volume are edits to send. Pure.
 //!
 //! A file is edited if it differs from what the same checkout had at its last `up`. A checkout that is new to the volume may lack
-//! data or have an outdated copy, so of its files only those that git tracks replace or delete any.
+//! data or have an outdated copy, so of its files only those that git tracks replace or delete any, and none from a later commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -35,6 +35,8 @@ pub struct LocalFile {
 pub struct Checkout {
     pub id: u64,
     pub is_in_git: bool,
+    /// When its commit was made, in Unix seconds.
+    pub committed_at: u64,
     pub files: BTreeMap<OsString, LocalFile>,
     /// The paths that were not read, with all below them.
     pub skipped: BTreeSet<PathBuf>,
@@ -52,6 +54,8 @@ pub struct SyncRecord {
 struct FileHistory {
     /// The last version that came from any checkout.
     sent: Fingerprint,
+    /// The latest among the checkouts that have sent a version.
+    committed_at: u64,
     is_tracked: bool,
     /// How often it was edited.
     revision: u32,
@@ -84,7 +88,11 @@ impl Checkout {
 impl SyncRecord {
     /// Returns the record of a volume that was filled from a checkout.
     pub fn of_copy(local: &Checkout) -> Self {
-        let history = |file: &LocalFile| FileHistory { sent: file.content, ..FileHistory::default() };
+        let history = |file: &LocalFile| FileHistory {
+            sent: file.content,
+            committed_at: local.committed_at,
+            ..FileHistory::default()
+        };
         let files = local.files.iter().map(|(path, file)| (path.clone(), history(file))).collect();
         let mut record = Self { files, checkouts: Vec::new() };
         record.remember(local);
@@ -104,11 +112,15 @@ impl SyncRecord {
     }
 
     /// Returns the paths whose content was edited locally, in order.
-    pub fn edited(&self, local: &Checkout) -> Vec<OsString> {
+    pub fn edited(&self, local: &Checkout, choice: impl Fn(&Path) -> Option<Side>) -> Vec<OsString> {
         let unknown = FileHistory::default();
         let is_edited = |path: &&OsString| {
             let history = self.files.get(*path).unwrap_or(&unknown);
-            let seen = self.seen(local.id, path);
+            // On request, tracked files also replace what another checkout has sent since.
+            let is_forced = history.is_tracked
+                && history.sent != local.file(path).content
+                && choice(Path::new(path)) == Some(Side::Local);
+            let seen = self.seen(local.id, path).filter(|_| !is_forced);
             let content = local.file(path).content;
             let may_delete = match seen.map(|seen| seen.git) {
                 None => history.is_tracked && local.is_in_git,
@@ -140,7 +152,9 @@ impl SyncRecord {
             let is_tracked =
                 file.git == GitStatus::Tracked || file.content == Fingerprint::Absent && history.is_tracked;
             let is_safe = seen.is_some_and(|seen| seen.content == found)
-                || found == history.sent && (is_tracked || found == Fingerprint::Absent && may_add);
+                || found == history.sent
+                    && (is_tracked && local.committed_at >= history.committed_at
+                        || found == Fingerprint::Absent && may_add);
             match choice(Path::new(&path)) {
                 // An interrupted `up` may have sent it, and the tasks have yet to be replaced.
                 _ if found == file.content => {
@@ -156,6 +170,7 @@ impl SyncRecord {
                 }
             }
             history.sent = file.content;
+            history.committed_at = history.committed_at.max(local.committed_at);
             history.is_tracked = is_tracked;
         }
         for (path, file) in
@@ -209,7 +224,7 @@ mod tests {
     }
 
     fn up(record: &mut SyncRecord, local: &Checkout, remote: u64, side: Option<Side>) -> &'static str {
-        let remote = record.edited(local).into_iter().map(|path| (path, version(remote))).collect();
+        let remote = record.edited(local, |_| side).into_iter().map(|path| (path, version(remote))).collect();
         let merge = record.merge(local, remote, |_| side);
         match (merge.edits.len(), merge.conflicts.len()) {
             (0, 0) => "left",
@@ -248,6 +263,18 @@ mod tests {
                 expected,
                 "{id} {git:?} {versions:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_clone_of_an_earlier_commit_takes_nothing_back_unless_asked() {
+        for earlier in [0, 1] {
+            let newer = Checkout { committed_at: 20, ..checkout(1, Tracked, 2) };
+            let older = Checkout { committed_at: 10, ..checkout(2, Tracked, earlier) };
+            let mut record = SyncRecord::of_copy(&newer);
+            assert_eq!(up(&mut record.clone(), &older, 2, None), "conflict");
+            assert_eq!(up(&mut record, &older, 2, Some(Side::Local)), "sent");
+            assert_eq!(up(&mut record, &newer, earlier, Some(Side::Local)), "sent");
         }
     }
 

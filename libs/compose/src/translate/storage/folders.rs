@@ -153,6 +153,9 @@ impl StoragePlan<'_> {
                     "gives each task its own copy of {shown}, since the service needs several machines"
                 ));
             }
+            if matches!(found, LocalPath::File(_)) && !mount.is_read_only && mount.is_persistent.is_none() {
+                setting.warn(format!("gives each new task a fresh copy of {shown}. Mount its folder if the service writes to it, or add `:ro`"));
+            }
             return match found {
                 LocalPath::Absent => draft.parameter("volume", &mount.target),
                 _ => draft.app.files.push(Files {

@@ -1,0 +1,91 @@
+//! Keeps a service that mounts absolute paths on the machines with their data, by a constraint. That also stops a move of its volumes,
+//! which would leave the data behind.
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use api::{PathLookup, VolumeInfo, VolumeList};
+use client::{MasterClient, Method};
+use compose::translate::definition::AppDefinition;
+use compose::translate::{Translation, anchor_of, on_machines};
+use transfer::TransferBody;
+
+use crate::verbs::compose::deployed::DeployedProject;
+use crate::verbs::ids::url_segment;
+
+/// The label with the chosen machines, so that the choice holds while they are down.
+const LABEL: &str = "gantry.hostPaths.machines";
+
+/// Chooses the machines of the services that name none. Changes nothing in the cluster.
+pub async fn locate(
+    master: &MasterClient,
+    deployed: &DeployedProject,
+    translation: &mut Translation,
+) -> anyhow::Result<()> {
+    let VolumeList { volumes, .. } = master.get("/v1/volumes").await?;
+    for (service, paths) in &translation.storage.host_paths {
+        let Some(app) = translation.apps.get_mut(service).filter(|app| is_ours_to_place(app)) else {
+            continue;
+        };
+        let is_mounted = |volume: &&VolumeInfo| {
+            app.shared_volumes
+                .iter()
+                .any(|mount| volume.owner == format!("{}/{}", deployed.group, mount.name))
+        };
+        let before = deployed.services.iter().find(|before| before["id"] == app.id);
+        let earlier = before.and_then(|before| before["labels"][LABEL].as_str());
+        let home = volumes.iter().find(is_mounted).map(|volume| &volume.host);
+        let mut hosts: Option<BTreeSet<String>> = match home.filter(|_| anchor_of(app).is_some()) {
+            Some(home) => Some([home.clone()].into()),
+            None => earlier.map(|hosts| hosts.split(',').map(str::to_owned).collect()),
+        };
+        let is_placed = home.is_some() || earlier.is_some();
+        let known = before.and_then(|before| before["container"]["volumes"].as_array()).filter(|_| is_placed);
+        for path in
+            paths.iter().filter(|path| known.into_iter().flatten().all(|mount| mount["hostPath"] != **path))
+        {
+            let route = format!("/v1/path-lookups{}?path={}", app.id, url_segment(path));
+            let PathLookup { with_data, without_data } =
+                master.transfer_json(Method::POST, &route, TransferBody::default).await?;
+            if with_data.is_empty() || without_data.is_empty() {
+                continue;
+            }
+            let hosts = hosts.get_or_insert_with(|| with_data.iter().cloned().collect());
+            hosts.retain(|host| with_data.contains(host));
+            ensure!(
+                !hosts.is_empty() && home.is_none_or(|home| hosts.contains(home)),
+                "services.{service}: {path} has data on {}, but the service's other data is elsewhere. Bring them together, or choose \
+                 a machine with `x-machines`. Nothing was changed",
+                with_data.join(" and ")
+            );
+        }
+        if let Some(hosts) = hosts {
+            constrain(app, &Vec::from_iter(hosts).join(","));
+        }
+    }
+    Ok(())
+}
+
+/// Narrows the choice to one machine where such a path is written.
+pub async fn settle(master: &MasterClient, translation: &mut Translation) -> anyhow::Result<()> {
+    for (service, mut app) in translation.apps.clone() {
+        let is_open = app.labels.get(LABEL).map_or(is_ours_to_place(&app), |hosts| hosts.contains(','));
+        if let Some(anchor) = anchor_of(&app).filter(|_| is_open) {
+            let host = super::create(master, translation, anchor).await?.host;
+            constrain(&mut app, &host);
+            translation.apps.insert(service, app);
+        }
+    }
+    Ok(())
+}
+
+fn is_ours_to_place(app: &AppDefinition) -> bool {
+    app.constraints.iter().all(|[field, operator, _]| field != "hostname" || operator != "LIKE")
+}
+
+fn constrain(app: &mut AppDefinition, hosts: &str) {
+    if let Some(earlier) = app.labels.insert(LABEL.to_owned(), hosts.to_owned()) {
+        app.constraints.retain(|constraint| *constraint != on_machines(&earlier));
+    }
+    app.constraints.push(on_machines(hosts));
+}

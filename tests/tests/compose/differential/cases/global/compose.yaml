@@ -1,0 +1,2 @@
+services:
+  exporter: {image: any, deploy: {mode: global}}
