@@ -57,6 +57,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::group_releases::use_releases(&mut test);
         super::certificates::use_postponement(&mut test);
         use_restart_in_place(&mut test);
+        use_volume_of_other_group(&mut test);
         let info = AgentInfo { architectures: vec!["arm64".to_owned()], ..info_with_disk() };
         test.run(Command::RegisterAgent { id: None, info });
         test.deploy(vec![pod("/saving", json!({"sidecars": [{"name": "upload", "image": {"id": "up"}}]}))]);
@@ -75,6 +76,16 @@ fn use_restart_in_place(test: &mut TestState) {
     let running = test.task_report(&task, 1, TaskState::Running);
     test.report(TaskReport { restarts: Some(restarts.into()), ..running });
     assert_eq!(test.entry("/staying").restarts, 2);
+}
+
+fn use_volume_of_other_group(test: &mut TestState) {
+    let on = test.state.agents.values().find(|agent| agent.info.version == "0.5.0").unwrap().id.clone();
+    let volume = spec::volumes::VolumeKey::first_of_shared("/library/media");
+    let create = crate::VolumeCommand { volume, id: 0, step: crate::VolumeStep::Create { on } };
+    assert_eq!(test.run(Command::Volume(create)), Outcome::Done);
+    let policy = Policy { volumes: Some(vec!["/library/media".to_owned()]), ..Policy::default() };
+    let policy = Some(GroupPolicy { policy, ..GroupPolicy::default() });
+    test.run(Command::Access(AccessCommand::SetPolicy { group: GroupId::parse("/player").unwrap(), policy }));
 }
 
 fn use_autoscaling(test: &mut TestState) {
