@@ -87,8 +87,11 @@ pub(super) fn read(project: &Project, root: &Setting<'_>, drafts: &mut [AppDraft
 fn is_for_cluster(project: &Project, root: &Setting<'_>, drafts: &[AppDraft<'_>]) -> bool {
     let place = project.locate(&["services"]).map(|place| place.to_string()).unwrap_or_default();
     let mut file_name = place.rsplit('/').take(1).flat_map(|name| name.split(['.', '-', '_']));
+    // As in Compose, every `deploy` is read with a `placement`, if only an empty one.
+    let is_written =
+        |value: &serde_json::Value| value.as_object().map_or(!value.is_null(), |keys| !keys.is_empty());
     let has_key =
-        |draft: &AppDraft<'_>| CLUSTER_KEYS.iter().any(|key| !draft.service.at(key).value.is_null());
+        |draft: &AppDraft<'_>| CLUSTER_KEYS.iter().any(|key| is_written(draft.service.at(key).value));
     file_name.any(|word| ["stack", "swarm"].contains(&word))
         || drafts.iter().any(|draft| draft.is_global() || has_key(draft))
         || root.get("networks").entries().iter().any(|(_, network)| network.get("driver").value == "overlay")
