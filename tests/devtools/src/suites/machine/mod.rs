@@ -114,14 +114,12 @@ fn restart_unnoticed(machine: &VirtualMachine, notes: &mut NotesClient, service:
     notes.check()
 }
 
-/// Docker ends its containers, so requests fail until they are back. Processes go on.
+/// Docker ends its containers, so requests fail until they are back. Processes go on, and Compose's services restart in place.
 fn restart_docker(machine: &VirtualMachine, notes: &mut NotesClient) -> anyhow::Result<()> {
     let before = task_ids(machine)?;
     let failures = notes.write_during(|| {
         machine.run("systemctl restart docker")?;
-        let kept = wait_for_replacements(machine, &before, 1)?;
-        ensure!(kept[0].contains("process"), "the task that is left is {kept:?}");
-        Ok(())
+        wait_for_replacements(machine, &before, &["process", "notes_"])
     })?;
     println!("{} requests failed while Docker restarted", failures.len());
     notes.check()
@@ -138,10 +136,11 @@ fn reboot(machine: &mut VirtualMachine, notes: &mut NotesClient) -> anyhow::Resu
     job_runs(machine)?;
     let before = task_ids(machine)?;
     machine.reboot()?;
-    wait_for_replacements(machine, &before, 0)?;
+    wait_for_replacements(machine, &before, &["notes_"])?;
     job_runs(machine)?;
     notes.check()?;
     let log = machine.run("clusterctl logs /notes/db 2>&1")?;
+    let log = log.rsplit("starting PostgreSQL").next().unwrap_or_default();
     let was_clean = log.contains("database system was shut down at") && !log.contains("was interrupted");
     ensure!(was_clean, "PostgreSQL was not stopped in order:\n{log}");
     let crashes =
@@ -150,20 +149,16 @@ fn reboot(machine: &mut VirtualMachine, notes: &mut NotesClient) -> anyhow::Resu
     Ok(())
 }
 
-/// Waits until all but `kept_count` of the tasks are replaced and the cluster is healthy. Returns those that are left.
-fn wait_for_replacements(
-    machine: &VirtualMachine,
-    old: &[String],
-    kept_count: usize,
-) -> anyhow::Result<Vec<String>> {
+/// Waits until all tasks are replaced but those whose ids contain one of `staying`, and the cluster is healthy.
+fn wait_for_replacements(machine: &VirtualMachine, old: &[String], staying: &[&str]) -> anyhow::Result<()> {
     VirtualMachine::wait_until("new tasks", || {
         let tasks = task_ids(machine)?;
         ensure!(tasks.len() == old.len(), "the tasks are {tasks:?}");
-        let kept: Vec<String> = tasks.into_iter().filter(|task| old.contains(task)).collect();
-        ensure!(kept.len() == kept_count, "the old tasks that are left are {kept:?}");
-        Ok(kept)
-    })
-    .and_then(|kept| wait_until_healthy(machine).map(|()| kept))
+        let stays = |task: &String| staying.iter().any(|part| task.contains(part));
+        ensure!(tasks.iter().all(|task| old.contains(task) == stays(task)), "{old:?} have become {tasks:?}");
+        Ok(())
+    })?;
+    wait_until_healthy(machine)
 }
 
 fn wait_until_healthy(machine: &VirtualMachine) -> anyhow::Result<()> {
