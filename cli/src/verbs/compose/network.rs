@@ -96,6 +96,7 @@ async fn avoid_masters(master: &MasterClient, published: &BTreeSet<(u16, u16, bo
     if !words.iter().any(|word| word == "up") {
         words = vec!["compose up".to_owned()];
     }
+    words.insert(0, "clusterctl".to_owned());
     for (written, port) in &clashes {
         let first = if *port < 1024 { port + UNPRIVILEGED_OFFSET } else { *port };
         let free = (first..=u16::MAX).find(|port| !is_of_masters(*port, true) && taken.insert(*port));
@@ -103,7 +104,7 @@ async fn avoid_masters(master: &MasterClient, published: &BTreeSet<(u16, u16, bo
     }
     bail!(
         "nothing was changed, because the masters listen on port {}, which only their own options, such as --http, move. \
-         To publish on another port, run `clusterctl {}`",
+         To publish on another port, run `{}`",
         Vec::from_iter(clashes.values().map(u16::to_string)).join(" and "),
         words.join(" ")
     )
