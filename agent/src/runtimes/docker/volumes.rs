@@ -56,9 +56,20 @@ pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), St
             binds.push(bind(text(&source)?, &inside(text(&files.path())?), mode)?);
         }
     }
+    if binds.iter().any(|bind| blocks_sandbox(bind)) {
+        binds.remove(0);
+    }
     host.binds = Some(binds);
     host.mounts = (!mounts.is_empty()).then_some(mounts);
     Ok(())
+}
+
+/// Whether Docker would have to create the sandbox's mount point in this read-only mount, such as one at `/mnt`.
+fn blocks_sandbox(bind: &str) -> bool {
+    let Some((source, target)) = bind.strip_suffix(":ro").and_then(|paths| paths.split_once(':')) else {
+        return false;
+    };
+    Path::new(SANDBOX).strip_prefix(target).is_ok_and(|rest| !Path::new(source).join(rest).exists())
 }
 
 /// Returns an error if a relative host path contains a symbolic link. The Engine would follow a link that a

@@ -1,2 +1,2 @@
 services:
-  exporter: {image: any, deploy: {mode: global}}
+  exporter: {image: any, deploy: {mode: global}, volumes: ["/mnt:/mnt:ro"]}
