@@ -71,7 +71,7 @@ fn block_files(cluster: &ProcessCluster, agent: usize) -> anyhow::Result<Vec<Pat
 }
 
 #[test]
-fn an_upload_is_on_two_agents_and_the_next_one_sends_only_what_its_group_lacks() -> anyhow::Result<()> {
+fn an_upload_is_on_two_agents_and_the_next_one_sends_only_what_related_groups_lack() -> anyhow::Result<()> {
     let cluster = new_cluster(4)?;
     let (_master, _agents) = (cluster.master()?, start_agents(&cluster)?);
     let (first, sent) = upload(&cluster, "/shop", drop)?;
@@ -81,7 +81,10 @@ fn an_upload_is_on_two_agents_and_the_next_one_sends_only_what_its_group_lacks()
     let (second, sent) = upload(&cluster, "/shop", drop)?;
     assert!((1..100).contains(&sent), "{sent}");
     assert_eq!(copies(&cluster, &second), copies(&cluster, &first));
-    assert_eq!(upload(&cluster, "/shop/lab", drop)?.1 / MIB, 3);
+    // Only related groups lend their blocks.
+    assert_eq!(upload(&cluster, "/shop/lab", drop)?.1, 0);
+    fs::write(cluster.path("files/0"), "changed again")?;
+    assert_eq!(upload(&cluster, "/blog", drop)?.1 / MIB, 3);
     Ok(())
 }
 

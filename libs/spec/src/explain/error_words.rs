@@ -57,6 +57,11 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("volumes", r#"[{"containerPath": "/data", "hostPath": "/srv/data", "mode": "RW"}]"#),
 ];
 const APP_EXAMPLES: &[(&str, &str)] = &[
+    ("dependencyConditions", r#"{"/db": "READY"}"#),
+    (
+        "pinnedImages",
+        r#"{"nginx": "@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}"#,
+    ),
     ("acceptedResourceRoles", r#"["*"]"#),
     ("argv", r#"["/bin/check", "-q"]"#),
     ("autoscale", r#"{"min": 2, "max": 10, "cpuPercent": 70}"#),

@@ -3,6 +3,8 @@
 //! A file is edited if it differs from what the same checkout had at its last `up`. A checkout that is new to the volume may lack
 //! data or have an outdated copy, so of its files only those that git tracks replace or delete any, and none from a later commit.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
