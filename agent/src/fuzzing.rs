@@ -7,7 +7,7 @@ use std::path::Path;
 use bzip2::read::MultiBzDecoder;
 use flate2::read::MultiGzDecoder;
 use rustix::fs::MemfdFlags;
-use spec::protocol::MasterMessage;
+use spec::wire::MasterMessage;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent_loop::master_connection;

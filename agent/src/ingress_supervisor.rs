@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ingress::{IngressClient, IngressOptions, IngressStatus};
 use routes::{IngressProblem, IngressReport, RoutingTable};
-use spec::protocol::{AgentMessage, FRAME_BYTES_MAX, RoutesPart};
+use spec::wire::{AgentMessage, FRAME_BYTES_MAX, RoutesPart};
 use system::files;
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use dns::ForwardSettings;
 use identity::{JoinToken, TlsMode};
 use ingress::IngressOptions;
-use spec::devices::{Device, check_devices, is_node};
-use spec::protocol::check_attributes;
+use spec::app::devices::{Device, check_devices, is_node};
+use spec::wire::check_attributes;
 use system::disk_space::DISK_HEADROOM;
 
 /// Host ports that placement may use by default, the same range as in Mesos.

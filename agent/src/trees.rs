@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
-use blobs::{BlockRef, BlockStore, LocalTree};
-use futures_util::stream;
-use spec::ids::{AgentId, TreeId, TreeKey};
-use spec::limits::{
+use base::ids::{AgentId, TreeId, TreeKey};
+use base::limits::{
     CACHED_TREE_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX, MANIFEST_BYTES_MAX, SMALL_BODY_BYTES_MAX,
 };
+use blobs::{BlockRef, BlockStore, LocalTree};
+use futures_util::stream;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};

@@ -10,6 +10,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base::ids::TaskId;
 use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptionsBuilder};
 use fake_master::{AgentPeer, FakeMaster};
 use futures_util::{FutureExt, TryStreamExt};
@@ -19,8 +20,7 @@ use gantry_agent::runtime::docker::container_name;
 use gantry_agent::runtime::process::ShimCommand;
 use serde_json::{Value, json};
 use spec::app::JsonApp;
-use spec::ids::TaskId;
-use spec::protocol::{Assignments, Fence, KillTask, LogFile, MasterMessage, OpenLog, RunTask, TaskState};
+use spec::wire::{Assignments, Fence, KillTask, LogFile, MasterMessage, OpenLog, RunTask, TaskState};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use base::ids::KeyId;
 use client::{ClientError, ClientNotice, ErrorResponse, MasterAddress, MasterClient, StatusCode};
 use identity::tls::{anonymous_client_config, authority_key};
 use identity::{CertificateDer, NodeStream, TrustedMasters, key_file};
 use rustix::fs::{Access, access};
-use spec::ids::KeyId;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 

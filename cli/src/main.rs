@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     // Each process task has a shim. Building the parser of all commands would cost it more time and memory than its own work.
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|verb| verb == "shim") {
-        return agent::shim::run(args);
+        return agent::runtimes::shim::run(args);
     }
     let error = match parse().and_then(|(cli, matches)| run(cli, &matches)) {
         Ok(code) => return code,

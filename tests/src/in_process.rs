@@ -5,17 +5,18 @@ use std::ops::Index;
 use std::path::Path;
 use std::time::Duration;
 
+use base::ids::{AppId, DeploymentId, MasterId};
+use diagnosis::measured::master_status::{MasterRole, MasterStatus};
 use harness::http::{self, HttpResponse, RequestError};
 use harness::{WAIT_TIMEOUT, wait_until};
-use scheduler::control::ControlSettings;
+use master::context::MasterContext;
+use master::context::options::MasterOptions;
+use planner::control::ControlSettings;
 use scheduler::master::{Master, MasterError, MasterSetup, MasterStart};
-use scheduler::master_context::{MasterContext, MasterRole, MasterStatus};
-use scheduler::master_options::MasterOptions;
-use scheduler::state::{Command, Deploy, Outcome, PutApp};
 use serde_json::json;
 use spec::app::App;
-use spec::features::Features;
-use spec::ids::{AppId, DeploymentId, MasterId};
+use spec::validation::features::Features;
+use state::{Command, Deploy, Outcome, PutApp};
 use tempfile::TempDir;
 use uuid::Uuid;
 

@@ -11,9 +11,9 @@ use anyhow::{Context, ensure};
 use devtools::suites::DOCUMENTS_FOLDER;
 use gantry_tests::in_process::start_master;
 use harness::http::{self, HttpResponse};
-use scheduler::master_options::MasterOptions;
+use master::context::options::MasterOptions;
 use serde_json::Value;
-use spec::features::Features;
+use spec::validation::features::Features;
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("conformance")

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use base::ids::{GroupId, TreeKey};
 use blobs::{BlockStore, ScanMode};
 use client::MasterClient;
 use gantry_tests::in_namespace;
 use gantry_tests::machines::SeparateMachines;
 use harness::{Daemon, ProcessCluster, RestClient, wait_for};
-use spec::ids::{GroupId, TreeKey};
 
 const MIB: u64 = 1 << 20;
 const AGENTS: [&str; 3] = ["agent-1", "agent-2", "agent-3"];

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use spec::Timestamp;
-use spec::protocol::{StreamError, TaskControl};
-use spec::runtime::RuntimeKind;
+use base::time::Timestamp;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::{StreamError, TaskControl};
 use tokio::sync::oneshot;
 use tracing::debug;
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};

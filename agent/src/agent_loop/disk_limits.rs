@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use spec::ids::TaskId;
+use base::ids::TaskId;
 use system::disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
 use tokio::sync::mpsc::Sender;
 use tracing::{debug, warn};

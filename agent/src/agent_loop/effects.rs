@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::{AgentId, TaskId, framework_id};
+use base::limits::{AGENT_EXEC_SESSIONS_MAX, LOG_STREAMS_MAX};
 use spec::app::App;
-use spec::exec::{ExecMessage, ExecResult};
-use spec::ids::{AgentId, TaskId, framework_id};
-use spec::limits::{AGENT_EXEC_SESSIONS_MAX, LOG_STREAMS_MAX};
-use spec::protocol::{INPUT_WINDOW, OpenExec, OpenLog, StreamError};
-use spec::runtime::RuntimeKind;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::exec::{ExecMessage, ExecResult};
+use spec::wire::{INPUT_WINDOW, OpenExec, OpenLog, StreamError};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{error, info};

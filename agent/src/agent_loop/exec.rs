@@ -4,10 +4,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use base::limits::EXEC_IDLE_SECONDS_MAX;
 use futures_util::StreamExt;
-use spec::exec::{ExecMessage, ExecResult};
-use spec::limits::EXEC_IDLE_SECONDS_MAX;
-use spec::protocol::OpenExec;
+use spec::wire::OpenExec;
+use spec::wire::exec::{ExecMessage, ExecResult};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 

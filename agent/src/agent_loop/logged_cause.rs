@@ -1,7 +1,7 @@
 //! Finds in the last lines of a task why it could not start or listen.
 
-use spec::fault::TaskFault;
-use spec::port_conflict::{with_refused_port, with_used_address};
+use spec::task::fault::TaskFault;
+use spec::task::port_conflict::{with_refused_port, with_used_address};
 
 use crate::host::architecture;
 
@@ -61,7 +61,7 @@ mod tests {
     /// Returns the cause of the end of a task with these last lines. Masters of 0.3 read the same from the message.
     fn fault(lines: &str, reserved: &[(u16, u16)]) -> Option<TaskFault> {
         let (fault, message) = find("Command exited with status 1", lines, reserved)?;
-        assert_eq!(spec::agent_text::task_fault(&message), Some(fault));
+        assert_eq!(spec::task::agent_text::task_fault(&message), Some(fault));
         Some(fault)
     }
 
@@ -71,7 +71,7 @@ mod tests {
             ["exec /bin/sh: exec format error", "[FATAL tini (7)] exec web failed: Exec format error"]
         {
             let message = with_format_error("Command exited with status 1", lines).unwrap();
-            assert!(spec::agent_text::names_other_architecture(&message), "{message}");
+            assert!(spec::task::agent_text::names_other_architecture(&message), "{message}");
         }
         assert_eq!(with_format_error("Command exited with status 1", "format error"), None);
     }

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::TaskId;
 use bytes::Bytes;
 use futures_util::StreamExt;
-use spec::fault::TaskFault;
-use spec::ids::TaskId;
-use spec::log_frame::{LogFrame, PART_BYTES_MAX};
-use spec::protocol::{LogFile, OpenLog, StreamError};
+use spec::streams::log_frame::{LogFrame, PART_BYTES_MAX};
+use spec::task::fault::TaskFault;
+use spec::wire::{LogFile, OpenLog, StreamError};
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::timeout;
 

@@ -7,16 +7,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::time::Timestamp;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{Sink, SinkExt, StreamExt};
 use identity::NodeStream;
 use spec::app::JsonApp;
-use spec::protocol::{
+use spec::wire::{
     AgentMessage, FRAME_BYTES_MAX, LEADER_HEARTBEAT_MILLIS, MAGIC, MasterMessage, SESSION_TIMEOUT_MILLIS,
     VERSION,
 };
-use spec::time::Timestamp;
 use system::clock;
 use tokio::sync::mpsc::{self, OwnedPermit};
 use tokio::time::{Instant, timeout};

@@ -31,12 +31,12 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use spec::devices::{Device, GPU, is_node};
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{AgentInfo, AgentMessage, MachineConditions, Usage};
-use spec::resources::Resources;
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
+use spec::app::devices::{Device, GPU, is_node};
+use spec::primitives::resources::Resources;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::{AgentInfo, AgentMessage, MachineConditions, Usage};
 use system::clock::{self, JumpDetector};
 use system::open_files;
 use tokio::sync::mpsc::{self, OwnedPermit};

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use base::ids::{GroupId, TaskId};
 use futures_util::FutureExt;
-use spec::ids::{GroupId, TaskId};
-use spec::image::ImageHealth;
-use spec::protocol::Usage;
-use spec::runtime::RuntimeKind;
-use spec::volumes::VolumeKey;
+use spec::task::image::ImageHealth;
+use spec::task::runtime::RuntimeKind;
+use spec::task::volumes::VolumeKey;
+use spec::wire::Usage;
 use system::memory::MachineMemory;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Mutex, Semaphore, mpsc};

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use base::ids::{InstanceId, TaskId};
 use spec::app::App;
-use spec::ids::{InstanceId, TaskId};
-use spec::protocol::{PrePull, TaskRights};
-use spec::template::TemplateContainer;
+use spec::task::template::TemplateContainer;
+use spec::wire::{PrePull, TaskRights};
 use transfer::{ImageCall, TransferBody};
 use uuid::Uuid;
 

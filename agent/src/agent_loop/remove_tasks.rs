@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use spec::protocol::KILL_GRACE_MILLIS;
-use spec::runtime::RuntimeKind;
+use spec::app::KILL_GRACE_MILLIS;
+use spec::task::runtime::RuntimeKind;
 use tracing::{info, warn};
 
 use super::{AgentError, RuntimeRegistry, open};

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use spec::protocol::Runtimes;
-use spec::runtime::RuntimeKind;
+use spec::task::runtime::RuntimeKind;
+use spec::task::runtime::Runtimes;
 use tracing::{info, warn};
 
 use super::operations::ask_docker;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use spec::protocol::{AgentMessage, STREAM_WINDOW, StreamError};
+use spec::wire::{AgentMessage, STREAM_WINDOW, StreamError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 

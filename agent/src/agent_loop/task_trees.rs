@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use blobs::FileOwner;
-use spec::image_pull::progress_text;
-use spec::runtime::RuntimeKind;
+use spec::task::image_pull::progress_text;
+use spec::task::runtime::RuntimeKind;
 use transfer::TransferBody;
 
 use crate::sandbox::FetchUsers;

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use spec::ids::TaskId;
-use spec::runtime::RuntimeKind;
+use base::ids::TaskId;
+use spec::task::runtime::RuntimeKind;
 use tracing::{debug, warn};
 use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 

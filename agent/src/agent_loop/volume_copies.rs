@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spec::protocol::AgentMessage;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
+use spec::wire::AgentMessage;
 use spec::wire::volume_copies::ReleaseGround;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::AgentId;
 use identity::NodeStream;
-use spec::ids::AgentId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use transfer::tunnel::{self, TunnelHello};

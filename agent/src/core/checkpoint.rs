@@ -6,18 +6,17 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::devices::DeviceId;
-use spec::fault::TaskFault;
-use spec::ids::TaskId;
-use spec::image::ImagePin;
-use spec::protocol::{
-    Fence, GangPeers, HealthReport, InstanceIdentity, ReadinessReport, TaskExit, TaskState,
-};
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
-use spec::volumes::{SharedCopy, VolumeKey};
+use spec::app::devices::DeviceId;
+use spec::job::InstanceIdentity;
+use spec::task::fault::TaskFault;
+use spec::task::image::ImagePin;
+use spec::task::runtime::RuntimeKind;
+use spec::task::volumes::{SharedCopy, VolumeKey};
+use spec::wire::{Fence, GangPeers, HealthReport, ReadinessReport, TaskExit, TaskState};
 
 use super::Core;
 use super::effect::Effect;
@@ -84,7 +83,7 @@ pub struct TaskCheckpoint {
     /// When the masters have placed it, if they have said so.
     #[serde(default)]
     pub staged_at: Option<Timestamp>,
-    /// See [`KillTask::reason`](spec::protocol::KillTask::reason); empty if there was no kill.
+    /// See [`KillTask::reason`](spec::wire::KillTask::reason); empty if there was no kill.
     #[serde(default)]
     pub kill_reason: Cow<'static, str>,
     /// The last reported results of its health checks. They hold after a restart of the agent until a check says
@@ -96,7 +95,7 @@ pub struct TaskCheckpoint {
     pub readiness: Vec<ReadinessReport>,
     /// Its restarts in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restarts: Option<Box<spec::protocol::TaskRestarts>>,
+    pub restarts: Option<Box<spec::wire::TaskRestarts>>,
     /// The image to run, while it has not started.
     #[serde(default)]
     pub image: Option<Box<ImagePin>>,

@@ -7,15 +7,16 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use spec::app::App;
-use spec::devices::DeviceId;
-use spec::ids::TaskId;
-use spec::image::ImagePin;
-use spec::protocol::{GangPeers, InstanceIdentity, TaskRights};
-use spec::runtime::RuntimeKind;
-use spec::template::TemplateContainer;
-use spec::time::Timestamp;
-use spec::volumes::{SharedCopy, VolumeKey};
+use spec::app::devices::DeviceId;
+use spec::job::InstanceIdentity;
+use spec::task::image::ImagePin;
+use spec::task::runtime::RuntimeKind;
+use spec::task::template::TemplateContainer;
+use spec::task::volumes::{SharedCopy, VolumeKey};
+use spec::wire::{GangPeers, TaskRights};
 
 use super::checkpoint::TaskCheckpoint;
 use crate::core::leader::discovery::ConnectAttempt;

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use base::ids::AgentId;
 use serde::{Deserialize, Serialize};
-use spec::ids::AgentId;
 use uuid::Uuid;
 
 use super::AgentCheckpoint;

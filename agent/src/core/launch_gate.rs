@@ -17,15 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
 
+use base::ids::{AppId, InstanceId, Owner, TaskId};
+use base::limits::{FETCHES_MAX, FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::devices::DeviceId;
-use spec::ids::{AppId, InstanceId, Owner, TaskId};
-use spec::limits::{FETCHES_MAX, FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
-use spec::protocol::TaskState;
-use spec::resources::Resources;
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::app::devices::DeviceId;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::RuntimeKind;
+use spec::task::volumes::VolumeKey;
+use spec::wire::TaskState;
 use uuid::Uuid;
 
 use super::Core;

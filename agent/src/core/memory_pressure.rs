@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use spec::ids::TaskId;
-use spec::time::Timestamp;
+use base::ids::TaskId;
+use base::time::Timestamp;
 use system::memory::MachineMemory;
 
 use super::task::{LocalTask, Phase, TaskContext};

@@ -37,15 +37,16 @@ pub mod volume_deletion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{InstanceId, TaskId};
+use base::limits::AGENT_TASKS_HELD_MAX;
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{InstanceId, TaskId};
-use spec::image::ImageHealth;
-use spec::limits::AGENT_TASKS_HELD_MAX;
-use spec::protocol::{Assignments, Fence, KillTask, RunTask, Runtimes, TaskControl, TaskReport, TaskState};
-use spec::resources::Resources;
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::primitives::resources::Resources;
+use spec::task::image::ImageHealth;
+use spec::task::runtime::RuntimeKind;
+use spec::task::runtime::Runtimes;
+use spec::task::volumes::VolumeKey;
+use spec::wire::{Assignments, Fence, KillTask, RunTask, TaskControl, TaskReport, TaskState};
 use uuid::Uuid;
 
 pub use checkpoint::{AgentCheckpoint, TaskCheckpoint, TaskStage};
@@ -443,7 +444,7 @@ impl Core {
     }
 
     /// Whether a task of this instance, or with these volumes, may still run.
-    pub fn may_write_to(&self, volumes: &VolumeKey, instance: &spec::ids::InstanceId) -> bool {
+    pub fn may_write_to(&self, volumes: &VolumeKey, instance: &base::ids::InstanceId) -> bool {
         let mut running = self.tasks.values().filter(|task| !task.has_ended() || task.may_run);
         running.any(|task| task.id().instance == *instance || task.volume_keys().any(|key| key == *volumes))
     }

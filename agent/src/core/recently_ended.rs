@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use spec::ids::TaskId;
+use base::ids::TaskId;
 use uuid::Uuid;
 
 /// An instance's uuid is unique, whatever its app, and smaller than the whole task id.

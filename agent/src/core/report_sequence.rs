@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use spec::ids::TaskId;
-use spec::protocol::{TaskReport, TaskState};
+use base::ids::TaskId;
+use spec::wire::{TaskReport, TaskState};
 
 /// Report numbers for one run of the agent: enough for eight years with a thousand reports a second. An agent that starts every
 /// five seconds has enough blocks for ten years.

@@ -1,8 +1,9 @@
 //! Selects the runtime of an app, and rejects apps that no runtime can run. Pure.
 
 use spec::app::{App, Container, ContainerType, PersistentVolumeType, Volume};
-use spec::protocol::{Runtimes, TaskState};
-use spec::runtime::RuntimeKind;
+use spec::task::runtime::RuntimeKind;
+use spec::task::runtime::Runtimes;
+use spec::wire::TaskState;
 
 /// Why an app cannot be run on this agent.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use spec::app::JsonApp;
 use spec::job::{Notice, NoticeSignal};
 use spec::policy::Policy;
-use spec::protocol::{KillTask, TaskExit, TaskRights};
+use spec::wire::{KillTask, TaskExit, TaskRights};
 
 use super::*;
 use crate::core::checks::results;
@@ -747,7 +747,7 @@ fn a_restarted_agent_keeps_the_results_of_checks_until_one_says_otherwise() {
 #[test]
 fn the_tasks_of_apps_are_lost_with_their_machine_and_do_not_fail() {
     let mut of_run = task(1);
-    of_run.instance.owner = "prod.report/a1".parse::<spec::ids::RunId>().unwrap().into();
+    of_run.instance.owner = "prod.report/a1".parse::<base::ids::RunId>().unwrap().into();
     for (task, code, state) in [
         (task(1), 0, TaskState::Gone),
         (task(1), 143, TaskState::Gone),

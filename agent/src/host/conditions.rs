@@ -6,8 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
-use spec::protocol::MachineConditions;
-use spec::time::Timestamp;
+use base::time::Timestamp;
+use spec::wire::MachineConditions;
 use system::disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
 use system::memory::MachineMemory;
 

@@ -5,10 +5,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base::limits::AGENT_DEVICES_MAX;
 use spec::app::App;
-use spec::devices::{Device, DeviceId, GPU, is_node};
-use spec::limits::AGENT_DEVICES_MAX;
-use spec::runtime::RuntimeKind;
+use spec::app::devices::{Device, DeviceId, GPU, is_node};
+use spec::task::runtime::RuntimeKind;
 use tokio::sync::oneshot;
 use tracing::warn;
 

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 use system::disk_space::DiskSpace;
 use system::memory::MachineMemory;
 

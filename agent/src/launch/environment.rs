@@ -9,11 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::TaskId;
 use spec::app::{App, ContainerType, EnvValue, Pod};
-use spec::ids::TaskId;
-use spec::protocol::InstanceIdentity;
-use spec::task_ports::{TaskPort, task_ports};
-use spec::template::TemplateContainer;
+use spec::job::InstanceIdentity;
+use spec::task::task_ports::{TaskPort, task_ports};
+use spec::task::template::TemplateContainer;
 
 /// Longest label value and, less the prefix, longest label key that become variables (Marathon's 512).
 const VARIABLE_LENGTH_MAX: usize = 512;
@@ -102,7 +102,7 @@ fn endpoints(pod: &Pod, ports: &[TaskPort<'_>], prefix: &str) -> BTreeMap<String
         };
         // A pod that names no network has that of the host, and may declare container ports all the same.
         let inside = port.declared.container_port.map(|_| port.declared_port()).or(endpoint.container_port);
-        let name = spec::pod::endpoint_in_variables(&endpoint.name);
+        let name = spec::app::pod::endpoint_in_variables(&endpoint.name);
         for (kind, number) in
             [("ENDPOINT", inside.or(port.host)), ("EP_HOST", port.host), ("EP_CONTAINER", inside)]
         {

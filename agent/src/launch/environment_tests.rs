@@ -318,7 +318,7 @@ fn a_container_of_a_pod_sees_all_endpoints_and_cannot_override_the_system() {
 #[test]
 fn a_sidecar_has_the_id_and_the_attempt_of_its_whole_task() {
     let mut task = task();
-    task.instance.owner = "prod.report/a1".parse::<spec::ids::RunId>().unwrap().into();
+    task.instance.owner = "prod.report/a1".parse::<base::ids::RunId>().unwrap().into();
     let main = json!({"cpus": 1, "mem": 64, "disk": 0, "gpus": 0});
     let job = app(json!({"pod": {"main": main, "containers": [{"name": "proxy"}]}}));
     let env = env_of_container(&job, &task, 2);

@@ -7,7 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use spec::app::App;
 use spec::job::Framework;
-use spec::protocol::{GangPeers, InstanceIdentity};
+use spec::job::InstanceIdentity;
+use spec::wire::GangPeers;
 
 /// The script that runs `$GANTRY_COMMAND` as a program of MPI.
 const MPI_SCRIPT: &str = include_str!("mpi.sh");

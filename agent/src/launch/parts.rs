@@ -1,8 +1,8 @@
 //! Gives one container of a task its share of what the task has: devices, ports, volumes and the network.
 
-use spec::devices::{Device, GPU};
-use spec::task_ports::task_ports;
-use spec::template::{ContainerRole, TemplateContainer};
+use spec::app::devices::{Device, GPU};
+use spec::task::task_ports::task_ports;
+use spec::task::template::{ContainerRole, TemplateContainer};
 
 use crate::core::LaunchRequest;
 use crate::sandbox::Sandboxes;

@@ -10,11 +10,11 @@ use std::os::unix::fs::fchown;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base::ids::GroupId;
 use spec::app::{App, EnvValue, Volume, VolumeMode, uri_without_values};
-use spec::ids::GroupId;
 use spec::policy::{ALL, Policy, fetches_files};
-use spec::protocol::TaskSecret;
-use spec::runtime::RuntimeKind;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::TaskSecret;
 
 use crate::core::LaunchRequest;
 use crate::host::user::NUMBERS;
@@ -335,7 +335,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, symlink};
 
     use serde_json::{Value, json};
-    use spec::protocol::TaskRights;
+    use spec::wire::TaskRights;
 
     use super::*;
     use crate::core::tests::task;
@@ -442,7 +442,7 @@ mod tests {
         let user = |number: u128, path: &str| {
             let mut request =
                 launch(json!({"container": {"type": "MESOS", "volumes": [volume]}}), Policy::strict(), &[]);
-            request.task.instance.owner = path.parse::<spec::AppId>().unwrap().into();
+            request.task.instance.owner = path.parse::<base::ids::AppId>().unwrap().into();
             request.task.instance.uuid = uuid::Uuid::from_u128(number);
             super::apply(&mut request, true, &disk).unwrap();
             let volumes = disk.volumes().path(&request.volume_key());

@@ -1,9 +1,9 @@
 //! Measures the usage of the machine (CPU from `/proc/stat`, memory from `/proc/meminfo`), and remembers
 //! which usage the leader already knows, so that only changes are sent.
 
-use spec::ids::TaskId;
-use spec::protocol::{AgentMessage, ResourceUsage, Usage};
-use spec::time::Timestamp;
+use base::ids::TaskId;
+use base::time::Timestamp;
+use spec::wire::{AgentMessage, ResourceUsage, Usage};
 use system::memory::MachineMemory;
 
 use crate::host::machine;

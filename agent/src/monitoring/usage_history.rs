@@ -5,10 +5,10 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use spec::ids::TaskId;
-use spec::protocol::Usage;
-use spec::time::Timestamp;
-use spec::usage_history::{HISTORY_MILLIS, SAMPLE_MILLIS, TaskUsageHistory, UsageSample};
+use base::ids::TaskId;
+use base::time::Timestamp;
+use spec::streams::usage_history::{HISTORY_MILLIS, SAMPLE_MILLIS, TaskUsageHistory, UsageSample};
+use spec::wire::Usage;
 
 /// Maximum number of tasks, each with up to 120 samples of 24 bytes. Beyond, those that ended first are dropped.
 const TASKS_MAX: usize = 2_000;
@@ -62,7 +62,7 @@ impl UsageHistory {
 
 #[cfg(test)]
 mod tests {
-    use spec::protocol::ResourceUsage;
+    use spec::wire::ResourceUsage;
 
     use super::*;
     use crate::core::tests::task;

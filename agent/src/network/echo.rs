@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, ipproto};
-use spec::network::{Ipv4Net, NetworkTable, Reachability, SUBNET_PREFIX};
+use spec::wire::network::{Ipv4Net, NetworkTable, Reachability, SUBNET_PREFIX};
 use transfer::{TransferBody, TransferResult};
 
 use super::{links, on_own_thread, saved_table};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use routes::ListenAddress;
-use spec::network::{Ipv4Net, NetworkSettings, NetworkTable, TunnelKey, machine_address};
+use spec::wire::network::{Ipv4Net, NetworkSettings, NetworkTable, TunnelKey, machine_address};
 use wireguard::{PrivateKey, Tunnel, TunnelBackend, TunnelConfig, TunnelPeer};
 
 use super::rules::{self, Ruleset};

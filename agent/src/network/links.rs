@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use serde::Deserialize;
-use spec::network::{Ipv4Net, NetworkSettings, machine_address};
+use spec::wire::network::{Ipv4Net, NetworkSettings, machine_address};
 
 use super::{BRIDGE, TUNNEL};
 use crate::host::programs::{find_program, run};

@@ -26,8 +26,8 @@ use std::sync::Arc;
 
 use dns::NetworkNames;
 use rustix::process::geteuid;
-use spec::network::NetworkTable;
-use spec::protocol::{AgentMessage, RoutesPart};
+use spec::wire::network::NetworkTable;
+use spec::wire::{AgentMessage, RoutesPart};
 use system::files;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::task::AbortOnDropHandle;

@@ -6,9 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use dns::{NetworkName, NetworkNames};
-use spec::cluster_network::SERVICE_DOMAIN;
-use spec::network::{AppAddress, NetworkContainer, NetworkTable};
+use spec::app::cluster_network::SERVICE_DOMAIN;
 use spec::policy::ALL;
+use spec::wire::network::{AppAddress, NetworkContainer, NetworkTable};
 
 /// The names in the latest table.
 #[derive(Default)]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use rustix::net::netlink::SOCK_DIAG;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use spec::network::NetworkTable;
+use spec::wire::network::NetworkTable;
 use tracing::{info, warn};
 
 use super::{netfilter, netlink, on_own_thread};

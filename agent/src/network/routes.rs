@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, UdpSocket};
 
 use rustix::net::netdevice::name_to_index;
-use spec::network::{Ipv4Net, NetworkTable, machine_address};
+use spec::wire::network::{Ipv4Net, NetworkTable, machine_address};
 
 use super::netlink::{self, find};
 use super::{BRIDGE, TUNNEL};

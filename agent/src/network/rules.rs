@@ -10,8 +10,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use routes::{ListenAddress, ListenerKind};
-use spec::network::{Ipv4Net, NetworkTable};
 use spec::policy::ALL;
+use spec::wire::network::{Ipv4Net, NetworkTable};
 
 use super::{BRIDGE, TUNNEL};
 use crate::task::ContainerNetwork;

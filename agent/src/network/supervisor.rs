@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spec::network::{Ipv4Net, NetworkReport, NetworkSettings, NetworkTable};
-use spec::protocol::AgentMessage;
+use spec::wire::AgentMessage;
+use spec::wire::network::{Ipv4Net, NetworkReport, NetworkSettings, NetworkTable};
 use system::files;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;

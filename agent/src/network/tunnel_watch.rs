@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spec::network::{Ipv4Net, NetworkMachine, NetworkTable, Reachability, machine_address};
+use spec::wire::network::{Ipv4Net, NetworkMachine, NetworkTable, Reachability, machine_address};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use spec::ids::TaskId;
-use spec::image::ImageHealth;
+use base::ids::TaskId;
+use spec::task::image::ImageHealth;
 
 use crate::task::Runtime;
 

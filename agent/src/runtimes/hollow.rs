@@ -8,14 +8,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base::ids::TaskId;
+use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::stream;
-use spec::ids::TaskId;
-use spec::protocol::{LogFile, OpenExec, OpenLog, ResourceUsage};
-use spec::resources::Resources;
-use spec::runtime::RuntimeKind;
-use spec::template::ContainerRole;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::RuntimeKind;
+use spec::task::template::ContainerRole;
+use spec::wire::{LogFile, OpenExec, OpenLog, ResourceUsage};
 use system::clock::now;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -291,8 +291,8 @@ mod tests {
     use std::path::PathBuf;
     use std::sync::Arc;
 
+    use base::ids::AgentId;
     use serde_json::json;
-    use spec::ids::AgentId;
 
     use super::*;
     use crate::core::tests::task;

@@ -3,8 +3,8 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::time::Timestamp;
 
 /// A task that still runs so long after a kill has survived it.
 const SURVIVED_MILLIS: u64 = 10_000;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use spec::ids::TaskId;
+use base::ids::TaskId;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 /// Prevents that a task is started and removed at the same time, even if the caller of the start has been

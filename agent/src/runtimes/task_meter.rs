@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use spec::ids::TaskId;
-use spec::protocol::ResourceUsage;
+use base::ids::TaskId;
+use spec::wire::ResourceUsage;
 
 use super::cgroup::UsageReading;
 

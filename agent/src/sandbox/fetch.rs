@@ -18,14 +18,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::hex;
+use base::limits::{FETCH_BYTES_MAX, FETCH_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX, LARGE_XZ_FILES_MAX};
 use bytes::Bytes;
 use dns::resolver::ClusterNames;
 use futures_util::{Stream, StreamExt};
 use identity::proxy::ProxySettings;
 use ring::digest;
 use spec::app::Artifact;
-use spec::hex;
-use spec::limits::{FETCH_BYTES_MAX, FETCH_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX, LARGE_XZ_FILES_MAX};
 use spec::policy::Policy;
 use system::disk_space::DiskSpace;
 use tokio::io::AsyncWriteExt;

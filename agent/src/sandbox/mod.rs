@@ -17,8 +17,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use spec::ids::TaskId;
-use spec::time::Timestamp;
+use base::ids::TaskId;
+use base::time::Timestamp;
 use system::files;
 use tokio_util::sync::CancellationToken;
 

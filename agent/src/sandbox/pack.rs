@@ -8,8 +8,8 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use base::limits::ARCHIVE_LEVELS_MAX;
 use rustix::fs::{OFlags, PROC_SUPER_MAGIC, fstatfs, readlinkat};
-use spec::limits::ARCHIVE_LEVELS_MAX;
 use tar::{Builder, EntryType, Header};
 
 use super::ConfinedDir;

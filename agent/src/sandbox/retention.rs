@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 use system::disk_space::DiskPressure;
 
 /// Most sandboxes of ended tasks that are kept.

@@ -1,4 +1,4 @@
-//! The spool of a task of an attached run: a file that holds the output ([`spec::run_output`]) until `clusterctl run` has
+//! The spool of a task of an attached run: a file that holds the output ([`spec::streams::run_output`]) until `clusterctl run` has
 //! confirmed it. Unlike a log, it drops nothing: when it is full, the task waits.
 //!
 //! The writer is a shim, which outlives the agent and holds a lock on the file. The agent reads the file, records confirmations in
@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::limits::{OUTPUT_READER_SECONDS_MAX, OUTPUT_SPOOL_BYTES_MAX};
 use futures_util::{StreamExt, stream};
 use rustix::fs::{FallocateFlags, fallocate};
-use spec::limits::{OUTPUT_READER_SECONDS_MAX, OUTPUT_SPOOL_BYTES_MAX};
-use spec::log_frame::PART_BYTES_MAX;
-use spec::protocol::OpenLog;
-use spec::run_output::RELEASED;
+use spec::streams::log_frame::PART_BYTES_MAX;
+use spec::streams::run_output::RELEASED;
+use spec::wire::OpenLog;
 use system::{clock, files};
 
 use super::log::read_blocking;
@@ -253,7 +253,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use futures_util::TryStreamExt;
-    use spec::protocol::LogFile;
+    use spec::wire::LogFile;
 
     use super::*;
     use crate::core::tests::task;

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use blobs::{BlockSource, Tree, TreeEntry, TreeEntryKind, WriteOptions};
 use spec::app::TaskFiles;
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 
 use super::log::written_names;
 use crate::task::{FilesUser, SharedDirectory};

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-use spec::ids::TaskId;
+use base::ids::TaskId;
 use system::disk_space::DiskSpace;
 use tokio::task::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult};

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use base::ids::TaskId;
 use futures_util::{StreamExt, stream};
-use spec::ids::TaskId;
-use spec::runtime::RuntimeKind;
+use spec::task::runtime::RuntimeKind;
 use system::clock;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -226,9 +226,9 @@ async fn sleep_until(at: Duration) {
 mod tests {
     use std::sync::Arc;
 
+    use base::time::Timestamp;
     use serde_json::json;
-    use spec::protocol::TaskState;
-    use spec::time::Timestamp;
+    use spec::wire::TaskState;
 
     use super::*;
     use crate::launch::environment::tests::app;

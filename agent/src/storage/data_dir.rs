@@ -29,8 +29,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use base::ids::TaskId;
 use serde::Serialize;
-use spec::ids::TaskId;
 use system::files;
 use uuid::Uuid;
 
@@ -336,9 +336,9 @@ pub(crate) fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DiskError + '_ 
 pub(crate) mod tests {
     use std::os::unix::fs::MetadataExt;
 
-    use spec::protocol::Fence;
+    use spec::wire::Fence;
 
-    use spec::ids::AgentId;
+    use base::ids::AgentId;
 
     use super::*;
     use crate::core::AgentCheckpoint;
@@ -475,7 +475,7 @@ pub(crate) mod tests {
             task: task(1),
             app: None,
             host_ports: vec![1],
-            runtime: Some(spec::runtime::RuntimeKind::Docker),
+            runtime: Some(spec::task::runtime::RuntimeKind::Docker),
             kill_grace_millis: Some(5),
             stage: TaskStage::Accepted,
             exit: None,

@@ -12,8 +12,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use base::ids::AgentId;
 use serde::{Deserialize, Serialize};
-use spec::ids::AgentId;
 use system::files;
 use uuid::Uuid;
 

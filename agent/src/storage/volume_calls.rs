@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::limits::MANIFEST_BYTES_MAX;
 use blobs::{BlockReader, Scan, ScanMode, Tree, TreeEntryKind, WriteOptions};
-use spec::limits::MANIFEST_BYTES_MAX;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use system::disk_space::DiskSpace;
 use system::files;
 use tokio::task::spawn_blocking;

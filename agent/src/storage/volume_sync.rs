@@ -5,9 +5,9 @@ use std::fs;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
+use base::limits::MANIFEST_BYTES_MAX;
 use blobs::edits::{self, EditList, Fingerprint};
 use rustix::fs::OFlags;
-use spec::limits::MANIFEST_BYTES_MAX;
 use system::disk_space::DiskSpace;
 use system::files;
 use transfer::SyncStep;

@@ -14,8 +14,8 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use spec::app::{App, SharedVolume};
-use spec::runtime::RuntimeKind;
-use spec::volumes::{SharedCopy, VolumeKey};
+use spec::task::runtime::RuntimeKind;
+use spec::task::volumes::{SharedCopy, VolumeKey};
 use spec::wire::volume_copies::CopyContent;
 use system::files;
 use tokio::sync::Notify;

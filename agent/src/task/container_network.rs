@@ -1,6 +1,6 @@
 //! How the containers of this machine join the cluster network.
 
-use spec::network::Ipv4Net;
+use spec::wire::network::Ipv4Net;
 use uuid::Uuid;
 
 /// The name of the machine's bridge for the cluster network.

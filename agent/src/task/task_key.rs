@@ -1,7 +1,7 @@
 //! A short name for each task, used for everything that belongs to it on the machine: container, control
 //! group and directories.
 
-use spec::ids::TaskId;
+use base::ids::TaskId;
 
 /// Longest key. With the prefix of a container name it stays below 128, the limit of Docker's own tools, and
 /// far below the 255 characters of a file name.

@@ -4,8 +4,8 @@
 use std::mem;
 
 use bytes::Bytes;
-use spec::log_time::{NANOS_PER_MILLI, parse_line_time};
-use spec::protocol::OpenLog;
+use spec::streams::log_time::{NANOS_PER_MILLI, parse_line_time};
+use spec::wire::OpenLog;
 
 use super::LogPart;
 
@@ -71,7 +71,7 @@ impl TimedLines {
 
 #[cfg(test)]
 mod tests {
-    use spec::protocol::LogFile;
+    use spec::wire::LogFile;
 
     use super::*;
     use crate::core::tests::task;

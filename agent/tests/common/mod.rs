@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use base::ids::{AgentId, TaskId};
 use futures_util::{Stream, StreamExt};
 use gantry_agent::runtime::{
     ExecOutput, ExecSession, LaunchSpec, ProgressFn, Resolvers, Runtime, RuntimeError,
 };
 use serde_json::{Value, json};
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{LogFile, OpenExec, OpenLog, ResourceUsage};
+use spec::wire::{LogFile, OpenExec, OpenLog, ResourceUsage};
 
 /// Environment variable that makes this program a workload.
 pub const WORKLOAD: &str = "GANTRY_TEST_WORKLOAD";

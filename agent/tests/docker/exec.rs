@@ -3,8 +3,8 @@
 use gantry_agent::runtime::docker::container_name;
 use gantry_agent::runtime::{Runtime, RuntimeError, Signal};
 use serde_json::json;
-use spec::exec::TerminalSize;
-use spec::protocol::OpenExec;
+use spec::wire::OpenExec;
+use spec::wire::exec::TerminalSize;
 
 use crate::common::{command_in, copies_input, eventually, finished, read_until};
 use crate::docker::fixture::{Fixture, api};

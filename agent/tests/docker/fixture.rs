@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 
+use base::ids::TaskId;
 use bollard::query_parameters::{
     CreateImageOptionsBuilder, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
     RemoveImageOptionsBuilder,
@@ -12,7 +13,6 @@ use futures_util::TryStreamExt;
 use gantry_agent::runtime::docker::DockerRuntime;
 use gantry_agent::runtime::{LaunchSpec, RunStatus, Runtime};
 use serde_json::{Value, json};
-use spec::ids::TaskId;
 
 use crate::common::{self, launch, silent, task};
 

@@ -10,6 +10,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use fixture::{Fixture, api, container, create_image};
 use futures_util::{StreamExt, TryStreamExt};
 use gantry_agent::runtime::docker::{DockerRuntime, container_name, create_body};
@@ -17,9 +19,7 @@ use gantry_agent::runtime::{Resolvers, RunStatus, Runtime, RuntimeError, Signal}
 use proxy::Proxy;
 use serde_json::json;
 use spec::app::TASK_LABEL;
-use spec::ids::TaskId;
-use spec::protocol::{LogFile, OpenLog};
-use spec::time::Timestamp;
+use spec::wire::{LogFile, OpenLog};
 
 use crate::common::{self, launch, log_of, silent, task, text};
 

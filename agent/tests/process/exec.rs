@@ -2,8 +2,8 @@
 
 use gantry_agent::runtime::{Runtime, RuntimeError};
 use serde_json::json;
-use spec::exec::TerminalSize;
-use spec::protocol::OpenExec;
+use spec::wire::OpenExec;
+use spec::wire::exec::TerminalSize;
 
 use crate::common::{command_in, copies_input, eventually, finished, read_until, silent};
 use crate::process::fixture::{Fixture, is_alive, pid_in};

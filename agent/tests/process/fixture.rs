@@ -3,14 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
+use base::ids::TaskId;
 use gantry_agent::runtime::cgroup::Cgroup;
 use gantry_agent::runtime::process::task_dir::{self, STARTED_FILE, StartedProcess};
 use gantry_agent::runtime::process::{ProcessRuntime, ShimCommand, cgroup_name};
 use gantry_agent::runtime::{LaunchSpec, Runtime};
 use gantry_agent::sandbox::{FetchUsers, Sandboxes};
 use serde_json::{Value, json};
-use spec::ids::TaskId;
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 
 use crate::common::{self, SHIM, eventually, launch, log_of, silent, task, text};
 

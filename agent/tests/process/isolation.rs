@@ -6,6 +6,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram, UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
+use base::ids::TaskId;
 use gantry_agent::runtime::Runtime;
 use gantry_agent::runtime::cgroup::Cgroup;
 use gantry_agent::runtime::process::cgroup_name;
@@ -13,7 +14,6 @@ use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::process::{Signal, kill_process};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::json;
-use spec::ids::TaskId;
 
 use crate::common::{command_in, eventually, silent};
 use crate::process::fixture::{Fixture, is_alive, pid_in};

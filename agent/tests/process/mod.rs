@@ -26,7 +26,7 @@ use rustix::process::{Resource, getrlimit};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::json;
 use spec::job::NoticeSignal;
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 use system::open_files;
 
 use crate::common::{self, eventually, log_of, silent, text, usage_during};

@@ -10,7 +10,7 @@ use gantry_agent::runtime::process::task_dir::{self, BindMount, ProcessSpec, SPE
 use gantry_agent::sandbox::{FetchRules, FetchUsers, fetch};
 use serde_json::{Value, json};
 use spec::app::Artifact;
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 
 use crate::common::{SHIM, log_of, silent, this_program};
 use crate::process::fixture::Fixture;

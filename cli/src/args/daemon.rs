@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use base::limits;
 use clap::{Args, ValueEnum};
-use scheduler::control;
-use scheduler::master_options::ClusterLabel;
-use scheduler::placement::PlacementPolicy;
-use spec::limits;
+use master::context::options::ClusterLabel;
+use planner::control;
+use planner::placement::PlacementPolicy;
 
 use super::names::{ForwardArgs, MesosDnsArgs, SearchArgs, ZoneArgs};
 use super::tls::TlsArgs;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use scheduler::recovery::EPOCH_MAX;
+use master::recovery::EPOCH_MAX;
 
 #[derive(Debug, Subcommand)]
 pub enum MastersVerb {

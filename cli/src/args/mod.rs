@@ -25,10 +25,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
+use base::time::Timestamp;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use scheduler::api::EVENT_TYPES;
-use spec::time::Timestamp;
+use rest::EVENT_TYPES;
 
 pub use self::compose::{BuildArgs, ComposeVerb, ConfigFormat, ProjectArgs, UpArgs};
 pub use self::compose_containers::{
@@ -52,7 +52,7 @@ pub use network::NetworkVerb;
 pub use quotas::{QuotaArgs, QuotaVerb};
 pub use releases::{Expires, ExpiryArgs, ReleaseArgs};
 pub use run::RunArgs;
-pub use spec::protocol::LogFile;
+pub use spec::wire::LogFile;
 pub use tls::{CaVerb, InstallArgs, InstallVerb};
 pub use volumes::{DataArgs, VolumesVerb};
 

@@ -1,7 +1,7 @@
 //! The options of `clusterctl run`.
 
+use base::ids::JobId;
 use clap::Args;
-use spec::ids::JobId;
 
 use super::daemon::mebibytes;
 

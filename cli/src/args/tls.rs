@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use base::ids::KeyId;
 use clap::{Args, Subcommand};
 use identity::{JoinToken, TlsMode};
-use spec::ids::KeyId;
 
 use super::{AgentArgs, MasterArgs};
 

@@ -93,7 +93,7 @@ async fn resolve_masters(names: &[String], data_dir: &Path) -> Vec<SocketAddr> {
             }
         }
         if masters.is_empty() {
-            masters = agent::data_dir::learned_masters(data_dir);
+            masters = agent::storage::data_dir::learned_masters(data_dir);
         }
         if !masters.is_empty() || Instant::now() >= warn_at {
             warn_at = Instant::now() + RESOLVE_WARNINGS[1];

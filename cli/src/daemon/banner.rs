@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use routes::{ListenAddress, ListenerKind};
-use spec::protocol::Runtimes;
+use spec::task::runtime::Runtimes;
 
 use super::data_dir::DevDataDir;
 use crate::output::shell::quote;

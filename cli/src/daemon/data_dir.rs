@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use agent::options::AgentOptions;
-use agent::runtime::docker::remove_if_denied;
+use agent::runtimes::docker::remove_if_denied;
 use agent::sandbox::ConfinedDir;
 use anyhow::{Context, bail};
 use rustix::process::geteuid;

@@ -12,11 +12,10 @@ use anyhow::{Context, ensure};
 use dns::ForwardSettings;
 use futures_util::future::{join_all, select_all};
 use identity::{JoinToken, NodeRole, TlsMode};
-use scheduler::certificates;
-use scheduler::control::ControlSettings;
+use master::context::options::MasterOptions;
+use planner::control::ControlSettings;
 use scheduler::master::{Master, MasterSetup, MasterStart};
-use scheduler::master_options::MasterOptions;
-use scheduler::state::{Agent, Presence, RoutingScope};
+use state::{Agent, Presence, RoutingScope};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -122,7 +121,8 @@ async fn start_masters(args: &DevArgs, data_dir: &DevDataDir) -> anyhow::Result<
     for number in 0..args.masters {
         let rpc = masters.iter().map(|master| master.cluster().options.rpc).collect();
         let start = if number == 0 { MasterStart::Bootstrap } else { MasterStart::Join(rpc) };
-        let needs_token = args.tls && certificates::stored_mode(&data_dir.master_dir(number))?.is_none();
+        let needs_token =
+            args.tls && master::context::keys::stored_mode(&data_dir.master_dir(number))?.is_none();
         let token = match masters.first().filter(|_| needs_token) {
             Some(first) => Some(tls::first_token(first.cluster(), NodeRole::Master).await?),
             None => None,

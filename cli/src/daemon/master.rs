@@ -6,14 +6,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
+use consensus::store::DiskStore;
 use dns::{ForwardSettings, ZoneSettings};
 use identity::TlsMode;
-use scheduler::certificates;
-use scheduler::consensus::store::DiskStore;
-use scheduler::control::ControlSettings;
+use master::context::options::{MasterOptions, MesosDnsOptions};
+use planner::control::ControlSettings;
 use scheduler::master::{Master, MasterSetup, MasterStart};
-use scheduler::master_options::{MasterOptions, MesosDnsOptions};
-use spec::features::{FEATURE_NAMES, Features};
+use spec::validation::features::{FEATURE_NAMES, Features};
 use system::{files, open_files};
 
 use super::{check_exposure, docs_file, start_error, tls};
@@ -26,8 +25,9 @@ pub async fn run(args: MasterArgs) -> anyhow::Result<ExitCode> {
     super::wait_for_disk(&args.data_dir).await;
     let mode = check(&args)?;
     files::make_dir(&args.data_dir, files::PRIVATE).with_context(|| cannot_create(&args.data_dir))?;
-    let is_new =
-        mode == TlsMode::Require && args.bootstrap && certificates::stored_mode(&args.data_dir)?.is_none();
+    let is_new = mode == TlsMode::Require
+        && args.bootstrap
+        && master::context::keys::stored_mode(&args.data_dir)?.is_none();
     let new_dir = is_new.then(|| args.data_dir.clone());
     let socket = args.socket.or_else(|| (mode != TlsMode::Off).then(|| args.data_dir.join(tls::SOCKET_FILE)));
     let setup = MasterSetup {
@@ -56,7 +56,7 @@ pub async fn run(args: MasterArgs) -> anyhow::Result<ExitCode> {
             socket,
             docs: docs_file,
             label: args.rest.label,
-            routing_scope: scheduler::state::RoutingScope::Declared,
+            routing_scope: state::RoutingScope::Declared,
             is_network_on_demand: false,
         },
         data_dir: args.data_dir,

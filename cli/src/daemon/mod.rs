@@ -24,8 +24,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use identity::TlsMode;
+use ::master::context::options::DocsFile;
 use scheduler::master::MasterError;
-use scheduler::master_options::DocsFile;
 use system::files;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;

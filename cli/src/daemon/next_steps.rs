@@ -6,8 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use identity::TlsMode;
-use scheduler::certificates;
-use scheduler::state::MasterInfo;
+use state::MasterInfo;
 
 use super::install;
 use crate::output::shell::quote;
@@ -33,7 +32,7 @@ impl NextSteps {
     pub fn new(name: &str, dir: &Path, former: &[MasterInfo]) -> Self {
         let towards = |master: &MasterInfo| dns::address_towards(master.rpc.ip());
         let own_ip = former.iter().filter_map(towards).find(|ip| !ip.is_loopback());
-        let mode = certificates::stored_mode(dir).ok().flatten();
+        let mode = master::context::keys::stored_mode(dir).ok().flatten();
         let mut steps = Self::on_machine(dns::has_address, own_ip, name, dir, mode, former);
         if let Some(command) = install::start_command(Path::new("/"), dir) {
             steps.first = command;

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use scheduler::recovery;
+use master::recovery;
 use serde_json::json;
 use system::clock;
 

@@ -6,8 +6,7 @@ use std::io::BufReader;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use scheduler::certificates;
-use scheduler::recovery::{self, RestoredKeys};
+use master::recovery::{self, RestoredKeys};
 use serde_json::json;
 use system::clock;
 
@@ -20,7 +19,7 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let (file, name, dir) = (args.file.display(), &args.name, args.data_dir.display());
     let open = File::open(&args.file).with_context(|| format!("cannot open {file}"))?;
     let keys = match &args.ca_key {
-        Some(keys) => RestoredKeys::Known(certificates::read_exported_keys(keys)?),
+        Some(keys) => RestoredKeys::Known(master::context::keys::read_exported_keys(keys)?),
         None if args.new_ca => RestoredKeys::New,
         None => RestoredKeys::Nothing,
     };

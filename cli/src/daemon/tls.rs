@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use identity::{JoinToken, NodeRole, TlsMode};
-use scheduler::certificates::{self, CreateError};
-use scheduler::master_context::{CommandError, MasterContext};
-use scheduler::state::{RefusalReason, TrustRefusal};
+use master::certificates::{self, CreateError};
+use master::context::{CommandError, MasterContext};
+use state::{RefusalReason, TrustRefusal};
 
 use crate::args::{INSTALLED_SOCKET, MasterArgs};
 use crate::output::shell::quote;
@@ -24,7 +24,7 @@ pub const SOCKET_FILE: &str = "rest.sock";
 /// Returns whether the connections of a master use TLS: as its options say, or as they said when they last did. A new cluster
 /// whose first master can be reached from other machines uses TLS, unless `--insecure` is given.
 pub fn mode(args: &MasterArgs) -> anyhow::Result<TlsMode> {
-    let stored = certificates::stored_mode(&args.data_dir)?;
+    let stored = master::context::keys::stored_mode(&args.data_dir)?;
     if let Some(mode) = args.identity.tls.or(stored) {
         return Ok(mode);
     }
@@ -92,7 +92,7 @@ pub fn export_keys(file: &Path, dir: &Path) -> anyhow::Result<()> {
     if file.exists() {
         bail!("{} exists: choose another name", file.display());
     }
-    let authority = certificates::export_keys(dir, file)?;
+    let authority = master::context::keys::export_keys(dir, file)?;
     println!(
         "{}: the keys of the cluster. Keep the file apart from the backups: who has it can join as a master",
         file.display()
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn a_new_cluster_on_several_machines_uses_tls() {
         let dir = tempfile::tempdir().unwrap();
-        let token = JoinToken::generate(NodeRole::Master, spec::ids::KeyId([1; 16]));
+        let token = JoinToken::generate(NodeRole::Master, base::ids::KeyId([1; 16]));
         for (options, expected) in [
             ("--bootstrap", TlsMode::Off),
             ("--bootstrap --http 10.0.0.1:80", TlsMode::Require),

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context, ensure};
 use blobs::{BlockHash, Scan};
 use serde_json::{Value, json};
-use spec::image::{pushed_name, repository};
+use spec::task::image::{pushed_name, repository};
 
 const NO_DOCKER: &str = "cannot run `docker`, which has the local images";
 
@@ -42,12 +42,12 @@ impl LocalImage {
     }
 
     /// Returns when it was built.
-    pub fn created_at(&self) -> spec::Timestamp {
+    pub fn created_at(&self) -> base::time::Timestamp {
         self.main["Created"].as_str().and_then(|time| time.parse().ok()).unwrap_or_default()
     }
 
     /// Returns when it last got a name, as from a build that found everything in the cache.
-    pub fn tagged_at(&self) -> spec::Timestamp {
+    pub fn tagged_at(&self) -> base::time::Timestamp {
         self.main["Metadata"]["LastTagTime"].as_str().and_then(|time| time.parse().ok()).unwrap_or_default()
     }
 

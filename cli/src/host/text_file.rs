@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use spec::limits::TEXT_FILE_BYTES_MAX;
+use base::limits::TEXT_FILE_BYTES_MAX;
 
 /// Returns how messages name a file.
 pub fn shown_name(file: &str) -> &str {

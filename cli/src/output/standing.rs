@@ -1,7 +1,7 @@
 //! Formats where an app or a run stands in the queue.
 
 use api::StandingInfo;
-use spec::time::Timestamp;
+use base::time::Timestamp;
 
 use super::table::time_until;
 

@@ -3,8 +3,8 @@
 //! because people copy them to the next command, and other columns give way to long ones.
 
 use anstyle::Style;
+use base::time::Timestamp;
 use serde_json::Value;
-use spec::time::Timestamp;
 
 use super::terminal::{self, INDENT, visible_width};
 use crate::args::Output;

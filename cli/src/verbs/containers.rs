@@ -1,10 +1,10 @@
 //! The containers of a pod or a job, as `status`, `logs` and `exec` name and choose them.
 
 use api::{AppOutline, ContainerState, JobInfo, OneApp};
+use base::ids::TaskId;
 use client::{MasterClient, app_path};
 use serde_json::Value;
-use spec::ids::TaskId;
-use spec::template::{ContainerRole, MAIN_CONTAINER};
+use spec::task::template::{ContainerRole, MAIN_CONTAINER};
 
 use super::jobs::run_id;
 use crate::output::terminal;

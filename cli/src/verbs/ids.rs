@@ -2,9 +2,9 @@
 
 use anyhow::{Context, bail};
 use api::FoundTasks;
+use base::ids::{JobId, TaskId};
 use client::{MasterClient, StatusCode, app_path};
 use serde_json::Value;
-use spec::ids::{JobId, TaskId};
 use uuid::Uuid;
 
 use super::apps::deployments::running_deployments;

@@ -2,9 +2,9 @@
 
 use anyhow::Context;
 use api::{AcmeChange, AcmeInfo, LocalAuthorityInfo, RouteCertificateInfo, RouteInfo, RouteList};
+use base::time::Timestamp;
 use client::{MasterClient, Method};
 use serde_json::{Value, json};
-use spec::time::Timestamp;
 
 use super::ids::url_segment;
 use super::listing::{Listing, read_known, show};

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use identity::{Credentials, NodeKey, NodeStream};
 use serde_json::json;
-use spec::log_frame::LogFrame;
+use spec::streams::log_frame::LogFrame;
 use tokio::runtime::Runtime;
 
 use crate::scripted_master::{ScriptedMaster, ok, response, unfinished_response};

@@ -23,8 +23,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
-use spec::limits::DNS_KEPT_ANSWERS_BYTES_MAX;
-use spec::time::Timestamp;
+use base::limits::DNS_KEPT_ANSWERS_BYTES_MAX;
+use base::time::Timestamp;
 use system::connection_limits::limit_key;
 
 use crate::wire::packet;

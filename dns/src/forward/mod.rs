@@ -26,11 +26,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use base::limits::{DNS_FAILURE_SECONDS_MAX, DNS_FORWARDS_MAX};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::Name;
-use spec::limits::{DNS_FAILURE_SECONDS_MAX, DNS_FORWARDS_MAX};
 use system::connection_limits::{ConnectionLimits, ConnectionSlot, Limiter};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;

@@ -12,8 +12,8 @@ use std::hash::BuildHasher;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
+use base::random::splitmix64;
 use hickory_proto::rr::RecordType;
-use spec::random::splitmix64;
 use uuid::Uuid;
 
 use crate::server::large_record_set::LargeRecordSet;
@@ -343,7 +343,7 @@ mod tests {
                 .parse()
                 .unwrap(),
             readiness: EndpointReadiness::Ready,
-            agent: spec::ids::AgentId::new(format!("c-S{number}")),
+            agent: base::ids::AgentId::new(format!("c-S{number}")),
             agent_ip: [10, 0, high, low].into(),
             addresses: Vec::new(),
             ports: vec![ZonePort { number: 1 + number, protocol: SrvProtocol::Tcp, name: None }],

@@ -19,9 +19,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::limits::DNS_LEADERLESS_SECONDS_MAX;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
-use spec::limits::DNS_LEADERLESS_SECONDS_MAX;
 use system::connection_limits::ConnectionSlot;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;

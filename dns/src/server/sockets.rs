@@ -16,12 +16,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hickory_proto::op::ResponseCode;
-use spec::limits::{
+use base::limits::{
     DNS_CONNECTIONS_MAX, DNS_CONNECTIONS_PER_ADDRESS_MAX, DNS_DEFERRED_MAX,
     DNS_LARGE_ANSWERS_PER_NETWORK_MAX, DNS_UNREAD_BYTES_MAX, DNS_UNREAD_PER_ADDRESS_BYTES_MAX,
     DNS_WAITING_MAX,
 };
+use hickory_proto::op::ResponseCode;
 use system::connection_limits::{
     Activity, ConnectionLimits, ConnectionSlot, Limiter, UnreadBytes, WorkGuard,
 };

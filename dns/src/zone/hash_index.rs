@@ -2,9 +2,9 @@
 //! inserted between others, which copies a part of the tree if a reader has it. Entries are therefore plain
 //! numbers, with a digest in place of the app id.
 
+use base::ids::{AppId, InstanceId, TaskId};
 use imbl::{OrdMap, OrdSet};
 use spec::dns::names::TaskHash;
-use spec::ids::{AppId, InstanceId, TaskId};
 use uuid::Uuid;
 
 /// The tasks of a zone, by the hash in their canonical name.

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::ids::TaskId;
 use imbl::OrdMap;
 use spec::dns::names;
-use spec::ids::TaskId;
 
 /// The task of an instance, which may not run yet, and its addresses.
 type InstanceTask = (TaskId, Arc<[IpAddr]>);

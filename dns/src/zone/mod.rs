@@ -13,11 +13,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::ids::{AppId, JobId, TaskId};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RecordType};
 use imbl::{OrdMap, OrdSet};
 use spec::dns::names::{self, MARATHON};
-use spec::ids::{AppId, JobId, TaskId};
 use uuid::Uuid;
 
 use crate::wire::answer::{self, NameRecords, Selection, SrvHost, SrvTarget, ZoneAnswer};

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::ids::{InstanceId, JobId, RunId, TaskId};
 use imbl::OrdMap;
 use spec::dns::names;
-use spec::ids::{InstanceId, JobId, RunId, TaskId};
 use uuid::Uuid;
 
 use super::instances::InstanceNames;

@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
+use base::ids::{AgentId, AppId, TaskId};
 use spec::dns::names::{self, TaskHash};
 use spec::dns::{SrvProtocol, ZonePort};
-use spec::ids::{AgentId, AppId, TaskId};
 
 use super::name_parser::NameScope;
 

@@ -3,7 +3,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use spec::ids::{AppId, TaskId};
+use base::ids::{AppId, TaskId};
 use uuid::Uuid;
 
 /// The key of a task. Those of an app are adjacent; an app whose hash is equal may have tasks between them.

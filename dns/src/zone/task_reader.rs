@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::ids::AppId;
 use hickory_proto::rr::{Name, Record, RecordType};
 use imbl::OrdSet;
-use spec::ids::AppId;
 
 use super::listing::ALL_RECORDS;
 use super::name_parser::{self, ParsedName};

@@ -1,9 +1,9 @@
 //! Checks what the zone guarantees beyond the rules of Mesos-DNS, which are in `mesos_dns`.
 
+use base::ids::AgentId;
 use hickory_proto::rr::{RData, Record};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use spec::ids::AgentId;
 use uuid::Uuid;
 
 use super::*;

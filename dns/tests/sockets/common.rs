@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use base::ids::AgentId;
 use gantry_dns::server::{MasterNames, ZoneFreshness};
 use gantry_dns::{
     EndpointReadiness, SharedZone, SrvProtocol, Upstream, Zone, ZonePort, ZoneSettings, ZoneTask,
 };
 use hickory_proto::op::Message;
 use hickory_proto::rr::RecordType;
-use spec::ids::AgentId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use base::limits::{DNS_FORWARDS_MAX, DNS_WAITING_MAX};
 use futures_util::future::join_all;
 use gantry_dns::server::{MasterNames, ZoneFreshness};
 use gantry_dns::{Upstream, packet};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use spec::limits::{DNS_FORWARDS_MAX, DNS_WAITING_MAX};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use spec::Timestamp;
+use base::time::Timestamp;
 
 use crate::Keyword;
 

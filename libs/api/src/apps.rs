@@ -1,8 +1,9 @@
 //! Apps and groups (marathon.md sections 1.1 and 1.4).
 
+use base::time::Timestamp;
 use serde_json::Value;
-use spec::field::reference;
-use spec::{App, Timestamp};
+use spec::App;
+use spec::validation::field::reference;
 
 use crate::{FailureInfo, Keyword, PodStatus, ReadinessResult, TaskInfo};
 

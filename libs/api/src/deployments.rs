@@ -1,6 +1,6 @@
 //! Deployments, and what they wait for (marathon.md section 1.6).
 
-use spec::Timestamp;
+use base::time::Timestamp;
 
 use crate::{Keyword, ReadinessResult, StandingInfo};
 

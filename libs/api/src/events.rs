@@ -1,7 +1,7 @@
 //! The events of `/v2/events` (marathon.md section 1.9).
 
+use base::time::Timestamp;
 use serde_json::Value;
-use spec::Timestamp;
 
 use crate::{GroupInfo, Keyword, StepInfo, TaskAddress};
 

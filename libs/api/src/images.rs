@@ -1,6 +1,6 @@
 //! Images that were pushed to the cluster.
 
-use spec::Timestamp;
+use base::time::Timestamp;
 
 described_objects! {
     /// A list of pushed images.

@@ -1,6 +1,6 @@
 //! The load balancer: routes, the machines that serve them, and their certificates.
 
-use spec::Timestamp;
+use base::time::Timestamp;
 
 use crate::Keyword;
 

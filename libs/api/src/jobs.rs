@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use base::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
-use spec::Timestamp;
-use spec::field::reference;
+use spec::validation::field::reference;
 
 use crate::{EvictionInfo, Keyword, StandingInfo};
 

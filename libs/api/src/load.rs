@@ -1,6 +1,6 @@
 //! The load of an app over time, and what follows from it: its number of instances, and their size.
 
-use spec::Timestamp;
+use base::time::Timestamp;
 
 use crate::Keyword;
 

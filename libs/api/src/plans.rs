@@ -1,6 +1,6 @@
 //! What changes would do.
 
-use spec::field_change::FieldChange;
+use spec::explain::field_change::FieldChange;
 
 use crate::{PlannedEviction, StepInfo};
 

@@ -1,8 +1,8 @@
 //! The status of pods and their instances.
 
+use base::time::Timestamp;
 use serde_json::Value;
-use spec::Timestamp;
-use spec::field::reference;
+use spec::validation::field::reference;
 
 use crate::{Keyword, LocalVolume};
 

@@ -1,7 +1,8 @@
 //! Apps with instances that wait for an agent (marathon.md section 1.7).
 
+use base::time::Timestamp;
 use serde_json::Value;
-use spec::{App, Timestamp};
+use spec::App;
 
 use crate::{Keyword, PortRange, StandingInfo};
 
@@ -29,7 +30,7 @@ described_objects! {
         pub app: A,
         /// The definition of a pod. With `extensions=true` that counts as an app.
         #[serde(skip_serializing_if = "Option::is_none")]
-        #[schemars(extend("allOf" = [spec::field::reference("Pod")]))]
+        #[schemars(extend("allOf" = [spec::validation::field::reference("Pod")]))]
         pub pod: Option<Value>,
         /// Extension: why the tasks wait.
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,6 +1,6 @@
 //! The releases of groups, their expiry, and the secrets that a release brings along.
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 
 described_objects! {
     /// The releases of a group.

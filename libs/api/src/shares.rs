@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use spec::Timestamp;
+use base::time::Timestamp;
 
 use crate::Keyword;
 

@@ -1,6 +1,6 @@
 //! How the cluster or an app is doing, and why.
 
-use spec::Timestamp;
+use base::time::Timestamp;
 
 use crate::{
     AutoscaleStatus, ContainerState, EvictionInfo, FinishedInstances, Keyword, RouteInfo, SizeSuggestion,

@@ -1,6 +1,6 @@
 //! Tasks of apps (marathon.md section 1.2).
 
-use spec::Timestamp;
+use base::time::Timestamp;
 
 use crate::Keyword;
 
@@ -65,7 +65,7 @@ described_objects! {
 
     /// The restarts of a task with `restartInPlace`.
     pub struct RestartInfo {
-        pub stage: spec::protocol::RestartStage,
+        pub stage: spec::wire::RestartStage,
         /// Exits that nobody asked for.
         pub crashes: u32,
         /// Starts after the first one.

@@ -1,6 +1,6 @@
 //! Persistent volumes, and their backups, restores and moves.
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 
 use crate::Keyword;
 

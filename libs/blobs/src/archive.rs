@@ -7,7 +7,7 @@ use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use spec::limits::BLOCK_BYTES_MAX;
+use base::limits::BLOCK_BYTES_MAX;
 use tar::{EntryType, Header};
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};

@@ -9,8 +9,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use base::limits::SPARSE_RANGES_MAX;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
-use spec::limits::SPARSE_RANGES_MAX;
 use tar::{EntryType, Header};
 use tempfile::{TempDir, tempdir};
 
@@ -317,7 +317,7 @@ fn a_manifest_has_the_format_of_0_4_and_only_extras_make_it_invalid_there() {
     fs::write(&file, "").unwrap();
     let read_as_0_4 = |mode| {
         let manifest = scan(source.path(), mode).unwrap().tree.encode();
-        Tree::new(spec::tagged::take(&mut &manifest[1..]).unwrap())
+        Tree::new(base::tagged::take(&mut &manifest[1..]).unwrap())
     };
     assert!(read_as_0_4(EXACT).is_ok());
     set_xattr(&file, "user.content-type", b"image/png");

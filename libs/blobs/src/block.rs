@@ -3,8 +3,8 @@
 use std::fmt;
 use std::io::{self, ErrorKind};
 
+use base::limits::BLOCK_BYTES_MAX;
 use serde::{Deserialize, Serialize};
-use spec::limits::BLOCK_BYTES_MAX;
 
 /// [`BLOCK_BYTES_MAX`] as a distance in a file.
 pub(crate) const BLOCK_BYTES: u64 = BLOCK_BYTES_MAX as u64;

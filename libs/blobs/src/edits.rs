@@ -7,11 +7,11 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
+use base::tagged::{put, take};
 use rustix::fs::{AtFlags, Mode};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use spec::tagged::{put, take};
 
 use crate::block::invalid;
 use crate::metadata::FileMetadata;

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 
-use spec::limits::BLOCK_BYTES_MAX;
+use base::limits::BLOCK_BYTES_MAX;
 
 use crate::block::{BlockHash, BlockRef, BlockSource, invalid};
 

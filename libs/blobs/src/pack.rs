@@ -11,9 +11,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use base::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX, VOLUME_LEVELS_MAX};
 use rustix::fs::{SeekFrom, Timespec};
 use rustix::io::Errno;
-use spec::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX, VOLUME_LEVELS_MAX};
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use crate::block::invalid;

@@ -9,8 +9,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use base::limits::BLOCK_BYTES_MAX;
 use rustix::io::Errno;
-use spec::limits::BLOCK_BYTES_MAX;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
 use crate::metadata::{SpecialFile, read_xattrs};

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use std::time::SystemTime;
 
+use base::ids::{GroupId, TreeKey};
 use disk_space::{DiskPressure, DiskSpace};
 use rustix::io::Errno;
-use spec::ids::{GroupId, TreeKey};
 
 use crate::block::{BlockRef, BlockSource, invalid};
 use crate::frames::BlockReader;

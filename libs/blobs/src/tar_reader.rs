@@ -10,8 +10,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
+use base::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX};
 use rustix::fs::Timespec;
-use spec::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX};
 use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use crate::block::invalid;

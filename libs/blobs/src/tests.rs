@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use spec::ids::TreeKey;
+use base::ids::TreeKey;
 use tempfile::{TempDir, tempdir};
 
 use crate::*;

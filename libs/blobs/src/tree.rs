@@ -7,10 +7,10 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use base::ids::TreeId;
+use base::limits::{ARCHIVE_LEVELS_MAX, MANIFEST_BYTES_MAX, TREE_BYTES_MAX, TREE_ENTRIES_MAX};
+use base::tagged::{put, take};
 use serde::{Deserialize, Serialize};
-use spec::TreeId;
-use spec::limits::{ARCHIVE_LEVELS_MAX, MANIFEST_BYTES_MAX, TREE_BYTES_MAX, TREE_ENTRIES_MAX};
-use spec::tagged::{put, take};
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, invalid};
 use crate::metadata::{SpecialFile, Xattrs};

@@ -1,12 +1,12 @@
 //! The errors of [`MasterClient`](crate::MasterClient), and the text of a master's error response.
 
 use api::{BlockingDeployment, ErrorBody};
+use base::limits::BODY_BYTES_MAX;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
-use spec::document_hints::explain;
-use spec::limits::BODY_BYTES_MAX;
-use spec::violation::Violations;
+use spec::explain::document_hints::explain;
+use spec::validation::violation::Violations;
 
 use crate::transport::connection::RequestError;
 

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::{StoredTree, TreeOffer};
+use base::ids::GroupId;
 use blobs::{BLOCK_REF_BYTES, BlockRef, BlockSource, Scan, Tree};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
-use spec::ids::GroupId;
 use tokio::time::{sleep, timeout};
 use transfer::TransferBody;
 use url::form_urlencoded::Serializer;

@@ -1,7 +1,7 @@
 //! Checks a server's certificate and key in PEM, before an ingress gets them.
 
-use spec::limits::CERTIFICATE_CHAIN_BYTES_MAX;
-use spec::time::Timestamp;
+use base::limits::CERTIFICATE_CHAIN_BYTES_MAX;
+use base::time::Timestamp;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::sign::CertifiedKey;

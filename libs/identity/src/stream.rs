@@ -410,7 +410,7 @@ impl_async_write!(WriteHalf, NodeStream);
 
 #[cfg(test)]
 mod tests {
-    use spec::time::Timestamp;
+    use base::time::Timestamp;
     use tokio::net::TcpListener;
 
     use super::*;

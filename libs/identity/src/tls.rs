@@ -12,10 +12,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::KeyId;
+use base::time::Timestamp;
 use keys::authority::{EARLIER_MAX, IssuedCertificate, NodeName};
 use keys::node_key::{NodeKey, key_id};
-use spec::ids::KeyId;
-use spec::time::Timestamp;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{Resumption, WantsClientCert};
 use tokio_rustls::rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};

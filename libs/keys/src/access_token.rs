@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use base::hex;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use spec::hex;
 
 use crate::IdentityError;
 use crate::cluster_key::random_bytes;

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use base::ids::KeyId;
+use base::time::Timestamp;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber, date_time_ymd,
 };
 use serde::{Deserialize, Serialize};
-use spec::ids::KeyId;
-use spec::time::Timestamp;
 
 use crate::cluster_key::{ClusterKey, random_bytes};
 use crate::node_key::{NodeKey, PublicKey};

@@ -4,9 +4,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use base::ids::KeyId;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use spec::ids::KeyId;
 
 use crate::IdentityError;
 use crate::cluster_key::random_bytes;

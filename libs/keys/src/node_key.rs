@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use base::ids::KeyId;
 use rcgen::{
     CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
 };
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
-use spec::ids::KeyId;
 
 use crate::IdentityError;
 

@@ -1,4 +1,4 @@
-//! The data that the parts of Gantry exchange: app definitions, jobs, ids, resources, constraints, ports, and
+//! The data that the parts of Gantry exchange: app definitions, jobs, resources, constraints, ports, and
 //! the protocol between masters and agents.
 //!
 //! Everything here is pure: no I/O, no clock, no randomness, no tasks, and no locks except those of caches for
@@ -12,9 +12,7 @@
 pub mod app;
 pub mod dns;
 pub mod explain;
-pub mod ids;
 pub mod job;
-pub mod limits;
 pub mod policy;
 pub mod primitives;
 pub mod quota;
@@ -40,6 +38,7 @@ pub mod image_pull {
 }
 
 pub use app::{cluster_network, devices, pod, routing};
+pub use base::{ids, limits, serde_as_tagged_fields, tagged_fields};
 pub use explain::{document_hints, error_words, field_change};
 pub use primitives::{hex, lru, random, resources, tagged, time};
 pub use streams::{log_frame, log_time, run_output, usage_history};

@@ -9,21 +9,21 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use gantry_spec as spec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use spec::Timestamp;
 use spec::app::JsonApp;
-use spec::devices::Device;
-use spec::exec::TerminalSize;
-use spec::features::Features;
-use spec::ids::{AgentId, TaskId};
+use spec::app::devices::Device;
 use spec::job::{Notice, NoticeSignal};
 use spec::policy::Policy;
-use spec::protocol::*;
-use spec::resources::Resources;
-use spec::volumes::VolumeKey;
+use spec::primitives::resources::Resources;
+use spec::task::volumes::VolumeKey;
+use spec::validation::features::Features;
+use spec::wire::exec::TerminalSize;
+use spec::wire::*;
 use uuid::Uuid;
 
 fn fixture(name: &str, content: &[u8]) -> Vec<u8> {

@@ -14,9 +14,9 @@ use std::cell::Cell;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use base::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
+use base::time::Timestamp;
 use rustix::time::ClockId;
-use spec::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
-use spec::time::Timestamp;
 
 /// The last time that was returned, and the `Instant` at which it was.
 #[derive(Clone, Copy, Debug)]

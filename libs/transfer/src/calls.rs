@@ -1,11 +1,11 @@
 //! What the leader and agents ask of each other through tunnels. Calls are sent as JSON, so variants may be in any order, and a
 //! new field needs a default.
 
+use base::ids::{TaskId, TreeKey};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::ids::{TaskId, TreeKey};
-use spec::image::ImageHashes;
-use spec::time::Timestamp;
+use spec::task::image::ImageHashes;
 
 use crate::store_calls::{StoreCall, StoreRequest};
 
@@ -24,7 +24,7 @@ pub enum AgentCall {
     /// Answers whether a path of the machine is a file or a directory with entries, as JSON. Since protocol 10.
     HasData(String),
     /// Stops, starts or signals the container of a task that restarts in place. Since protocol 10.
-    Control(TaskId, spec::protocol::TaskControl),
+    Control(TaskId, spec::wire::TaskControl),
     /// Does something with a tree in the agent's store.
     Store(TreeKey, StoreCall),
     /// Copies, packs or unpacks persistent volumes.
@@ -33,7 +33,7 @@ pub enum AgentCall {
     Copy(crate::CopyCall),
     /// Takes a JSON list of the keys of volumes, and answers with the bytes that each takes on disk.
     MeasureVolumes,
-    /// Answers with the [`Reachability`](spec::network::Reachability) of each of these machines on the cluster network, as JSON.
+    /// Answers with the [`Reachability`](spec::wire::network::Reachability) of each of these machines on the cluster network, as JSON.
     ProbeNetwork(Vec<std::net::Ipv4Addr>),
 }
 

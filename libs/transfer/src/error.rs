@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use serde::{Deserialize, Serialize};
-use spec::protocol::StreamError;
+use spec::wire::StreamError;
 
 use crate::body::TransferBody;
 

@@ -1,7 +1,7 @@
 //! The calls about the cluster's store of trees. Each can be repeated without harm.
 
+use base::ids::{AgentId, TreeId, TreeKey};
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, TreeId, TreeKey};
 
 /// What the leader asks of an agent about one tree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub enum StoreCall {
     /// Takes the manifest in the body, and those of its blocks that the agent has for other groups. Since 0.5.
     Borrow {
         /// These groups, all of which the uploader may use.
-        lenders: Vec<spec::ids::GroupId>,
+        lenders: Vec<base::ids::GroupId>,
     },
 }
 

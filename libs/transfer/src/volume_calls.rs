@@ -1,8 +1,8 @@
 //! What the leader asks of an agent about persistent volumes.
 
+use base::ids::InstanceId;
 use serde::{Deserialize, Serialize};
-use spec::ids::InstanceId;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::ReleaseGround;
 
 /// A call about one copy of the volumes of an instance.

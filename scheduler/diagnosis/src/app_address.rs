@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId};
+use spec::app::cluster_network::{SERVICE_DOMAIN, top_level_group};
 use spec::app::{App, HostPort, Protocol};
-use spec::cluster_network::{SERVICE_DOMAIN, top_level_group};
 use spec::dns::names::MARATHON;
 use spec::dns::{self, ZonePort};
-use spec::ids::{AppId, GroupId};
-use spec::task_ports::task_ports;
+use spec::task::task_ports::task_ports;
 use state::{AddressName, Condition, State, Task};
 
 /// Returns the tasks to which the name of an app leads: those that run or, if there is none, those that may run on lost agents.
@@ -68,7 +68,7 @@ pub fn assumed_port(state: &State, app: &App) -> Option<String> {
     Some(match (port.container_port, port.host) {
         (Some(number @ 1..), _) | (_, HostPort::Fixed(number @ 1..)) => format!("port {number}"),
         _ => match port.name.filter(|_| app.is_pod()) {
-            Some(name) => format!("$ENDPOINT_{}", spec::pod::endpoint_in_variables(name)),
+            Some(name) => format!("$ENDPOINT_{}", spec::app::pod::endpoint_in_variables(name)),
             None => "$PORT0".to_owned(),
         },
     })
@@ -174,7 +174,7 @@ mod tests {
             let mut state = fixture::cluster(&[("a", ""), ("b", "")]);
             let app = fixture::add_app(&mut state, fixture::app("/shop/api", properties.clone()));
             for (agent, port) in ["a", "b"].into_iter().zip(ports) {
-                fixture::add_task(&mut state, &app, &spec::ids::AgentId::new(agent), &[*port]);
+                fixture::add_task(&mut state, &app, &base::ids::AgentId::new(agent), &[*port]);
             }
             let found = address_of(&state, &app, &dns::ZoneSettings::default());
             let expected = expected.map(|(address, srv_record)| (address.to_owned(), srv_record));
@@ -189,7 +189,7 @@ mod tests {
         let port = json!([{"port": 8080, "protocol": "tcp"}]);
         let apps = ["/u/x.y", "/u/y/x"].map(|id| {
             let app = fixture::add_app(&mut state, fixture::app(id, json!({"portDefinitions": port})));
-            fixture::add_task(&mut state, &app, &spec::ids::AgentId::new("a"), &[31_005]);
+            fixture::add_task(&mut state, &app, &base::ids::AgentId::new("a"), &[31_005]);
             app
         });
         for (app, name) in apps.iter().zip(["x--y.u", "x.y.u"]) {
@@ -206,7 +206,7 @@ mod tests {
         let port = json!([{"port": 8080, "protocol": "tcp"}]);
         let app = fixture::add_app(&mut state, fixture::app("/web", json!({"portDefinitions": port})));
         for (agent, port) in [("a", 31_005), ("b", 31_007)] {
-            fixture::add_task(&mut state, &app, &spec::ids::AgentId::new(agent), &[port]);
+            fixture::add_task(&mut state, &app, &base::ids::AgentId::new(agent), &[port]);
         }
         let tasks: Vec<_> = state.tasks_of(&app.id).map(|task| task.id.clone()).collect();
         for (lost, expected) in tasks.iter().zip(["web.marathon.mesos:31007", "web.marathon.mesos"]) {
@@ -230,7 +230,7 @@ mod tests {
             let mut state = fixture::cluster(&[("a", "")]);
             let fields = json!({"portDefinitions": port, "requirePorts": fixed, "healthChecks": checks});
             let app = fixture::add_app(&mut state, fixture::app("/web", fields));
-            let task = fixture::add_task(&mut state, &app, &spec::ids::AgentId::new("a"), &[8080]);
+            let task = fixture::add_task(&mut state, &app, &base::ids::AgentId::new("a"), &[8080]);
             let health = [state::testing::histories::health(0, failures)];
             fixture::update_task(&mut state, &task, |task| task.health = health.into());
             assert_eq!(assumed_port(&state, &app).as_deref(), expected, "{fixed} {checks} {failures}");

@@ -6,8 +6,8 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use spec::ids::{JobId, RunId};
-use spec::time::Timestamp;
+use base::ids::{JobId, RunId};
+use base::time::Timestamp;
 use state::{EndedRun, EndedRuns, JobEntry, RunInfo, RunOutcome, State};
 
 /// What has become of a dependent job.
@@ -198,7 +198,7 @@ impl<'s> PipelineWalk<'s> {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use spec::protocol::TaskState::{self, Failed, Finished};
+    use spec::wire::TaskState::{self, Failed, Finished};
     use state::testing::cluster::TestState;
     use state::testing::fixture::job;
     use state::testing::runs::job_id;

@@ -8,14 +8,14 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use base::ids::KeyId;
+use base::time::Timestamp;
 use consensus::store::{OWN_NAME_PREFIXES, StoreError};
 use consensus::{ChunkReader, OpenError, RaftLeadership, RaftStateMachine, SnapshotSource};
 use identity::request::ClusterKeys;
 use identity::{CertificateAuthority, ClusterKey, IdentityError};
 use serde_json::json;
-use spec::ids::KeyId;
-use spec::protocol::{Fence, epoch_first_term, next_epoch_term};
-use spec::time::Timestamp;
+use spec::wire::{Fence, epoch_first_term, next_epoch_term};
 use state::{CommandEntry, MasterInfo, State, TrustStore};
 use system::files;
 use uuid::Uuid;

@@ -7,12 +7,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
 
-use identity::stream::DetachedStream;
-use identity::{NodeStream, request};
-use spec::limits::{
+use base::limits::{
     AGENT_CONNECTIONS_MAX, MASTER_CONNECTIONS_MAX, OPENING_CONNECTIONS_MAX,
     OPENING_CONNECTIONS_PER_ADDRESS_MAX,
 };
+use identity::stream::DetachedStream;
+use identity::{NodeStream, request};
 use system::connection_limits::{Activity, ConnectionLimits, ConnectionSlot, Limiter};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -235,7 +235,7 @@ enum Purpose {
 impl Purpose {
     fn of(magic: [u8; 4]) -> Option<Self> {
         match magic {
-            spec::protocol::MAGIC => Some(Self::Agent),
+            spec::wire::MAGIC => Some(Self::Agent),
             transfer::tunnel::MAGIC => Some(Self::Tunnel),
             peers::MAGIC => Some(Self::Master),
             request::MAGIC => Some(Self::Certificate),
@@ -256,7 +256,7 @@ impl Purpose {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::KeyId;
+    use base::ids::KeyId;
 
     use super::*;
 

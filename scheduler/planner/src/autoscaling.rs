@@ -9,12 +9,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use base::ids::{AppId, GroupId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::{App, Autoscale, Limit};
-use spec::ids::{AppId, GroupId};
-use spec::protocol::ResourceUsage;
-use spec::template::ContainerRole;
-use spec::time::Timestamp;
+use spec::task::template::ContainerRole;
+use spec::wire::ResourceUsage;
 use state::{AppEntry, FailureKind, ScaleDecision, ScaleMetric, ScaleReason, State};
 
 /// Time for which the demand has to be higher before a step up.

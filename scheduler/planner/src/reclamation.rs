@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use imbl::OrdSet;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{ResourceUsage, Usage};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::wire::{ResourceUsage, Usage};
 use state::{Agent, Event, EvictionCause, State, Task};
 
 /// Percentage of its reservation that a service keeps beyond what it uses.
@@ -122,7 +122,7 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::json;
-    use spec::protocol::TaskState;
+    use spec::wire::TaskState;
     use state::Eviction;
     use state::testing::fixture::{add_app, add_task, app, cluster};
 

@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
-use spec::app::App;
-use spec::devices::DeviceId;
-use spec::ids::{AgentId, AppId, GroupId, JobId, Owner, RunId, TaskId};
-use spec::limits::{
+use base::ids::{AgentId, AppId, GroupId, JobId, Owner, RunId, TaskId};
+use base::limits::{
     ACCESS_TOKENS_MAX, AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX, FAILURES_MAX, GROUP_POLICIES_MAX,
     GROUP_VERSIONS_MAX, JOIN_TOKENS_MAX, QUOTAS_MAX, SECRETS_MAX,
 };
-use spec::resources::Resources;
-use spec::volumes::VolumeKey;
+use imbl::{OrdMap, OrdSet};
+use spec::app::App;
+use spec::app::devices::DeviceId;
+use spec::primitives::resources::Resources;
+use spec::task::volumes::VolumeKey;
 
 use crate::apply::service_ports;
 use crate::model::{
@@ -199,7 +199,7 @@ fn excess_tasks(
     state: &State,
     applied: &AppliedEntry,
     id: &AppId,
-    version: spec::Timestamp,
+    version: base::time::Timestamp,
 ) -> Option<String> {
     // Missing tasks of a release that is stopped are started from the stable definition.
     let entry = state
@@ -454,7 +454,7 @@ fn check_app(state: &State, id: &AppId, entry: &AppEntry, found: &mut Vec<String
     require(found, entry.stable_version.is_none_or(|stable| entry.definition_at(stable).is_some()), || {
         format!("{id}: the stable definition is not kept")
     });
-    let is_earlier = |version: &spec::Timestamp| {
+    let is_earlier = |version: &base::time::Timestamp| {
         entry.definition_at(*version).is_some() && Some(*version) < entry.stable_version
     };
     let are_earlier =
@@ -707,7 +707,7 @@ fn check_access(state: &State, found: &mut Vec<String>) {
 
 /// Returns the times of the cluster's clock in a state, each with the text before it. It reads the debug output, so that it misses
 /// no field. What has a time by another clock, or expires by one, is left out.
-pub fn times_in(state: &State) -> impl Iterator<Item = (String, spec::Timestamp)> {
+pub fn times_in(state: &State) -> impl Iterator<Item = (String, base::time::Timestamp)> {
     let mut state = state.clone();
     (state.trust, state.access.audit) = Default::default();
     for task in state.tasks.clone().keys() {
@@ -720,7 +720,7 @@ pub fn times_in(state: &State) -> impl Iterator<Item = (String, spec::Timestamp)
         let is_deadline = ["expires_at: ", "deadline: "]
             .iter()
             .any(|name| before.trim_end_matches("Some(").ends_with(name));
-        (!is_deadline).then(|| (before.to_owned(), spec::Timestamp::from_millis(millis)))
+        (!is_deadline).then(|| (before.to_owned(), base::time::Timestamp::from_millis(millis)))
     });
     found.collect::<Vec<_>>().into_iter()
 }

@@ -2,11 +2,12 @@
 //!
 //! `model` has the entities, the commands and the queries, `apply` turns a log entry into a new state, `format` writes and
 //! reads entries and snapshots, and `invariants` says what holds after each entry. [`feasibility`] decides whether a task fits
-//! on an agent, for `apply` and the planner alike.
+//! on an agent, for `apply` and the planner alike. `derived` has the leader's plans and tables.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod apply;
+mod derived;
 pub mod feasibility;
 mod format;
 mod invariants;
@@ -17,6 +18,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use derived::*;
 pub use format::encoding::{
     CommandEntryError, DecodedEntries, ENTRY_OVERHEAD_BYTES, EncodedCommands, Savepoint,
 };

@@ -19,11 +19,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::AgentId;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::ids::AgentId;
-use spec::protocol::MachineConditions;
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::MachineConditions;
 
 use crate::feasibility::condition::AgentCondition;
 use crate::model::{Presence, State, Task};

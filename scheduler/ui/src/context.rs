@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use base::time::Timestamp;
 use diagnosis::measured::master_status::MasterStatus;
 use diagnosis::problems::SilentTasks;
 use planner::control::ControlSettings;
-use spec::features::Features;
 use spec::primitives::cluster_label::ClusterLabel;
-use spec::time::Timestamp;
+use spec::validation::features::Features;
 use state::{AppliedEntry, State};
 use views::json::cluster_status::Exposure;
 use views::json::measured_agents::MeasuredAgents;

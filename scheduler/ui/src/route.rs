@@ -3,8 +3,8 @@
 
 use std::fmt::Display;
 
+use base::ids::{AgentId, AppId, JobId, TaskId};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use spec::ids::{AgentId, AppId, JobId, TaskId};
 
 /// Characters of a path segment that are encoded.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');

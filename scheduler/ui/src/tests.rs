@@ -11,15 +11,15 @@ mod shares;
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, DeploymentId, TaskId};
+use base::time::Timestamp;
 use diagnosis::problems::SilentTasks;
 use serde_json::json;
 use spec::app::App;
-use spec::features::Features;
-use spec::ids::{AgentId, DeploymentId, TaskId};
 use spec::job::Job;
-use spec::protocol::{AgentInfo, TaskState};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::validation::features::Features;
+use spec::wire::{AgentInfo, TaskState};
 use state::testing::fixture::{add_agent, add_app, add_task, app, app_id, cluster, info, job, update_task};
 use state::testing::histories::health;
 use state::{

@@ -112,7 +112,7 @@ impl fmt::Display for Topics {
 
 #[cfg(test)]
 mod tests {
-    use spec::time::Timestamp;
+    use base::time::Timestamp;
 
     use super::*;
 

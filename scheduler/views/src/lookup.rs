@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, GroupId, TaskId};
 use spec::app::{App, DocumentContext};
-use spec::features::Features;
-use spec::ids::{AgentId, AppId, GroupId, TaskId};
-use spec::template::ContainerRole;
+use spec::task::template::ContainerRole;
+use spec::validation::features::Features;
 use state::{Agent, AppEntry, State, Task, groups_around, task_id_range};
 use uuid::Uuid;
 
@@ -57,7 +57,7 @@ impl DocumentContext for StateContext<'_> {
         self.keeps_instances
     }
 
-    fn pushed_image(&self, id: &str, name: &str) -> Option<spec::TreeId> {
+    fn pushed_image(&self, id: &str, name: &str) -> Option<base::ids::TreeId> {
         self.state.pushed_image(id, name)
     }
 
@@ -192,7 +192,7 @@ pub fn container_id(state: &State, task: &TaskId, name: Option<&str>) -> Result<
 
 /// Returns all apps below a group. `None` if the group does not exist.
 pub fn apps_below<'s>(state: &'s State, group: &str) -> Option<Vec<&'s Arc<AppEntry>>> {
-    let group = spec::ids::canonical_path(group).ok()?;
+    let group = base::ids::canonical_path(group).ok()?;
     state.has_group(&group).then(|| state.apps_below(&group).collect())
 }
 

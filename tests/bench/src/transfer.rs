@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use api::{AuthorityInfo, NewAccessToken};
+use base::ids::GroupId;
 use blobs::ScanMode;
 use client::{MasterAddress, MasterClient};
 use harness::process_memory::ProcessMemory;
@@ -20,7 +21,6 @@ use harness::{DevCluster, DevOptions, RestClient, cargo};
 use identity::tls::anonymous_client_config;
 use identity::{Credentials, NodeKey, NodeStream, TrustedMasters, key_file};
 use serde_json::Value;
-use spec::ids::GroupId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;

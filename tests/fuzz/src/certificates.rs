@@ -2,13 +2,13 @@
 
 use std::sync::LazyLock;
 
+use base::ids::KeyId;
+use base::time::Timestamp;
 use identity::request::CertificateRequest;
 use identity::{
     CertificateAuthority, CertificateDer, ClusterKey, JoinToken, NodeKey, NodeName, NodeRole,
     PresentedCertificate,
 };
-use spec::ids::KeyId;
-use spec::time::Timestamp;
 
 static AUTHORITY: LazyLock<CertificateAuthority> =
     LazyLock::new(|| CertificateAuthority::generate(&ClusterKey::generate()).expect("a CA is created"));

@@ -2,14 +2,15 @@
 
 use std::net::IpAddr;
 
-use scheduler::control::{self, ControlSettings, LeaderMemory};
-use scheduler::state::{Command, CommandEntry, Deploy, Outcome, PutApp, State, broken_invariants};
+use base::ids::DeploymentId;
+use base::time::Timestamp;
+use planner::control::{self, ControlSettings, LeaderMemory};
 use spec::app::App;
-use spec::features::Features;
-use spec::ids::DeploymentId;
-use spec::protocol::{AgentInfo, Runtimes, TaskReport, TaskState};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::Runtimes;
+use spec::validation::features::Features;
+use spec::wire::{AgentInfo, TaskReport, TaskState};
+use state::{Command, CommandEntry, Deploy, Outcome, PutApp, State, broken_invariants};
 use uuid::Uuid;
 
 /// Documents that together use most of the fields of an app.
@@ -90,7 +91,7 @@ pub(crate) fn run(state: &mut State) {
     }
 }
 
-fn running(state: &State, task: &scheduler::state::Task) -> Command {
+fn running(state: &State, task: &state::Task) -> Command {
     let report = TaskReport::new(task.id.clone(), state.index, TaskState::Running, state.now);
     Command::Report { agent: task.agent.clone(), complete: false, reports: vec![report] }
 }

@@ -3,13 +3,13 @@
 
 use std::sync::LazyLock;
 
+use base::ids::AgentId;
 use dns::answer;
 use dns::packet::{self, DnsTransport};
 use dns::{EndpointReadiness, SrvProtocol, Zone, ZonePort, ZoneSettings, ZoneTask};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, CNAME};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use spec::ids::AgentId;
 
 static ZONE: LazyLock<Zone> = LazyLock::new(|| {
     let mut zone = Zone::new(ZoneSettings::default());

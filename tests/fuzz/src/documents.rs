@@ -2,13 +2,13 @@
 
 use std::sync::{Arc, LazyLock};
 
-use scheduler::state::State;
+use base::ids::RunId;
+use base::time::Timestamp;
 use serde_json::{Value, json};
 use spec::app::{self, App, AppUpdate, StoredApp};
-use spec::features::{FEATURE_NAMES, Features};
-use spec::ids::RunId;
 use spec::job::Job;
-use spec::time::Timestamp;
+use spec::validation::features::{FEATURE_NAMES, Features};
+use state::State;
 
 use crate::cluster::{self, EXAMPLE_APPS};
 

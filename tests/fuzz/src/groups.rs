@@ -2,12 +2,12 @@
 
 use std::sync::LazyLock;
 
-use scheduler::state::{
+use base::ids::{DeploymentId, GroupId};
+use spec::app::group::{self, GroupDocument, GroupUpdate, Unnamed};
+use spec::validation::features::Features;
+use state::{
     Command, Deploy, GroupCommand, GroupDeploy, GroupRequest, Outcome, PutApp, State, broken_invariants,
 };
-use spec::app::group::{self, GroupDocument, GroupUpdate, Unnamed};
-use spec::features::Features;
-use spec::ids::{DeploymentId, GroupId};
 use uuid::Uuid;
 
 use crate::{cluster, documents};

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use spec::app::JsonApp;
-use spec::exec::TerminalSize;
-use spec::protocol::{
+use spec::task::volumes::VolumeKey;
+use spec::wire::exec::TerminalSize;
+use spec::wire::{
     AgentInfo, AgentMessage, Assignments, Fence, Hello, KillTask, LogFile, MachineConditions, MasterMessage,
     OpenExec, OpenLog, PrePull, RunTask, TaskReport, TaskState, Usage, VERSION, Welcome,
 };
-use spec::volumes::VolumeKey;
 use uuid::Uuid;
 
 use crate::cluster;

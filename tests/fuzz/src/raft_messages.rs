@@ -2,13 +2,13 @@
 
 use std::sync::LazyLock;
 
-use protobuf::Message as _;
-use raft::eraftpb::{Entry, Message, MessageType};
-use scheduler::consensus::store::MemoryDisk;
-use scheduler::consensus::{
+use consensus::store::MemoryDisk;
+use consensus::{
     ChunkReader, NoPeers, RaftLeadership, RaftNode, RaftNodeConfig, RaftStateMachine, SnapshotPolicy,
     SnapshotSource, initial_snapshot,
 };
+use protobuf::Message as _;
+use raft::eraftpb::{Entry, Message, MessageType};
 
 /// Id of the node that receives the messages; the other members are 2 and 3.
 const OWN: u64 = 1;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Request, header};
 use http_body_util::BodyExt;
-use scheduler::api::RequestHandler;
-use scheduler::master_context::{Leadership, MasterContext, PendingCommand, RaftRequest, Receivers};
-use scheduler::master_options::MasterOptions;
-use scheduler::state::State;
+use master::context::options::MasterOptions;
+use master::context::{Leadership, MasterContext, PendingCommand, RaftRequest, Receivers};
+use rest::RequestHandler;
+use state::State;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
@@ -56,7 +56,7 @@ impl FuzzedMaster {
         runtime.spawn(answer_membership(raft_requests));
         // There are no agents that could return a log.
         drop(streams);
-        let routes = runtime.block_on(async { scheduler::api::router(cluster.clone()) });
+        let routes = runtime.block_on(async { rest::router(cluster.clone()) });
         Self { runtime, cluster, routes, initial_state: cluster::with_running_apps() }
     }
 

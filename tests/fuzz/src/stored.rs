@@ -1,9 +1,9 @@
 //! Fuzz targets for stored data that may be damaged or come from elsewhere: frames of the log, snapshots and
 //! backups. Checksums would stop nearly all damage, so the readers get the bytes without them.
 
-use scheduler::backup::{self, BackupHeader, BackupReader};
-use scheduler::state::{Command, CommandEntry, FeatureLevel, State};
-use spec::time::Timestamp;
+use base::time::Timestamp;
+use master::backup::{self, BackupHeader, BackupReader};
+use state::{Command, CommandEntry, FeatureLevel, State};
 use uuid::Uuid;
 
 use crate::cluster;
@@ -20,7 +20,7 @@ pub(crate) fn log(payload: &[u8]) {
             let written = batch.encode(level);
             let again = CommandEntry::decode(&written).expect("a written batch can be read");
             // The oldest format has definitions as JSON, in which all times after the year 9999 are the same.
-            if String::from_utf8_lossy(&written).contains(spec::time::LATEST_TEXT) {
+            if String::from_utf8_lossy(&written).contains(base::time::LATEST_TEXT) {
                 assert_eq!(again.encode(level), written);
             } else {
                 assert_eq!(format!("{again:?}"), format!("{batch:?}"));
@@ -44,12 +44,12 @@ fn is_written_whole(batch: &CommandEntry, level: FeatureLevel) -> bool {
 
 pub(crate) fn log_examples() -> Vec<Vec<u8>> {
     let state = cluster::with_running_apps();
-    let put = |app: &std::sync::Arc<spec::App>| scheduler::state::PutApp {
+    let put = |app: &std::sync::Arc<spec::App>| state::PutApp {
         app: spec::app::StoredApp(app.clone()),
-        expect: scheduler::state::Expect::Absent,
+        expect: state::Expect::Absent,
     };
-    let deploy = scheduler::state::Deploy {
-        id: spec::ids::DeploymentId(Uuid::from_u128(1)),
+    let deploy = state::Deploy {
+        id: base::ids::DeploymentId(Uuid::from_u128(1)),
         force: false,
         put: state.apps.values().map(|entry| put(&entry.app)).collect(),
         remove: state.apps.keys().cloned().collect(),

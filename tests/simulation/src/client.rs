@@ -4,12 +4,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId, JobId};
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::features::Features;
-use spec::ids::{AppId, GroupId, JobId};
 use spec::job::Job;
 use spec::quota::Quota;
+use spec::validation::features::Features;
 use state::SchedulingChange;
 
 use crate::agent::INIT;
@@ -632,7 +632,7 @@ fn pod_definition(id: &AppId, is_per_agent: bool, rng: &mut fastrand::Rng) -> Ar
             "maxConsecutiveFailures": 2, "delaySeconds": 1,
         });
     }
-    Arc::new(spec::pod::create(&document, &Features::default()).expect("a valid pod"))
+    Arc::new(spec::app::pod::create(&document, &Features::default()).expect("a valid pod"))
 }
 
 fn scheduling_change(bus: &mut EventBus) -> SchedulingChange {

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent::leader::discovery::ConnectAttempt;
+use agent::core::leader::discovery::ConnectAttempt;
+use base::ids::{AgentId, AppId};
 use consensus::DeliveryReport;
 use raft::eraftpb::{Message, MessageType};
-use spec::ids::{AgentId, AppId};
-use spec::protocol::AgentMessage;
+use spec::wire::AgentMessage;
 use state::State;
 
 use crate::agent::{AgentMachine, AgentProcessEvent};

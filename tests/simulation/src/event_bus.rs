@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::time::{Duration, Instant};
 
-use agent::leader::discovery::ConnectAttempt;
+use agent::core::leader::discovery::ConnectAttempt;
+use base::ids::{AgentId, AppId, TaskId};
+use base::time::Timestamp;
 use raft::eraftpb::{Message, MessageType};
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::protocol::{AgentMessage, MasterMessage};
-use spec::time::Timestamp;
+use spec::wire::{AgentMessage, MasterMessage};
 use state::MasterInfo;
 
 use crate::agent::{AgentProcessEvent, ContainerEvent};

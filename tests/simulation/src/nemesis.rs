@@ -1,9 +1,9 @@
 //! Fault injection. Faults are drawn one after another, and each ends by itself. At the end of the phase with
 //! faults, all of them are ended.
 
+use base::ids::AgentId;
 use consensus::store::DiskFault;
-use spec::ids::AgentId;
-use spec::protocol::MachineConditions;
+use spec::wire::MachineConditions;
 use state::MasterInfo;
 
 use crate::agent::ContainerFaults;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use spec::protocol::{AgentMessage, MasterMessage};
+use spec::wire::{AgentMessage, MasterMessage};
 
 use crate::queue::Millis;
 

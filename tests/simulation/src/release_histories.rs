@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::GroupId;
+use base::time::Timestamp;
 use serde_json::json;
-use spec::ids::GroupId;
-use spec::time::Timestamp;
 use state::testing::cluster::{TestState, app};
 use state::{
     AccessCommand, Command, Deploy, GroupCommand, GroupDeploy, GroupExpiry, GroupRequest, Lifetime, Outcome,

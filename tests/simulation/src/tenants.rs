@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId, JobId};
 use fastrand::Rng;
 use serde_json::json;
 use spec::app::App;
-use spec::features::Features;
-use spec::ids::{AppId, GroupId, JobId};
 use spec::job::Job;
 use spec::quota::Quota;
+use spec::validation::features::Features;
 
 use crate::client::ClientAction;
 

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use agent::core::volume_deletion::{CopyFate, fate};
+use base::ids::{AgentId, TaskId};
 use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy, set_aside_copies};
 use master::volume_transfers::copy_plan;
 use serde_json::json;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{AgentInfo, TaskState};
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{CopyContent, CopyLabel, ReleaseGround, StoredCopy, VolumeInventory};
+use spec::wire::{AgentInfo, TaskState};
 use state::testing::cluster::{TestState, info_with_disk, resident};
 use state::{Command, Goal, Presence, State, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransferKind};
 
@@ -268,7 +268,7 @@ impl VolumeHistory {
         if !state.released_volumes.is_empty() {
             return Err("the state orders a deletion that nobody has asked for".to_owned());
         }
-        let now = spec::time::Timestamp::from_millis(self.cluster.at);
+        let now = base::time::Timestamp::from_millis(self.cluster.at);
         for copy in set_aside_copies(&state, &inventories) {
             let ground =
                 copy_plan::due(&state, &inventories, &copy, now, |agent| inventories.contains_key(agent));

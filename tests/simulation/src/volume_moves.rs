@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use spec::ids::AgentId;
+use base::ids::AgentId;
 use state::{Command, Condition, State, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransferKind};
 
 use crate::agent::AgentMachine;

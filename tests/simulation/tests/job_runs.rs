@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{InstanceId, JobId};
 use serde_json::{Value, json};
 use simulation::agent::{ContainerState, ENDLESS, SimContainer};
 use simulation::client::{ClientAction, SimRequest};
@@ -10,7 +11,6 @@ use simulation::cluster::{RECOVERY_MILLIS_MAX, SimCluster};
 use simulation::event_bus::SimEvent;
 use simulation::network::Endpoint;
 use simulation::queue::Millis;
-use spec::ids::{InstanceId, JobId};
 use state::{Presence, State};
 
 /// When the runs start. All masters have the newest version then, and all agents are connected.

@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use base::ids::MasterId;
+use master::context::Leadership;
 use scheduler::master::Master;
-use scheduler::master_context::Leadership;
-use scheduler::state::{Command, MasterInfo, Outcome};
-use spec::ids::MasterId;
-use spec::protocol::{AgentMessage, Hello, MasterMessage, VERSION, VERSION_MIN};
+use spec::wire::{AgentMessage, Hello, MasterMessage, VERSION, VERSION_MIN};
+use state::{Command, MasterInfo, Outcome};
 
 use super::*;
 use crate::agent_sessions::test_agent::send_first;

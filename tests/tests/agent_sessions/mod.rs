@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use base::ids::{AgentId, TaskId};
 use gantry_tests::in_process;
-use scheduler::agent_sessions::session::IDLE_HEARTBEAT_AFTER;
-use scheduler::master_context::CommandError;
-use scheduler::state::{Command, Condition, Outcome, Presence};
+use master::agent_sessions::session::IDLE_HEARTBEAT_AFTER;
+use master::context::CommandError;
 use serde_json::json;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{
+use spec::wire::{
     AgentMessage, Assignments, KillTask, MachineConditions, MasterMessage, TaskState, Usage, Welcome,
 };
+use state::{Command, Condition, Outcome, Presence};
 
 use test_agent::{
     RESPONSE_TIMEOUT, TestAgent, app, deploy, deploy_where, hello, hello_back, master, master_in, report,
@@ -201,7 +201,7 @@ async fn an_agent_without_a_session_is_lost_and_may_come_back() {
     // Without another one the leader would assume that it is cut off.
     let _other = TestAgent::join_complete(&master, hello()).await.0.keep_alive();
     drop(agent);
-    let is_lost = |state: &scheduler::state::State| state.agents[&id].presence == Presence::Lost;
+    let is_lost = |state: &state::State| state.agents[&id].presence == Presence::Lost;
     let state = until(master.cluster(), "the agent is lost", is_lost).await;
     assert!(state.tasks[&task].is_unreachable());
     let hello = hello_back(&welcome, vec![report(&task, 1, TaskState::Running)]);
@@ -287,7 +287,7 @@ async fn containers_wait_while_the_only_docker_does_not_answer() {
     drop(tokio::time::timeout(RESPONSE_TIMEOUT, is_known).await.expect("the condition is known").unwrap());
     let container = json!({"id": "/box", "cpus": 0.1, "mem": 32,
         "container": {"type": "DOCKER", "docker": {"image": "box"}}});
-    let container = spec::app::create(&container, &spec::features::Features::default());
+    let container = spec::app::create(&container, &spec::validation::features::Features::default());
     in_process::store_apps(master.cluster(), container).await;
     // Commands need no Docker.
     deploy(master.cluster(), 1).await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::SinkExt;
-use spec::protocol::{AgentMessage, Hello, MAGIC, MasterMessage, VERSION, next_epoch_term};
+use spec::wire::{AgentMessage, Hello, MAGIC, MasterMessage, VERSION, next_epoch_term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use uuid::Uuid;

@@ -1,10 +1,10 @@
 //! Tests of streams of tasks, which an agent sends through the master to a reader: logs and exec sessions.
 
+use base::ids::TaskId;
+use master::context::{StreamPart, StreamSource};
 use scheduler::master::Master;
-use scheduler::master_context::{StreamPart, StreamSource};
 use spec::app::JsonApp;
-use spec::ids::TaskId;
-use spec::protocol::{
+use spec::wire::{
     AgentMessage, Hello, INPUT_WINDOW, LogFile, MasterMessage, OpenExec, OpenLog, PrePull, STREAM_WINDOW,
     StreamError,
 };

@@ -5,23 +5,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::{AppId, TaskId};
+use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use gantry_tests::in_process;
-use scheduler::control::ControlSettings;
+use master::context::MasterContext;
+use master::context::options::MasterOptions;
+use planner::control::ControlSettings;
 use scheduler::master::Master;
-use scheduler::master_context::MasterContext;
-use scheduler::master_options::MasterOptions;
-use scheduler::state::State;
 use serde_json::{Value, json};
-use spec::features::Features;
-use spec::ids::{AppId, TaskId};
-use spec::protocol::{
-    AgentInfo, AgentMessage, Assignments, FRAME_BYTES_MAX, Fence, Hello, MAGIC, MasterMessage, Runtimes,
-    TaskReport, TaskState, VERSION, Welcome,
+use spec::primitives::resources::Resources;
+use spec::task::runtime::Runtimes;
+use spec::validation::features::Features;
+use spec::wire::{
+    AgentInfo, AgentMessage, Assignments, FRAME_BYTES_MAX, Fence, Hello, MAGIC, MasterMessage, TaskReport,
+    TaskState, VERSION, Welcome,
 };
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use state::State;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

@@ -1,13 +1,13 @@
 //! Tests of a machine whose clock was ahead, and has been corrected.
 
 use anyhow::ensure;
+use base::time::Timestamp;
 use gantry_tests::in_process::{start_master, store_apps};
 use harness::cargo::output_of;
 use harness::{ProcessCluster, RestClient, wait_until};
-use scheduler::master_options::MasterOptions;
+use master::context::options::MasterOptions;
 use serde_json::json;
-use spec::features::Features;
-use spec::time::Timestamp;
+use spec::validation::features::Features;
 use system::clock;
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;

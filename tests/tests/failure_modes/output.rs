@@ -5,10 +5,10 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use base::limits::OUTPUT_SPOOL_BYTES_MAX;
 use gantry_tests::{NOISE_BLOCK_BYTES, TestImage, noise_block};
 use harness::{ProcessCluster, RestClient, programs_dir, wait_for};
 use serde_json::json;
-use spec::limits::OUTPUT_SPOOL_BYTES_MAX;
 
 /// Size of the large output in MiB, unless `GANTRY_TEST_OUTPUT_MIB` sets another: more than logs and spools hold.
 const OUTPUT_MIB: usize = 96;

@@ -1,8 +1,8 @@
 //! Tests of a leader whose REST API the other masters do not reach, although the log works.
 
 use gantry_tests::in_process::{options, request, setup, start_master, with_timeout};
+use master::context::options::MasterOptions;
 use scheduler::master::{Master, MasterStart};
-use scheduler::master_options::MasterOptions;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 

@@ -8,10 +8,11 @@ mod startup;
 
 use std::time::Duration;
 
+use base::ids::MasterId;
+use diagnosis::measured::master_status::{MasterRole, MasterStatus};
 use gantry_tests::in_process::{TestMasters, with_timeout};
+use master::context::{CommandError, MembershipError};
 use scheduler::master::MasterStart;
-use scheduler::master_context::{CommandError, MasterRole, MasterStatus, MembershipError};
-use spec::ids::MasterId;
 
 #[tokio::test]
 async fn three_masters_survive_the_crash_of_one() {

@@ -63,7 +63,7 @@ async fn a_recovered_master_goes_on_although_all_masters_of_its_join_refuse_it()
     let masters = TestMasters::three().await;
     let dir = tempfile::tempdir().unwrap();
     start_master(dir.path(), options("m1")).await.stop().await;
-    scheduler::recovery::recover(dir.path(), "m1", 5).unwrap();
+    master::recovery::recover(dir.path(), "m1", 5).unwrap();
     let recovered = Master::start(setup(options("m1"), dir.path(), masters.join())).await.unwrap();
     // It has all refusals at once, and decides a second later.
     let reason = tokio::time::timeout(std::time::Duration::from_secs(4), recovered.failed()).await;

@@ -4,13 +4,13 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use base::ids::AgentId;
+use diagnosis::measured::master_status::{MasterRole, MasterStatus};
 use gantry_tests::in_process::{TestMasters, options, poll_until, request, with_timeout};
 use harness::free_address;
 use scheduler::master::{Master, MasterSetup, MasterStart};
-use scheduler::master_context::{MasterRole, MasterStatus};
-use scheduler::state::{Command, FeatureLevel, MasterInfo};
 use serde_json::Value;
-use spec::ids::AgentId;
+use state::{Command, FeatureLevel, MasterInfo};
 use tokio::net::UdpSocket;
 
 #[tokio::test]

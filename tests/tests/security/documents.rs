@@ -5,17 +5,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use base::ids::AppId;
+use base::limits::{DEPENDENCIES_FOLLOWED_MAX, DEPENDENCIES_MAX, DEPLOYMENTS_MAX, PORTS_MAX};
 use faults::rest;
 use gantry_tests::in_namespace;
 use gantry_tests::in_process;
 use harness::wait_until;
-use scheduler::master_options::MasterOptions;
-use scheduler::state::SERVICE_PORTS;
+use master::context::options::MasterOptions;
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::features::Features;
-use spec::ids::AppId;
-use spec::limits::{DEPENDENCIES_FOLLOWED_MAX, DEPENDENCIES_MAX, DEPLOYMENTS_MAX, PORTS_MAX};
+use spec::validation::features::Features;
+use state::SERVICE_PORTS;
 
 use crate::security::attacked_cluster::{AttackedCluster, app, wait_until_running};
 

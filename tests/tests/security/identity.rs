@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::time::Timestamp;
 use gantry_tests::in_process::{options, poll_until, start_master, with_timeout};
 use harness::http;
 use identity::authority::CERTIFICATE_SECONDS;
@@ -15,12 +16,11 @@ use identity::{
     CertificateAuthority, ClientConfig, ClusterKey, Credentials, NodeKey, NodeName, NodeRole, NodeStream,
     TlsMode, TrustedMasters, key_file,
 };
-use scheduler::certificates;
+use master::certificates;
+use master::context::options::MasterOptions;
 use scheduler::master::{Master, MasterSetup, MasterStart};
-use scheduler::master_options::MasterOptions;
-use scheduler::state::{Command, MasterInfo, Outcome};
-use spec::protocol::AgentInfo;
-use spec::time::Timestamp;
+use spec::wire::AgentInfo;
+use state::{Command, MasterInfo, Outcome};
 use system::clock;
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -54,8 +54,8 @@ impl Target {
         let state = || master.cluster().state();
         poll_until("the CA is recorded", || state().trust.authority.is_some()).await;
         let exported = dir.path().join("exported");
-        certificates::export_keys(dir.path(), &exported).unwrap();
-        let keys = certificates::read_exported_keys(&exported).unwrap();
+        master::context::keys::export_keys(dir.path(), &exported).unwrap();
+        let keys = master::context::keys::read_exported_keys(&exported).unwrap();
         let authority = CertificateAuthority::open(keys.authority, &keys.cluster_key).unwrap();
         Self { master, dir, authority }
     }

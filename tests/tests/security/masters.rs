@@ -8,16 +8,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use base::limits::MASTERS_MAX;
 use faults::netns_cluster::Role;
 use faults::{rest, verify};
 use gantry_tests::in_namespace;
 use harness::{programs_dir, wait_until};
-use scheduler::state::MasterInfo;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use spec::limits::MASTERS_MAX;
-use spec::protocol::{AgentInfo, AgentMessage, Fence, Hello, Runtimes};
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::Runtimes;
+use spec::wire::{AgentInfo, AgentMessage, Fence, Hello};
+use state::MasterInfo;
 use uuid::Uuid;
 
 use crate::security::attacked_cluster::AttackedCluster;
@@ -25,7 +26,7 @@ use crate::security::raw;
 
 /// The first bytes of a connection from a master, and from an agent.
 const MASTER: &[u8] = b"GNTM";
-const AGENT: &[u8] = &spec::protocol::MAGIC;
+const AGENT: &[u8] = &spec::wire::MAGIC;
 
 /// The first message between masters, as `quorum/peers/wire.rs` defines it.
 #[derive(Serialize)]
@@ -353,7 +354,7 @@ fn unfinished_frames_cost_little_memory() -> anyhow::Result<()> {
         let memory = target.memory_of_masters();
         let (before, address) = (memory()?, masters(&target)?.0[0].info.rpc);
         target.run_attack(|_| {
-            let mut part = (spec::limits::FRAME_BYTES_MAX as u32).to_be_bytes().to_vec();
+            let mut part = (base::limits::FRAME_BYTES_MAX as u32).to_be_bytes().to_vec();
             part.resize(UNFINISHED_BYTES, 1);
             let ended = AtomicBool::new(false);
             let used = std::thread::scope(|scope| {
@@ -469,7 +470,7 @@ pub fn agent_info() -> AgentInfo {
 
 /// Encodes the first bytes of a connection from an agent.
 pub fn agent_opening() -> anyhow::Result<Vec<u8>> {
-    let (info, protocol, fence) = (agent_info(), spec::protocol::VERSION, Fence::default());
+    let (info, protocol, fence) = (agent_info(), spec::wire::VERSION, Fence::default());
     let hello = Hello {
         protocol,
         agent_id: None,

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use agent::sandbox::log;
 use anyhow::{Context, ensure};
+use base::limits::{LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 use faults::netns_cluster::Role;
 use faults::{rest, task_processes, verify};
 use gantry_tests::{TestImage, containers, in_namespace};
 use harness::cargo::run_command;
 use harness::{DevSetup, RestClient, docker, http, programs_dir, wait_for, wait_until};
 use serde_json::{Value, json};
-use spec::limits::{LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 
 use crate::security::attacked_cluster::{AttackedCluster, app, wait_until_running};
 

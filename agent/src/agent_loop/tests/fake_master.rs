@@ -7,11 +7,11 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use base::ids::{AgentId, TaskId};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
-use spec::exec::ExecMessage;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{
+use spec::wire::exec::ExecMessage;
+use spec::wire::{
     AgentMessage, FRAME_BYTES_MAX, Fence, Hello, MAGIC, MachineConditions, MasterMessage, ResourceUsage,
     TaskReport, TaskState, Usage, VERSION, Welcome,
 };

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base::ids::TaskId;
+use base::time::Timestamp;
 use futures_util::{StreamExt, stream};
-use spec::exec::TerminalSize;
-use spec::ids::TaskId;
-use spec::protocol::{LogFile, OpenExec, OpenLog, ResourceUsage};
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::exec::TerminalSize;
+use spec::wire::{LogFile, OpenExec, OpenLog, ResourceUsage};
 use tokio::sync::{mpsc, watch};
 
 use crate::task::{

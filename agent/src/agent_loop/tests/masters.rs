@@ -1,7 +1,7 @@
 //! Tests with several masters: how the agent finds the leader, follows a change of the leader, and loses no
 //! reports.
 
-use spec::protocol::MAGIC;
+use spec::wire::MAGIC;
 use tokio::io::AsyncReadExt;
 
 use super::*;

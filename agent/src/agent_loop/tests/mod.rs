@@ -8,17 +8,17 @@ mod masters;
 use std::path::Path;
 use std::time::Duration;
 
+use base::limits::{AGENT_EXEC_SESSIONS_MAX, EXEC_IDLE_SECONDS_MAX};
 use serde_json::{Value, json};
 use spec::app::JsonApp;
-use spec::exec::{ExecMessage, ExecResult, TerminalSize};
-use spec::limits::{AGENT_EXEC_SESSIONS_MAX, EXEC_IDLE_SECONDS_MAX};
-use spec::log_frame::LogFrame;
 use spec::policy::Policy;
-use spec::protocol::{
+use spec::streams::log_frame::LogFrame;
+use spec::streams::usage_history::TaskUsageHistory;
+use spec::wire::exec::{ExecMessage, ExecResult, TerminalSize};
+use spec::wire::{
     Assignments, Fence, Hello, KillTask, LogFile, MasterMessage, OpenExec, OpenLog, PrePull, RunTask,
     TaskReport, TaskRights, TaskState,
 };
-use spec::usage_history::TaskUsageHistory;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
@@ -241,7 +241,7 @@ async fn a_task_gets_no_volumes_of_the_other_runtime_if_its_policy_forbids_root(
     let MasterMessage::Assignments(mut wanted) = wants_app(2, false, document.clone(), &[1], &[]) else {
         panic!("it is an assignment")
     };
-    let key = spec::volumes::VolumeKey { owner: "/shop/db".to_owned(), member: "1".to_owned() };
+    let key = spec::task::volumes::VolumeKey { owner: "/shop/db".to_owned(), member: "1".to_owned() };
     let volumes = crate::storage::volumes::Volumes::new(test.dir.path());
     volumes.create(&volumes.path(&key), &crate::launch::environment::tests::app(document), None).unwrap();
     volumes.record_runtime(&volumes.path(&key), RuntimeKind::Docker, false).unwrap();

@@ -11,9 +11,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use spec::app::{HealthCheck, HealthProtocol, HostPort, HttpScheme, IpProtocol, NetworkMode, ReadinessCheck};
-use spec::port_conflict;
-use spec::runtime::RuntimeKind;
-use spec::task_ports::{TaskPort, task_ports};
+use spec::task::port_conflict;
+use spec::task::runtime::RuntimeKind;
+use spec::task::task_ports::{TaskPort, task_ports};
 
 use super::CheckKey;
 use crate::core::CheckTarget;

@@ -9,9 +9,9 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+use base::time::Timestamp;
 use spec::app::{App, HealthCheck, ReadinessCheck};
-use spec::protocol::{HealthReport, ReadinessReport, TaskReport};
-use spec::time::Timestamp;
+use spec::wire::{HealthReport, ReadinessReport, TaskReport};
 
 use super::{ProbeResponse, ProbeResult};
 

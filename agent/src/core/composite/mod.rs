@@ -13,12 +13,12 @@ mod plan;
 
 use std::sync::Arc;
 
-use spec::ids::TaskId;
+use base::ids::TaskId;
+use base::time::Timestamp;
 use spec::job::Notice;
-use spec::protocol::{RunTask, TaskState};
-use spec::runtime::RuntimeKind;
-use spec::template::{ContainerRole, TemplateContainer};
-use spec::time::Timestamp;
+use spec::task::runtime::RuntimeKind;
+use spec::task::template::{ContainerRole, TemplateContainer};
+use spec::wire::{RunTask, TaskState};
 
 use super::task::{LocalTask, Phase, TaskContext};
 use super::{Core, Effect};

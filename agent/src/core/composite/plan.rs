@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use spec::fault::TaskFault;
-use spec::ids::TaskId;
-use spec::protocol::{ContainerReport, HealthReport, KILL_GRACE_MILLIS, TaskExit, TaskReport, TaskState};
-use spec::runtime::RuntimeKind;
-use spec::template::{ContainerRole, Template, TemplateContainer};
-use spec::time::Timestamp;
+use base::ids::TaskId;
+use base::time::Timestamp;
+use spec::app::KILL_GRACE_MILLIS;
+use spec::task::fault::TaskFault;
+use spec::task::runtime::RuntimeKind;
+use spec::task::template::{ContainerRole, Template, TemplateContainer};
+use spec::wire::{ContainerReport, HealthReport, TaskExit, TaskReport, TaskState};
 
 use crate::core::task::kill::{ISOLATED_MESSAGE, KILLED_EARLY_MESSAGE};
 use crate::core::task::{LocalTask, Phase};

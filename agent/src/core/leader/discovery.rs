@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use spec::protocol::MASTERS_MAX;
+use spec::wire::MASTERS_MAX;
 
 /// Delay before the second round; doubles from round to round.
 const PAUSE_MILLIS_MIN: u64 = 100;

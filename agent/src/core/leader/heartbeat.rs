@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use spec::protocol::{
+use spec::wire::{
     AGENT_HEARTBEAT_MILLIS, AgentMessage, LEADER_HEARTBEAT_MILLIS, MasterMessage, SESSION_TIMEOUT_MILLIS,
 };
 
@@ -132,8 +132,8 @@ pub fn on_grid(at: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::AgentId;
-    use spec::protocol::{Fence, Usage, VERSION, Welcome};
+    use base::ids::AgentId;
+    use spec::wire::{Fence, Usage, VERSION, Welcome};
     use uuid::Uuid;
 
     use super::*;

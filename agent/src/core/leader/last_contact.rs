@@ -5,9 +5,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::time::Timestamp;
 use spec::app::UnreachableStrategy;
-use spec::protocol::{AGENT_HEARTBEAT_MILLIS, AgentMessage, MasterMessage};
-use spec::time::Timestamp;
+use spec::wire::{AGENT_HEARTBEAT_MILLIS, AgentMessage, MasterMessage};
 
 /// Time after a request for renewal from which the next one goes with any message. Heartbeats alone would not do, since other
 /// messages postpone them.
@@ -97,8 +97,8 @@ impl LeaderContact {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::AgentId;
-    use spec::protocol::{Fence, VERSION, Welcome};
+    use base::ids::AgentId;
+    use spec::wire::{Fence, VERSION, Welcome};
     use uuid::Uuid;
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 
 /// Duration of a search after which it is reported. An election takes less.
 const FIRST_REPORT_MILLIS: u64 = 2_000;

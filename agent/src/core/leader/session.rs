@@ -9,13 +9,14 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use spec::ids::TaskId;
-use spec::protocol::{
+use base::ids::TaskId;
+use base::time::Timestamp;
+use spec::task::runtime::Runtimes;
+use spec::task::volumes::VolumeKey;
+use spec::wire::{
     AgentInfo, AgentMessage, Assignments, FRAME_BYTES_MAX, FenceCheck, Hello, MASTERS_MAX, MachineConditions,
-    MasterMessage, Runtimes, VERSION, Welcome,
+    MasterMessage, VERSION, Welcome,
 };
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
 use uuid::Uuid;
 
 use crate::core::leader::discovery::LeaderDiscovery;
@@ -481,11 +482,11 @@ impl LeaderSession {
 mod tests {
     use std::sync::Arc;
 
+    use base::ids::AgentId;
     use serde_json::json;
     use spec::app::JsonApp;
-    use spec::ids::AgentId;
-    use spec::protocol::{Fence, RunTask};
-    use spec::resources::Resources;
+    use spec::primitives::resources::Resources;
+    use spec::wire::{Fence, RunTask};
 
     use super::*;
     use crate::core::AgentCheckpoint;

@@ -1,8 +1,8 @@
 //! Starts the checks of a running task, and applies their results to its report (`checks::results` counts them). Pure.
 
+use base::time::Timestamp;
 use spec::app::App;
-use spec::image::ImageHealth;
-use spec::time::Timestamp;
+use spec::task::image::ImageHealth;
 
 use super::{LocalTask, Phase, TaskContext};
 use crate::core::checks::{CheckKey, ProbeResult, results};

@@ -1,8 +1,8 @@
 //! The transitions of a task from its end until nothing is left of it.
 
-use spec::fault::TaskFault;
-use spec::protocol::{TaskExit, TaskState};
-use spec::time::Timestamp;
+use base::time::Timestamp;
+use spec::task::fault::TaskFault;
+use spec::wire::{TaskExit, TaskState};
 
 use super::exit::{exit_outcome, truncate_message};
 use super::kill::{EVICTED_MESSAGE, ID_TAKEN_MESSAGE, ISOLATED_MESSAGE, KILLED_EARLY_MESSAGE};

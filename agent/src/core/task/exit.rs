@@ -1,6 +1,6 @@
 //! Turns an exit status into the final state and message of a task.
 
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use crate::task::Exit;
 

@@ -1,7 +1,8 @@
 //! The transitions that kill a task: on request, without a leader, or because its id is taken.
 
+use spec::app::KILL_GRACE_MILLIS;
 use spec::job::Notice;
-use spec::protocol::{KILL_GRACE_MILLIS, TaskState};
+use spec::wire::TaskState;
 
 use super::{LocalTask, Phase, TaskContext};
 use crate::core::effect::Effect;

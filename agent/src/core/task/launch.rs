@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use spec::app::App;
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use super::{LocalTask, Phase, TaskContext};
 use crate::core::effect::{Effect, LaunchRequest};

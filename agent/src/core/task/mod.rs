@@ -33,17 +33,17 @@ mod restart;
 
 use std::sync::Arc;
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use spec::app::App;
-use spec::devices::DeviceId;
-use spec::fault::TaskFault;
-use spec::ids::TaskId;
-use spec::image::ImagePin;
-use spec::protocol::{
-    GangPeers, InstanceIdentity, KILL_GRACE_MILLIS, RunTask, TaskReport, TaskRights, TaskState,
-};
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
-use spec::volumes::{SharedCopy, VolumeKey};
+use spec::app::KILL_GRACE_MILLIS;
+use spec::app::devices::DeviceId;
+use spec::job::InstanceIdentity;
+use spec::task::fault::TaskFault;
+use spec::task::image::ImagePin;
+use spec::task::runtime::RuntimeKind;
+use spec::task::volumes::{SharedCopy, VolumeKey};
+use spec::wire::{GangPeers, RunTask, TaskReport, TaskRights, TaskState};
 
 use self::exit::truncate_message;
 use super::checkpoint::{TaskCheckpoint, TaskStage};
@@ -135,7 +135,7 @@ pub(super) struct LocalTask {
     pub(super) identity: Option<Arc<InstanceIdentity>>,
     /// Time from SIGTERM to SIGKILL; `None` until the kill of the task is requested.
     pub(super) kill_grace_millis: Option<u64>,
-    /// See [`KillTask::reason`](spec::protocol::KillTask::reason).
+    /// See [`KillTask::reason`](spec::wire::KillTask::reason).
     pub(super) kill_reason: Box<str>,
     /// Time at which SIGTERM follows, while the task is killed and has only got notice.
     pub(super) term_at: Option<Timestamp>,

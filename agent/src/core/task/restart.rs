@@ -9,10 +9,11 @@
 //!
 //! The [`RestartStage`] in its report says where it is headed, and outlasts the agent in the checkpoint.
 
+use base::time::Timestamp;
 use spec::app::App;
-use spec::protocol::{KILL_GRACE_MILLIS, RestartStage, TaskControl, TaskExit, TaskRestarts, TaskState};
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
+use spec::app::KILL_GRACE_MILLIS;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::{RestartStage, TaskControl, TaskExit, TaskRestarts, TaskState};
 
 use super::exit::{exit_message, truncate_message};
 use super::{LocalTask, Phase, RETRY_MILLIS_MIN, TaskContext};

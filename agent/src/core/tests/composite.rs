@@ -406,7 +406,7 @@ fn a_task_without_a_leader_stops_all_its_containers_in_time() {
     let mut machine = PodMachine::running(document, &[1, 2]);
     machine.core.set_isolated_since(Some(at(machine.now)));
     assert_eq!(machine.wait(60_000), ["Term 3", "Term 4"]);
-    assert_eq!(machine.wait(spec::protocol::KILL_GRACE_MILLIS), ["Kill 3", "Kill 4"]);
+    assert_eq!(machine.wait(spec::app::KILL_GRACE_MILLIS), ["Kill 3", "Kill 4"]);
     for number in [3, 4, HOLDER] {
         machine.exit(number, 137);
     }

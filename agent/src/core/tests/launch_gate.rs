@@ -1,7 +1,7 @@
 //! Tests of launches that are delayed: by tasks that are being killed, and by the limits on concurrent
 //! launches.
 
-use spec::limits::{FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
+use base::limits::{FETCHES_PER_APP_MAX, LAUNCHES_MAX, LAUNCHES_PER_APP_MAX};
 
 use super::*;
 
@@ -244,7 +244,7 @@ fn want_many(core: &mut SavedCore, app_id: &str, first: u32, count: u32) -> Vec<
 fn want_many_of(core: &mut SavedCore, app_id: &str, app: App, first: u32, count: u32) -> Vec<Effect> {
     let mut assignments = wants(fence(1, 1), false, app, &(first..first + count).collect::<Vec<_>>(), &[]);
     for assignment in &mut assignments.to_run {
-        assignment.task.instance.owner = app_id.parse::<spec::ids::AppId>().unwrap().into();
+        assignment.task.instance.owner = app_id.parse::<base::ids::AppId>().unwrap().into();
         assignment.host_ports.clear();
     }
     core.apply_assignments(assignments, at(0)).unwrap()

@@ -1,6 +1,6 @@
 //! Tests of the eviction of best-effort tasks.
 
-use spec::fault::TaskFault;
+use spec::task::fault::TaskFault;
 use system::memory::MachineMemory;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Tests of `restartInPlace`.
 
-use spec::protocol::RestartStage::{self, Restarting, Running, Stopped, Unproven};
+use spec::wire::RestartStage::{self, Restarting, Running, Stopped, Unproven};
 
 use super::*;
 

@@ -7,9 +7,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use base::ids::TaskId;
 use bollard::models::ContainerCreateBody;
-use spec::ids::TaskId;
-use spec::protocol::OpenExec;
+use spec::wire::OpenExec;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 

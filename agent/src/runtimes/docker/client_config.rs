@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
+use base::hex;
 use bollard::models::ContainerCreateBody;
 use ring::digest;
 use serde_json::Value;
-use spec::hex;
 
 use super::credentials;
 

@@ -7,15 +7,15 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use base::ids::AppId;
 use bollard::models::{
     ContainerCreateBody, ContainerSummaryStateEnum, EndpointSettings, Ipam, IpamConfig, NetworkCreateRequest,
     NetworkInspect,
 };
 use bollard::query_parameters::ListNetworksOptionsBuilder;
+use spec::app::cluster_network::{NETWORK_NAMES, top_level_group};
 use spec::app::{App, TASK_LABEL};
-use spec::cluster_network::{NETWORK_NAMES, top_level_group};
-use spec::ids::AppId;
-use spec::network::{Ipv4Net, machine_address};
+use spec::wire::network::{Ipv4Net, machine_address};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;

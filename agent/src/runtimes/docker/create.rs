@@ -9,13 +9,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
+use base::ids::TaskId;
 use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, RestartPolicy, RestartPolicyNameEnum,
 };
 use spec::app::{
     App, ContainerType, DATA_DIR_LABEL, DockerImage, Limit, MESOS_TASK_LABEL, TASK_LABEL, TaskFiles,
 };
-use spec::ids::TaskId;
 
 use super::{devices, network, parameters, parts, volumes};
 use crate::runtimes::BEST_EFFORT_OOM_SCORE;

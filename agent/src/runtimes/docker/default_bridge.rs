@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use spec::protocol::MachineConditions;
+use spec::wire::MachineConditions;
 use tokio::net::UnixStream;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

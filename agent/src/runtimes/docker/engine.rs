@@ -8,7 +8,7 @@ use std::path::Path;
 
 use bollard::models::{ContainerCreateBody, SystemInfo, SystemVersion};
 use serde_json::Value;
-use spec::protocol::MachineConditions;
+use spec::wire::MachineConditions;
 
 use super::create::host;
 use super::network;

@@ -166,7 +166,7 @@ fn innermost(error: &Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    use spec::port_conflict::taken_text;
+    use spec::task::port_conflict::taken_text;
 
     use super::*;
     use crate::host::machine::tests::SmallDisk;

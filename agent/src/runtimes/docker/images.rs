@@ -13,7 +13,7 @@ use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{CreateImageOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptions};
 use ring::digest;
-use spec::image_pull::{PullFailure, progress_text, retry_text};
+use spec::task::image_pull::{PullFailure, progress_text, retry_text};
 use system::clock;
 use system::disk_space::DiskSpace;
 use tokio::sync::watch;
@@ -439,8 +439,8 @@ mod reference_tests {
 mod engine_tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use base::time::Timestamp;
     use serde_json::json;
-    use spec::time::Timestamp;
     use system::disk_space::DiskPressure;
     use tokio::sync::Notify;
     use tokio::time::timeout;

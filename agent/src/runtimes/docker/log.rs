@@ -14,8 +14,8 @@ use bollard::query_parameters::{LogsOptions, LogsOptionsBuilder};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use spec::app::App;
-use spec::log_time::{NANOS_PER_MILLI, parse_line_time};
-use spec::protocol::{LogFile, OpenLog};
+use spec::streams::log_time::{NANOS_PER_MILLI, parse_line_time};
+use spec::wire::{LogFile, OpenLog};
 use tokio::time::timeout;
 
 use super::container::InspectedContainer;
@@ -157,7 +157,7 @@ struct ContainerLogReader {
     engine: ApiVersion,
     container: String,
     /// The Engine ends a log when the container exits. These say where it continues after a restart in place.
-    last_start: Option<spec::Timestamp>,
+    last_start: Option<base::time::Timestamp>,
     last_position: Option<u64>,
     /// The container's directory in the Engine's storage.
     directory: Option<PathBuf>,

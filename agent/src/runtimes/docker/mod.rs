@@ -45,17 +45,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
+use base::ids::{TaskId, TreeId};
+use base::time::Timestamp;
 use bollard::models::{
     ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, SystemInfoCgroupDriverEnum,
 };
 use bollard::query_parameters::KillContainerOptionsBuilder;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use spec::app::{DATA_DIR_LABEL, TASK_LABEL, TaskFiles};
-use spec::ids::{TaskId, TreeId};
-use spec::image::ImageHealth;
-use spec::protocol::{MachineConditions, OpenExec, OpenLog, ResourceUsage};
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
+use spec::task::image::ImageHealth;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::{MachineConditions, OpenExec, OpenLog, ResourceUsage};
 use system::clock::now;
 use transfer::{TaskPath, TransferBody, TransferResult};
 

@@ -11,7 +11,7 @@ use bollard::models::{
     PortMap,
 };
 use spec::app::{HostPort, NetworkMode, Protocol};
-use spec::task_ports::{TaskPort, task_ports};
+use spec::task::task_ports::{TaskPort, task_ports};
 
 use super::create::host;
 use crate::task::LaunchSpec;

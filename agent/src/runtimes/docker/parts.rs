@@ -107,8 +107,8 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use base::ids::TaskId;
     use serde_json::{Value, json};
-    use spec::ids::TaskId;
 
     use super::*;
     use crate::core::LaunchRequest;

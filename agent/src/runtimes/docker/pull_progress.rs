@@ -10,7 +10,7 @@ use std::time::Duration;
 use bollard::errors::Error;
 use bollard::models::CreateImageInfo;
 use futures_util::{Stream, StreamExt};
-use spec::image_pull::progress_text;
+use spec::task::image_pull::progress_text;
 use tokio::time::{Instant, timeout_at};
 
 use super::errors;
@@ -179,7 +179,7 @@ impl Layers {
 mod tests {
     use bollard::models::ProgressDetail;
     use futures_util::stream;
-    use spec::image_pull::PullFailure;
+    use spec::task::image_pull::PullFailure;
     use tokio::time::sleep;
 
     use super::*;

@@ -6,8 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::time::Timestamp;
 use system::disk_space::DiskPressure;
 use system::files;
 

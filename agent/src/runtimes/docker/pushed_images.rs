@@ -3,10 +3,10 @@
 //! Their archives have no tags, and each gets a name made of its tree. So groups that push the same tag never see each other's
 //! image, and a rollback finds the old one.
 
+use base::ids::TreeId;
 use bollard::query_parameters::TagImageOptionsBuilder;
 use hyper::Method;
 use serde_json::Value;
-use spec::TreeId;
 use transfer::TransferBody;
 
 use super::{DockerRuntime, errors};

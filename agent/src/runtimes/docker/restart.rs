@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use bollard::models::{ContainerCreateBody, HostConfig};
-use spec::ids::TaskId;
-use spec::time::Timestamp;
 
 use super::container::{HostPorts, parse_inspected};
 use super::transport::ApiVersion;

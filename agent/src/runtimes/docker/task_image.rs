@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use bollard::models::{Health, HealthStatusEnum, ImageInspect, MountPoint};
-use spec::ids::TaskId;
-use spec::image::{ImageHashes, ImageHealth, ImagePin, TaskImage, repository};
-use spec::time::Timestamp;
+use spec::task::image::{ImageHashes, ImageHealth, ImagePin, TaskImage, repository};
 use transfer::{FoundImage, FoundImages, ImageCall};
 
 use super::create::{container_name, image_of};

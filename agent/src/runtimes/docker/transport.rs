@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use base::hex;
 use bollard::errors::Error;
 use bollard::models::{ContainerInspectResponse, ContainerSummary, ContainerWaitResponse};
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
@@ -24,7 +25,6 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyperlocal::UnixConnector;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use spec::hex;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 

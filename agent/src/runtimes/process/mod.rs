@@ -20,10 +20,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use async_trait::async_trait;
-use spec::ids::TaskId;
+use base::ids::TaskId;
 use spec::job::NoticeSignal;
-use spec::protocol::{OpenExec, OpenLog, ResourceUsage};
-use spec::runtime::RuntimeKind;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::{OpenExec, OpenLog, ResourceUsage};
 use transfer::{TaskPath, TransferBody, TransferError, TransferResult};
 
 use self::exec::KillScope;

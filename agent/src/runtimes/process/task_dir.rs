@@ -8,11 +8,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use rustix::process::{Signal as Unix, kill_process, kill_process_group};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use spec::ids::TaskId;
-use spec::time::Timestamp;
 use system::clock::now;
 
 use super::proc::{self, ProcessRef};

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use spec::protocol::LogFile;
-use spec::run_output::record;
+use spec::streams::run_output::record;
+use spec::wire::LogFile;
 
 use crate::sandbox::spool::{SpoolEnd, SpoolWriter};
 

@@ -10,8 +10,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use spec::protocol::LogFile;
-use spec::run_output::record;
+use spec::streams::run_output::record;
+use spec::wire::LogFile;
 use system::files;
 
 use super::output::BUFFER_BYTES;

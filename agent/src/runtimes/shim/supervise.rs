@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, setsid, wait};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 use system::clock::now;
 
 use super::output::{OutputCopy, OutputSource};

@@ -3,10 +3,10 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 
+use base::limits::FETCH_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use rustix::fs::{Mode, OFlags, PROC_SUPER_MAGIC};
-use spec::limits::FETCH_BYTES_MAX;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::{SourceContent, too_large, with_silence_limit};

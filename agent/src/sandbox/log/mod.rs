@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use rustix::fs::OFlags;
-use spec::protocol::{LogFile, OpenLog};
+use spec::wire::{LogFile, OpenLog};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 use rustix::fs::OFlags;
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 
 use super::{LOG_MODE, file_name, rotated_name};
 use crate::sandbox::ConfinedDir;

@@ -7,10 +7,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
+use base::time::Timestamp;
 use bytes::Bytes;
 use rustix::fs::OFlags;
-use spec::protocol::{LogFile, OpenLog};
-use spec::time::Timestamp;
+use spec::wire::{LogFile, OpenLog};
 
 use super::offsets::LogOffsets;
 use super::times::{LogTimes, modified_at};

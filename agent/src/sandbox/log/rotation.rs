@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 
 use rustix::fs::OFlags;
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 
 use super::offsets::LogOffsets;
 use super::times::SeenLogs;

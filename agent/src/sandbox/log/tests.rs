@@ -5,7 +5,7 @@ use std::io::{Cursor, Seek, SeekFrom};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 
 use super::offsets::LogOffsets;
 use super::reader::*;

@@ -12,9 +12,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use base::time::Timestamp;
 use rustix::fs::OFlags;
-use spec::protocol::LogFile;
-use spec::time::Timestamp;
+use spec::wire::LogFile;
 
 use super::offsets::LogOffsets;
 use super::{LOG_MODE, file_name};

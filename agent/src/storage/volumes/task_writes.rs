@@ -8,10 +8,10 @@ use std::fs;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use base::ids::{TaskId, TreeId};
 use blobs::ScanMode;
 use serde::{Deserialize, Serialize};
-use spec::ids::{TaskId, TreeId};
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{CopyLabel, ReleaseGround, TaskWrites};
 use system::files;
 

@@ -14,10 +14,10 @@ use anyhow::{Context, anyhow, bail, ensure};
 use api::{MasterList, NewJoinToken};
 use clap::{CommandFactory, FromArgMatches};
 use client::{MasterAddress, Method, RestRequest, blocking};
+use consensus::store::DiskStore;
 use identity::request::{self, CertificateReply, CertificateRequest};
 use identity::tls::is_unknown_master;
 use identity::{Credentials, JoinToken, NodeKey, NodeRole, TrustedMasters};
-use scheduler::consensus::store::DiskStore;
 use serde::de::DeserializeOwned;
 use system::files;
 
@@ -224,7 +224,7 @@ fn wait_for_agent() -> anyhow::Result<()> {
 
 /// Reads the agent's directory, because a machine without a master has no access to the REST API.
 fn has_agent_joined() -> bool {
-    !agent::data_dir::learned_masters(Path::new(AGENT_DATA)).is_empty()
+    !agent::storage::data_dir::learned_masters(Path::new(AGENT_DATA)).is_empty()
 }
 
 /// Returns the response of this machine's master, or `None` while the master is not ready.
@@ -264,7 +264,7 @@ mod tests {
                         dns = 10.0.0.1:53\ntls = require\nsocket = /run/gantry/rest.sock\n";
         assert_eq!(master(ip, &options, &[]).unwrap().settings, expected);
 
-        let token = JoinToken::generate(NodeRole::Master, spec::ids::KeyId([1; 16]));
+        let token = JoinToken::generate(NodeRole::Master, base::ids::KeyId([1; 16]));
         let expected =
             format!("masters = 10.0.0.2:5050\ndata-dir = {AGENT_DATA}\nip = 10.0.0.1\ntoken = {token}\n");
         assert_eq!(agent(ip, "10.0.0.2:5050".parse().unwrap(), &token, false).unwrap().settings, expected);

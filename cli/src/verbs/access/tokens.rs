@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_whole_token_is_not_sent_as_its_name() {
-        let token = JoinToken::generate(identity::NodeRole::Agent, spec::ids::KeyId([1; 16]));
+        let token = JoinToken::generate(identity::NodeRole::Agent, base::ids::KeyId([1; 16]));
         assert_eq!(name_of(token.to_string()).unwrap(), token.id);
         assert_eq!(name_of("ann".to_owned()).unwrap(), "ann");
         assert!(name_of(AccessToken::generate().to_string()).is_err());

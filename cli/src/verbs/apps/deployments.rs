@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::{AppOutline, DeploymentInfo, DeploymentResult, QueueItem, QueueList, QueuedRun, WaitInfo};
+use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, app_path};
-use spec::time::Timestamp;
 
 use crate::args::{DeploymentsArgs, Output, QueueArgs, YELLOW};
 use crate::output::standing::standing_line;

@@ -12,13 +12,13 @@ use api::{
     AppList, AppOutline, AppStatus, AppsBelow, DeploymentInfo, DeploymentResult, FailureInfo, ListedApp,
     OneApp, VersionStatus, WaitInfo,
 };
+use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, StatusCode, app_path};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use spec::app::HIDDEN_VALUE;
-use spec::field_change::{rollback_changes, summary};
-use spec::time::Timestamp;
-use spec::violation::similar_path;
+use spec::explain::field_change::{rollback_changes, summary};
+use spec::validation::violation::similar_path;
 
 use self::deployments::{QueuedApp, queue_items, running_deployments, stopping_failure};
 use self::status::app_status;
@@ -318,7 +318,7 @@ async fn definition(master: &MasterClient, app: &str, version: &str) -> Result<V
 pub async fn print_definition(master: &MasterClient, app: &str) -> anyhow::Result<()> {
     let found: OneApp<AppOutline> = get_of_app(master, app, &app_path(app)).await?;
     let shown = definition(master, app, &text(found.app.definition.version)).await?;
-    let mut document = spec::pod::document_of_shown(&shown).unwrap_or(shown);
+    let mut document = spec::app::pod::document_of_shown(&shown).unwrap_or(shown);
     if let Some(fields) = document.as_object_mut() {
         // The next deployment makes its own.
         fields.retain(|name, _| !matches!(name.as_str(), "version" | "versionInfo"));

@@ -8,12 +8,12 @@ use api::{
     AppOutline, AppStatus, AutoscaleDecision, AutoscaleStatus, AutoscaleTarget, CauseInfo, ClusterStatus,
     FailureInfo, ProblemInfo, RunningDeployment, Share, SizeSuggestion, VersionStatus, VolumesStatus,
 };
+use base::ids::TaskId;
+use base::limits::FAILURES_MAX;
+use base::time::Timestamp;
 use client::MasterClient;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use spec::ids::TaskId;
-use spec::limits::FAILURES_MAX;
-use spec::time::Timestamp;
 
 use super::deployments::wait_line;
 use super::{IsGroup, get_of_app, is_missing, list_group, one_line, version_path};

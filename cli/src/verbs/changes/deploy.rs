@@ -7,7 +7,7 @@ use api::{AppOutline, OneApp};
 use client::{MasterClient, Method, StatusCode, app_path};
 use serde_json::Value;
 use spec::app::group;
-use spec::pod::is_pod_document;
+use spec::app::pod::is_pod_document;
 
 use super::definition::SourcedDefinition;
 use super::plan::{self, PlannedChange};

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use serde_json::Value;
 use spec::app::{self, group};
 use spec::job;
-use spec::violation::Violation;
+use spec::validation::violation::Violation;
 
 use crate::verbs::jobs;
 

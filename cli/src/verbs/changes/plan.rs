@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use api::{AppPlan, DeploymentResult, GroupPlan, JobPlan, PlannedEviction, RemovedApp};
 use client::{MasterClient, Method, StatusCode};
 use serde_json::Value;
-use spec::field_change::FieldChange;
+use spec::explain::field_change::FieldChange;
 
 use crate::args::{GREEN, Output, RED, YELLOW};
 use crate::connection::has_status;

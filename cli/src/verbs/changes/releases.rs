@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use api::{DeploymentResult, ExpiryInfo, GroupRollback, ReleaseList, ReleaseOrigin};
+use base::time::Timestamp;
 use client::{MasterClient, Method};
-use spec::time::Timestamp;
 
 use crate::args::{Output, ReleaseArgs, WaitArgs};
 use crate::host::git;

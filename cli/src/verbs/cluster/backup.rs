@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use client::{BodyStream, MasterClient};
 use futures_util::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
-use scheduler::backup::{BackupError, BackupHeader, BackupReader};
+use master::backup::{BackupError, BackupHeader, BackupReader};
 use serde_json::json as value;
 use system::files::AtomicFile;
 use tokio::sync::mpsc;

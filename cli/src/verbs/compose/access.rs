@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{bail, ensure};
 use client::MasterClient;
 use compose::Options;
-use spec::exec::ExecOptions;
+use spec::wire::exec::ExecOptions;
 
 use super::services::{self, containers, state_of};
 use crate::args::{CopyEnd, CpArgs, LogsArgs, Output, ProcessArgs, ReplicaArg, ServiceLogsArgs};

@@ -9,7 +9,7 @@ use client::{MasterClient, Method, app_path};
 use futures_util::future::join_all;
 use serde_json::json;
 use spec::app::DependencyCondition;
-use spec::protocol::TaskControl;
+use spec::wire::TaskControl;
 
 use super::deployed::REMOVAL;
 use super::progress::ServiceLines;

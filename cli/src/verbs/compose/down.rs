@@ -5,7 +5,7 @@ use api::DeploymentResult;
 use client::{MasterClient, Method, app_path};
 use compose::Options;
 use serde_json::Value;
-use spec::protocol::TaskControl;
+use spec::wire::TaskControl;
 
 use super::control;
 use super::deployed::{DeployedProject, REMOVAL};

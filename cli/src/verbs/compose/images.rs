@@ -6,14 +6,15 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use api::{ImageList, PushedImageInfo, ResolvedImage};
+use base::ids::GroupId;
+use base::time::Timestamp;
 use client::{ClientError, MasterClient, Method, StatusCode};
 use compose::Project;
 use compose::translate::definition::AppDefinition;
 use compose::translate::{ImageBuild, PROJECT_LABEL, Translation, group_id};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
-use spec::image::pushed_name;
-use spec::{GroupId, Timestamp};
+use spec::task::image::pushed_name;
 use transfer::TransferBody;
 
 use super::deployed::{DeployedProject, service_of};
@@ -100,7 +101,8 @@ pub async fn prepare(
         let local = local_docker::inspect(&[name]).await.ok().and_then(|mut found| found.pop());
         let origin = match local {
             Some(local)
-                if built.contains(name) || options.push && !is_own && spec::image::is_pushable(name) =>
+                if built.contains(name)
+                    || options.push && !is_own && spec::task::image::is_pushable(name) =>
             {
                 Origin::Local(local)
             }

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 
 use client::MasterClient;
 use serde_json::json;
-use spec::protocol::TaskControl;
+use spec::wire::TaskControl;
 
 pub use self::up::deploy_file;
 use super::changes::releases::{list as list_releases, roll_back};

@@ -8,7 +8,7 @@ use client::MasterClient;
 use compose::translate::Translation;
 use compose::translate::definition::{AppDefinition, Route};
 use serde_json::{Value, json};
-use spec::cluster_network::DIRECT_PORTS_LABEL;
+use spec::app::cluster_network::DIRECT_PORTS_LABEL;
 use spec::policy::ALL;
 
 use super::deployed::DeployedProject;

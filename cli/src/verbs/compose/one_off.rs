@@ -12,8 +12,8 @@ use compose::translate::{PROJECT_LABEL, SERVICE_LABEL, app_id};
 use compose::{Options, Project};
 use serde_json::{Value, json};
 use spec::app::{AppRestart, NetworkMode, RestartPolicy};
-use spec::exec::ExecOptions;
-use spec::protocol::TaskControl;
+use spec::wire::TaskControl;
+use spec::wire::exec::ExecOptions;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 

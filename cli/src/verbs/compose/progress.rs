@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use api::ListedApp;
+use base::time::Timestamp;
 use client::MasterClient;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::Value;
-use spec::time::Timestamp;
 
 use super::services::Service;
 use crate::args::{GREEN, RED, WaitArgs};

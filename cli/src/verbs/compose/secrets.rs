@@ -2,10 +2,10 @@
 
 use anyhow::Context;
 use api::SecretOutcome;
+use base::time::Timestamp;
 use client::{MasterClient, Method};
 use compose::translate::{SecretOrigin, Translation};
 use serde_json::Value;
-use spec::time::Timestamp;
 
 use super::{deployed, local};
 use crate::output::shell::quote;

@@ -10,7 +10,7 @@ use compose::translate::{PROJECT_LABEL, SERVICE_LABEL};
 use serde::Deserialize;
 use serde_json::Value;
 use spec::app::DependencyCondition;
-use spec::protocol::RestartStage;
+use spec::wire::RestartStage;
 
 use super::deployed::DeployedProject;
 use crate::args::ReplicaArg;

@@ -6,13 +6,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use api::{DeploymentResult, RouteInfo};
+use base::time::Timestamp;
 use client::{MasterClient, Method};
 use compose::Project;
 use compose::translate::Translation;
 use compose::translate::definition::AppDefinition;
 use serde_json::Value;
-use spec::protocol::TaskControl;
-use spec::time::Timestamp;
+use spec::wire::TaskControl;
 
 use super::deployed::{DeployedProject, id_of, service_of};
 use super::progress::{self, ServiceLines};

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use api::{ArrayInfo, RunDetails, RunTaskInfo};
+use base::ids::RunId;
 use client::{MasterClient, StatusCode};
 use futures_util::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
-use spec::ids::RunId;
 use spec::job::{JobArray, index_name};
 use tokio::time::sleep;
 

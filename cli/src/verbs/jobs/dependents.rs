@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use api::{DependentRun, RunDetails};
+use base::ids::RunId;
 use client::{MasterClient, StatusCode};
-use spec::ids::RunId;
 use tokio::time::sleep;
 
 use super::run_path;

@@ -10,10 +10,10 @@ pub mod waiting;
 
 use anyhow::{Context, ensure};
 use api::{JobInfo, RunDetails, RunTaskInfo, ScheduleInfo};
+use base::ids::{JobId, RunId, TaskId};
+use base::time::Timestamp;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
-use spec::ids::{JobId, RunId, TaskId};
-use spec::time::Timestamp;
 
 use self::waiting::{wait_text, waiting_runs};
 use super::apps::{has_persistent, require_wipe, wipe_parameter};

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use api::{CallerInfo, Rejections, RunDetails, RunParameters};
+use base::ids::RunId;
 use client::{MasterClient, Method, StatusCode};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use serde_json::{Value, json};
-use spec::ids::RunId;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 

@@ -1,4 +1,4 @@
-//! The output of `clusterctl run`: reads the spool of each task of an attached run ([`spec::run_output`]), confirms what it has
+//! The output of `clusterctl run`: reads the spool of each task of an attached run ([`spec::streams::run_output`]), confirms what it has
 //! printed so that the task can write more, and reports whatever cannot be delivered.
 
 use std::cell::{Cell, RefCell};
@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use api::{RunDetails, RunTaskInfo};
+use base::ids::RunId;
+use base::limits::OUTPUT_SPOOL_BYTES_MAX;
 use client::{BodyStream, MasterClient, StatusCode};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use serde_json::Value;
-use spec::ids::RunId;
-use spec::limits::OUTPUT_SPOOL_BYTES_MAX;
-use spec::log_frame::{LogFrame, LogFrameReader};
-use spec::run_output::{OutputDecoder, RELEASED};
-use spec::template::MAIN_CONTAINER;
+use spec::streams::log_frame::{LogFrame, LogFrameReader};
+use spec::streams::run_output::{OutputDecoder, RELEASED};
+use spec::task::template::MAIN_CONTAINER;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 

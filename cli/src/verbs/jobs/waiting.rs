@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api::{JobQueue, QueuedRun, RunDetails, StandingInfo};
+use base::ids::RunId;
+use base::time::Timestamp;
 use client::MasterClient;
-use spec::agent_text::without_counts;
-use spec::ids::RunId;
-use spec::time::Timestamp;
+use spec::task::agent_text::without_counts;
 
 use super::run_path;
 use crate::output::standing::with_standing;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 
 /// Where a line belongs: the nanosecond in which it was written, its output, and its number among all lines that were received.
 /// So lines of the same time keep the order standard output, standard error.

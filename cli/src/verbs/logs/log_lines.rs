@@ -82,7 +82,7 @@ impl<'a> LineFormat<'a> {
             }
             // A JSON string cannot hold these bytes.
             if std::str::from_utf8(line).is_err() {
-                json["hex"] = spec::hex::encode(line).into();
+                json["hex"] = base::hex::encode(line).into();
             }
             if line.len() == part.len() {
                 json["partial"] = true.into();

@@ -9,13 +9,13 @@ use anyhow::bail;
 use api::{
     AgentList, AppStatus, ContainerState, FailureInfo, ListedApp, OneApp, RunDetails, RunTaskInfo, TaskInfo,
 };
+use base::ids::{RunId, TaskId};
+use base::limits::ARRAY_ATTEMPTS_KEPT_MAX;
+use base::limits::GANG_ATTEMPTS_KEPT_MAX;
+use base::time::Timestamp;
 use client::{MasterClient, StatusCode, app_path};
 use futures_util::{StreamExt, stream};
-use spec::ids::{RunId, TaskId};
 use spec::job::{ArrayIndexes, index_name};
-use spec::limits::ARRAY_ATTEMPTS_KEPT_MAX;
-use spec::limits::GANG_ATTEMPTS_KEPT_MAX;
-use spec::time::Timestamp;
 
 use crate::args::LogFile;
 use crate::output::table::age;

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail, ensure};
 use api::{AppOutline, AppStatus, AppsBelow, ListedApp, OneApp};
+use base::ids::TaskId;
 use client::{BodyStream, MasterClient, StatusCode, app_path};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use spec::ids::TaskId;
-use spec::log_frame::{LogFrame, LogFrameReader, PART_BYTES_MAX};
-use spec::log_time::parse_line_time;
+use spec::streams::log_frame::{LogFrame, LogFrameReader, PART_BYTES_MAX};
+use spec::streams::log_time::parse_line_time;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 

@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use agent::sandbox::{ConfinedDir, PackSource, pack, unpack_copy};
 use anyhow::{Context, bail, ensure};
 use api::RunDetails;
+use base::ids::TaskId;
 use client::{ClientError, MasterClient, Method, StatusCode};
 use indicatif::HumanBytes;
-use spec::ids::TaskId;
 use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;
 

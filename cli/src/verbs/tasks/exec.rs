@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use api::{RunDetails, TaskList};
+use base::ids::TaskId;
 use client::{MasterClient, RestSocket, app_path};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, Stream, StreamExt};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
-use spec::exec::{ExecMessage, ExecOptions, ExecResult, TerminalSize};
-use spec::ids::TaskId;
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
+use spec::wire::exec::{ExecMessage, ExecOptions, ExecResult, TerminalSize};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use anyhow::bail;
 use api::{KilledTasks, TaskInfo};
+use base::ids::TaskId;
+use base::time::Timestamp;
 use client::{MasterClient, Method, app_path};
 use serde_json::json as value;
-use spec::ids::TaskId;
-use spec::time::Timestamp;
 
 use super::apps::deployments::{QueuedApp, queue_items};
 use super::apps::{IsGroup, below, get_of_app};
@@ -61,7 +61,7 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
     let mut rows = table(&["APP", "TASK", "STATE", "HEALTH", "HOST", "PORTS", "AGE"]);
     for task in tasks {
         let shown = match task.restarts.as_ref().filter(|_| task.state == "TASK_STARTING") {
-            Some(restarts) if restarts.stage == spec::protocol::RestartStage::Restarting => "RESTARTING",
+            Some(restarts) if restarts.stage == spec::wire::RestartStage::Restarting => "RESTARTING",
             Some(_) => "STOPPED",
             None => &task.state,
         };

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use base::ids::{GroupId, TreeId, TreeKey};
 use blobs::{IgnoredFiles, Scan, ScanMode};
 use client::MasterClient;
 use serde_json::{Map, Value, json};
-use spec::ids::{GroupId, TreeId, TreeKey};
 
 use super::parts::parts_of;
 use crate::host::text_file::shown_name;

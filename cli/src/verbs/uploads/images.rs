@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use api::{AgentList, AgentPlatform, ImageList, PushedImageInfo};
+use base::ids::GroupId;
 use client::{MasterClient, Method};
 use indicatif::HumanBytes;
 use serde_json::Value;
-use spec::GroupId;
-use spec::image::{is_pushable, pushed_name};
+use spec::task::image::{is_pushable, pushed_name};
 
 use super::parts::parts_of;
 use super::platforms;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use api::StoredTree;
+use base::ids::GroupId;
 use blobs::Scan;
 use client::{MasterClient, StatusCode};
 use indicatif::HumanBytes;
-use spec::GroupId;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output::terminal;

@@ -1,8 +1,8 @@
 //! Finds the parts of a document that may name files or an image: apps, the `run` and the roles of jobs, and containers.
 
+use base::ids::{GroupId, JobId};
 use serde_json::Value;
 use spec::app::group::is_group;
-use spec::{GroupId, JobId};
 
 /// One such object.
 #[derive(Debug, PartialEq, Eq)]

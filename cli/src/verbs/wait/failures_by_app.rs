@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 
 use super::{AcceptedChange, DeploymentStatus, app_version};
 

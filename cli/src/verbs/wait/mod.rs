@@ -16,9 +16,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use api::{AppList, AppOutline, DeploymentInfo, DeploymentResult, ListedApp, OneApp, WaitInfo};
+use base::time::Timestamp;
 use client::{MasterClient, Method, app_path};
 use serde_json::{Value, json as value};
-use spec::time::Timestamp;
 
 use self::failures_by_app::FailuresByApp;
 use self::progress::{ProgressBars, has_healthy_tasks};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api::{DeploymentInfo, ListedApp, WaitInfo};
+use base::time::Timestamp;
 use client::MasterClient;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
-use spec::agent_text::without_counts;
 use spec::app::ReleaseOptions;
-use spec::time::Timestamp;
+use spec::task::agent_text::without_counts;
 
 use super::{DeploymentStatus, DeploymentView, runs_all_tasks};
 use crate::output::standing::with_standing;

@@ -1,9 +1,9 @@
 //! Says why the apps of a failed deployment do not run: what they wait for, and their last failures with the end of the log.
 
 use api::{AppStatus, FailureInfo, WaitInfo};
+use base::time::Timestamp;
 use client::MasterClient;
 use serde_json::{Value, json as value};
-use spec::time::Timestamp;
 
 use super::progress::print_removal_waits;
 use super::reason_and_advice;

@@ -11,6 +11,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use base::limits::BODY_BYTES_MAX;
+use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -21,8 +23,6 @@ use hyper::{Method, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use spec::limits::BODY_BYTES_MAX;
-use spec::time::Timestamp;
 use system::clock;
 use tokio::time::{timeout, timeout_at};
 use tokio_tungstenite::WebSocketStream;

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use base::ids::TreeId;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use spec::app::{AppRestart, DockerParameter, Network, RouteDefinition, Secret};
-use spec::ids::TreeId;
 
 /// Declares objects of a document, which leave out each field that has its type's default.
 macro_rules! objects {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spec::app::{Network, NetworkMode};
-use spec::cluster_network::{
+use spec::app::cluster_network::{
     ALIASES_LABEL, DIRECT_PORTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL, NETWORK_NAMES, REPLICAS_LABEL,
     SEGMENTS_LABEL, SEGMENTS_MAX,
 };
+use spec::app::{Network, NetworkMode};
 
 use super::definition::SharedMount;
 use super::draft::{AppDraft, push_unique};

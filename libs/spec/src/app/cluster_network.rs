@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::AppId;
+
 use super::{App, DeclaredPort, Network, NetworkMode};
-use crate::ids::AppId;
 
 /// The names under which definitions join the cluster network. The second is that of DC/OS.
 pub const NETWORK_NAMES: [&str; 2] = ["gantry", "dcos"];

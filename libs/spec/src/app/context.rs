@@ -1,8 +1,9 @@
 //! What the rules for a document depend on besides the document: the options of the masters, and the apps and
 //! groups that exist.
 
+use base::ids::TreeId;
+
 use super::model::App;
-use crate::ids::TreeId;
 use crate::validation::features::Features;
 
 /// The cluster that a document is sent to. [`Features`] alone stand for a cluster without apps.

@@ -6,6 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::GroupId;
+use base::limits::{APPS_PER_CHANGE_MAX, DEPENDENCIES_MAX, ID_BYTES_MAX};
+use base::time::Timestamp;
 use serde_json::Value;
 
 use super::context::DocumentContext;
@@ -13,9 +16,6 @@ use super::model::App;
 use super::pattern::PatternSet;
 use super::read::group::{RawGroup, group, unknown_fields_of_group};
 use super::{invalid, validate};
-use crate::ids::GroupId;
-use crate::limits::{APPS_PER_CHANGE_MAX, DEPENDENCIES_MAX, ID_BYTES_MAX};
-use crate::primitives::time::Timestamp;
 use crate::validation::features::Features;
 use crate::validation::violation::{OTHER_ERRORS_MESSAGE, Violation, Violations};
 
@@ -42,7 +42,7 @@ pub struct GroupTree {
 /// Most misleading fields that are looked for. Each becomes a header of the response.
 const MISLEADING_FIELDS_MAX: usize = 16;
 
-/// What a document says of one group. Log entries contain it, so new fields get the next tag ([`crate::primitives::tagged`]).
+/// What a document says of one group. Log entries contain it, so new fields get the next tag ([`base::tagged`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupDefinition {
     /// The group.
@@ -57,14 +57,14 @@ pub struct GroupDefinition {
     pub replaces_groups: bool,
 }
 
-crate::tagged_fields!(GroupDefinition {
+base::tagged_fields!(GroupDefinition {
     1 id;
     2 dependencies = None;
     3 enforce_role = None;
     4 replaces_apps = false;
     5 replaces_groups = false;
 });
-crate::serde_as_tagged_fields!(GroupDefinition);
+base::serde_as_tagged_fields!(GroupDefinition);
 
 impl GroupDefinition {
     /// Returns the definition of a group of which nothing changes but that it exists.
@@ -231,7 +231,7 @@ impl DocumentContext for EnforcedRoles<'_> {
         self.context.keeps_instances()
     }
 
-    fn pushed_image(&self, id: &str, name: &str) -> Option<crate::ids::TreeId> {
+    fn pushed_image(&self, id: &str, name: &str) -> Option<base::ids::TreeId> {
         self.context.pushed_image(id, name)
     }
 

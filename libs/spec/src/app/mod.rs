@@ -40,9 +40,9 @@ pub(crate) use validate::{job_container_violations, persistent_volume_violations
 
 use std::cell::LazyCell;
 
+use base::time::Timestamp;
 use serde_json::Value;
 
-use crate::primitives::time::Timestamp;
 use crate::validation::violation::{Violation, Violations};
 use context::AppRoles;
 use raw::RawApp;

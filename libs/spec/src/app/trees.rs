@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::TreeId;
+
 use super::model::App;
-use crate::ids::TreeId;
 
 impl App {
     /// Returns the trees that tasks need, in any of their containers.

@@ -9,9 +9,8 @@
 
 use std::fmt::{self, Display, Write as _};
 
+use base::ids::{AgentId, AppId, TaskId};
 use sha1_smol::Sha1;
-
-use crate::ids::{AgentId, AppId, TaskId};
 
 /// The framework of apps, which the names of their tasks are below.
 pub const MARATHON: &str = "marathon";

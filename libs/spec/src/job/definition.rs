@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::{AppId, RunId};
+
 use super::model::{Job, JobArtifact, JobConstraint, JobOperator, RestartPolicy, RunSpec};
 use super::roles::RolePort;
 use crate::app::{
     App, Artifact, Constraint, Container, ContainerResources, ContainerType, DockerImage, Network,
     NetworkMode, Operator, Pod, PodVolume, PortDefinition, PortMapping, USUAL, UnreachableStrategy, Volume,
 };
-use crate::ids::{AppId, RunId};
 use crate::primitives::resources::Resources;
 
 /// Seconds for which a task on an unreachable agent may come back, if the job does not restart its tasks.

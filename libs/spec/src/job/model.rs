@@ -8,6 +8,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use base::ids::{JobId, TreeId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -17,8 +19,6 @@ use super::framework::Framework;
 use super::roles::{Notice, RoleSpec};
 pub use crate::app::RestartPolicy;
 use crate::app::{DockerParameter, EnvValue, Network, PodContainer, Secret, TaskFiles, Volume};
-use crate::ids::{JobId, TreeId};
-use crate::primitives::time::Timestamp;
 
 /// The label of a job that is removed some time after its last run. Its value is `true`.
 pub const TEMPORARY_LABEL: &str = "GANTRY_TEMPORARY";

@@ -1,12 +1,12 @@
 //! Checks the shape of a job document as Metronome's JSON schema does, with the texts of its validator
 //! (metronome.md section 2). Null is a wrong type. Unknown fields are errors in a job and in `run`.
 
+use base::ids::{JobId, TreeId};
 use serde_json::{Map, Value};
 
 use super::fields::place_of;
 use super::framework::Framework;
 use super::roles::NoticeSignal;
-use crate::ids::{JobId, TreeId};
 use crate::validation::violation::{NUL_MESSAGE, VARIABLE_MESSAGE, Violation, has_nul};
 
 use SchemaField::{Optional, Required};
@@ -393,7 +393,7 @@ fn check(schema: &Schema, value: &Value, path: &str, found: &mut Vec<Violation>)
             bounds(number, 0.0, f64::from(u16::MAX), path, found);
         }
         (Schema::Priority, Value::Number(number)) if number.is_i64() || number.is_u64() => {
-            let max = f64::from(crate::limits::PRIORITY_MAX);
+            let max = f64::from(base::limits::PRIORITY_MAX);
             bounds(number, -max, max, path, found);
         }
         (Schema::Number(min), Value::Number(number)) => bounds(number, *min, f64::MAX, path, found),

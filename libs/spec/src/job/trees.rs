@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::TreeId;
+
 use super::model::Job;
 use crate::app::{PodContainer, TaskFiles};
-use crate::ids::TreeId;
 
 impl Job {
     /// Returns the trees that tasks need, in any role and any container.

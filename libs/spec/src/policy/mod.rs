@@ -7,12 +7,13 @@
 use std::ops::RangeInclusive;
 use std::path::{Component, Path};
 
+use base::ids::{AppId, GroupId};
+use base::limits::{
+    DOCKER_LOG_BUFFER_BYTES_MAX, DOCKER_LOG_BYTES_MAX, DOCKER_LOG_FILES_MAX, DOCKER_STOP_SECONDS_MAX,
+};
+
 use crate::app::{
     App, Container, ContainerType, DockerParameter, IpcMode, LinuxInfo, NetworkMode, Volume, docker_size,
-};
-use crate::ids::{AppId, GroupId};
-use crate::limits::{
-    DOCKER_LOG_BUFFER_BYTES_MAX, DOCKER_LOG_BYTES_MAX, DOCKER_LOG_FILES_MAX, DOCKER_STOP_SECONDS_MAX,
 };
 use crate::primitives::resources::Resources;
 use crate::validation::grant::Grant;
@@ -62,7 +63,7 @@ pub struct Policy {
     pub volumes: Option<Vec<String>>,
 }
 
-crate::tagged_fields!(Policy {
+base::tagged_fields!(Policy {
     1 allow_root = None;
     2 allow_privileged = None;
     3 allow_host_namespaces = None;
@@ -76,7 +77,7 @@ crate::tagged_fields!(Policy {
     11 reachable_from = None;
     15 volumes = None;
 });
-crate::serde_as_tagged_fields!(Policy);
+base::serde_as_tagged_fields!(Policy);
 
 /// What all apps and jobs of a group may use together, in the units of documents. Each job counts with its active runs, and at
 /// least as one run.
@@ -94,14 +95,14 @@ pub struct GroupLimits {
     pub gpus: Option<u32>,
 }
 
-crate::tagged_fields!(GroupLimits {
+base::tagged_fields!(GroupLimits {
     1 tasks = None;
     2 cpus = None;
     3 mem = None;
     4 disk = None;
     5 gpus = None;
 });
-crate::serde_as_tagged_fields!(GroupLimits);
+base::serde_as_tagged_fields!(GroupLimits);
 
 /// The `docker run` options that give a container nothing of the machine or of other containers. Those about memory and CPU
 /// may lower what the app asks for, and those about the Docker Engine are bounded ([`Policy::raised_limits`]). Names only hold
@@ -296,7 +297,7 @@ impl Policy {
     }
 
     /// Returns the Docker parameters that this policy does not list, and that give a container more memory or processor time
-    /// than its app asks for, or more of the Docker Engine than [`crate::limits`] allows.
+    /// than its app asks for, or more of the Docker Engine than [`base::limits`] allows.
     pub fn raised_limits(&self, app: &App) -> Vec<Violation> {
         let mut found = PolicyViolations { app: &app.id, list: Vec::new() };
         // Only the main container of a job has parameters, and what its sidecars reserve is not its own.

@@ -1,6 +1,6 @@
 //! The time before each line of a log, as the Docker Engine and agents write it.
 
-use crate::primitives::time::Timestamp;
+use base::time::Timestamp;
 
 /// Nanoseconds in a millisecond.
 pub const NANOS_PER_MILLI: u64 = 1_000_000;

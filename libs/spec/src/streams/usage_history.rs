@@ -1,10 +1,10 @@
 //! The CPU and memory that a task has used within the last hour, as its agent keeps it in memory. The leader asks for it
 //! when a page of the web UI shows it.
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::TaskId;
-use crate::primitives::time::Timestamp;
 use crate::wire::ResourceUsage;
 
 /// Time for which measurements are kept.

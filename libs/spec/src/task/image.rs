@@ -1,8 +1,7 @@
 //! Which image a container runs, whatever its tag means later, and the result of the image's own `HEALTHCHECK`.
 
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::primitives::time::Timestamp;
 
 /// Longest id or digest: `sha512:` and 128 digits.
 const HASH_BYTES_MAX: usize = 135;
@@ -118,7 +117,7 @@ pub fn pushed_name(name: &str) -> String {
 
 /// Whether an image can be pushed under this name. A digest only has a meaning in a registry.
 pub fn is_pushable(name: &str) -> bool {
-    name.len() <= crate::limits::PUSHED_NAME_BYTES_MAX
+    name.len() <= base::limits::PUSHED_NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:".contains(&byte))
 }

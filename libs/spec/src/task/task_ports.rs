@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use base::ids::TaskId;
+use base::random::splitmix64;
+
 use crate::app::{App, DeclaredPort, HostPort};
-use crate::ids::TaskId;
-use crate::primitives::random::splitmix64;
 
 /// Lowest port that is generated for a task: ports below need privileges.
 const GENERATED_PORT_MIN: u16 = 1025;

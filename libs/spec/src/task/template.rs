@@ -4,10 +4,11 @@
 use std::borrow::{Borrow, Cow};
 use std::sync::LazyLock;
 
+use base::ids::{AppId, TaskId};
+use base::time::Timestamp;
+
 use crate::app::*;
-use crate::ids::{AppId, TaskId};
 use crate::primitives::resources::Resources;
-use crate::primitives::time::Timestamp;
 use crate::task::runtime::RuntimeKind;
 
 /// Name of the only container of an app, and of the main container of a job.
@@ -37,7 +38,7 @@ pub enum ContainerRole {
 /// One container or process of an instance.
 #[derive(Clone, Copy, Debug)]
 pub struct TemplateContainer<'a> {
-    /// See [`TaskId::of_container`](crate::TaskId::of_container); 0 if it is the only one.
+    /// See [`TaskId::of_container`](base::ids::TaskId::of_container); 0 if it is the only one.
     pub number: u8,
     /// Its name, which is unique in the instance.
     pub name: &'a str,

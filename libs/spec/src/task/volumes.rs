@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use base::hex;
+use base::ids::{GroupId, InstanceId, JobId, Owner, TaskId};
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use crate::app::{App, PersistentVolume, Volume};
-use crate::ids::{GroupId, InstanceId, JobId, Owner, TaskId};
-use crate::primitives::hex;
 use crate::primitives::resources::Resources;
 
 /// Begins the owner in the key of a shared volume.

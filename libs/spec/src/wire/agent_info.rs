@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use base::ids::KeyId;
+use base::limits::{AGENT_ATTRIBUTE_BYTES_MAX, AGENT_ATTRIBUTES_BYTES_MAX, AGENT_ATTRIBUTES_MAX};
+use base::tagged_fields;
 use serde::{Deserialize, Serialize};
 
 use crate::app::devices::Device;
-use crate::ids::KeyId;
-use crate::limits::{AGENT_ATTRIBUTE_BYTES_MAX, AGENT_ATTRIBUTES_BYTES_MAX, AGENT_ATTRIBUTES_MAX};
 use crate::primitives::resources::Resources;
-use crate::tagged_fields;
 use crate::task::runtime::Runtimes;
 
 /// What an agent has found wrong with its machine: for each part the reason in words, `None` if it is in
@@ -47,7 +47,7 @@ tagged_fields!(MachineConditions {
     8 network = None;
 });
 
-/// The resources and properties of an agent. It can get new [tagged fields](crate::primitives::tagged), like
+/// The resources and properties of an agent. It can get new [tagged fields](base::tagged), like
 /// [`TaskReport`](super::TaskReport) and [`RunTask`](super::RunTask).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentInfo {

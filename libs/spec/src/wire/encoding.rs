@@ -1,14 +1,12 @@
 //! Encodes messages as the contents of frames. Up to version 4 of the protocol records are fixed structures, as serde writes them.
-//! Since version 8 they are [tagged fields](crate::primitives::tagged), of which each side ignores those that it does not know,
+//! Since version 8 they are [tagged fields](base::tagged), of which each side ignores those that it does not know,
 //! and the group of masters follows a hello and a welcome. Everything else is the same in all versions.
 
+use base::tagged::{Error, UnknownFields, put, put_record, put_records, take, take_record, take_records};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{AgentMessage, Assignments, Hello, MasterMessage, OpenExec, OpenLog, VERSION_0_3, Welcome};
-use crate::primitives::tagged::{
-    Error, UnknownFields, put, put_record, put_records, take, take_record, take_records,
-};
 
 /// Enum indexes of the messages that contain records.
 const HELLO: u32 = 0;

@@ -49,16 +49,16 @@ pub mod volume_copies;
 
 use std::net::SocketAddr;
 
+use base::ids::{AgentId, TaskId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::app::JsonApp;
-use crate::ids::{AgentId, TaskId};
 use crate::task::volumes::VolumeKey;
 
-pub use crate::limits::{FRAME_BYTES_MAX, MASTERS_MAX};
 pub use agent_info::*;
 pub use assignments::*;
+pub use base::limits::{FRAME_BYTES_MAX, MASTERS_MAX};
 pub use fence::{Fence, FenceCheck, epoch_first_term, next_epoch_term};
 pub use reports::*;
 pub use requests::*;

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
+use base::ids::TaskId;
+use base::tagged_fields;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::TaskId;
-use crate::primitives::time::Timestamp;
-use crate::tagged_fields;
 use crate::task::fault::TaskFault;
 use crate::task::image::TaskImage;
 

@@ -1,13 +1,13 @@
 //! Requests that open a stream from an agent: a log, a command in a task, or the pull of an image.
 
+use base::ids::TaskId;
+use base::tagged_fields;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::TaskRights;
 use super::{VERSION_0_3, VERSION_MIN};
 use crate::app::JsonApp;
-use crate::ids::TaskId;
-use crate::primitives::time::Timestamp;
-use crate::tagged_fields;
 use crate::wire::exec::{ExecOptions, TerminalSize};
 
 /// A request for a task's log.

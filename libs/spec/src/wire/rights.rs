@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use base::tagged::{self, Error, Record, UnknownFields};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use crate::policy::Policy;
-use crate::primitives::tagged::{self, Error, Record, UnknownFields};
 
 /// The rights of a task that is about to be launched. Agents keep them in memory only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

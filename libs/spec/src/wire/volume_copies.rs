@@ -3,17 +3,17 @@
 //! The replicated state names only the copies that are in use. It may be older than the disks, after the restore of a backup, so
 //! the agents are the authority on what exists.
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::TaskId;
-use crate::primitives::time::Timestamp;
 use crate::task::volumes::VolumeKey;
 
 /// Every copy on an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeInventory {
-    /// At most [`VOLUME_COPIES_LISTED_MAX`](crate::limits::VOLUME_COPIES_LISTED_MAX).
+    /// At most [`VOLUME_COPIES_LISTED_MAX`](base::limits::VOLUME_COPIES_LISTED_MAX).
     pub copies: Vec<StoredCopy>,
     /// Whether less than the headroom of the disk is free.
     pub is_disk_short: bool,

@@ -2,11 +2,11 @@
 //! This module proposes nothing, and knows member ids only: names and addresses are part of the replicated
 //! state.
 
+use base::limits::MASTERS_MAX;
 use protobuf::Message as _;
 use raft::eraftpb::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, EntryType,
 };
-use spec::limits::MASTERS_MAX;
 
 /// The group as of the last applied entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -17,8 +17,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use spec::ids::{AppId, DeploymentId};
-use spec::time::Timestamp;
+use base::ids::{AppId, DeploymentId};
+use base::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::{ActionKind, AppEntry, Deploy, Deployment, State};
 
@@ -161,12 +161,12 @@ fn needs_person(waits: &[Wait]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use base::ids::AgentId;
     use planner::placement::QueueReport;
     use serde_json::{Value, json};
     use spec::app::StoredApp;
-    use spec::ids::AgentId;
-    use spec::image_pull::{progress_text, retry_text};
-    use spec::protocol::TaskState;
+    use spec::task::image_pull::{progress_text, retry_text};
+    use spec::wire::TaskState;
     use state::feasibility::Reason;
     use state::testing::fixture::{add_app, add_task, app, app_id, cluster, update_task};
     use state::{

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, GroupId, JobId};
 use spec::Violation;
 use spec::app::{App, EnvValue, message_without_values};
 use spec::dns;
-use spec::ids::{AgentId, AppId, GroupId, JobId};
 use spec::job::TEMPORARY_LABEL;
 use state::feasibility::{AppTaskCounts, exceeds_agents};
 use state::{Agent, AppEntry, CertificateNeed, Presence, RoutingScope, State, definitions_of};

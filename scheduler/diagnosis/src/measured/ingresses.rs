@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use base::ids::AgentId;
 use routes::{IngressProblem, IngressReport, ListenAddress, ListenerKind};
 use serde::{Deserialize, Serialize};
-use spec::ids::AgentId;
-use spec::routing::RouteAddress;
+use spec::app::routing::RouteAddress;
 
 /// The connected agents that run an ingress.
 pub type IngressSummaries = BTreeMap<AgentId, IngressSummary>;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, TaskId};
+use base::time::Timestamp;
 use planner::autoscaling::LoadReading;
 use routes::{AppTraffic, IngressReport, LATENCY_BOUNDS_MICROS};
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::protocol::ResourceUsage;
-use spec::time::Timestamp;
+use spec::wire::ResourceUsage;
 use state::agent_condition::ObservedConditions;
 use state::{Condition, Goal, RoutingScope, State, Task};
 
@@ -175,7 +175,7 @@ fn is_struggling(task: &Task, now: Timestamp) -> bool {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use spec::protocol::HealthReport;
+    use spec::wire::HealthReport;
     use state::testing::fixture;
 
     use super::*;

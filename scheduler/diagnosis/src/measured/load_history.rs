@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use base::ids::AppId;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::ids::AppId;
-use spec::time::Timestamp;
-use spec::usage_history::HISTORY_MILLIS;
+use spec::streams::usage_history::HISTORY_MILLIS;
 use state::State;
 
 use super::load::LoadMeter;

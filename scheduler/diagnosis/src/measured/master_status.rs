@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use base::ids::MasterId;
+use base::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
 use serde::{Deserialize, Serialize};
-use spec::ids::MasterId;
-use spec::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use state::MasterInfo;
 
 /// The status of one master, for `GET /v2/masters` and for membership decisions.

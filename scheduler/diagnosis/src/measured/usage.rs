@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{FRAME_BYTES_MAX, ResourceUsage, Usage};
-use spec::time::Timestamp;
+use spec::wire::{FRAME_BYTES_MAX, ResourceUsage, Usage};
 
 /// An empty list of tasks, as it is encoded.
 const NO_TASKS: [u8; 1] = [0];

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AgentId, GroupId};
+use base::limits::REPLACED_COPY_SECONDS;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, GroupId};
-use spec::limits::REPLACED_COPY_SECONDS;
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{StoredCopy, VolumeInventory};
 use state::{Presence, State, VolumeClaim};
 

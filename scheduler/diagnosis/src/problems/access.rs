@@ -1,6 +1,6 @@
 //! Finds the protections that a cluster has not turned on yet.
 
-use spec::ids::GroupId;
+use base::ids::GroupId;
 use spec::policy::Policy;
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use spec::protocol::MachineConditions;
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use base::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::wire::MachineConditions;
 use state::agent_condition::ObservedConditions;
 use state::{Agent, Presence, Scheduling, State};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use spec::ids::AgentId;
-use spec::time::Timestamp;
+use base::ids::AgentId;
+use base::time::Timestamp;
 use state::{AppEntry, Condition, REPEATED_FAILURES_MIN, State};
 
 use super::{

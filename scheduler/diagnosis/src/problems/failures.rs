@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 use state::{AppEntry, REPEATED_FAILURES_MIN, TaskFailure};
 
 use super::EXPECTED_MILLIS;

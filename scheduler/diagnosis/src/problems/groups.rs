@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spec::ids::{AgentId, AppId, JobId};
+use base::ids::{AgentId, AppId, JobId};
 use state::State;
 
 use super::{Problem, ProblemCause, ProblemKind, Severity};

@@ -1,6 +1,6 @@
 //! Finds the problems of the load balancer: of ingresses, routes and certificates.
 
-use spec::routing::RouteOrigin;
+use spec::app::routing::RouteOrigin;
 use state::{CertificateWarning, HostCertificateStatus, RoutingScope};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};

@@ -1,7 +1,7 @@
 //! Finds the problems of jobs: skipped starts, failed runs, and runs that wait.
 
+use base::time::Timestamp;
 use spec::job::ConcurrencyPolicy;
-use spec::time::Timestamp;
 use state::{Condition, Eviction, JobEntry, Run, RunOutcome, SkippedStarts, State, StopReason};
 
 use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};

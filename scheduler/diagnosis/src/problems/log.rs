@@ -97,7 +97,7 @@ fn key(problem: &Problem) -> ProblemKey {
 
 #[cfg(test)]
 mod tests {
-    use spec::time::Timestamp;
+    use base::time::Timestamp;
 
     use super::*;
     use crate::problems::{ProblemKind, no_leader};

@@ -1,6 +1,6 @@
 //! Finds the problems of masters.
 
-use spec::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
+use base::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
 use state::State;
 
 use super::{Problem, ProblemCause, ProblemKind, Severity};

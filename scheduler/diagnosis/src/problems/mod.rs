@@ -17,8 +17,8 @@ mod silent_tasks;
 mod store;
 mod volumes;
 
+use base::time::Timestamp;
 use planner::placement::RunReasons;
-use spec::time::Timestamp;
 use state::State;
 use state::agent_condition::ObservedConditions;
 

@@ -1,6 +1,6 @@
 //! What a problem is: how bad, what it is about, and its cause.
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 
 use crate::reasons::ProblemReason;
 

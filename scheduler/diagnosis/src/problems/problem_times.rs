@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::time::Timestamp;
 
 use super::{Problem, ProblemCause, ProblemKind};
 

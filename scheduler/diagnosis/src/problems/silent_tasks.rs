@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use spec::ids::{AgentId, AppId};
-use spec::time::Timestamp;
+use base::ids::{AgentId, AppId};
+use base::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::{AppEntry, Condition, State, Task, UnsettledTasks};
 

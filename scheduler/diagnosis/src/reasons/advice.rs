@@ -1,9 +1,9 @@
 //! What a person has to do to end a wait. `waits::advice` decides which of these applies.
 
-use spec::ids::{AppId, DeploymentId, GroupId, TaskId};
-use spec::image_pull::PullFailure;
-use spec::port_conflict::strategy_to_end_first;
-use spec::time::Timestamp;
+use base::ids::{AppId, DeploymentId, GroupId, TaskId};
+use base::time::Timestamp;
+use spec::task::image_pull::PullFailure;
+use spec::task::port_conflict::strategy_to_end_first;
 use state::feasibility::ResourceKind;
 
 use super::{SuggestedCommand, only_if};

@@ -1,6 +1,6 @@
 //! The commands in reasons and advice for which the web UI has a page.
 
-use spec::ids::AgentId;
+use base::ids::AgentId;
 use state::{Agent, State};
 
 /// A command that a person may run.

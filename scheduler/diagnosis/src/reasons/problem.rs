@@ -1,7 +1,7 @@
 //! Why a master, an agent, an app, a job or the access to the cluster has a problem.
 
-use spec::ids::{JobId, MasterId, Owner, RunId};
-use spec::time::Timestamp;
+use base::ids::{JobId, MasterId, Owner, RunId};
+use base::time::Timestamp;
 use state::feasibility::CapacityShortfall;
 use state::{CertificateWarning, FeatureLevel, HostCertificateStatus, RouteStatus, VolumeTransferKind};
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use base::ids::{AppId, DeploymentId, GroupId, Owner, RunId, TaskId};
+use base::time::Timestamp;
 use planner::placement::PlacementReason;
-use spec::fault::CheckFault;
-use spec::ids::{AppId, DeploymentId, GroupId, Owner, RunId, TaskId};
-use spec::time::Timestamp;
+use spec::task::fault::CheckFault;
 use state::feasibility::{CapacityShortfall, Reason, ResourceKind};
 use state::{KillReason, RefusalReason, short_task};
 

@@ -2,12 +2,12 @@
 //! find no room, tasks that fail again and again, and tasks that never become healthy or ready. So each deployment ends,
 //! or comes with such advice.
 
+use base::ids::{AgentId, AppId, TaskId};
+use base::time::Timestamp;
 use planner::control::LAUNCH_TIMEOUT_MILLIS;
 use planner::placement::{AgentLack, PlacementReason, QueueReport};
-use spec::fault::{CheckFault, TaskFault};
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::task::fault::{CheckFault, TaskFault};
+use spec::wire::TaskState;
 use state::agent_condition::ObservedConditions;
 use state::feasibility::{Reason, Requirements, counts_tasks, exceeds_agents};
 use state::{AppEntry, Deployment, FailureCause, Presence, State, Task, TaskFailure, max_capacity};
@@ -185,7 +185,7 @@ fn for_known_failure(state: &State, entry: &AppEntry, failure: &TaskFailure) -> 
 }
 
 fn for_image(failed: &TaskFailure) -> Option<Advice> {
-    if spec::agent_text::names_other_architecture(&failed.message) {
+    if spec::task::agent_text::names_other_architecture(&failed.message) {
         return Some(Advice::OtherArchitecture { host: failed.host.clone() });
     }
     Some(Advice::MendPull { failure: failed.failed_pull()?, host: failed.host.clone() })

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use spec::ids::AppId;
-use spec::time::Timestamp;
+use base::ids::AppId;
+use base::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::{AppEntry, Deployment, State, TaskFailure};
 

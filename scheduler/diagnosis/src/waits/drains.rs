@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, Owner, TaskId};
+use base::time::Timestamp;
 use planner::placement::{AgentIndex, PlanOptions, QueueReport, TaskDemand, place, placement_reason};
-use spec::ids::{AgentId, AppId, Owner, TaskId};
-use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::feasibility::Reason;
 use state::{

@@ -1,7 +1,7 @@
 //! Words for what an app asks of the cluster network and does not get.
 
 use spec::app::App;
-use spec::cluster_network::SERVICE_DOMAIN;
+use spec::app::cluster_network::SERVICE_DOMAIN;
 use state::{AddressName, State};
 
 const ENABLE: &str = "an administrator turns it on with `clusterctl network enable`";

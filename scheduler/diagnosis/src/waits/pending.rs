@@ -1,10 +1,10 @@
 //! Says why tasks of an app are missing: a launch delay after a failure, agents without room, or other apps that
 //! its deployment starts first.
 
+use base::ids::AppId;
+use base::time::Timestamp;
 use planner::placement::placement_reason;
 use spec::app::App;
-use spec::ids::AppId;
-use spec::time::Timestamp;
 use state::feasibility::CapacityShortfall;
 use state::{AllowedPlacements, AppEntry, AppPhase, Deployment, DeploymentAction, Presence, State};
 

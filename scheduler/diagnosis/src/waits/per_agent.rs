@@ -1,8 +1,8 @@
 //! Names the agents on which an app that runs on every agent does not fit, and says why.
 
+use base::time::Timestamp;
 use planner::placement::{AgentLack, PlacementReason, QueueReport};
 use spec::app::App;
-use spec::time::Timestamp;
 use state::agent_condition::ClosedReason;
 use state::feasibility::Reason;
 use state::{Agent, AppEntry, State};

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use base::ids::TaskId;
 use planner::placement::{QueueReport, UnfitAgent};
 use spec::app::{App, HostPort};
-use spec::fault::TaskFault;
-use spec::ids::TaskId;
+use spec::task::fault::TaskFault;
 use state::feasibility::{AppTaskCounts, PortProblem, Reason, Requirements};
 use state::{
     ActionKind, Agent, AppEntry, AppPhase, Condition, Goal, Placement, State, Task, TaskFailure,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::{AppEntry, State, Task};
 

@@ -1,7 +1,7 @@
 //! Finds the advice for apps and runs that wait because their group has reached the maximum of its quota.
 
 use planner::placement::PlacementReason;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 use state::feasibility::ResourceKind;
 use state::{AppEntry, State};
 

@@ -1,8 +1,8 @@
 //! Says why a release does not go on: a failure has stopped it, canaries wait for their promotion, or old tasks stay.
 
+use base::ids::{AgentId, AppId, DeploymentId};
+use base::time::Timestamp;
 use planner::placement::PrePullWait;
-use spec::ids::{AgentId, AppId, DeploymentId};
-use spec::time::Timestamp;
 use state::{ActionKind, AppEntry, AppPhase, Deployment, State, TaskFailure, canary_count};
 
 use super::advice;

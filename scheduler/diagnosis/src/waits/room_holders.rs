@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AppId, TaskId};
 use planner::placement::{QueueReport, RejectCounts};
-use spec::ids::{AppId, TaskId};
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 use state::feasibility::Reason;
 use state::{ActionKind, Agent, AppEntry, AppPhase, Deployment, State};
 

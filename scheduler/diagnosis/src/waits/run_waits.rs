@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::RunId;
 use planner::placement::RunReasons;
 use spec::app::UnreachableStrategy;
-use spec::ids::RunId;
 use spec::job::Job;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 use state::agent_condition::ObservedConditions;
 use state::feasibility::CapacityShortfall;
 use state::{Agent, Goal, Presence, Run, State, Task, definitions_of};

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use spec::agent_text;
+use base::ids::{AgentId, AppId};
+use base::time::Timestamp;
 use spec::app::UnreachableStrategy;
-use spec::fault::PullStage;
-use spec::ids::{AgentId, AppId};
-use spec::protocol::{HealthReport, RestartStage, TaskState};
-use spec::time::Timestamp;
+use spec::task::agent_text;
+use spec::task::fault::PullStage;
+use spec::wire::{HealthReport, RestartStage, TaskState};
 use state::agent_condition::ObservedConditions;
 use state::{AppPhase, Condition, Goal, ImageCheck, State, Task, TaskFailure};
 

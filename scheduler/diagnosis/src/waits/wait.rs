@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use base::ids::{AppId, TaskId};
+use base::time::Timestamp;
 use imbl::OrdMap;
 use planner::placement::QueueReport;
-use spec::fault::PullStage;
-use spec::ids::{AppId, TaskId};
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
+use spec::task::fault::PullStage;
+use spec::task::runtime::RuntimeKind;
 use state::agent_condition::ObservedConditions;
 use state::{Agent, Presence, State, Task};
 

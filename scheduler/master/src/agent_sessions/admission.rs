@@ -4,8 +4,8 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use spec::app::check_role;
-use spec::devices::check_devices;
-use spec::protocol::{
+use spec::app::devices::check_devices;
+use spec::wire::{
     AgentInfo, Fence, FenceCheck, Hello, VERSION, VERSION_0_2, VERSION_0_3, VERSION_MIN, check_attributes,
 };
 use state::feasibility::{OLD_PROTOCOL, RUNS_SINCE, speaks};
@@ -178,7 +178,7 @@ fn ports_error(ports: &[(u16, u16)]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use spec::devices::{Device, GPU};
+    use spec::app::devices::{Device, GPU};
     use state::Command;
     use state::feasibility::{JOB_VOLUMES_SINCE, ROLES_SINCE};
     use state::testing::fixture;
@@ -217,7 +217,7 @@ mod tests {
     fn the_version_of_an_agent_says_which_tasks_it_can_run() {
         for (protocol, version, expected) in [
             (VERSION, "0.5.0", "0.5.0"),
-            (spec::protocol::VERSION_0_4, "0.4.0", "0.4.0+protocol.9"),
+            (spec::wire::VERSION_0_4, "0.4.0", "0.4.0+protocol.9"),
             (VERSION_0_3, "0.3.0", "0.3.0+protocol.8"),
             (VERSION_0_2, "0.2.0", "0.2.0"),
         ] {

@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
 use mutants::Mutant;
+use spec::app::KILL_GRACE_MILLIS;
 use spec::app::{App, JsonApp};
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{Assignments, Fence, Hello, KILL_GRACE_MILLIS, KillTask, RunTask};
-use spec::volumes::SharedCopy;
+use spec::task::volumes::SharedCopy;
+use spec::wire::{Assignments, Fence, Hello, KillTask, RunTask};
 use state::{AppliedEntry, Event, State, Task, VolumeClaim};
 
 /// Maximum number of definitions sent at once; agents have fewer tasks.
@@ -208,11 +209,11 @@ fn with_apps(fence: Fence, apps: &[JsonApp], to_run: Vec<RunTask>) -> Assignment
 
 #[cfg(test)]
 mod tests {
+    use base::time::Timestamp;
     use serde_json::json;
-    use spec::devices::DeviceId;
+    use spec::app::devices::DeviceId;
     use spec::job::{Notice, NoticeSignal};
-    use spec::protocol::TaskState;
-    use spec::time::Timestamp;
+    use spec::wire::TaskState;
     use state::testing::fixture;
     use state::{Condition, Goal, KillReason};
 

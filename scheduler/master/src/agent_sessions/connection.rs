@@ -7,10 +7,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use base::ids::KeyId;
 use futures_util::future::BoxFuture;
 use identity::NodeStream;
-use spec::ids::KeyId;
-use spec::protocol::{AgentMessage, StreamError};
+use spec::wire::{AgentMessage, StreamError};
 use state::Outcome;
 use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until, timeout};

@@ -30,11 +30,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use base::ids::AgentId;
+use base::time::Timestamp;
 use futures_util::future::join_all;
 use mutants::Mutant;
-use spec::ids::AgentId;
-use spec::protocol::{AGENT_HEARTBEAT_MILLIS, MachineConditions, SESSION_TIMEOUT_MILLIS};
-use spec::time::Timestamp;
+use spec::wire::{AGENT_HEARTBEAT_MILLIS, MachineConditions, SESSION_TIMEOUT_MILLIS};
 use state::agent_condition::{AgentCondition, AgentConditions, is_leader_cut_off};
 use state::{Agent, Command, Presence, State};
 use tokio::time::sleep_until;

@@ -7,15 +7,15 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
-use spec::limits::GANG_HOSTS_MAX;
-use spec::protocol::{AgentInfo, Assignments, GangPeers};
-use spec::random::splitmix64;
+use base::limits::GANG_HOSTS_MAX;
+use base::random::splitmix64;
+use spec::wire::{AgentInfo, Assignments, GangPeers};
 use state::{Run, State, Task};
 
 /// The ports of gangs that have not reserved one: above service ports, and below those that Linux gives to connections.
 const SPARE_PORTS: Range<u16> = 20_001..31_000;
 
-/// Sets [`RunTask::peers`](spec::protocol::RunTask::peers) of the instances that are about to be launched.
+/// Sets [`RunTask::peers`](spec::wire::RunTask::peers) of the instances that are about to be launched.
 pub(super) fn add(state: &State, assignments: &mut Assignments) {
     let mut by_run = BTreeMap::new();
     for assignment in assignments.to_run.iter_mut().filter(|assignment| assignment.identity.is_some()) {

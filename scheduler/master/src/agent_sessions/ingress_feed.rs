@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use base::ids::AgentId;
 use routes::{IngressReport, RoutingTable};
-use spec::ids::AgentId;
 use state::State;
 
 use super::AgentServer;

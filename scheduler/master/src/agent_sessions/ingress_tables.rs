@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use base::ids::AgentId;
 use planner::control::IngressBackends;
 use routes::{IngressReport, RoutingTable};
-use spec::ids::AgentId;
 
 use super::table_parts::EncodedTable;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use spec::ids::AgentId;
+use base::ids::AgentId;
 use transfer::{LeaderCall, TransferBody, TransferResult};
 
 use crate::context::MasterContext;

@@ -19,9 +19,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use base::ids::{AgentId, TaskId};
 use spec::app::UnreachableStrategy;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{LEADER_OVERLAP_MILLIS, MasterMessage, RENEWALS_SINCE};
+use spec::wire::{LEADER_OVERLAP_MILLIS, MasterMessage, RENEWALS_SINCE};
 use state::feasibility::speaks;
 use state::{Agent, Command, KillReason, State};
 
@@ -136,7 +136,7 @@ fn next_command(state: &State, agent: &Agent, silence: Duration) -> Option<Comma
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use spec::protocol::{AgentInfo, TaskState};
+    use spec::wire::{AgentInfo, TaskState};
     use state::testing::cluster::TestState;
     use state::testing::runs::newer_info;
 

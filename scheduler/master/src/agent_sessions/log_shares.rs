@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use spec::ids::KeyId;
-use spec::limits::AGENT_CONNECTIONS_MAX;
+use base::ids::KeyId;
+use base::limits::AGENT_CONNECTIONS_MAX;
 use state::{Command, Outcome};
 use tokio::sync::Semaphore;
 
@@ -54,7 +54,7 @@ impl LogShares {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::AgentId;
+    use base::ids::AgentId;
 
     use super::*;
     use crate::context::options::MasterOptions;

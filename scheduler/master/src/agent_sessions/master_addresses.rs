@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use spec::protocol::{MASTERS_MAX, MasterMessage};
+use spec::wire::{MASTERS_MAX, MasterMessage};
 use state::{MasterInfo, State};
 
 use crate::context::Leadership;
@@ -41,7 +41,7 @@ pub fn redirect_message(state: &State, leadership: &Leadership, own: &MasterInfo
 mod tests {
     use std::sync::Arc;
 
-    use spec::ids::MasterId;
+    use base::ids::MasterId;
     use state::MasterEntry;
     use state::testing::master_fixture;
     use uuid::Uuid;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use spec::ids::AgentId;
-use spec::network::{DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkReport, NetworkSettings, NetworkTable};
+use base::ids::AgentId;
+use spec::wire::network::{DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkReport, NetworkSettings, NetworkTable};
 use state::{Command, KillReason, NetworkCommand, State};
 use tracing::debug;
 

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use spec::ids::{AgentId, KeyId};
-use spec::protocol::{AgentInfo, StreamError};
+use base::ids::{AgentId, KeyId};
+use spec::wire::{AgentInfo, StreamError};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use spec::ids::{AgentId, TaskId};
-use spec::image::ImageHealth;
-use spec::limits::HEALTH_CHECKS_MAX;
-use spec::protocol::{HealthReport, MachineConditions, ReadinessReport, TaskReport};
+use base::ids::{AgentId, TaskId};
+use base::limits::HEALTH_CHECKS_MAX;
+use spec::task::image::ImageHealth;
+use spec::wire::{HealthReport, MachineConditions, ReadinessReport, TaskReport};
 use state::feasibility::AppTaskCounts;
 use state::{Command, Condition, KillReason, REPORT_ADDRESSES_MAX, REPORT_TEXT_BYTES_MAX, State, Task};
 
@@ -178,10 +178,10 @@ fn truncate_list<T>(list: &mut Vec<T>, count: usize) {
 
 #[cfg(test)]
 mod tests {
+    use base::time::Timestamp;
     use consensus::MAX_ENTRY_BYTES;
     use serde_json::json;
-    use spec::protocol::{AgentInfo, TaskState};
-    use spec::time::Timestamp;
+    use spec::wire::{AgentInfo, TaskState};
     use state::testing::fixture;
 
     use super::*;

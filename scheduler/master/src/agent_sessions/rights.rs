@@ -1,8 +1,8 @@
 //! Adds to assignments what the tasks may do and the secrets that they get.
 
-use spec::ids::AppId;
-use spec::limits::TASK_SECRETS_MAX;
-use spec::protocol::{Assignments, MasterMessage, TaskRights, TaskSecret};
+use base::ids::AppId;
+use base::limits::TASK_SECRETS_MAX;
+use spec::wire::{Assignments, MasterMessage, TaskRights, TaskSecret};
 use state::{State, Task, secret_purpose};
 
 use crate::context::MasterContext;
@@ -69,10 +69,10 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
+    use base::ids::{AgentId, GroupId};
+    use base::time::Timestamp;
     use serde_json::json;
-    use spec::ids::{AgentId, GroupId};
     use spec::policy::{GroupLimits, Policy};
-    use spec::time::Timestamp;
     use state::testing::fixture;
     use state::{GroupPolicy, SecretRecord};
 

@@ -15,16 +15,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::ids::{AgentId, TaskId};
 use mutants::Mutant;
 use routes::IngressReport;
-use spec::ids::{AgentId, TaskId};
-use spec::network::NetworkReport;
-use spec::protocol::{
+use spec::task::volumes::VolumeKey;
+use spec::wire::network::NetworkReport;
+use spec::wire::{
     AGENT_HEARTBEAT_MILLIS, AgentMessage, Assignments, Fence, Hello, LEADER_HEARTBEAT_MILLIS,
     MachineConditions, MasterMessage, RENEWALS_SINCE, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_0_3,
     Welcome,
 };
-use spec::volumes::VolumeKey;
 use state::{Command, FeatureLevel, MasterInfo, Outcome, Presence, RefusalReason, State};
 use uuid::Uuid;
 
@@ -236,7 +236,7 @@ impl AgentSession {
     pub fn open(first: AgentMessage, peer: SocketAddr, master: &MasterView<'_>, now: Instant) -> Self {
         let mut session = Self {
             peer,
-            protocol: spec::protocol::VERSION,
+            protocol: spec::wire::VERSION,
             term: master.leadership.term,
             agent: None,
             has_received: false,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use spec::ids::AgentId;
+use base::ids::AgentId;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 

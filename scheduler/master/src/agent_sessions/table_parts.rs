@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use serde::Serialize;
-use spec::protocol::RoutesPart;
+use spec::wire::RoutesPart;
 
 /// The size of a part. Assignments and heartbeats are sent between two parts.
 const PART_BYTES: usize = 256 * 1024;

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use base::ids::KeyId;
 use identity::NodeStream;
-use spec::ids::KeyId;
 use tokio::time::timeout;
 use transfer::tunnel::{self, TunnelHello};
 

@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use diagnosis::measured::usage::{UsageReport, UsageUpdate};
 use identity::NodeStream;
 use identity::stream::{ReadHalf, WriteHalf};
-use spec::protocol::{
+use spec::wire::{
     AgentMessage, Assignments, FRAME_BYTES_MAX, MasterMessage, SESSION_TIMEOUT_MILLIS, VERSION,
 };
 use tokio::time::{Instant, timeout_at};
@@ -183,8 +183,8 @@ fn is_divisible(assignments: &Assignments) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::TaskId;
-    use spec::protocol::{Fence, ResourceUsage, RunTask, TaskRights, Usage};
+    use base::ids::TaskId;
+    use spec::wire::{Fence, ResourceUsage, RunTask, TaskRights, Usage};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The first state of a cluster that continues from an older state, or from one that may lack its last
 //! entries. Clients and agents may know ids and indexes that were given after that state, so none of them may
 //! be given again. Only instances count on from their last task in the state: agents tell two tasks with one id
-//! apart by [`RunTask::staged_at`](spec::protocol::RunTask::staged_at).
+//! apart by [`RunTask::staged_at`](spec::wire::RunTask::staged_at).
 
 use std::sync::Arc;
 

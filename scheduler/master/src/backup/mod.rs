@@ -18,8 +18,8 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::time::Timestamp;
 use state::{CHUNK_BYTES_MAX, SnapshotError, State};
 use uuid::Uuid;
 

@@ -23,7 +23,7 @@ impl<R: Read> BackupReader<R> {
             cluster_id: uuid::Uuid::nil(),
             term: 0,
             index: 0,
-            at: spec::Timestamp::default(),
+            at: base::time::Timestamp::default(),
             version: String::new(),
         };
         let mut reader = Self { from, sum: crc32fast::Hasher::new(), head, chunk_count: 0, ended: false };

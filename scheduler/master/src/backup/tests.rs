@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use base::time::Timestamp;
 use proptest::prelude::*;
-use spec::time::Timestamp;
 use uuid::Uuid;
 
 use super::*;
@@ -194,7 +194,7 @@ fn a_recovered_cluster_has_one_master_and_reuses_no_id() {
             dns: address,
             version: "1".to_owned(),
         };
-        let id = spec::ids::MasterId(id);
+        let id = base::ids::MasterId(id);
         (id, std::sync::Arc::new(MasterEntry { id, ticket: Uuid::nil(), info }))
     };
     let masters = [master(1, "m1"), master(2, "m2"), master(3, "m3")].into_iter().collect();

@@ -2,10 +2,10 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+use base::ids::KeyId;
+use base::time::Timestamp;
 use identity::request::CertificateRequest;
 use identity::{JoinToken, NodeRole};
-use spec::ids::KeyId;
-use spec::time::Timestamp;
 use state::{State, TrustRefusal};
 
 use crate::context::caller::Caller;

@@ -7,13 +7,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::{KeyId, MasterId};
+use base::time::Timestamp;
 use identity::request::{self, CertificateReply, CertificateRequest, ClusterKeys};
 use identity::{
     AuthorityRecord, CertificateAuthority, Credentials, JoinToken, NodeKey, NodeName, NodeRole, NodeStream,
     PresentedCertificate, TlsMode, TrustedMasters,
 };
-use spec::ids::{KeyId, MasterId};
-use spec::time::Timestamp;
 use state::{
     Command, FeatureLevel, Outcome, RefusalReason, Requester, State, TokenRecord, TrustCommand, TrustRefusal,
 };

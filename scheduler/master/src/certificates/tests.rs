@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::{AgentId, KeyId, MasterId};
+use base::time::Timestamp;
 use identity::authority::CERTIFICATE_SECONDS;
 use identity::request::CertificateRequest;
 use identity::stream::CertificateStatus;
@@ -9,9 +11,7 @@ use identity::{
     CertificateAuthority, CertificateDer, ClusterKey, IssuedCertificate, JoinToken, NodeKey, NodeName,
     NodeRole, PresentedCertificate,
 };
-use spec::ids::{AgentId, KeyId, MasterId};
-use spec::protocol::AgentInfo;
-use spec::time::Timestamp;
+use spec::wire::AgentInfo;
 use state::testing::fixture;
 use state::{Command, CommandEntry, MasterInfo, Outcome, State, TokenRecord, TrustCommand, TrustRefusal};
 use uuid::Uuid;

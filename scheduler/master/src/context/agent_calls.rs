@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use spec::ids::AgentId;
+use base::ids::AgentId;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
+use base::ids::AppId;
 use diagnosis::measured::load_history::{LoadHistory, UsePeaks};
 use planner::autoscaling::ScaleFinding;
-use spec::ids::AppId;
 
 /// The load of all apps.
 #[derive(Debug, Default)]

@@ -2,10 +2,10 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+use base::ids::{KeyId, MasterId};
+use base::time::Timestamp;
 use identity::stream::CertificateStatus;
 use identity::{NodeName, PresentedCertificate};
-use spec::ids::{KeyId, MasterId};
-use spec::time::Timestamp;
 use state::{State, TrustStore};
 
 /// What the other side of a connection has proved.

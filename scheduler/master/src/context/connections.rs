@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+use base::ids::{KeyId, MasterId};
 use identity::stream::CertificateStatus;
 use identity::{CertificateDer, NodeStream, PresentedCertificate, TlsMode};
-use spec::ids::{KeyId, MasterId};
 use state::State;
 use system::clock;
 use tokio::net::TcpStream;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use spec::ids::MasterId;
+use base::ids::MasterId;
 use system::disk_space::DiskSpace;
 
 /// The last measurements.

@@ -9,6 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, fs, io};
 
 use arc_swap::ArcSwapOption;
+use base::ids::{KeyId, MasterId};
+use base::limits::AGENT_CONNECTIONS_MAX;
+use base::time::Timestamp;
 use dns::names::MASTER_NAMES;
 use identity::request::ClusterKeys;
 use identity::{
@@ -17,9 +20,6 @@ use identity::{
     key_file,
 };
 use serde::{Deserialize, Serialize};
-use spec::ids::{KeyId, MasterId};
-use spec::limits::AGENT_CONNECTIONS_MAX;
-use spec::time::Timestamp;
 use state::State;
 use system::{clock, files};
 use tokio::sync::watch;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use spec::ids::MasterId;
+use base::ids::MasterId;
 
 use crate::context::Leadership;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
-use spec::ids::MasterId;
-use spec::time::Timestamp;
+use base::ids::MasterId;
+use base::time::Timestamp;
 use system::clock;
 use tokio::sync::watch;
 

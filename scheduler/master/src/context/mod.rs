@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use base::ids::{AgentId, AppId, MasterId, TaskId};
 use diagnosis::measured::ingresses::IngressSummaries;
 use diagnosis::measured::master_status::MasterStatus;
 use diagnosis::measured::usage::{UsageReport, UsageReports, UsageUpdate};
@@ -30,8 +31,7 @@ use planner::control::IngressBackends;
 use planner::placement::{QueueReport, RunReasons};
 use planner::queue::QueueView;
 use routes::IngressReport;
-use spec::ids::{AgentId, AppId, MasterId, TaskId};
-use spec::protocol::{OpenExec, OpenLog, PrePull, StreamError};
+use spec::wire::{OpenExec, OpenLog, PrePull, StreamError};
 use state::agent_condition::{AgentConditions, ObservedConditions};
 use state::{AppliedEntry, Command, FeatureLevel, MasterInfo, Outcome, State};
 use system::clock::JumpDetector;
@@ -198,7 +198,7 @@ pub enum StreamSource {
     Log(OpenLog),
     /// The output of a command in a task, which gets these messages of its client.
     Exec(OpenExec, mpsc::Receiver<Vec<u8>>),
-    /// What these tasks have used within the last hour: a [`TaskUsageHistory`](spec::usage_history::TaskUsageHistory)
+    /// What these tasks have used within the last hour: a [`TaskUsageHistory`](spec::streams::usage_history::TaskUsageHistory)
     /// for each.
     Usage(Vec<TaskId>),
     /// Nothing: the stream ends when the agent has pulled the image of an app.
@@ -276,7 +276,7 @@ pub struct MasterContext {
     /// The load of apps over time.
     pub loads: AppLoads,
     /// What connected agents have last said of the cluster network; maintained by the agent server of the leader.
-    pub network_reports: ArcSwap<BTreeMap<AgentId, Arc<spec::network::NetworkReport>>>,
+    pub network_reports: ArcSwap<BTreeMap<AgentId, Arc<spec::wire::network::NetworkReport>>>,
     /// The last report of each connected agent that runs an ingress; maintained by the agent server of the leader.
     pub ingresses: ArcSwap<BTreeMap<AgentId, Arc<IngressReport>>>,
     /// The backends that they use, for the control loop.

@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 use dns::{ForwardSettings, ZoneSettings};
 use identity::{JoinToken, TlsMode};
 use planner::control::ControlSettings;
-use spec::features::Features;
 pub use spec::primitives::cluster_label::ClusterLabel;
+use spec::validation::features::Features;
 use state::{MasterInfo, RoutingScope, State};
 
 /// Host name of this machine, by which clients may ask for a master.

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
+use base::ids::AgentId;
 use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy};
-use spec::ids::AgentId;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::VolumeInventory;
 use tokio::sync::Notify;
 

@@ -4,10 +4,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use base::ids::Owner;
 use diagnosis::app_address::zone_ports;
 use dns::{EndpointReadiness, Zone, ZoneTask};
 use mutants::Mutant;
-use spec::ids::Owner;
 use state::{AppliedEntry, Condition, Event, MasterInfo, Presence, State, Task};
 
 use crate::context::Leadership;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use dns::{NetworkName, NetworkNames};
-use spec::cluster_network::SERVICE_DOMAIN;
+use spec::app::cluster_network::SERVICE_DOMAIN;
 use state::AddressName;
 
 use crate::context::MasterContext;

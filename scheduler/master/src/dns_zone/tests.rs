@@ -4,12 +4,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use base::ids::{GroupId, TaskId};
 use diagnosis::app_address::shared_names;
 use dns::server::ZoneFreshness;
 use dns::{SharedZone, Zone};
 use serde_json::json;
-use spec::ids::{GroupId, TaskId};
-use spec::protocol::InstanceIdentity;
+use spec::job::InstanceIdentity;
 use state::testing::fixture;
 use state::{AppliedEntry, Command, CommandEntry, Condition, Event, KillReason, MasterInfo, Presence, State};
 use tokio::sync::watch;
@@ -49,7 +49,7 @@ impl TestZone {
         let mut state = fixture::cluster(&[("a", ""), ("b", "")]);
         let app = fixture::add_app(&mut state, fixture::app("/web", properties));
         for agent in ["a", "b"] {
-            fixture::add_task(&mut state, &app, &spec::ids::AgentId::new(agent), &[]);
+            fixture::add_task(&mut state, &app, &base::ids::AgentId::new(agent), &[]);
         }
         let zone = build_zone(&Zone::new(dns::ZoneSettings::default()), &state);
         Self { state, zone }
@@ -84,7 +84,7 @@ impl TestZone {
     }
 
     fn agent(&mut self, name: &str, change: impl FnOnce(&mut state::Agent)) -> Arc<state::Agent> {
-        let agent = self.state.agents.get_mut(&spec::ids::AgentId::new(name)).unwrap();
+        let agent = self.state.agents.get_mut(&base::ids::AgentId::new(name)).unwrap();
         change(Arc::make_mut(agent));
         agent.clone()
     }
@@ -164,7 +164,7 @@ fn a_shared_name_leaves_out_what_is_not_ready() {
 fn a_task_whose_agent_is_unknown_has_no_name() {
     let mut zone = TestZone::new();
     assert_eq!(zone.zone.len(), 2);
-    zone.state.agents.remove(&spec::ids::AgentId::new("b"));
+    zone.state.agents.remove(&base::ids::AgentId::new("b"));
     assert_eq!(build_zone(&Zone::new(dns::ZoneSettings::default()), &zone.state).len(), 1);
 }
 
@@ -294,7 +294,7 @@ fn shared_names_leave_out_silent_agents_unless_all_are_silent() {
 fn tasks_of_lost_agents_keep_their_names_and_are_in_shared_ones_while_none_is_ready() {
     let mut zone = TestZone::indexed();
     let tasks = zone.tasks();
-    let lose = |agent: &str| Command::MarkAgentLost { id: spec::ids::AgentId::new(agent) };
+    let lose = |agent: &str| Command::MarkAgentLost { id: base::ids::AgentId::new(agent) };
     let kill = |task: &TaskId| Command::KillTasks {
         tasks: vec![task.clone()],
         wipe: false,
@@ -323,7 +323,7 @@ fn an_instance_that_was_starting_when_its_agent_was_lost_keeps_its_name() {
     let task = zone.tasks().remove(0);
     fixture::update_task(&mut zone.state, &task, |task| task.started_at = None);
     zone.set(&task, Condition::Starting);
-    zone.apply(Command::MarkAgentLost { id: spec::ids::AgentId::new("a") });
+    zone.apply(Command::MarkAgentLost { id: base::ids::AgentId::new("a") });
     assert_eq!(zone.addresses("0.web.marathon.instance"), [ip(1)]);
 }
 
@@ -359,7 +359,7 @@ fn one_port_for_tcp_and_udp_has_an_srv_record_for_each() {
         let properties = json!({"networks": networks, "portDefinitions": null, "container": container});
         let mut state = fixture::cluster(&[("a", "")]);
         let app = fixture::add_app(&mut state, fixture::app("/dns", properties));
-        fixture::add_task(&mut state, &app, &spec::ids::AgentId::new("a"), host_ports);
+        fixture::add_task(&mut state, &app, &base::ids::AgentId::new("a"), host_ports);
         let zone = build_zone(&Zone::new(dns::ZoneSettings::default()), &state);
         for name in ["_dns._tcp.marathon", "_dns._udp.marathon"] {
             assert_eq!(srv_ports(&zone, name), [53], "{name} {host_ports:?}");
@@ -415,7 +415,7 @@ fn the_dns_addresses_of_all_masters_are_listed() {
     for (id, dns) in [(1, "10.0.0.1:53"), (2, "10.0.0.2:53"), (3, "0.0.0.0:53")] {
         let info = MasterInfo { dns: at(dns), ..state::testing::master_fixture::info("m") };
         let entry = state::MasterEntry { info, ..state::testing::master_fixture::entry(id, "") };
-        state.masters.insert(spec::ids::MasterId(id), Arc::new(entry));
+        state.masters.insert(base::ids::MasterId(id), Arc::new(entry));
     }
     let expected = ["0.0.0.0:53", "10.0.0.1:53", "10.0.0.2:53"].map(at);
     assert_eq!(master_dns_addresses(&state, at("0.0.0.0:53")), expected);
@@ -444,7 +444,7 @@ fn masters_with_a_known_address_have_names() {
     let all = vec![one.clone(), two.clone(), three];
     let leads = Leadership { leading: true, ..Leadership::default() };
     let follows =
-        |leader: Option<u64>| Leadership { leader: leader.map(spec::ids::MasterId), ..Leadership::default() };
+        |leader: Option<u64>| Leadership { leader: leader.map(base::ids::MasterId), ..Leadership::default() };
     // The masters in the state, the leadership, and the addresses of the names `leader` and `master`. The former cannot be
     // answered while no leader is known.
     for (known, leadership, leaders, masters) in [
@@ -460,7 +460,7 @@ fn masters_with_a_known_address_have_names() {
         let mut zone = TestZone::new();
         for (id, info) in (1..).zip(known) {
             let entry = state::MasterEntry { info, ..state::testing::master_fixture::entry(id, "") };
-            zone.state.masters.insert(spec::ids::MasterId(id), Arc::new(entry));
+            zone.state.masters.insert(base::ids::MasterId(id), Arc::new(entry));
         }
         set_masters(&mut zone.zone, &leadership, &one, &zone.state);
         let ips =

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use planner::control::{ControlLoop, ControlSettings, NextAction, PrePullRequest};
 use spec::app::JsonApp;
-use spec::protocol::{PrePull, StreamError};
+use spec::wire::{PrePull, StreamError};
 use state::{AppliedEntry, Command, Outcome};
 use system::clock::{self, JumpDetector};
 use tokio::sync::broadcast::Receiver;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spec::ids::{DeploymentId, GroupId};
+use base::ids::{DeploymentId, GroupId};
 use state::{GroupExpiry, Outcome};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::ids::{AppId, DeploymentId};
 use diagnosis::measured::load::{IngressReports, LoadMeter, LoadSources};
 use diagnosis::measured::load_history::LoadHistory;
 use futures_util::future::join_all;
 use planner::autoscaling::Autoscaler;
-use spec::ids::{AppId, DeploymentId};
 use state::{Command, Outcome, ScaleDecision};
 use system::clock::now;
 use tokio_util::sync::CancellationToken;

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use base::ids::AgentId;
+use base::time::Timestamp;
 use planner::control::ControlLoop;
-use spec::ids::AgentId;
-use spec::protocol::Usage;
-use spec::time::Timestamp;
+use spec::wire::Usage;
 use state::State;
 
 use crate::context::MasterContext;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::MasterId;
 use diagnosis::measured::master_status::{MasterRole, MasterStatus, is_full};
-use spec::ids::MasterId;
 use system::clock::{self, JumpDetector};
 use system::disk_space::DiskSpace;
 use tokio::time::Instant;
@@ -132,9 +132,9 @@ fn indispensable_with_full_disk(masters: &[MasterStatus]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use base::time::Timestamp;
     use consensus::testing::{TestNetwork, start_member};
     use diagnosis::measured::master_status::shortage;
-    use spec::time::Timestamp;
     use state::testing::master_fixture::info;
 
     use super::*;

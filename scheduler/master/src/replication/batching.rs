@@ -100,7 +100,7 @@ pub fn command_error(error: &ProposeError) -> CommandError {
 mod tests {
     use std::collections::VecDeque;
 
-    use spec::ids::{AgentId, AppId, InstanceId, TaskId};
+    use base::ids::{AgentId, AppId, InstanceId, TaskId};
     use state::CommandEntry;
     use uuid::Uuid;
 
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_command_that_not_all_masters_know_is_refused() {
         let known = Command::ForgetAgent { id: AgentId::new("a") };
-        let new = Command::RemoveMaster { id: spec::ids::MasterId(2) };
+        let new = Command::RemoveMaster { id: base::ids::MasterId(2) };
         let (needed, level) = (FeatureLevel::SEVERAL_MASTERS, FeatureLevel::ONE_MASTER);
         for (level, taken, refused) in
             [(level, 2, Some(CommandError::Upgrading { needed, level })), (needed, 3, None)]
@@ -196,7 +196,7 @@ mod tests {
         let command = Command::ForgetAgent { id: AgentId::new("x".repeat(COMMAND_BYTES_MAX - 10)) };
         assert!(postcard::experimental::serialized_size(&command).unwrap() <= COMMAND_BYTES_MAX);
         let batch = CommandEntry {
-            at: spec::time::Timestamp::from_millis(u64::MAX),
+            at: base::time::Timestamp::from_millis(u64::MAX),
             seed: u64::MAX,
             commands: vec![command],
         };

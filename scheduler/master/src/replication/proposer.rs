@@ -192,8 +192,8 @@ fn refuse(senders: Vec<OutcomeSender>, error: &CommandError) {
 mod tests {
     use std::future::{pending, ready};
 
+    use base::ids::AgentId;
     use futures_util::future::Either;
-    use spec::ids::AgentId;
 
     use super::*;
 

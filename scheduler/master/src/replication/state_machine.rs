@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use base::ids::MasterId;
+use base::time::Timestamp;
 use consensus::{ChunkReader, RaftLeadership, RaftStateMachine, SnapshotSource};
-use spec::ids::MasterId;
-use spec::time::Timestamp;
 use state::{Access, AppliedEntry, DecodedEntries, Event, Outcome, State};
 use system::clock;
 use tracing::{info, warn};
@@ -224,7 +224,7 @@ mod tests {
         let state = State::default();
         assert_eq!(StateMachine::check_snapshot(&mut state.snapshot()), Ok(()));
         assert!(StateMachine::check_snapshot(&mut std::iter::once(b"GSNP".to_vec())).is_err());
-        let batch = CommandEntry { at: spec::time::Timestamp::default(), seed: 0, commands: Vec::new() };
+        let batch = CommandEntry { at: base::time::Timestamp::default(), seed: 0, commands: Vec::new() };
         let mut entry = batch.encode(state::FeatureLevel::NEWEST);
         let (cluster, _receivers) = MasterContext::new(options());
         let mut machine = StateMachine::new(cluster);
@@ -238,7 +238,7 @@ mod tests {
     fn a_log_with_a_master_of_a_development_build_is_refused() {
         let info = state::MasterInfo { version: "0.3.0+level.4".to_owned(), ..master_fixture::info("m2") };
         let commands = vec![Command::SetMaster { id: MasterId(2), info }];
-        let entry = CommandEntry { at: spec::time::Timestamp::default(), seed: 0, commands };
+        let entry = CommandEntry { at: base::time::Timestamp::default(), seed: 0, commands };
         let (cluster, _receivers) = MasterContext::new(options());
         let refused =
             StateMachine::new(cluster).apply(1, &entry.encode(state::FeatureLevel::STORED_APPS)).unwrap_err();
@@ -271,7 +271,7 @@ mod tests {
         let set = |machine: &mut StateMachine, index, http: &str| {
             let info = state::MasterInfo { http: http.to_owned(), ..master_fixture::info("m2") };
             let commands = vec![Command::SetMaster { id: MasterId(2), info }];
-            let batch = CommandEntry { at: spec::time::Timestamp::default(), seed: 0, commands };
+            let batch = CommandEntry { at: base::time::Timestamp::default(), seed: 0, commands };
             machine.apply(index, &batch.encode(state::FeatureLevel::NEWEST)).unwrap();
             machine.after_apply();
         };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use base::time::Timestamp;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::header::{HOST, HeaderValue, RETRY_AFTER};
@@ -15,7 +16,6 @@ use hyper_util::rt::TokioIo;
 use identity::proxy::{self, OutgoingStream, ProxySettings};
 use identity::public_tls::{self, RootCertStore};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
-use spec::time::Timestamp;
 use system::clock;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -8,10 +8,10 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+use base::limits::{ACME_TEXT_BYTES_MAX, CERTIFICATE_CHAIN_BYTES_MAX};
 use hyper::Uri;
 use identity::key_file::to_pem;
 use identity::public_tls::roots_from_pem;
-use spec::limits::{ACME_TEXT_BYTES_MAX, CERTIFICATE_CHAIN_BYTES_MAX};
 use state::{AcmeSettings, State};
 
 pub use service::run;

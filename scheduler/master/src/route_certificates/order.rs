@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::limits::ACME_TEXT_BYTES_MAX;
+use base::time::Timestamp;
 use identity::key_file::{from_pem, to_pem};
 use identity::proxy::ProxySettings;
 use identity::public_tls::roots_from_pem;
@@ -12,8 +14,6 @@ use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier,
     NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
 };
-use spec::limits::ACME_TEXT_BYTES_MAX;
-use spec::time::Timestamp;
 use state::{
     AcmeClient, CertificateCommand, CertificateFault, CertificateSource, FeatureLevel, HttpChallenge,
     PendingOrder, ServerCertificate,

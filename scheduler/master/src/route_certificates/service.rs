@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::time::Timestamp;
 use futures_util::future::join_all;
 use identity::{CertificateAuthority, ClusterKey, IdentityError};
-use spec::time::Timestamp;
 use state::{AcmeSettings, CertificateCommand, CertificateWork, State};
 use system::clock;
 use tokio::time::{sleep, timeout};

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::time::Timestamp;
 use identity::key_file::to_pem;
 use identity::server_pem::{ServerPem, ServerPemError};
 use identity::{CertificateAuthority, ClusterKey, IdentityError, NodeKey};
 use routes::{PemCertificate, RoutingTable};
-use spec::time::Timestamp;
 use state::{
     CertificateCommand, CertificateFault, CertificateSource, Command, ServerCertificate, State,
     secret_purpose,

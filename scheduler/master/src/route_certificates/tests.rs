@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::time::Timestamp;
 use identity::key_file::to_pem;
 use identity::proxy::ProxySettings;
 use identity::public_tls::roots_from_pem;
@@ -11,7 +12,6 @@ use identity::{CertificateAuthority, ClusterKey, NodeKey, ServerConfig};
 use instant_acme::{Account, NewAccount};
 use routes::RoutingTable;
 use serde_json::{Value, json};
-use spec::time::Timestamp;
 use state::testing::cluster::{TestState, app};
 use state::{
     AccessCommand, AcmeSettings, CertificateCommand, CertificateFault, Command, FeatureLevel, RoutingScope,

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::limits::{FRAMES_BYTES_MAX, FRAMES_PER_ADDRESS_BYTES_MAX};
 use bytes::{Buf, BytesMut};
-use spec::limits::{FRAMES_BYTES_MAX, FRAMES_PER_ADDRESS_BYTES_MAX};
 use system::connection_limits::{Activity, ConnectionLimits, ConnectionSlot, Limiter, WorkGuard};
 use tokio::io::{AsyncRead, AsyncReadExt};
 

@@ -1,7 +1,7 @@
 //! Answers what agents ask about the store.
 
-use spec::ids::{AgentId, TreeKey};
-use spec::time::Timestamp;
+use base::ids::{AgentId, TreeKey};
+use base::time::Timestamp;
 use state::{Command, State, StoreCommand};
 use transfer::{StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreeSources};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use spec::ids::{AgentId, TreeKey};
-use spec::limits::{FETCH_SECONDS_MAX, SMALL_BODY_BYTES_MAX};
+use base::ids::{AgentId, TreeKey};
+use base::limits::{FETCH_SECONDS_MAX, SMALL_BODY_BYTES_MAX};
 use tokio::time::timeout;
 use transfer::{AgentCall, StoreCall, TransferBody, TransferError, TransferResult};
 

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use spec::ids::{GroupId, TreeKey};
+use base::ids::{GroupId, TreeKey};
 use state::TreeStore;
 
 /// Each costs the holders a system call for every block that is new.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use spec::ids::{AgentId, TreeKey};
+use base::ids::{AgentId, TreeKey};
 use state::{Command, State, StoreCommand, TreeRecord};
 use system::clock;
 use tokio::task::JoinSet;

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use base::ids::{AgentId, GroupId, TreeKey};
+use base::limits::MANIFEST_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join, try_join_all};
 use futures_util::stream;
-use spec::ids::{AgentId, GroupId, TreeKey};
-use spec::limits::MANIFEST_BYTES_MAX;
 use state::StoreCommand;
 use tokio::sync::mpsc;
 use transfer::{StoreCall, TransferBody, TransferError, TransferResult};

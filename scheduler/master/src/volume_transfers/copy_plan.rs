@@ -2,10 +2,10 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+use base::ids::AgentId;
+use base::time::Timestamp;
 use diagnosis::measured::volume_copies::{CurrentCopy, Inventories, SetAsideCopy};
 use mutants::Mutant;
-use spec::ids::AgentId;
-use spec::time::Timestamp;
 use spec::wire::volume_copies::ReleaseGround;
 use state::State;
 
@@ -40,12 +40,12 @@ pub fn due(
 mod tests {
     use std::sync::Arc;
 
+    use base::limits::REPLACED_COPY_SECONDS;
     use diagnosis::measured::volume_copies::set_aside_copies;
     use serde_json::json;
-    use spec::limits::REPLACED_COPY_SECONDS;
-    use spec::protocol::{AgentInfo, TaskState};
-    use spec::volumes::VolumeKey;
+    use spec::task::volumes::VolumeKey;
     use spec::wire::volume_copies::{CopyContent, CopyLabel, StoredCopy};
+    use spec::wire::{AgentInfo, TaskState};
     use state::testing::cluster::{TestState, info_with_disk, resident};
     use state::{Command, VolumeCommand, VolumeStep, VolumeTransferKind};
 

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use base::time::Timestamp;
+use spec::task::volumes::VolumeKey;
 use state::{State, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransfer, VolumeTransferKind};
 
 /// What is to be done now.
@@ -56,7 +56,7 @@ pub(super) fn due(state: &State, now: Timestamp, is_served: impl Fn(u64) -> bool
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use spec::protocol::{AgentInfo, TaskState};
+    use spec::wire::{AgentInfo, TaskState};
     use state::testing::cluster::{TestState, info_with_disk, resident};
     use state::{Command, Outcome};
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use spec::ids::AgentId;
-use spec::limits::{HELD_STALL_SECONDS, TRANSFER_STALL_SECONDS};
-use spec::volumes::VolumeKey;
+use base::ids::AgentId;
+use base::limits::{HELD_STALL_SECONDS, TRANSFER_STALL_SECONDS};
+use spec::task::volumes::VolumeKey;
 use state::{
     Command, Outcome, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal, VolumeStep, VolumeTransferKind,
 };

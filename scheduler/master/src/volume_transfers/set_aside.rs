@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::ids::AgentId;
+use base::limits::TRANSFER_STALL_SECONDS;
 use diagnosis::measured::volume_copies::{Inventories, SetAsideCopy, set_aside_copies};
-use spec::ids::AgentId;
-use spec::limits::TRANSFER_STALL_SECONDS;
 use spec::wire::volume_copies::ReleaseGround;
 use state::{State, VolumeStep};
 use system::clock;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::ids::AgentId;
+use base::limits::MANIFEST_BYTES_MAX;
 use futures_util::{StreamExt, stream};
-use spec::ids::AgentId;
-use spec::limits::MANIFEST_BYTES_MAX;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use tokio::time::timeout;
 use transfer::{AgentCall, TransferBody};
 

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use base::ids::{AppId, DeploymentId, TaskId};
+use base::random::splitmix64;
+use base::time::Timestamp;
 use spec::app::{App, Operator, pattern};
-use spec::ids::{AppId, DeploymentId, TaskId};
-use spec::random::splitmix64;
-use spec::time::Timestamp;
 use state::{Command, JobCommand, KillReason, Placement, State};
 
 use crate::placement::TaskDemand;
@@ -354,8 +354,8 @@ fn is_large(placements: &[Placement]) -> bool {
 mod tests {
     use std::collections::BTreeSet;
 
-    use spec::ids::{AgentId, AppId};
-    use spec::time::Timestamp;
+    use base::ids::{AgentId, AppId};
+    use base::time::Timestamp;
     use state::testing::fixture::{add_agent, add_app, add_task, app, info};
 
     use super::*;

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{AgentId, AppId};
-use spec::time::Timestamp;
 use state::agent_condition::{AgentConditions, NO_CONDITIONS};
 use state::feasibility::exceeds_agents;
 use state::{ActionKind, AppEntry, AppPhase, Deployment, LaunchDelay, State, Task};

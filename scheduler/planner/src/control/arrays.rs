@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 use state::{Goal, JobCommand, Run, State, Task};
 
 use super::app_view::ClockJumps;

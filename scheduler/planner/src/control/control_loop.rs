@@ -5,10 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::{AgentId, AppId};
+use base::time::Timestamp;
 use imbl::OrdMap;
-use spec::ids::{AgentId, AppId};
-use spec::protocol::{StreamError, Usage};
-use spec::time::Timestamp;
+use spec::wire::{StreamError, Usage};
 use state::agent_condition::AgentConditions;
 use state::{AppliedEntry, Command, Event, State};
 
@@ -172,8 +172,8 @@ impl ControlLoop {
 
 #[cfg(test)]
 mod tests {
+    use base::ids::AgentId;
     use serde_json::json;
-    use spec::ids::AgentId;
     use state::CommandEntry;
     use state::agent_condition::AgentCondition;
     use state::testing::fixture;

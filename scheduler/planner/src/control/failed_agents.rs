@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use spec::ids::{AgentId, AppId};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use base::ids::{AgentId, AppId};
+use base::time::Timestamp;
+use spec::wire::TaskState;
 use state::{AppEntry, Event, Goal, KillReason, State, Task, task_id_range};
 
 use crate::placement::FailedAgent;

@@ -8,10 +8,10 @@
 //!   was replaced is ended as surplus or as unknown. A task that its agent ends by itself (`stopAfterSeconds`) is not replaced
 //!   before it has surely ended. The failure detector removes those of runs at that time, also if their agent is not lost yet.
 
+use base::time::Timestamp;
 use mutants::Mutant;
 use spec::app::{App, Operator, UnreachableStrategy};
-use spec::protocol::{LEADER_OVERLAP_MILLIS, RENEWALS_SINCE, RestartStage, TaskState};
-use spec::time::Timestamp;
+use spec::wire::{LEADER_OVERLAP_MILLIS, RENEWALS_SINCE, RestartStage, TaskState};
 use state::feasibility::speaks;
 use state::{Condition, Goal, ImageCheck, KillReason, Presence, Task};
 

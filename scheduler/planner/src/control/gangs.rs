@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use mutants::Mutant;
 use spec::app::App;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 use state::agent_condition::AgentConditions;
 use state::feasibility::{Allocated, AppTaskCounts, Requirements};
 use state::{

@@ -7,8 +7,8 @@
 
 use std::collections::HashSet;
 
+use base::ids::TaskId;
 use spec::app::App;
-use spec::ids::TaskId;
 use state::{KillReason, Task};
 
 use super::actions::AppActions;

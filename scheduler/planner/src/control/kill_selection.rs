@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use base::ids::TaskId;
 use spec::app::{App, KillSelection, Operator};
-use spec::ids::TaskId;
 use state::feasibility::field_value;
 use state::{Condition, Goal, KillReason, State, Task};
 

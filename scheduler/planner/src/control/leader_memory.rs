@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId};
+use base::time::Timestamp;
 use imbl::OrdMap;
-use spec::ids::{AgentId, AppId};
-use spec::time::Timestamp;
 use state::agent_condition::AgentConditions;
 use state::{AppliedEntry, Event, Presence, State};
 

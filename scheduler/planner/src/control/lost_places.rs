@@ -15,10 +15,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId};
+use base::time::Timestamp;
 use spec::app::{App, HostPort};
-use spec::ids::{AgentId, AppId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::feasibility::{AppTaskCounts, Requirements, exceeds_agents};
 use state::{AppEntry, Event, State};
 

@@ -10,9 +10,9 @@
 //! Of the tasks whose agents cannot end them now ([`AppView::can_end`]), only those end that have a replacement or are surplus.
 //! Any other would leave DNS although it serves, and its instance could not start again.
 
+use base::time::Timestamp;
 use spec::app::App;
 use spec::job::Notice;
-use spec::time::Timestamp;
 use state::{
     Condition, Goal, KillReason, Scheduling, Task, healthy_tasks_left_by_strategy, max_capacity,
     task_id_range,

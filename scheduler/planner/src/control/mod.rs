@@ -49,8 +49,8 @@ pub mod work_queue;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use spec::limits;
-use spec::time::Timestamp;
+use base::limits;
+use base::time::Timestamp;
 use state::{ActionKind, AppPhase, Command, Deployment, Placement, Run, State};
 
 use crate::placement::{PlacementPolicy, PlanOptions};

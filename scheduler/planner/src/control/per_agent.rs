@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::AgentId;
 use spec::app::App;
-use spec::ids::AgentId;
 use state::feasibility::Reason;
 use state::{
     ActionKind, Agent, AppEntry, AppPhase, Command, Goal, KillReason, Presence, Task,

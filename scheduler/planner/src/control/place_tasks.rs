@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId, Owner, TaskId};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{AppId, GroupId, Owner, TaskId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::agent_condition::AgentConditions;
 use state::{Agent, AppEntry, Command, Presence, State, task_id_range};
 

@@ -6,10 +6,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, DeploymentId};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{AgentId, AppId, DeploymentId};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 use state::{
     AppEntry, AppPhase, Command, Condition, Deployment, Goal, KillReason, State, Task, canary_count,
     max_capacity, resources_by_agent,

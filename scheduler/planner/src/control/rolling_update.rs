@@ -18,9 +18,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use base::ids::TaskId;
 use mutants::Mutant;
 use spec::app::{App, DeclaredPort, HostPort};
-use spec::ids::TaskId;
 use state::{AppEntry, Condition, Deployment, Goal, KillReason, Task};
 
 use super::actions::AppActions;

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use spec::ids::{JobId, Owner, RunId};
+use base::ids::{JobId, Owner, RunId};
+use base::time::Timestamp;
 use spec::job::{Job, Schedule, TEMPORARY_LABEL};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::feasibility::Requirements;
 use state::{Event, JobCommand, JobEntry, MissedStarts, Run, State, StopReason, Task};
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use base::ids::TaskId;
 use mutants::Mutant;
 use spec::app::App;
-use spec::ids::TaskId;
 use state::{Condition, Deployment, Goal, KillReason, Task};
 
 use super::actions::AppActions;

@@ -17,12 +17,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, TaskId};
+use base::time::Timestamp;
 use imbl::OrdMap;
 use spec::app::App;
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::protocol::StreamError;
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::StreamError;
 use state::agent_condition::AgentConditions;
 use state::feasibility::Requirements;
 use state::{ActionKind, AppEntry, AppPhase, Command, CommandEntry, KillReason, State, Task, task_id_range};

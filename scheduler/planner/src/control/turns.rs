@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{Owner, RunId};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{Owner, RunId};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 use state::{JobCommand, Placement, Run, RunPlacement, State};
 
 use super::actions::{CommandBuilder, PatternBudget};

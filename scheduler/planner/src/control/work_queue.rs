@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, DeploymentId, TaskId};
+use base::time::Timestamp;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use spec::app::App;
-use spec::ids::{AgentId, AppId, DeploymentId, TaskId};
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use state::agent_condition::AgentConditions;
 use state::{Deployment, Event, State, VolumeClaim};
 

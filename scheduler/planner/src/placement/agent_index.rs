@@ -17,15 +17,15 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId};
+use base::limits::PATTERN_TEXT_BYTES_MAX;
+use base::time::Timestamp;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use mutants::Mutant;
-use spec::ids::{AgentId, AppId};
-use spec::limits::PATTERN_TEXT_BYTES_MAX;
-use spec::lru::LruCache;
-use spec::resources::Resources;
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
+use spec::primitives::lru::LruCache;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::RuntimeKind;
 use state::agent_condition::{AgentCondition, AgentConditions};
 use state::feasibility::{
     AgentView, Allocated, Amounts, Requirement, RequirementKind, Requirements, field_value,

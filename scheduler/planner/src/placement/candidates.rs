@@ -12,10 +12,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::RangeInclusive;
 
-use spec::ids::TaskId;
-use spec::random::splitmix64;
-use spec::resources::Resources;
-use spec::template::Template;
+use base::ids::TaskId;
+use base::random::splitmix64;
+use spec::primitives::resources::Resources;
+use spec::task::template::Template;
 use state::feasibility::Feasibility;
 use state::{Goal, State, task_id_range};
 

@@ -4,7 +4,7 @@
 //! the one before it did: the least used agents get a task of each of several apps, and the next plan uses
 //! others. Tasks of one app are kept apart as always, and small plans spread each task.
 
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 
 use super::agent_index::{AgentIndex, AgentLoad, BLOCK_AGENTS};
 use super::score::{PlacementPolicy, TASK_CPUS_MILLI};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, Owner};
 use spec::app::App;
-use spec::devices::GPU;
-use spec::ids::{AgentId, Owner};
-use spec::resources::Resources;
+use spec::app::devices::GPU;
+use spec::primitives::resources::Resources;
 use state::feasibility::{Amounts, Requirements};
 use state::{State, VolumeClaim};
 

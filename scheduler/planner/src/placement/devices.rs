@@ -1,6 +1,6 @@
 //! Chooses the devices of a task, and says which ones are missing.
 
-use spec::devices::GPU;
+use spec::app::devices::GPU;
 use state::feasibility::{AgentView, DeviceRequirements};
 
 use super::reason::{AgentLack, AmountLack, ShownAmount};

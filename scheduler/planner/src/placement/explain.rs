@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, GroupId, RunId, TaskId};
+use base::time::Timestamp;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::ids::{AgentId, GroupId, RunId, TaskId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::State;
 use state::agent_condition::TaskHolder;
 use state::feasibility::{AgentView, Allocated, Reason, Requirements};

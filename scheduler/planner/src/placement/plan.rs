@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use base::ids::{AgentId, AppId, Owner};
+use base::random::splitmix64;
+use base::time::Timestamp;
 use mutants::Mutant;
-use spec::ids::{AgentId, AppId, Owner};
-use spec::random::splitmix64;
-use spec::template::Template;
-use spec::time::Timestamp;
+use spec::task::template::Template;
 use state::agent_condition::AgentConditions;
 use state::feasibility::{AppTaskCounts, Requirements};
 use state::{Placement, State};

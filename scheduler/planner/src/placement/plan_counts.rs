@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use base::ids::AppId;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use spec::ids::AppId;
 use state::feasibility::{AppTaskCounts, CountHistogram, Feasibility, Requirement, TaskCounts};
 
 use super::agent_index::{AttributeColumn, ValueId};

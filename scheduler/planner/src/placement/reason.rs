@@ -4,10 +4,10 @@
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
+use base::ids::{GroupId, RunId};
 use serde::{Deserialize, Serialize};
-use spec::ids::{GroupId, RunId};
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::wire::AgentInfo;
 use state::agent_condition::{ClosedReason, TaskHolder};
 use state::feasibility::{Reason, Requirement, RequirementKind};
 
@@ -268,7 +268,7 @@ impl Display for ShownAmount {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::{AppId, Owner};
+    use base::ids::{AppId, Owner};
 
     use super::*;
 

@@ -30,8 +30,8 @@
 
 use std::str::FromStr;
 
-use spec::random::splitmix64;
-use spec::resources::Resources;
+use base::random::splitmix64;
+use spec::primitives::resources::Resources;
 
 use super::agent_index::AgentLoad;
 

@@ -1,7 +1,7 @@
 //! The maximum of a quota as a search sees it: like a site, it has room for more once occupants are gone.
 
-use spec::ids::GroupId;
-use spec::resources::Resources;
+use base::ids::GroupId;
+use spec::primitives::resources::Resources;
 
 use super::occupancy::Occupancy;
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use spec::app::App;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 use state::Agent;
 use state::feasibility::{AppTaskCounts, Feasibility, Requirements};
 

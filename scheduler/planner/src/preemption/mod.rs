@@ -14,11 +14,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, GroupId, Owner, TaskId};
+use base::time::Timestamp;
 use mutants::Mutant;
 use spec::app::App;
-use spec::ids::{AgentId, AppId, GroupId, Owner, TaskId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::feasibility::{Amounts, Requirement};
 use state::{EvictionCause, NO_MAXIMUM, Placement, State, VolumeClaim};
 

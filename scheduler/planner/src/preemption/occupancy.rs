@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, GroupId, Owner, RunId, TaskId};
+use base::time::Timestamp;
 use imbl::OrdMap;
 use spec::app::App;
-use spec::devices::DeviceId;
-use spec::ids::{AgentId, AppId, GroupId, Owner, RunId, TaskId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::app::devices::DeviceId;
+use spec::primitives::resources::Resources;
 use state::agent_condition::AgentCondition;
 use state::feasibility::{AgentView, Allocated, Amounts, AppTaskCounts, Requirements};
 use state::{Agent, Condition, Goal, Run, State, Task, healthy_tasks_min, task_id_range};

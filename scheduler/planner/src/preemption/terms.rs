@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use spec::ids::Owner;
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use base::ids::Owner;
+use base::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::State;
 
 use super::occupancy::{Occupancy, Occupant};

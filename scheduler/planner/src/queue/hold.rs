@@ -6,9 +6,9 @@
 
 use std::cmp::Reverse;
 
-use spec::ids::{AgentId, Owner, TaskId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use base::ids::{AgentId, Owner, TaskId};
+use base::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::feasibility::Amounts;
 use state::{Goal, Presence, State};
 

@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use spec::ids::{GroupId, Owner};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use base::ids::{GroupId, Owner};
+use base::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::State;
 
 use crate::placement::{PlacementReason, Priority};

@@ -6,10 +6,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
+use base::ids::{GroupId, Owner};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{GroupId, Owner};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::feasibility::exceeds_agents;
 use state::{Command, Placement, State};
 

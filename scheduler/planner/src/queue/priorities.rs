@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spec::ids::{AppId, JobId};
+use base::ids::{AppId, JobId};
 use state::{Event, State};
 
 /// An app or a job.

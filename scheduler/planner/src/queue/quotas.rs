@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId, Owner};
 use mutants::Mutant;
-use spec::ids::{AppId, GroupId, Owner};
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 
 use super::hold::{HOLD_REVIEW_MILLIS, QueueHold, is_lapsed};
 use super::line::LineKey;

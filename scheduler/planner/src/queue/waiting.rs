@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use spec::ids::{GroupId, Owner};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use base::ids::{GroupId, Owner};
+use base::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::{Event, State};
 
 use super::line::{LineClass, LineKey, LineShape, QueueLine, QueueMember};

@@ -1,12 +1,12 @@
 //! Tests of whole changes, from the command to the last task: the loop reaches the wanted state, and stays
 //! within its bounds on the way.
 
+use base::ids::{AgentId, AppId};
+use base::limits;
 use gantry_planner::control::work_queue::{WorkQueue, completed_steps};
 use gantry_planner::placement::TaskDemand;
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::ids::{AgentId, AppId};
-use spec::limits;
 use state::agent_condition::{AgentCondition, AgentConditions};
 use state::feasibility::{Reason, Requirement, made_up};
 use state::testing::fixture::{app, app_id};

@@ -1,8 +1,8 @@
 //! Tests of runs with roles: they find places for all their instances or take none, and go on after failures.
 
+use base::ids::{JobId, RunId};
 use diagnosis::waits::RunWaits;
 use serde_json::{Value, json};
-use spec::ids::{JobId, RunId};
 use state::agent_condition::{AgentCondition, AgentConditions, ObservedConditions};
 use state::testing::fixture::{self, job};
 

@@ -30,13 +30,12 @@ mod waiting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, DeploymentId, TaskId};
+use base::time::Timestamp;
 use gantry_planner::control::{ControlSettings, LeaderMemory, PrePullRequest, ReconcileResult, reconcile};
 use spec::app::App;
-use spec::ids::{AgentId, AppId, DeploymentId, TaskId};
-use spec::protocol::{
-    AgentInfo, HealthReport, ReadinessReport, Runtimes, StreamError, TaskReport, TaskState,
-};
-use spec::time::Timestamp;
+use spec::task::runtime::Runtimes;
+use spec::wire::{AgentInfo, HealthReport, ReadinessReport, StreamError, TaskReport, TaskState};
 use state::testing::fixture::info;
 use state::*;
 use uuid::Uuid;

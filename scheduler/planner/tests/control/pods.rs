@@ -3,7 +3,7 @@
 use diagnosis::waits::app_waits;
 use gantry_planner::control::LAUNCH_TIMEOUT_MILLIS;
 use serde_json::json;
-use spec::protocol::ContainerReport;
+use spec::wire::ContainerReport;
 use state::testing::fixture::{app_id, pod};
 
 use super::*;

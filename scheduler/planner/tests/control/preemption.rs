@@ -1,7 +1,7 @@
 //! Tests of preemption: who is evicted for work that does not fit, and who is not.
 
+use base::ids::{Owner, RunId};
 use serde_json::{Value, json};
-use spec::ids::{Owner, RunId};
 use state::agent_condition::AgentCondition;
 use state::testing::fixture::{app, app_id};
 

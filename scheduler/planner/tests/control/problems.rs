@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use base::ids::{GroupId, KeyId};
 use diagnosis::problems::{ClusterView, Problem, ProblemCause, Severity, problems};
 use diagnosis::waits::{WaitCause, app_waits};
 use keys::AuthorityRecord;
 use serde_json::json;
-use spec::ids::{GroupId, KeyId};
-use spec::image_pull::{progress_text, retry_text};
 use spec::policy::{GroupLimits, Policy};
-use spec::protocol::MachineConditions;
-use spec::runtime::RuntimeKind;
+use spec::task::image_pull::{progress_text, retry_text};
+use spec::task::runtime::RuntimeKind;
+use spec::wire::MachineConditions;
 use state::agent_condition::{AgentCondition, AgentConditions, ObservedConditions};
 use state::testing::fixture::{app, app_id};
 
@@ -515,7 +515,7 @@ fn the_advice_for_a_revoked_agent_with_data_is_not_to_start_it_again() {
     cluster.deploy(vec![resident(json!({}))]);
     cluster.run(MINUTE);
     let agent = cluster.state.agents.values().next().unwrap().clone();
-    let info = spec::protocol::AgentInfo { key: Some(KeyId([7; 16])), ..(*agent.info).clone() };
+    let info = spec::wire::AgentInfo { key: Some(KeyId([7; 16])), ..(*agent.info).clone() };
     cluster.apply(vec![Command::RegisterAgent { id: Some(agent.id.clone()), info }]);
     cluster.apply(vec![Command::Trust(TrustCommand::RevokeAgent { agent: agent.id.clone() })]);
     cluster.lose(&agent.id);
@@ -802,10 +802,10 @@ fn a_master_from_before_the_ca_is_named_until_it_has_keys() {
     }
     assert!(listed(&cluster).is_empty());
     let trust = Arc::make_mut(&mut cluster.state.trust);
-    let (certificate, key) = (vec![1], spec::ids::KeyId([1; 16]));
+    let (certificate, key) = (vec![1], base::ids::KeyId([1; 16]));
     trust.authority =
         Some(keys::AuthorityRecord { certificate, key, sealed_key: Vec::new(), links: Vec::new() });
-    trust.master_keys.insert(spec::ids::MasterId(1), key);
+    trust.master_keys.insert(base::ids::MasterId(1), key);
     let listed: Vec<String> = listed(&cluster).into_iter().map(|(name, _)| name).collect();
     assert_eq!(listed, ["m2"]);
 }

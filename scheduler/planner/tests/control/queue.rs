@@ -1,9 +1,9 @@
 //! Tests of the fair queue: its order, holds, backfill and the maxima of quotas.
 
+use base::ids::{GroupId, JobId, Owner, RunId};
 use gantry_planner::placement::placement_reason;
 use gantry_planner::queue::QueueStanding;
 use serde_json::{Value, json};
-use spec::ids::{GroupId, JobId, Owner, RunId};
 use spec::quota::Quota;
 use state::testing::fixture::{app, app_id, job};
 

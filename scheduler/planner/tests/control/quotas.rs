@@ -1,7 +1,7 @@
 //! Tests of a group at the maximum of its quota, on agents that have room: reservations, holds and priorities apply within it.
 
+use base::ids::RunId;
 use serde_json::{Value, json};
-use spec::ids::RunId;
 use state::testing::fixture::{app, app_id};
 
 use super::*;

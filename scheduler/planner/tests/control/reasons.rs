@@ -6,7 +6,7 @@ use diagnosis::waits::{
 use gantry_planner::placement::SAMPLE_MAX;
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::protocol::TaskExit;
+use spec::wire::TaskExit;
 use state::agent_condition::ObservedConditions;
 use state::testing::fixture::{app, app_id};
 
@@ -435,7 +435,7 @@ fn listening(command: &str, checks: &Value) -> App {
 #[test]
 fn an_old_task_with_the_address_of_the_new_one_is_named_with_the_ways_out() {
     let (mut cluster, id) = (TestCluster::new(1, 1), app_id("/web"));
-    cluster.failure_message = spec::port_conflict::with_used_address("Command exited with status 1");
+    cluster.failure_message = spec::task::port_conflict::with_used_address("Command exited with status 1");
     cluster.failing_commands.insert("serve 2".to_owned());
     cluster.deploy(vec![listening("serve 1", &json!([]))]);
     cluster.run(MINUTE);
@@ -473,7 +473,7 @@ fn an_app_that_goes_back_is_not_warned_of_an_old_task_that_ends_first() {
     cluster.run(1_000);
     let version = cluster.state.apps[&id].app.version;
     let agent = cluster.state.agents.keys().next().expect("an agent").clone();
-    let message = spec::port_conflict::with_used_address("Command exited with status 1");
+    let message = spec::task::port_conflict::with_used_address("Command exited with status 1");
     cluster.apply(vec![Command::FailRelease { app: id.clone(), version, agent, message }]);
     revert(&mut cluster);
     assert_eq!(blocked_upgrade(&cluster.state, &cluster.state.apps[&id]), None);
@@ -488,7 +488,7 @@ fn a_port_on_which_a_task_may_not_listen_is_named_with_its_holder_and_the_ways_o
         cluster.deploy(vec![old]);
         cluster.run(MINUTE);
         cluster.failure_message =
-            spec::port_conflict::with_refused_port("Command exited with status 1", port);
+            spec::task::port_conflict::with_refused_port("Command exited with status 1", port);
         cluster.failing_commands.insert("serve".to_owned());
         cluster.deploy(vec![listening("serve", &json!([]))]);
         cluster.run(500);
@@ -524,7 +524,7 @@ fn a_port_on_which_a_task_may_not_listen_is_named_with_its_holder_and_the_ways_o
 #[test]
 fn an_old_task_that_does_not_serve_ends_if_it_has_the_address_of_the_new_one() {
     let ended = "Command exited with status 1".to_owned();
-    for (message, stays) in [(spec::port_conflict::with_used_address(&ended), false), (ended, true)] {
+    for (message, stays) in [(spec::task::port_conflict::with_used_address(&ended), false), (ended, true)] {
         let (mut cluster, id) = (TestCluster::new(1, 1), app_id("/web"));
         // Its failures end no task.
         let mut checks = check("HTTP");
@@ -713,7 +713,7 @@ fn a_host_port_that_another_program_has_names_what_to_do() {
     let mut cluster = TestCluster::new(2, 1);
     cluster.failing.insert(app_id("/web"));
     cluster.unhealthy.insert(app_id("/web"));
-    cluster.failure_message = spec::port_conflict::taken_text("8080");
+    cluster.failure_message = spec::task::port_conflict::taken_text("8080");
     cluster.deploy(vec![web(json!({"healthChecks": check("MESOS_HTTP")}))]);
     cluster.run(MINUTE);
     let advice = advice(&cluster).expect("advice");

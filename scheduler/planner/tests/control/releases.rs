@@ -4,7 +4,7 @@
 use diagnosis::waits::{Wait, WaitCause, app_waits, deployment_waits};
 use gantry_planner::control::app_view::ClockJump;
 use serde_json::{Value, json};
-use spec::protocol::TaskExit;
+use spec::wire::TaskExit;
 use state::agent_condition::{AgentCondition, AgentConditions};
 use state::testing::fixture::{app, app_id};
 

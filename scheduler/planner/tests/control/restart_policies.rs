@@ -2,7 +2,7 @@
 
 use diagnosis::waits::app_waits;
 use serde_json::{Value, json};
-use spec::protocol::TaskExit;
+use spec::wire::TaskExit;
 use state::testing::fixture::{app, app_id};
 
 use super::*;
@@ -175,7 +175,7 @@ fn an_unhealthy_task_stays_unless_it_is_new_in_a_release() {
     let web = |release: &str| {
         let document = json!({"id": "/web", "cmd": "sleep", "env": {"RELEASE": release}, "keepUnhealthy": true,
             "healthChecks": [{"protocol": "COMMAND", "command": {"value": "true"}}]});
-        vec![spec::app::create(&document, &spec::features::Features::default()).unwrap()]
+        vec![spec::app::create(&document, &spec::validation::features::Features::default()).unwrap()]
     };
     deploy(&mut cluster, web("1"));
     let before = cluster.ids(&id);
@@ -206,7 +206,7 @@ fn service(id: &str, release: u32, conditions: Value) -> App {
 
 /// Reports the restarts of the task of `/web` that has its current definition.
 fn report_crashes(cluster: &mut TestCluster, crashes: u32, state: TaskState) {
-    use spec::protocol::{RestartStage, TaskRestarts};
+    use spec::wire::{RestartStage, TaskRestarts};
     let task = cluster.state.tasks_of(&app_id("/web")).max_by_key(|task| task.app.version).cloned().unwrap();
     let is_down = state == TaskState::Starting;
     let stage = if is_down { RestartStage::Restarting } else { RestartStage::Running };

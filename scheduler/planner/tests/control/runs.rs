@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use base::ids::{GroupId, JobId, RunId};
 use diagnosis::waits::RunWaits;
 use serde_json::json;
-use spec::ids::{GroupId, JobId, RunId};
 use spec::policy::{GroupLimits, Policy};
 use state::agent_condition::{AgentCondition, AgentConditions, ObservedConditions};
 use state::feasibility::{Reason, Requirement, made_up};

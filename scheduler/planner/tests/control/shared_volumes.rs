@@ -2,7 +2,7 @@
 
 use diagnosis::waits::app_waits;
 use serde_json::{Value, json};
-use spec::features::Features;
+use spec::validation::features::Features;
 use state::testing::fixture::app_id;
 
 use super::*;
@@ -185,7 +185,7 @@ fn a_volume_that_is_created_first_decides_where_its_apps_run() {
     cluster.answers_pre_pulls = true;
     let agents: Vec<AgentId> = cluster.state.agents.keys().cloned().collect();
     for on in [&agents[2], &agents[0]] {
-        let volume = spec::volumes::VolumeKey::first_of_shared("/shop/data");
+        let volume = spec::task::volumes::VolumeKey::first_of_shared("/shop/data");
         let command = VolumeCommand { volume, id: 0, step: VolumeStep::Create { on: on.clone() } };
         assert_eq!(cluster.apply(vec![Command::Volume(command)]), [Outcome::Done]);
     }

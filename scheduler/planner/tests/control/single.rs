@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use gantry_planner::control::{
     ControlLoop, ControlSettings, LeaderMemory, NextAction, kill_selection, reconcile,
 };
 use serde_json::json;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::HealthReport;
-use spec::time::Timestamp;
+use spec::wire::HealthReport;
 use state::testing::fixture::*;
 use state::testing::histories::health;
 use state::{Command, Condition, Goal, KillReason, LaunchDelay, MostlyEmpty, State};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::protocol::MachineConditions;
+use spec::wire::MachineConditions;
 use state::agent_condition::{AgentCondition, AgentConditions};
 use state::testing::fixture::{self, app, app_id};
 

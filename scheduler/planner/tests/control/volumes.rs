@@ -167,7 +167,7 @@ fn a_held_instance_gets_no_task_and_returns_to_its_cordoned_agent_or_goes_to_the
     for (change, end) in [(cordon, back.clone()), (cordon, VolumeStep::Switch), (drain, back)] {
         let (mut cluster, id) = settled(json!({"instances": 1}));
         for agent in cluster.state.agents.clone().values() {
-            let info = spec::protocol::AgentInfo { version: "0.4.0".into(), ..(*agent.info).clone() };
+            let info = spec::wire::AgentInfo { version: "0.4.0".into(), ..(*agent.info).clone() };
             cluster.apply(vec![Command::RegisterAgent { id: Some(agent.id.clone()), info }]);
         }
         let claim = cluster.state.volume_claims(&id).next().unwrap().clone();

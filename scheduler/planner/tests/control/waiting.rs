@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use base::ids::AppId;
 use gantry_planner::control::actions::DEMANDS_MAX;
 use serde_json::json;
 use spec::app::App;
-use spec::ids::AppId;
 use state::testing::fixture::{add_agent, add_app, app, app_id, cluster, info};
 
 use super::*;

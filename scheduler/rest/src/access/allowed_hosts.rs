@@ -93,8 +93,8 @@ fn is_dns_name_of_master(name: &str, domain: &str) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use base::ids::MasterId;
     use master::context::options::MasterOptions;
-    use spec::ids::MasterId;
     use state::testing::master_fixture;
 
     use super::*;

@@ -14,7 +14,7 @@ pub(super) use refusals::RefusalRecorder;
 pub(super) use restricted_cluster::RestrictedCluster;
 pub(super) use rules::{Right, RoutePermission, Subject};
 
-use spec::time::Timestamp;
+use base::time::Timestamp;
 use state::{AccessTokenRecord, State};
 use views::request::principal::{Principal, WITHOUT_TOKEN};
 
@@ -63,11 +63,11 @@ mod tests {
 
     use axum::body::Body;
     use axum::http::{HeaderName, Method, Request};
+    use base::ids::{GroupId, KeyId, MasterId};
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
     use identity::{AccessToken, AuthorityRecord};
     use master::context::caller::CertifiedKey;
-    use spec::ids::{GroupId, KeyId, MasterId};
     use state::AccessRole;
     use state::testing::master_fixture;
 

@@ -3,14 +3,14 @@
 use std::slice;
 use std::sync::Arc;
 
+use base::ids::{AgentId, GroupId, Owner, TaskId};
 use diagnosis::measured::volume_copies::SetAsideCopy;
 use diagnosis::waits::QueueReports;
 use master::context::options::MasterOptions;
 use master::context::{CommandError, MasterContext, StreamPart, StreamSource};
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use planner::placement::{PlacementReason, RunReasons};
-use spec::ids::{AgentId, GroupId, Owner, TaskId};
-use spec::protocol::StreamError;
+use spec::wire::StreamError;
 use state::agent_condition::ObservedConditions;
 use state::{AccessCommand, AuditEntry, Command, Outcome, Requester, RoutingScope, State};
 use system::clock::now;

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use spec::ids::{TaskId, canonical_path};
+use base::ids::{TaskId, canonical_path};
 use state::AccessRole;
 use views::request::principal::Principal;
 
@@ -93,8 +93,8 @@ impl RoutePermission {
 
 #[cfg(test)]
 mod tests {
+    use base::ids::GroupId;
     use identity::TokenHash;
-    use spec::ids::GroupId;
     use state::AccessRole::{Admin, Deploy, Operate, View};
 
     use super::*;
@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn the_table_above_has_every_route() {
         let listed: Vec<_> = ROUTES.iter().map(|(path, ..)| RouteMatch::of("GET", path).route.path).collect();
-        let paths = table::ROUTES.iter().map(|route| route.path);
+        let paths = table::all_routes().map(|route| route.path);
         let open = ["/ping", "/ui/sign-in", "/ui/sign-out", "/ui/assets/{version}/{file}"];
         assert_eq!(paths.filter(|path| !listed.contains(path)).collect::<Vec<_>>(), open);
     }

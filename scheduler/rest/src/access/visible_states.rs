@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use base::ids::GroupId;
 use master::context::MasterContext;
-use spec::ids::GroupId;
 use state::State;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -113,7 +113,7 @@ impl VisibleStates {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use spec::features::Features;
+    use spec::validation::features::Features;
     use state::AppEntry;
 
     use super::*;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::limits::LARGE_CHANGES_WAITING_MAX;
 use master::context::{CommandError, MasterContext};
 use master::replication::batching::COMMAND_BYTES_MAX;
 use spec::app::App;
-use spec::limits::LARGE_CHANGES_WAITING_MAX;
 use state::{Command, Deploy, Deployment, GroupCommand, GroupRequest, Outcome, PutApp, Requester, State};
 use tokio::time::{Instant, timeout_at};
 
@@ -132,10 +132,10 @@ fn changes_many_apps(state: &State, command: &Command) -> bool {
 mod tests {
     use axum::body::Body;
     use axum::http::Request;
+    use base::ids::{AgentId, AppId, DeploymentId, GroupId};
     use serde_json::json;
     use spec::app::StoredApp;
-    use spec::features::Features;
-    use spec::ids::{AgentId, AppId, DeploymentId, GroupId};
+    use spec::validation::features::Features;
     use state::testing::fixture;
     use state::{Expect, GroupDeploy};
     use uuid::Uuid;

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use base::ids::{AppId, GroupId};
+use base::limits::{EVENTS_KEPT_BYTES_MAX, EVENTS_KEPT_MAX};
 use bytes::Bytes;
 use master::context::MasterContext;
 use spec::app::App;
-use spec::ids::{AppId, GroupId};
-use spec::limits::{EVENTS_KEPT_BYTES_MAX, EVENTS_KEPT_MAX};
-use spec::lru::LruCache;
+use spec::primitives::lru::LruCache;
 use state::{AppliedEntry, Event};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OnceCell, watch};
@@ -337,9 +337,9 @@ fn definition_bytes(event: &Event) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use base::time::Timestamp;
     use serde_json::json;
-    use spec::features::Features;
-    use spec::time::Timestamp;
+    use spec::validation::features::Features;
 
     use super::*;
 

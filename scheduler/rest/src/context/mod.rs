@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::HeaderValue;
+use base::limits::{LARGE_DOCUMENTS_MAX, LONG_REQUESTS_WAITING_MAX, SMALL_DOCUMENTS_MAX};
 use master::context::{CommandError, MasterContext};
-use spec::features::Features;
-use spec::limits::{LARGE_DOCUMENTS_MAX, LONG_REQUESTS_WAITING_MAX, SMALL_DOCUMENTS_MAX};
+use spec::validation::features::Features;
 use state::State;
 use system::clock::now;
 use tokio_util::sync::CancellationToken;

@@ -3,8 +3,8 @@
 
 use api::{AgentDetails, OneAgent};
 use axum::http::StatusCode;
+use base::ids::{AgentId, TaskId};
 use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
-use spec::ids::{AgentId, TaskId};
 use state::{Agent, Command, Presence, RefusalReason, SchedulingChange, State, Task};
 use system::clock::now;
 use views::json::agent::{agent_details, agent_tasks};

@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
+use base::ids::GroupId;
+use base::limits::{APPLY_NAME_BYTES_MAX, APPS_PER_CHANGE_MAX, ID_BYTES_MAX};
 use bytes::Bytes;
 use serde_json::Value;
 use spec::app::group::{
@@ -12,9 +14,7 @@ use spec::app::group::{
 };
 use spec::app::pattern::PatternSet;
 use spec::app::{self, DocumentContext};
-use spec::ids::GroupId;
-use spec::limits::{APPLY_NAME_BYTES_MAX, APPS_PER_CHANGE_MAX, ID_BYTES_MAX};
-use spec::violation::{Violation, Violations};
+use spec::validation::violation::{Violation, Violations};
 use state::{GroupRequest, PutApp, State};
 use views::documents::warnings::WARNINGS_MAX;
 use views::lookup::StateContext;

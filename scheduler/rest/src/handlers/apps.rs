@@ -7,18 +7,18 @@ use std::sync::Arc;
 use api::VersionList;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
+use base::ids::{AppId, canonical_path};
+use base::limits::{APPS_PER_CHANGE_MAX, REPEATED_APPS_MAX};
+use base::time::Timestamp;
 use bytes::Bytes;
 use diagnosis::problems::{SilentCounts, SilentTasks};
 use serde_json::Value;
 use spec::app::pattern::PatternSet;
+use spec::app::pod::is_pod_document;
 use spec::app::{self, App, AppUpdate, StoredApp};
-use spec::document_hints::of_other_kind;
-use spec::ids::{AppId, canonical_path};
-use spec::limits::{APPS_PER_CHANGE_MAX, REPEATED_APPS_MAX};
-use spec::pod::is_pod_document;
-use spec::repeated_fields::repeated_fields;
-use spec::time::Timestamp;
-use spec::violation::{Violation, Violations};
+use spec::explain::document_hints::of_other_kind;
+use spec::validation::repeated_fields::repeated_fields;
+use spec::validation::violation::{Violation, Violations};
 use state::{AppEntry, Command, Expect, PutApp, State};
 use system::clock::now;
 use views::documents::definitions::definition_by_rollback;
@@ -175,7 +175,7 @@ pub(crate) fn version(api: &ApiContext, request: &ApiRequest, path: &str, versio
 
 /// Parses the version in a path.
 pub(crate) fn parse_version(text: &str) -> ApiResult<Timestamp> {
-    text.parse().map_err(|error: spec::time::InvalidTimestamp| ApiError::unprocessable(error.to_string()))
+    text.parse().map_err(|error: base::time::InvalidTimestamp| ApiError::unprocessable(error.to_string()))
 }
 
 /// The body of a change of apps: a definition, an update, or an array of them.

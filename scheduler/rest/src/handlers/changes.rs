@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use axum::http::header;
 use axum::response::Response;
+use base::ids::{AppId, DeploymentId, GroupId, TaskId};
+use base::limits::{DEPLOYMENT_STEPS_MAX, PLAN_BYTES_MAX};
+use base::time::Timestamp;
 use diagnosis::changes::deployment_conflicts::{LockHolder, LockedChange};
 use diagnosis::changes::removal_warnings;
 use diagnosis::waits::{blocked_upgrade, may_be_blocked, network_warning};
 use master::context::CommandError;
 use planner::placement::PlanOptions;
 use spec::app::App;
-use spec::ids::{AppId, DeploymentId, GroupId, TaskId};
-use spec::limits::{DEPLOYMENT_STEPS_MAX, PLAN_BYTES_MAX};
-use spec::time::Timestamp;
 use state::{
     CHANGE_ATTEMPTS_MAX, Command, Deploy, Expect, GroupCommand, GroupDeploy, GroupRequest, Outcome, PutApp,
     RefusalReason, State,

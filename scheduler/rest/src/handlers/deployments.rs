@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use spec::ids::DeploymentId;
+use base::ids::DeploymentId;
 use state::{Command, Deployment, Outcome};
 use system::clock::now;
 use uuid::Uuid;

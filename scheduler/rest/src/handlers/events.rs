@@ -24,10 +24,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{StatusCode, header};
+use base::ids::GroupId;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use master::context::Leadership;
-use spec::ids::GroupId;
 use system::clock::now;
 use tokio::sync::{mpsc, watch};
 use views::request::embed::FieldSet;

@@ -1,5 +1,5 @@
 //! `GET /v1/exec/{taskId}?command=...&tty=true&width=80&height=24&stdin=true`: runs a command in a task. The
-//! answer is a WebSocket with the messages of [`spec::exec`]; `command` is repeated for each argument.
+//! answer is a WebSocket with the messages of [`spec::wire::exec`]; `command` is repeated for each argument.
 //!
 //! The command is killed when the client disconnects. A request runs a command, although it is a GET, so it is
 //! treated as a change: other sites may not send it, and it is not repeated.
@@ -12,15 +12,15 @@ use axum::extract::FromRequestParts;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::{HeaderValue, Request, header};
 use axum::response::Response;
+use base::ids::{AgentId, TaskId};
+use base::limits::EXEC_MESSAGE_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{Sink, SinkExt, Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use master::context::{Leadership, StreamPart, StreamSource};
-use spec::exec::{ExecMessage, ExecOptions, ExecResult, TerminalSize};
-use spec::ids::{AgentId, TaskId};
-use spec::limits::EXEC_MESSAGE_BYTES_MAX;
-use spec::protocol::OpenExec;
+use spec::wire::OpenExec;
+use spec::wire::exec::{ExecMessage, ExecOptions, ExecResult, TerminalSize};
 use state::{Presence, State};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::sync::mpsc;

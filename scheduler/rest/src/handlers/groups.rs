@@ -1,14 +1,14 @@
 //! Handlers of `/v2/groups`: show, create, change and remove groups with everything in them (marathon.md section 1.4).
 
 use axum::http::{StatusCode, header};
+use base::ids::GroupId;
+use base::time::Timestamp;
 use bytes::Bytes;
 use diagnosis::problems::SilentTasks;
 use serde_json::{Value, json};
 use spec::app;
 use spec::app::group::{self, GroupDefinition, GroupDocument, GroupTree, GroupUpdate, Unnamed};
-use spec::ids::GroupId;
-use spec::time::Timestamp;
-use spec::violation::{Violation, Violations};
+use spec::validation::violation::{Violation, Violations};
 use state::{Command, GroupCommand, GroupRefusal, GroupRequest, PutApp, State, scaled_instances};
 use system::clock::now;
 use views::documents::warnings::WARNINGS_MAX;
@@ -37,7 +37,7 @@ fn existing(state: &State, path: &str) -> ApiResult<GroupId> {
 /// Returns the group to which a change was sent.
 fn address_of(path: &str) -> ApiResult<GroupId> {
     let invalid =
-        |error: spec::ids::IdError| Violations::invalid(vec![Violation::new("/", error.to_string())]);
+        |error: base::ids::IdError| Violations::invalid(vec![Violation::new("/", error.to_string())]);
     Ok(GroupId::parse(path).map_err(invalid)?)
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn versions(api: &ApiContext, path: &str) -> ApiResult {
 pub(crate) fn version(api: &ApiContext, request: &ApiRequest, path: &str, version: &str) -> ApiResult {
     let version: Timestamp = version
         .parse()
-        .map_err(|error: spec::time::InvalidTimestamp| ApiError::unprocessable(error.to_string()))?;
+        .map_err(|error: base::time::InvalidTimestamp| ApiError::unprocessable(error.to_string()))?;
     let missing = || ApiError::not_found(format!("Group '{path}' does not exist in version {version}"));
     let former = api.cluster.state().at_version(version).ok_or_else(missing)?;
     let id = existing(&former, path).map_err(|_| missing())?;

@@ -1,11 +1,11 @@
 //! `POST /v1/image-lookups/{appId}`: asks agents which image a name stands for, and has them pull it.
 
 use api::ResolvedImage;
+use base::ids::AgentId;
+use base::time::Timestamp;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use spec::app::{self, App};
-use spec::ids::AgentId;
-use spec::time::Timestamp;
 use state::Presence;
 use state::feasibility::{Requirement, speaks};
 use transfer::{AgentCall, FoundImage, FoundImages, ImageCall, TransferBody, TransferResult};
@@ -23,7 +23,7 @@ pub(super) const LOOKUPS_SINCE: u16 = 10;
 
 pub(crate) async fn resolve(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let name = request.query.get("image").unwrap_or_default();
-    if !name.split('@').all(spec::image::is_pushable) || name.contains("..") {
+    if !name.split('@').all(spec::task::image::is_pushable) || name.contains("..") {
         return Err(ApiError::unprocessable("image must be a name such as nginx:1.27"));
     }
     let pull = request.query.get("pull").unwrap_or("missing");
@@ -127,7 +127,7 @@ fn choose(found: &[FoundImages], pinned_at: Option<Timestamp>) -> Option<&FoundI
 
 #[cfg(test)]
 mod tests {
-    use spec::image::ImageHashes;
+    use spec::task::image::ImageHashes;
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use api::{AgentPlatform, ImageList, PushedImageInfo};
 use axum::http::StatusCode;
 use axum::response::Response;
-use spec::ids::{TreeId, TreeKey};
-use spec::image::{ImageHashes, is_pushable, pushed_name};
+use base::ids::{TreeId, TreeKey};
+use spec::task::image::{ImageHashes, is_pushable, pushed_name};
 use state::{Command, ImageTag, PushedImage, State, StoreCommand};
 
 use crate::context::ApiContext;

@@ -6,15 +6,15 @@
 use api::{JobPlan, JobQueue, JobsInfo, QueuedRun, RunDetails, RunParameters};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
+use base::ids::{JobId, Owner, RunId};
+use base::limits::JOB_DEPENDENTS_MAX;
 use bytes::Bytes;
 use diagnosis::reasons::RunWait;
 use diagnosis::waits::{RunWaits, job_shortfall};
 use serde_json::{Value, json};
-use spec::field_change::document_changes;
-use spec::ids::{JobId, Owner, RunId};
+use spec::explain::field_change::document_changes;
 use spec::job::{self, Job, JobDependency, Schedule};
-use spec::limits::JOB_DEPENDENTS_MAX;
-use spec::repeated_fields::repeated_fields;
+use spec::validation::repeated_fields::repeated_fields;
 use spec::{Violation, Violations};
 use state::feasibility::exceeds_agents;
 use state::{
@@ -452,10 +452,10 @@ pub(crate) fn info() -> JobsInfo {
 mod tests {
     use std::sync::Arc;
 
+    use base::ids::{AgentId, TaskId};
+    use base::time::Timestamp;
     use spec::Resources;
-    use spec::ids::{AgentId, TaskId};
-    use spec::time::Timestamp;
-    use spec::volumes::VolumeKey;
+    use spec::task::volumes::VolumeKey;
     use state::VolumeClaim;
 
     use super::*;

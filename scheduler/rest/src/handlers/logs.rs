@@ -1,18 +1,18 @@
 //! `GET /v1/logs/{taskId}?file=stdout|stderr&tail=N&follow=true&since=TIME&timestamps=true`: streams the output
-//! of a task from its agent. With `positions=true` the answer has the frames of [`spec::log_frame`], and
+//! of a task from its agent. With `positions=true` the answer has the frames of [`spec::streams::log_frame`], and
 //! `after=POSITION` continues after one of them, and `gaps=true` adds frames where output was dropped. `spool=true` reads the
-//! output of a task of an attached run instead ([`spec::run_output`]). `container=NAME` selects one of several containers.
+//! output of a task of an attached run instead ([`spec::streams::run_output`]). `container=NAME` selects one of several containers.
 
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderName, StatusCode, header};
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use master::context::{StreamPart, StreamSource};
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{LogFile, OpenLog, StreamError};
-use spec::time::Timestamp;
+use spec::wire::{LogFile, OpenLog, StreamError};
 use state::{Presence, State};
 use system::clock;
 use tokio::sync::mpsc;

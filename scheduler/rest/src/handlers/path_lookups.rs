@@ -1,8 +1,8 @@
 //! `POST /v1/path-lookups/{appId}`: asks agents whether they have data at a host path.
 
 use api::PathLookup;
+use base::ids::AppId;
 use futures_util::future::join_all;
-use spec::ids::AppId;
 use state::feasibility::speaks;
 use transfer::{AgentCall, TransferBody};
 

@@ -2,7 +2,7 @@
 
 use api::GroupRollback;
 use axum::http::StatusCode;
-use spec::ids::{DeploymentId, GroupId};
+use base::ids::{DeploymentId, GroupId};
 use state::{Command, GroupCommand, GroupRelease, State};
 use system::clock::now;
 use uuid::Uuid;

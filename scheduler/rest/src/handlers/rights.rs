@@ -7,11 +7,11 @@ use api::{
 };
 use axum::http::StatusCode;
 use axum::response::Response;
+use base::hex;
+use base::ids::GroupId;
 use bytes::Bytes;
 use diagnosis::changes::removal_warnings;
 use identity::AccessToken;
-use spec::hex;
-use spec::ids::GroupId;
 use spec::policy::{GroupLimits, Policy};
 use state::{AccessCommand, AccessRole, AccessTokenRecord, Command};
 use system::clock::now;

@@ -2,10 +2,10 @@
 
 use api::SecretOutcome;
 use axum::http::StatusCode;
+use base::limits::{EARLIER_SECRETS_MAX, SECRET_BYTES_MAX};
+use base::time::Timestamp;
 use bytes::Bytes;
 use identity::ClusterKey;
-use spec::limits::{EARLIER_SECRETS_MAX, SECRET_BYTES_MAX};
-use spec::time::Timestamp;
 use state::{
     AccessCommand, AccessRefusal, Command, RefusalReason, SecretRecord, secret_group, secret_purpose,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::body::Bytes;
 use axum::http::StatusCode;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use state::feasibility::speaks;
 use state::{Agent, Command, RefusalReason, VolumeCommand, VolumeRefusal, VolumeStep};
 use transfer::{AgentCall, SyncStep, VolumeAction, VolumeCall};

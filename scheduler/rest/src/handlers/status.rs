@@ -1,8 +1,8 @@
 //! Handlers of Gantry's own `/v1/status` and `/v1/load`: how the cluster or an app is doing, and why.
 
 use axum::response::Response;
+use base::ids::Owner;
 use diagnosis::measured::load_history::LoadHistory;
-use spec::ids::Owner;
 use system::clock::now;
 use views::json::app_status::{AppNaming, app_status};
 use views::json::cluster_status::cluster_status;

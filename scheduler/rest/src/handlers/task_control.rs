@@ -1,9 +1,9 @@
 //! `POST /v1/control/{taskId}`: has an agent stop, start or signal the container of a task.
 
 use axum::http::StatusCode;
+use base::ids::TaskId;
 use bytes::Bytes;
-use spec::ids::TaskId;
-use spec::protocol::TaskControl;
+use spec::wire::TaskControl;
 use transfer::{AgentCall, TransferBody};
 
 use crate::context::ApiContext;

@@ -3,7 +3,7 @@
 use std::io;
 
 use axum::http::StatusCode;
-use spec::ids::AgentId;
+use base::ids::AgentId;
 use transfer::{AgentCall, TaskPath, TransferBody};
 
 use crate::context::ApiContext;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use api::{FoundTasks, KilledTasks, TaskList};
 use axum::http::StatusCode;
 use axum::response::Response;
+use base::ids::{AppId, TaskId};
 use bytes::Bytes;
 use master::context::CommandError;
 use master::replication::batching::COMMAND_BYTES_MAX;
 use serde_json::Value;
 use spec::app::{App, StoredApp};
-use spec::ids::{AppId, TaskId};
 use state::{Command, Event, Expect, KillReason, Outcome, PutApp, RefusalReason, State, Task};
 use tokio::time::Instant;
 use views::json::task::{mesos_state, task_info};
@@ -217,7 +217,7 @@ fn parse_task_ids(document: &Value) -> ApiResult<Vec<TaskId>> {
         let text = id.as_str();
         let text =
             text.ok_or_else(|| ApiError::malformed(&format!("/ids({index})"), "error.expected.jsstring"))?;
-        text.parse().map_err(|error: spec::ids::IdError| ApiError::bad_request(error.to_string()))
+        text.parse().map_err(|error: base::ids::IdError| ApiError::bad_request(error.to_string()))
     };
     let mut ids: Vec<TaskId> = ids.iter().enumerate().map(read).collect::<Result<_, _>>()?;
     let mut known = BTreeSet::new();

@@ -1,9 +1,9 @@
 //! Handlers of Gantry's own `/v1/trees`: uploads to the cluster's store. No route reads a tree; only agents do, for tasks.
 
 use axum::http::StatusCode;
+use base::ids::{AgentId, GroupId, TreeId, TreeKey};
+use base::limits::{ID_BYTES_MAX, MANIFEST_BYTES_MAX};
 use master::tree_store::{self, TreeUpload};
-use spec::ids::{AgentId, GroupId, TreeId, TreeKey};
-use spec::limits::{ID_BYTES_MAX, MANIFEST_BYTES_MAX};
 use state::Command;
 use transfer::TransferError;
 

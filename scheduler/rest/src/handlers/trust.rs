@@ -3,10 +3,10 @@
 use api::{AuthorityInfo, JoinTokenInfo, JoinTokenList, NewJoinToken};
 use axum::http::StatusCode;
 use axum::response::Response;
+use base::ids::AgentId;
 use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
 use identity::{NodeRole, key_file};
 use master::certificates;
-use spec::ids::AgentId;
 use state::{Command, TrustCommand, TrustRefusal};
 
 use crate::context::ApiContext;

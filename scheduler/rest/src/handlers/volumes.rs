@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use base::ids::{AgentId, TaskId};
 use master::volume_transfers::{self, ServedTransfer};
-use spec::ids::{AgentId, TaskId};
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 use state::{
     Agent, Command, Presence, RefusalReason, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransferKind,
 };

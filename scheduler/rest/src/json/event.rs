@@ -11,14 +11,14 @@ use api::{
     InstanceHealthEvent, MissedEvents, PodEvent, StatusUpdateEvent, StreamEvent, SubscriberEvent,
     UnknownInstanceEvent,
 };
+use base::ids::{AgentId, AppId, TaskId};
+use base::time::Timestamp;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use spec::app::App;
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::protocol::{HealthReport, TaskState};
-use spec::template::TemplateContainer;
-use spec::time::Timestamp;
+use spec::task::template::TemplateContainer;
+use spec::wire::{HealthReport, TaskState};
 use state::{Agent, Condition, Deployment, Event, KillReason, State, Task, TaskFailure};
 use views::json::deployment::{current_step, event_plan, plan_apps};
 use views::json::pod::{endpoint_statuses, shown_containers};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use base::ids::GroupId;
+use base::limits::ID_SEGMENTS_MAX;
+use base::time::Timestamp;
 use diagnosis::problems::{SilentCounts, SilentTasks};
-use spec::ids::GroupId;
-use spec::limits::ID_SEGMENTS_MAX;
-use spec::time::Timestamp;
 use state::{AppEntry, State};
 use views::json::app::app_info;
 use views::json::pod::{instance_status, pod_status, stopped_instances};

@@ -2,10 +2,10 @@
 //! `null` for settings that Gantry does not have.
 
 use api::{ServerConfig, ServerInfo};
+use base::ids::framework_id;
 use master::context::Leadership;
 use master::context::options::MasterOptions;
 use serde_json::{Value, json};
-use spec::ids::framework_id;
 use state::SERVICE_PORTS;
 use uuid::Uuid;
 
@@ -89,7 +89,7 @@ fn zookeeper_config() -> ServerConfig {
         "zk_compression_threshold": null,
         "zk_connection_timeout": null,
         "zk_max_node_size": null,
-        "zk_max_versions": spec::limits::VERSIONS_MAX,
+        "zk_max_versions": base::limits::VERSIONS_MAX,
         "zk_session_timeout": null,
         "zk_timeout": null,
     }))

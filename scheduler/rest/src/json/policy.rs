@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use api::PolicyInfo;
+use base::ids::GroupId;
+use base::limits::POLICY_BYTES_MAX;
 use schemars::schema_for;
 use serde_json::{Map, Value, json};
-use spec::ids::GroupId;
-use spec::limits::POLICY_BYTES_MAX;
 use spec::policy::{ALL, GroupLimits, Policy, port_range};
 use state::GroupPolicy;
 

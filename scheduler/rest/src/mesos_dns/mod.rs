@@ -13,6 +13,9 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
+use base::limits::{
+    DNS_HTTP_CONNECTIONS_MAX, DNS_HTTP_CONNECTIONS_PER_ADDRESS_MAX, DNS_LOOKUPS_WAITING_PER_ADDRESS_MAX,
+};
 use bytes::Bytes;
 use dns::server::MasterNames;
 use dns::{ListedService, Zone, list_names, names};
@@ -23,9 +26,6 @@ use master::dns_zone;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use spec::limits::{
-    DNS_HTTP_CONNECTIONS_MAX, DNS_HTTP_CONNECTIONS_PER_ADDRESS_MAX, DNS_LOOKUPS_WAITING_PER_ADDRESS_MAX,
-};
 use state::{State, Task};
 use system::connection_limits::{ConnectionLimits, ConnectionSlot};
 use tokio::net::TcpListener;
@@ -321,7 +321,7 @@ fn name_of(task: &Task) -> String {
         let run = task.id.run()?;
         Some(format!("{}.{}", run.name(), names::reversed_labels(run.job.as_str())))
     };
-    task.id.app().map(spec::ids::AppId::mesos_name).or_else(of_run).unwrap_or_default()
+    task.id.app().map(base::ids::AppId::mesos_name).or_else(of_run).unwrap_or_default()
 }
 
 fn records_of(zone: &Arc<Zone>) -> Vec<Value> {
@@ -400,11 +400,11 @@ fn watch_service(api: &Arc<MesosDnsApi>, request: &ApiRequest, name: &str) -> Re
 #[cfg(test)]
 mod tests {
     use axum::body::BodyDataStream;
+    use base::limits::DNS_LEADERLESS_SECONDS_MAX;
     use dns::server::ZoneFreshness;
     use dns::{SharedZone, Upstream, ZoneSettings};
     use http_body_util::BodyExt;
     use master::context::options::MasterOptions;
-    use spec::limits::DNS_LEADERLESS_SECONDS_MAX;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 use dns::{ListedService, SharedZone, Zone};
 use serde::Serialize;
-use spec::lru::LruCache;
+use spec::primitives::lru::LruCache;
 
 use crate::admission::fair_queue::{FairQueue, QueueClient, WorkKind};
 use crate::responses::json_stream::JsonIndenter;

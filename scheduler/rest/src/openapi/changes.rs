@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
-use spec::field::reference;
+use spec::validation::field::reference;
 
 /// Declares types by which routes refer to the schemas of [`add_to`].
 macro_rules! stand_ins {
@@ -74,7 +74,7 @@ pub(super) fn add_to(schemas: &mut Map<String, Value>) {
     let one = reference("NamedAppUpdate");
     let added = json!({
         "AppUpdate": update,
-        "Pod": spec::pod::json_schema(),
+        "Pod": spec::app::pod::json_schema(),
         "NamedAppUpdate": {
             "description": "An `AppUpdate` with an `id`.",
             "allOf": [reference("AppUpdate"), {"required": ["id"], "properties": {"id": {"type": "string"}}}],

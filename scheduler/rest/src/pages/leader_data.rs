@@ -7,12 +7,12 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Request, StatusCode, Uri, header};
 use axum::response::Response;
+use base::ids::Owner;
 use bytes::Bytes;
 use diagnosis::measured::master_status::MasterStatus;
 use http_body_util::{BodyExt, Limited};
 use master::context::MasterContext;
 use serde::{Deserialize, Serialize};
-use spec::ids::Owner;
 use tokio::time::{Instant, timeout, timeout_at};
 use ui::{PageRoute, StateFreshness};
 use views::json::measured_agents::MeasuredAgents;
@@ -166,8 +166,8 @@ async fn catch_up(cluster: &MasterContext, index: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use base::ids::AgentId;
     use serde_json::Value;
-    use spec::ids::AgentId;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 //! another container than the main one.
 //!
 //! Each frame is its length (4 bytes), the number of an output (2 bytes), and a payload. A payload is a frame of
-//! [`spec::log_frame`] as the agent has sent it; or `s` with JSON that says which output of which task has the number; or
+//! [`spec::streams::log_frame`] as the agent has sent it; or `s` with JSON that says which output of which task has the number; or
 //! `w` with the reason why the log is interrupted, until the next frame of another kind; or `x` with the reason why there is
 //! no log. Numbers have the highest byte first. A client that was cut off repeats its request with `from=CHECKSUM/POSITION`
 //! for each output, with the checksum that came with its number.
@@ -18,14 +18,14 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{StatusCode, header};
+use base::ids::{AgentId, AppId, TaskId};
+use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use master::context::StreamSource;
 use serde_json::json;
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::log_frame::{LogFrame, LogFrameReader};
-use spec::protocol::{LogFile, OpenLog, StreamError};
-use spec::time::Timestamp;
+use spec::streams::log_frame::{LogFrame, LogFrameReader};
+use spec::wire::{LogFile, OpenLog, StreamError};
 use state::{AppliedEntry, Condition, Presence, State, short_task};
 use system::clock::now;
 use system::connection_limits::UnreadBytes;

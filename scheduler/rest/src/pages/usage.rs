@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use base::ids::{AgentId, TaskId};
 use diagnosis::measured::load_history::LoadHistory;
 use futures_util::future::join_all;
 use master::context::StreamSource;
-use spec::ids::{AgentId, TaskId};
-use spec::usage_history::TaskUsageHistory;
+use spec::streams::usage_history::TaskUsageHistory;
 use state::State;
 use system::clock::now;
 use ui::{TaskLimits, load_charts, usage_charts};

@@ -7,7 +7,7 @@
 //! are allowed. Other programs send no `Origin`.
 
 use axum::http::{HeaderMap, Method, header};
-use spec::limits::HTTP_PARAMETERS_MAX;
+use base::limits::HTTP_PARAMETERS_MAX;
 use views::request::query_params::QueryParams;
 
 use crate::context::ApiContext;

@@ -62,7 +62,7 @@ fn feature_of_0_5(document: &Value) -> Option<&'static str> {
     if let Value::Array(documents) = document {
         return documents.iter().find_map(feature_of_0_5);
     }
-    if spec::pod::is_pod_document(document) && document["sidecars"].get(0).is_some() {
+    if spec::app::pod::is_pod_document(document) && document["sidecars"].get(0).is_some() {
         return Some("sidecars in pods");
     }
     let fields = [

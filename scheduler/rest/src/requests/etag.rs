@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use axum::http::header;
 use axum::response::Response;
-use spec::ids::{GroupId, JobId};
+use base::ids::{GroupId, JobId};
+use base::time::Timestamp;
 use spec::job::Job;
-use spec::time::Timestamp;
 use state::{Expect, GroupRefusal, PutApp, RefusalReason, State};
 use views::documents::definitions::{entity_tag, job_tag};
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
+use base::limits::RESPONSE_SECONDS_MAX;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
-use spec::limits::RESPONSE_SECONDS_MAX;
 use tokio::time::Instant;
 
 use crate::responses::error::ApiError;

@@ -7,11 +7,11 @@ use axum::response::Response;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use spec::field::{self, Field};
+use spec::validation::field::{self, Field};
 
 use super::ApiOperation;
 use super::matching::PathParameter;
-use super::table::ROUTES;
+use super::table::all_routes;
 use crate::openapi;
 use crate::responses::response;
 
@@ -212,7 +212,7 @@ pub(crate) fn document() -> Value {
     let (mut paths, mut generator) = (Map::new(), openapi::generator());
     let error = generator.subschema_for::<api::ErrorBody>();
     for (topic, _) in TOPICS {
-        for route in ROUTES.iter().filter(|route| route.topic == *topic) {
+        for route in all_routes().filter(|route| route.topic == *topic) {
             for operation in route.operations.iter().filter(|operation| operation.description.is_listed) {
                 let mut described = operation.description.json(route.path, &mut generator);
                 described["tags"] = json!([topic]);

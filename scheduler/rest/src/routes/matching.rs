@@ -11,7 +11,7 @@ use axum::extract::Request;
 use percent_encoding::percent_decode_str;
 use views::request::principal::Principal;
 
-use super::table::{ROUTES, UNKNOWN};
+use super::table::{UNKNOWN, all_routes};
 use super::{ANY_METHOD, ApiOperation, Route};
 use crate::requests::cost::Cost;
 use crate::requests::request::ApiRequest;
@@ -85,7 +85,7 @@ static PATTERNS: LazyLock<Vec<PathPattern>> = LazyLock::new(|| {
         None => PatternPart::Literal(segment),
     };
     let mut patterns = Vec::new();
-    for route in ROUTES {
+    for route in all_routes() {
         for path in [route.path].iter().chain(route.aliases) {
             patterns.push(PathPattern { route, parts: segments(path).map(part).collect() });
         }
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn no_operation_is_hidden_by_another_one() {
-        for route in ROUTES {
+        for route in all_routes() {
             for path in [route.path].iter().chain(route.aliases) {
                 let example =
                     |segment| PathParameter::named(segment).map_or(segment, |parameter| parameter.3);

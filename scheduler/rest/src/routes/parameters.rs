@@ -1,7 +1,7 @@
 //! The query parameters that several operations take.
 
-use spec::field::Field;
-use spec::field::FieldKind::{Choice, Flag, Integer, Text};
+use spec::validation::field::Field;
+use spec::validation::field::FieldKind::{Choice, Flag, Integer, Text};
 
 pub(super) const FORCE: Field = Field("force", Flag, "Cancels other deployments of the same apps.");
 pub(super) const TREE_GROUP: Field =

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::Request;
+use base::ids::{AppId, KeyId};
+use base::limits::DEPLOYMENT_STEPS_MAX;
 use diagnosis::waits::QueueReports;
 use http_body_util::BodyExt;
 use master::context::caller::CertifiedKey;
@@ -12,9 +14,7 @@ use planner::placement::{
 };
 use serde_json::{Value, json};
 use spec::app::HIDDEN_VALUE;
-use spec::ids::{AppId, KeyId};
-use spec::limits::DEPLOYMENT_STEPS_MAX;
-use spec::protocol::{MachineConditions, TaskState};
+use spec::wire::{MachineConditions, TaskState};
 use state::agent_condition::{AgentCondition, TaskHolder};
 use state::feasibility::Reason;
 use state::{AccessCommand, Command, MasterInfo, Outcome};
@@ -283,7 +283,7 @@ async fn reasons_why_tasks_wait_name_no_app_and_no_run_of_another_group() {
     master.post("/v1/jobs", json!({"id": "shop.report", "run": run})).await.expect(201);
     master.post("/v1/jobs/shop.report/runs", json!(null)).await.expect(201);
     let run = master.cluster.state().runs.keys().next().unwrap().clone();
-    let holder: spec::ids::RunId = "concealed.train/1".parse().unwrap();
+    let holder: base::ids::RunId = "concealed.train/1".parse().unwrap();
     let closed = AgentLack::Held(TaskHolder::of(holder));
     let reason = Arc::new(PlacementReason::Lacks([closed].into()));
     let waiting: RunReasons = [(run, reason)].into_iter().collect();

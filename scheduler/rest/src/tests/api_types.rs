@@ -7,7 +7,7 @@ use api::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use super::TestMaster;
 

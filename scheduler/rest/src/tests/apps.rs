@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::Request;
 use serde_json::{Value, json};
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use super::TestMaster;
 use crate::transport::client_proof::ClientProof;

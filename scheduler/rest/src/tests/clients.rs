@@ -4,7 +4,7 @@
 use axum::body::Body;
 use axum::http::Request;
 use serde_json::{Value, json};
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use super::{TestMaster, alive, assert_no_nulls, keys};
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Request;
+use base::time::Timestamp;
 use diagnosis::measured::usage::{UsageReport, UsageUpdate};
 use master::context::{MasterContext, StreamSource};
 use planner::placement::{PrePullWait, QueueReport, RejectCounts, UnfitAgent};
 use serde_json::json;
-use spec::protocol::{AgentInfo, LogFile, MachineConditions, ResourceUsage, StreamError, TaskState, Usage};
-use spec::time::Timestamp;
+use spec::wire::{AgentInfo, LogFile, MachineConditions, ResourceUsage, StreamError, TaskState, Usage};
 use state::agent_condition::AgentCondition;
 use state::feasibility::Reason;
 use state::{Command, KillReason, Placement, Presence};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use base::ids::TaskId;
 use serde_json::json;
-use spec::ids::TaskId;
-use spec::protocol::{AgentInfo, TaskState};
+use spec::wire::{AgentInfo, TaskState};
 use state::Command;
 use state::agent_condition::AgentCondition;
 

@@ -1,7 +1,7 @@
 //! Tests that agents, tasks and the cluster show their devices.
 
 use serde_json::json;
-use spec::devices::{Device, GPU};
+use spec::app::devices::{Device, GPU};
 use state::{Command, Placement};
 
 use super::TestMaster;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
 use axum::http::{Request, Response};
+use base::ids::GroupId;
+use base::limits::EVENTS_KEPT_MAX;
 use futures_util::StreamExt;
 use serde_json::{Value, json};
-use spec::ids::GroupId;
-use spec::limits::EVENTS_KEPT_MAX;
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 use tower::ServiceExt;
 use views::request::embed::FieldSet;
 

@@ -1,12 +1,12 @@
 //! Tests of commands in tasks: the WebSocket of a client, through the leader and through another master.
 
 use axum::http::header;
+use base::limits::{EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_PER_ADDRESS_MAX};
 use futures_util::{SinkExt, StreamExt};
 use master::context::{StreamPart, StreamSource};
 use serde_json::json;
-use spec::exec::{ExecMessage, ExecResult, TerminalSize};
-use spec::limits::{EXEC_MESSAGE_BYTES_MAX, EXEC_SESSIONS_PER_ADDRESS_MAX};
-use spec::protocol::{LogFile, OpenExec, StreamError, TaskState};
+use spec::wire::exec::{ExecMessage, ExecResult, TerminalSize};
+use spec::wire::{LogFile, OpenExec, StreamError, TaskState};
 use state::Command;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 use state::agent_condition::AgentCondition;
 
 use super::TestMaster;

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use base::ids::MasterId;
 use diagnosis::measured::master_status::{LogStats, MasterRole, MasterStatus};
 use master::context::{CommandError, MasterContext, MembershipError, RaftRequest};
-use spec::ids::MasterId;
 use state::MasterInfo;
 use system::disk_space::DiskSpace;
 use tokio::sync::mpsc;

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::{Method, Request};
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use super::{TestMaster, TestResponse, keys};
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use base::time::Timestamp;
 use routes::{AppTraffic, IngressProblem, IngressReport, LATENCY_BOUNDS_MICROS, ListenAddress, ListenerKind};
 use serde_json::{Value, json};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 use state::{
     CertificateCommand, CertificateFault, CertificateSource, Command, LETS_ENCRYPT, ServerCertificate,
 };

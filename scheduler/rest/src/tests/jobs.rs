@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::Request;
+use base::ids::RunId;
+use base::limits::{JOB_DEPENDENTS_MAX, LARGE_DOCUMENTS_MAX};
 use serde_json::{Value, json};
-use spec::ids::RunId;
-use spec::limits::{JOB_DEPENDENTS_MAX, LARGE_DOCUMENTS_MAX};
-use spec::protocol::{AgentInfo, TaskState};
+use spec::wire::{AgentInfo, TaskState};
 use state::{Command, GangPlacement, InstancePlace, JobCommand, Outcome, RunPlacement};
 
 use super::apps::contains;
@@ -80,12 +80,12 @@ impl TestMaster {
     }
 
     /// Begins the next attempt of the only active run.
-    async fn place_run(&mut self) -> spec::TaskId {
+    async fn place_run(&mut self) -> base::ids::TaskId {
         self.place_run_in(TaskState::Running).await
     }
 
     /// The same, and the task is then reported to be in this state.
-    async fn place_run_in(&mut self, state: TaskState) -> spec::TaskId {
+    async fn place_run_in(&mut self, state: TaskState) -> base::ids::TaskId {
         let run: RunId = self.cluster.state().runs.keys().next().unwrap().clone();
         let placement =
             RunPlacement { run: run.clone(), agent: self.agent(1), host_ports: vec![], devices: vec![] };

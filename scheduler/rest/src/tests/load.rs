@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use axum::http::Request;
+use base::ids::{DeploymentId, TaskId};
+use base::time::Timestamp;
 use diagnosis::measured::load::{IngressReports, LoadMeter, LoadSources};
 use diagnosis::measured::usage::{UsageReport, UsageUpdate};
 use planner::autoscaling::{ScaleFinding, ScaleHold};
 use routes::{AppTraffic, IngressReport};
 use serde_json::{Value, json};
-use spec::ids::{DeploymentId, TaskId};
-use spec::protocol::{ResourceUsage, TaskState, Usage};
-use spec::time::Timestamp;
+use spec::wire::{ResourceUsage, TaskState, Usage};
 use state::{Command, Outcome, RoutingScope, ScaleDecision, ScaleMetric, ScaleReason};
 use uuid::Uuid;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use base::ids::JobId;
 use serde_json::json;
-use spec::ids::JobId;
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 use state::{CertificateSource, Command, JobCommand};
 use system::clock::now;
 

@@ -1,12 +1,12 @@
 //! Tests that the description of the API names every route and every field of the responses.
 
 use serde_json::{Value, json};
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use super::fake_membership::master;
 use super::{TestMaster, alive};
 use crate::routes::description::{Topic, document};
-use crate::routes::table::ROUTES;
+use crate::routes::table::all_routes;
 use crate::routes::{ApiOperation, RouteMatch};
 
 /// Returns the description of the operation that a request leads to.
@@ -19,7 +19,7 @@ fn described<'d>(document: &'d Value, method: &str, path: &str) -> &'d Value {
 #[test]
 fn each_handler_is_described() {
     let (document, mut missing) = (document(), Vec::new());
-    for route in ROUTES.iter().filter(|route| !matches!(route.topic, Topic::WebUi | Topic::Other)) {
+    for route in all_routes().filter(|route| !matches!(route.topic, Topic::WebUi | Topic::Other)) {
         for ApiOperation { method, suffix, .. } in route.operations {
             if described(&document, method, &[route.path, suffix].concat()).is_null() {
                 missing.push(format!("{method} {}", route.path));

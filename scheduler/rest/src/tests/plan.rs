@@ -1,8 +1,8 @@
 //! Tests of `/v1/plan`: what a change would do, without doing it.
 
+use base::limits::PLAN_BYTES_MAX;
 use serde_json::{Value, json};
-use spec::limits::PLAN_BYTES_MAX;
-use spec::protocol::{AgentInfo, TaskState};
+use spec::wire::{AgentInfo, TaskState};
 use state::{Command, MasterInfo, SchedulingChange};
 
 use super::{TestMaster, keys};

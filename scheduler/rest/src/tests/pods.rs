@@ -1,9 +1,9 @@
 //! Tests of `/v2/pods`, and of pods in the other routes.
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use serde_json::{Value, json};
-use spec::ids::TaskId;
-use spec::protocol::{AgentInfo, ContainerReport, TaskReport, TaskState};
-use spec::time::Timestamp;
+use spec::wire::{AgentInfo, ContainerReport, TaskReport, TaskState};
 use state::testing::master_fixture;
 use state::{Command, Goal, MasterInfo};
 

@@ -1,7 +1,7 @@
 //! Tests of the warnings about changes that take away what apps and jobs still use.
 
 use serde_json::{Value, json};
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use super::{TestMaster, TestResponse};
 

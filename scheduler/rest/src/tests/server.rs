@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Request;
-use rustix::net::sockopt;
-use serde_json::json;
-use spec::limits::{
+use base::limits::{
     EVENT_STREAMS_PER_ADDRESS_MAX, HTTP_HEADER_SECONDS_MAX, HTTP_PARAMETERS_MAX, HTTP_WRITE_SECONDS_MAX,
     LARGE_DOCUMENTS_MAX, LARGE_RESPONSES_PER_ADDRESS_MAX, SMALL_BODY_BYTES_MAX, SMALL_DOCUMENTS_MAX,
 };
+use rustix::net::sockopt;
+use serde_json::json;
 use state::Command;
 use system::connection_limits::ConnectionLimits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

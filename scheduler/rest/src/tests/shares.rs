@@ -1,9 +1,9 @@
 //! Tests of quotas and priorities, and of what the API says about the queue and about evictions.
 
+use base::ids::{Owner, RunId, TaskId};
 use planner::control::{ControlLoop, ControlSettings, NextAction};
 use serde_json::{Value, json};
-use spec::ids::{Owner, RunId, TaskId};
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 use state::testing::master_fixture;
 use state::{Command, EvictionCause, GangPlacement, InstancePlace, JobCommand, MasterInfo, RunPlacement};
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use base::time::Timestamp;
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::protocol::{HealthReport, TaskState};
-use spec::time::Timestamp;
+use spec::wire::{HealthReport, TaskState};
 use state::{Condition, Event, KillReason, State, Task};
 
 use super::{TestMaster, alive, keys};
@@ -225,7 +225,7 @@ async fn events_unknown_to_marathon_are_not_sent() {
     let (master, task) = running_task().await;
     let state = master.cluster.state();
     let agent = state.agents.values().next().unwrap().clone();
-    let app: spec::AppId = "/a".parse().unwrap();
+    let app: base::ids::AppId = "/a".parse().unwrap();
     for event in [
         Event::DelayChanged { id: app.clone() },
         Event::TaskExpunged { task: task.clone() },

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use diagnosis::measured::master_status::MasterStatus;
 use diagnosis::measured::usage::{UsageReport, UsageUpdate};
 use serde_json::{Value, json};
-use spec::ids::TaskId;
-use spec::protocol::{MachineConditions, ResourceUsage, TaskExit, TaskReport, TaskState, Usage};
-use spec::time::Timestamp;
+use spec::wire::{MachineConditions, ResourceUsage, TaskExit, TaskReport, TaskState, Usage};
 use state::agent_condition::AgentCondition;
 use state::{Command, KillReason};
 

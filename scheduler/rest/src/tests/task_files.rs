@@ -1,10 +1,10 @@
 //! Tests of transfers between clients and tasks, through the leader and through another master.
 
+use base::limits::BODY_BYTES_MAX;
 use identity::NodeStream;
 use master::context::StreamSource;
 use serde_json::json;
-use spec::limits::BODY_BYTES_MAX;
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 use tokio::net::{TcpListener, TcpStream};
 use transfer::{AgentCall, TransferBody, TransferError, TransferResult, tunnel};
 

@@ -1,9 +1,9 @@
 //! Tests of killing and listing tasks.
 
+use base::ids::TaskId;
+use base::limits::ID_BYTES_MAX;
 use serde_json::{Value, json};
-use spec::ids::TaskId;
-use spec::limits::ID_BYTES_MAX;
-use spec::protocol::{AgentInfo, TaskState};
+use spec::wire::{AgentInfo, TaskState};
 use state::{Command, Goal, Placement};
 
 use super::TestMaster;

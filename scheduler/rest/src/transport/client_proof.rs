@@ -1,7 +1,7 @@
 //! What the connection of a client proves about it.
 
+use base::ids::MasterId;
 use master::context::caller::CertifiedKey;
-use spec::ids::MasterId;
 use state::State;
 
 /// What the connection of a client proves.

@@ -10,6 +10,10 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
+use base::limits::{
+    HTTP_CONNECTIONS_MAX, HTTP_CONNECTIONS_PER_ADDRESS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEADER_SECONDS_MAX,
+    HTTP_WRITE_SECONDS_MAX,
+};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryFutureExt};
 use hyper::body::Incoming;
@@ -20,10 +24,6 @@ use identity::NodeStream;
 use master::context::MasterContext;
 use rustix::net::sockopt;
 use socket2::SockRef;
-use spec::limits::{
-    HTTP_CONNECTIONS_MAX, HTTP_CONNECTIONS_PER_ADDRESS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_HEADER_SECONDS_MAX,
-    HTTP_WRITE_SECONDS_MAX,
-};
 use system::connection_limits::{Activity, ConnectionLimits, ConnectionSlot, Limiter, TrackedStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};

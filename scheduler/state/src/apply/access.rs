@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use spec::ids::GroupId;
-use spec::limits::{ACCESS_TOKENS_MAX, GROUP_POLICIES_MAX, ID_BYTES_MAX, QUOTAS_MAX, SECRETS_MAX};
+use base::ids::GroupId;
+use base::limits::{ACCESS_TOKENS_MAX, GROUP_POLICIES_MAX, ID_BYTES_MAX, QUOTAS_MAX, SECRETS_MAX};
 use spec::quota::{Quota, QuotaAmounts};
 use spec::{Violation, Violations};
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
 use imbl::{OrdMap, OrdSet};
 use mutants::Mutant;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::wire::AgentInfo;
 
 use super::ApplyContext;
 use super::task_endings::Ending;
@@ -18,16 +18,16 @@ use crate::model::{
 
 impl Agent {
     /// Creates an agent without tasks.
-    pub fn new(id: AgentId, info: Arc<AgentInfo>, presence_since: spec::Timestamp) -> Self {
+    pub fn new(id: AgentId, info: Arc<AgentInfo>, presence_since: base::time::Timestamp) -> Self {
         Self {
             id,
             info,
             presence: Presence::NotLost,
             presence_since,
             names_withdrawn: false,
-            names_withdrawn_at: spec::Timestamp::default(),
+            names_withdrawn_at: base::time::Timestamp::default(),
             scheduling: Scheduling::Eligible,
-            scheduling_since: spec::Timestamp::default(),
+            scheduling_since: base::time::Timestamp::default(),
             reserved: Resources::default(),
             best_effort: Resources::default(),
             ports: OrdMap::new(),
@@ -88,7 +88,7 @@ impl ApplyContext<'_> {
                     info: Arc::new(info.clone()),
                     presence: Presence::NotLost,
                     names_withdrawn: false,
-                    names_withdrawn_at: spec::Timestamp::default(),
+                    names_withdrawn_at: base::time::Timestamp::default(),
                     presence_since: if known.presence == Presence::NotLost {
                         known.presence_since
                     } else {
@@ -122,7 +122,7 @@ impl ApplyContext<'_> {
         }
         let before = agent.clone();
         (agent.presence, agent.presence_since) = (Presence::Lost, now);
-        (agent.names_withdrawn, agent.names_withdrawn_at) = (false, spec::Timestamp::default());
+        (agent.names_withdrawn, agent.names_withdrawn_at) = (false, base::time::Timestamp::default());
         let agent = Arc::new(agent.clone());
         self.state.index_agent(&agent);
         self.state.count_capacity(&before, false);
@@ -154,7 +154,7 @@ impl ApplyContext<'_> {
 
     /// Takes the tasks of agents out of the DNS names that they share, or puts them back.
     pub(super) fn withdraw_names(&mut self, agents: &[AgentId], withdrawn: bool) -> Outcome {
-        let at = if withdrawn { self.state.now } else { spec::Timestamp::default() };
+        let at = if withdrawn { self.state.now } else { base::time::Timestamp::default() };
         for id in agents {
             let is_changed =
                 |agent: &Agent| agent.presence == Presence::NotLost && agent.names_withdrawn != withdrawn;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use spec::ids::{JobId, RunId, TaskId};
+use base::ids::{JobId, RunId, TaskId};
+use base::time::Timestamp;
 use spec::job::index_name;
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 
 use super::ApplyContext;
 use super::task_endings::Ending;

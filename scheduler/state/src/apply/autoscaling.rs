@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AppId, DeploymentId};
+use base::time::Timestamp;
 use spec::app::{App, StoredApp};
-use spec::ids::{AppId, DeploymentId};
-use spec::time::Timestamp;
 
 use super::ApplyContext;
 use crate::model::definition_changes::{ChangeKind, compare};

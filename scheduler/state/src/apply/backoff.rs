@@ -3,9 +3,9 @@
 //!
 //! Masters of 0.2 have other rules ([`DelayRules`]). While there is such a master, all follow its rules.
 
+use base::ids::AppId;
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::AppId;
-use spec::time::Timestamp;
 
 use super::ApplyContext;
 use crate::model::{Event, LaunchDelay, Outcome, RefusalReason, Task};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use spec::limits::CERTIFICATES_MAX;
-use spec::time::Timestamp;
+use base::limits::CERTIFICATES_MAX;
+use base::time::Timestamp;
 
 use super::ApplyContext;
 use crate::model::{

@@ -3,13 +3,13 @@
 //!
 //! All of this happens when a change is applied, and not before, since only then is it known what it changes.
 
+use base::ids::{AppId, DeploymentId, GroupId, TaskId};
+use base::limits::TASK_SECRETS_MAX;
 use mutants::Mutant;
 use spec::app::{App, Volume, message_without_values};
-use spec::ids::{AppId, DeploymentId, GroupId, TaskId};
 use spec::job::{Job, JobDependency};
-use spec::limits::TASK_SECRETS_MAX;
 use spec::policy::{GroupLimits, Policy};
-use spec::volumes::resources_of_volumes;
+use spec::task::volumes::resources_of_volumes;
 use spec::{Resources, Violation, Violations};
 
 use super::ApplyContext;

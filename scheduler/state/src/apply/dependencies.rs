@@ -17,9 +17,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId, canonical_path};
+use base::limits::DEPENDENCIES_FOLLOWED_MAX;
 use spec::app::App;
-use spec::ids::{AppId, GroupId, canonical_path};
-use spec::limits::DEPENDENCIES_FOLLOWED_MAX;
 
 use super::deploy::{ChangedApp, invalid};
 use super::groups::GroupEdits;

@@ -9,10 +9,10 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AppId, DeploymentId, GroupId, TaskId};
+use base::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
+use base::time::Timestamp;
 use spec::app::{App, VersionInfo};
-use spec::ids::{AppId, DeploymentId, GroupId, TaskId};
-use spec::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
-use spec::time::Timestamp;
 use spec::{Violation, Violations};
 
 use super::dependencies::{DependencyGraph, TargetApps};

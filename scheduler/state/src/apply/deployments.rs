@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use spec::ids::{AppId, DeploymentId, GroupId};
+use base::ids::{AppId, DeploymentId, GroupId};
 
 use super::groups::ResolvedDeploy;
 use super::{ApplyContext, deploy};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use spec::ids::{Owner, TaskId};
+use base::ids::{Owner, TaskId};
 
 use super::ApplyContext;
 use crate::model::{Condition, Event, Eviction, EvictionCause, Goal, KillReason, Outcome, Run, State, Task};

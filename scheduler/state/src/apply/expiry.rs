@@ -1,8 +1,8 @@
 //! Sets the lifetimes of groups, and removes those whose time is over.
 
+use base::ids::{DeploymentId, GroupId, JobId};
+use base::limits::EXPIRING_GROUPS_MAX;
 use mutants::Mutant;
-use spec::ids::{DeploymentId, GroupId, JobId};
-use spec::limits::EXPIRING_GROUPS_MAX;
 
 use super::ApplyContext;
 use super::deploy::{PreparedDeploy, prepare_deploy};

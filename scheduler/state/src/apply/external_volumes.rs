@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use spec::ids::{AppId, GroupId};
+use base::ids::{AppId, GroupId};
 use spec::{Violation, Violations};
 
 use super::dependencies::TargetApps;

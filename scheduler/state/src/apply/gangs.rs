@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{RunId, TaskId};
 use mutants::Mutant;
 use spec::app::App;
-use spec::ids::{RunId, TaskId};
+use spec::job::InstanceIdentity;
 use spec::job::RestartPolicy;
-use spec::protocol::{InstanceIdentity, TaskState};
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
+use spec::wire::TaskState;
 
 use super::ApplyContext;
 use super::task_endings::Ending;

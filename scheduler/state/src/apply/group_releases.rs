@@ -3,10 +3,10 @@
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId};
+use base::limits::{ALL_RELEASES_BYTES_MAX, RELEASE_BYTES_MAX, RELEASE_TEXT_BYTES_MAX, RELEASES_MAX};
 use mutants::Mutant;
 use spec::app::StoredApp;
-use spec::ids::{AppId, GroupId};
-use spec::limits::{ALL_RELEASES_BYTES_MAX, RELEASE_BYTES_MAX, RELEASE_TEXT_BYTES_MAX, RELEASES_MAX};
 
 use super::ApplyContext;
 use super::groups::resolve;

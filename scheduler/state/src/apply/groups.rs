@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::ids::{AppId, DeploymentId, GroupId};
+use base::time::Timestamp;
 use mutants::Mutant;
 use spec::app::App;
 use spec::app::group::GroupDefinition;
-use spec::ids::{AppId, DeploymentId, GroupId};
-use spec::time::Timestamp;
 
 use super::dependencies::TargetApps;
 use super::deploy::{ChangedApp, same_identifier};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use spec::ids::TaskId;
-use spec::image::{ImageHealth, ImagePin, TaskImage};
+use base::ids::TaskId;
+use spec::task::image::{ImageHealth, ImagePin, TaskImage};
 
 use super::ApplyContext;
 use super::reports::truncated;

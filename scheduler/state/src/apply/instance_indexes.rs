@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::AppId;
 use mutants::Mutant;
-use spec::ids::AppId;
-use spec::protocol::InstanceIdentity;
+use spec::job::InstanceIdentity;
 
 use super::ApplyContext;
 use crate::model::{State, Task};

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::ids::JobId;
+use base::limits::DEPENDENCIES_FOLLOWED_MAX;
+use base::time::Timestamp;
 use mutants::Mutant;
-use spec::ids::JobId;
 use spec::job::cron::Cron;
 use spec::job::{Job, JobDependency, Schedule};
-use spec::limits::DEPENDENCIES_FOLLOWED_MAX;
-use spec::time::Timestamp;
 
 use super::ApplyContext;
 use crate::model::{

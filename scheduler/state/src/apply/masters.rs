@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use spec::ids::MasterId;
-use spec::limits::MASTERS_MAX;
+use base::ids::MasterId;
+use base::limits::MASTERS_MAX;
 use uuid::Uuid;
 
 use super::ApplyContext;

@@ -42,9 +42,9 @@ pub(crate) use service_ports::service_ports;
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, TaskId};
+use base::time::Timestamp;
 use mutants::Mutant;
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::time::Timestamp;
 
 use crate::model::instance_ids::InstanceIds;
 use crate::model::{

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, InstanceId, TaskId};
+use base::time::Timestamp;
 use mutants::Mutant;
 use spec::app::App;
-use spec::devices::DeviceId;
-use spec::ids::{AgentId, AppId, InstanceId, TaskId};
-use spec::time::Timestamp;
+use spec::app::devices::DeviceId;
 
 use super::ApplyContext;
 use super::instance_indexes::FreeIndexes;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use spec::ids::{AgentId, AppId, DeploymentId, InstanceId, TaskId};
-use spec::limits::FAILURES_MAX;
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use base::ids::{AgentId, AppId, DeploymentId, InstanceId, TaskId};
+use base::limits::FAILURES_MAX;
+use base::time::Timestamp;
+use spec::wire::TaskState;
 
 use super::reports::truncated;
 use super::{ApplyContext, shared};

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use spec::fault::TaskFault;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::{HealthReport, ReadinessReport, TaskReport, TaskState};
-use spec::time::Timestamp;
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
+use spec::task::fault::TaskFault;
+use spec::wire::{HealthReport, ReadinessReport, TaskReport, TaskState};
 
 use super::ApplyContext;
 use super::images::update_image_check;

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::ids::AgentId;
 use spec::app::{App, DeclaredPort, HostPort, Volume};
-use spec::ids::AgentId;
 use spec::{Resources, Violation, Violations};
 
 use super::deploy::ChangedApp;

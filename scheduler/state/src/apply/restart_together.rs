@@ -4,7 +4,7 @@
 //! ended ([`State::stopping_peer`](crate::State::stopping_peer)). Tasks that a deployment ends restart no others: a rolling update
 //! would never finish.
 
-use spec::ids::TaskId;
+use base::ids::TaskId;
 
 use super::ApplyContext;
 use crate::model::{Goal, KillReason, Task};

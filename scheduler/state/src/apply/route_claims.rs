@@ -1,8 +1,8 @@
 //! Checks that a change gives no app an entry of `routes` whose address another group or app has. Labels are not checked, since
 //! earlier releases accepted any: of those the older claim wins.
 
-use spec::ids::{AppId, GroupId};
-use spec::routing::{AppRoute, RouteOrigin};
+use base::ids::{AppId, GroupId};
+use spec::app::routing::{AppRoute, RouteOrigin};
 use spec::{Violation, Violations};
 
 use super::deploy::ChangedApp;

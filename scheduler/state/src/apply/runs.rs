@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
+use base::ids::{ATTACHED_SUFFIX, AgentId, GroupId, JobId, RunId, TaskId};
+use base::limits::JOB_RUNS_MAX;
+use base::random::splitmix64;
+use base::time::Timestamp;
 use imbl::Vector;
 use spec::app::App;
-use spec::ids::{ATTACHED_SUFFIX, AgentId, GroupId, JobId, RunId, TaskId};
 use spec::job::ConcurrencyPolicy;
-use spec::limits::JOB_RUNS_MAX;
-use spec::protocol::{InstanceIdentity, TaskState};
-use spec::random::splitmix64;
-use spec::time::Timestamp;
+use spec::job::InstanceIdentity;
+use spec::wire::TaskState;
 use uuid::Uuid;
 
 use super::ApplyContext;

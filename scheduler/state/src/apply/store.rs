@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use spec::ids::{AgentId, TreeId, TreeKey};
-use spec::time::Timestamp;
+use base::ids::{AgentId, TreeId, TreeKey};
+use base::time::Timestamp;
 use spec::{Violation, Violations};
 
 use super::ApplyContext;

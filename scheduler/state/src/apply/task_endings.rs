@@ -9,13 +9,13 @@ mod restart_policy;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AppId, JobId, TaskId};
+use base::limits::FAILURES_MAX;
+use base::time::Timestamp;
 use mutants::Mutant;
-use spec::fault::TaskFault;
-use spec::ids::{AppId, JobId, TaskId};
-use spec::limits::FAILURES_MAX;
-use spec::protocol::{TaskExit, TaskState};
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::task::fault::TaskFault;
+use spec::task::volumes::VolumeKey;
+use spec::wire::{TaskExit, TaskState};
 
 use self::restart_policy::InstanceFate;
 use super::ApplyContext;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::time::Timestamp;
 use imbl::{OrdMap, Vector};
 use mutants::Mutant;
 use spec::app::App;
-use spec::time::Timestamp;
 
 use super::ApplyContext;
 use crate::model::{

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use base::ids::AgentId;
+use base::limits::JOIN_TOKENS_MAX;
 use keys::authority::CERTIFICATE_SECONDS;
-use spec::ids::AgentId;
-use spec::limits::JOIN_TOKENS_MAX;
 
 use super::ApplyContext;
 use crate::model::{Outcome, RefusalReason, TrustCommand, TrustRefusal, TrustStore};

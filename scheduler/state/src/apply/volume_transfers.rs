@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use spec::ids::{AgentId, TaskId};
-use spec::limits::{FORMER_VOLUME_COPIES_MAX, PREVIOUS_VOLUME_COPIES_MAX};
+use base::ids::{AgentId, TaskId};
+use base::limits::{FORMER_VOLUME_COPIES_MAX, PREVIOUS_VOLUME_COPIES_MAX};
 
 use super::ApplyContext;
 use super::reports::truncated;

@@ -5,11 +5,11 @@ mod shared;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, JobId};
 use imbl::OrdMap;
 use mutants::Mutant;
 use spec::app::App;
-use spec::ids::{AgentId, AppId, JobId};
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 
 use super::ApplyContext;
 use crate::model::{AppEntry, Outcome, State, Task, VolumeClaim, VolumeCopies};

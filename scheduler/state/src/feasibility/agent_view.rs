@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use base::ids::{AgentId, AppId, InstanceId, TaskId};
 use imbl::{OrdMap, OrdSet};
-use spec::devices::DeviceId;
-use spec::ids::{AgentId, AppId, InstanceId, TaskId};
-use spec::protocol::AgentInfo;
-use spec::runtime::RuntimeKind;
+use spec::app::devices::DeviceId;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::AgentInfo;
 use uuid::Uuid;
 
 use super::Amounts;

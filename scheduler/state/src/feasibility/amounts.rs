@@ -1,6 +1,6 @@
 //! Amounts of everything that tasks use up on an agent: task slots, resources and host ports.
 
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 
 use super::Reason;
 

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
-use spec::template::Template;
+use spec::primitives::resources::Resources;
+use spec::task::template::Template;
+use spec::wire::AgentInfo;
 
 /// One dimension of [`Resources`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

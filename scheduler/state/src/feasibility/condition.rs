@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::{GroupId, Owner};
 use serde::{Deserialize, Serialize};
-use spec::ids::{GroupId, Owner};
-use spec::protocol::MachineConditions;
-use spec::runtime::RuntimeKind;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::MachineConditions;
 
 /// The condition of one agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use mutants::Mutant;
-use spec::devices::{Device, GPU};
-use spec::template::Template;
+use spec::app::devices::{Device, GPU};
+use spec::task::template::Template;
 
 use super::{AgentView, Allocated};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::{AgentId, AppId, TaskId};
 use spec::app::{HostPort, Protocol};
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::template::Template;
+use spec::task::template::Template;
 
 use super::{AgentView, Allocated};
 

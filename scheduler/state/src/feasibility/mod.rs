@@ -15,13 +15,13 @@ mod host_ports;
 mod requirement;
 mod task_counts;
 
+use base::ids::{AgentId, AppId};
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, AppId};
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
-use spec::runtime::RuntimeKind;
-use spec::template::Template;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::RuntimeKind;
+use spec::task::template::Template;
+use spec::wire::AgentInfo;
 
 pub use agent_view::AgentView;
 pub use amounts::Amounts;

@@ -4,11 +4,11 @@
 use std::borrow::Cow;
 use std::sync::OnceLock;
 
+use base::ids::AgentId;
 use spec::app::{Constraint, Operator, pattern};
-use spec::ids::AgentId;
-use spec::protocol::{AgentInfo, VERSION_0_3, VERSION_0_4};
-use spec::runtime::RuntimeKind;
-use spec::template::Template;
+use spec::task::runtime::RuntimeKind;
+use spec::task::template::Template;
+use spec::wire::{AgentInfo, VERSION_0_3, VERSION_0_4};
 
 use super::{AgentView, AppTaskCounts, CountHistogram, Reason};
 

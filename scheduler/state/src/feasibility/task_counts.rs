@@ -9,8 +9,8 @@ use std::sync::{Arc, LazyLock};
 
 use imbl::OrdMap;
 use spec::app::{Constraint, Operator};
-use spec::protocol::AgentInfo;
-use spec::template::Template;
+use spec::task::template::Template;
+use spec::wire::AgentInfo;
 
 use super::field_value;
 

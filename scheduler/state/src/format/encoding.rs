@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::AgentId;
+use base::tagged::{Error, UnknownFields, put, put_record, put_records, take, take_record, take_records};
+use base::time::Timestamp;
 use spec::app::JsonApp;
-use spec::ids::AgentId;
-use spec::protocol::TaskReport;
-use spec::tagged::{Error, UnknownFields, put, put_record, put_records, take, take_record, take_records};
-use spec::time::Timestamp;
+use spec::wire::TaskReport;
 
 use crate::model::{
     ClientCommand, Command, CommandEntry, Deploy, Expect, FeatureLevel, Requester, UnreleasedLevel,

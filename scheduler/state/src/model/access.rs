@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use base::ids::GroupId;
+use base::time::Timestamp;
 use imbl::OrdMap;
 use keys::TokenHash;
 use serde::{Deserialize, Serialize};
-use spec::ids::GroupId;
 use spec::policy::{GroupLimits, Policy};
 use spec::quota::Quota;
-use spec::time::Timestamp;
 
 use super::{AuditLog, State};
 
@@ -113,7 +113,7 @@ pub struct AccessTokenRecord {
     pub expires_at: Option<Timestamp>,
 }
 
-spec::tagged_fields!(AccessTokenRecord {
+base::tagged_fields!(AccessTokenRecord {
     1 hash;
     2 role;
     3 group = GroupId::root();
@@ -134,7 +134,7 @@ pub struct GroupPolicy {
     pub limits: GroupLimits,
 }
 
-spec::tagged_fields!(GroupPolicy {
+base::tagged_fields!(GroupPolicy {
     1 policy = Policy::default();
     2 limits = GroupLimits::default();
 });
@@ -152,7 +152,7 @@ pub struct SecretRecord {
     pub put_at: Option<Timestamp>,
 }
 
-spec::tagged_fields!(SecretRecord {
+base::tagged_fields!(SecretRecord {
     1 sealed;
     2 changed_at;
     3 earlier = Vec::new();
@@ -173,7 +173,7 @@ pub struct Requester {
     pub wipes: bool,
 }
 
-spec::tagged_fields!(Requester {
+base::tagged_fields!(Requester {
     1 name;
     2 group = GroupId::root();
     3 address = None;
@@ -181,7 +181,7 @@ spec::tagged_fields!(Requester {
     5 wipes = false;
 });
 
-spec::serde_as_tagged_fields!(AccessTokenRecord, GroupPolicy, SecretRecord, Requester);
+base::serde_as_tagged_fields!(AccessTokenRecord, GroupPolicy, SecretRecord, Requester);
 
 impl State {
     /// Returns the secret with this name if the app, job or group with that path may have it.

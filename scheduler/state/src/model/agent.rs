@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
-use spec::devices::DeviceId;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::app::devices::DeviceId;
+use spec::primitives::resources::Resources;
+use spec::wire::AgentInfo;
 
 use super::MostlyEmpty;
 use crate::feasibility::{AgentView, Amounts, Requirements};

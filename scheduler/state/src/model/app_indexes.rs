@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId};
 use imbl::OrdSet;
 use imbl::ordset::DiffItem;
 use spec::app::{App, Volume};
-use spec::ids::{AppId, GroupId};
 
 use super::State;
 

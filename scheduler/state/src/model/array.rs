@@ -1,10 +1,10 @@
 //! How far the run of a job array has come. Indexes are known by their positions ([`ArrayIndexes::at`]), and start in that order.
 //! One that has not started or has succeeded takes no space, so the record of a million indexes is as small as that of ten.
 
+use base::limits::ARRAY_PARALLEL_MAX;
+use base::time::Timestamp;
 use imbl::OrdMap;
 use spec::job::{ArrayIndexes, JobArray};
-use spec::limits::ARRAY_PARALLEL_MAX;
-use spec::time::Timestamp;
 
 /// A set of positions as a sparse bitmap, whose size is bounded however they are scattered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct PositionSet {
     count: u32,
 }
 
-spec::tagged_fields!(PositionSet {
+base::tagged_fields!(PositionSet {
     1 words = OrdMap::new();
     2 count = 0;
 });
@@ -62,7 +62,7 @@ pub struct IndexAttempts {
     pub is_too_long: bool,
 }
 
-spec::tagged_fields!(IndexAttempts {
+base::tagged_fields!(IndexAttempts {
     1 tasks = 0;
     2 failures = 0;
     3 dropped = 0;
@@ -90,7 +90,7 @@ pub struct ArrayProgress {
     pub skipped: u32,
 }
 
-spec::tagged_fields!(ArrayProgress {
+base::tagged_fields!(ArrayProgress {
     1 indexes;
     2 parallel;
     3 next = 0;
@@ -100,7 +100,7 @@ spec::tagged_fields!(ArrayProgress {
     7 failed = PositionSet::default();
     8 skipped = 0;
 });
-spec::serde_as_tagged_fields!(PositionSet, IndexAttempts, ArrayProgress);
+base::serde_as_tagged_fields!(PositionSet, IndexAttempts, ArrayProgress);
 
 impl ArrayProgress {
     /// Returns the indexes of a new run.

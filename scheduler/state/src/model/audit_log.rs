@@ -6,10 +6,10 @@
 use std::iter;
 use std::sync::Arc;
 
+use base::limits::{AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX};
+use base::tagged::{UnknownFields, put_record, take, whole_record};
+use base::time::Timestamp;
 use imbl::{OrdMap, Vector};
-use spec::limits::{AUDIT_CHANGES_MAX, AUDIT_REFUSALS_MAX};
-use spec::tagged::{UnknownFields, put_record, take, whole_record};
-use spec::time::Timestamp;
 
 use super::Requester;
 
@@ -37,7 +37,7 @@ pub struct AuditEntry {
     pub left_out: u64,
 }
 
-spec::tagged_fields!(AuditEntry {
+base::tagged_fields!(AuditEntry {
     1 number;
     2 at;
     3 by;
@@ -45,7 +45,7 @@ spec::tagged_fields!(AuditEntry {
     5 refusal = None;
     6 left_out = 0;
 });
-spec::serde_as_tagged_fields!(AuditEntry);
+base::serde_as_tagged_fields!(AuditEntry);
 
 impl AuditEntry {
     /// Returns an entry that gets its number and its time when it is added.
@@ -233,7 +233,7 @@ fn read_entry(record: &[u8]) -> AuditEntry {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::GroupId;
+    use base::ids::GroupId;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::time::Timestamp;
 
 use super::{Deployment, State};
 
@@ -68,7 +68,7 @@ pub struct ScaleDecision {
     pub reason: ScaleReason,
 }
 
-spec::tagged_fields!(ScaleDecision {
+base::tagged_fields!(ScaleDecision {
     1 replaces;
     2 version = Timestamp::default();
     3 from;
@@ -76,7 +76,7 @@ spec::tagged_fields!(ScaleDecision {
     5 reason;
 });
 
-spec::serde_as_tagged_fields!(ScaleDecision);
+base::serde_as_tagged_fields!(ScaleDecision);
 
 impl ScaleDecision {
     /// Returns the reason in words.

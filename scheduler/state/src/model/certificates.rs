@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use base::time::Timestamp;
 use imbl::OrdMap;
 use keys::AuthorityRecord;
 use serde::{Deserialize, Serialize};
-use spec::time::Timestamp;
 
 /// The directory of Let's Encrypt, which is the default authority.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -44,7 +44,7 @@ pub struct AcmeSettings {
     pub ca: Option<String>,
 }
 
-spec::tagged_fields!(AcmeSettings {
+base::tagged_fields!(AcmeSettings {
     1 email;
     2 directory;
     3 ca = None;
@@ -60,7 +60,7 @@ pub struct AcmeClient {
     pub refilled_at: Timestamp,
 }
 
-spec::tagged_fields!(AcmeClient {
+base::tagged_fields!(AcmeClient {
     1 settings;
     2 sealed_account = None;
     3 refilled_at = Timestamp::default();
@@ -74,7 +74,7 @@ pub struct HostRecord {
     pub failure: Option<CertificateFailure>,
 }
 
-spec::tagged_fields!(HostRecord {
+base::tagged_fields!(HostRecord {
     1 certificate = None;
     2 order = None;
     3 failure = None;
@@ -92,7 +92,7 @@ pub struct ServerCertificate {
     pub expires_at: Timestamp,
 }
 
-spec::tagged_fields!(ServerCertificate {
+base::tagged_fields!(ServerCertificate {
     1 source;
     2 chain;
     3 sealed_key;
@@ -122,7 +122,7 @@ pub struct PendingOrder {
     pub challenge: Option<HttpChallenge>,
 }
 
-spec::tagged_fields!(PendingOrder {
+base::tagged_fields!(PendingOrder {
     1 url;
     2 sealed_key;
     3 challenge = None;
@@ -150,7 +150,7 @@ pub struct CertificateFailure {
     pub retry_at: Option<Timestamp>,
 }
 
-spec::tagged_fields!(CertificateFailure {
+base::tagged_fields!(CertificateFailure {
     1 source;
     2 fault;
     3 since;
@@ -186,7 +186,7 @@ pub enum CertificateFault {
     Postponed { detail: String, until: Timestamp, holds_all: bool },
 }
 
-spec::serde_as_tagged_fields!(
+base::serde_as_tagged_fields!(
     AcmeSettings,
     AcmeClient,
     HostRecord,

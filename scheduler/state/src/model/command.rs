@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, DeploymentId, MasterId, Owner, RunId, TaskId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::{App, StoredApp};
-use spec::ids::{AgentId, AppId, DeploymentId, MasterId, Owner, RunId, TaskId};
 use spec::job::Job;
-use spec::protocol::{AgentInfo, TaskReport};
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
+use spec::wire::{AgentInfo, TaskReport};
 use uuid::Uuid;
 
 use super::{
@@ -218,7 +218,7 @@ pub enum Expect {
 }
 
 /// A task that the control loop wants created on an agent. New fields are added as tagged fields
-/// ([`spec::tagged`]).
+/// ([`base::tagged`]).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// The app of the task.
@@ -234,7 +234,7 @@ pub struct Placement {
     pub devices: Vec<u16>,
 }
 
-spec::tagged_fields!(Placement {
+base::tagged_fields!(Placement {
     1 app;
     2 version;
     3 agent;

@@ -8,12 +8,12 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, InstanceId, TaskId};
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use spec::app::App;
-use spec::ids::{AgentId, AppId, InstanceId, TaskId};
-use spec::protocol::AgentInfo;
-use spec::template::Template;
+use spec::task::template::Template;
+use spec::wire::AgentInfo;
 use uuid::Uuid;
 
 use super::{AppEntry, Condition, State, Task, TaskSummary, task_id_range};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::time::Timestamp;
 use spec::app::App;
-use spec::time::Timestamp;
 
 use crate::model::{AppEntry, State};
 

@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
+use base::ids::{AppId, DeploymentId, TaskId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::ids::{AppId, DeploymentId, TaskId};
-use spec::time::Timestamp;
 use uuid::Uuid;
 
 use super::{GroupOriginals, KeptVersion, Release, Reverted, State, TaskFailure};

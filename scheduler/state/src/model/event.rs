@@ -7,10 +7,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, Owner, TaskId};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, Owner, TaskId};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 
 use super::{
     Agent, AppEntry, Deployment, EndedRun, Eviction, KeptVersion, KillReason, Run, ScaleDecision, State, Task,

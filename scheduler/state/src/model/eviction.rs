@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use base::ids::{Owner, TaskId};
+use base::limits::EVICTIONS_KEPT_MAX;
+use base::time::Timestamp;
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
-use spec::ids::{Owner, TaskId};
-use spec::limits::EVICTIONS_KEPT_MAX;
-use spec::time::Timestamp;
 
 use super::{Run, State, Task};
 
@@ -57,7 +57,7 @@ pub struct Eviction {
     pub by: Option<Owner>,
 }
 
-spec::tagged_fields!(Eviction {
+base::tagged_fields!(Eviction {
     1 task;
     2 at;
     3 cause;
@@ -88,12 +88,12 @@ pub struct QueueCounters {
     pub run_wait_millis: u64,
 }
 
-spec::tagged_fields!(QueueCounters {
+base::tagged_fields!(QueueCounters {
     1 evictions;
     2 run_waits;
     3 run_wait_millis;
 });
-spec::serde_as_tagged_fields!(Eviction, QueueCounters);
+base::serde_as_tagged_fields!(Eviction, QueueCounters);
 
 impl State {
     /// Returns the priority of a task: that of the current definition of its app or job.

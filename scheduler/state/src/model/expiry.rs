@@ -3,9 +3,9 @@
 //! No wall clock decides that. An expiry is a number of seconds, which leaders count down by their monotonic clocks. Time without a
 //! leader does not count, so a group may be removed late, but never early.
 
+use base::ids::{DeploymentId, GroupId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::ids::{DeploymentId, GroupId};
-use spec::time::Timestamp;
 
 use super::{Command, GroupCommand, State};
 
@@ -36,14 +36,14 @@ pub struct GroupExpiry {
     pub is_paused: bool,
 }
 
-spec::tagged_fields!(GroupExpiry {
+base::tagged_fields!(GroupExpiry {
     1 since;
     2 renewal;
     3 seconds;
     4 counted_at;
     5 is_paused = false;
 });
-spec::serde_as_tagged_fields!(GroupExpiry);
+base::serde_as_tagged_fields!(GroupExpiry);
 
 impl GroupExpiry {
     /// Returns when the group is expected to be removed; `None` while the expiry is paused.

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use base::ids::AgentId;
+use base::ids::TaskId;
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::fault::TaskFault;
-use spec::ids::TaskId;
-use spec::image_pull::PullFailure;
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
-use spec::{AgentId, agent_text};
+use spec::task::agent_text;
+use spec::task::fault::TaskFault;
+use spec::task::image_pull::PullFailure;
+use spec::wire::TaskState;
 
 use super::{AppEntry, Condition, Goal, State, Task};
 

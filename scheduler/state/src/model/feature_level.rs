@@ -255,8 +255,8 @@ fn sets_new_field(deploy: &Deploy) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use spec::ids::MasterId;
-    use spec::time::Timestamp;
+    use base::ids::MasterId;
+    use base::time::Timestamp;
     use uuid::Uuid;
 
     use super::*;

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::RunId;
+use base::time::Timestamp;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
-use spec::ids::RunId;
 use spec::job::{Job, Notice, RestartPolicy, RestartSpec, RoleSpec};
-use spec::time::Timestamp;
 
 use super::{Condition, EndedRun, Run, State, Task};
 
@@ -30,7 +30,7 @@ pub struct Gang {
     pub delayed: OrdMap<u32, Timestamp>,
 }
 
-spec::tagged_fields!(Gang {
+base::tagged_fields!(Gang {
     1 instances;
     2 succeeded;
     3 started_roles = 0;
@@ -50,12 +50,12 @@ pub struct GangInstance {
     pub has_succeeded: bool,
 }
 
-spec::tagged_fields!(GangInstance {
+base::tagged_fields!(GangInstance {
     1 tasks = 0;
     2 restarts = Restarts::default();
     3 has_succeeded = false;
 });
-spec::serde_as_tagged_fields!(Gang, GangInstance);
+base::serde_as_tagged_fields!(Gang, GangInstance);
 
 /// How often instances were started again. It is a fixed structure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

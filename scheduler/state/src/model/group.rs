@@ -12,15 +12,15 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId};
+use base::limits::{GROUP_VERSIONS_BYTES_MAX, GROUP_VERSIONS_MAX, ID_SEGMENTS_MAX};
+use base::time::Timestamp;
 use imbl::OrdMap;
 use spec::app::{App, StoredApp};
-use spec::ids::{AppId, GroupId};
-use spec::limits::{GROUP_VERSIONS_BYTES_MAX, GROUP_VERSIONS_MAX, ID_SEGMENTS_MAX};
-use spec::time::Timestamp;
 
 use super::{AppEntry, KeptVersion, Originals, State};
 
-/// A group. New fields are added as tagged fields ([`spec::tagged`]).
+/// A group. New fields are added as tagged fields ([`base::tagged`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     /// Id of the group.
@@ -34,13 +34,13 @@ pub struct Group {
     pub changed_at: Timestamp,
 }
 
-spec::tagged_fields!(Group {
+base::tagged_fields!(Group {
     1 id;
     2 dependencies = Vec::new();
     3 enforce_role = false;
     4 changed_at = Timestamp::default();
 });
-spec::serde_as_tagged_fields!(Group);
+base::serde_as_tagged_fields!(Group);
 
 impl Group {
     /// Creates a group without properties.

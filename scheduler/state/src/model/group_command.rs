@@ -6,10 +6,10 @@
 
 #![allow(missing_docs, reason = "the fields of commands say what they are")]
 
+use base::ids::{DeploymentId, GroupId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::group::GroupDefinition;
-use spec::ids::{DeploymentId, GroupId};
-use spec::time::Timestamp;
 
 use super::{Deploy, GroupExpiry, Lifetime, ReleaseRequest};
 
@@ -43,14 +43,14 @@ pub struct GroupDeploy {
     pub release: Option<ReleaseRequest>,
 }
 
-spec::tagged_fields!(GroupDeploy {
+base::tagged_fields!(GroupDeploy {
     1 deploy;
     2 request;
     3 address;
     4 if_match = None;
     5 release = None;
 });
-spec::serde_as_tagged_fields!(GroupDeploy);
+base::serde_as_tagged_fields!(GroupDeploy);
 
 /// What a client wants of groups.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

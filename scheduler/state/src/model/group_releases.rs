@@ -7,10 +7,10 @@
 
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::{App, StoredApp};
-use spec::ids::{AppId, GroupId};
-use spec::time::Timestamp;
 
 use super::definition_changes::{ChangeKind, compare};
 use super::{AppEntry, Lifetime, PutApp, State, VersionVerdict};
@@ -26,7 +26,7 @@ pub struct ReleaseNote {
     pub message: String,
 }
 
-spec::tagged_fields!(ReleaseNote {
+base::tagged_fields!(ReleaseNote {
     1 user = String::new();
     2 commit = String::new();
     3 is_dirty = false;
@@ -56,7 +56,7 @@ pub struct GroupRelease {
     pub bytes: usize,
 }
 
-spec::tagged_fields!(GroupRelease {
+base::tagged_fields!(GroupRelease {
     1 number;
     2 version;
     3 by;
@@ -64,7 +64,7 @@ spec::tagged_fields!(GroupRelease {
     5 apps = None;
     6 bytes;
 });
-spec::serde_as_tagged_fields!(ReleaseNote, GroupRelease);
+base::serde_as_tagged_fields!(ReleaseNote, GroupRelease);
 
 // Lets `Arc` compare addresses first.
 impl Eq for GroupRelease {}

@@ -1,9 +1,9 @@
 //! What apps and jobs use, and the sums of each group. Limits of groups are judged by these sums, since a change or a run would
 //! otherwise have to read every app and every job of the group.
 
+use base::ids::JobId;
 use spec::Resources;
 use spec::app::App;
-use spec::ids::JobId;
 use spec::policy::UNLIMITED;
 
 use super::{State, groups_around};

@@ -1,8 +1,8 @@
 //! Generates the ids of new instances: UUIDs of version 1, which Marathon's clients parse and sort. They
 //! follow from the batch's time, index and seed, so that every master generates the same ones.
 
-use spec::random::splitmix64;
-use spec::time::Timestamp;
+use base::random::splitmix64;
+use base::time::Timestamp;
 use uuid::Uuid;
 
 /// Ticks of 100 ns from the Gregorian reform, where version 1 begins to count, to the Unix epoch.

@@ -1,22 +1,22 @@
 //! Jobs and their runs in the replicated state. An attempt of a run is a task, which the run owns; a run that fails
 //! may have several, one after the other.
 //!
-//! These types are written into snapshots as tagged fields ([`spec::tagged`]): a new field gets the next tag.
+//! These types are written into snapshots as tagged fields ([`base::tagged`]): a new field gets the next tag.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{AgentId, GroupId, InstanceId, RunId, TaskId};
+use base::limits::{ARRAY_ATTEMPTS_KEPT_MAX, ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
+use base::time::Timestamp;
 use imbl::Vector;
 use mutants::Mutant;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::ids::{AgentId, GroupId, InstanceId, RunId, TaskId};
-use spec::image::ImagePin;
 use spec::job::{Job, RestartSpec};
-use spec::limits::{ARRAY_ATTEMPTS_KEPT_MAX, ATTEMPTS_KEPT_MAX, GANG_ATTEMPTS_KEPT_MAX, RUNS_KEPT_MAX};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::task::image::ImagePin;
+use spec::wire::TaskState;
 use uuid::Uuid;
 
 use super::instance_ids::{instances_between, nth_instance};
@@ -44,7 +44,7 @@ pub struct JobEntry {
     pub skipped: SkippedStarts,
 }
 
-spec::tagged_fields!(JobEntry {
+base::tagged_fields!(JobEntry {
     1 job;
     2 planned_until;
     3 last_start;
@@ -68,7 +68,7 @@ pub struct SkippedStarts {
     pub blocked_by: Option<RunId>,
 }
 
-spec::tagged_fields!(SkippedStarts {
+base::tagged_fields!(SkippedStarts {
     1 count;
     2 in_a_row;
     3 since;
@@ -105,7 +105,7 @@ pub struct EndedRuns {
     pub latest: Vector<Arc<EndedRun>>,
 }
 
-spec::tagged_fields!(EndedRuns {
+base::tagged_fields!(EndedRuns {
     1 count;
     2 latest = Vector::new();
 });
@@ -149,7 +149,7 @@ pub struct RunInfo {
     pub array: Option<Arc<ArrayProgress>>,
 }
 
-spec::tagged_fields!(RunInfo {
+base::tagged_fields!(RunInfo {
     1 id;
     2 created_at;
     3 planned_for = None;
@@ -184,7 +184,7 @@ pub struct Run {
     pub images: BTreeMap<String, ImagePin>,
 }
 
-spec::tagged_fields!(Run {
+base::tagged_fields!(Run {
     1 info;
     2 job;
     3 retry_at = None;
@@ -204,7 +204,7 @@ pub struct EndedRun {
     pub outcome: RunOutcome,
 }
 
-spec::tagged_fields!(EndedRun {
+base::tagged_fields!(EndedRun {
     1 info;
     2 ended_at;
     3 outcome = RunOutcome::Succeeded;
@@ -318,7 +318,7 @@ pub struct Attempt {
     pub container: Option<String>,
 }
 
-spec::tagged_fields!(Attempt {
+base::tagged_fields!(Attempt {
     1 number;
     2 agent;
     3 host = String::new();
@@ -333,7 +333,7 @@ spec::tagged_fields!(Attempt {
     12 container = None;
 });
 
-spec::serde_as_tagged_fields!(JobEntry, SkippedStarts, EndedRuns, RunInfo, Run, EndedRun, Attempt);
+base::serde_as_tagged_fields!(JobEntry, SkippedStarts, EndedRuns, RunInfo, Run, EndedRun, Attempt);
 
 impl EndedRuns {
     /// Adds a run.

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{AgentId, JobId, RunId, TaskId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, JobId, RunId, TaskId};
 use spec::job::{Job, Schedule};
-use spec::time::Timestamp;
 
 use super::StopReason;
 
@@ -62,13 +62,13 @@ pub struct RunRequest {
     pub only_failed: bool,
 }
 
-spec::tagged_fields!(RunRequest {
+base::tagged_fields!(RunRequest {
     1 job;
     2 is_attached = false;
     3 env = BTreeMap::new();
     4 only_failed = false;
 });
-spec::serde_as_tagged_fields!(RunRequest);
+base::serde_as_tagged_fields!(RunRequest);
 
 impl RunRequest {
     /// Returns the request for a run of a job as it is saved.
@@ -115,13 +115,13 @@ pub struct RunPlacement {
     pub devices: Vec<u16>,
 }
 
-spec::tagged_fields!(RunPlacement {
+base::tagged_fields!(RunPlacement {
     1 run;
     2 agent;
     3 host_ports = Vec::new();
     4 devices = Vec::new();
 });
-spec::serde_as_tagged_fields!(RunPlacement);
+base::serde_as_tagged_fields!(RunPlacement);
 
 /// The places that instances of a run with roles are to get.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,13 +146,13 @@ pub struct InstancePlace {
     pub devices: Vec<u16>,
 }
 
-spec::tagged_fields!(InstancePlace {
+base::tagged_fields!(InstancePlace {
     1 rank = 0;
     2 agent;
     3 host_ports = Vec::new();
     4 devices = Vec::new();
 });
-spec::serde_as_tagged_fields!(InstancePlace);
+base::serde_as_tagged_fields!(InstancePlace);
 
 /// Why a change of jobs was refused, in Metronome's words where it has them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use base::ids::MasterId;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use spec::ids::MasterId;
 use uuid::Uuid;
 
 use super::FeatureLevel;

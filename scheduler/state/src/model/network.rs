@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use base::ids::{AgentId, AppId, TaskId};
+use base::limits::NETWORK_ADDRESSES_MAX;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::cluster_network::top_level_group;
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::limits::NETWORK_ADDRESSES_MAX;
-use spec::network::{Ipv4Net, NetworkSettings, TunnelKey};
+use spec::app::cluster_network::top_level_group;
+use spec::wire::network::{Ipv4Net, NetworkSettings, TunnelKey};
 
 use super::{Condition, Goal, State};
 
@@ -98,7 +98,7 @@ const REPLICA_ADDRESSES_MAX: u32 = 16;
 
 impl AddressName {
     /// Returns the names that the replicas of an app can have addresses for.
-    pub(super) fn of_replicas(app: &App) -> impl Iterator<Item = Self> + use<'_> {
+    pub(crate) fn of_replicas(app: &App) -> impl Iterator<Item = Self> + use<'_> {
         let count = app.replica_name().map_or(0, |_| REPLICA_ADDRESSES_MAX);
         (1..=count).map(|number| Self::Service(format!("{}/{number}", app.id)))
     }
@@ -156,7 +156,7 @@ impl ClusterNetwork {
 
 impl State {
     /// Returns the definitions of the apps that exist.
-    pub(super) fn definitions(&self) -> impl Iterator<Item = &App> {
+    pub(crate) fn definitions(&self) -> impl Iterator<Item = &App> {
         self.apps.keys().filter_map(|id| self.app(id)).map(|entry| &*entry.app)
     }
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId};
 use imbl::OrdSet;
 use spec::app::App;
-use spec::ids::{AgentId, AppId};
 
 use super::{Agent, AppEntry, AppPhase, Presence, State, Task, task_id_range};
 use crate::feasibility::{Allocated, Reason, Requirement, RequirementKind};

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, GroupId, InstanceId, JobId, MasterId, Owner, RunId, TaskId};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{AgentId, AppId, GroupId, InstanceId, JobId, MasterId, Owner, RunId, TaskId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
 use uuid::Uuid;
 
 use super::{

@@ -7,12 +7,12 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use base::ids::{GroupId, JobId, Owner, RunId};
 use imbl::OrdMap;
 use mutants::Mutant;
 use spec::app::App;
-use spec::ids::{GroupId, JobId, Owner, RunId};
+use spec::primitives::resources::Resources;
 use spec::quota::Quota;
-use spec::resources::Resources;
 
 use super::group::below;
 use super::{Agent, Presence, State, Task, groups_around};

@@ -7,11 +7,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId};
+use base::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 use spec::app::App;
-use spec::ids::{AppId, GroupId};
-use spec::routing::{AppRoute, AppRouting, RouteOrigin};
-use spec::time::Timestamp;
+use spec::app::routing::{AppRoute, AppRouting, RouteOrigin};
 
 use super::Access;
 
@@ -65,7 +65,7 @@ pub enum RouteObstacle {
     OtherApp(Option<AppId>),
 }
 
-pub(super) fn top_level_group(app: &AppId) -> &str {
+pub(crate) fn top_level_group(app: &AppId) -> &str {
     app.as_str()[1..].split_once('/').map_or("", |(group, _)| group)
 }
 

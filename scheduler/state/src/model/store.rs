@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, GroupId, TreeId, TreeKey};
+use base::time::Timestamp;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, GroupId, TreeId, TreeKey};
-use spec::time::Timestamp;
 
 use super::{RefusalReason, SharedLimit};
 
@@ -37,7 +37,7 @@ pub struct TreeRecord {
     pub checked_at: Timestamp,
 }
 
-spec::tagged_fields!(TreeRecord {
+base::tagged_fields!(TreeRecord {
     1 bytes;
     2 holders = Vec::new();
     3 former_holders = Vec::new();
@@ -71,14 +71,14 @@ pub struct PushedImage {
     pub content_id: Option<String>,
 }
 
-spec::tagged_fields!(PushedImage {
+base::tagged_fields!(PushedImage {
     1 tree;
     2 image_id;
     3 pushed_at;
     4 content_id = None;
 });
 
-spec::serde_as_tagged_fields!(TreeRecord, PushedImage);
+base::serde_as_tagged_fields!(TreeRecord, PushedImage);
 
 impl TreeStore {
     /// Returns a tree for the app or job at `path`: that of the innermost group around it.

@@ -6,17 +6,16 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::devices::DeviceId;
-use spec::ids::{AgentId, TaskId};
+use spec::app::devices::DeviceId;
+use spec::job::InstanceIdentity;
 use spec::job::Notice;
-use spec::protocol::{
-    ContainerReport, HealthReport, InstanceIdentity, ReadinessReport, RestartStage, TaskRestarts, TaskState,
-};
-use spec::template::{ContainerRole, Template};
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::task::template::{ContainerRole, Template};
+use spec::task::volumes::VolumeKey;
+use spec::wire::{ContainerReport, HealthReport, ReadinessReport, RestartStage, TaskRestarts, TaskState};
 
 use super::{EvictionCause, MostlyEmpty};
 

@@ -8,11 +8,11 @@ mod finished;
 
 use std::collections::BTreeSet;
 
+use base::ids::{GroupId, TreeId, TreeKey};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::ids::{GroupId, TreeId, TreeKey};
-use spec::image::{ImageHashes, ImagePin, pushed_name};
-use spec::time::Timestamp;
+use spec::task::image::{ImageHashes, ImagePin, pushed_name};
 
 pub use self::finished::FinishedCounts;
 use super::{AppEntry, Command, JobCommand, State, Task};
@@ -28,7 +28,7 @@ pub struct TaskInputs {
     pub image: Option<ImageHashes>,
     /// Whether the last result of the image's `HEALTHCHECK` in a wanted task was a pass.
     pub passes_image_check: bool,
-    /// See [`TaskImage::anonymous_volume`](spec::image::TaskImage::anonymous_volume).
+    /// See [`TaskImage::anonymous_volume`](spec::task::image::TaskImage::anonymous_volume).
     pub anonymous_volume: Option<String>,
     /// Whether a rollback has brought the configuration back.
     pub is_restored: bool,

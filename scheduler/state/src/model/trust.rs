@@ -1,16 +1,16 @@
 //! Who belongs to the cluster: its CA, the join tokens, and the keys of masters and agents. The key of each agent is in its
-//! [`AgentInfo`](spec::protocol::AgentInfo).
+//! [`AgentInfo`](spec::wire::AgentInfo).
 
 #![allow(missing_docs, reason = "the fields of commands say what they are")]
 
 use std::collections::BTreeMap;
 
+use base::ids::{AgentId, KeyId, MasterId};
+use base::limits::{AGENTS_PER_KEY_BYTES_MAX, AGENTS_PER_KEY_MAX};
+use base::time::Timestamp;
 use keys::{AuthorityRecord, JoinToken, NodeRole};
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, KeyId, MasterId};
-use spec::limits::{AGENTS_PER_KEY_BYTES_MAX, AGENTS_PER_KEY_MAX};
-use spec::protocol::AgentInfo;
-use spec::time::Timestamp;
+use spec::wire::AgentInfo;
 
 use super::State;
 
@@ -27,13 +27,13 @@ pub struct TrustStore {
     pub revoked_keys: BTreeMap<KeyId, Timestamp>,
 }
 
-spec::tagged_fields!(TrustStore {
+base::tagged_fields!(TrustStore {
     1 authority = None;
     2 tokens = BTreeMap::new();
     3 master_keys = BTreeMap::new();
     4 revoked_keys = BTreeMap::new();
 });
-spec::serde_as_tagged_fields!(TrustStore);
+base::serde_as_tagged_fields!(TrustStore);
 
 /// What the masters keep of a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use base::time::Timestamp;
 use spec::app::{App, PackedApp};
-use spec::time::Timestamp;
 
 /// Maximum number of free slots for further versions. When none is left, all versions are copied, and those that were dropped leave
 /// the memory.
@@ -291,7 +291,7 @@ impl PartialEq for Versions {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use spec::features::Features;
+    use spec::validation::features::Features;
 
     use super::*;
     use crate::model::stored_bytes;

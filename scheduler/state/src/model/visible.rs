@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId, JobId, RunId, TaskId};
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet, Vector};
-use spec::ids::{AppId, GroupId, JobId, RunId, TaskId};
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 
 use super::group::below;
 use super::{

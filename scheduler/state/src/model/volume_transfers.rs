@@ -8,12 +8,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use base::ids::{AgentId, AppId, RunId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
-use spec::ids::{AgentId, AppId, RunId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::primitives::resources::Resources;
+use spec::task::volumes::VolumeKey;
 
 use super::{Agent, Presence, State, VolumeClaim};
 use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirements, VOLUME_TRANSFERS_SINCE, speaks};
@@ -91,7 +91,7 @@ pub struct VolumeTransfer {
     pub is_held: bool,
 }
 
-spec::tagged_fields!(VolumeTransfer {
+base::tagged_fields!(VolumeTransfer {
     1 id;
     2 kind;
     3 began_at;
@@ -121,7 +121,7 @@ pub struct VolumeCopies {
     pub is_failure_dismissed: bool,
 }
 
-spec::tagged_fields!(VolumeCopies {
+base::tagged_fields!(VolumeCopies {
     1 number = 0;
     2 previous = Vec::new();
     3 transfer = None;
@@ -131,7 +131,7 @@ spec::tagged_fields!(VolumeCopies {
     7 former = Vec::new();
     8 is_failure_dismissed = false;
 });
-spec::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
+base::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
 
 /// One step of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,11 +18,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, JobId, TaskId};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{AgentId, AppId, JobId, TaskId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::primitives::resources::Resources;
+use spec::task::volumes::VolumeKey;
 
 use super::{AppEntry, Run, State, Task, VolumeCopies};
 use crate::feasibility::{RequirementKind, Requirements};
@@ -53,7 +53,7 @@ pub struct VolumeClaim {
     pub keeps_data: bool,
 }
 
-spec::tagged_fields!(VolumeClaim {
+base::tagged_fields!(VolumeClaim {
     1 task;
     2 agent;
     3 reserved;
@@ -65,7 +65,7 @@ spec::tagged_fields!(VolumeClaim {
     9 copies = VolumeCopies::default();
     10 keeps_data = false;
 });
-spec::serde_as_tagged_fields!(VolumeClaim);
+base::serde_as_tagged_fields!(VolumeClaim);
 
 impl VolumeClaim {
     /// Returns the key of the volumes.

@@ -20,9 +20,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::AppId;
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::AppId;
-use spec::time::Timestamp;
 
 use super::definition_changes::{running_config_version, tasks_can_stay};
 use super::{

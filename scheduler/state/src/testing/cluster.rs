@@ -2,12 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use base::ids::{AgentId, AppId, DeploymentId, TaskId};
+use base::time::Timestamp;
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::ids::{AgentId, AppId, DeploymentId, TaskId};
-use spec::protocol::{AgentInfo, Runtimes, TaskReport, TaskState};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::Runtimes;
+use spec::wire::{AgentInfo, TaskReport, TaskState};
 use uuid::Uuid;
 
 use crate::*;

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, InstanceId, TaskId};
+use base::time::Timestamp;
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::ids::{AgentId, AppId, InstanceId, TaskId};
 use spec::job::Job;
-use spec::protocol::{AgentInfo, Runtimes};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::Runtimes;
+use spec::wire::AgentInfo;
 use uuid::Uuid;
 
 use crate::model::{Agent, AppEntry, Condition, Goal, MostlyEmpty, Presence, Scheduling, State, Task};
@@ -39,7 +40,7 @@ pub fn pod(id: &str, changes: Value) -> App {
     for (field, value) in changes.as_object().expect("an object") {
         document[field] = value.clone();
     }
-    spec::pod::create(&document, &spec::features::Features::default()).expect("a valid pod")
+    spec::app::pod::create(&document, &spec::validation::features::Features::default()).expect("a valid pod")
 }
 
 /// Returns a job of 1 core and 32 MiB whose document has these fields, and whose `run` has those.
@@ -172,7 +173,7 @@ pub fn add_task(state: &mut State, app: &Arc<App>, agent: &AgentId, host_ports: 
 /// Sets the quota of a group from its document.
 pub fn set_quota(state: &mut State, group: &str, document: &Value) {
     let quota = spec::quota::Quota::create(document).expect("a quota");
-    state.put_quota(&spec::GroupId::parse(group).expect("a group id"), Some(quota));
+    state.put_quota(&base::ids::GroupId::parse(group).expect("a group id"), Some(quota));
 }
 
 /// Changes a task.

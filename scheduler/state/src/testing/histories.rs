@@ -1,12 +1,12 @@
 //! Random histories of commands, and the states that they lead to.
 
+use base::ids::{AgentId, DeploymentId, GroupId, TaskId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use spec::app::App;
 use spec::app::group::GroupDefinition;
-use spec::ids::{AgentId, DeploymentId, GroupId, TaskId};
-use spec::protocol::{HealthReport, ReadinessReport, TaskReport, TaskState};
+use spec::wire::{HealthReport, ReadinessReport, TaskReport, TaskState};
 
 use crate::testing::cluster::*;
 use crate::*;

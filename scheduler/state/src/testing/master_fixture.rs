@@ -1,6 +1,6 @@
 //! Builds the records of masters.
 
-use spec::ids::MasterId;
+use base::ids::MasterId;
 use uuid::Uuid;
 
 use crate::model::{MasterEntry, MasterInfo};

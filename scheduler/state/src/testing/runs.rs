@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use base::ids::{JobId, RunId};
 use serde_json::{Value, json};
-use spec::ids::{JobId, RunId};
 use spec::job::Job;
-use spec::protocol::AgentInfo;
+use spec::wire::AgentInfo;
 
 use crate::testing::cluster::*;
 use crate::testing::fixture::job;

@@ -1,7 +1,7 @@
 //! Tests of the indexes in which changes look for other apps.
 
+use base::ids::GroupId;
 use proptest::prelude::*;
-use spec::ids::GroupId;
 
 use super::external_volumes::using;
 use super::*;

@@ -1,6 +1,6 @@
 //! Tests of job arrays: which index starts next, and what its end means.
 
-use spec::ids::RunId;
+use base::ids::RunId;
 
 use super::*;
 use crate::testing::fixture::job;

@@ -1,7 +1,7 @@
 //! Which certificates are issued, ordered and dropped when, and the waits after failures.
 
+use base::ids::KeyId;
 use keys::AuthorityRecord;
-use spec::ids::KeyId;
 
 use super::*;
 

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::limits::DEPENDENCIES_FOLLOWED_MAX;
 use proptest::prelude::*;
-use spec::limits::DEPENDENCIES_FOLLOWED_MAX;
 
 use super::*;
 use crate::testing::master_fixture;

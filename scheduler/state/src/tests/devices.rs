@@ -1,7 +1,7 @@
 //! Tests of devices: each has one task at a time, and commands name them by their positions among those of the agent.
 
-use spec::devices::{Device, GPU};
-use spec::ids::RunId;
+use base::ids::RunId;
+use spec::app::devices::{Device, GPU};
 
 use super::*;
 use crate::feasibility::Reason;

@@ -1,10 +1,10 @@
 //! Tests of priorities, of evictions, and of best-effort runs.
 
-use spec::fault::TaskFault;
-use spec::ids::{GroupId, Owner, RunId};
-use spec::limits::EVICTIONS_KEPT_MAX;
+use base::ids::{GroupId, Owner, RunId};
+use base::limits::EVICTIONS_KEPT_MAX;
 use spec::policy::Policy;
 use spec::quota::Quota;
+use spec::task::fault::TaskFault;
 
 use super::pods::register_agent;
 use super::*;

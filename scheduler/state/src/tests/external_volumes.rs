@@ -1,6 +1,6 @@
 //! Tests of external volumes that only one app may use.
 
-use spec::ids::GroupId;
+use base::ids::GroupId;
 
 use super::*;
 

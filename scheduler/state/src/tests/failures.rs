@@ -1,8 +1,8 @@
 //! Tests of the failures that the state keeps of each app.
 
-use spec::fault::TaskFault;
-use spec::limits::FAILURES_MAX;
-use spec::protocol::TaskExit;
+use base::limits::FAILURES_MAX;
+use spec::task::fault::TaskFault;
+use spec::wire::TaskExit;
 
 use super::*;
 

@@ -18,7 +18,7 @@ pub(super) fn fixture(name: &str, content: impl FnOnce() -> Vec<u8>) -> Vec<u8> 
 /// Returns a batch with every kind of command and with values in all their fields.
 fn every_command() -> CommandEntry {
     let task = |n| TaskId {
-        instance: spec::ids::InstanceId { owner: id("/shop/web").into(), uuid: Uuid::from_u128(n) },
+        instance: base::ids::InstanceId { owner: id("/shop/web").into(), uuid: Uuid::from_u128(n) },
         incarnation: 3,
     };
     let (agent, tasks) = (AgentId::new("cluster-S4"), vec![task(1), task(2)]);
@@ -71,7 +71,7 @@ fn every_command() -> CommandEntry {
 
 fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
     use TaskState::*;
-    let health = spec::protocol::HealthReport {
+    let health = spec::wire::HealthReport {
         check: 1,
         alive: false,
         consecutive_failures: 2,
@@ -81,7 +81,7 @@ fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
         last_failure_cause: Some("404".to_owned()),
     };
     let last_response = Some((503, "text/plain".to_owned(), "not yet".to_owned()));
-    let readiness = spec::protocol::ReadinessReport { name: "up".to_owned(), ready: false, last_response };
+    let readiness = spec::wire::ReadinessReport { name: "up".to_owned(), ready: false, last_response };
     let report = |state| TaskReport {
         task: task.clone(),
         seq: 300,
@@ -139,8 +139,8 @@ fn every_field() -> [App; 2] {
             "portMappings": [{"containerPort": 80, "hostPort": 0, "name": "http"}]},
         "unreachableStrategy": "disabled",
     });
-    let features = spec::features::Features {
-        enabled: spec::features::FEATURE_NAMES.map(str::to_owned).into(),
+    let features = spec::validation::features::Features {
+        enabled: spec::validation::features::FEATURE_NAMES.map(str::to_owned).into(),
         default_role: "ops".to_owned(),
         ..Default::default()
     };
@@ -214,7 +214,7 @@ fn releases_are_of_format_15() {
         "minimumHealthCapacity": 1, "autoRevert": true, "canary": 2, "canarySeconds": 60, "minHealthySeconds": 9}});
     let put = PutApp { app: StoredApp(Arc::new(app("/web", extended))), expect: Expect::Absent };
     let task = TaskId {
-        instance: spec::ids::InstanceId { owner: id("/web").into(), uuid: Uuid::from_u128(1) },
+        instance: base::ids::InstanceId { owner: id("/web").into(), uuid: Uuid::from_u128(1) },
         incarnation: 1,
     };
     let commands = [
@@ -285,7 +285,7 @@ fn roles_of_agents_and_claims_of_volumes_are_of_format_15() {
 fn the_end_of_unconfirmed_tasks_is_of_format_15() {
     let kill = Command::KillTasks { tasks: Vec::new(), wipe: false, reason: KillReason::Unconfirmed };
     assert_eq!(kill.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
-    let group = spec::ids::GroupId::root();
+    let group = base::ids::GroupId::root();
     let by = Requester { name: "ann".into(), group, address: None, request: String::new(), wipes: false };
     let requested = Command::FromClient(Box::new(ClientCommand { by, command: kill.clone() }));
     assert_eq!(requested.feature_level(), FeatureLevel::LEVEL_15, "nor if a client has asked for it");
@@ -319,7 +319,7 @@ fn tasks_that_end_without_a_leader_are_of_format_15() {
     let deploy = Deploy { put: vec![put], ..Deploy::new(deployment(1)) };
     let restart = json!({"policy": "ON_FAILURE", "stopAfterSeconds": 60});
     let job = crate::testing::fixture::job("nightly", json!({}), json!({ "restart": restart }));
-    let address = spec::ids::GroupId::root();
+    let address = base::ids::GroupId::root();
     let of_group = GroupDeploy {
         deploy: deploy.clone(),
         request: GroupRequest::Apps,
@@ -359,7 +359,7 @@ fn releases_that_cannot_start_are_of_format_15() {
 fn policies_that_list_networks_are_of_format_15() {
     let networks = Some(vec!["backend".to_owned()]);
     let policy = spec::policy::Policy { networks, ..Default::default() };
-    let (group, policy) = (spec::ids::GroupId::root(), Some(GroupPolicy { policy, ..Default::default() }));
+    let (group, policy) = (base::ids::GroupId::root(), Some(GroupPolicy { policy, ..Default::default() }));
     let change = Command::Access(AccessCommand::SetPolicy { group, policy });
     assert_eq!(change.feature_level(), FeatureLevel::LEVEL_15, "older masters do not read it");
     let batch = CommandEntry { at: Timestamp::from_millis(9), seed: 1, commands: vec![change] };
@@ -421,7 +421,7 @@ fn an_entry_has_a_format_that_all_masters_read() {
 /// Returns a state of a cluster that has a master of that version.
 fn of_version(version: &str) -> State {
     let info = MasterInfo { version: version.to_owned(), ..crate::testing::master_fixture::info("m2") };
-    full_with(Some(MasterEntry { id: spec::ids::MasterId(2), ticket: Uuid::nil(), info }))
+    full_with(Some(MasterEntry { id: base::ids::MasterId(2), ticket: Uuid::nil(), info }))
 }
 
 #[test]

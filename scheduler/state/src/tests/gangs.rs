@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::RunId;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use spec::ids::RunId;
 use spec::job::{Notice, NoticeSignal};
 
 use super::histories::{apply_history, check_replicas};

@@ -1,8 +1,8 @@
 //! The releases of groups, groups that expire, and patterns of groups.
 
+use base::ids::{GroupId, TreeId, TreeKey};
+use base::limits::{GROUP_VERSIONS_MAX, RELEASES_MAX};
 use spec::app::TaskFiles;
-use spec::ids::{GroupId, TreeId, TreeKey};
-use spec::limits::{GROUP_VERSIONS_MAX, RELEASES_MAX};
 use spec::policy::GroupLimits;
 
 use super::*;

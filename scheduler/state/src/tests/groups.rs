@@ -1,8 +1,8 @@
 //! Tests of groups: what a change of them removes, scales and restores, and which groups exist afterwards.
 
+use base::ids::GroupId;
 use proptest::prelude::*;
 use spec::app::group::GroupDefinition;
-use spec::ids::GroupId;
 
 use super::histories::apply_history;
 use super::*;
@@ -297,7 +297,7 @@ fn older_masters_have_the_groups_that_the_ids_of_apps_imply() {
     };
     let mut test = TestState::new(0);
     test.accept(vec![small("/g/x")], GroupRequest::Put(vec![depending("/g", &["/z"]), whole("/empty")]));
-    let master = spec::ids::MasterId(1);
+    let master = base::ids::MasterId(1);
     test.run(Command::SetMaster { id: master, info: info("0.2.0") });
     assert_eq!(test.tree().0, ["/g"]);
     assert_eq!(broken_invariants(&test.state), [""; 0]);

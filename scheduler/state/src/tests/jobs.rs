@@ -1,11 +1,11 @@
 //! Tests of jobs: their runs, attempts, schedules and dependencies.
 
+use base::ids::RunId;
+use base::limits::DEPENDENCIES_FOLLOWED_MAX;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use spec::ids::RunId;
 use spec::job::{Job, Schedule};
-use spec::limits::DEPENDENCIES_FOLLOWED_MAX;
-use spec::protocol::TaskExit;
+use spec::wire::TaskExit;
 
 use super::histories::{apply_history, check_replicas};
 use super::*;

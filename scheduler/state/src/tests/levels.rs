@@ -2,9 +2,9 @@
 //! state that the log leads to. The test fails if `apply` treats an old entry in another way, if a field changes its meaning, or
 //! if a level has no fixtures: `WRITE_FIXTURES=1` writes them.
 
-use spec::ids::GroupId;
-use spec::image::ImageHealth;
+use base::ids::GroupId;
 use spec::policy::{GroupLimits, Policy};
+use spec::task::image::ImageHealth;
 
 use super::formats::fixture;
 use super::pods::{register_agent, report_containers};
@@ -72,7 +72,7 @@ fn use_restart_in_place(test: &mut TestState) {
     test.run(Command::RegisterAgent { id: None, info });
     let agent = test.state.agents.values().position(|agent| agent.info.version == "0.5.0").unwrap();
     let task = test.place("/staying", agent, &[31_077]).remove(0);
-    let restarts = spec::protocol::TaskRestarts { crashes: 2, starts: 2, ..Default::default() };
+    let restarts = spec::wire::TaskRestarts { crashes: 2, starts: 2, ..Default::default() };
     let running = test.task_report(&task, 1, TaskState::Running);
     test.report(TaskReport { restarts: Some(restarts.into()), ..running });
     assert_eq!(test.entry("/staying").restarts, 2);
@@ -80,7 +80,7 @@ fn use_restart_in_place(test: &mut TestState) {
 
 fn use_volume_of_other_group(test: &mut TestState) {
     let on = test.state.agents.values().find(|agent| agent.info.version == "0.5.0").unwrap().id.clone();
-    let volume = spec::volumes::VolumeKey::first_of_shared("/library/media");
+    let volume = spec::task::volumes::VolumeKey::first_of_shared("/library/media");
     let create = crate::VolumeCommand { volume, id: 0, step: crate::VolumeStep::Create { on } };
     assert_eq!(test.run(Command::Volume(create)), Outcome::Done);
     let policy = Policy { volumes: Some(vec!["/library/media".to_owned()]), ..Policy::default() };

@@ -41,13 +41,13 @@ mod volumes;
 
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, DeploymentId, MasterId, TaskId};
+use base::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
+use base::time::Timestamp;
 use serde_json::{Value, json};
 use spec::app::{App, StoredApp};
-use spec::ids::{AgentId, AppId, DeploymentId, MasterId, TaskId};
-use spec::limits::{DEPLOYMENTS_MAX, VERSIONS_BYTES_MAX, VERSIONS_MAX};
-use spec::protocol::{AgentInfo, TaskReport, TaskState};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::wire::{AgentInfo, TaskReport, TaskState};
 use uuid::Uuid;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use spec::network::{DEFAULT_POOLS, NetworkSettings};
+use spec::wire::network::{DEFAULT_POOLS, NetworkSettings};
 
 use super::*;
 
@@ -74,7 +74,7 @@ fn a_lost_agent_keeps_its_subnet_until_it_is_forgotten() {
 #[test]
 fn a_task_of_a_lost_agent_keeps_its_connections_until_another_one_serves() {
     let mut test = TestState::new(1);
-    let info = spec::protocol::AgentInfo { ip: [10, 0, 0, 2].into(), ..info(10_000) };
+    let info = spec::wire::AgentInfo { ip: [10, 0, 0, 2].into(), ..info(10_000) };
     test.run(Command::RegisterAgent { id: None, info });
     use_network(&mut test);
     let task = test.place("/vip/db", 0, &[31_000]).remove(0);

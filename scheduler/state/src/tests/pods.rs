@@ -1,8 +1,8 @@
 //! Pods among apps and in groups, and the containers of their tasks.
 
+use base::ids::GroupId;
 use spec::app::group::GroupDefinition;
-use spec::ids::GroupId;
-use spec::protocol::ContainerReport;
+use spec::wire::ContainerReport;
 
 use super::*;
 use crate::testing::fixture::{job, pod};

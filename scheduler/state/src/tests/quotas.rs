@@ -1,6 +1,6 @@
 //! Tests of quotas: what groups hold, and what a maximum keeps from being placed.
 
-use spec::ids::{GroupId, Owner};
+use base::ids::{GroupId, Owner};
 use spec::quota::Quota;
 
 use super::*;

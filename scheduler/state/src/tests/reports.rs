@@ -1,6 +1,6 @@
 //! Tests of task reports: they move tasks forward, end them, and begin launch delays.
 
-use spec::protocol::{HealthReport, ReadinessReport};
+use spec::wire::{HealthReport, ReadinessReport};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests of who owns hosts and ports, and of the routing table.
 
+use base::ids::GroupId;
 use routes::{BackendProtocol, PortTransport, RouteIndex, RoutingTable};
-use spec::ids::GroupId;
 use spec::policy::Policy;
 
 use super::*;
@@ -268,7 +268,7 @@ fn a_task_without_a_host_port_is_reached_at_its_own_address() {
     let container = json!({"docker": {"image": "web"}, "portMappings": [{"containerPort": 8080}]});
     let document = json!({"id": "/web", "networks": [{"mode": "container", "name": "n"}], "container": container,
         "routes": [{"host": HOST}]});
-    let web = spec::app::create(&document, &spec::features::Features::default()).unwrap();
+    let web = spec::app::create(&document, &spec::validation::features::Features::default()).unwrap();
     let mut test = TestState::with_settled(1, vec![web]);
     test.run(Command::Place(vec![Placement { host_ports: vec![], ..test.placement("/web", 0, 0) }]));
     let running = test.task_report(&test.tasks("/web")[0], 1, TaskState::Running);

@@ -89,7 +89,7 @@ fn the_definition_of_a_job_is_written_once_for_all_its_runs() {
     let mut test = TestState::new(0);
     let mut run = |command| test.run(Command::Job(command));
     run(JobCommand::Create { job: job("first") });
-    let start = || JobCommand::Start { job: spec::ids::JobId::parse("a").unwrap(), planned_for: None };
+    let start = || JobCommand::Start { job: base::ids::JobId::parse("a").unwrap(), planned_for: None };
     (0..10).for_each(|_| drop(run(start())));
     run(JobCommand::Update { job: job("second"), keeps_schedules: true });
     test.advance(1_000);

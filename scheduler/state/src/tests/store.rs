@@ -1,8 +1,8 @@
 //! Who holds uploaded trees, who may use them, and when they are forgotten.
 
+use base::ids::{GroupId, TreeId, TreeKey};
+use base::limits::UNUSED_TREE_SECONDS_MAX;
 use spec::app::TaskFiles;
-use spec::ids::{GroupId, TreeId, TreeKey};
-use spec::limits::UNUSED_TREE_SECONDS_MAX;
 
 use super::*;
 use crate::agent_condition::NO_CONDITIONS;

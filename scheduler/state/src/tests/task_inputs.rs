@@ -1,6 +1,6 @@
 //! Tests of what versions record about their tasks: pinned images, the `HEALTHCHECK` of images, and what a rollback cannot restore.
 
-use spec::image::{ImageHashes, ImageHealth, TaskImage};
+use spec::task::image::{ImageHashes, ImageHealth, TaskImage};
 
 use super::*;
 use crate::testing::fixture::job;

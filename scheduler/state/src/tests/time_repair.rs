@@ -1,7 +1,7 @@
 //! Setting the time of the state back.
 
+use base::ids::GroupId;
 use keys::AccessToken;
-use spec::ids::GroupId;
 
 use super::*;
 use crate::invariants::{broken_invariants, times_in};

@@ -1,7 +1,7 @@
 //! Tests of the CA, the join tokens and the keys of masters and agents.
 
+use base::ids::{KeyId, MasterId};
 use keys::{AuthorityRecord, JoinToken, NodeRole};
-use spec::ids::{KeyId, MasterId};
 
 use super::formats::check_format_15;
 use super::*;
@@ -113,12 +113,12 @@ fn a_token_for_one_node_is_used_by_one_key() {
 #[test]
 fn the_number_of_tokens_is_limited() {
     let mut test = TestState::new(0);
-    for _ in 0..spec::limits::JOIN_TOKENS_MAX {
+    for _ in 0..base::limits::JOIN_TOKENS_MAX {
         test.add_token(NodeRole::Agent, false);
     }
     let token = test.state.trust.tokens.values().next().unwrap().clone();
     let add = Command::Trust(TrustCommand::AddToken { id: "one-more".to_owned(), token });
-    assert_eq!(test.run(add.clone()), refused(TrustRefusal::TooManyTokens(spec::limits::JOIN_TOKENS_MAX)));
+    assert_eq!(test.run(add.clone()), refused(TrustRefusal::TooManyTokens(base::limits::JOIN_TOKENS_MAX)));
     test.advance(10_000);
     assert_eq!(test.run(add), Outcome::Done);
 }

@@ -1,7 +1,7 @@
 //! Tests of backups, restores and moves of volumes: whatever happens, one complete copy has the only task.
 
-use spec::limits::PREVIOUS_VOLUME_COPIES_MAX;
-use spec::volumes::VolumeKey;
+use base::limits::PREVIOUS_VOLUME_COPIES_MAX;
+use spec::task::volumes::VolumeKey;
 
 use super::*;
 
@@ -129,7 +129,7 @@ pub(super) fn use_set_aside(test: &mut TestState) {
 pub(super) fn remove_with_data(test: &mut TestState, path: &str) -> Outcome {
     let by = Requester {
         name: "ann".into(),
-        group: spec::ids::GroupId::root(),
+        group: base::ids::GroupId::root(),
         address: None,
         request: String::new(),
         wipes: true,

@@ -1,8 +1,8 @@
 //! Tests of claims of persistent volumes: where the next task of an instance starts, and what releases its data.
 
-use spec::ids::RunId;
-use spec::protocol::TaskExit;
-use spec::volumes::VolumeKey;
+use base::ids::RunId;
+use spec::task::volumes::VolumeKey;
+use spec::wire::TaskExit;
 
 use super::*;
 use crate::testing::fixture::job;

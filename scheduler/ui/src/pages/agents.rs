@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api::UsageInfo;
+use base::ids::AgentId;
 use diagnosis::reasons::SuggestedCommand;
 use diagnosis::waits::{stays_because, stays_if_drained};
 use maud::{Markup, html};
 use planner::placement::PlanOptions;
-use spec::ids::AgentId;
-use spec::protocol::MachineConditions;
+use spec::wire::MachineConditions;
 use state::{Agent, Presence, Scheduling, State, Task, short_task};
 use views::json::measured_agents::scheduling;
 

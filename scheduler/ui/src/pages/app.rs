@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::UsageInfo;
+use base::ids::{AgentId, AppId, TaskId};
 use diagnosis::app_address::{address_notes, address_of, assumed_port, network_notes, shared_names};
 use diagnosis::problems::repeated_failure;
 use diagnosis::reasons::Advice;
@@ -14,8 +15,7 @@ use diagnosis::waits::{
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::field_change::{FieldChange, document_changes, rollback_changes, summary};
-use spec::ids::{AgentId, AppId, TaskId};
+use spec::explain::field_change::{FieldChange, document_changes, rollback_changes, summary};
 use state::{
     AppEntry, Condition, Deployment, State, Task, TaskFailure, VersionVerdict,
     healthy_tasks_left_by_strategy, short_task,
@@ -629,7 +629,7 @@ fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Opti
 pub(super) fn task_badge(task: &Task) -> Markup {
     let (colour, text) = match task.condition {
         _ if task.waits_to_start => ("grey", "waiting"),
-        Condition::Starting if task.restart_stage() == spec::protocol::RestartStage::Restarting => {
+        Condition::Starting if task.restart_stage() == spec::wire::RestartStage::Restarting => {
             ("orange", "restarting")
         }
         Condition::Starting if task.restarts().is_some() => ("grey", "stopped"),
@@ -738,7 +738,7 @@ pub(super) fn shortened(text: &str) -> String {
 /// Returns the document that deploys an app or a pod, as far as the client may see it.
 pub(super) fn document(context: &PageContext<'_>, app: &App) -> Value {
     let shown = context.principal.visible_fields(app);
-    spec::pod::document_of_shown(&shown).unwrap_or(shown)
+    spec::app::pod::document_of_shown(&shown).unwrap_or(shown)
 }
 
 /// Formats a document for people.

@@ -5,11 +5,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::{TaskId, canonical_path};
 use diagnosis::problems::{has_problem_wait, repeated_failure, serving_count};
 use diagnosis::waits::drain_wait;
 use maud::{Markup, html};
 use spec::app::App;
-use spec::ids::{TaskId, canonical_path};
 use state::{AppEntry, Event, State, short_task};
 use views::documents::definitions::runs;
 use views::lookup::tasks_by_short_id;

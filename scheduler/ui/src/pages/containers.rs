@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use spec::app::App;
-use spec::protocol::TaskState;
-use spec::template::{ContainerRole, TemplateContainer};
+use spec::task::template::{ContainerRole, TemplateContainer};
+use spec::wire::TaskState;
 use state::Task;
 use views::documents::definitions::runs;
 use views::request::query_params::QueryParams;

@@ -6,9 +6,9 @@
 use std::iter;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId, JobId};
 use maud::{Markup, html};
 use serde_json::{Value, json};
-use spec::ids::{AppId, GroupId, JobId};
 use state::State;
 use views::documents::definitions::{definition_by_rollback, entity_tag, job_tag};
 use views::lookup::StateContext;

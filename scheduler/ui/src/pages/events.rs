@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
+use base::ids::TaskId;
 use maud::{Markup, html};
-use spec::ids::TaskId;
 use state::{Agent, Deployment, Event, Presence, RunOutcome, Scheduling, Task, short_task};
 
 use super::app::task_badge;
@@ -62,7 +62,7 @@ fn visible_text(line: &Markup) -> String {
 
 /// Says what has happened; `None` if it says nothing to people.
 fn event_line(event: &Event) -> Option<Markup> {
-    let app = |app: &spec::ids::AppId| link(app_url(app), app);
+    let app = |app: &base::ids::AppId| link(app_url(app), app);
     Some(match event {
         Event::AppPut { id, created, .. } => {
             html! { (app(id)) @if *created { " was created" } @else { " was changed" } }

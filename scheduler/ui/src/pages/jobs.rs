@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use base::ids::JobId;
+use base::time::Timestamp;
 use diagnosis::problems::skip_reason;
 use diagnosis::waits::RunWaits;
 use maud::{Markup, html};
-use spec::ids::JobId;
 use spec::job::Job;
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 use state::{Attempt, Condition, EndedRun, JobEntry, Run, RunInfo, RunOutcome, State, Task, short_task};
 
 use super::app::{pretty, task_badge};

@@ -1,9 +1,9 @@
 //! Logs in pages: all tasks of an app in one list that follows, and the last lines of one that has failed. The script
 //! reads them as streams, and shows control characters as text.
 
+use base::ids::{AgentId, AppId, TaskId};
 use maud::{Markup, html};
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::protocol::LogFile;
+use spec::wire::LogFile;
 use state::{AppEntry, short_task};
 use views::request::query_params::QueryParams;
 

@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::Owner;
 use maud::{Markup, html};
-use spec::ids::Owner;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 use state::{Agent, Presence, Task};
 
 use super::agents::conditions;

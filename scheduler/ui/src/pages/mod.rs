@@ -27,7 +27,7 @@ mod volumes;
 
 use std::collections::BTreeSet;
 
-use spec::ids::{AgentId, TaskId};
+use base::ids::{AgentId, TaskId};
 use state::State;
 use views::request::query_params::QueryParams;
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use api::ClusterStatus;
+use base::ids::{AgentId, AppId};
+use base::time::Timestamp;
 use diagnosis::problems::{Problem, ProblemCause, ProblemGroup, ProblemKind, Severity};
 use diagnosis::waits::deployment_waits;
 use maud::{Markup, html};
-use spec::ids::{AgentId, AppId};
-use spec::time::Timestamp;
 use state::{Deployment, Presence};
 use views::json::cluster_status::cluster_status;
 

@@ -1,8 +1,8 @@
 //! The releases and the expiry of a group, as parts of other pages.
 
 use api::{ReleaseList, ReleaseOrigin};
+use base::ids::GroupId;
 use maud::{Markup, html};
-use spec::ids::GroupId;
 use views::json::releases::release_list;
 
 use crate::context::PageContext;

@@ -1,8 +1,8 @@
 //! The page of the load balancer: routes with their backends and certificates, and the ingress machines.
 
 use api::{IngressInfo, RouteInfo};
+use base::ids::{AppId, GroupId};
 use maud::{Markup, html};
-use spec::ids::{AppId, GroupId};
 use views::json::ingress::{route_list, routes_of_app};
 
 use crate::context::PageContext;

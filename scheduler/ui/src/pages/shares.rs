@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::{PartialAmounts, QuotaInfo, QuotaList, StandingInfo};
+use base::ids::GroupId;
+use base::time::Timestamp;
 use maud::{Markup, html};
-use spec::ids::GroupId;
-use spec::time::Timestamp;
 use state::{Eviction, short_task};
 use views::json::shares::{eviction_info, quota_list};
 

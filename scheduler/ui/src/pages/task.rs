@@ -4,12 +4,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
 use diagnosis::waits::{drain_ends_at, task_reason};
 use maud::{Markup, html};
 use serde_json::json;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::HealthReport;
-use spec::time::Timestamp;
+use spec::wire::HealthReport;
 use state::{Agent, AppEntry, Event, Task, short_task};
 use views::lookup::agent_hostname;
 

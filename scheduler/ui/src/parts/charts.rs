@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use api::AppLoad;
+use base::time::Timestamp;
 use maud::{Markup, html};
 use serde_json::{Value, json};
-use spec::time::Timestamp;
-use spec::usage_history::{HISTORY_MILLIS, SAMPLE_MILLIS, TaskUsageHistory, UsageSample};
+use spec::streams::usage_history::{HISTORY_MILLIS, SAMPLE_MILLIS, TaskUsageHistory, UsageSample};
 use state::short_task;
 
 use super::elements::{cores, count, empty, memory_of_bytes};
@@ -222,7 +222,7 @@ pub fn usage_charts(
 
 #[cfg(test)]
 mod tests {
-    use spec::protocol::ResourceUsage;
+    use spec::wire::ResourceUsage;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Small parts that several pages share: times, amounts, bars, lists in pages. `maud` escapes every value.
 
+use base::time::Timestamp;
 use maud::{Markup, html};
-use spec::time::Timestamp;
 use views::request::query_params::QueryParams;
 
 /// Number of rows of a list on one page.

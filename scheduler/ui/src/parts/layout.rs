@@ -1,7 +1,7 @@
 //! The frame of every page: title, navigation, search, the name of the client's access token, and how old the state is.
 
+use base::ids::TaskId;
 use maud::{DOCTYPE, Markup, html};
-use spec::ids::TaskId;
 use spec::primitives::cluster_label::ClusterLabel;
 
 use super::assets::asset_url;

@@ -61,7 +61,7 @@ impl<F: Fn(&Value) -> bool> Shortener<F> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use spec::features::Features;
+    use spec::validation::features::Features;
 
     use super::*;
 

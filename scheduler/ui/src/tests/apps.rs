@@ -1,6 +1,6 @@
 //! Tests of the list of apps.
 
-use spec::features::Features;
+use spec::validation::features::Features;
 
 use super::*;
 

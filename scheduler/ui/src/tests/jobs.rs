@@ -1,6 +1,6 @@
 //! Tests of the pages of jobs.
 
-use spec::ids::RunId;
+use base::ids::RunId;
 use state::testing::runs::with_places;
 use state::{Attempt, EndedRun, Run, RunInfo, RunOutcome};
 

@@ -1,6 +1,6 @@
 //! Tests of what pages have in common.
 
-use spec::ids::GroupId;
+use base::ids::GroupId;
 use state::AccessRole;
 
 use super::*;

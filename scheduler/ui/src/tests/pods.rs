@@ -13,7 +13,7 @@ fn with_pod() -> (State, TaskId) {
         "initContainers": [container("setup")], "containers": [container("web"), container("proxy")],
     });
     let mut state = cluster(&[("a", "")]);
-    let pod = add_app(&mut state, spec::pod::create(&document, &Features::default()).unwrap());
+    let pod = add_app(&mut state, spec::app::pod::create(&document, &Features::default()).unwrap());
     let task = add_task(&mut state, &pod, &AgentId::new("a"), &[]);
     (state, task)
 }
@@ -52,7 +52,7 @@ fn the_editor_begins_with_the_short_document_of_the_pod() {
     let html = page(&state, "/ui/edit-app/shop");
     let text = html[position(&html, "<textarea")..position(&html, "</textarea>")].split_once('>').unwrap().1;
     let document: serde_json::Value = text.replace("&quot;", "\"").parse().unwrap();
-    let read = spec::pod::create(&document, &Features::default()).unwrap();
+    let read = spec::app::pod::create(&document, &Features::default()).unwrap();
     assert_eq!(read, *state.apps[&app_id("/shop")].app);
     assert_eq!((&document["scaling"]["instances"], document.get("scheduling")), (&json!(1), None));
 }

@@ -1,6 +1,6 @@
 //! Tests of the pages of secrets, tokens, volumes and the network.
 
-use spec::ids::GroupId;
+use base::ids::GroupId;
 use state::{AccessRole, SecretRecord};
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Tests of what the pages show of the queue's order, priorities, evictions and quotas.
 
 use api::{HolderInfo, PartialAmounts, StandingInfo};
-use spec::ids::{Owner, RunId};
+use base::ids::{Owner, RunId};
 use state::testing::cluster::TestState;
 use state::testing::fixture::set_quota;
 use state::{Eviction, EvictionCause};

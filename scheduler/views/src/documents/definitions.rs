@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::json;
 use spec::app::{self, App, AppUpdate};
 use spec::job::Job;
-use spec::template::ContainerRole;
+use spec::task::template::ContainerRole;
 use state::{AppEntry, State};
 
 use crate::lookup::StateContext;

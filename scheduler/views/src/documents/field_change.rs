@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use spec::app::App;
-use spec::field_change::{FieldChange, document_changes};
+use spec::explain::field_change::{FieldChange, document_changes};
 
 /// Returns the fields that differ, in order. The versions of the definitions are no fields of theirs.
 pub fn field_changes(before: &App, after: &App) -> Vec<FieldChange> {

@@ -89,7 +89,7 @@ impl Principal {
 impl FieldSet {
     /// Returns Marathon's document of a pod with the fields that are shown.
     pub fn pod(self, pod: &App) -> Value {
-        spec::pod::document(&self.app(pod))
+        spec::app::pod::document(&self.app(pod))
     }
 
     /// Returns a definition with the fields that are shown.

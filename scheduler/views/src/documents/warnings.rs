@@ -1,6 +1,6 @@
 //! Warnings about documents.
 
-use spec::violation::Violation;
+use spec::validation::violation::Violation;
 
 /// Maximum number of warnings of one kind in a response: more would not be read.
 pub const WARNINGS_MAX: usize = 16;

@@ -1,11 +1,12 @@
 //! The JSON of Gantry's own `/v2/agents`: capacity, reserved resources and measured use of an agent.
 
 use api::{AgentDetails, AgentTask, ConditionInfo, DeviceInfo, PortRange, ResourceAmounts, RuntimesInfo};
+use base::time::Timestamp;
 use diagnosis::waits::{ends_late_because, stays_because};
-use spec::devices::Device;
-use spec::protocol::{MachineConditions, Runtimes};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::app::devices::Device;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::Runtimes;
+use spec::wire::MachineConditions;
 use state::{Agent, Presence, State};
 
 use super::measured_agents::{MeasuredAgents, scheduling};

@@ -8,11 +8,11 @@ use api::{
     AppInfo, DeploymentRef, LastTaskFailure, LifeTime, ReadinessResponse, ReadinessResult, ServingDefinition,
     TaskGroupStats, TaskStatsBody, TaskStatsByVersion, TaskStatsCounts,
 };
+use base::ids::{AppId, DeploymentId};
+use base::time::Timestamp;
 use diagnosis::problems::{SilentCounts, serving_count};
 use spec::app::App;
-use spec::ids::{AppId, DeploymentId};
-use spec::protocol::ReadinessReport;
-use spec::time::Timestamp;
+use spec::wire::ReadinessReport;
 use state::{AppEntry, Condition, State, Task, TaskFailure};
 
 use super::app_status::failure_info;

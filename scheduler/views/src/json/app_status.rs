@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{AppStatus, FailureInfo, RunningDeployment, TaskStatus, UsageInfo, VersionStatus, VolumesStatus};
+use base::ids::{AgentId, AppId, GroupId, TaskId};
+use base::time::Timestamp;
 use diagnosis::app_address::{address_notes, address_of, assumed_port, network_notes, shared_names};
 use diagnosis::waits::{
     app_waits, awaits_silent_agent, input_warnings, present_cause_first, task_reason, with_machine_problem,
 };
 use spec::app::{App, misleading_parts};
 use spec::dns::ZoneSettings;
-use spec::ids::{AgentId, AppId, GroupId, TaskId};
-use spec::time::Timestamp;
 use state::{
     AppEntry, AppliedEntry, Condition, Event, FailureCause, State, Task, TaskFailure, VersionVerdict,
     VolumeClaim,

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::{AppPlan, ChangePlan, DryRun, GroupPlan, PlannedEviction, RemovedApp};
+use base::ids::{AppId, GroupId, Owner};
+use base::limits::PLAN_BYTES_MAX;
 use diagnosis::waits::{conflict_with_master, end_first_advice, old_tasks_advice, unfit_agents};
 use planner::placement::{
     AgentIndex, PlacementFailure, PlanOptions, TaskDemand, place, placement_failure_reason,
@@ -12,10 +14,8 @@ use planner::placement::{
 use planner::preemption::{Victims, evicted_by};
 use serde_json::json;
 use spec::app::App;
-use spec::field_change::document_changes;
-use spec::ids::{AppId, GroupId, Owner};
-use spec::limits::PLAN_BYTES_MAX;
-use spec::resources::Resources;
+use spec::explain::field_change::document_changes;
+use spec::primitives::resources::Resources;
 use state::{
     AppEntry, Command, CommandEntry, Deployment, Event, Goal, Group, Outcome, RefusalReason, State, Task,
 };

@@ -2,12 +2,12 @@
 //! problem comes with the command that says more.
 
 use api::{CauseInfo, ClusterStatus, ProblemInfo, Reserved, Share};
+use base::time::Timestamp;
 use diagnosis::measured::master_status::{MasterRole, MasterStatus};
 use diagnosis::problems::{
     ClusterView, Problem, ProblemGroup, ProblemKind, Severity, SilentTasks, group_by_cause, problems,
 };
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
 use state::{Agent, Condition, Gang, Presence, Run, State};
 
 use super::measured_agents::MeasuredAgents;

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use api::{DeploymentInfo, EventPlan, PlanGroup, StepAction, StepInfo, WaitInfo};
+use base::ids::AppId;
+use base::time::Timestamp;
 use diagnosis::waits::{QueueReports, Wait, WaitCause, deployment_waits};
 use spec::app::App;
-use spec::ids::AppId;
-use spec::time::Timestamp;
 use state::agent_condition::ObservedConditions;
 use state::{ActionKind, Deployment, DeploymentAction, State};
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use api::{AcmeInfo, IngressInfo, RouteCertificateInfo, RouteInfo, RouteList};
+use base::ids::{AppId, GroupId};
+use base::time::Timestamp;
 use diagnosis::measured::ingresses::IngressSummary;
 use diagnosis::problems::certificate_reason;
-use spec::ids::{AppId, GroupId};
-use spec::routing::{AppRoute, RouteAddress};
-use spec::time::Timestamp;
+use spec::app::routing::{AppRoute, RouteAddress};
 use state::{
     Agent, CertificateNeed, CertificateSource, HostCertificateStatus, RouteStatus, RoutingScope, State,
 };

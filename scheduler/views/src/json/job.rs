@@ -5,13 +5,13 @@ use api::{
     ArrayInfo, DependentRun, FinishedRun, JobHistory, JobInfo, JobTime, Keyword, RunDetails, RunInstances,
     RunTaskInfo, ScheduleInfo,
 };
+use base::ids::{RunId, TaskId};
+use base::time::Timestamp;
 use diagnosis::pipeline::{PipelinePart, dependents_of};
 use diagnosis::problems::skip_reason;
 use serde_json::{from_value, json};
-use spec::ids::{RunId, TaskId};
 use spec::job::{Job, Schedule, index_name};
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 use state::{
     ArrayProgress, Attempt, Condition, EndedRun, EndedRuns, Eviction, JobEntry, Run, RunInfo, RunOutcome,
     State, Task,

@@ -1,11 +1,11 @@
 //! The JSON of the load of an app: `GET /v1/load/{app}`, and the parts of its status about autoscaling and the size of its tasks.
 
 use api::{AppLoad, AutoscaleDecision, AutoscaleStatus, AutoscaleTarget, LoadMark, SizeSuggestion};
+use base::time::Timestamp;
 use diagnosis::measured::load_history::LoadPoint;
 use diagnosis::right_sizing::better_size;
 use planner::autoscaling::targets;
-use spec::time::Timestamp;
-use spec::usage_history::HISTORY_MILLIS;
+use spec::streams::usage_history::HISTORY_MILLIS;
 use state::AppEntry;
 
 use super::measured_agents::MeasuredAgents;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use api::{MasterDetails, MasterList};
+use base::ids::KeyId;
 use diagnosis::measured::master_status::{self, MasterStatus, role_name};
-use spec::ids::KeyId;
-use spec::protocol::Fence;
+use spec::wire::Fence;
 use state::State;
 
 /// Builds the whole document. `certificates` are the days left of certificates, by key.

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::{SchedulingInfo, UsageInfo};
+use base::ids::{AgentId, AppId, KeyId, TaskId};
+use base::time::Timestamp;
 use diagnosis::measured::ingresses::IngressSummaries;
 use diagnosis::measured::load_history::UsePeaks;
 use diagnosis::measured::usage::UsageReport;
@@ -13,9 +15,7 @@ use diagnosis::waits::QueueReports;
 use planner::autoscaling::ScaleFinding;
 use planner::placement::{QueueReport, RunReasons};
 use serde::{Deserialize, Serialize};
-use spec::ids::{AgentId, AppId, KeyId, TaskId};
-use spec::protocol::{ResourceUsage, Usage};
-use spec::time::Timestamp;
+use spec::wire::{ResourceUsage, Usage};
 use state::agent_condition::ObservedConditions;
 use state::{Agent, Scheduling, State};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{NetworkAddressInfo, NetworkMachineInfo, NetworkStatus};
-use spec::cluster_network::SERVICE_DOMAIN;
-use spec::ids::AgentId;
-use spec::network::{NetworkReport, NetworkTable};
+use base::ids::AgentId;
+use spec::app::cluster_network::SERVICE_DOMAIN;
+use spec::wire::network::{NetworkReport, NetworkTable};
 use state::agent_condition::ObservedConditions;
 use state::{AddressName, ClusterNetwork, State};
 

@@ -7,10 +7,10 @@ use api::{
     KilledInstanceState, PodContainerStatus, PodFailure, PodInstanceStatus, PodNetworkStatus, PodResources,
     PodStatus,
 };
+use base::time::Timestamp;
 use serde_json::json;
 use spec::app::{App, ContainerResources, HostPort, PodEndpoint};
-use spec::template::{ContainerRole, TemplateContainer};
-use spec::time::Timestamp;
+use spec::task::template::{ContainerRole, TemplateContainer};
 use state::{AppEntry, Condition, Goal, State, Task, TaskFailure};
 
 use super::task::{

@@ -6,9 +6,9 @@ use api::{
     Offer, OfferedAttribute, OfferedResource, OffersSummary, PortRange, QueueDelay, QueueItem, Rejects,
     UnusedOffer,
 };
+use base::time::Timestamp;
 use planner::placement::{QueueReport, RejectCounts, UnfitAgent};
 use spec::app::App;
-use spec::time::Timestamp;
 use state::feasibility::Reason;
 use state::{Agent, AppEntry, State};
 

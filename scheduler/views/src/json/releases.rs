@@ -1,9 +1,9 @@
 //! The releases of a group, and when it expires.
 
 use api::{ExpiryInfo, GroupReleaseInfo, ReleaseList, ReleaseOrigin};
+use base::ids::GroupId;
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::GroupId;
-use spec::time::Timestamp;
 use state::{GroupRelease, State};
 
 /// Returns the release that has made this version of an app, if one has.

@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{EvictionInfo, HolderInfo, PartialAmounts, QuotaInfo, QuotaList, StandingInfo};
+use base::ids::{AppId, GroupId, Owner, RunId};
 use planner::queue::{QueueStanding, QueueView};
 use serde::{Deserialize, Serialize};
-use spec::ids::{AppId, GroupId, Owner, RunId};
+use spec::primitives::resources::Resources;
 use spec::quota::QuotaAmounts;
-use spec::resources::Resources;
 use state::{Eviction, State};
 
 /// Where waiting apps and runs stand in the queue. Only the leader knows that, and sends it to other masters for their pages.

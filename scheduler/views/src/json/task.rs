@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use api::{ContainerState, HealthResult, LocalVolume, TaskAddress, TaskInfo};
 use diagnosis::waits::{task_reason, with_machine_problem};
-use spec::protocol::{ContainerReport, HealthReport, TaskState};
-use spec::template::TemplateContainer;
+use spec::task::template::TemplateContainer;
+use spec::wire::{ContainerReport, HealthReport, TaskState};
 use state::agent_condition::ObservedConditions;
 use state::{Agent, Condition, State, Task};
 

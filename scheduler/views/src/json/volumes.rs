@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{VolumeCopyInfo, VolumeInfo, VolumeList, VolumeTransferInfo};
+use base::ids::AgentId;
 use diagnosis::measured::volume_copies::SetAsideCopy;
 use serde::{Deserialize, Serialize};
-use spec::ids::AgentId;
 use state::{Presence, State, VolumeClaim};
 
 use super::texts;

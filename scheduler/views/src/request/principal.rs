@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use base::ids::GroupId;
+use base::time::Timestamp;
 use keys::TokenHash;
-use spec::ids::GroupId;
-use spec::time::Timestamp;
 use state::{Access, AccessRole};
 
 /// Name of clients that have proved nothing, while no access token is required.

@@ -10,12 +10,12 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
+use base::ids::TaskId;
+use base::time::Timestamp;
 use dns::names::{TaskHash, hash_in_name, task_hash};
 use harness::{RestClient, dns_query, stop, wait_until};
 use hickory_proto::rr::{RData, RecordType};
 use serde_json::Value;
-use spec::ids::TaskId;
-use spec::time::Timestamp;
 
 use super::processors;
 use super::servers::DnsCluster;
@@ -192,7 +192,7 @@ struct EventRecorder {
 
 impl EventRecorder {
     /// Starts to record, and lists the tasks that run. All tasks must have been started before: masters close a stream that is
-    /// [`EVENTS_KEPT_MAX`](spec::limits::EVENTS_KEPT_MAX) events behind, and the start of all tasks causes more events within a
+    /// [`EVENTS_KEPT_MAX`](base::limits::EVENTS_KEPT_MAX) events behind, and the start of all tasks causes more events within a
     /// second.
     fn start(cluster: &DnsCluster) -> anyhow::Result<Self> {
         let types = ["--type", "event_stream_attached", "--type", "status_update_event"];

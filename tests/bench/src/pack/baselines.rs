@@ -19,8 +19,8 @@
 use std::sync::Arc;
 
 use spec::app::App;
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::wire::AgentInfo;
 
 /// Maximum score of Kubernetes' plugins.
 const SCORE_MAX: u64 = 100;

@@ -4,7 +4,7 @@
 //!
 //! The lower bound for every method is the number of machines whose total capacity is sufficient.
 
-use spec::protocol::AgentInfo;
+use spec::wire::AgentInfo;
 
 use super::fill::PackWorkload;
 use super::method::PackMethod;

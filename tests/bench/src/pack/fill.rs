@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use spec::app::App;
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::wire::AgentInfo;
 
 use super::method::PackMethod;
 use super::trace::{GpuMode, MachineRow, TaskRow};

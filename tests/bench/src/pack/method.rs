@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use scheduler::agent_condition::NO_CONDITIONS;
-use scheduler::placement::{self, AgentIndex, PlacementPolicy, PlanOptions, TaskDemand};
+use base::limits;
+use planner::placement::{self, AgentIndex, PlacementPolicy, PlanOptions, TaskDemand};
 use spec::app::App;
-use spec::limits;
-use spec::protocol::AgentInfo;
+use spec::wire::AgentInfo;
+use state::agent_condition::NO_CONDITIONS;
 
 use super::baselines::{self, Baseline};
 use crate::place::bench_cluster::BenchCluster;

@@ -13,7 +13,7 @@ pub(crate) mod trace;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use scheduler::placement::PlacementPolicy;
+use planner::placement::PlacementPolicy;
 
 use baselines::Baseline;
 use method::PackMethod;

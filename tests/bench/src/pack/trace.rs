@@ -9,8 +9,8 @@ use anyhow::{Context, bail};
 use serde::Deserialize;
 use serde_json::json;
 use spec::app::App;
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::wire::AgentInfo;
 
 use crate::place::bench_cluster::{agent_info, app_document};
 

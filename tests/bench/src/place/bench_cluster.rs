@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use scheduler::placement::TaskDemand;
-use scheduler::state::{AppEntry, AppliedEntry, Command, CommandEntry, Outcome, Placement, State};
+use base::time::Timestamp;
+use planner::placement::TaskDemand;
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::protocol::{AgentInfo, Runtimes};
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::Runtimes;
+use spec::wire::AgentInfo;
+use state::{AppEntry, AppliedEntry, Command, CommandEntry, Outcome, Placement, State};
 
 /// Number of agents in a rack.
 const AGENTS_PER_RACK: usize = 40;
@@ -65,7 +66,7 @@ impl BenchCluster {
     pub fn fill(&mut self, app: Value, each: u16, is_selected: impl Fn(usize) -> bool) -> anyhow::Result<()> {
         let app = self.store_app(app)?;
         let agents: Vec<_> = self.state.agents.keys().cloned().enumerate().collect();
-        let placement = |agent: &spec::AgentId, port| Placement {
+        let placement = |agent: &base::ids::AgentId, port| Placement {
             app: app.id.clone(),
             version: app.version,
             agent: agent.clone(),

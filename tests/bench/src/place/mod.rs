@@ -8,7 +8,7 @@ pub mod shapes;
 use std::process::ExitCode;
 
 use harness::cargo::{cargo, run_command};
-use scheduler::placement::PlacementPolicy;
+use planner::placement::PlacementPolicy;
 
 use shapes::WorkloadShape;
 

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use scheduler::agent_condition::NO_CONDITIONS;
-use scheduler::placement::{self, AgentIndex, PlacementPlan, PlanOptions, TaskDemand};
-use spec::limits;
+use base::limits;
+use planner::placement::{self, AgentIndex, PlacementPlan, PlanOptions, TaskDemand};
+use state::agent_condition::NO_CONDITIONS;
 
 use super::PlaceArgs;
 use super::bench_cluster::BenchCluster;

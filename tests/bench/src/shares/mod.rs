@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::ensure;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 
 use crate::Percentiles;
 use replay::{ReplayPlan, ReplayResult, SERVICE_USE_PERCENT};

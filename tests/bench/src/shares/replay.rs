@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use scheduler::control::{ControlLoop, ControlSettings, NextAction};
-use scheduler::state::{AccessCommand, Command, Deploy, Event, JobCommand, Outcome, PutApp, Task};
+use base::ids::{DeploymentId, GroupId, Owner};
+use base::time::Timestamp;
+use planner::control::{ControlLoop, ControlSettings, NextAction};
 use serde_json::{Value, json};
-use spec::ids::{DeploymentId, GroupId, Owner};
-use spec::protocol::{AgentInfo, ResourceUsage, TaskReport, TaskState, Usage};
+use spec::primitives::resources::Resources;
 use spec::quota::Quota;
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::wire::{AgentInfo, ResourceUsage, TaskReport, TaskState, Usage};
+use state::{AccessCommand, Command, Deploy, Event, JobCommand, Outcome, PutApp, Task};
 use uuid::Uuid;
 
 use super::statistics::Stays;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 
 use super::workload::ReplayTask;
 

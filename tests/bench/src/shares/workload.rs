@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde::Deserialize;
-use spec::protocol::AgentInfo;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::wire::AgentInfo;
 
 use super::statistics::{dominant, fractions};
 use crate::pack::trace::{self, GpuMode, MachineRow};

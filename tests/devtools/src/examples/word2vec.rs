@@ -77,7 +77,7 @@ mod tests {
         for name in ["sw2vscheduler", "sw2vserver", "sw2vworker"] {
             let app = document(&format!("word2vec/{name}.json")).unwrap();
             assert_eq!(app["container"]["docker"]["image"], "gantry/word2vec");
-            spec::app::create(&app, &spec::features::Features::default()).unwrap();
+            spec::app::create(&app, &spec::validation::features::Features::default()).unwrap();
         }
     }
 }

@@ -15,7 +15,7 @@ pub fn page(description: &Value) -> String {
                     [Compatibility](compatibility.md) says what Gantry does with each field of Marathon.\n\n\
                     `[]` stands for the elements of a list, and `*` for any name.\n\n"
         .to_owned();
-    let pod = spec::pod::json_schema();
+    let pod = spec::app::pod::json_schema();
     for (title, schema) in [
         ("App", &schemas["App"]),
         ("Pod", &pod),

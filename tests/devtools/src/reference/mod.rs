@@ -9,10 +9,10 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, ensure};
+use base::limits;
 use harness::cargo::{self, Profile, root, scratch_dir};
 use harness::{DevCluster, DevOptions, RestClient, http};
 use serde_json::{Value, json};
-use spec::limits;
 
 /// Stands below the title of each page.
 const NOTICE: &str = "<!-- Written by `cargo xtask docs`: change the program instead. -->\n\n";

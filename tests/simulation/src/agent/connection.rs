@@ -3,10 +3,10 @@
 
 use std::net::SocketAddr;
 
-use agent::leader::discovery::ConnectAttempt;
-use agent::leader::heartbeat::{Heartbeat, HeartbeatAction};
-use agent::leader::session::DisconnectReason;
-use spec::protocol::{AgentMessage, Assignments, MasterMessage};
+use agent::core::leader::discovery::ConnectAttempt;
+use agent::core::leader::heartbeat::{Heartbeat, HeartbeatAction};
+use agent::core::leader::session::DisconnectReason;
+use spec::wire::{AgentMessage, Assignments, MasterMessage};
 
 use super::{AgentMachine, AgentProcessEvent};
 use crate::event_bus::{EventBus, SimEvent};

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use agent::checks::{CheckKey, ProbeResult};
-use agent::runtime::{Exit, ObservedTask, RunStatus, RuntimeError};
+use agent::core::checks::{CheckKey, ProbeResult};
+use agent::task::{Exit, ObservedTask, RunStatus, RuntimeError};
+use base::ids::TaskId;
+use base::time::Timestamp;
 use spec::app::App;
-use spec::devices::DeviceId;
-use spec::ids::TaskId;
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::app::devices::DeviceId;
+use spec::task::runtime::RuntimeKind;
+use spec::task::volumes::VolumeKey;
 
 use super::{AgentMachine, AgentProcessEvent, ContainerEvent, MACHINE_CAPACITY};
 use crate::event_bus::EventBus;

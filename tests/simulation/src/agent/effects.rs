@@ -1,11 +1,11 @@
 //! Carries out the effects of the agent core, in place of the product's agent loop.
 
-use agent::checks::CheckKey;
+use agent::core::checks::CheckKey;
 use agent::core::{CheckTarget, Effect, LaunchRequest};
-use agent::runtime::Signal;
-use spec::ids::{InstanceId, TaskId};
-use spec::runtime::RuntimeKind;
-use spec::volumes::VolumeKey;
+use agent::task::Signal;
+use base::ids::{InstanceId, TaskId};
+use spec::task::runtime::RuntimeKind;
+use spec::task::volumes::VolumeKey;
 
 use super::{AgentMachine, AgentProcessEvent, ContainerEvent, ContainerState, SimContainer};
 use crate::event_bus::EventBus;

@@ -1,6 +1,6 @@
 //! A simulated agent: a machine with containers and a disk, and the agent's process on it. All decisions of
-//! the process are made by the product (`agent::core`, `agent::leader::session`,
-//! `agent::leader::heartbeat`).
+//! the process are made by the product (`agent::core`, `agent::core::leader::session`,
+//! `agent::core::leader::heartbeat`).
 
 mod connection;
 mod containers;
@@ -9,19 +9,20 @@ mod effects;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-use agent::checks::CheckKey;
+use agent::core::AgentIdentity;
+use agent::core::checks::CheckKey;
+use agent::core::leader::discovery::ConnectAttempt;
+use agent::core::leader::last_contact::LeaderContact;
+use agent::core::leader::session::LeaderSession;
 use agent::core::{Core, Effect, MeasuredMemory, TaskCheckpoint};
-use agent::data_dir::AgentIdentity;
-use agent::leader::discovery::ConnectAttempt;
-use agent::leader::last_contact::LeaderContact;
-use agent::leader::session::LeaderSession;
-use spec::devices::Device;
-use spec::ids::{AgentId, KeyId, TaskId};
-use spec::protocol::{AgentInfo, Assignments, MachineConditions, Runtimes};
-use spec::resources::Resources;
-use spec::runtime::RuntimeKind;
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use base::ids::{AgentId, KeyId, TaskId};
+use base::time::Timestamp;
+use spec::app::devices::Device;
+use spec::primitives::resources::Resources;
+use spec::task::runtime::RuntimeKind;
+use spec::task::runtime::Runtimes;
+use spec::task::volumes::VolumeKey;
+use spec::wire::{AgentInfo, Assignments, MachineConditions};
 use system::memory::MachineMemory;
 
 use crate::client::{DEVICE_KIND, FIXED_PORTS, ROLE};

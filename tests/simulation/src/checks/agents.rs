@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use agent::core::LaunchRequest;
+use base::ids::{AgentId, TaskId};
 use spec::app::Operator;
-use spec::ids::{AgentId, TaskId};
-use spec::protocol::Fence;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::wire::Fence;
 use state::{Condition, Task};
 
 use super::Checks;
@@ -93,13 +93,13 @@ impl Checks {
         &mut self,
         now: Millis,
         saved: &agent::core::TaskCheckpoint,
-        clock: spec::Timestamp,
+        clock: base::time::Timestamp,
     ) {
         let Some(restarts) = saved.restarts.as_ref().filter(|restarts| restarts.crashes_in_a_row > 1) else {
             return;
         };
         let is_fresh = saved.stage == agent::core::TaskStage::Started(clock);
-        let serves = restarts.stage == spec::protocol::RestartStage::Running;
+        let serves = restarts.stage == spec::wire::RestartStage::Running;
         self.require(!(is_fresh && serves), now, "I47", || {
             format!("{} serves after {restarts:?}", saved.task)
         });

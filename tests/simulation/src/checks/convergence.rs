@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::TaskId;
+use base::time::Timestamp;
 use diagnosis::waits::{Wait, deployment_waits};
-use spec::ids::TaskId;
-use spec::protocol::TaskState;
-use spec::runtime::RuntimeKind;
-use spec::template::{ContainerRole, TemplateContainer};
-use spec::time::Timestamp;
+use spec::task::runtime::RuntimeKind;
+use spec::task::template::{ContainerRole, TemplateContainer};
+use spec::wire::TaskState;
 use state::{Agent, Condition, Deployment, Goal, Presence, Scheduling, State, Task, max_capacity};
 
 use super::dns_zone::zone_matches;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, TaskId};
 use master::agent_sessions::failure_detector::SILENT_AFTER;
-use spec::ids::{AgentId, AppId, TaskId};
-use spec::protocol::MachineConditions;
-use spec::runtime::RuntimeKind;
+use spec::task::runtime::RuntimeKind;
+use spec::wire::MachineConditions;
 use state::{Command, Condition, Goal, JobCommand, KillReason, State, Task, healthy_tasks_left_by_strategy};
 
 use super::Checks;

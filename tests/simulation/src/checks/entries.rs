@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use base::ids::{AgentId, TaskId};
+use base::time::Timestamp;
+use spec::app::devices::DeviceId;
 use spec::app::{HostPort, Operator};
-use spec::devices::DeviceId;
-use spec::ids::{AgentId, TaskId};
-use spec::time::Timestamp;
 use state::{
     ClientCommand, Command, Condition, Event, Goal, GroupCommand, KillReason, Outcome, State, Task,
     broken_invariants_after, broken_invariants_since,
@@ -86,7 +86,7 @@ impl Checks {
         let stays = |id: &&TaskId| {
             states.iter().all(|state| state.tasks.get(*id).is_some_and(|task| is_wanted(task)))
         };
-        let group = |task: &TaskId| task.app().map(spec::ids::GroupId::of_app);
+        let group = |task: &TaskId| task.app().map(base::ids::GroupId::of_app);
         for event in &entry.applied.events {
             let Event::TaskEnded { task, .. } = event else { continue };
             if task.goal == Goal::Running && task.started_at.is_some() && takes_part(&task.id) {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use spec::ids::{AppId, GroupId};
-use spec::limits::GROUP_VERSIONS_MAX;
-use spec::time::Timestamp;
+use base::ids::{AppId, GroupId};
+use base::limits::GROUP_VERSIONS_MAX;
+use base::time::Timestamp;
 use state::{GroupDeploy, GroupRequest};
 
 use super::{Checks, ExpectedApp};

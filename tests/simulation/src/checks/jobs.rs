@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spec::ids::{InstanceId, JobId, RunId};
+use base::ids::{InstanceId, JobId, RunId};
+use base::time::Timestamp;
 use spec::job::ConcurrencyPolicy;
-use spec::protocol::TaskState;
-use spec::time::Timestamp;
+use spec::wire::TaskState;
 use state::{Event, Run, RunOutcome, State, StopReason, Task};
 
 use super::Checks;

@@ -1,7 +1,7 @@
 //! I1: what was acknowledged is never lost or reverted. I2: one leader per term, one log, equal states.
 
-use spec::ids::DeploymentId;
-use spec::time::Timestamp;
+use base::ids::DeploymentId;
+use base::time::Timestamp;
 use state::{Event, State};
 
 use super::{Checks, ReferenceEntry};

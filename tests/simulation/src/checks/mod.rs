@@ -22,11 +22,11 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::ids::{AppId, DeploymentId, TaskId};
+use base::time::Timestamp;
 use dns::Zone;
 use spec::app::App;
-use spec::ids::{AppId, DeploymentId, TaskId};
-use spec::protocol::Fence;
-use spec::time::Timestamp;
+use spec::wire::Fence;
 use state::{AppliedEntry, Outcome, State};
 
 use crate::event_bus::StartNumber;

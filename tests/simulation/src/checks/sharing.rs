@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::ids::{AgentId, GroupId, Owner, TaskId};
 use spec::app::App;
-use spec::ids::{AgentId, GroupId, Owner, TaskId};
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
 use state::{
     Agent, Command, Condition, Event, EvictionCause, NO_MAXIMUM, Presence, Run, Scheduling, State, Task,
 };

@@ -1,6 +1,6 @@
 //! I45: when the cluster's time is set back, no time in the state stays in the future, and every task stays as current as it was.
 
-use spec::ids::GroupId;
+use base::ids::GroupId;
 use state::{Event, State, times_in};
 
 use super::Checks;

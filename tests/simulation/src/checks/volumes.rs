@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use spec::ids::TaskId;
-use spec::volumes::VolumeKey;
+use base::ids::TaskId;
+use spec::task::volumes::VolumeKey;
 use state::{Command, JobCommand, State};
 
 use super::Checks;

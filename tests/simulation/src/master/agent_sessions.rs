@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use base::ids::MasterId;
 use consensus::RaftLeadership;
 use master::agent_sessions::session::{AgentSession, MasterView, SessionEnd, SessionRequest};
 use master::context::{CommandError, Leadership};
-use spec::ids::MasterId;
-use spec::protocol::AgentMessage;
+use spec::wire::AgentMessage;
 use state::{MasterInfo, Outcome, State};
 
 use super::{CommandSource, MasterEvent, MasterProcess};

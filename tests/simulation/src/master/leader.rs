@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::ids::{AgentId, AppId, TaskId};
 use consensus::RaftLeadership;
 use master::agent_sessions::failure_detector::{FailureDetector, ObservedSessions};
 use master::agent_sessions::session::SessionEnd;
 use master::agent_sessions::{assignments, master_addresses};
 use planner::control::{ControlLoop, ControlSettings, NextAction, PrePullRequest};
-use spec::ids::{AgentId, AppId, TaskId};
 use spec::job::Schedule;
-use spec::protocol::{ResourceUsage, StreamError, Usage};
+use spec::wire::{ResourceUsage, StreamError, Usage};
 use state::{
     Agent, Command, Event as News, Goal, JobCommand, KillReason, Presence, Scheduling, SchedulingChange, Task,
 };

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use base::ids::MasterId;
 use master::quorum::membership::disk_health::SlowDiskTransfer;
 use master::quorum::membership::plan::{self, MembershipAction};
 use master::quorum::membership::steps::{self, JoinStep};
 use master::quorum::membership::{MembershipView, rules};
-use spec::ids::MasterId;
 use state::MasterInfo;
 use uuid::Uuid;
 

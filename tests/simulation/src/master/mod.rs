@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::MasterId;
 use consensus::store::{DiskFault, InitialSnapshot, MemoryDisk, MemoryStore};
 use consensus::{
     CommitLatency, DeliveryReport, RaftLeadership, RaftNode, RaftNodeConfig, RaftNodeError, SnapshotJob,
@@ -24,8 +25,7 @@ use master::agent_sessions::session::SessionRequest;
 use master::context::CommandError;
 use master::quorum::membership::plan::MembershipTracker;
 use planner::control::PrePullRequest;
-use spec::ids::MasterId;
-use spec::protocol::StreamError;
+use spec::wire::StreamError;
 use state::{Command, MasterEntry, MasterInfo, Outcome, State};
 use system::clock::Clock;
 use uuid::Uuid;

@@ -3,12 +3,12 @@
 
 use std::sync::atomic::AtomicBool;
 
+use base::time::Timestamp;
 use consensus::store::{LogStore, MemoryStore};
 use consensus::{Proposal, RaftAnswer, RaftLeadership, RaftMembers, RaftNode, RaftNodeError};
 use master::context::CommandError;
 use master::dns_zone;
 use master::replication::batching::{self, COMMIT_TIMEOUT, IN_FLIGHT_MAX};
-use spec::time::Timestamp;
 use state::{Command, Outcome, State};
 
 use super::format::CommandsText;

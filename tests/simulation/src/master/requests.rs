@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use base::ids::{DeploymentId, GroupId, KeyId};
+use base::time::Timestamp;
 use identity::{AuthorityRecord, NodeRole, TokenHash};
 use master::context::CommandError;
 use spec::app::App;
 use spec::app::group::GroupDefinition;
-use spec::ids::{DeploymentId, GroupId, KeyId};
 use spec::policy::{GroupLimits, Policy};
-use spec::time::Timestamp;
 use state::{
     AccessCommand, AccessRole, AccessTokenRecord, CHANGE_ATTEMPTS_MAX, ClientCommand, Command, Deploy,
     GroupCommand, GroupDeploy, GroupPolicy, GroupRequest, JobCommand, KillReason, Outcome, PutApp, Requester,

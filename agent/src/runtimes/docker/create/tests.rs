@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use base::ids::AgentId;
 use serde_json::{Value, json};
 use spec::app::App;
-use spec::ids::AgentId;
 
 use super::*;
 use crate::task::Resolvers;

@@ -12,12 +12,12 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, ensure};
 use api::VolumeInfo;
+use base::limits::MANIFEST_BYTES_MAX;
 use blobs::edits::{self, EditList, FileAccess, Fingerprint, short_hash};
 use client::{MasterClient, Method};
 use compose::Project;
 use compose::translate::definition::SharedMount;
 use compose::translate::{KeptFolder, LocalPath, Translation};
-use spec::limits::MANIFEST_BYTES_MAX;
 use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;
 
@@ -134,7 +134,7 @@ impl FolderUpdate {
             }
             self.local.skipped.insert(path);
         }
-        let most = spec::limits::TREE_ENTRIES_MAX;
+        let most = base::limits::TREE_ENTRIES_MAX;
         ensure!(self.local.files.len() <= most, "it has more than {most} files");
         Ok(())
     }

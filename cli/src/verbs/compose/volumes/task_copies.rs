@@ -5,11 +5,11 @@ use std::path::Path;
 use agent::sandbox::ConfinedDir;
 use anyhow::Context;
 use api::TaskList;
+use base::ids::TreeId;
 use blobs::edits::Fingerprint;
 use blobs::{ScanMode, TreeEntryKind};
 use client::MasterClient;
 use compose::translate::Translation;
-use spec::ids::TreeId;
 
 use super::folder::choice;
 use super::merge::Side;

@@ -34,11 +34,11 @@ pub use strategies::*;
 
 use std::sync::Arc;
 
+use base::time::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::stored::LAST_TAG_OF_0_3;
 use crate::primitives::resources::Resources;
-use crate::primitives::time::Timestamp;
 
 /// Writes a whole number as an integer, as Marathon does with doubles.
 pub fn whole_as_integer<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {

@@ -1,9 +1,9 @@
 //! The entries of `sharedVolumes`. `fields` describes each field.
 
+use base::ids::TreeId;
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
-use crate::ids::TreeId;
 
 /// A mount of a volume that belongs to the group of an app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,9 +2,10 @@
 //! have no meaning in their place, as Marathon's own conversion does. Values that validation should have
 //! refused are refused again here.
 
+use base::ids::AppId;
+
 use crate::app::model::*;
 use crate::app::raw::{RawApp, RawContainer, RawLimit, RawLimits};
-use crate::ids::AppId;
 use crate::validation::violation::{Violation, Violations};
 
 /// Returns the app that `raw` describes.

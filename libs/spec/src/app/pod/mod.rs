@@ -122,7 +122,7 @@ pub fn document_of_shown(shown: &Value) -> Option<Value> {
     shown.get("pod")?;
     let (mut complete, has_version) = (shown.clone(), shown.get("version").is_some());
     if !has_version {
-        complete["version"] = json!(crate::primitives::time::Timestamp::default());
+        complete["version"] = json!(base::time::Timestamp::default());
     }
     let mut document = document(&App::deserialize(complete).ok().filter(App::is_pod)?);
     document.as_object_mut()?.retain(|name, _| has_version || name != "version");

@@ -1,9 +1,10 @@
 //! Parses `files`, `sharedVolumes` and `pinnedImages`.
 
+use base::ids::TreeId;
+
 use super::grammar::*;
 use super::json::JsonNode;
 use crate::app::model::{SharedVolume, TaskFiles};
-use crate::ids::TreeId;
 
 pub(in crate::app) fn files(node: JsonNode<'_>) -> Option<Vec<TaskFiles>> {
     node.list(entry)

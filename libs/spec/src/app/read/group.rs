@@ -1,12 +1,12 @@
 //! Parses the document of a group, with the groups and apps in it (marathon.md section 1.4).
 
+use base::time::Timestamp;
 use serde_json::Value;
 
 use super::grammar::{amount, path_id};
 use super::json::{JsonErrors, JsonNode, JsonObject};
 use super::{fields, pod, timestamp};
 use crate::app::raw::RawApp;
-use crate::primitives::time::Timestamp;
 use crate::validation::violation::{Violation, Violations};
 
 /// The fields of a document. `None` means that the document does not contain the field.

@@ -17,12 +17,12 @@ mod volume;
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
+use base::time::Timestamp;
 use serde_json::Value;
 
 use super::fields::FIELDS;
 use super::model::*;
 use super::raw::{RawApp, RawLimit, RawLimits};
-use crate::primitives::time::Timestamp;
 use crate::validation::field::Field;
 use crate::validation::violation::{Violation, Violations};
 use grammar::*;

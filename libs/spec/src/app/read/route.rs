@@ -1,9 +1,10 @@
 //! Parses `routes`.
 
+use base::limits::ROUTE_TIMEOUT_SECONDS_MAX;
+
 use super::grammar::*;
 use super::json::JsonNode;
 use crate::app::model::{PortSelector, Publication, RouteDefinition};
-use crate::limits::ROUTE_TIMEOUT_SECONDS_MAX;
 
 const PUBLICATIONS: &[(&str, Publication)] =
     &[("all", Publication::All), ("loopback", Publication::Loopback)];

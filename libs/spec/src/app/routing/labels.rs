@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use base::limits::ROUTES_MAX;
+
 use super::{AppRoute, AppRouting};
 use crate::app::model::App;
-use crate::limits::ROUTES_MAX;
 use crate::validation::violation::{Violation, shortened};
 
 /// Number of warnings for one definition.

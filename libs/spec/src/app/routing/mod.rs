@@ -7,10 +7,11 @@ mod traefik;
 
 use std::fmt;
 
+use base::limits::ROUTE_PATH_BYTES_MAX;
+
 use self::labels::LabelReader;
 pub(super) use self::labels::is_routing_label;
 use super::model::{App, PortSelector, Publication, RouteDefinition};
-use crate::limits::ROUTE_PATH_BYTES_MAX;
 use crate::validation::violation::Violation;
 
 /// What a definition asks of the load balancer.

@@ -10,7 +10,7 @@ use crate::app::model::*;
 
 /// As `postcard` writes it: for types without serde attributes that skip or guess.
 pub(crate) mod plain {
-    pub(crate) use crate::primitives::tagged::{put, take};
+    pub(crate) use base::tagged::{put, take};
 }
 
 /// As JSON, as in documents.

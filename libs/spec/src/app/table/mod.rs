@@ -22,6 +22,8 @@ use std::collections::BTreeMap;
 use std::convert::identity;
 use std::sync::LazyLock;
 
+use base::ids::{AppId, TreeId};
+use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use self::expand::{app_fields, first};
@@ -35,8 +37,6 @@ use super::read::json::{JsonNode, JsonObject};
 use super::read::*;
 use super::stored::values;
 use super::update;
-use crate::ids::{AppId, TreeId};
-use crate::primitives::time::Timestamp;
 use crate::validation::field::FieldKind::{Choice, Flag, Integer, Number, Text};
 use crate::validation::violation::Violation;
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use base::limits::{ROUTE_PATH_BYTES_MAX, ROUTES_MAX};
+
 use super::{Findings, ValidationInput};
 use crate::app::model::{PortSelector, Protocol, RouteDefinition};
 use crate::app::routing::{is_host, is_path};
-use crate::limits::{ROUTE_PATH_BYTES_MAX, ROUTES_MAX};
 
 pub(super) fn routes(subject: ValidationInput<'_>, found: &mut Findings) {
     let routes = subject.app.routes.as_deref().unwrap_or_default();

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
+use base::ids::GroupId;
+use base::limits::VOLUMES_MAX;
+
 use super::{Findings, ValidationInput};
 use crate::app::model::{SharedVolume, Volume};
-use crate::ids::GroupId;
-use crate::limits::VOLUMES_MAX;
 
 const AT: &str = "/sharedVolumes";
 

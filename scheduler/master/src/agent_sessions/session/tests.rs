@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use base::ids::KeyId;
+use base::limits::AGENTS_PER_KEY_MAX;
+use base::time::Timestamp;
 use serde_json::json;
-use spec::ids::KeyId;
-use spec::limits::AGENTS_PER_KEY_MAX;
-use spec::protocol::{AgentInfo, TaskState, VERSION, VERSION_MIN};
-use spec::time::Timestamp;
+use spec::wire::{AgentInfo, TaskState, VERSION, VERSION_MIN};
 use state::testing::fixture;
 use state::{CommandEntry, MasterEntry, SecretRecord};
 use uuid::Uuid;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::MasterId;
 use consensus::{MemberProgress, RaftMembers, RaftStatus};
-use spec::ids::MasterId;
 use state::testing::master_fixture::entry;
 pub(crate) use state::testing::master_fixture::info;
 use state::{MasterInfo, State};

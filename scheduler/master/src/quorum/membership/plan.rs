@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base::ids::MasterId;
 use consensus::MemberChange;
-use spec::ids::MasterId;
 use state::{Command, MasterEntry, MasterInfo};
 
 use super::disk_health::{self, SlowDiskTransfer};

@@ -4,8 +4,8 @@
 
 use std::net::SocketAddr;
 
+use base::limits::MASTERS_MAX;
 use diagnosis::measured::master_status;
-use spec::limits::MASTERS_MAX;
 use state::MasterInfo;
 use uuid::Uuid;
 

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::ids::{AgentId, MasterId};
 use consensus::RaftHandle;
 use consensus::testing::{DiskGate, PATIENCE, TestNetwork, leader, start_member, wait_status};
 use diagnosis::measured::master_status;
-use spec::ids::{AgentId, MasterId};
 use state::{Command, Outcome};
 use tokio_util::sync::CancellationToken;
 

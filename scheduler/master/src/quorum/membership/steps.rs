@@ -4,8 +4,8 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+use base::ids::MasterId;
 use consensus::MemberChange;
-use spec::ids::MasterId;
 use state::{Command, MasterInfo};
 use uuid::Uuid;
 

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use base::ids::MasterId;
 use consensus::{CommitStats, LoopStats, MemberProgress, RaftStatus};
 use diagnosis::measured::master_status::{self, LogStats, MasterRole, MasterStatus};
-use spec::ids::MasterId;
 use state::{MasterEntry, MasterInfo, State};
 use system::disk_space::DiskSpace;
 

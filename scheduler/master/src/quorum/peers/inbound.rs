@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::ids::MasterId;
 use consensus::{RaftMembers, RaftStatus};
 use identity::NodeStream;
-use spec::ids::MasterId;
 use state::{MasterInfo, State};
 use system::clock;
 use tokio::time::Instant;
@@ -424,7 +424,7 @@ pub fn was_removed(id: u64, state: &State, members: &RaftMembers) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use spec::protocol::epoch_first_term;
+    use spec::wire::epoch_first_term;
     use state::testing::master_fixture;
 
     use super::*;
@@ -536,7 +536,7 @@ mod tests {
         for id in [2, 3] {
             state.masters.insert(MasterId(id), Arc::new(master_fixture::entry(id, "m")));
         }
-        Arc::make_mut(&mut state.trust).master_keys.insert(MasterId(2), spec::ids::KeyId([2; 16]));
+        Arc::make_mut(&mut state.trust).master_keys.insert(MasterId(2), base::ids::KeyId([2; 16]));
         for (leader, is_new_one_heard) in [(None, true), (Some(6), true), (Some(2), false)] {
             let known = [2, 3, 6].map(|id| is_known_without_address(MasterId(id), leader, &state));
             assert_eq!(known, [true, false, is_new_one_heard], "{leader:?}");

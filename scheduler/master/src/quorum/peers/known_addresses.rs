@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 
-use spec::ids::MasterId;
+use base::ids::MasterId;
 use state::State;
 
 /// Addresses that are known from elsewhere than the replicated state.

@@ -27,9 +27,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use base::ids::MasterId;
 use consensus::{RaftHandle, RaftStatus};
-use spec::ids::MasterId;
-use spec::protocol::Fence;
+use spec::wire::Fence;
 use state::MasterInfo;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

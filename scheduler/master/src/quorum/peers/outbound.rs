@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use base::ids::MasterId;
 use consensus::DeliveryReport;
 use futures_util::future::join_all;
 use identity::tls::is_unknown_master;
-use spec::ids::MasterId;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 use uuid::Uuid;

@@ -7,10 +7,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use base::time::Timestamp;
 use consensus::Message;
 use protobuf::Message as _;
 use serde::{Deserialize, Deserializer, Serialize};
-use spec::time::Timestamp;
 use state::MasterInfo;
 use system::disk_space::DiskSpace;
 use uuid::Uuid;

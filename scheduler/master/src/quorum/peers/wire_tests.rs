@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use base::time::Timestamp;
 use consensus::Message;
 use raft::eraftpb::{Entry, MessageType};
-use spec::time::Timestamp;
 use state::testing::master_fixture::info;
 use system::disk_space::DiskSpace;
 use uuid::Uuid;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::AgentId;
 use serde_json::json;
 use spec::app::App;
-use spec::ids::AgentId;
 use state::State;
 use state::testing::fixture::*;
 

@@ -1,6 +1,6 @@
 //! Tests of the order of demands, and of reservations.
 
-use spec::ids::{Owner, RunId};
+use base::ids::{Owner, RunId};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests of devices in plans: no device is given away twice, and a task that waits says which ones are missing.
 
-use spec::devices::{Device, GPU};
+use spec::app::devices::{Device, GPU};
 
 use super::*;
 

@@ -1,9 +1,9 @@
 //! Tests of plans for runs with roles whose instances have persistent volumes.
 
+use base::ids::{InstanceId, RunId, TaskId};
 use serde_json::Value;
-use spec::ids::{InstanceId, RunId, TaskId};
-use spec::resources::Resources;
-use spec::volumes::VolumeKey;
+use spec::primitives::resources::Resources;
+use spec::task::volumes::VolumeKey;
 use state::VolumeClaim;
 use uuid::Uuid;
 

@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::{AgentId, AppId};
+use base::limits;
+use base::time::Timestamp;
 use serde_json::json;
 use spec::app::App;
-use spec::ids::{AgentId, AppId};
-use spec::limits;
-use spec::protocol::{AgentInfo, MachineConditions};
-use spec::time::Timestamp;
+use spec::wire::{AgentInfo, MachineConditions};
 use state::agent_condition::{AgentCondition, AgentConditions, NO_CONDITIONS};
 use state::feasibility::{AgentView, Allocated, Reason, Requirements};
 use state::testing::fixture::*;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use base::ids::AgentId;
 use proptest::prelude::*;
 use serde_json::json;
-use spec::ids::AgentId;
 use state::{Command, CommandEntry};
 
 use super::*;

@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::AgentId;
+use base::limits::METRICS_AGENTS_MAX;
 use diagnosis::measured::usage::UsageReport;
-use spec::ids::AgentId;
-use spec::limits::METRICS_AGENTS_MAX;
-use spec::protocol::MachineConditions;
+use spec::wire::MachineConditions;
 use state::agent_condition::AgentConditions;
 use state::{Agent, Presence, Scheduling, State};
 

@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId};
+use base::limits::{METRICS_APPS_MAX, METRICS_USAGE_TASKS_MAX};
+use base::time::Timestamp;
 use diagnosis::measured::usage::UsageReport;
 use diagnosis::problems::{SilentCounts, SilentTasks, repeated_failure, serving_count};
 use planner::autoscaling::{ScaleFinding, ScaleHold};
-use spec::ids::{AgentId, AppId};
-use spec::limits::{METRICS_APPS_MAX, METRICS_USAGE_TASKS_MAX};
-use spec::protocol::ResourceUsage;
-use spec::resources::Resources;
-use spec::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::wire::ResourceUsage;
 use state::agent_condition::ObservedConditions;
 use state::{AppEntry, Condition, FailureKind, State};
 use views::lookup;
@@ -221,7 +221,7 @@ mod tests {
     use std::time::Duration;
 
     use serde_json::json;
-    use spec::protocol::Usage;
+    use spec::wire::Usage;
     use state::LaunchDelay;
     use state::agent_condition::AgentCondition;
     use state::testing::fixture;

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::ids::AgentId;
+use base::limits::METRICS_APPS_MAX;
+use base::time::Timestamp;
 use routes::{AppTraffic, IngressReport, LATENCY_BOUNDS_MICROS};
-use spec::ids::AgentId;
-use spec::limits::METRICS_APPS_MAX;
-use spec::time::Timestamp;
 use state::{HostCertificateStatus, RoutingScope, State};
 use views::json::ingress::source_name;
 

@@ -20,12 +20,12 @@ use std::time::Instant;
 
 use axum::http::{StatusCode, header};
 use axum::response::Response;
+use base::limits::METRICS_APPS_MAX;
 use diagnosis::measured::master_status::{self, MasterRole, MasterStatus, role_name};
 use diagnosis::problems::{job_failure, unresolved_skips};
 use master::context::keys::MasterTls;
-use spec::limits::METRICS_APPS_MAX;
-use spec::protocol::ResourceUsage;
-use spec::resources::Resources;
+use spec::primitives::resources::Resources;
+use spec::wire::ResourceUsage;
 use state::feasibility::Reason;
 use state::{Condition, ConditionCounts, Presence, State, TreeHealth};
 use system::clock::now;
@@ -357,8 +357,8 @@ impl StateCounts {
 
 #[cfg(test)]
 mod tests {
+    use base::ids::AgentId;
     use serde_json::json;
-    use spec::ids::AgentId;
     use state::testing::fixture;
 
     use super::*;

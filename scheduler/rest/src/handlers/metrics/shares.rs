@@ -4,10 +4,10 @@
 use std::cmp::Reverse;
 
 use api::{PartialAmounts, QuotaInfo};
+use base::ids::GroupId;
+use base::limits::METRICS_APPS_MAX;
+use base::time::Timestamp;
 use planner::queue::{QueueView, WAIT_BOUNDS_SECONDS, WaitTimes};
-use spec::ids::GroupId;
-use spec::limits::METRICS_APPS_MAX;
-use spec::time::Timestamp;
 use state::{EvictionCause, RUN_WAIT_SECONDS, RunInfo, State};
 use views::json::shares::quota_list;
 

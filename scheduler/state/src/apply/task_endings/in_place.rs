@@ -1,7 +1,7 @@
 //! Follows the restarts that an agent carries out by itself (`restartInPlace`).
 
-use spec::protocol::{TaskReport, TaskRestarts, TaskState};
-use spec::time::Timestamp;
+use base::time::Timestamp;
+use spec::wire::{TaskReport, TaskRestarts, TaskState};
 
 use super::Ending;
 use crate::apply::ApplyContext;

@@ -1,6 +1,6 @@
 //! Decides whether an instance whose task has exited gets another one, if its app has the field `restart`.
 
-use spec::protocol::TaskState;
+use spec::wire::TaskState;
 
 use super::Ending;
 use crate::apply::ApplyContext;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use spec::ids::{AgentId, AppId, InstanceId, TaskId};
-use spec::resources::Resources;
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use base::ids::{AgentId, AppId, InstanceId, TaskId};
+use base::time::Timestamp;
+use spec::primitives::resources::Resources;
+use spec::task::volumes::VolumeKey;
 
 use super::Disposal;
 use crate::apply::ApplyContext;

@@ -3,8 +3,8 @@
 use std::iter;
 use std::sync::Arc;
 
+use base::ids::GroupId;
 use serde::{Deserialize, Serialize};
-use spec::ids::GroupId;
 use spec::quota::Quota;
 
 use crate::model::{Access, AccessTokenRecord, AuditEntry, GroupPolicy, SecretRecord};

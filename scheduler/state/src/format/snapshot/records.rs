@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, MasterId, RunId, TaskId};
+use base::tagged::{Error, Record as _, put, take};
+use base::time::Timestamp;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use spec::app::devices::DeviceId;
 use spec::app::{App, JsonApp, PackedApp, StoredApp};
-use spec::devices::DeviceId;
-use spec::fault::TaskFault;
-use spec::ids::{AgentId, AppId, DeploymentId, GroupId, JobId, MasterId, RunId, TaskId};
-use spec::image::ImagePin;
 use spec::job::{Job, Notice};
-use spec::protocol::{AgentInfo, ContainerReport, HealthReport, ReadinessReport, TaskState};
-use spec::tagged::{Error, Record as _, put, take};
-use spec::time::Timestamp;
-use spec::volumes::VolumeKey;
+use spec::task::fault::TaskFault;
+use spec::task::image::ImagePin;
+use spec::task::volumes::VolumeKey;
+use spec::wire::{AgentInfo, ContainerReport, HealthReport, ReadinessReport, TaskState};
 use uuid::Uuid;
 
 use super::access::{AccessRecord, access_records};
@@ -160,7 +160,7 @@ pub(super) struct GroupsRecord {
     pub(super) queue_counters: QueueCounters,
 }
 
-spec::tagged_fields!(GroupsRecord {
+base::tagged_fields!(GroupsRecord {
     1 groups = Vec::new();
     2 apply_sets = Vec::new();
     3 root_changes = 0;
@@ -174,13 +174,13 @@ pub(super) struct RootChangeRecord {
     pub(super) bytes: u64,
 }
 
-spec::tagged_fields!(RootChangeRecord {
+base::tagged_fields!(RootChangeRecord {
     1 before;
     2 apps;
     3 groups = Vec::new();
     4 bytes = 0;
 });
-spec::serde_as_tagged_fields!(GroupsRecord, RootChangeRecord);
+base::serde_as_tagged_fields!(GroupsRecord, RootChangeRecord);
 
 /// Some of the persistent volumes.
 #[derive(Default, Serialize, Deserialize)]
@@ -214,7 +214,7 @@ pub(super) struct MoreOfAgent {
     pub(super) names_withdrawn_at: Timestamp,
 }
 
-spec::tagged_fields!(MoreOfAgent {
+base::tagged_fields!(MoreOfAgent {
     128 names_withdrawn = false;
     129 scheduling = Scheduling::Eligible;
     130 scheduling_since = Timestamp::default();
@@ -269,7 +269,7 @@ pub(super) struct AppRecord {
     pub(super) scale_decisions: Vec<ScaleDecision>,
 }
 
-spec::tagged_fields!(AppRecord {
+base::tagged_fields!(AppRecord {
     1 current;
     2 is_removed = false;
     3 versions;
@@ -362,10 +362,10 @@ pub(super) struct TaskRecord {
     #[serde(skip)]
     pub(super) original_staged_at: Option<Timestamp>,
     #[serde(skip)]
-    pub(super) restarts: Option<spec::protocol::TaskRestarts>,
+    pub(super) restarts: Option<spec::wire::TaskRestarts>,
 }
 
-spec::tagged_fields!(TaskRecord {
+base::tagged_fields!(TaskRecord {
     1 id;
     2 version;
     3 agent;
@@ -407,7 +407,7 @@ pub(super) struct RunRecord {
     pub(super) images: BTreeMap<String, ImagePin>,
 }
 
-spec::tagged_fields!(RunRecord {
+base::tagged_fields!(RunRecord {
     1 info;
     2 job = None;
     3 retry_at = None;
@@ -415,7 +415,7 @@ spec::tagged_fields!(RunRecord {
     5 gang = None;
     6 images = BTreeMap::new();
 });
-spec::serde_as_tagged_fields!(RunRecord);
+base::serde_as_tagged_fields!(RunRecord);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct DeploymentRecord {
@@ -446,7 +446,7 @@ pub(super) struct DeploymentRecord {
     pub(super) pods: Vec<AppId>,
 }
 
-spec::tagged_fields!(DeploymentRecord {
+base::tagged_fields!(DeploymentRecord {
     1 id;
     2 version;
     3 steps;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AppId, GroupId, InstanceId, JobId, Owner, TaskId};
+use base::time::Timestamp;
 use spec::app::App;
-use spec::fault::TaskFault;
-use spec::ids::{AppId, GroupId, InstanceId, JobId, Owner, TaskId};
-use spec::protocol::InstanceIdentity;
-use spec::time::Timestamp;
+use spec::job::InstanceIdentity;
+use spec::task::fault::TaskFault;
 
 use super::records::{
     AgentRecord, AppRecord, Definition, DeploymentRecord, FailureRecord, GroupsRecord, JobHeader,

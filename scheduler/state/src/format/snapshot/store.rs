@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use base::ids::TreeKey;
 use serde::{Deserialize, Serialize};
-use spec::ids::TreeKey;
 
 use crate::model::{ImageTag, PushedImage, TreeRecord, TreeStore};
 

@@ -7,9 +7,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use base::ids::{AgentId, GroupId};
 use spec::app::App;
-use spec::ids::{AgentId, GroupId};
-use spec::volumes::VolumeKey;
+use spec::task::volumes::VolumeKey;
 
 use super::VolumeClaim;
 use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirement, RequirementKind, Requirements};

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{GroupId, IdError};
-use crate::primitives::hex;
+use crate::hex;
 
 /// The BLAKE3 hash of a tree's manifest. Its text is hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

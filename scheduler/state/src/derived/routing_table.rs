@@ -2,16 +2,16 @@
 
 use std::net::SocketAddr;
 
+use base::ids::{AppId, GroupId};
 use routes::{
     BackendProtocol, HttpRoute, PathMatch, PortRoute, PortTransport, RoutingTable, WeightedBackend,
 };
+use spec::app::routing::{AppRoute, RouteAddress, RouteOptions, RouteOrigin};
 use spec::app::{App, PortSelector, Protocol, Publication};
 use spec::dns::names::unique_name;
-use spec::ids::{AppId, GroupId};
-use spec::routing::{AppRoute, RouteAddress, RouteOptions, RouteOrigin};
-use spec::task_ports::task_ports;
+use spec::task::task_ports::task_ports;
 
-use super::{Goal, MasterInfo, RouteObstacle, State, Task};
+use crate::model::{Goal, MasterInfo, RouteObstacle, State, Task};
 
 /// Which routes exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use spec::ids::AppId;
-use spec::limits::CERTIFICATES_MAX;
-use spec::time::Timestamp;
+use base::ids::AppId;
+use base::limits::CERTIFICATES_MAX;
+use base::time::Timestamp;
 
-use super::route_owners::top_level_group;
-use super::{
+use crate::model::route_owners::top_level_group;
+use crate::{
     AcmeClient, CertificateFailure, CertificateFault, CertificateSource, HostRecord, RoutingScope,
     ServerCertificate, State,
 };

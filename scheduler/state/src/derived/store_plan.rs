@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::ids::{AgentId, GroupId, TreeId, TreeKey};
+use base::limits::UNUSED_TREE_SECONDS_MAX;
+use base::random::splitmix64;
+use base::time::Timestamp;
 use spec::app::App;
-use spec::ids::{AgentId, GroupId, TreeId, TreeKey};
-use spec::limits::UNUSED_TREE_SECONDS_MAX;
-use spec::random::splitmix64;
-use spec::time::Timestamp;
 
-use super::versions::KeptDefinition;
-use super::{Agent, Presence, State, TREE_COPIES, TreeRecord};
 use crate::feasibility::condition::AgentCondition;
 use crate::feasibility::speaks;
+use crate::model::versions::KeptDefinition;
+use crate::model::{Agent, Presence, State, TREE_COPIES, TreeRecord};
 
 /// The version of the protocol from which agents have a store.
 const STORE_SINCE: u16 = 9;

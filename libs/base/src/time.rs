@@ -59,7 +59,7 @@ impl Timestamp {
     }
 
     /// Returns the time as `jiff` has it; `None` after the year 9999.
-    pub(crate) fn to_jiff(self) -> Option<jiff::Timestamp> {
+    pub fn to_jiff(self) -> Option<jiff::Timestamp> {
         jiff::Timestamp::from_millisecond(i64::try_from(self.millis()).ok()?).ok()
     }
 

@@ -149,27 +149,27 @@ pub fn take_field<'de, T: Deserialize<'de>>(rest: &mut &'de [u8], tag: u8) -> Re
 #[macro_export]
 macro_rules! tagged_fields {
     ($record:ty { $($tag:literal $field:ident $(= $default:expr)?;)* }) => {
-        impl $crate::primitives::tagged::Record for $record {
-            fn put_fields(&self, out: &mut Vec<u8>) -> Result<(), $crate::primitives::tagged::Error> {
+        impl $crate::tagged::Record for $record {
+            fn put_fields(&self, out: &mut Vec<u8>) -> Result<(), $crate::tagged::Error> {
                 let Self { $($field),* } = self;
-                $($(if $crate::primitives::tagged::differs($field, &$default))? {
+                $($(if $crate::tagged::differs($field, &$default))? {
                     out.push($tag);
-                    $crate::primitives::tagged::put($field, out)?;
+                    $crate::tagged::put($field, out)?;
                 })*
                 Ok(())
             }
 
-            fn take_fields(rest: &mut &[u8]) -> Result<Self, $crate::primitives::tagged::Error> {
+            fn take_fields(rest: &mut &[u8]) -> Result<Self, $crate::tagged::Error> {
                 const LAST: u8 = { let tags = [$($tag),*]; tags[tags.len() - 1] };
-                let missing = || $crate::primitives::tagged::Error::DeserializeUnexpectedEnd;
+                let missing = || $crate::tagged::Error::DeserializeUnexpectedEnd;
                 let record = Self {
-                    $($field: $crate::primitives::tagged::take_field(rest, $tag)?
+                    $($field: $crate::tagged::take_field(rest, $tag)?
                         $(.or_else(|| Some($default)))?
                         .ok_or_else(missing)?,)*
                 };
                 match rest.first() {
                     // A repeated field, or one out of order.
-                    Some(tag) if *tag <= LAST => Err($crate::primitives::tagged::Error::DeserializeBadEncoding),
+                    Some(tag) if *tag <= LAST => Err($crate::tagged::Error::DeserializeBadEncoding),
                     _ => Ok(record),
                 }
             }
@@ -184,7 +184,7 @@ macro_rules! serde_as_tagged_fields {
     ($($record:ty),*) => {$(
         impl serde::Serialize for $record {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                let fields = $crate::primitives::tagged::fields_of(self).map_err(serde::ser::Error::custom)?;
+                let fields = $crate::tagged::fields_of(self).map_err(serde::ser::Error::custom)?;
                 serializer.serialize_bytes(&fields)
             }
         }
@@ -192,7 +192,7 @@ macro_rules! serde_as_tagged_fields {
         impl<'de> serde::Deserialize<'de> for $record {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let fields = <&[u8] as serde::Deserialize>::deserialize(deserializer)?;
-                $crate::primitives::tagged::whole_record(fields, $crate::primitives::tagged::UnknownFields::Refuse)
+                $crate::tagged::whole_record(fields, $crate::tagged::UnknownFields::Refuse)
                     .map_err(serde::de::Error::custom)
             }
         }

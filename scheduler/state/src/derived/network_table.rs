@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
+use base::ids::AppId;
+use spec::app::cluster_network::{DIRECT_PORTS_LABEL, ServiceLabel, top_level_group};
+use spec::app::routing::RouteAddress;
 use spec::app::{App, Protocol, Publication};
-use spec::cluster_network::{DIRECT_PORTS_LABEL, ServiceLabel, top_level_group};
-use spec::ids::AppId;
-use spec::network::{
+use spec::task::task_ports::task_ports;
+use spec::wire::network::{
     AppAddress, DirectPort, NetworkContainer, NetworkMachine, NetworkTable, Replicas, ServiceAddress,
     machine_address,
 };
-use spec::routing::RouteAddress;
-use spec::task_ports::task_ports;
 
-use super::{
+use crate::{
     AddressName, Agent, ClusterNetwork, Condition, Goal, NetworkMember, Presence, RoutingScope, State, Task,
 };
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
-use crate::primitives::hex;
+use crate::hex;
 
 pub use group::GroupId;
 pub use tree::{TreeId, TreeKey};
@@ -57,7 +57,7 @@ fn is_segment(segment: &str) -> bool {
 }
 
 /// Whether [`canonical_path`] would leave the text unchanged, unless it is the root.
-pub(crate) fn is_canonical(text: &str) -> bool {
+pub fn is_canonical(text: &str) -> bool {
     text.strip_prefix('/').is_some_and(has_canonical_segments)
 }
 
@@ -336,7 +336,7 @@ pub struct RunId {
 }
 
 /// Longest name of a run in bytes; those of this release have 19, or 20 if the run is attached.
-pub(crate) const RUN_NAME_BYTES_MAX: usize = 32;
+pub const RUN_NAME_BYTES_MAX: usize = 32;
 /// What the name of an attached run has after the usual 19 characters.
 pub const ATTACHED_SUFFIX: &str = "a";
 
@@ -351,7 +351,7 @@ impl RunId {
         }
     }
 
-    /// Whether `clusterctl run` reads the output of this run, so that its tasks spool it ([`crate::streams::run_output`]). This is part of
+    /// Whether `clusterctl run` reads the output of this run, so that its tasks spool it (`spec::streams::run_output`). This is part of
     /// the name, since every component has the name with each task id.
     pub fn is_attached(&self) -> bool {
         self.name.get(19..) == Some(ATTACHED_SUFFIX)

@@ -1,0 +1,1 @@
+//! Repositories in restic's format, in a bucket or a directory.

@@ -1,0 +1,11 @@
+//! Ids, time, limits and the encoding of records: what every layer needs, with no knowledge of definitions. Pure.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+pub mod hex;
+pub mod ids;
+pub mod limits;
+pub mod random;
+mod schemas;
+pub mod tagged;
+pub mod time;

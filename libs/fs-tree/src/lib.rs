@@ -1,0 +1,1 @@
+//! Walks directories and writes archives, without following links.

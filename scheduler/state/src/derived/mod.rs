@@ -1,0 +1,10 @@
+//! What the leader derives from the state: plans of what is due, and the tables of agents. None of it is replicated.
+
+pub(crate) mod certificate_plan;
+pub(crate) mod network_table;
+pub(crate) mod routing_table;
+pub(crate) mod store_plan;
+
+pub use certificate_plan::*;
+pub use routing_table::{RouteBackend, RouteStatus, RoutingScope};
+pub use store_plan::{TreeHealth, WantedCopies};
