@@ -7,6 +7,7 @@
 //! `waiting` has what waits, each in a `line`, and `priorities` follows the definitions. `pass` gives the lines their turns,
 //! and `room` finds victims or a `hold` for one that does not fit. `quotas` keeps room under maxima. `view` is what people are told.
 
+mod backfill;
 mod hold;
 mod line;
 mod pass;

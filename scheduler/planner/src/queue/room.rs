@@ -3,20 +3,18 @@
 
 use std::sync::Arc;
 
+use base::ids::{GroupId, Owner};
+use base::time::Timestamp;
 use mutants::Mutant;
 use spec::app::App;
-use spec::ids::{GroupId, Owner};
-use spec::time::Timestamp;
 use state::Command;
 
+use super::backfill::{HoldState, SearchBudget, Standing, Transition};
 use super::hold::{HOLD_REVIEW_MILLIS, QueueHold, is_lapsed};
 use super::pass::{QueuePass, QueueTurn, with_count};
 use crate::placement::{Demand, DemandKind, PlacementReason, ReservedPart, needs_named};
 use crate::preemption::{Room, Victims, is_within, may_evict_at};
 
-/// Maximum number of holds without victims at a priority and above it. Each leaves room idle. One would keep work from starving,
-/// but the first in line may wait for a few special agents.
-const HOLDS_MAX: usize = 4;
 /// Time after which a run without a limit is not expected to end soon. Only the first in line keeps room idle beside it.
 const LASTING_RUN_MILLIS: u64 = 60 * 60 * 1000;
 /// Maximum number of runs of a line for which one search looks for victims.
@@ -42,10 +40,19 @@ impl QueuePass<'_> {
             self.queue.retry_by(now.plus_millis(BEST_EFFORT_RETRY_MILLIS));
             return None;
         }
-        let (searches_at, searches_count) =
-            (self.queue.lines.get(&turn.key)?.searches_at, self.searches_count);
+        let searches_at = self.queue.lines.get(&turn.key)?.searches_at;
+        let searches_before = self.searches_count;
         if !self.evict_for_line(turn, missing) {
-            self.hold(turn, missing, searches_at, self.searches_count > searches_count);
+            // A search for victims has read the tasks already, so a second search is cheap.
+            let has_searched = self.searches_count > searches_before;
+            let budget = if now < searches_at {
+                SearchBudget::BackoffUntil(searches_at)
+            } else if has_searched || now >= self.queue.holds_at && self.has_searches_left() {
+                SearchBudget::Available
+            } else {
+                SearchBudget::ExhaustedUntil(self.queue.holds_at)
+            };
+            self.review_hold(turn, missing, budget);
         }
         self.awaited_victims(turn)
     }
@@ -149,9 +156,8 @@ impl QueuePass<'_> {
                 && *self.has_borrowers.get_or_init(has_borrowers)
     }
 
-    /// Holds the room that is free soonest for a line, if it is one of the first. `has_searched`: whether victims were just
-    /// searched for it, so that the tasks are read already.
-    fn hold(&mut self, turn: &QueueTurn, demand: &Demand<'_>, searches_at: Timestamp, has_searched: bool) {
+    /// Expires the hold of a line that cannot preempt, or carries out its next transition.
+    fn review_hold(&mut self, turn: &QueueTurn, demand: &Demand<'_>, budget: SearchBudget) {
         let (state, now, priority) = (self.state, self.settings.options.now, turn.key.class.priority);
         let own = self.queue.view.holds.get(&turn.key).cloned();
         // Only runs end by themselves, and only they would take what is held.
@@ -163,44 +169,51 @@ impl QueuePass<'_> {
             self.queue.retry_by(now.plus_millis(HOLD_REVIEW_MILLIS));
             return self.end_hold(&turn.key);
         }
-        let ahead = self.other_holds(turn).filter(|hold| hold.priority >= priority).count();
-        let is_denied = match &own {
-            Some(own) => ahead >= HOLDS_MAX && (own.has_victims || !own.is_firm),
-            None => ahead >= HOLDS_MAX || self.queue.denied_priority >= Some(priority),
+        let standing = Standing {
+            holds_ahead: self.other_holds(turn).filter(|hold| hold.priority >= priority).count(),
+            is_behind_denied: self.queue.denied_priority >= Some(priority),
+            is_first: self.is_first(turn),
+            is_current: own
+                .as_ref()
+                .is_some_and(|own| own.holder == turn.owner && own.is_current(state, demand.count(), now)),
+            budget,
         };
-        let is_current = |own: &&Arc<QueueHold>| {
-            !own.has_victims && own.holder == turn.owner && own.is_current(state, demand.count(), now)
-        };
-        if is_denied {
-            self.deny_hold(turn);
-            self.end_hold(&turn.key);
-        } else if let Some(own) = own.as_ref().filter(is_current) {
-            if !own.is_firm && self.is_first(turn) {
-                let firm = QueueHold { is_firm: true, ..QueueHold::clone(own) };
-                self.queue.view.holds.insert(turn.key.clone(), Arc::new(firm));
-            }
-        } else if now < searches_at {
-            self.queue.retry_by(searches_at);
-        } else if !has_searched && (now < self.queue.holds_at || !self.has_searches_left()) {
-            self.deny_hold(turn);
-            self.queue.retry_by(self.queue.holds_at);
-        } else {
-            self.has_searched_hold = true;
-            let is_first = own.as_ref().is_some_and(|own| own.is_firm) || self.is_first(turn);
-            self.begin_search(turn, own.as_deref().filter(|own| !own.has_victims));
-            match self.search.by_waiting(&turn.owner, demand).filter(|room| !room.awaited.is_empty()) {
-                Some(room) if !is_first && self.awaits_lasting_run(&room) => {
-                    self.deny_hold(turn);
-                    self.end_hold(&turn.key);
+        match HoldState::of(own.as_deref()).next(&standing) {
+            Transition::Keep => {}
+            Transition::Promote => {
+                if let Some(own) = self.queue.view.holds.get_mut(&turn.key) {
+                    Arc::make_mut(own).is_firm = true;
                 }
-                Some(room) => self.set_hold(turn, demand, room, false),
-                None => {
-                    self.pause_searches(turn);
-                    self.end_hold(&turn.key);
-                    // The search does not know that the runs placed in this pass will end.
-                    if self.placed.iter().any(|(.., is_of_app)| !is_of_app) {
-                        self.queue.retry_soon();
-                    }
+            }
+            Transition::Deny => {
+                self.deny_hold(turn);
+                self.end_hold(&turn.key);
+            }
+            Transition::Retry(at) => self.queue.retry_by(at),
+            Transition::Defer(at) => {
+                self.deny_hold(turn);
+                self.queue.retry_by(at);
+            }
+            Transition::Search { is_firm } => self.search_hold(turn, demand, own.as_deref(), is_firm),
+        }
+    }
+
+    /// Reserves the capacity that is free soonest.
+    fn search_hold(&mut self, turn: &QueueTurn, demand: &Demand<'_>, own: Option<&QueueHold>, is_firm: bool) {
+        self.has_searched_hold = true;
+        self.begin_search(turn, own.filter(|own| !own.has_victims));
+        match self.search.by_waiting(&turn.owner, demand).filter(|room| !room.awaited.is_empty()) {
+            Some(room) if !is_firm && self.awaits_lasting_run(&room) => {
+                self.deny_hold(turn);
+                self.end_hold(&turn.key);
+            }
+            Some(room) => self.set_hold(turn, demand, room, false),
+            None => {
+                self.pause_searches(turn);
+                self.end_hold(&turn.key);
+                // The search does not know that the runs placed in this pass will end.
+                if self.placed.iter().any(|(.., is_of_app)| !is_of_app) {
+                    self.queue.retry_soon();
                 }
             }
         }
@@ -234,7 +247,7 @@ impl QueuePass<'_> {
         self.queue.served_priorities.insert(priority);
     }
 
-    /// Gives a line a hold in the place of the one that it has.
+    /// Replaces a line's hold.
     fn set_hold(&mut self, turn: &QueueTurn, demand: &Demand<'_>, room: Room, has_victims: bool) {
         let before = self.queue.view.holds.get(&turn.key).cloned();
         if let Some(before) = &before {
