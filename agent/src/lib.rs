@@ -16,6 +16,7 @@ pub mod fuzzing;
 pub mod host;
 pub mod ingress_supervisor;
 pub mod launch;
+mod log_archiver;
 pub mod monitoring;
 pub mod mutants;
 pub mod network;

@@ -75,6 +75,10 @@ pub struct AgentOptions {
     /// Share of the disk, 0 to 1, that has to stay free. While less is free, sandboxes of ended tasks are
     /// deleted before their time (Mesos' `--gc_disk_headroom`).
     pub gc_disk_headroom: f64,
+    /// How long the output of tasks stays in the archive.
+    pub log_retention: Duration,
+    /// The most that the archive takes on disk.
+    pub log_archive_bytes: u64,
     /// Whether a task is killed when its sandbox takes more space than the `disk` of its app.
     pub disk_limits: bool,
     /// Time between two measurements of CPU and memory use. Logs, disk limits, images and the machine are
@@ -115,6 +119,8 @@ impl AgentOptions {
             shim: ShimCommand::of_this_program(),
             hollow: HollowOptions::default(),
             gc_disk_headroom: DISK_HEADROOM,
+            log_retention: Duration::from_hours(7 * 24),
+            log_archive_bytes: 2 << 30,
             disk_limits: true,
             usage_interval: Duration::from_secs(5),
             env_vars_prefix: String::new(),

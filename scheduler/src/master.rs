@@ -175,6 +175,7 @@ impl Master {
         tasks.spawn(route_certificates::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::volume_transfers::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::leader::expiry_driver::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(master::leader::log_shipping::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(tree_store::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(leader_probe::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(membership::watch_disk(membership.clone(), data_dir.clone(), shutdown.clone()));

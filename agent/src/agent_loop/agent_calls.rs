@@ -15,6 +15,7 @@ use super::pre_pulls::PrePullLaunch;
 use super::{AgentLoop, volume_copies};
 use crate::connection::leader_client::SessionAddress;
 use crate::core::Effect;
+use crate::log_archiver::LogArchiver;
 use crate::sandbox::task_view::TaskView;
 use crate::storage::data_dir::DataDir;
 use crate::storage::volume_calls;
@@ -25,6 +26,7 @@ use crate::trees::TreeCache;
 pub(super) struct CallContext {
     disk: Arc<DataDir>,
     trees: TreeCache,
+    archiver: TransferResult<Arc<LogArchiver>>,
     /// The runtime of the task that the call is about, unless the task has been removed from it.
     runtime: Option<Arc<dyn Runtime>>,
     /// Whether a task may still run that has to have ended before volumes are copied.
@@ -136,6 +138,10 @@ impl AgentLoop {
             docker_socket: self.options.docker_socket.clone(),
             disk: self.disk.clone(),
             trees: self.trees.clone(),
+            archiver: self
+                .archiver
+                .clone()
+                .ok_or_else(|| TransferError::Refused("simulated tasks have no logs".to_owned())),
             runtime: runtime.and_then(|kind| self.registry.get(kind)),
         }
     }
@@ -182,6 +188,8 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
             }
             Ok(TransferBody::default())
         }
+        AgentCall::SearchLogs => context.archiver?.search(body).await,
+        AgentCall::ShipLogs(is_on) => context.archiver?.ship(is_on, body).await,
         AgentCall::MeasureVolumes => volume_calls::measure(context.disk.volumes(), body).await,
         AgentCall::ProbeNetwork(machines) => {
             crate::network::probe(machines, context.disk.root().to_owned()).await

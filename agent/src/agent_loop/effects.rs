@@ -93,6 +93,7 @@ impl AgentLoop {
         if self.registry.get(RuntimeKind::Hollow).is_none() {
             self.start_collector().await;
             self.measure_before_registration().await;
+            self.start_archiver();
         }
         self.perform(effects)?;
         while (self.is_saving || self.is_writing)
@@ -219,6 +220,7 @@ impl AgentLoop {
             }
             Effect::DeleteCheckpoint(task) => {
                 self.operations.forget(&task);
+                self.archiver.iter().for_each(|archiver| archiver.forget(&task));
                 // Agents that share a directory have none.
                 if !self.disk.saves_in_memory() {
                     self.unsaved.insert(task, None);
@@ -251,6 +253,7 @@ impl AgentLoop {
             Effect::CancelLaunch(task) => self.operations.cancel_launch(&task),
             Effect::AwaitExit { task, runtime } => {
                 if let Some(runtime) = self.registry.get(runtime) {
+                    self.archive_output(&task, &runtime, true);
                     self.operations.await_exit(runtime, task);
                 }
             }
@@ -454,7 +457,8 @@ impl AgentLoop {
     fn remove(&mut self, task: TaskId, kind: RuntimeKind) {
         match self.registry.get(kind) {
             Some(runtime) => {
-                self.operations.remove(runtime, task, self.disk.clone());
+                self.archive_output(&task, &runtime, false);
+                self.operations.remove(runtime, task, self.disk.clone(), self.archiver.clone());
             }
             None => {
                 let events = self.operations.events();
@@ -525,6 +529,7 @@ impl AgentLoop {
             }
             AgentEvent::Progress(task, message) => self.core.progress(&task, &message, now),
             AgentEvent::Exited(task, exit) => {
+                self.archiver.iter().for_each(|archiver| archiver.set_running(&task, false));
                 let exit = if self.conditions.is_disk_full() { logs::with_full_disk(exit) } else { exit };
                 self.core.exited(&task, &exit, now)
             }

@@ -16,9 +16,10 @@ use spec::wire::{LogFile, OpenLog, StreamError};
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::timeout;
 
-use super::logged_cause;
 use super::task_streams::TaskStreamSender;
+use super::{AgentLoop, logged_cause};
 use crate::core::exit_message;
+use crate::log_archiver::LogArchiver;
 use crate::runtimes::cgroup;
 use crate::sandbox::{ConfinedDir, Sandboxes, log, spool};
 use crate::task::{Exit, LogPart, LogStream, Runtime, RuntimeError};
@@ -36,6 +37,29 @@ const CAUSE_BYTES_MAX: u64 = 64 * 1024;
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Exit codes of programs that SIGKILL or SIGTERM has ended. These have not failed by themselves.
 const SIGNALLED: [i32; 2] = [137, 143];
+
+impl AgentLoop {
+    /// Starts the archive, with the tasks that were recovered.
+    pub(super) fn start_archiver(&mut self) {
+        let tasks = || self.core.disk_users().map(|(task, _)| task.clone());
+        let host = self.leader.info().hostname.clone();
+        self.archiver = Some(
+            LogArchiver::start(&self.options, host, self.disk.sandboxes().clone(), tasks().collect()).into(),
+        );
+        for task in tasks() {
+            if let Some(runtime) = self.core.runtime_of(&task).and_then(|kind| self.registry.get(kind)) {
+                self.archive_output(&task, &runtime, false);
+            }
+        }
+    }
+
+    pub(super) fn archive_output(&self, task: &TaskId, runtime: &Arc<dyn Runtime>, is_running: bool) {
+        if let Some(archiver) = &self.archiver {
+            archiver.add(task, self.core.whole_definition(task), runtime);
+            archiver.set_running(task, is_running);
+        }
+    }
+}
 
 /// Sends a log from the runtime while the task exists there, otherwise from its sandbox.
 pub(super) async fn send(
@@ -220,12 +244,14 @@ async fn message_with_cause(
 }
 
 /// Saves the last lines of a container's log in its sandbox, with their times. Replaces what an interrupted launch
-/// of the same task has left there. Fails if Docker does not answer at all, so that the log can be saved later.
+/// of the same task has left there. Fails if Docker does not answer at all, so that the log can be saved later. Returns
+/// whether all lines were saved.
 pub(super) async fn save_container_log(
     runtime: &dyn Runtime,
     task: &TaskId,
     sandbox: &Path,
-) -> Result<(), RuntimeError> {
+) -> Result<bool, RuntimeError> {
+    let mut whole_logs = 0;
     for file in LogFile::ALL {
         // One more line than is kept shows whether any are dropped.
         let request = OpenLog {
@@ -241,7 +267,7 @@ pub(super) async fn save_container_log(
                 if is_cut {
                     lines.push_front(Bytes::from_static(log::SAVED_GAP));
                 }
-                write(lines, file, sandbox).await
+                write(lines, file, sandbox).await.map(|()| whole_logs += usize::from(!is_cut))
             }
             Err(_) => {
                 runtime.check().await?;
@@ -252,7 +278,7 @@ pub(super) async fn save_container_log(
             tracing::info!(%task, %error, "saving a container's log failed");
         }
     }
-    Ok(())
+    Ok(whole_logs == LogFile::ALL.len())
 }
 
 async fn write(lines: VecDeque<Bytes>, file: LogFile, sandbox: &Path) -> io::Result<()> {
@@ -264,11 +290,12 @@ async fn write(lines: VecDeque<Bytes>, file: LogFile, sandbox: &Path) -> io::Res
     spawn_blocking(writing).await.map_err(io::Error::other)?
 }
 
-/// Reads a log to its end, and returns at most [`SAVED_LINES`] last lines with at most `bytes_max` together, and whether earlier
-/// ones are missing.
+/// Reads a log to its end, and returns at most [`SAVED_LINES`] last lines with at most `bytes_max` together, and whether any
+/// are missing.
 async fn last_lines(mut parts: LogStream, bytes_max: u64) -> (VecDeque<Bytes>, bool) {
     let (mut lines, mut bytes, mut is_cut) = (VecDeque::new(), 0, false);
-    while let Some(Ok(LogPart { data, follows_gap, .. })) = parts.next().await {
+    while let Some(part) = parts.next().await {
+        let Ok(LogPart { data, follows_gap, .. }) = part else { return (lines, true) };
         is_cut |= follows_gap;
         bytes += data.len() as u64;
         lines.push_back(data);

@@ -58,6 +58,7 @@ use crate::host::conditions::ConditionMonitor;
 use crate::host::port_ranges::ClaimedPorts;
 use crate::host::{architecture, devices, machine};
 use crate::ingress_supervisor::{self, IngressHandle};
+use crate::log_archiver::LogArchiver;
 use crate::monitoring::metrics;
 use crate::monitoring::usage::{MachineMeter, SentUsage, of_whole_tasks};
 use crate::monitoring::usage_history::UsageHistory;
@@ -259,6 +260,8 @@ struct AgentLoop {
     log_rotator: Option<SyncSender<LogRotation>>,
     /// Whether there were process tasks when logs were last rotated.
     had_processes: bool,
+    /// `None` for simulated tasks.
+    archiver: Option<Arc<LogArchiver>>,
     conditions: ConditionMonitor,
     /// Whether the machine has NVIDIA GPUs, which tasks must not see unless they have them.
     has_nvidia_gpus: bool,
@@ -365,6 +368,7 @@ impl AgentLoop {
             deleting_image: Arc::default(),
             log_rotator: None,
             had_processes: false,
+            archiver: None,
             conditions: ConditionMonitor::default(),
             has_nvidia_gpus,
             is_checking: false,
@@ -524,14 +528,17 @@ impl AgentLoop {
             return;
         }
         let disk = self.disk.clone();
+        let archiver = self.archiver.clone();
         let rotation = move |seen: &mut HashMap<TaskId, SeenLogs>| {
             let mut before = std::mem::take(seen);
             for task in tasks {
                 let sandbox = disk.sandboxes().path(&task);
                 let mut logs = before.remove(&task).unwrap_or_default();
+                let earlier = logs.clone();
                 if let Err(error) = rotate(&sandbox, &mut logs) {
                     debug!(sandbox = %sandbox.display(), %error, "log rotation failed");
                 }
+                archiver.iter().filter(|_| logs != earlier).for_each(|archiver| archiver.on_output(&task));
                 seen.insert(task, logs);
             }
             // These tasks have ended, and may have written both logs since the last look.
@@ -594,7 +601,8 @@ impl AgentLoop {
         let limits = engine.limits.or_else(|| lacks_limits.then(|| NO_LIMITS.to_owned()));
         let network = self.network.as_ref().and_then(NetworkHandle::problem);
         let docker = engine.docker.or(now.docker);
-        self.leader.set_conditions(MachineConditions { docker, dns, limits, network, ..now });
+        let logs = self.archiver.as_ref().and_then(|archiver| archiver.problem());
+        self.leader.set_conditions(MachineConditions { logs, docker, dns, limits, network, ..now });
     }
 
     /// Rotates logs, checks disk limits and the machine, and deletes an unused image.

@@ -38,6 +38,7 @@ use crate::core::checks::{CheckKey, ProbeResult};
 use crate::host::conditions::MachineCheck;
 use crate::host::machine;
 use crate::launch::rights::{self, LaunchSecrets};
+use crate::log_archiver::LogArchiver;
 use crate::probes::{image_health, prober};
 use crate::sandbox::{self, FetchRules, FetchUsers};
 use crate::storage::data_dir::{DataDir, DiskError};
@@ -411,8 +412,14 @@ impl Operations {
     }
 
     /// Removes a task from its runtime. Removing a container deletes its log, so the last lines are saved in
-    /// its sandbox first.
-    pub(super) fn remove(&mut self, runtime: Arc<dyn Runtime>, task: TaskId, disk: Arc<DataDir>) {
+    /// its sandbox first, and the archive gets what it lacks.
+    pub(super) fn remove(
+        &mut self,
+        runtime: Arc<dyn Runtime>,
+        task: TaskId,
+        disk: Arc<DataDir>,
+        archiver: Option<Arc<LogArchiver>>,
+    ) {
         if self.is_simulated_and_idle(&*runtime, &task)
             && let Ok(permit) = self.events.try_reserve()
             && let Some(Ok(())) = runtime.remove(&task).now_or_never()
@@ -432,8 +439,9 @@ impl Operations {
             // Sandboxes of containers have no user of their own.
             let sandbox = disk.sandboxes().new_path(&task, false);
             let removing = async {
-                if runtime.kind() == RuntimeKind::Docker {
-                    logs::save_container_log(&*runtime, &task, &sandbox).await?;
+                let is_saved = runtime.kind() == RuntimeKind::Docker && logs::save_container_log(&*runtime, &task, &sandbox).await?;
+                if let Some(archiver) = archiver {
+                    archiver.finish(&task, is_saved).await;
                 }
                 runtime.remove(&task).await
             };

@@ -482,6 +482,11 @@ impl Core {
         self.tasks.values().filter_map(|task| Some((task.id(), task.disk_limit_mib()?)))
     }
 
+    /// The definition of the whole task, also for one of its containers.
+    pub(crate) fn whole_definition(&self, id: &TaskId) -> Option<&spec::app::App> {
+        self.tasks.get(&id.of_container(0))?.app.as_deref()
+    }
+
     /// The runtime of a task; `None` if nothing was started or the task is unknown.
     pub fn runtime_of(&self, id: &TaskId) -> Option<RuntimeKind> {
         self.tasks.get(id).and_then(|task| task.own_runtime())

@@ -257,6 +257,7 @@ impl ConditionMonitor {
             dns: None,
             limits: None,
             network: None,
+            logs: None,
             processes: self.processes.as_ref().map(|(_, text)| text.clone()),
         }
     }

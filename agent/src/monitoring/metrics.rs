@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +27,22 @@ const LIMITS: ConnectionLimits = ConnectionLimits { total: 32, per_address: 16, 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after `accept` has failed, for example because the process has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) static LOG_ARCHIVE_BYTES: AtomicU64 = AtomicU64::new(0);
+pub(crate) static LOG_LINES_SHIPPED: AtomicU64 = AtomicU64::new(0);
+pub(crate) static LOG_LINES_REJECTED: AtomicU64 = AtomicU64::new(0);
+
+fn log_metrics() -> String {
+    let metrics = [
+        ("gantry_log_archive_bytes", "gauge", "Size of the log archive.", &LOG_ARCHIVE_BYTES),
+        ("gantry_log_shipped_lines_total", "counter", "Lines that the receiver took.", &LOG_LINES_SHIPPED),
+        ("gantry_log_rejected_lines_total", "counter", "Lines that it rejected.", &LOG_LINES_REJECTED),
+    ];
+    let texts = metrics.map(|(name, kind, help, value)| {
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {}\n", value.load(Ordering::Relaxed))
+    });
+    texts.concat()
+}
 
 /// Listens on `address` and serves in a task of its own until `shutdown`.
 pub(crate) async fn serve(
@@ -66,7 +83,7 @@ async fn accept(listener: TcpListener, dns: Arc<DnsMetrics>) {
 /// Answers the requests of one connection.
 async fn answer(stream: TcpStream, dns: Arc<DnsMetrics>) {
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let found = (request.uri().path() == "/metrics").then(|| dns.prometheus());
+        let found = (request.uri().path() == "/metrics").then(|| dns.prometheus() + &log_metrics());
         async move { Ok::<_, Infallible>(response(found)) }
     });
     let mut connection = http1::Builder::new();

@@ -14,6 +14,7 @@
 //! resolver-answers     the last DNS answers of the masters
 //! sandbox-deletions.json  which sandboxes are being deleted, and which apps have left
 //! tasks/KEY.json       checkpoint of one task; survives a crash of the agent
+//! logs/                the archive of the tasks' output
 //! process/KEY/         one task without a container: what it runs, its process and how it ended
 //! reserve/             files with which the agent writes the ones above when the disk is full
 //! sandboxes/KEY/       sandboxes of tasks that run as a user of their own

@@ -193,6 +193,8 @@ pub struct ServiceLogsArgs {
     /// Show only lines newer than this: 10m, or a time like 2020-01-01T00:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = super::since)]
     pub since: Option<String>,
+    #[command(flatten)]
+    pub search: super::LogSearchArgs,
     /// Print the time before each line.
     #[arg(long, short)]
     pub timestamps: bool,

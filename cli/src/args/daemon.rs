@@ -126,6 +126,12 @@ pub struct SandboxArgs {
     /// Fraction of the disk to keep free, 0 to 1. Below that, the sandboxes of finished tasks are deleted early, oldest first.
     #[arg(long, default_value_t = 0.1, value_parser = share, value_name = "SHARE")]
     pub gc_disk_headroom: f64,
+    /// How long the output of tasks stays in the log archive.
+    #[arg(long, default_value = "7d", value_parser = duration, value_name = "TIME")]
+    pub log_retention: Duration,
+    /// Disk space for the log archive. When it is full, the app that takes the most loses its oldest lines.
+    #[arg(long, default_value = "2G", value_parser = mebibytes::<u32>, value_name = "SIZE")]
+    pub log_archive_size: u32,
 }
 
 /// Limits of one agent.

@@ -10,6 +10,7 @@ mod daemon;
 mod framework;
 mod images;
 mod jobs;
+mod logs;
 mod machine;
 mod masters;
 mod names;
@@ -45,6 +46,7 @@ pub use copy::{CollectArgs, CopyEnd, CpArgs};
 pub use daemon::{AgentArgs, DevArgs, DocumentArgs, MasterArgs, RuntimeArg};
 pub use images::{ImageArgs, ImagesVerb};
 pub use jobs::JobsArgs;
+pub use logs::{LogSearchArgs, LogShippingVerb};
 pub use machine::{InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT};
 pub use masters::{BackupArgs, MastersVerb, RecoverArgs, RestoreArgs};
 pub use names::{ForwardArgs, MesosDnsArgs, ZoneArgs};
@@ -371,7 +373,9 @@ A master that lost its data directory joins again under its old name and replace
     /// Print the logs of tasks: their standard output and error.
     #[command(
         after_help = "Example:\n  clusterctl logs -f -n 20 /shop/web\n  clusterctl logs --previous /shop/web\n  clusterctl \
-                      logs /shop/web --container proxy\n\nWith --follow the new tasks of an app are printed too, until it \
+                      logs /shop/web --container proxy\n  clusterctl logs /shop/web --since 2d --until 1d --grep timeout\n\n--since, \
+                      --until and --grep search the agents' archives, which include replaced tasks and removed apps. The exit \
+                      code is 1 if lines may be missing.\n\nWith --follow the new tasks of an app are printed too, until it \
                       is removed, and those of a run until it ends. The times of lines that a process writes at short \
                       intervals are exact to a few seconds.\n\nLines of both outputs are in the order in which they were \
                       written; for those that a process writes within 0.1 s, and for new ones with --follow, it is not \
@@ -380,6 +384,12 @@ A master that lost its data directory joins again under its old name and replace
                       clipboard. For the raw output: clusterctl logs ... | cat"
     )]
     Logs(LogsArgs),
+    /// Send the output of all tasks to an OpenTelemetry (OTLP) receiver.
+    #[command(after_help = "Example:\n  clusterctl log-shipping enable https://logs.example.org")]
+    LogShipping {
+        #[command(subcommand)]
+        verb: LogShippingVerb,
+    },
     /// Run a command in a task, with the task's permissions and environment variables.
     #[command(
         after_help = "Example:\n  clusterctl exec /shop/web -- sh\n  clusterctl exec /shop/web -- cat /etc/hosts\n  \
@@ -671,11 +681,13 @@ pub struct LogsArgs {
     /// Show only lines newer than this: 10m, or a time like 2020-01-01T00:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = since)]
     pub since: Option<String>,
+    #[command(flatten)]
+    pub search: LogSearchArgs,
     /// Print the time before each line, and the lines of several tasks in the order of their times unless --follow is given.
     #[arg(long)]
     pub timestamps: bool,
     /// Print the previous log: what a task wrote before it was restarted or replaced.
-    #[arg(long, short)]
+    #[arg(long, short, conflicts_with_all = ["until", "grep"])]
     pub previous: bool,
     /// Print only standard output or only standard error.
     #[arg(long, value_parser = log_file())]

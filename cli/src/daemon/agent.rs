@@ -138,6 +138,8 @@ fn options(args: AgentArgs, masters: Vec<SocketAddr>) -> anyhow::Result<AgentOpt
             racks: args.hollow.racks,
         },
         gc_disk_headroom: args.sandboxes.gc_disk_headroom,
+        log_retention: args.sandboxes.log_retention,
+        log_archive_bytes: u64::from(args.sandboxes.log_archive_size) << 20,
         disk_limits: !args.no_disk_limits,
         usage_interval: args.usage_interval,
         resolver: resolver(args.no_resolver, args.resolver_ip),

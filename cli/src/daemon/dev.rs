@@ -265,6 +265,8 @@ fn agent_options(
         forwarding: forwarding(args)?,
         search_domains: args.search.domains.clone(),
         gc_disk_headroom: args.sandboxes.gc_disk_headroom,
+        log_retention: args.sandboxes.log_retention,
+        log_archive_bytes: u64::from(args.sandboxes.log_archive_size) << 20,
         tls: Some(if args.tls { TlsMode::Require } else { TlsMode::Off }),
         ..AgentOptions::new(masters, data_dir.agent_dir(number), ip)
     })

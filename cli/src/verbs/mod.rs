@@ -96,6 +96,7 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Routes(_)
         | Verb::Network { verb: None | Some(NetworkVerb::Status | NetworkVerb::Check) }
         | Verb::Acme { verb: AcmeVerb::Show }
+        | Verb::LogShipping { verb: crate::args::LogShippingVerb::Show }
         | Verb::Queue(QueueArgs { retry: None, .. })
         | Verb::Versions { .. }
         | Verb::Runs { .. }
@@ -181,6 +182,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             show(output, list.watch, async || jobs::runs(master, output, &id).await).await?;
         }
         Verb::Stop { run } => jobs::stop(master, output, &run).await?,
+        Verb::LogShipping { verb } => logs::shipping::run(master, output, verb).await?,
         Verb::Logs(args) => logs::run(master, output, args).await?,
         Verb::Exec(args) => return exec::run(master, args).await,
         Verb::Cp(args) => return tasks::copy::run(master, args).await,

@@ -75,7 +75,7 @@ described_objects! {
     #[schemars(inline)]
     pub struct ConditionInfo {
         /// `refused` if the leader refuses the agent, else the kind of problem that its machine has.
-        #[schemars(extend("enum" = ["refused", "docker", "disk", "memory", "processes", "dns", "limits"]))]
+        #[schemars(extend("enum" = ["refused", "docker", "disk", "memory", "processes", "dns", "network", "limits", "logs"]))]
         pub r#type: Keyword,
         pub message: String,
     }

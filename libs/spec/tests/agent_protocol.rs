@@ -280,6 +280,7 @@ fn agent_streams() -> Vec<AgentMessage> {
         limits: None,
         is_disk_silent: false,
         processes: None,
+        logs: None,
         network: None,
     };
     vec![

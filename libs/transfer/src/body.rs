@@ -16,6 +16,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::codec::{FramedRead, LinesCodec};
+use tokio_util::io::StreamReader;
 
 /// Size of the parts that blocking code sends.
 const PART_BYTES: usize = 256 * 1024;
@@ -117,6 +119,12 @@ impl TransferBody {
     /// Returns the parts.
     pub fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + Unpin + 'static {
         self.0.into_data_stream()
+    }
+
+    /// Returns the lines of a text. Each may have 16 MiB.
+    pub fn into_lines(self) -> impl Stream<Item = io::Result<String>> + Send + Unpin + 'static {
+        let reader = StreamReader::new(self.into_stream());
+        FramedRead::new(reader, LinesCodec::new_with_max_length(16 << 20)).map_err(io::Error::other)
     }
 
     /// Waits for the first part. The reason of an early error can then be the answer; a later error only breaks the answer off.

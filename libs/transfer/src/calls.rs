@@ -33,6 +33,10 @@ pub enum AgentCall {
     Copy(crate::CopyCall),
     /// Takes a JSON list of the keys of volumes, and answers with the bytes that each takes on disk.
     MeasureVolumes,
+    /// Takes a query of the log archive as JSON, and answers with one entry on each line. Since protocol 10.
+    SearchLogs,
+    /// Turns log shipping on for some minutes, with the settings in the body, or off. Since protocol 10.
+    ShipLogs(bool),
     /// Answers with the [`Reachability`](spec::wire::network::Reachability) of each of these machines on the cluster network, as JSON.
     ProbeNetwork(Vec<std::net::Ipv4Addr>),
 }

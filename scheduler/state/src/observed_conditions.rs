@@ -118,8 +118,17 @@ impl ObservedConditions {
     /// may name apps, images and files of other groups.
     pub fn without_reports(&self) -> Self {
         let general = |machine: &MachineConditions| {
-            let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent, processes, network } =
-                machine;
+            let MachineConditions {
+                docker,
+                disk,
+                memory,
+                dns,
+                limits,
+                is_disk_silent,
+                processes,
+                network,
+                logs,
+            } = machine;
             let disk_text =
                 if *is_disk_silent { "a disk cannot be written" } else { "a disk is nearly full or slow" };
             MachineConditions {
@@ -130,6 +139,7 @@ impl ObservedConditions {
                 limits: limits.as_ref().map(|_| "tasks run without CPU and memory limits".to_owned()),
                 is_disk_silent: *is_disk_silent,
                 processes: processes.as_ref().map(|_| "no more processes can be started".to_owned()),
+                logs: logs.as_ref().map(|_| "logs are not archived or shipped".to_owned()),
                 network: network.as_ref().map(|_| "the cluster network does not work".to_owned()),
             }
         };

@@ -18,6 +18,7 @@ pub enum PageRoute {
     App(String),
     /// The logs of all tasks of an app.
     Logs(String),
+    LogSearch,
     Task(String),
     /// The editor: of an app, or of a new one.
     EditApp(Option<String>),
@@ -50,6 +51,7 @@ impl PageRoute {
             ["apps"] => Self::Apps,
             ["app", ref id @ ..] if !id.is_empty() => Self::App(app(id)),
             ["logs", ref id @ ..] if !id.is_empty() => Self::Logs(app(id)),
+            ["log-search"] => Self::LogSearch,
             ["task", id] => Self::Task(text(id)),
             ["new-app"] => Self::EditApp(None),
             ["edit-app", ref id @ ..] if !id.is_empty() => Self::EditApp(Some(app(id))),

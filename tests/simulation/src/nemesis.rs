@@ -427,6 +427,7 @@ impl SimCluster {
             limits: None,
             is_disk_silent: false,
             processes: None,
+            logs: None,
             network: None,
         };
         self.machines[agent].set_conditions(conditions, &mut self.bus);

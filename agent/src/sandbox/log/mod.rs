@@ -26,6 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use self::offsets::offsets_name;
+pub(crate) use self::offsets::positions;
 use self::reader::LogFileReader;
 pub use self::rotation::{LOG_BYTES_MAX, allowed_bytes, rotate, rotate_large};
 pub use self::times::SeenLogs;

@@ -1,7 +1,9 @@
 //! The file that says where the two parts of a rotated log begin.
 
 use std::io::{self, Read};
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::RwLock;
 
 use rustix::fs::OFlags;
 use spec::wire::LogFile;
@@ -11,6 +13,18 @@ use crate::sandbox::ConfinedDir;
 
 /// Largest offset that is believed, so that adding the length of a file cannot overflow.
 const OFFSET_MAX: u64 = i64::MAX as u64;
+
+/// Rotation holds this while a log is truncated and its offsets don't say so yet.
+pub(super) static TRUNCATION: RwLock<()> = RwLock::new(());
+
+/// Returns which part of all that a process has written is in its log, without the rotated part.
+pub(crate) fn positions(sandbox: &Path, file: LogFile) -> io::Result<Range<u64>> {
+    let directory = ConfinedDir::open(sandbox)?;
+    let log = directory.open_file(file_name(file), OFlags::RDONLY)?;
+    let _consistent = TRUNCATION.read();
+    let start = LogOffsets::read(&directory, file).current;
+    Ok(start..start + log.metadata()?.len())
+}
 
 /// Where the two files of a log begin in all that the task has written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rustix::fs::OFlags;
 use spec::wire::{LogFile, OpenLog};
 
-use super::offsets::LogOffsets;
+use super::offsets::{LogOffsets, TRUNCATION};
 use super::times::{LogTimes, modified_at};
 use super::{HasEnded, LOG_BYTES_MAX, file_name, read_blocking, rotated_name};
 use crate::sandbox::ConfinedDir;
@@ -223,6 +223,7 @@ impl LogFileReader {
 
     /// Reads the next part; empty at the end of the log.
     fn read(&mut self) -> io::Result<Bytes> {
+        let _consistent = TRUNCATION.read();
         let mut offsets = LogOffsets::read(&self.directory, self.file);
         let mut part = vec![0; PART];
         // A task can put sparse files of any length in place of what rotation has left.

@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::fs::OFlags;
 use spec::wire::LogFile;
 
-use super::offsets::LogOffsets;
+use super::offsets::{LogOffsets, TRUNCATION};
 use super::times::SeenLogs;
 use super::{LOG_MODE, file_name, rotated_name, times};
 use crate::sandbox::ConfinedDir;
@@ -51,6 +51,7 @@ fn rotate_file(sandbox: &Path, file: LogFile) -> io::Result<()> {
     let mut log = sandbox.open_file(file_name(file), OFlags::RDWR)?;
     let before = LogOffsets::read(&sandbox, file);
     let copied = copy_tail(&mut log, &sandbox, file, before);
+    let _no_reader = TRUNCATION.write();
     let length = log.metadata()?.len();
     // Truncated even if the copy failed, because the most likely reason is a full disk.
     log.set_len(0)?;

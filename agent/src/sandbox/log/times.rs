@@ -111,7 +111,7 @@ fn record_end(sandbox: &Path, file: LogFile, log: LogEnd) -> io::Result<()> {
 }
 
 /// What the agent has seen of the two logs of a task, when it looked at their sizes.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SeenLogs {
     last: [Option<LogEnd>; 2],
     /// The ends up to which both logs were recorded.

@@ -99,7 +99,8 @@ pub async fn logs(
     options: &Options,
     args: ServiceLogsArgs,
 ) -> anyhow::Result<()> {
-    let ServiceLogsArgs { services: names, follow, tail, since, timestamps, no_log_prefix, no_color } = args;
+    let ServiceLogsArgs { services: names, follow, tail, since, search, timestamps, no_log_prefix, no_color } =
+        args;
     if no_color {
         anstream::ColorChoice::Never.write_global();
     }
@@ -114,6 +115,7 @@ pub async fn logs(
     if log.names.is_empty() {
         return Ok(());
     }
-    let args = LogsArgs { id: deployed.group, follow, tail, since, timestamps, ..LogsArgs::default() };
+    let args =
+        LogsArgs { id: deployed.group, follow, tail, since, search, timestamps, ..LogsArgs::default() };
     logs::print(master, output, args, Some(log)).await
 }

@@ -4,6 +4,8 @@
 pub mod line_order;
 pub mod log_lines;
 pub mod log_tasks;
+mod search;
+pub mod shipping;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,17 +81,7 @@ pub async fn follow_task(
     unended: &RefCell<BTreeSet<String>>,
 ) -> anyhow::Result<PrintedAmount> {
     let id = task.id.clone();
-    let args = LogsArgs {
-        id,
-        follow: true,
-        tail: None,
-        since: None,
-        timestamps: false,
-        previous: false,
-        file: None,
-        container: None,
-        index: None,
-    };
+    let args = LogsArgs { id, follow: true, ..LogsArgs::default() };
     let printer = LogPrinter::new(master, output, &args, unended);
     printer.add_name(task);
     // With the reason of its failure, the error for a missing log would no longer show that it is missing.
@@ -119,6 +111,9 @@ pub async fn print(
     args.id = find_logged(master, &args.id).await?;
     if let Some(index) = args.index {
         args.id = log_tasks::task_of_index(master, &args.id, index).await?;
+    }
+    if search::print(master, output, &args, project.as_ref()).await? {
+        return Ok(());
     }
     let unended = RefCell::default();
     let printer = LogPrinter { project, ..LogPrinter::new(master, output, &args, &unended) };

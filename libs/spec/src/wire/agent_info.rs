@@ -34,6 +34,8 @@ pub struct MachineConditions {
     pub processes: Option<String>,
     /// The cluster network is enabled, and does not work on this machine. This keeps no new tasks away. Since version 9.
     pub network: Option<String>,
+    /// Logs cannot be archived or shipped. This keeps no new tasks away. Since version 10.
+    pub logs: Option<String>,
 }
 
 tagged_fields!(MachineConditions {
@@ -45,6 +47,7 @@ tagged_fields!(MachineConditions {
     6 is_disk_silent = false;
     7 processes = None;
     8 network = None;
+    9 logs = None;
 });
 
 /// The resources and properties of an agent. It can get new [tagged fields](base::tagged), like

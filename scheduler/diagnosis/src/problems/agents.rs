@@ -73,13 +73,14 @@ fn agent_problems(
         false => (Severity::Warning, ProblemCause::Disk),
     };
     let conditions = machine.into_iter().flat_map(
-        |MachineConditions { docker, disk, memory, dns, limits, processes, network, .. }| {
+        |MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, .. }| {
             [
                 (Severity::Warning, ProblemCause::Docker, docker),
                 (disk_severity, disk_cause, disk),
                 (Severity::Warning, ProblemCause::Memory, memory),
                 (Severity::Warning, ProblemCause::Processes, processes),
                 (Severity::Warning, ProblemCause::Dns, dns),
+                (Severity::Warning, ProblemCause::Logs, logs),
                 (Severity::Warning, ProblemCause::Network, network),
                 (Severity::Notice, ProblemCause::Limits, limits),
             ]

@@ -79,6 +79,8 @@ pub enum ProblemCause {
     Processes,
     /// Tasks on a machine do not resolve names of the cluster.
     Dns,
+    /// A machine cannot archive or ship logs.
+    Logs,
     /// The cluster network does not work on a machine.
     Network,
     /// Tasks on a machine run without CPU and memory limits.
@@ -139,6 +141,7 @@ impl ProblemCause {
             Self::SlowDisk => "disk is slow",
             Self::Memory => "memory is nearly exhausted",
             Self::Processes => "no more processes can be started",
+            Self::Logs => "logs are not archived or shipped",
             Self::Dns => "tasks do not see names of the cluster",
             Self::Network => "the cluster network does not work",
             Self::Limits => "tasks run without CPU and memory limits",

@@ -158,9 +158,9 @@ pub(super) fn truncated_refusal(reason: &str) -> String {
 
 /// Bounds the texts in the conditions of a machine.
 pub(super) fn truncated_conditions(mut conditions: MachineConditions) -> MachineConditions {
-    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network } =
+    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network, logs } =
         &mut conditions;
-    for text in [docker, disk, memory, dns, limits, processes, network].into_iter().flatten() {
+    for text in [docker, disk, memory, dns, limits, processes, network, logs].into_iter().flatten() {
         truncate_text(text, CONDITION_BYTES_MAX);
     }
     conditions

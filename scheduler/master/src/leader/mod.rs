@@ -3,5 +3,6 @@
 pub mod control_driver;
 pub mod expiry_driver;
 pub mod load_driver;
+pub mod log_shipping;
 pub mod problem_reporter;
 mod usage_feed;

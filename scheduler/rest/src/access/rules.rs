@@ -151,6 +151,8 @@ mod tests {
         ("/v2/groups/shop/web/apps", View, Deploy, VISIBLE, APP),
         ("/v2/groups/shop/versions", View, Deploy, VISIBLE, VISIBLE),
         ("/v2/groups/shop/versions/1", View, Deploy, VISIBLE, VISIBLE),
+        ("/v1/log-search", View, Deploy, VISIBLE, VISIBLE),
+        ("/v1/log-shipping", View, Admin, CLUSTER, CLUSTER),
         ("/v1/logs/none", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/logs/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1", View, Deploy, APP, APP),
         ("/v1/exec/shop.web__1.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1", View, Deploy, APP, APP),

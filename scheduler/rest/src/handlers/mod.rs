@@ -13,6 +13,8 @@ pub(crate) mod image_lookups;
 pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod jobs;
+pub(crate) mod log_search;
+pub(crate) mod log_shipping;
 pub(crate) mod logs;
 pub(crate) mod masters;
 pub(crate) mod metrics;

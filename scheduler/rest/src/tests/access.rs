@@ -322,6 +322,7 @@ async fn reports_of_machines_are_only_for_clients_that_see_all_groups() {
         limits: report("limits"),
         is_disk_silent: false,
         processes: report("processes"),
+        logs: None,
         network: None,
     };
     let (agent, condition) = (master.agent(1), AgentCondition { machine, ..AgentCondition::default() });

@@ -336,6 +336,56 @@ function showLog(section) {
   look();
 }
 
+// ---- The archive ----
+
+const FOUND_MAX = 1000;
+const UNIT_SECONDS = { s: 1, m: 60, h: 3600, d: 86400 };
+
+function foundLine({ time, task, text, gap }) {
+  const [line, stamp, name] = ['div', 'span', 'b'].map((kind) => document.createElement(kind));
+  Object.assign(stamp, { className: 'stamp', textContent: time && `${time.slice(0, 23)}Z ` });
+  name.textContent = gap ? 'Gap: ' : task.replace(/\.instance-(.{8}).*/, ' $1 ');
+  line.append(stamp, name, ...coloured(text.replace(/\n$/, '')), '\n');
+  return line;
+}
+
+/** Searches the archives, and shows the newest lines that match. */
+function offerSearch(section) {
+  const [form, lines, state] = ['form', 'pre', '.log-state'].map((part) => section.querySelector(part));
+  let request = null;
+  async function search() {
+    request?.abort();
+    request = new AbortController();
+    const { signal } = request;
+    const query = new URLSearchParams([...new FormData(form)].filter(([, value]) => value));
+    history.replaceState(null, '', `?${query}`);
+    for (const key of ['since', 'until']) {
+      const [, count, unit] = /^(\d+)([smhd])$/.exec(query.get(key)) ?? [];
+      if (unit) query.set(key, count * UNIT_SECONDS[unit]);
+    }
+    lines.replaceChildren();
+    state.textContent = 'Searching.';
+    try {
+      const response = await fetch(`/v1/log-search?${query}&tail=${FOUND_MAX}`, { signal });
+      if (!response.ok) throw new Error(explain(await response.json()));
+      const entries = (await response.text()).split('\n').filter(Boolean).map((line) => JSON.parse(line));
+      const gaps = entries.filter(({ gap }) => gap);
+      const count = entries.length - gaps.length;
+      lines.append(...entries.reverse().map(foundLine));
+      lines.scrollTop = lines.scrollHeight;
+      state.textContent = count < FOUND_MAX ? `Lines found: ${count}.` : `The newest ${count} lines. "Until" finds earlier ones.`;
+      if (gaps.length > 0) state.append(` Incomplete: ${gaps[0].text}`);
+    } catch (error) {
+      if (!signal.aborted) state.textContent = `The search failed: ${error.message}`;
+    }
+  }
+  form.addEventListener('submit', (event) => {
+    event.preventDefault();
+    search();
+  });
+  if (form.checkValidity()) search();
+}
+
 // ---- Last lines ----
 
 /** Shows the last lines of an output. One without any is left out, unless the person has asked for it. */
@@ -444,5 +494,5 @@ function offerCommands(section) {
 
 // ---- Begin ----
 
-Object.assign(partLoaders, { '[data-text]': loadText, '[data-log]': showLog, '[data-exec]': offerCommands });
+Object.assign(partLoaders, { '[data-text]': loadText, '[data-log]': showLog, '[data-log-search]': offerSearch, '[data-exec]': offerCommands });
 loadParts();

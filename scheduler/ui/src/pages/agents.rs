@@ -64,7 +64,7 @@ pub(super) fn conditions(
     let silent = context.measured.conditions.silent_seconds(&agent.id);
     let silent = silent.map(|seconds| ("red", "silent", format!("no answer for {seconds} s")));
     let machine = context.measured.conditions.machine(&agent.id).cloned().unwrap_or_default();
-    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network } =
+    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network, logs } =
         machine;
     let machine = [
         ("docker", docker),
@@ -73,6 +73,7 @@ pub(super) fn conditions(
         ("processes", processes),
         ("dns", dns),
         ("network", network),
+        ("logs", logs),
     ];
     let machine = machine.into_iter().filter_map(|(part, reason)| Some(("orange", part, reason?)));
     let limits = limits.map(|reason| ("grey", "no limits", reason));

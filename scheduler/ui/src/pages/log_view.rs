@@ -13,6 +13,7 @@ use super::app_heading::{AppTab, heading};
 use super::containers;
 use crate::context::PageContext;
 use crate::parts::elements::{age, count, select};
+use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{segment, task_url};
 
@@ -58,9 +59,39 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
             }
         }
         (ended)
+        (search_link(path))
     };
     // The log follows by itself; only the number of tasks and the last failure can change.
     Page::new(format!("Logs of {id}"), format!("app:{id}"), content).loading(&["output.js"])
+}
+
+fn search_link(path: &str) -> Markup {
+    html! { p data-key="search" { a href={ "/ui/log-search?path=" (segment(&path)) } { "Search the archive" } " of earlier tasks and releases." } }
+}
+
+/// Returns the page that searches the archives. The names of its fields are the parameters of `/v1/log-search`.
+pub(super) fn search_page(query: &QueryParams) -> Page {
+    let fields = [
+        ("path", "App or group", "/shop"),
+        ("grep", "Regular expression", ""),
+        ("since", "From", "2d"),
+        ("until", "Until", "1h"),
+        ("container", "Container", ""),
+    ];
+    let content = html! {
+        (Masthead::named("Log archive"))
+        section.log.several.timed data-key="search" aria-label="Search" data-own data-log-search {
+            form.filter {
+                @for (name, label, example) in fields {
+                    label { (label) " " input type="search" name=(name) placeholder=(example) value=[query.get(name)] required[name == "path"]; }
+                }
+                button type="submit" { "Search" }
+            }
+            p.log-state role="status" {}
+            pre role="log" aria-live="off" tabindex="0" aria-label="Lines that were found" {}
+        }
+    };
+    Page::new("Log archive", "", content).loading(&["output.js"])
 }
 
 /// Names the tasks of an app that have ended last, with links to their logs.

@@ -54,6 +54,7 @@ pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
         PageRoute::Overview => overview::page(context),
         PageRoute::Apps => apps::page(context),
         PageRoute::App(id) => app::page(context, id),
+        PageRoute::LogSearch => log_view::search_page(context.query),
         PageRoute::Logs(id) => log_view::page(context, id),
         PageRoute::Task(id) => task::page(context, id),
         PageRoute::EditApp(id) => editor::app_page(context, id.as_deref()),

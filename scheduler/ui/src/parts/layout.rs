@@ -34,6 +34,7 @@ const NAVIGATION: [(&str, &[NavigationLink]); 4] = [
         ("/ui/map", "Map", "M2 2h12v12H2zM7 2v12M7 7h7M2 10h5"),
         ("/ui/network", "Network", "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3"),
         ("/ui/masters", "Masters", "M3 13L2 4l4 3 2-4 2 4 4-3-1 9z"),
+        ("/ui/alerts", "Alerts", "M2 12h12l-2-3V6a4 4 0 0 0-8 0v3zM7 14h2"),
         ("/ui/tokens", "Tokens", "M2 11a3 3 0 1 0 6 0 3 3 0 1 0-6 0M7 9l6-7M11 5l2 2"),
     ]),
     ("Help", &[("/docs", "Docs", "M8 4L2 3v9l6 1 6-1V3zv9")]),
@@ -43,9 +44,12 @@ const NAVIGATION: [(&str, &[NavigationLink]); 4] = [
 fn section(route: &PageRoute) -> PageRoute {
     match route {
         PageRoute::Task(id) if id.parse::<TaskId>().is_ok_and(|id| id.run().is_some()) => PageRoute::Jobs,
-        PageRoute::App(_) | PageRoute::Logs(_) | PageRoute::Task(_) | PageRoute::EditApp(_) => {
-            PageRoute::Apps
-        }
+        PageRoute::App(_)
+        | PageRoute::Timeline(_)
+        | PageRoute::Logs(_)
+        | PageRoute::LogSearch
+        | PageRoute::Task(_)
+        | PageRoute::EditApp(_) => PageRoute::Apps,
         PageRoute::Job(_) | PageRoute::EditJob(_) => PageRoute::Jobs,
         PageRoute::Agent(_) => PageRoute::Agents,
         other => other.clone(),

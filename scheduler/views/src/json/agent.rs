@@ -53,7 +53,7 @@ fn condition(kind: &'static str, message: &str) -> ConditionInfo {
 }
 
 fn machine_conditions(machine: &MachineConditions) -> Vec<ConditionInfo> {
-    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network } =
+    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network, logs } =
         machine;
     let conditions = [
         ("docker", docker),
@@ -62,6 +62,7 @@ fn machine_conditions(machine: &MachineConditions) -> Vec<ConditionInfo> {
         ("processes", processes),
         ("dns", dns),
         ("network", network),
+        ("logs", logs),
         ("limits", limits),
     ];
     conditions.into_iter().filter_map(|(kind, reason)| Some(condition(kind, reason.as_deref()?))).collect()

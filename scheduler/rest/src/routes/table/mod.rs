@@ -1,8 +1,10 @@
 //! The table of all routes and their operations.
 
 mod administration;
+mod archived_logs;
 mod cluster;
 mod data;
+mod notifications;
 mod web;
 mod workloads;
 
@@ -64,7 +66,15 @@ pub(crate) static UNKNOWN: Route = Route::new(Other, "/{rest}", VISIBLE, &[
 
 /// All routes. The first one whose path matches is taken, but paths that end with any number of segments come last.
 pub(crate) fn all_routes() -> impl Iterator<Item = &'static Route> {
-    [workloads::ROUTES, cluster::ROUTES, data::ROUTES, administration::ROUTES, web::ROUTES]
-        .into_iter()
-        .flatten()
+    [
+        workloads::ROUTES,
+        archived_logs::ROUTES,
+        cluster::ROUTES,
+        notifications::ROUTES,
+        data::ROUTES,
+        administration::ROUTES,
+        web::ROUTES,
+    ]
+    .into_iter()
+    .flatten()
 }
