@@ -17,6 +17,8 @@ use system::disk_space::DISK_HEADROOM;
 
 /// Host ports that placement may use by default, the same range as in Mesos.
 pub const DEFAULT_PORTS: (u16, u16) = (31_000, 32_000);
+/// The default of `--transfer-port`. A Mesos agent on the same machine has 5051.
+pub const TRANSFER_PORT: u16 = 5052;
 
 /// The options of an agent.
 #[derive(Clone, Debug)]
@@ -56,6 +58,10 @@ pub struct AgentOptions {
     pub resolver: ResolverChoice,
     /// Whether a process of its own acts for the tasks while the agent does not run.
     pub standby_process: bool,
+    /// The TCP port for transfers to other agents. A free one is used if it is 0 or taken.
+    pub transfer_port: u16,
+    /// MiB per second that are sent to other agents; 0 for no limit.
+    pub transfer_limit: u32,
     /// Which servers answer names outside of the cluster for that server, and for which clients.
     pub forwarding: ForwardSettings,
     /// Domains in which tasks look up short names.
@@ -110,6 +116,8 @@ impl AgentOptions {
             runtime: RuntimeChoice::Auto,
             resolver: ResolverChoice::Auto,
             standby_process: false,
+            transfer_port: 0,
+            transfer_limit: 0,
             forwarding: ForwardSettings::default(),
             search_domains: Vec::new(),
             ingress: IngressChoice::Off,

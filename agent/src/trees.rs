@@ -12,7 +12,6 @@ use base::limits::{
     CACHED_TREE_SECONDS_MAX, FETCH_SILENCE_SECONDS_MAX, MANIFEST_BYTES_MAX, SMALL_BODY_BYTES_MAX,
 };
 use blobs::{BlockRef, BlockStore, LocalTree};
-use futures_util::stream;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
@@ -137,7 +136,8 @@ impl TreeCache {
         let mut failure = TransferError::NotFound(
             "no agent that is present has an intact copy; upload it again".to_owned(),
         );
-        for source in sources {
+        // First from whichever agent the leader chooses, so that the holders do not serve everybody.
+        for source in std::iter::once(None).chain(sources.iter().map(Some)) {
             if let Some(found) = copy.take_if_complete() {
                 return Ok(found);
             }
@@ -147,7 +147,7 @@ impl TreeCache {
             *fetched_blocks += missing.abs_diff(copy.missing.len()) as u64;
             match result {
                 Ok(()) if copy.missing.is_empty() => {}
-                Ok(()) | Err(TransferError::NotFound(_)) => lacking.push(source.clone()),
+                Ok(()) | Err(TransferError::NotFound(_)) => lacking.extend(source.cloned()),
                 Err(error @ TransferError::NoSpace(_)) => return Err(error),
                 Err(_) if matches!(failure, TransferError::Unavailable(_)) => {}
                 Err(error) => failure = error,
@@ -156,7 +156,31 @@ impl TreeCache {
         copy.take_if_complete().ok_or(failure)
     }
 
-    async fn download(&self, key: &TreeKey, source: &AgentId, mut copy: LocalCopy) -> TransferResult<()> {
+    async fn download(&self, key: &TreeKey, source: Option<&AgentId>, copy: LocalCopy) -> TransferResult<()> {
+        let mut wanted = Vec::new();
+        if copy.tree.is_some() {
+            let bytes = copy.missing.iter().map(|block| u64::from(block.bytes)).sum();
+            self.on_disk(key, move |store, _| store.check_room(bytes)).await?;
+            wanted = blobs::encode_refs(&copy.missing);
+        }
+        // The leader watches the progress, and may first wait for a source.
+        let deliver = LeaderCall::Store(StoreRequest::Deliver { key: key.clone(), source: source.cloned() });
+        match (self.leader.call(&deliver, wanted.into()).await.map(drop), source) {
+            (Err(TransferError::Conflict(_)), Some(source)) => {
+                self.download_through_0_4(key, source, copy).await
+            }
+            (Err(TransferError::Conflict(_)), None) => Ok(()),
+            (delivered, _) => delivered,
+        }
+    }
+
+    /// A leader of 0.4 can only relay.
+    async fn download_through_0_4(
+        &self,
+        key: &TreeKey,
+        source: &AgentId,
+        mut copy: LocalCopy,
+    ) -> TransferResult<()> {
         let read = |part| StoreRequest::Read { key: key.clone(), source: source.clone(), part };
         if copy.tree.is_none() {
             let manifest =
@@ -191,15 +215,18 @@ impl TreeCache {
     /// Answers a call of the leader.
     pub(crate) async fn answer(&self, key: TreeKey, call: StoreCall, body: TransferBody) -> TransferResult {
         match call {
-            StoreCall::Offer => {
+            StoreCall::Offer | StoreCall::Compare => {
                 let manifest = body.into_bytes(MANIFEST_BYTES_MAX).await?;
                 let missing = self.on_disk(&key, move |store, key| {
                     let missing = store.add_manifest(key, &manifest)?.missing_blocks()?;
                     store.check_room(missing.iter().map(|(_, block)| u64::from(block.bytes)).sum())?;
-                    Ok(missing.into_iter().map(|(position, _)| position).collect::<Vec<u32>>())
+                    Ok(missing)
                 });
-                let missing = missing.await?;
-                Ok(TransferBody::json(&missing))
+                let (positions, blocks): (Vec<u32>, Vec<BlockRef>) = missing.await?.into_iter().unzip();
+                Ok(match call {
+                    StoreCall::Offer => TransferBody::json(&positions),
+                    _ => blobs::encode_refs(&blocks).into(),
+                })
             }
             StoreCall::Borrow { lenders } => {
                 let manifest = body.into_bytes(MANIFEST_BYTES_MAX).await?;
@@ -269,10 +296,7 @@ impl TreeCache {
         let call = LeaderCall::Store(request);
         let answer =
             timeout(SILENCE, self.leader.call(&call, body.into())).await.map_err(|_| stalled())??;
-        Ok(TransferBody::from_stream(stream::unfold(answer, move |mut answer| async move {
-            let part = timeout(SILENCE, answer.next_part()).await.unwrap_or_else(|_| Some(Err(stalled())))?;
-            Some((part, answer))
-        })))
+        Ok(answer.unless_silent(SILENCE))
     }
 
     async fn on_disk<T: Send + 'static>(

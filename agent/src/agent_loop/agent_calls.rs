@@ -76,6 +76,8 @@ impl AgentLoop {
                 Err(_) => Err(TransferError::Unavailable("the agent is stopping".to_owned())),
             }
         };
+        let peers = self.peers.clone();
+        let on_call = move |call: AgentCall, body: TransferBody| peers.answer(call, body, on_call);
         self.start_task_stream(stream, None, move |sender| async move {
             match leader.open_tunnel(Some(stream)).await {
                 // The stream gets no end, since that could overtake the answer.
@@ -170,6 +172,7 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
             let described = async { context.pull?.describe(&call).await }.await;
             described.map_err(|error| TransferError::Refused(error.to_string()))
         }
+        AgentCall::Peer(_) => Err(TransferError::Refused("transfers cannot be nested".to_owned())),
         AgentCall::HasData(path) => {
             let has_data = match tokio::fs::read_dir(&path).await {
                 Ok(mut entries) => entries.next_entry().await?.is_some(),

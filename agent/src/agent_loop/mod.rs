@@ -50,6 +50,7 @@ pub use runtime_registry::RuntimeRegistry;
 
 use crate::agent_loop::timer::WakeupTimer;
 use crate::connection::leader_client::LeaderClient;
+use crate::connection::peers::Peers;
 use crate::core::leader::last_contact::LeaderContact;
 use crate::core::leader::search_report::SearchReport;
 use crate::core::leader::session::LeaderSession;
@@ -226,6 +227,7 @@ struct AgentLoop {
     leader: LeaderSession,
     connection: Option<MasterConnection>,
     leader_client: LeaderClient,
+    peers: Arc<Peers>,
     trees: TreeCache,
     contact: Arc<LeaderContact>,
     /// The time of the last contact that is on disk; locked while a later time is written.
@@ -347,7 +349,12 @@ impl AgentLoop {
         if !hollow {
             tokio::spawn(end.clone().run_until_cancelled_owned(trees.clone().collect_periodically()));
         }
+        let peers = Peers::new(shared.dialer.clone(), transfer::BandwidthLimit::new(options.transfer_limit));
+        if !hollow {
+            peers.listen(SocketAddr::new(options.ip, options.transfer_port), end.clone()).await;
+        }
         let mut agent = Self {
+            peers,
             leader,
             trees,
             leader_client: leader_client.clone(),

@@ -255,6 +255,13 @@ impl MasterDialer {
         }
     }
 
+    /// Returns what this agent presents to other agents, and the certificate of the CA that has issued theirs.
+    pub(crate) fn credentials(&self) -> io::Result<(Credentials, Vec<u8>)> {
+        let current = self.current().ok_or_else(|| io::Error::other(NO_TOKEN))?;
+        let key = NodeKey::from_pkcs8(&current.stored.key).map_err(io::Error::other)?;
+        Ok((Credentials::new(&key, &current.stored.issued), current.stored.issued.root.clone()))
+    }
+
     fn current(&self) -> Option<Arc<CurrentCertificate>> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -3,3 +3,4 @@
 pub(crate) mod certificates;
 pub mod definition_cache;
 pub(crate) mod leader_client;
+pub(crate) mod peers;

@@ -215,6 +215,9 @@ pub struct MasterArgs {
     /// 0.0.0.0.
     #[arg(long, value_name = "IP")]
     pub advertise: Option<IpAddr>,
+    /// MiB per second that the leader relays in all between agents that cannot connect to each other; 0 for no limit.
+    #[arg(long, default_value_t = master::context::options::RELAY_LIMIT, value_parser = mebibytes::<u32>, value_name = "MiB")]
+    pub relay_limit: u32,
     /// How long an agent may be disconnected before its tasks are marked unreachable. The session of an unresponsive machine
     /// times out after 10 s.
     #[arg(long, default_value = AGENT_TIMEOUT.as_str(), value_parser = duration, value_name = "TIME")]
@@ -272,6 +275,12 @@ pub struct AgentArgs {
     /// machine only.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "FROM-TO[,FROM-TO]")]
     pub fixed_ports: String,
+    /// TCP port at which other agents get files, images and volumes from this one. If it is taken, a free one is used.
+    #[arg(long, default_value_t = agent::options::TRANSFER_PORT, value_name = "PORT")]
+    pub transfer_port: u16,
+    /// MiB per second that this agent sends to other agents in all; 0 for no limit.
+    #[arg(long, default_value_t = 0, value_parser = mebibytes::<u32>, value_name = "MiB")]
+    pub transfer_limit: u32,
     /// CPU cores for tasks; all cores of the machine by default.
     #[arg(long)]
     pub cpus: Option<f64>,

@@ -144,6 +144,8 @@ fn options(args: AgentArgs, masters: Vec<SocketAddr>) -> anyhow::Result<AgentOpt
         usage_interval: args.usage_interval,
         resolver: resolver(args.no_resolver, args.resolver_ip),
         standby_process: true,
+        transfer_port: args.transfer_port,
+        transfer_limit: args.transfer_limit,
         network: Some(NetworkChoice::Auto),
         forwarding: forward_settings(&args.forwarding, None)?,
         search_domains: args.search.domains,

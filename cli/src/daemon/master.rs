@@ -58,6 +58,7 @@ pub async fn run(args: MasterArgs) -> anyhow::Result<ExitCode> {
             label: args.rest.label,
             routing_scope: state::RoutingScope::Declared,
             is_network_on_demand: false,
+            relay_limit: args.relay_limit,
         },
         data_dir: args.data_dir,
         start: start(args.bootstrap, args.join),

@@ -4,6 +4,8 @@ use std::error::Error;
 use std::fmt;
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -136,6 +138,13 @@ impl TransferBody {
     /// Calls `count` with the size of each part that passes.
     pub fn counted(self, mut count: impl FnMut(u64) + Send + 'static) -> Self {
         Self::from_stream(self.into_stream().inspect_ok(move |part| count(part.len() as u64)))
+    }
+
+    /// Adds the size of each part that passes to `total`.
+    pub fn counted_in(self, total: Arc<AtomicU64>) -> Self {
+        self.counted(move |bytes| {
+            total.fetch_add(bytes, Ordering::Relaxed);
+        })
     }
 
     /// Keeps `value` until the body is dropped.

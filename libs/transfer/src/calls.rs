@@ -27,6 +27,8 @@ pub enum AgentCall {
     Control(TaskId, spec::wire::TaskControl),
     /// Does something with a tree in the agent's store.
     Store(TreeKey, StoreCall),
+    /// Sends data to another agent, or gets it from one. Since protocol 10.
+    Peer(crate::PeerCall),
     /// Copies, packs or unpacks persistent volumes.
     Volume(crate::VolumeCall),
     /// Releases, packs or renames a copy of volumes that is set aside.

@@ -1,13 +1,15 @@
 //! Streams of bulk data between clients, the leader and agents.
 //!
-//! A [`TransferBody`] carries bytes in constant memory. Agents listen on no port, so for each call in either direction
+//! A [`TransferBody`] carries bytes in constant memory. The leader connects to no agent, so for each call in either direction
 //! ([`AgentCall`], [`LeaderCall`]) the agent opens a further connection to the leader, a [`tunnel`]. Heartbeats therefore never
-//! wait behind data, and nothing stays open between calls.
+//! wait behind data, and nothing stays open between calls. A [`PeerCall`] lets data flow from one agent to another.
 
 mod body;
 mod calls;
 mod error;
+mod flow;
 mod patience;
+mod peer_calls;
 mod store_calls;
 pub mod tunnel;
 mod volume_calls;
@@ -15,6 +17,8 @@ mod volume_calls;
 pub use body::TransferBody;
 pub use calls::*;
 pub use error::{TransferError, TransferResult};
+pub use flow::{BandwidthLimit, stalled};
 pub use patience::Patience;
+pub use peer_calls::{PeerCall, Ticket};
 pub use store_calls::{StoreCall, StoreRequest, TreePart, TreeSources};
 pub use volume_calls::{CopyAction, CopyCall, SyncStep, VolumeAction, VolumeCall};

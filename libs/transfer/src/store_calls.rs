@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub enum StoreCall {
     /// Takes the manifest in the body. Answers with the positions of the blocks that the agent lacks, if it has room for them.
     Offer,
+    /// Like `Offer`, but answers with the list that a `Read` of the blocks takes. Since 0.5.
+    Compare,
     /// Takes the blocks in the body. Like every call, it counts as a use of the tree.
     AddBlocks,
     /// Reads the whole tree, gets what is missing or damaged from `sources`, and syncs it. Answers with the size of its files.
@@ -39,7 +41,10 @@ pub enum TreePart {
 pub enum StoreRequest {
     /// Answers with the [`TreeSources`] of a tree that the app or job at `path` names.
     Find { path: String, tree: TreeId },
-    /// Relays a part of a tree from `source`.
+    /// Has `source`, or else any agent with a copy, send the blocks that the body lists. With an empty body it sends the manifest,
+    /// and the blocks that are missing then. Answers when they have arrived. Since 0.5.
+    Deliver { key: TreeKey, source: Option<AgentId> },
+    /// Relays a part of a tree from `source`, if the agent or the leader is of 0.4.
     Read { key: TreeKey, source: AgentId, part: TreePart },
     /// Reports that `source` lacks a part of a tree.
     Doubt { key: TreeKey, source: AgentId },

@@ -56,12 +56,15 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     start(&agent(*ip, rpc, &token, *ingress)?)?;
     wait_for_agent()?;
     let http = SocketAddr::new(*ip, options.http_port);
+    let MachineMasterArgs { http_port, rpc_port, dns_port, .. } = options;
+    let transfer_port = agent::options::TRANSFER_PORT;
     let contact = if rpc.port() == RPC_PORT { ip.to_string() } else { rpc.to_string() };
     terminal::announce(&format!(
         "\nThe cluster is running, with a master and an agent on {ip}. Here, root can use it without logging in.\n\n\
          To tolerate the loss of a machine, run this as root on two more, within an hour:\n\n  \
          clusterctl join {contact} --token {token}\n\n\
          Keep the token secret: it gives full control of the cluster.\n\
+         Between the machines, open the TCP ports {http_port}, {rpc_port} and {transfer_port}, and {dns_port} for DNS.\n\
          The web UI is at https://{http}/ui, and takes a token from `clusterctl token create admin --name NAME`.\n\
          Backups contain no keys, so save them now: `clusterctl ca export-key FILE --data-dir {MASTER_DATA}`"
     ));

@@ -1,5 +1,6 @@
 //! What masters measure and do not replicate.
 
+pub mod blocked_transfer;
 pub mod ingresses;
 pub mod load;
 pub mod load_history;

@@ -22,6 +22,7 @@ use planner::placement::RunReasons;
 use state::State;
 use state::agent_condition::ObservedConditions;
 
+use crate::measured::blocked_transfer::BlockedTransfer;
 use crate::measured::ingresses::IngressSummaries;
 use crate::measured::master_status::MasterStatus;
 use crate::measured::volume_copies::SetAsideCopy;
@@ -58,6 +59,8 @@ pub struct ClusterView<'a> {
     pub ingresses: Option<&'a IngressSummaries>,
     /// The copies of volumes that are set aside, in the order of their owners.
     pub set_aside: &'a [SetAsideCopy],
+    /// The agents that others could not connect to.
+    pub blocked_transfers: &'a [BlockedTransfer],
     /// The masters; empty if they are not known.
     pub masters: &'a [MasterStatus],
     /// Whether clients on other machines reach the REST API.
@@ -89,6 +92,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(ingress::problems(view))
         .chain(jobs)
         .chain(store::problems(view))
+        .chain(store::blocked_transfers(view))
         .chain(volumes::problems(view))
         .chain(access::problems(view))
         .collect();

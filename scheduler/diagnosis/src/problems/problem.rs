@@ -109,6 +109,8 @@ pub enum ProblemCause {
     RouteNotServed,
     /// The certificate of a host cannot be obtained, or expires.
     Certificate,
+    /// Other agents cannot connect to an agent.
+    TransfersRelayed,
     /// Uploads have too few copies.
     UploadsDegraded,
     /// No agent that is present has an intact copy of some uploads.
@@ -157,6 +159,7 @@ impl ProblemCause {
             Self::Ingress => "ingress has a problem",
             Self::RouteNotServed => "route is not served",
             Self::Certificate => "certificate of a route has a problem",
+            Self::TransfersRelayed => "transfers pass through the leader",
             Self::UploadsDegraded => "uploads have too few copies",
             Self::UploadsUnavailable => "uploads are unavailable",
             Self::VolumeTransfer => "transfer of a volume has stopped its task or has failed",

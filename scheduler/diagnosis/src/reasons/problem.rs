@@ -170,6 +170,11 @@ pub enum ProblemReason {
          lost agents, or deploy the same files and push the same images again"
     )]
     UploadsUnavailable(usize),
+    #[error(
+        "{target} could not connect to it within the last hour, so the leader relayed its files, images or volumes, which is \
+         slower; to do: open TCP port {} of {} to the other agents", .address.port(), .address.ip()
+    )]
+    TransfersRelayed { target: String, address: std::net::SocketAddr },
 
     #[error("its task is stopped for a {}; `clusterctl volumes cancel {volume}` starts it again", .kind.name())]
     VolumeHeld { kind: VolumeTransferKind, volume: String },

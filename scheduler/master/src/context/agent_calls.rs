@@ -13,6 +13,27 @@ use crate::context::{MasterContext, StreamSource};
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl MasterContext {
+    /// Like [`Self::call_agent`], with the agent's host name in errors.
+    pub(crate) async fn call_naming(
+        &self,
+        agent: &AgentId,
+        call: &AgentCall,
+        body: TransferBody,
+    ) -> TransferResult {
+        self.call_agent(agent, call, body).await.map_err(|error| self.on_agent(agent, error))
+    }
+
+    /// Adds the host name of an agent to an error.
+    pub(crate) fn on_agent(&self, agent: &AgentId, mut error: TransferError) -> TransferError {
+        use TransferError::{Conflict, NoSpace, NotFound, Refused, Unavailable};
+        let (Conflict(text) | NoSpace(text) | NotFound(text) | Refused(text) | Unavailable(text)) =
+            &mut error;
+        let state = self.state();
+        let host = state.agents.get(agent).map_or(agent.as_str(), |agent| agent.info.hostname.as_str());
+        *text = format!("on {host}: {text}");
+        error
+    }
+
     /// Sends a call to an agent, and returns the body of its answer. Both fail when the agent's session ends. Only the leader
     /// has sessions.
     pub async fn call_agent(&self, agent: &AgentId, call: &AgentCall, body: TransferBody) -> TransferResult {

@@ -11,6 +11,9 @@ pub mod leader_probes;
 mod master_clocks;
 pub mod memory_guard;
 pub mod options;
+mod pipe;
+pub mod transfer_activity;
+mod tree_sources;
 pub mod volume_activity;
 
 use std::collections::BTreeMap;
@@ -47,6 +50,9 @@ use crate::context::leader_probes::LeaderProbes;
 use crate::context::master_clocks::MasterClocks;
 use crate::context::memory_guard::MemoryGuard;
 use crate::context::options::MasterOptions;
+pub use crate::context::pipe::Pipe;
+use crate::context::transfer_activity::TransferActivity;
+use crate::context::tree_sources::SourcePools;
 use crate::context::volume_activity::VolumeActivity;
 
 /// Capacity of the command queue: one command for every agent that a master accepts.
@@ -304,6 +310,9 @@ pub struct MasterContext {
     pub leader_probes: LeaderProbes,
     /// The transfers and measurements of persistent volumes.
     pub volumes: VolumeActivity,
+    /// The transfers between agents.
+    pub transfers: TransferActivity,
+    pub(crate) tree_sources: SourcePools,
     /// The clock of the last leader, if that was another master. This one may be ahead of it, and compares them when it leads.
     pub(crate) leader_clock: ArcSwapOption<JumpDetector>,
     /// The clocks of the masters' machines.
@@ -334,6 +343,8 @@ impl MasterContext {
             disks: DiskGuard::default(),
             leader_probes: LeaderProbes::default(),
             volumes: VolumeActivity::default(),
+            transfers: TransferActivity::new(options.relay_limit),
+            tree_sources: SourcePools::default(),
             leader_clock: ArcSwapOption::default(),
             clocks: MasterClocks::default(),
             options,

@@ -18,6 +18,9 @@ pub static MACHINE_NAME: LazyLock<String> = LazyLock::new(|| {
     system.nodename().to_string_lossy().to_ascii_lowercase()
 });
 
+/// The default of `--relay-limit`. It leaves more than half of a gigabit link to the log and to heartbeats.
+pub const RELAY_LIMIT: u32 = 50;
+
 /// The options of the HTTP API of Mesos-DNS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MesosDnsOptions {
@@ -81,6 +84,8 @@ pub struct MasterOptions {
     pub routing_scope: RoutingScope,
     /// Whether the cluster network is enabled when an app first needs it, as in `clusterctl dev`.
     pub is_network_on_demand: bool,
+    /// MiB per second that are relayed between agents; 0 for no limit.
+    pub relay_limit: u32,
 }
 
 impl MasterOptions {
@@ -107,6 +112,7 @@ impl MasterOptions {
             label: None,
             routing_scope: RoutingScope::Declared,
             is_network_on_demand: false,
+            relay_limit: RELAY_LIMIT,
         }
     }
 

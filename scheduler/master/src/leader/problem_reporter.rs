@@ -70,6 +70,7 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
             agents: &cluster.observed_conditions(),
             ingresses: Some(&cluster.ingress_summaries()),
             set_aside: &cluster.volumes.set_aside.load(),
+            blocked_transfers: &cluster.transfers.blocked(),
             masters: &masters,
             is_public: cluster.options.is_public(),
             requires_tokens: cluster.requires_tokens(),

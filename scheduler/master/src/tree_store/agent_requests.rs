@@ -3,9 +3,11 @@
 use base::ids::{AgentId, TreeKey};
 use base::time::Timestamp;
 use state::{Command, State, StoreCommand};
-use transfer::{StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreeSources};
+use transfer::{
+    AgentCall, StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreeSources,
+};
 
-use super::holders;
+use super::delivery::deliver;
 use crate::context::{CommandError, MasterContext};
 
 /// Answers a request of `agent`.
@@ -23,11 +25,18 @@ pub(crate) async fn answer(
             let (key, _) = state.store.tree_for(&path, tree).ok_or_else(unknown)?;
             Ok(TransferBody::json(&TreeSources { key: key.clone(), sources: sources(&state, key, agent) }))
         }
+        StoreRequest::Deliver { key, .. } | StoreRequest::Read { key, .. }
+            if !cluster.state().store.trees.contains_key(&key) =>
+        {
+            Err(TransferError::NotFound("the cluster does not have it".to_owned()))
+        }
+        StoreRequest::Deliver { key, source } => {
+            let holders =
+                source.clone().map_or_else(|| sources(&cluster.state(), &key, agent), |only| vec![only]);
+            deliver(cluster, &key, agent, &holders, source.as_ref(), body).await
+        }
         StoreRequest::Read { key, source, part } => {
-            if !cluster.state().store.trees.contains_key(&key) {
-                return Err(TransferError::NotFound("the cluster does not have it".to_owned()));
-            }
-            holders::call(cluster, &source, &key, StoreCall::Read(part), body).await
+            cluster.read_to_relay(&source, AgentCall::Store(key, StoreCall::Read(part)), body).await
         }
         StoreRequest::Doubt { key, source } => {
             let record = cluster.state().store.trees.get(&key).cloned();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::ids::{AgentId, TreeKey};
 use base::limits::{FETCH_SECONDS_MAX, SMALL_BODY_BYTES_MAX};
 use tokio::time::timeout;
-use transfer::{AgentCall, StoreCall, TransferBody, TransferError, TransferResult};
+use transfer::{AgentCall, StoreCall, TransferBody, TransferResult};
 
 use crate::context::MasterContext;
 
@@ -17,18 +17,7 @@ pub(super) async fn call(
     call: StoreCall,
     body: TransferBody,
 ) -> TransferResult {
-    let answer = cluster.call_agent(agent, &AgentCall::Store(key.clone(), call), body).await;
-    answer.map_err(|mut error| {
-        let (TransferError::NotFound(text)
-        | TransferError::Unavailable(text)
-        | TransferError::Refused(text)
-        | TransferError::Conflict(text)
-        | TransferError::NoSpace(text)) = &mut error;
-        let state = cluster.state();
-        let host = state.agents.get(agent).map_or(agent.as_str(), |agent| agent.info.hostname.as_str());
-        *text = format!("on {host}: {text}");
-        error
-    })
+    cluster.call_naming(agent, &AgentCall::Store(key.clone(), call), body).await
 }
 
 /// Has an agent check, complete and sync its copy. Returns the size of the tree's files.

@@ -1,7 +1,8 @@
-//! The leader's part of the store. It relays uploads to agents and trees between them, and keeps enough copies of each tree. It stores
+//! The leader's part of the store. It relays uploads, has agents send each other trees, and keeps enough copies of each tree. It stores
 //! no data, and remembers nothing of an upload, so the next leader can continue one.
 
 mod agent_requests;
+mod delivery;
 mod holders;
 mod lenders;
 mod upkeep;

@@ -2,9 +2,11 @@
 //! to the others, and begins again if one of them fails.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use base::ids::{AgentId, GroupId, TreeKey};
-use base::limits::MANIFEST_BYTES_MAX;
+use base::limits::{FETCH_SILENCE_SECONDS_MAX, MANIFEST_BYTES_MAX};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join, try_join_all};
 use futures_util::stream;
@@ -133,7 +135,9 @@ impl<'a> TreeUpload<'a> {
     }
 
     /// Passes a stream of blocks on to all holders at once.
-    pub async fn add_blocks(&self, mut blocks: TransferBody) -> TransferResult<()> {
+    pub async fn add_blocks(&self, blocks: TransferBody) -> TransferResult<()> {
+        let sent = Arc::default();
+        let mut blocks = blocks.counted_in(Arc::clone(&sent));
         let (mut senders, mut calls) = (Vec::new(), Vec::new());
         for agent in &self.holders {
             let (sender, mut parts) = mpsc::channel(PARTS_AHEAD_MAX);
@@ -150,7 +154,11 @@ impl<'a> TreeUpload<'a> {
             }
             Ok::<(), TransferError>(())
         };
-        try_join(try_join_all(calls), copying).await.map(drop).map_err(interrupted)
+        let stalled = transfer::stalled(&sent, Duration::from_secs(FETCH_SILENCE_SECONDS_MAX));
+        tokio::select! {
+            added = try_join(try_join_all(calls), copying) => added.map(drop).map_err(interrupted),
+            reason = stalled => Err(interrupted(TransferError::Unavailable(reason))),
+        }
     }
 
     /// Waits until all holders have the whole tree on disk. Returns the command that records it, and the size of its files.

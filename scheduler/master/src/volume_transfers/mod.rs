@@ -7,6 +7,7 @@
 mod archives;
 pub mod copy_plan;
 mod moves;
+pub(crate) mod pass;
 mod plan;
 mod served;
 mod service;

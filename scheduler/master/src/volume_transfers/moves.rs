@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use planner::control::PrePullRequest;
 use state::{VolumeClaim, VolumeStep, VolumeTransferKind};
 use tokio::time::sleep;
-use transfer::{TransferBody, TransferResult, VolumeAction};
+use transfer::TransferResult;
 
+use super::pass::copy_volumes;
 use super::served::{HELD_STALL_MAX, STALL_MAX, ServedTransfer, target_of};
 use crate::leader::control_driver::pre_pull;
 
@@ -50,7 +51,7 @@ async fn pull_images(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> Tran
         if app.images().next().is_some() {
             let agent = target_of(&claim)?.agent.clone();
             let (request, pulled) = pre_pull(transfer.cluster.clone(), PrePullRequest { agent, app }).await;
-            pulled.map_err(|error| transfer.on_agent(&request.agent, error.into()))?;
+            pulled.map_err(|error| transfer.cluster.on_agent(&request.agent, error.into()))?;
         }
     }
     Ok(())
@@ -91,12 +92,18 @@ async fn pass(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> TransferRes
 }
 
 async fn copy(transfer: &ServedTransfer, claim: VolumeClaim) -> TransferResult<()> {
-    let (source, target, pass) = (claim.current_copy(), target_of(&claim)?, fastrand::u64(..));
-    let manifest = transfer.call(&claim, &source, VolumeAction::Scan, TransferBody::default()).await?;
-    let needed = transfer.call(&claim, target, VolumeAction::Compare { pass }, manifest).await?;
-    let blocks = transfer.call(&claim, &source, VolumeAction::ReadBlocks, needed).await?;
-    let write = VolumeAction::WriteBlocks { pass, is_last: claim.is_held() };
-    transfer.call(&claim, target, write, transfer.counting(blocks)).await.map(drop)
+    let source = claim.current_copy();
+    let target = target_of(&claim)?;
+    let pipe = transfer.pipe(&source.agent, &target.agent);
+    let stopped = claim.is_held().then(|| claim.task.instance.clone());
+    copy_volumes(
+        &pipe,
+        claim.directory(source.number),
+        claim.directory(target.number),
+        stopped,
+        claim.is_held(),
+    )
+    .await
 }
 
 #[cfg(test)]

@@ -10,11 +10,11 @@ use spec::task::volumes::VolumeKey;
 use state::{
     Command, Outcome, VolumeClaim, VolumeCommand, VolumeCopy, VolumeRefusal, VolumeStep, VolumeTransferKind,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{info, warn};
 use transfer::{AgentCall, Patience, TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
-use crate::context::{CommandError, MasterContext};
+use crate::context::{CommandError, MasterContext, Pipe};
 
 /// How long a step is repeated while an agent does not answer and the task runs. It outlasts a restart of the agent.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -76,10 +76,13 @@ impl ServedTransfer {
 
     /// Counts the bytes of a body as sent.
     pub(super) fn counting(&self, body: TransferBody) -> TransferBody {
-        let sent = self.sent_bytes.clone();
-        body.counted(move |bytes| {
-            sent.fetch_add(bytes, Ordering::Relaxed);
-        })
+        body.counted_in(self.sent_bytes.clone())
+    }
+
+    /// Returns the way between two agents. Its bytes count as sent.
+    pub(super) fn pipe<'a>(&'a self, from: &'a AgentId, to: &'a AgentId) -> Pipe<'a> {
+        // The deadline of the whole step comes first, since that ends the transfer instead of repeating the step.
+        Pipe { cluster: &self.cluster, from, to, sent: self.sent_bytes.clone(), stall_max: 2 * STALL_MAX }
     }
 
     /// Sends a call to the agent of a copy. While the volumes are held, that agent also checks that their task has ended.
@@ -92,21 +95,7 @@ impl ServedTransfer {
     ) -> TransferResult {
         let stopped = claim.is_held().then(|| claim.task.instance.clone());
         let call = AgentCall::Volume(VolumeCall { directory: claim.directory(copy.number), stopped, action });
-        self.cluster
-            .call_agent(&copy.agent, &call, body)
-            .await
-            .map_err(|error| self.on_agent(&copy.agent, error))
-    }
-
-    /// Adds the host name of an agent to an error.
-    pub(super) fn on_agent(&self, agent: &AgentId, mut error: TransferError) -> TransferError {
-        use TransferError::{Conflict, NoSpace, NotFound, Refused, Unavailable};
-        if let Some(agent) = self.cluster.state().agents.get(agent) {
-            let (Conflict(text) | NoSpace(text) | NotFound(text) | Refused(text) | Unavailable(text)) =
-                &mut error;
-            *text = format!("on {}: {text}", agent.info.hostname);
-        }
-        error
+        self.cluster.call_naming(&copy.agent, &call, body).await
     }
 
     /// Repeats `attempt` with the latest claim while an agent is unavailable.
@@ -203,20 +192,10 @@ async fn unless_stalled<T>(
     limit: Duration,
     work: impl Future<Output = TransferResult<T>>,
 ) -> TransferResult<T> {
-    let mut work = std::pin::pin!(work);
-    let mut last = sent.load(Ordering::Relaxed);
-    let mut silence = Duration::ZERO;
-    while silence < limit {
-        if let Ok(result) = timeout(PAUSE_MAX, &mut work).await {
-            return result;
-        }
-        let before = std::mem::replace(&mut last, sent.load(Ordering::Relaxed));
-        silence = if last == before { silence + PAUSE_MAX } else { Duration::ZERO };
+    tokio::select! {
+        result = work => result,
+        reason = transfer::stalled(sent, limit) => Err(refused(reason)),
     }
-    Err(refused(format!(
-        "it has made no progress for {} s; look at the disks of its machines",
-        limit.as_secs()
-    )))
 }
 
 pub(super) fn refused(reason: impl ToString) -> TransferError {

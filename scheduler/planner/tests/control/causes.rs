@@ -16,6 +16,7 @@ fn grouped(cluster: &TestCluster, count: usize) -> (Vec<ProblemGroup>, usize) {
         agents: &ObservedConditions::default(),
         ingresses: None,
         set_aside: &[],
+        blocked_transfers: &[],
         masters: &[],
         is_public: false,
         requires_tokens: false,

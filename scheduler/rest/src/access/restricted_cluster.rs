@@ -281,6 +281,7 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         standings: Arc::default(),
         volumes: Default::default(),
         set_aside: cluster.volumes.set_aside.load_full(),
+        blocked_transfers: cluster.transfers.blocked(),
         peaks: cluster.loads.peaks.load_full(),
         autoscaling: cluster.loads.findings.load_full(),
         conditions: cluster.observed_conditions(),

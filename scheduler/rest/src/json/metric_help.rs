@@ -195,6 +195,10 @@ const HELP: &[(&str, &str)] = &[
         "Uploaded trees with too few copies (`degraded`), or with none on an agent that is present.",
     ),
     ("gantry_tasks", "Tasks, by condition."),
+    (
+        "gantry_transfer_bytes_total",
+        "Data that agents have sent each other, `direct` or `relayed` by this leader.",
+    ),
     ("gantry_volume_copies_bytes", "Disk space of the copies of volumes that are set aside."),
     (
         "gantry_volume_copies_waiting",

@@ -55,6 +55,9 @@ pub struct MeasuredAgents {
     /// The copies of volumes that are set aside.
     #[serde(default)]
     pub set_aside: Arc<Vec<SetAsideCopy>>,
+    /// The agents that others could not connect to.
+    #[serde(default)]
+    pub blocked_transfers: Vec<diagnosis::measured::blocked_transfer::BlockedTransfer>,
     /// What the tasks of each app have used at most.
     #[serde(default)]
     pub peaks: Arc<BTreeMap<AppId, UsePeaks>>,
@@ -103,6 +106,7 @@ impl MeasuredAgents {
             serves_localhost: self.serves_localhost,
             volumes: self.volumes.clone(),
             set_aside: self.set_aside.clone(),
+            blocked_transfers: self.blocked_transfers.clone(),
             certificates: BTreeMap::new(),
         }
     }

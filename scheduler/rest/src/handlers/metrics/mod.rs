@@ -81,6 +81,12 @@ pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
         samples.gauge("gantry_volumes_held", claims().filter(|claim| claim.is_held()).count() as f64);
         let failed = claims().filter(|claim| claim.recent_failure(now()).is_some());
         samples.gauge("gantry_volumes_with_failed_transfer", failed.count() as f64);
+        for (path, bytes) in
+            [("direct", &master.transfers.direct_bytes), ("relayed", &*master.transfers.relayed_bytes)]
+        {
+            let bytes = bytes.load(std::sync::atomic::Ordering::Relaxed);
+            samples.counter_with("gantry_transfer_bytes_total", &[("path", path)], bytes as f64);
+        }
         let set_aside = api.cluster.set_aside();
         let waiting = set_aside.iter().filter(|copy| copy.expires_at.is_none());
         samples.gauge("gantry_volume_copies_waiting", waiting.count() as f64);
