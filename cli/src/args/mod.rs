@@ -56,7 +56,7 @@ pub use releases::{Expires, ExpiryArgs, ReleaseArgs};
 pub use run::RunArgs;
 pub use spec::wire::LogFile;
 pub use tls::{CaVerb, InstallArgs, InstallVerb};
-pub use volumes::{DataArgs, VolumesVerb};
+pub use volumes::{DataArgs, FailoverArgs, MirrorArgs, VolumesVerb};
 
 /// The socket of an installed master, which the other verbs use by default.
 pub const INSTALLED_SOCKET: &str = "/run/gantry/rest.sock";
@@ -244,7 +244,7 @@ A master that lost its data directory joins again under its old name and replace
         #[command(flatten)]
         list: ListArgs,
     },
-    /// List persistent volumes, back one up, restore it, or move it to another agent.
+    /// List persistent volumes, back one up, restore it, mirror it, or move it to another agent.
     #[command(after_help = "Example:\n  clusterctl volumes\n  clusterctl volumes backup /db db.tar")]
     Volumes {
         #[command(subcommand)]

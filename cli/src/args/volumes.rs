@@ -1,6 +1,7 @@
 //! Options of `volumes`.
 
 use std::path::{Component, PathBuf};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
@@ -111,6 +112,19 @@ pub enum VolumesVerb {
         #[arg(long)]
         detach: bool,
     },
+    /// Keep a copy of volumes on another machine, and update it every minute.
+    #[command(
+        after_help = "Example:\n  clusterctl volumes mirror /shop\n  clusterctl volumes mirror /db --every 10s --to node-2\n\nEach \
+                      snapshot freezes the tasks briefly. For volumes that are created later, and for automatic failover, use the \
+                      fields `mirror` and `failover`."
+    )]
+    Mirror(MirrorArgs),
+    /// Start apps from the mirror of their volumes. Says first which writes that loses.
+    #[command(
+        after_help = "Example:\n  clusterctl volumes failover /db --dry-run\n  clusterctl volumes failover /db --machine-is-off\n\n\
+                      The old machine's copy is set aside until you delete it."
+    )]
+    Failover(FailoverArgs),
     /// Delete a copy that is set aside, or a shared volume that no app mounts, with its data.
     #[command(
         after_help = "Example:\n  clusterctl volumes remove /shop/db_data\n  clusterctl volumes remove copy-0f4a3c5e8d"
@@ -131,4 +145,47 @@ pub struct VolumeArg {
     /// The id of an app or a job with one instance, the path of a shared volume, or the id of a volume as `clusterctl volumes` shows it.
     #[arg(value_name = "APP|VOLUME")]
     pub volume: String,
+}
+
+#[derive(Debug, Args)]
+pub struct MirrorArgs {
+    /// A volume, or an app, a job or a group with all its volumes.
+    #[arg(value_name = "VOLUME|GROUP")]
+    pub name: String,
+    /// Time between two snapshots [default: 1m].
+    #[arg(long, value_name = "TIME", value_parser = super::duration)]
+    pub every: Option<Duration>,
+    /// How long a snapshot may freeze the tasks. One that needs longer fails [default: 2s].
+    #[arg(long, value_name = "TIME", value_parser = super::duration)]
+    pub max_pause: Option<Duration>,
+    /// The machine for the mirror [default: one that could run the tasks].
+    #[arg(long, value_name = "HOST|ID")]
+    pub to: Option<String>,
+    /// Stop mirroring, and set the mirror aside.
+    #[arg(long, conflicts_with_all = ["every", "max_pause", "to"])]
+    pub off: bool,
+    /// Don't wait for the first snapshot.
+    #[arg(long)]
+    pub detach: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct FailoverArgs {
+    #[command(flatten)]
+    pub volume: VolumeArg,
+    /// Vouch that the silent machine is off. Tasks without a lease need this: if it is only cut off, they still run there.
+    #[arg(long)]
+    pub machine_is_off: bool,
+    /// Fail over although the machine responds, because its data is damaged.
+    #[arg(long)]
+    pub force: bool,
+    /// Only say what would be lost.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Don't ask.
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Don't wait until the tasks are healthy.
+    #[arg(long)]
+    pub detach: bool,
 }

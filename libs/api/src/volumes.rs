@@ -52,6 +52,31 @@ described_objects! {
         /// Why the last transfer has failed.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub failure: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub mirror: Option<MirrorInfo>,
+    }
+
+    /// The copy of volumes on another machine. Values of the last snapshot are null until there is one.
+    pub struct MirrorInfo {
+        /// The host name of the agent that has it; null while no agent can take it.
+        pub host: Option<String>,
+        /// Its name in `volumes` in the agent's data directory.
+        pub directory: Option<String>,
+        /// It has every write from before this time.
+        pub taken_at: Option<Timestamp>,
+        pub age_seconds: Option<u64>,
+        /// What the last snapshot has sent, with those of `together`.
+        pub sent_bytes: Option<u64>,
+        /// For how long it has frozen the tasks.
+        pub pause_millis: Option<u64>,
+        /// Null if nothing keeps it up to date.
+        pub every_seconds: Option<u32>,
+        pub automatic_failover: bool,
+        /// The other shared volumes that are mirrored, and fail over, with this one.
+        pub together: Vec<String>,
+        /// Why the last attempt has failed.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub failure: Option<String>,
     }
 
     /// The copies of volumes that are set aside.
@@ -94,7 +119,7 @@ described_objects! {
 
     /// A transfer of volumes that is in progress.
     pub struct VolumeTransferInfo {
-        #[schemars(extend("enum" = ["backup", "restore", "move", "revert"]))]
+        #[schemars(extend("enum" = ["backup", "restore", "move", "revert", "failover"]))]
         pub kind: Keyword,
         /// A `waiting` move has not got its turn. The task runs during `copying`, and is stopped while the volumes are `held`.
         #[schemars(extend("enum" = ["waiting", "copying", "held"]))]

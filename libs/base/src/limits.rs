@@ -83,6 +83,10 @@ limits! {
     /// Former copies of a volume that the state remembers. An older one that still exists waits for a person. `apply` uses this
     /// limit, so another value needs a new feature level.
     FORMER_VOLUME_COPIES_MAX: usize = 16;
+    /// Time between two snapshots of a mirror. For less than one a day, a backup is the better tool. 422 beyond.
+    MIRROR_SECONDS_MAX: u32 = 86_400;
+    /// The pause that a mirror may be allowed. Clients of a task that is frozen for longer time out. 422 beyond.
+    MIRROR_PAUSE_MILLIS_MAX: u32 = 60_000;
     /// Seconds for which the source of a move is kept. A night is time enough to notice that something is wrong with the target.
     REPLACED_COPY_SECONDS: u64 = 86_400;
     /// Copies of volumes that an agent lists. With the longest ids they fill half a frame.

@@ -73,6 +73,12 @@ pub enum Mutant {
     TrustOldVolumes,
     /// The source of a move expires although the agent of the copy in use is gone.
     ExpireLastCopy,
+    /// A failover forgets the tasks that were given up without a lease.
+    ForgetStrayWriter,
+    /// The leader takes a task for ended when its lease runs out, without its grace period.
+    ShortLease,
+    /// A mirror expires although the data that it is a copy of was replaced.
+    ExpireLastMirror,
     /// A task gets devices that another one has.
     SharedDevice,
     /// An instance of an app gets a number that another one has.

@@ -1,5 +1,7 @@
 //! `clusterctl volumes`: lists persistent volumes, backs them up, restores them and moves them.
 
+mod mirrors;
+
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
@@ -81,11 +83,10 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             }
             finish(master, output, &volume, answer, detach || apart.is_some()).await
         }
+        VolumesVerb::Mirror(args) => mirrors::mirror(master, output, args).await,
+        VolumesVerb::Failover(args) => mirrors::fail_over(master, output, args).await,
         VolumesVerb::Move { volume, to, detach } => {
-            let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
-            // The shared volumes of an app move together, so any one stands for them.
-            let any = mounted_by(&all, &volume.volume).pop();
-            let volume = choose(&all, &volume.volume).or_else(|error| any.ok_or(error))?.clone();
+            let volume = find_connected(master, &volume.volume).await?;
             let path = path_with_target(master, &volume, "move", to).await?;
             finish(master, output, &volume, master.call(Method::POST, &path, None).await?, detach).await
         }
@@ -164,6 +165,7 @@ fn volume_lines(volumes: Vec<VolumeInfo>) -> Vec<String> {
         if let Some(apps) = volume.shared_by.as_ref().filter(|apps| !apps.is_empty()) {
             rows.add_note(&format!("mounted by {}", apps.join(", ")));
         }
+        rows.add_note(&volume.mirror.as_ref().map(mirrors::summary).unwrap_or_default());
         rows.add_note(&activity(volume));
         if let Some(failure) = &volume.failure {
             rows.add_note(&paint(YELLOW, failure));
@@ -198,6 +200,12 @@ fn activity(volume: &VolumeInfo) -> String {
 
 async fn find(master: &MasterClient, name: &str) -> anyhow::Result<VolumeInfo> {
     choose(&master.get::<VolumeList>("/v1/volumes").await?.volumes, name).cloned()
+}
+
+/// The shared volumes of an app change their machine together, so any one stands for them.
+async fn find_connected(master: &MasterClient, name: &str) -> anyhow::Result<VolumeInfo> {
+    let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
+    choose(&all, name).or_else(|error| mounted_by(&all, name).pop().ok_or(error)).cloned()
 }
 
 fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a VolumeInfo> {

@@ -68,6 +68,7 @@ pub async fn add(
             }
             app.indexed = false;
         });
+        translation.protect_volumes();
         return Ok(());
     }
     warnings.iter().for_each(|warning| local::warn(warning));

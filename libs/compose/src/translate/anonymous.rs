@@ -50,6 +50,7 @@ pub struct AnonymousMounts {
     lenders: Vec<(String, bool)>,
     starts_first: bool,
     is_global: bool,
+    pub(super) protection: super::mirrors::Protection,
 }
 
 /// Runs when the service has all its other mounts.
@@ -81,6 +82,7 @@ pub(super) fn read(project: &Project, draft: &mut AppDraft<'_>) -> AnonymousMoun
         lenders: draft.service.get("volumes_from").texts().into_iter().map(lender).collect(),
         starts_first: draft.service.at("deploy.update_config.order").value == "start-first",
         is_global: draft.is_global(),
+        protection: Default::default(),
     }
 }
 
@@ -142,6 +144,7 @@ impl Translation {
                 app.shared_volumes.extend(mounts);
             }
         }
+        self.protect_volumes();
         if errors.is_empty() { Ok(warnings) } else { Err(Untranslatable(errors)) }
     }
 }

@@ -50,6 +50,8 @@ objects! {
         pinned_images: BTreeMap<String, String>,
         indexed: bool,
         shared_volumes: Vec<SharedMount>,
+        mirror: Option<spec::app::MirrorPolicy>,
+        failover: Option<spec::app::FailoverPolicy>,
         dependencies: Vec<String>,
         dependency_conditions: Option<BTreeMap<String, spec::app::DependencyCondition>>,
         health_checks: Vec<HealthCheck>,

@@ -9,6 +9,7 @@ mod builds;
 pub mod definition;
 mod draft;
 mod lifecycle;
+mod mirrors;
 mod names;
 mod networks;
 mod options;
@@ -115,8 +116,13 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
     lifecycle::read(project, &root, &mut drafts);
     // A declaration matters only to the services that use it.
     ["name", "volumes", "secrets", "configs", "networks"].iter().for_each(|key| root.get(key).accept());
-    translation.anonymous =
-        drafts.iter_mut().map(|draft| (draft.name.clone(), anonymous::read(project, draft))).collect();
+    mirrors::reject_on_volumes(project, &root);
+    let of_project = mirrors::read(&root, mirrors::Protection::default());
+    for draft in &mut drafts {
+        let mut mounts = anonymous::read(project, draft);
+        mounts.protection = mirrors::read(&draft.service, of_project);
+        translation.anonymous.insert(draft.name.clone(), mounts);
+    }
     translation.apps = drafts.into_iter().map(|draft| (draft.name.clone(), draft.app)).collect();
     root.reject_unread();
     translation.warnings = review.finish().map_err(Untranslatable)?;

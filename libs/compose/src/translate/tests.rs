@@ -314,3 +314,25 @@ fn an_image_is_built_once_and_after_its_base() {
     assert!(builds.iter().map(|build| build.image.as_str()).eq(["base", "my_shop-a"]));
     assert!(builds[1].args.contains(&"--build-arg=BASE=base".to_owned()));
 }
+
+#[test]
+fn services_with_volumes_get_the_mirror_and_the_failover_of_the_project_unless_they_differ() {
+    let apps = translated(
+        "x-failover: true\nvolumes: {data: {}}\nservices:\n  web: {image: x}\n  \
+         db: {image: x, volumes: ['data:/d'], x-mirror: {everySeconds: 5}}\n  \
+         cache: {image: x, volumes: [/c], x-failover: false, x-mirror: true}\n",
+    )
+    .apps;
+    let found = ["web", "db", "cache"]
+        .map(|name| (apps[name].mirror.map(|mirror| mirror.every_seconds), apps[name].failover.is_some()));
+    assert_eq!(found, [(None, false), (Some(5), true), (Some(60), false)]);
+    for (keys, part) in [
+        ("x-mirror: {every: 5}\nvolumes: {data: {}}", "must be everySeconds"),
+        ("x-failover: often\nvolumes: {data: {}}", "true, false or a map"),
+        ("volumes: {data: {x-mirror: true}}", "belongs to a service"),
+    ] {
+        let text = format!("{keys}\nservices: {{db: {{image: x, volumes: ['data:/d']}}}}\n");
+        let error = in_cluster(&text, true, &[]).unwrap_err().to_string();
+        assert!(error.contains(part), "{error}");
+    }
+}

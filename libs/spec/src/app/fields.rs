@@ -153,6 +153,20 @@ const OTHER_FIELDS: &[Field] = &[
     Field("executorResources.cpus", Number, "Cores."),
     Field("executorResources.mem", Number, "Memory in MiB."),
     Field("executorResources.disk", Number, "Disk in MiB."),
+    Field(
+        "mirror",
+        Object,
+        "Keeps a copy of the volumes on another machine. Changing it restarts no task. Marathon does not have this field.",
+    ),
+    Field("mirror.everySeconds", Integer, "Time between two snapshots; 60 without it."),
+    Field("mirror.maxPauseMillis", Integer, "How long a snapshot may freeze the tasks; 2,000 without it."),
+    Field(
+        "failover",
+        Object,
+        "Starts the app from its mirror when its machine stops responding. It implies `mirror`. Marathon does not have this field.",
+    ),
+    Field("failover.leaseSeconds", Integer, "Tasks stop after this time without a leader; 20 without it."),
+    Field("failover.maxAgeSeconds", Integer, "An older mirror waits for a person; 300 without it."),
     // How much, and where.
     Field(
         "autoscale",

@@ -69,6 +69,8 @@ const APP_EXAMPLES: &[(&str, &str)] = &[
     ("container", r#"{"docker": {"image": "nginx:1.27"}}"#),
     ("dependencies", r#"["/shop/db"]"#),
     ("external", r#"{"name": "db", "provider": "dvdi", "options": {"dvdi/driver": "rexray"}}"#),
+    ("failover", r#"{"leaseSeconds": 20, "maxAgeSeconds": 300}"#),
+    ("mirror", r#"{"everySeconds": 60}"#),
     ("fetch", r#"[{"uri": "https://example.com/site.tar.gz"}]"#),
     ("healthChecks", r#"[{"path": "/"}]"#),
     ("httpStatusCodesForReady", "[200]"),

@@ -342,6 +342,7 @@ impl<'a> TemplateContainer<'a> {
             (app.tty, app.resource_limits, app.task_kill_grace_period_seconds) = (None, None, Some(0));
             // The others may need the network until they have ended.
             app.unreachable_strategy = UnreachableStrategy::Disabled;
+            app.failover = None;
             app.container.iter_mut().for_each(|container| container.volumes.clear());
         } else if app.stop_after_millis().is_some()
             && app.kill_grace_millis() > self.instance.kill_grace_millis()

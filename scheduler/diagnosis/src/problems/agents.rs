@@ -160,7 +160,10 @@ fn lost_data(problem: Problem, state: &State, agent: &Agent, name: &str) -> Prob
     let wipe = SuggestedCommand::Wipe(NamedAgent::new(&agent.id, name));
     let reason = match state.is_revoked(&agent.info) {
         true => ProblemReason::RevokedWithData(wipe),
-        false => ProblemReason::LostWithData(wipe),
+        false => match state.mirrored_on(&agent.id).first() {
+            Some(volume) => ProblemReason::LostWithMirrors(state::short_task(volume)),
+            None => ProblemReason::LostWithData(wipe),
+        },
     };
     Problem { severity: problem.severity.min(Severity::Warning), reason, ..problem }
 }

@@ -119,6 +119,7 @@ impl<'a> KnownCauses<'a> {
                 Some(entry) => self.of_app(&entry.app.id, &problem.reason),
                 None => Vec::new(),
             },
+            (_, ProblemCause::Mirror) => self.on_absent_host(problem.host.as_deref().unwrap_or_default()),
             (ProblemKind::Job, _) => self.of_job(name, &problem.reason),
             (ProblemKind::Store, _) if !self.absent.is_empty() => {
                 let trees = self.state.store.trees.iter().filter(|(key, _)| key.group.as_str() == name);

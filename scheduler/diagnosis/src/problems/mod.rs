@@ -10,6 +10,7 @@ mod ingress;
 mod jobs;
 mod log;
 mod masters;
+mod mirrors;
 mod missing_agents;
 mod problem;
 mod problem_times;
@@ -94,6 +95,7 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(store::problems(view))
         .chain(store::blocked_transfers(view))
         .chain(volumes::problems(view))
+        .chain(mirrors::problems(view))
         .chain(access::problems(view))
         .collect();
     problems.sort_by_key(|problem| (problem.severity, problem.kind));

@@ -36,6 +36,10 @@ pub enum ProblemKind {
     Store,
     /// The volumes of an app or a job, or a shared volume.
     Volume,
+    /// The backups of a volume, an app or the cluster.
+    Backup,
+    /// A notification channel.
+    Channel,
 }
 
 /// What is wrong.
@@ -119,6 +123,14 @@ pub enum ProblemCause {
     VolumeTransfer,
     /// A copy of a volume that no task uses may have writes that exist nowhere else.
     CopySetAside,
+    /// A mirror is missing or old, or is needed.
+    Mirror,
+    /// A scheduled backup has failed, or is overdue.
+    Backup,
+    /// Data of a lost cluster is not restored yet.
+    Restore,
+    /// The last delivery to a notification channel has failed.
+    Channel,
 }
 
 impl ProblemCause {
@@ -155,6 +167,7 @@ impl ProblemCause {
             Self::NoTokens => "clients need no access token",
             Self::OptionalTls => "connections without TLS are accepted",
             Self::NoPolicy => "apps may do everything on the machines",
+            Self::Channel => "notifications are not delivered",
             Self::NoIngress => "no agent serves routes",
             Self::Ingress => "ingress has a problem",
             Self::RouteNotServed => "route is not served",
@@ -163,6 +176,9 @@ impl ProblemCause {
             Self::UploadsDegraded => "uploads have too few copies",
             Self::UploadsUnavailable => "uploads are unavailable",
             Self::VolumeTransfer => "transfer of a volume has stopped its task or has failed",
+            Self::Backup => "backup has failed or is overdue",
+            Self::Restore => "data waits to be restored",
+            Self::Mirror => "mirror of a volume is behind or is needed",
             Self::CopySetAside => "copy of a volume waits for a decision",
         }
     }
@@ -211,6 +227,8 @@ impl Problem {
             (_, ProblemKind::Master) => "clusterctl masters".to_owned(),
             (_, ProblemKind::App | ProblemKind::Deployment) => format!("clusterctl status {name}"),
             (_, ProblemKind::Volume) => "clusterctl volumes".to_owned(),
+            (_, ProblemKind::Channel) => "clusterctl notify list".to_owned(),
+            (_, ProblemKind::Backup) => "clusterctl backups".to_owned(),
             (_, ProblemKind::Job) => format!("clusterctl runs {name}"),
             (ProblemCause::NoTokens, _) => "clusterctl token list".to_owned(),
             (_, ProblemKind::Access) => "clusterctl policy show /".to_owned(),

@@ -5,6 +5,7 @@
 
 mod advice;
 mod command;
+mod mirror;
 mod problem;
 mod wait;
 
@@ -12,6 +13,7 @@ use std::fmt::Display;
 
 pub use advice::{Advice, CancelAdvice};
 pub use command::{NamedAgent, SuggestedCommand};
+pub use mirror::MirrorProblem;
 pub use problem::{AbsentAgents, ClockGap, ProblemReason, SkipReason};
 pub use wait::{
     AgentMisfit, AgentProblem, FailureReason, OutdatedReason, PortHint, RunWait, StayReason, WaitReason,

@@ -182,6 +182,13 @@ pub enum ProblemReason {
         "its data is unchanged. {failure}. Try again, or dismiss this with `clusterctl volumes cancel {volume}`"
     )]
     TransferFailed { failure: String, volume: String },
+    #[error(transparent)]
+    Mirror(super::MirrorProblem),
+    #[error(
+        "it is lost, with mirrored volumes: start it again with its data directory, or go on with their mirrors, beginning with \
+         `clusterctl volumes failover {0}`"
+    )]
+    LostWithMirrors(String),
     #[error(
         "its data is unavailable or outdated. The newest copy is on {host}, last written at {written_at}; to do: `clusterctl volumes \
          use {copy}` goes on with it"

@@ -1,4 +1,5 @@
-//! The leader's side of leases (`stopAfterSeconds`): renews them, and finds the tasks of runs whose leases are over. Pure.
+//! The leader's side of leases (`stopAfterSeconds`): renews them, and finds the tasks of runs and of apps with `failover` whose leases
+//! are over. Pure.
 //!
 //! No task is replaced while it runs, because the agent stops counting before the leader does:
 //!
@@ -114,15 +115,18 @@ impl LeaseExpiry {
     }
 }
 
-/// Returns what has to be done about the runs on an agent that has not been heard for this time.
+/// Returns what has to be done about the tasks on an agent that has not been heard for this time.
 fn next_command(state: &State, agent: &Agent, silence: Duration) -> Option<Command> {
     if !speaks(&agent.info.version, RENEWALS_SINCE) {
         return None;
     }
     let (mut unconfirmed, mut ended) = (Vec::<TaskId>::new(), Vec::new());
-    let of_runs = agent.tasks.iter().filter(|id| id.run().is_some());
-    for task in of_runs.filter_map(|id| state.tasks.get(id)) {
-        if task.app.lease_over_millis().is_some_and(|millis| silence >= Duration::from_millis(millis)) {
+    let is_hasty = mutants::is_enabled(mutants::Mutant::ShortLease);
+    for task in
+        state.tasks_on(&agent.id).filter(|task| task.id.run().is_some() || task.app.failover.is_some())
+    {
+        let over = if is_hasty { task.app.stop_after_millis() } else { task.app.lease_over_millis() };
+        if over.is_some_and(|millis| silence >= Duration::from_millis(millis)) {
             let tasks = if task.is_unconfirmed() { &mut unconfirmed } else { &mut ended };
             tasks.push(task.id.clone());
         }

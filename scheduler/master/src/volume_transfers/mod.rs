@@ -6,6 +6,9 @@
 
 mod archives;
 pub mod copy_plan;
+pub mod mirror_plan;
+mod mirror_update;
+mod mirrors;
 mod moves;
 pub(crate) mod pass;
 mod plan;
@@ -14,7 +17,7 @@ mod service;
 pub mod set_aside;
 mod usage;
 
-pub use archives::{backup, restore};
+pub use archives::{backup, backup_snapshot, restore};
 pub use served::ServedTransfer;
 pub use service::run;
 pub use usage::measure;

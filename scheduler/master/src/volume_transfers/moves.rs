@@ -8,6 +8,7 @@ use state::{VolumeClaim, VolumeStep, VolumeTransferKind};
 use tokio::time::sleep;
 use transfer::TransferResult;
 
+use super::mirrors;
 use super::pass::copy_volumes;
 use super::served::{HELD_STALL_MAX, STALL_MAX, ServedTransfer, target_of};
 use crate::leader::control_driver::pre_pull;
@@ -17,7 +18,7 @@ const SHORT_PASS: Duration = Duration::from_secs(1);
 /// Time between two looks at another instance that has to be back first.
 const TURN_PAUSE: Duration = Duration::from_millis(250);
 
-/// Carries out a move or a revert, from the step at which it is.
+/// Carries out a move, a revert or a failover, from the step at which it is.
 pub(super) async fn run(transfer: ServedTransfer) {
     let moved = move_and_switch(&transfer).await;
     let _kept_in_the_claim = transfer.conclude(moved).await;
@@ -35,6 +36,11 @@ async fn move_and_switch(transfer: &ServedTransfer) -> TransferResult<()> {
     if copies {
         let limit = HELD_STALL_MAX + 2 * last_pass;
         transfer.unless_stalled(limit, transfer.patiently(|claim| pass(transfer, claim))).await?;
+    }
+    if claim.switches_to_mirror() {
+        // A failover has no task to go back to, and the agent may have to finish a large snapshot.
+        let limit = if copies { HELD_STALL_MAX } else { STALL_MAX };
+        transfer.unless_stalled(limit, transfer.patiently(|claim| mirrors::promote(transfer, claim))).await?;
     }
     transfer.step(VolumeStep::Switch).await
 }
@@ -84,6 +90,9 @@ fn is_worth_repeating(last: Duration, before: Option<Duration>) -> bool {
 
 /// Makes the target equal to the source: exactly if the volumes are held, and otherwise as far as the task allows.
 async fn pass(transfer: &ServedTransfer, claim: Arc<VolumeClaim>) -> TransferResult<()> {
+    if claim.switches_to_mirror() {
+        return mirrors::pass(transfer, &claim).await;
+    }
     let claims = transfer.cluster.state().in_same_transfer(&claim);
     for claim in claims {
         copy(transfer, claim).await?;

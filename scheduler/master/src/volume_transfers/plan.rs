@@ -13,7 +13,7 @@ use state::{State, VolumeClaim, VolumeCommand, VolumeStep, VolumeTransfer, Volum
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct VolumeWork {
     pub(super) commands: Vec<VolumeCommand>,
-    /// The moves and reverts to work on, by their ids.
+    /// The moves, reverts and failovers to work on, by their ids.
     pub(super) moves: BTreeMap<u64, VolumeKey>,
     /// Whether nothing becomes due before a claim changes.
     pub(super) is_idle: bool,

@@ -53,7 +53,8 @@ impl ServedTransfer {
         self.command(VolumeStep::Begin { kind, to })
     }
 
-    fn command(&self, step: VolumeStep) -> Command {
+    /// Returns the command for a step.
+    pub fn command(&self, step: VolumeStep) -> Command {
         Command::Volume(VolumeCommand { volume: self.volume.clone(), id: self.id, step })
     }
 

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::served::ServedTransfer;
-use super::{moves, plan, set_aside};
+use super::{mirrors, moves, plan, set_aside};
 use crate::context::MasterContext;
 
 /// Longest time between two rounds.
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
     cluster
         .in_each_led_term(&shutdown, |_| async {
-            tokio::join!(run_term(&cluster), set_aside::run_term(&cluster));
+            tokio::join!(run_term(&cluster), set_aside::run_term(&cluster), mirrors::run_term(&cluster));
         })
         .await;
 }

@@ -194,7 +194,8 @@ fn next_stages(view: &AppView<'_>, task: &Task) -> Vec<(Timestamp, UnreachableSt
     // it has surely ended then (`stopped_at`). A run that was stopped would wait for the task, and the next run of the job
     // would wait for that run. The agent ends the task when it is back.
     let is_removed = is_disabled || strategy.stop_after_seconds().is_some() || task.id.run().is_some();
-    if task.goal == Goal::Decommissioned && is_removed {
+    // With `failover` its instance still waits for the volumes, which can go on with their mirror once they have no task.
+    if task.goal == Goal::Decommissioned && is_removed || task.app.failover.is_some() {
         return vec![(since, UnreachableStage::Expunged)];
     }
     match strategy {

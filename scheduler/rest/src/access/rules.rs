@@ -169,6 +169,8 @@ mod tests {
         ("/v1/volumes/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1/restore", View, Deploy, APP, APP),
         ("/v1/volumes/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1/move", View, Deploy, APP, APP),
         ("/v1/volumes/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1/revert", View, Deploy, APP, APP),
+        ("/v1/volumes/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1/mirror", View, Deploy, APP, APP),
+        ("/v1/volumes/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1/failover", View, Deploy, APP, APP),
         ("/v1/volumes/shop_web.instance-0f4a3c5e-0000-4000-8000-000000000001._app.1/cancel", View, Deploy, APP, APP),
         ("/v1/routes", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/routes/ca", View, Deploy, VISIBLE, VISIBLE),

@@ -89,7 +89,14 @@ pub(crate) async fn forget(api: &ApiContext, request: &ApiRequest, id: &str) -> 
     }
     let owners = api.cluster.state().owners_of_data_on(&id);
     if let Some(owners) = removal_warnings::listed(&owners).filter(|_| !request.query.flag("wipe", false)) {
-        return Err(ApiError::conflict(data_refusal(&id, &owners)));
+        let mut refusal = data_refusal(&id, &owners);
+        if let Some(volume) = api.cluster.state().mirrored_on(&id).first() {
+            refusal += &format!(
+                ". To go on with a mirror: `clusterctl volumes failover {}`",
+                state::short_task(volume)
+            );
+        }
+        return Err(ApiError::conflict(refusal));
     }
     let warnings = removal_warnings::of_agent(&api.cluster.state(), &id, AgentWithdrawal::Removal);
     expunge_tasks(api, &id, |_| true).await?;

@@ -18,6 +18,7 @@ pub(crate) mod log_shipping;
 pub(crate) mod logs;
 pub(crate) mod masters;
 pub(crate) mod metrics;
+pub(crate) mod mirrors;
 pub(crate) mod network;
 pub(crate) mod path_lookups;
 pub(crate) mod pods;

@@ -39,6 +39,7 @@ pub(crate) fn measurements(api: &ApiContext) -> BTreeMap<String, VolumeMeasureme
 fn measurement(api: &ApiContext, claim: &VolumeClaim) -> VolumeMeasurement {
     let activity = &api.cluster.unrestricted().volumes;
     VolumeMeasurement {
+        at: system::clock::now(),
         used_bytes: activity.used_bytes(&claim.agent, &claim.directory(claim.copies.number)),
         sent_bytes: claim.copies.transfer.as_ref().and_then(|transfer| activity.sent_bytes(transfer.id)),
     }
@@ -124,7 +125,7 @@ pub(super) fn check_answers(api: &ApiContext, agent: &AgentId) -> ApiResult<()> 
     }
 }
 
-fn named_target(api: &ApiContext, request: &ApiRequest) -> ApiResult<Option<AgentId>> {
+pub(super) fn named_target(api: &ApiContext, request: &ApiRequest) -> ApiResult<Option<AgentId>> {
     match request.query.get("to").map(AgentId::new) {
         Some(agent) if !api.cluster.state().agents.contains_key(&agent) => {
             Err(RefusalReason::NoAgent(agent).into())

@@ -163,6 +163,13 @@ const HELP: &[(&str, &str)] = &[
         "gantry_metrics_left_out",
         "Apps, agents, groups, and apps at an ingress (`traffic`) without metrics of their own, because there are too many.",
     ),
+    (
+        "gantry_mirror_age_seconds",
+        "Age of the last snapshot in the mirror of a volume: what a failover would lose.",
+    ),
+    ("gantry_mirror_pause_seconds", "Time for which the last snapshot of a mirror has frozen the tasks."),
+    ("gantry_mirror_sent_bytes", "Data that the last snapshot of a mirror has sent."),
+    ("gantry_mirrors_missing", "Volumes that should have a mirror, and have no complete one."),
     ("gantry_network_addresses", "Addresses of apps on the cluster network, and service addresses."),
     ("gantry_network_machines", "Machines that have a subnet of the cluster network."),
     (

@@ -67,7 +67,9 @@ fn feature_of_0_5(document: &Value) -> Option<&'static str> {
     }
     let fields = [
         "dependencyConditions",
+        "failover",
         "keepChangedFiles",
+        "mirror",
         "perInstance",
         "pinnedImages",
         "restartInPlace",

@@ -267,6 +267,7 @@ impl ApplyContext<'_> {
             };
             self.queue_restart(&task);
             self.record_service(&task, self.state.now);
+            self.note_stray_writer(&task);
             self.leave_volumes(&task, false);
             self.emit(Event::TaskExpunged { task: task.clone() });
             if task.goal == Goal::Running && task.condition == Condition::Unreachable {

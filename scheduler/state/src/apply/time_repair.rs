@@ -115,6 +115,9 @@ impl<'a> TimeVisitor<'a> {
         });
         change_all(&mut state.volumes, |claim| {
             self.times([&mut claim.used_at, &mut claim.copies.failed_at]);
+            let mirror = &mut claim.copies.mirror;
+            self.times(mirror.latest.as_mut().map(|latest| &mut latest.taken_at));
+            self.times(mirror.lost_period.iter_mut().flatten().chain(&mut mirror.stray_since));
             self.times(claim.copies.former.iter_mut().map(|former| &mut former.left_at));
             self.times(claim.copies.transfer.as_mut().map(|transfer| &mut transfer.began_at));
         });

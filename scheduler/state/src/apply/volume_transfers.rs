@@ -1,5 +1,7 @@
 //! Applies the steps of backups, restores and moves of volumes.
 
+mod mirrors;
+
 use std::sync::Arc;
 
 use base::ids::{AgentId, TaskId};
@@ -27,6 +29,7 @@ impl ApplyContext<'_> {
         let transfer = claim.copies.transfer.clone().filter(|it| it.id == id).ok_or(VolumeRefusal::Ended);
         match step {
             VolumeStep::Create { .. } => {}
+            VolumeStep::Mirror(step) => self.apply_mirror_step(&claim, id, step)?,
             VolumeStep::Begin { kind, to } => {
                 let claims = self.state.transferred_together(&claim, kind).into_iter();
                 let begun = claims.map(|claim| self.with_transfer(claim, id, kind, to.clone()));
@@ -106,8 +109,15 @@ impl ApplyContext<'_> {
                 Some(claim.copies.previous.last().ok_or(VolumeRefusal::NoPrevious)?.clone())
             }
             VolumeTransferKind::Move | VolumeTransferKind::Restore => {
-                Some(VolumeCopy { agent: to.unwrap_or_else(|| claim.agent.clone()), number: id })
+                let agent = to.unwrap_or_else(|| claim.agent.clone());
+                let mirror = self
+                    .state
+                    .mirror_for_move(&claim)
+                    .filter(|copy| kind.reads_data() && copy.agent == agent);
+                mirror.or(Some(VolumeCopy { agent, number: id }))
             }
+            // It begins with a step of its own.
+            VolumeTransferKind::Failover => return Err(VolumeRefusal::Ended),
         };
         let transfer = VolumeTransfer { id, kind, began_at: self.state.now, target, is_held: false };
         self.state.check_transfer(&claim, &transfer)?;
@@ -163,6 +173,10 @@ impl ApplyContext<'_> {
         let source = self.state.agents.get(&claim.agent);
         let is_exact = transfer.kind == VolumeTransferKind::Move
             && source.is_some_and(|agent| speaks(&agent.info.version, EXACT_COPIES_SINCE));
+        if transfer.kind == VolumeTransferKind::Failover {
+            let mirror = &mut claim.copies.mirror;
+            mirror.lost_period = mirror.latest.as_ref().map(|latest| [latest.taken_at, self.state.now]);
+        }
         self.use_copy(&mut claim, target, is_exact);
         if claim.copies.previous.len() > PREVIOUS_VOLUME_COPIES_MAX {
             // The oldest is the last one with which a task was healthy.
@@ -182,6 +196,11 @@ impl ApplyContext<'_> {
     /// the current one has.
     fn use_copy(&self, claim: &mut VolumeClaim, copy: VolumeCopy, is_exact: bool) {
         if self.state.feature_level().since_0_5() {
+            // The next snapshot would overwrite what may be the last copy of the data from before.
+            let replaces_data = !is_exact && !mutants::is_enabled(mutants::Mutant::ExpireLastMirror);
+            if replaces_data || claim.copies.mirror.copies().any(|mirror| mirror.agent == copy.agent) {
+                claim.leave_mirror(self.state.now);
+            }
             let left = FormerCopy { copy: claim.current_copy(), left_at: self.state.now, is_replaced: true };
             let former = &mut claim.copies.former;
             former.push(left);
@@ -198,6 +217,10 @@ impl ApplyContext<'_> {
 
     /// Takes the transfer out of a claim that is stored afterwards.
     fn end_transfer(&mut self, claim: &mut VolumeClaim, failure: Option<&str>) {
+        if claim.is_held() && claim.switches_to_mirror() {
+            // Its agent may have promoted it, and then takes no more snapshots for it.
+            claim.change_mirror(self.state.now, |mirror| mirror.target = None);
+        }
         let Some(transfer) = claim.copies.transfer.take() else { return };
         claim.copies.failed_at = self.state.now;
         claim.copies.failure =
@@ -230,6 +253,8 @@ impl ApplyContext<'_> {
             self.end_transfer(&mut claim, Some("its agent was removed"));
         }
         claim.copies.previous.retain(|copy| copy.agent != *agent);
+        claim.copies.mirror.target.take_if(|copy| copy.agent == *agent);
+        claim.copies.mirror.latest.take_if(|latest| latest.copy.agent == *agent);
         if claim.agent == *agent {
             let Some(previous) = claim.copies.previous.last().cloned() else {
                 return drop(self.state.remove_claim(&claim.key()));

@@ -171,7 +171,7 @@ impl ApplyContext<'_> {
         claim.copies.previous.iter().for_each(|copy| self.leave_copy(claim, copy));
         let target = claim.transfer_target().filter(|target| !claim.copies.previous.contains(target));
         let replaced = claim.copies.former.iter().filter(|former| former.is_replaced);
-        for copy in replaced.map(|former| &former.copy).chain(target) {
+        for copy in replaced.map(|former| &former.copy).chain(target).chain(claim.copies.mirror.copies()) {
             if self.state.agents.contains_key(&copy.agent) {
                 self.delete_copy(claim, copy);
             }

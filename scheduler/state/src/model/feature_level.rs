@@ -213,7 +213,7 @@ impl Command {
                 FeatureLevel::LEVEL_17
             }
             Command::Volume(VolumeCommand {
-                step: VolumeStep::DismissFailure | VolumeStep::Create { .. },
+                step: VolumeStep::DismissFailure | VolumeStep::Create { .. } | VolumeStep::Mirror(_),
                 ..
             }) => FeatureLevel::LEVEL_17,
             Command::Volume(_) | Command::ExpireLeases { .. } => FeatureLevel::LEVEL_16,

@@ -100,6 +100,7 @@ pub use trust::*;
 pub use versions::{KeptVersion, Versions};
 pub use volume_transfers::*;
 pub use volumes::VolumeClaim;
+pub use volumes::mirrors::*;
 pub use working_versions::VersionVerdict;
 
 /// Everything the masters agree on.

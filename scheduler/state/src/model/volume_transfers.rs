@@ -15,7 +15,7 @@ use spec::app::App;
 use spec::primitives::resources::Resources;
 use spec::task::volumes::VolumeKey;
 
-use super::{Agent, Presence, State, VolumeClaim};
+use super::{Agent, Mirror, MirrorRefusal, MirrorStep, Presence, State, VolumeClaim};
 use crate::feasibility::{Allocated, AppTaskCounts, Reason, Requirements, VOLUME_TRANSFERS_SINCE, speaks};
 
 /// How long a failure is shown.
@@ -32,6 +32,8 @@ pub enum VolumeTransferKind {
     Move,
     /// Goes back to the copy from before the last move or restore.
     Revert,
+    /// Goes on with the mirror.
+    Failover,
 }
 
 impl VolumeTransferKind {
@@ -42,6 +44,7 @@ impl VolumeTransferKind {
             Self::Restore => "restore",
             Self::Move => "move",
             Self::Revert => "revert",
+            Self::Failover => "failover",
         }
     }
 
@@ -119,6 +122,8 @@ pub struct VolumeCopies {
     pub former: Vec<FormerCopy>,
     /// Whether a person has dealt with `failure`, so that it is no problem of the cluster.
     pub is_failure_dismissed: bool,
+    /// The copy on another agent that follows the one in use.
+    pub mirror: Mirror,
 }
 
 base::tagged_fields!(VolumeCopies {
@@ -130,6 +135,7 @@ base::tagged_fields!(VolumeCopies {
     6 failed_at = Timestamp::default();
     7 former = Vec::new();
     8 is_failure_dismissed = false;
+    9 mirror = Mirror::default();
 });
 base::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
 
@@ -174,6 +180,8 @@ pub enum VolumeStep {
         /// The agent that is to have it.
         on: AgentId,
     },
+    /// Changes the mirror, and those of connected volumes.
+    Mirror(MirrorStep),
 }
 
 /// Why a [`VolumeCommand`] was refused.
@@ -214,6 +222,8 @@ pub enum VolumeRefusal {
     NotAlone(String),
     #[error("The task cannot run on {host}: {}", .reason.text())]
     DoesNotFit { host: String, reason: Reason },
+    #[error(transparent)]
+    Mirror(#[from] MirrorRefusal),
 }
 
 impl VolumeClaim {
@@ -228,10 +238,11 @@ impl VolumeClaim {
         if number == 0 { key } else { VolumeKey { member: format!("{}.{number:x}", key.member), ..key } }
     }
 
-    /// Returns the copies that no task uses: the previous ones, and the one that is being written.
+    /// Returns the copies that no task uses: the previous ones, the mirror, and the one that is being written.
     pub fn other_copies(&self) -> impl Iterator<Item = &VolumeCopy> {
         let target = self.transfer_target().filter(|target| !self.copies.previous.contains(target));
-        self.copies.previous.iter().chain(target)
+        let mirrors = self.copies.mirror.copies().filter(move |copy| Some(*copy) != target);
+        self.copies.previous.iter().chain(target).chain(mirrors)
     }
 
     /// Returns the target of the transfer in progress.
@@ -272,7 +283,10 @@ impl State {
     }
 
     /// Returns a function that checks whether the instance, or the apps of a shared volume, could run on another agent.
-    fn fit_of_claim(&self, claim: &VolumeClaim) -> Option<impl Fn(&Agent) -> Result<(), Reason> + use<>> {
+    pub(super) fn fit_of_claim(
+        &self,
+        claim: &VolumeClaim,
+    ) -> Option<impl Fn(&Agent) -> Result<(), Reason> + use<>> {
         let needs = match claim.shared_id() {
             Some(_) => self.needs_of_sharing_apps(claim),
             None => vec![self.needs_of_instance(claim)?],
@@ -323,7 +337,11 @@ impl State {
         if claim.is_released {
             return Err(VolumeRefusal::NoVolume);
         }
-        if transfer.kind.reads_data() || !self.gives_up_task(claim, transfer) {
+        if transfer.kind == VolumeTransferKind::Failover {
+            if claim.copies.mirror.stray_since.is_some() {
+                return Err(MirrorRefusal::MayStillRun(self.host_of(&claim.agent)).into());
+            }
+        } else if !self.gives_up_task(claim, transfer) {
             self.agent_not_lost(&claim.agent)?;
         }
         if transfer.kind.reads_data() {
@@ -349,7 +367,7 @@ impl State {
         }
     }
 
-    fn agent_not_lost(&self, id: &AgentId) -> Result<&Agent, VolumeRefusal> {
+    pub(super) fn agent_not_lost(&self, id: &AgentId) -> Result<&Agent, VolumeRefusal> {
         match self.agents.get(id) {
             Some(agent) if agent.presence == Presence::NotLost => Ok(agent),
             Some(agent) => Err(VolumeRefusal::AgentLost(agent.info.hostname.clone())),
@@ -362,7 +380,8 @@ impl State {
     fn gives_up_task(&self, claim: &VolumeClaim, transfer: &VolumeTransfer) -> bool {
         let was_lost =
             |agent: &Agent| agent.presence == Presence::Lost && agent.presence_since <= transfer.began_at;
-        !transfer.kind.reads_data() && self.agents.get(&claim.agent).is_some_and(|agent| was_lost(agent))
+        matches!(transfer.kind, VolumeTransferKind::Restore | VolumeTransferKind::Revert)
+            && self.agents.get(&claim.agent).is_some_and(|agent| was_lost(agent))
     }
 
     /// Whether the volumes are held and their task has ended, or was given up.
@@ -383,7 +402,8 @@ impl State {
             && claims().any(|other| !serves(other) && (other.is_held() || !other.copies.previous.is_empty()))
     }
 
-    /// Returns the agent with the most free memory among those to which the volumes can move. Moves in progress count as done.
+    /// Returns an agent to which the volumes can move: that of their mirror, or else the one with the most free memory. Moves in
+    /// progress count as done.
     pub fn target_for_claim(
         &self,
         claim: &VolumeClaim,
@@ -401,10 +421,11 @@ impl State {
         }
         let free = |agent: &Agent| agent.free().minus(&arriving.get(&agent.id).copied().unwrap_or_default());
         let others = self.agents.values().map(|agent| &**agent).filter(|agent| agent.id != claim.agent);
+        let mirror = claim.copies.mirror.complete_copy().map(|copy| &copy.agent);
         others
             .filter(|agent| is_usable(agent) && check_version(agent).is_ok())
             .filter(|agent| claim.reserved.fits(&free(agent)) && fit(agent).is_ok())
-            .min_by_key(|agent| Reverse(free(agent).mem_mib))
+            .min_by_key(|agent| (Some(&agent.id) != mirror, Reverse(free(agent).mem_mib)))
     }
 }
 

@@ -12,6 +12,7 @@
 //! Each instance of a job with roles has a claim as well, by its name, such as `worker-2`. It outlives the run, and the next
 //! run of the job starts the instance there. A job does not always run, so the claim reserves only the size of the volumes.
 
+pub(super) mod mirrors;
 mod shared;
 
 use std::cmp::Reverse;
@@ -209,6 +210,7 @@ impl State {
         for claim in self.volumes.values().cloned().collect::<Vec<_>>() {
             let mut claim = Arc::unwrap_or_clone(claim);
             claim.copies.transfer = None;
+            claim.leave_mirror(self.now);
             claim.copies.former.clear();
             self.volumes.insert(claim.key(), Arc::new(claim));
         }

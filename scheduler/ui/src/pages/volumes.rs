@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use views::json::volumes::{copy_info, volume_list};
 
 use crate::context::PageContext;
-use crate::parts::action::{Action, actions};
+use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, actions};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{
     TableRow, age, badge, empty, list_page, memory, memory_of_bytes, sentence, table, until,
@@ -31,6 +31,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         Text("Size"),
         Text("Used"),
         Text("State"),
+        Text("Mirror"),
         Text("Actions"),
     ];
     let content = html! {
@@ -119,7 +120,11 @@ fn row(context: &PageContext<'_>, volume: &VolumeInfo) -> TableRow {
         html! { @if volume.shared_by.is_none() { (memory(volume.size)) } },
         html! { @if let Some(bytes) = volume.used_bytes { (memory_of_bytes(bytes)) } },
         state_of(volume),
-        actions(context.principal, action_for(volume).iter().chain(&removal(volume))),
+        mirror_of(context, volume),
+        actions(
+            context.principal,
+            [action_for(volume), mirror_action(volume), removal(volume)].iter().flatten(),
+        ),
     ];
     TableRow { key: task_id.clone(), cells }
 }
@@ -143,6 +148,66 @@ fn state_of(volume: &VolumeInfo) -> Markup {
         }
         @if let Some(failure) = &volume.failure { p { (badge("orange", "warning")) " " (sentence(failure)) } }
     }
+}
+
+fn mirror_of(context: &PageContext<'_>, volume: &VolumeInfo) -> Markup {
+    let Some(mirror) = &volume.mirror else { return html! {} };
+    html! {
+        @if let Some(at) = mirror.taken_at { (age(at, context.now)) } @else { (badge("orange", "incomplete")) }
+        @if let Some(host) = &mirror.host { p.note { "on " (host) @if mirror.automatic_failover { ", automatic failover" } } }
+        @if let Some(failure) = &mirror.failure { p { (badge("orange", "warning")) " " (sentence(failure)) } }
+    }
+}
+
+fn mirror_action(volume: &VolumeInfo) -> Option<Action> {
+    let action = |label, effect: &str, method, verb: &str, option: &str| {
+        let url = format!("/v1/volumes/{}/{verb}", segment(&volume.task_id));
+        Action::new(
+            label,
+            effect,
+            method,
+            url,
+            format!("clusterctl volumes {verb} {}{option}", volume.task_id),
+        )
+    };
+    Some(match (&volume.mirror, &*volume.state) {
+        _ if volume.transfer.is_some() => return None,
+        (Some(mirror), "lost") => {
+            let effect = format!(
+                "Make sure that {} is off. The tasks start on {}, without the writes since {}.",
+                volume.host,
+                mirror.host.as_ref()?,
+                mirror.taken_at?
+            );
+            let mut failover = action("Fail over", &effect, "POST", "failover", " --machine-is-off");
+            failover.url += "?machineIsOff=true";
+            failover.confirmed_by(&volume.host)
+        }
+        (Some(_), _) => action(
+            "Stop mirroring",
+            "The mirror is set aside, and deleted after a day.",
+            "DELETE",
+            "mirror",
+            " --off",
+        ),
+        (None, "used" | "idle") => {
+            let every = ActionField::new(
+                FieldTarget::Query,
+                FieldInput::Count,
+                "everySeconds",
+                "Seconds between snapshots",
+            );
+            action(
+                "Mirror",
+                "Another machine keeps a copy. Each snapshot freezes the tasks briefly.",
+                "PUT",
+                "mirror",
+                "",
+            )
+            .with(every.with_value(spec::app::MirrorPolicy::default().every_seconds).optional("--every"))
+        }
+        (None, _) => return None,
+    })
 }
 
 /// Returns what deletes a shared volume that no app mounts. Other volumes go with their apps.

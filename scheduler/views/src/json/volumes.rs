@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{VolumeCopyInfo, VolumeInfo, VolumeList, VolumeTransferInfo};
+use api::{MirrorInfo, VolumeCopyInfo, VolumeInfo, VolumeList, VolumeTransferInfo};
 use base::ids::AgentId;
+use base::time::Timestamp;
 use diagnosis::measured::volume_copies::SetAsideCopy;
 use serde::{Deserialize, Serialize};
 use state::{Presence, State, VolumeClaim};
@@ -19,6 +20,8 @@ pub struct VolumeMeasurement {
     pub used_bytes: Option<u64>,
     /// The bytes that their transfer has sent, once it has its turn.
     pub sent_bytes: Option<u64>,
+    /// The leader's time. That of the state stands still while nothing changes.
+    pub at: Timestamp,
 }
 
 /// Lists all volumes. `measured` has them by their keys.
@@ -76,7 +79,28 @@ pub fn volume_info(state: &State, claim: &VolumeClaim, measured: VolumeMeasureme
         }),
         previous_hosts: claim.copies.previous.iter().map(|copy| host(&copy.agent)).collect(),
         failure: claim.recent_failure(state.now).map(str::to_owned),
+        mirror: mirror_info(state, claim, measured.at.max(state.now)),
     }
+}
+
+fn mirror_info(state: &State, claim: &VolumeClaim, now: Timestamp) -> Option<MirrorInfo> {
+    let set = state.mirror_set(claim);
+    let mirror = &claim.copies.mirror;
+    let every_seconds = set.setting().map(|setting| setting.policy.every_seconds);
+    let copy = mirror.copies().next();
+    let latest = mirror.latest.as_ref();
+    (copy.is_some() || every_seconds.is_some()).then(|| MirrorInfo {
+        host: copy.map(|copy| state.host_of(&copy.agent)),
+        directory: copy.map(|copy| claim.directory(copy.number).directory_name()),
+        taken_at: latest.map(|latest| latest.taken_at),
+        age_seconds: latest.map(|latest| now.millis_since(latest.taken_at).div_ceil(1000)),
+        sent_bytes: latest.map(|latest| latest.sent_bytes),
+        pause_millis: latest.map(|latest| latest.pause_millis),
+        every_seconds,
+        automatic_failover: set.failover().is_some(),
+        together: texts(set.claims[1..].iter().filter_map(VolumeClaim::shared_id)),
+        failure: mirror.failure.clone(),
+    })
 }
 
 /// Describes a copy that is set aside.

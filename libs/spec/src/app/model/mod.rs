@@ -13,6 +13,7 @@ mod container;
 mod extensions;
 mod files;
 mod lifecycle;
+mod mirror;
 mod network;
 mod pod;
 mod route;
@@ -26,6 +27,7 @@ pub use container::*;
 pub(super) use extensions::ExtensionKind;
 pub use files::TaskFiles;
 pub use lifecycle::*;
+pub use mirror::{FailoverPolicy, MirrorPolicy};
 pub use network::*;
 pub use pod::*;
 pub use route::*;
@@ -247,7 +249,8 @@ impl App {
 
     /// Returns the time without a leader after which an agent begins to end a task by itself; `None` if it never does.
     pub fn stop_after_millis(&self) -> Option<u64> {
-        Some(u64::from(self.unreachable_strategy.stop_after_seconds()?) * 1000)
+        let of_failover = self.failover.map(|failover| failover.lease_seconds);
+        Some(u64::from(of_failover.or(self.unreachable_strategy.stop_after_seconds())?) * 1000)
     }
 
     /// Returns how long a task still has from SIGTERM to SIGKILL when its agent has had no leader for `silence_millis`; `None` if

@@ -136,6 +136,8 @@ const AS_IN_APPS: &[(&str, &str)] = &[
     ("role", "role"),
     ("linuxInfo.ipcInfo", "container.linuxInfo.ipcInfo"),
     ("autoscale", "autoscale"),
+    ("mirror", "mirror"),
+    ("failover", "failover"),
     ("perAgent", "perAgent"),
     ("priority", "priority"),
     ("indexed", "indexed"),

@@ -58,6 +58,8 @@ fn keep_extensions(raw: &mut RawApp, current: &App, document: &Value) {
     raw.pushed_images = Some(current.pushed_images.clone());
     raw.routes.get_or_insert_with(|| current.routes.clone());
     raw.autoscale = raw.autoscale.or(current.autoscale);
+    raw.mirror = raw.mirror.or(current.mirror);
+    raw.failover = raw.failover.or(current.failover);
     raw.per_agent = raw.per_agent.or(Some(current.per_agent));
     raw.task_kill_delay_seconds = raw.task_kill_delay_seconds.or(current.task_kill_delay_seconds);
 }
@@ -108,6 +110,8 @@ pub fn document(app: &App) -> Value {
         "linuxInfo": pod.linux_info,
         "legacySharedCgroups": pod.legacy_shared_cgroups,
         "autoscale": app.autoscale,
+        "mirror": app.mirror,
+        "failover": app.failover,
         "perAgent": app.per_agent,
         "priority": (app.priority != 0).then_some(app.priority),
         "indexed": app.indexed,

@@ -1,8 +1,13 @@
-//! Parses `autoscale` and `restart`.
+//! Parses `autoscale`, `restart`, `mirror` and `failover`.
+
+use base::limits::{MIRROR_PAUSE_MILLIS_MAX, MIRROR_SECONDS_MAX, STOP_AFTER_SECONDS_MAX};
 
 use super::grammar::count;
 use super::json::JsonNode;
-use crate::app::model::{AppRestart, Autoscale, DependencyCondition, RestartPolicy};
+use crate::app::model::{
+    AppRestart, Autoscale, DependencyCondition, FailoverPolicy, MirrorPolicy, RestartPolicy,
+    UnreachableStrategy,
+};
 
 const POLICIES: &[(&str, RestartPolicy)] =
     &[("NEVER", RestartPolicy::Never), ("ON_FAILURE", RestartPolicy::OnFailure)];
@@ -14,6 +19,29 @@ pub(in crate::app) fn autoscale(node: JsonNode<'_>) -> Option<Autoscale> {
     let [cpu_percent, mem_percent, requests_per_second] =
         ["cpuPercent", "memPercent", "requestsPerSecond"].map(|name| object.optional(name, positive));
     Some(Autoscale { min: min?, max: max?, cpu_percent, mem_percent, requests_per_second })
+}
+
+pub(in crate::app) fn mirror(node: JsonNode<'_>) -> Option<MirrorPolicy> {
+    let object = node.object()?;
+    let every = object.optional("everySeconds", |node| node.int(1, MIRROR_SECONDS_MAX));
+    let pause = object.optional("maxPauseMillis", |node| node.int(1, MIRROR_PAUSE_MILLIS_MAX));
+    let usual = MirrorPolicy::default();
+    Some(MirrorPolicy {
+        every_seconds: every.unwrap_or(usual.every_seconds),
+        max_pause_millis: pause.unwrap_or(usual.max_pause_millis),
+    })
+}
+
+pub(in crate::app) fn failover(node: JsonNode<'_>) -> Option<FailoverPolicy> {
+    let object = node.object()?;
+    let shortest = UnreachableStrategy::STOP_AFTER_SECONDS_MIN;
+    let lease = object.optional("leaseSeconds", |node| node.int(shortest, STOP_AFTER_SECONDS_MAX));
+    let age = object.optional("maxAgeSeconds", count);
+    let usual = FailoverPolicy::default();
+    Some(FailoverPolicy {
+        lease_seconds: lease.unwrap_or(usual.lease_seconds),
+        max_age_seconds: age.unwrap_or(usual.max_age_seconds),
+    })
 }
 
 pub(in crate::app) fn condition(node: JsonNode<'_>) -> Option<DependencyCondition> {

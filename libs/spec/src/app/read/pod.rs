@@ -114,6 +114,8 @@ pub(super) fn pod(node: JsonNode<'_>, id: Option<&str>) -> Option<RawApp> {
         instances: object.optional("scaling", scaling),
         labels: object.optional("labels", labels),
         autoscale: object.optional("autoscale", lifecycle::autoscale),
+        mirror: object.optional("mirror", lifecycle::mirror),
+        failover: object.optional("failover", lifecycle::failover),
         per_agent: object.optional("perAgent", JsonNode::flag),
         priority: object.optional("priority", JsonNode::priority),
         role: object.optional("role", non_empty),

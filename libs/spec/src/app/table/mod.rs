@@ -94,6 +94,8 @@ app_fields! {
         shown One(Text), after "fetch[].sha256";
     32 executor_resources "executorResources": optional ExecutorResources, read executor_resources,
         stored json;
+    /// Gives the tasks a lease, after which the leader starts them from the mirror.
+    73 failover "failover": optional FailoverPolicy, read lifecycle::failover, stored json, extension Run;
     16 fetch "fetch": omitted Vec<Artifact>, read |node| node.list(artifact), stored json;
     47 files "files": omitted Vec<TaskFiles>, read super::read::files::files, stored json, extension Run;
     /// GPUs of each task.
@@ -125,6 +127,8 @@ app_fields! {
     /// Memory that is reserved for each task, in MiB. A task that uses more is killed.
     #[serde(serialize_with = "whole_as_integer")]
     6 mem "mem": always f64 = 128.0, read amount, stored plain, shown One(Number), after "cpus";
+    /// Keeps a copy of the volumes on another machine.
+    72 mirror "mirror": optional MirrorPolicy, read lifecycle::mirror, stored json, extension Rollout;
     12 networks "networks": always Vec<Network>
         = vec![Network { mode: NetworkMode::Host, name: None, labels: BTreeMap::new() }],
         read |node| node.list(network::network), stored networks;

@@ -1,4 +1,4 @@
-//! Rules about `autoscale`, `restart` and `runToCompletion`.
+//! Rules about `autoscale`, `restart`, `runToCompletion`, `mirror` and `failover`.
 
 use super::{Findings, ValidationInput};
 use crate::app::model::{Autoscale, RestartPolicy};
@@ -6,6 +6,7 @@ use crate::app::model::{Autoscale, RestartPolicy};
 pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     let app = subject.app;
     app.autoscale.into_iter().for_each(|bounds| autoscale(subject, bounds, found));
+    failover(subject, found);
     let message = "needs the field restart, since a task that is always started again never completes";
     found.require(app.run_to_completion != Some(true) || app.restart.is_some(), "/runToCompletion", message);
     let runs_once = app.restart.is_some_and(|restart| restart.policy == RestartPolicy::Never);
@@ -43,6 +44,20 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
             format!("cannot be combined with {name}, whose tasks always restart"),
         );
     }
+}
+
+fn failover(subject: ValidationInput<'_>, found: &mut Findings) {
+    let app = subject.app;
+    let has_volumes = app.has_persistent_volumes() || app.has_shared_volumes();
+    found.require(has_volumes || app.mirror.is_none(), "/mirror", "needs persistent or shared volumes");
+    let Some(failover) = app.failover else { return };
+    found.require(has_volumes, "/failover", "needs persistent or shared volumes");
+    // The margin of the lease, and an election.
+    const DETECTION_SECONDS: u32 = 15;
+    let waited = app.mirror.unwrap_or_default().every_seconds + failover.lease_seconds + DETECTION_SECONDS;
+    let least = waited.saturating_add(app.task_kill_grace_period_seconds.unwrap_or_default());
+    let message = format!("must be at least {least}: a mirror may be that old when the lease is over");
+    found.require(failover.max_age_seconds >= least, "/failover/maxAgeSeconds", message);
 }
 
 fn autoscale(subject: ValidationInput<'_>, bounds: Autoscale, found: &mut Findings) {

@@ -12,6 +12,7 @@
 mod agents;
 mod apps;
 mod ingress;
+mod mirrors;
 mod shares;
 
 use std::sync::atomic::AtomicU64;
@@ -77,6 +78,7 @@ pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
         apps.add_autoscaling(&mut samples, &master.loads.findings.load());
         agents.add_to(&mut samples);
         shares.add_to(&mut samples, &state);
+        mirrors::add_to(&mut samples, &state, now());
         let claims = || state.volumes.values();
         samples.gauge("gantry_volumes_held", claims().filter(|claim| claim.is_held()).count() as f64);
         let failed = claims().filter(|claim| claim.recent_failure(now()).is_some());

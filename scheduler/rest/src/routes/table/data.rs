@@ -1,6 +1,7 @@
 //! The routes of uploads and volumes.
 
 use super::*;
+use crate::handlers::mirrors;
 
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
@@ -75,6 +76,25 @@ pub(super) static ROUTES: &[Route] = &[
         change("POST", Barrier, Measured, &[], "Begins to move the volumes, with their task, to another agent.",
             |call| Box::pin(volumes::move_to(call.api, call.request, call.id))).with_status(202).returns::<api::VolumeInfo>()
             .query(&[Field("to", Text, "The id of the agent; without it, one that has room.")]),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}/mirror", OF_TASK, &[
+        change("PUT", Barrier, Measured, &[], "Keeps a copy of the volumes, and of those connected to them, on another agent.",
+            |call| Box::pin(mirrors::enable(call.api, call.request, call.id))).returns::<api::VolumeInfo>()
+            .query(&[
+                Field("everySeconds", Integer, "Time between two snapshots; at first 60."),
+                Field("maxPauseMillis", Integer, "How long a snapshot may freeze the tasks; at first 2,000."),
+                Field("to", Text, "The id of the agent that is preferred for the mirror."),
+            ]),
+        change("DELETE", Barrier, Measured, &[], "Stops mirroring, and sets the mirror aside.",
+            |call| Box::pin(mirrors::disable(call.api, call.id))).returns::<api::VolumeInfo>(),
+    ]),
+    Route::new(Volumes, "/v1/volumes/{taskId}/failover", OF_TASK, &[
+        change("POST", Barrier, Measured, &[], "Begins to go on with the mirror, without the writes since its last snapshot.",
+            |call| Box::pin(mirrors::fail_over(call.api, call.request, call.id))).with_status(202).returns::<api::VolumeInfo>()
+            .query(&[
+                Field("machineIsOff", Flag, "Vouches that no task runs on the silent machine. Tasks without a lease need this."),
+                Field("force", Flag, "Fails over although the agent responds."),
+            ]),
     ]),
     Route::new(Volumes, "/v1/volumes/{taskId}/revert", OF_TASK, &[
         change("POST", Barrier, Measured, &[], "Goes back to the copy from before a move or a restore.",

@@ -1,0 +1,74 @@
+//! Finds mirrors that are missing or old, and failovers that are due, impossible or have lost writes.
+
+use state::{MirrorRefusal, MirrorSet, Presence, VolumeRefusal, short_task};
+
+use super::{ClusterView, EXPECTED_MILLIS, Problem, ProblemCause, ProblemKind, Severity};
+use crate::reasons::{MirrorProblem, ProblemReason};
+
+/// How long a failover is reported.
+const FAILOVER_SHOWN_MILLIS: u64 = 24 * 3_600_000;
+
+/// Returns at most one problem for each set of volumes. Its host is the machine whose absence would explain it.
+pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    view.state.mirror_sets().into_iter().filter_map(move |set| {
+        let claim = set.first();
+        let source = view.state.agents.get(&claim.agent).filter(|_| !claim.is_held())?;
+        let is_away = source.presence == Presence::Lost || view.agents.silent_seconds(&source.id).is_some();
+        let (severity, reason) = if is_away { without_source(view, &set)? } else { with_source(view, &set)? };
+        let agent =
+            claim.copies.mirror.copies().next().filter(|_| !is_away).map_or(&source.id, |copy| &copy.agent);
+        let name = claim.key().owner_id().to_owned();
+        let problem = Problem::new(
+            severity,
+            ProblemKind::Volume,
+            name,
+            ProblemCause::Mirror,
+            ProblemReason::Mirror(reason),
+        );
+        Some(Problem { host: Some(view.state.host_of(agent)), ..problem })
+    })
+}
+
+fn obstacle(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<VolumeRefusal> {
+    set.check_automatic(view.now).and_then(|()| Ok(set.check_leases()?)).err()
+}
+
+fn without_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<(Severity, MirrorProblem)> {
+    let snapshot = set.snapshot().ok()?;
+    let host = view.state.host_of(&snapshot.copy.agent);
+    let Some(obstacle) = obstacle(view, set) else {
+        return Some((Severity::Warning, MirrorProblem::AwaitsLease { host }));
+    };
+    let volume = short_task(&set.first().task);
+    let obstacle = set.failover().map(|_| obstacle);
+    Some((Severity::Warning, MirrorProblem::Offered { host, taken_at: snapshot.taken_at, volume, obstacle }))
+}
+
+fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<(Severity, MirrorProblem)> {
+    let every_millis = u64::from(set.setting()?.policy.every_seconds) * 1000;
+    let mirror = &set.first().copies.mirror;
+    let taken_at = set.snapshot().ok().map(|snapshot| snapshot.taken_at);
+    let is_lasting = |obstacle: &VolumeRefusal| {
+        matches!(
+            obstacle,
+            VolumeRefusal::DoesNotFit { .. }
+                | VolumeRefusal::Mirror(MirrorRefusal::NoLease(_) | MirrorRefusal::TooOld(_))
+        )
+    };
+    let reason = if let Some(failure) = mirror.failure.clone() {
+        MirrorProblem::Failed { failure, taken_at }
+    } else if mirror.target.is_none() && !view.state.agents.values().any(|agent| set.can_be_on(agent)) {
+        MirrorProblem::NoAgent
+    } else if let Some(at) =
+        taken_at.filter(|at| view.now.millis_since(*at) > 2 * every_millis + EXPECTED_MILLIS)
+    {
+        MirrorProblem::Old(at)
+    } else if let Some(obstacle) = obstacle(view, set).filter(is_lasting) {
+        MirrorProblem::NotAutomatic(obstacle)
+    } else {
+        let [from, at] =
+            mirror.lost_period.filter(|[_, at]| view.now.millis_since(*at) < FAILOVER_SHOWN_MILLIS)?;
+        return Some((Severity::Notice, MirrorProblem::FailedOver { from, at }));
+    };
+    Some((Severity::Warning, reason))
+}

@@ -1,0 +1,154 @@
+//! Decides where mirrors go, which ones the leader keeps up to date, and when it fails over. Pure.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base::ids::AgentId;
+use base::time::Timestamp;
+use spec::app::App;
+use spec::task::volumes::VolumeKey;
+use state::agent_condition::ObservedConditions;
+use state::{
+    FailoverGround, MirrorSet, MirrorSetting, MirrorStep, Presence, State, VolumeClaim, VolumeCommand,
+    VolumeCopy, VolumeStep,
+};
+
+/// What is to be done now.
+#[derive(Debug, Default)]
+pub struct MirrorWork {
+    /// They are repeated until the state has changed.
+    pub commands: Vec<VolumeCommand>,
+    /// The mirrors to keep up to date, by the key of their first claim.
+    pub jobs: BTreeMap<VolumeKey, MirrorJob>,
+}
+
+/// The snapshots of one set of volumes. The leader starts them anew when any of this changes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MirrorJob {
+    /// The key of each claim, with its copy in use.
+    pub sources: BTreeMap<VolumeKey, VolumeCopy>,
+    /// The mirror.
+    pub target: VolumeCopy,
+    /// The interval and the longest pause.
+    pub setting: MirrorSetting,
+    /// The apps whose images the mirror's agent should have, so that a failover does not wait for them.
+    pub standby: Vec<Arc<App>>,
+}
+
+struct MirrorPlanner<'a> {
+    state: &'a State,
+    agents: &'a ObservedConditions,
+    /// The number of mirrors on each agent.
+    load: BTreeMap<AgentId, usize>,
+}
+
+/// Returns what is to be done. `seed` gives new copies and transfers their numbers.
+pub fn due(state: &State, agents: &ObservedConditions, now: Timestamp, seed: u64) -> MirrorWork {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut work = MirrorWork::default();
+    let sets = state.mirror_sets();
+    let mut planner = MirrorPlanner { state, agents, load: BTreeMap::new() };
+    for target in sets.iter().filter_map(|set| set.first().copies.mirror.target.as_ref()) {
+        *planner.load.entry(target.agent.clone()).or_default() += 1;
+    }
+    for set in &sets {
+        let volume = set.first().key();
+        let id = rng.u64(1..);
+        match planner.step(set, now, id) {
+            Some(step) => work.commands.push(VolumeCommand { volume, id, step: VolumeStep::Mirror(step) }),
+            None => work.jobs.extend(planner.job(set).map(|job| (volume, job))),
+        }
+    }
+    work
+}
+
+impl MirrorPlanner<'_> {
+    fn is_lost(&self, agent: &AgentId) -> bool {
+        self.state.agents.get(agent).is_none_or(|agent| agent.presence == Presence::Lost)
+    }
+
+    fn answers(&self, agent: &AgentId) -> bool {
+        !self.is_lost(agent)
+            && self.agents.of_agents().get(agent).is_none_or(|found| !found.is_silent_or_disconnected())
+    }
+
+    fn step(&mut self, set: &MirrorSet<'_>, now: Timestamp, number: u64) -> Option<MirrorStep> {
+        // While the source is away, the mirror may be the only copy, and stays as it is.
+        if !self.answers(&set.first().agent) {
+            return self.is_failover_due(set, now).then_some(MirrorStep::FailOver(FailoverGround::Policy));
+        }
+        if set.claims.iter().any(|claim| claim.transfer_target().is_some()) {
+            return None;
+        }
+        let Some(setting) = set.setting() else {
+            // The volumes of a project that is down keep their mirror.
+            return set.apps().next().map(|_| MirrorStep::Disable);
+        };
+        let target = self.target(set, &setting, number)?;
+        set.mirrors()
+            .any(|mirror| mirror.target.as_ref() != Some(&target))
+            .then_some(MirrorStep::Assign(target))
+    }
+
+    fn is_failover_due(&self, set: &MirrorSet<'_>, now: Timestamp) -> bool {
+        let source = &set.first().agent;
+        let lease = set.failover().map(|policy| u64::from(policy.lease_seconds));
+        let mut transfers = set.claims.iter().filter_map(|claim| claim.copies.transfer.as_ref());
+        (self.is_lost(source) || self.agents.silent_seconds(source) >= lease)
+            && transfers.all(|transfer| transfer.kind.reads_data())
+            && set.tasks().next().is_none()
+            && set.check_leases().is_ok()
+            && set.check_automatic(now).is_ok()
+            && set.snapshot().is_ok_and(|snapshot| self.answers(&snapshot.copy.agent))
+    }
+
+    /// Returns the copy that all volumes of a set are to be mirrored to. A mirror stays through a restart of its machine.
+    fn target(&mut self, set: &MirrorSet<'_>, setting: &MirrorSetting, number: u64) -> Option<VolumeCopy> {
+        let is_allowed = |id: &AgentId| self.state.agents.get(id).is_some_and(|agent| set.can_be_on(agent));
+        let named = setting.to.as_ref().filter(|id| is_allowed(id) && self.answers(id));
+        let known = set.mirrors().filter_map(|mirror| mirror.target.as_ref()).find(|copy| {
+            is_allowed(&copy.agent)
+                && named.is_none_or(|id| *id == copy.agent)
+                && set.claims.iter().all(|claim| claim.can_mirror_to(copy))
+        });
+        if known.is_some() {
+            return known.cloned();
+        }
+        let usable =
+            self.state.agents.values().filter(|agent| self.answers(&agent.id) && set.can_be_on(agent));
+        let best = usable.min_by_key(|agent| {
+            let has_bad_disk = self.agents.machine(&agent.id).is_some_and(|machine| machine.disk.is_some());
+            let is_unfit = set.check_fit(agent).is_err();
+            (
+                named != Some(&agent.id),
+                has_bad_disk,
+                is_unfit,
+                self.load.get(&agent.id).copied(),
+                Reverse(agent.free().mem_mib),
+            )
+        })?;
+        *self.load.entry(best.id.clone()).or_default() += 1;
+        Some(VolumeCopy { agent: best.id.clone(), number })
+    }
+
+    fn job(&self, set: &MirrorSet<'_>) -> Option<MirrorJob> {
+        let setting = set.setting()?;
+        let target = set.first().copies.mirror.target.clone()?;
+        let is_ready =
+            |claim: &VolumeClaim| !claim.is_held() && claim.copies.mirror.target.as_ref() == Some(&target);
+        (self.answers(&set.first().agent) && self.answers(&target.agent) && set.claims.iter().all(is_ready))
+            .then(|| MirrorJob {
+                sources: set.claims.iter().map(|claim| (claim.key(), claim.current_copy())).collect(),
+                standby: set
+                    .apps()
+                    .filter(|app| app.failover.is_some() && app.images().next().is_some())
+                    .cloned()
+                    .collect(),
+                target,
+                setting,
+            })
+    }
+}

@@ -1,0 +1,96 @@
+//! Handlers that turn the mirror of a volume on and off, and fail over to it.
+
+use std::ops::RangeInclusive;
+
+use axum::http::StatusCode;
+use base::ids::AgentId;
+use master::volume_transfers::ServedTransfer;
+use spec::app::MirrorPolicy;
+use state::{FailoverGround, MirrorRefusal, MirrorSetting, MirrorStep, Presence, VolumeClaim, VolumeStep};
+
+use super::volumes::{describe, find, named_target};
+use crate::context::ApiContext;
+use crate::handlers::changes;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+
+/// `PUT /v1/volumes/{taskId}/mirror`. Options that are left out keep their values.
+pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let claim = find(api, id)?;
+    let state = api.cluster.unrestricted().state();
+    let set = state.mirror_set(&claim);
+    let before = set.setting().unwrap_or_default();
+    let policy = MirrorPolicy {
+        every_seconds: number(request, "everySeconds", MirrorPolicy::SECONDS)?
+            .unwrap_or(before.policy.every_seconds),
+        max_pause_millis: number(request, "maxPauseMillis", MirrorPolicy::PAUSE_MILLIS)?
+            .unwrap_or(before.policy.max_pause_millis),
+    };
+    let to = named_target(api, request)?;
+    if !state
+        .agents
+        .values()
+        .any(|agent| to.as_ref().is_none_or(|to| *to == agent.id) && set.can_be_on(agent))
+    {
+        return Err(ApiError::conflict(format!(
+            "A mirror needs an agent other than {} that is not lost, drained or reserved for another role. Both must run version 0.5 \
+             or later",
+            state.host_of(&claim.agent)
+        )));
+    }
+    take_step(api, &claim, MirrorStep::Enable(MirrorSetting { policy, to: to.or(before.to) }), StatusCode::OK)
+        .await
+}
+
+fn number(request: &ApiRequest, name: &str, range: RangeInclusive<u32>) -> ApiResult<Option<u32>> {
+    let Some(text) = request.query.get(name) else { return Ok(None) };
+    let refusal =
+        || ApiError::unprocessable(format!("{name} must be from {} to {}", range.start(), range.end()));
+    text.parse().ok().filter(|number| range.contains(number)).map(Some).ok_or_else(refusal)
+}
+
+/// `DELETE /v1/volumes/{taskId}/mirror`.
+pub(crate) async fn disable(api: &ApiContext, id: &str) -> ApiResult {
+    take_step(api, &*find(api, id)?, MirrorStep::Disable, StatusCode::OK).await
+}
+
+/// `POST /v1/volumes/{taskId}/failover`.
+pub(crate) async fn fail_over(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
+    let claim = find(api, id)?;
+    let state = api.cluster.unrestricted().state();
+    let set = state.mirror_set(&claim);
+    let conflict = |refusal: MirrorRefusal| ApiError::conflict(refusal.to_string());
+    let is_away = |agent: &AgentId| {
+        api.cluster.observed_conditions().silent_seconds(agent).is_some()
+            || state.agents.get(agent).is_none_or(|agent| agent.presence == Presence::Lost)
+    };
+    let mirror = &set.snapshot().map_err(conflict)?.copy.agent;
+    if is_away(mirror) {
+        return Err(ApiError::conflict(format!(
+            "Agent {}, which has the mirror, is not responding",
+            state.host_of(mirror)
+        )));
+    }
+    let ground = match (request.query.flag("machineIsOff", false), is_away(&claim.agent)) {
+        (true, true) => FailoverGround::MachineOff(set.tasks().map(|task| task.id.clone()).collect()),
+        (false, true) => set.check_leases().map(|()| FailoverGround::Request).map_err(conflict)?,
+        // Also what a repeated request meets, which would otherwise fail over again.
+        (_, false) if !request.query.flag("force", false) => {
+            return Err(ApiError::conflict(format!(
+                "Agent {} responds, so `clusterctl volumes move` can go to the mirror without a loss. If the data there is damaged, \
+                 add `--force`",
+                state.host_of(&claim.agent)
+            )));
+        }
+        // It reports the ends of its tasks itself.
+        (true, false) => FailoverGround::MachineOff(Vec::new()),
+        (false, false) => FailoverGround::Request,
+    };
+    take_step(api, &claim, MirrorStep::FailOver(ground), StatusCode::ACCEPTED).await
+}
+
+async fn take_step(api: &ApiContext, claim: &VolumeClaim, step: MirrorStep, status: StatusCode) -> ApiResult {
+    let transfer = ServedTransfer::new(api.cluster.unrestricted(), claim.key());
+    changes::execute(api, transfer.command(VolumeStep::Mirror(step))).await?;
+    describe(api, claim, status)
+}
