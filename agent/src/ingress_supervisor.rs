@@ -10,8 +10,9 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use feed::{Replica, RouteRow, Table};
 use ingress::{IngressClient, IngressOptions, IngressStatus};
-use routes::{IngressProblem, IngressReport, RoutingTable};
+use routes::{IngressProblem, IngressReport};
 use spec::wire::{AgentMessage, FRAME_BYTES_MAX, RoutesPart};
 use system::files;
 use tokio::process::Command;
@@ -63,8 +64,8 @@ pub fn run_process(options: &str) -> io::Result<()> {
 struct SupervisorInput {
     /// The channel to the leader, during a session.
     leader: Option<mpsc::Sender<AgentMessage>>,
-    /// The last complete table, as JSON.
-    table: Option<Arc<Vec<u8>>>,
+    /// The last complete table.
+    table: Option<Arc<Table<RouteRow>>>,
     /// Its version if it came in this session, otherwise 0.
     version: u64,
 }
@@ -72,8 +73,7 @@ struct SupervisorInput {
 /// The agent loop's side of the supervisor, which ends when this is dropped.
 pub(crate) struct IngressHandle {
     input: watch::Sender<SupervisorInput>,
-    /// The parts of a table that have arrived.
-    received: Vec<u8>,
+    replica: Replica<RouteRow>,
     _supervisor: AbortOnDropHandle<()>,
 }
 
@@ -98,7 +98,7 @@ impl IngressHandle {
         };
         let (input, receiver) = watch::channel(SupervisorInput::default());
         let supervisor = AbortOnDropHandle::new(tokio::spawn(supervisor.run(receiver)));
-        Some(Self { input, received: Vec::new(), _supervisor: supervisor })
+        Some(Self { input, replica: Replica::default(), _supervisor: supervisor })
     }
 
     /// Whether the supervisor has a channel to the leader.
@@ -108,16 +108,19 @@ impl IngressHandle {
 
     /// Sets the channel of a new session, or none at the end of one.
     pub(crate) fn set_leader(&mut self, leader: Option<mpsc::Sender<AgentMessage>>) {
-        self.received = Vec::new();
+        self.replica = Replica::default();
         self.input.send_modify(|input| (input.leader, input.version) = (leader, 0));
     }
 
-    pub(crate) fn on_part(&mut self, part: &RoutesPart) {
-        self.received.extend(&part.json);
-        if part.is_last {
-            let table = Some(Arc::new(std::mem::take(&mut self.received)));
-            self.input.send_modify(|input| (input.table, input.version) = (table, part.version));
+    /// After an error the last table stays in effect.
+    pub(crate) fn on_part(&mut self, part: &RoutesPart) -> io::Result<()> {
+        if let Some(table) = self.replica.receive(part)? {
+            self.input.send_modify(|input| {
+                input.table = Some(Arc::new(table));
+                input.version = part.version;
+            });
         }
+        Ok(())
     }
 }
 
@@ -138,7 +141,7 @@ struct IngressSupervisor {
     /// When and why the last start has failed.
     failed_start: Option<(Instant, String)>,
     /// The table that the running ingress got from this agent.
-    applied: Option<Arc<Vec<u8>>>,
+    applied: Option<Arc<Table<RouteRow>>>,
 }
 
 impl IngressSupervisor {
@@ -193,8 +196,8 @@ impl IngressSupervisor {
         }
     }
 
-    async fn update(&mut self, table: Option<&Arc<Vec<u8>>>) -> io::Result<IngressStatus> {
-        if self.is_on_demand && !self.is_needed(table).await? {
+    async fn update(&mut self, table: Option<&Arc<Table<RouteRow>>>) -> io::Result<IngressStatus> {
+        if self.is_on_demand && !self.is_needed(table).await {
             let _none_runs = self.client.stop().await;
             (self.applied, self.failed_start) = (None, None);
             return Ok(IngressStatus::default());
@@ -211,20 +214,19 @@ impl IngressSupervisor {
             }
             Err(error) => return Err(error),
         };
-        let is_applied =
-            |table: &Arc<Vec<u8>>| self.applied.as_ref().is_some_and(|it| Arc::ptr_eq(it, table));
+        let is_applied = |table: &Arc<_>| self.applied.as_ref().is_some_and(|it| Arc::ptr_eq(it, table));
         let Some(table) = table.filter(|table| !is_applied(table)) else { return Ok(status) };
-        let status = self.client.apply(&serde_json::from_slice::<RoutingTable>(table)?).await?;
+        let status = self.client.apply(&table.whole()).await?;
         self.applied = Some(table.clone());
         Ok(status)
     }
 
     /// Whether ports are published. Until the leader says so, the process of an earlier run goes on, unless it was a whole ingress.
-    async fn is_needed(&self, table: Option<&Arc<Vec<u8>>>) -> io::Result<bool> {
-        Ok(match table {
-            Some(table) => !serde_json::from_slice::<RoutingTable>(table)?.ports.is_empty(),
+    async fn is_needed(&self, table: Option<&Arc<Table<RouteRow>>>) -> bool {
+        match table {
+            Some(table) => !table.0.is_empty(),
             None => self.client.status().await.is_ok_and(|status| status.options.http.is_none()),
-        })
+        }
     }
 
     /// Starts an ingress, unless that has just failed, and waits until it serves.

@@ -1,6 +1,7 @@
 //! Forwards TCP connections and UDP datagrams as they are.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,7 +11,7 @@ use std::time::Duration;
 use routes::PortTransport;
 use tokio::io::{Interest, copy_bidirectional};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::{interval, sleep};
+use tokio::time::{Instant, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::Backend;
@@ -18,7 +19,7 @@ use crate::backend::liveness::{WatchedStream, is_closed_by_peer, keep_alive};
 use crate::balancer::FailedAttempts;
 use crate::clock::LastSeen;
 use crate::datagrams::{self, UdpCaller};
-use crate::limits::{REQUEST_TIMEOUT, UDP_FLOWS_MAX, UDP_IDLE_TIMEOUT};
+use crate::limits::{REQUEST_TIMEOUT, UDP_FLOWS_EVICTED, UDP_FLOWS_MAX, UDP_IDLE_TIMEOUT};
 use crate::routing::{Dataplane, LivePort};
 
 /// The largest datagram that UDP can carry.
@@ -114,16 +115,25 @@ fn flow_of<'a>(
     let usable = |flow: &UdpFlow| !flow.backend.is_ejected() && live.balancer.contains(&flow.backend);
     if !flows.get(&client).is_some_and(|(flow, _)| usable(flow)) {
         flows.remove(&client);
-        if flows.len() >= UDP_FLOWS_MAX {
-            let oldest = *flows.iter().min_by_key(|(_, (flow, _))| flow.active.get())?.0;
-            flows.remove(&oldest);
-        }
+        make_room(flows, |(flow, _)| flow.active.get());
         let flow = Arc::new(UdpFlow::open(live.balancer.pick(&[])?).ok()?);
         let replies = tokio::spawn(flow.clone().relay_replies(front.clone(), client));
         flows.insert(client, (flow, AbortOnDropHandle::new(replies)));
         live.counters.connections.add(1);
     }
     flows.get(&client).map(|(flow, _)| &**flow)
+}
+
+/// Evicts a batch of the least recently active flows if there is no room for another.
+pub(crate) fn make_room<K: Copy + Eq + Hash, V>(
+    flows: &mut HashMap<K, V>,
+    active_at: impl Fn(&V) -> Instant,
+) {
+    if flows.len() >= UDP_FLOWS_MAX {
+        let mut all: Vec<_> = flows.iter().map(|(client, flow)| (active_at(flow), *client)).collect();
+        let (oldest, ..) = all.select_nth_unstable_by_key(UDP_FLOWS_EVICTED, |(at, _)| *at);
+        oldest.iter().for_each(|(_, client)| drop(flows.remove(client)));
+    }
 }
 
 impl UdpFlow {

@@ -60,6 +60,8 @@ pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The clients of one UDP port, each of which takes a socket. A further one displaces the longest idle.
 pub const UDP_FLOWS_MAX: usize = 4096;
+/// How many it displaces. Finding them reads all flows, which each new client must not cause.
+pub const UDP_FLOWS_EVICTED: usize = 128;
 /// How long a UDP client keeps its backend without a datagram. Linux's connection tracking has the same.
 pub const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 

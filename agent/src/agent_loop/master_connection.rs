@@ -406,13 +406,17 @@ impl AgentLoop {
             ConnectionEvent::Message(MasterMessage::OpenTunnel { stream }) => self.open_tunnel(stream),
             ConnectionEvent::Message(MasterMessage::PrePull(request)) => self.pre_pull(request),
             ConnectionEvent::Message(MasterMessage::Routes(part)) => {
-                if let Some(ingress) = self.ingress.as_mut().filter(|ingress| ingress.has_leader()) {
-                    ingress.on_part(&part);
+                if let Some(ingress) = self.ingress.as_mut().filter(|ingress| ingress.has_leader())
+                    && let Err(error) = ingress.on_part(&part)
+                {
+                    return self.leader.on_disconnected(format!("unreadable routing table: {error}"), now);
                 }
             }
             ConnectionEvent::Message(MasterMessage::Network(part)) => {
-                if let Some(network) = self.network.as_mut().filter(|network| network.has_leader()) {
-                    network.on_part(&part);
+                if let Some(network) = self.network.as_mut().filter(|network| network.has_leader())
+                    && let Err(error) = network.on_part(&part)
+                {
+                    return self.leader.on_disconnected(format!("unreadable network table: {error}"), now);
                 }
             }
             ConnectionEvent::Message(MasterMessage::CloseStream { stream }) => {

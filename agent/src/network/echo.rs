@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, ipproto};
@@ -30,7 +29,7 @@ pub(crate) async fn probe(machines: Vec<Ipv4Addr>, data_dir: PathBuf) -> Transfe
 /// Tests the machines with these addresses. `table` returns the latest one, in which containers come and go meanwhile.
 pub(super) fn reachability(
     machines: &[Ipv4Addr],
-    table: impl Fn() -> Option<Arc<NetworkTable>>,
+    table: impl Fn() -> Option<NetworkTable>,
 ) -> io::Result<Vec<Reachability>> {
     let socket =
         net::socket_with(AddressFamily::INET, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::ICMP))?;
@@ -41,7 +40,7 @@ pub(super) fn reachability(
     let mut open: BTreeSet<_> =
         machines.iter().flat_map(|machine| sizes.map(|size| (*machine, size))).collect();
     let before = table();
-    let asked = |machine: &Ipv4Addr| containers_beside(*machine, before.as_deref()).take(CONTAINERS_ASKED);
+    let asked = |machine: &Ipv4Addr| containers_beside(*machine, before.as_ref()).take(CONTAINERS_ASKED);
     open.extend(machines.iter().flat_map(asked).map(|container| (container, HEADERS_BYTES)));
     let (begun, mut buffer) = (Instant::now(), vec![0; 1 << 16]);
     while !open.is_empty() && begun.elapsed() < PATIENCE {
@@ -63,8 +62,7 @@ pub(super) fn reachability(
     }
     let after = table();
     let has_silent_container = |machine| {
-        containers_beside(machine, after.as_deref())
-            .any(|container| open.contains(&(container, HEADERS_BYTES)))
+        containers_beside(machine, after.as_ref()).any(|container| open.contains(&(container, HEADERS_BYTES)))
     };
     let of_machine = |machine: &Ipv4Addr| match sizes.map(|size| open.contains(&(*machine, size))) {
         [_, false] if has_silent_container(*machine) => Reachability::NoContainer,

@@ -1,15 +1,15 @@
 //! Brings the kernel of this machine in line with a network table, and repairs it. All calls block.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use routes::ListenAddress;
-use spec::wire::network::{Ipv4Net, NetworkSettings, NetworkTable, TunnelKey, machine_address};
+use feed::NetworkRow;
+use spec::wire::network::{Ipv4Net, NetworkSettings, NetworkTable, TunnelKey};
 use wireguard::{PrivateKey, Tunnel, TunnelBackend, TunnelConfig, TunnelPeer};
 
-use super::rules::{self, Ruleset};
+use super::rules::{self, RuleInputs, Ruleset};
 use super::{TUNNEL, links, netfilter};
 use crate::host::programs::{find_program, run};
 
@@ -28,7 +28,8 @@ pub(super) struct KernelNetwork {
 /// What was set up last.
 struct InstalledNetwork {
     table: Arc<NetworkTable>,
-    listeners: Vec<ListenAddress>,
+    inputs: RuleInputs,
+    /// Those of the last transaction.
     rules: Ruleset,
     /// How many rules the kernel had then. It has fewer after a firewall has flushed them.
     rule_count: usize,
@@ -56,16 +57,14 @@ impl KernelNetwork {
         self.key.public()
     }
 
-    /// Applies what differs from the last table. With `checks_all` it also repairs what others have changed. `engine_bridge` is the
-    /// machine's address on Docker's default bridge, and `listeners` are those of its ingress.
+    /// Applies what differs from the last table. With `checks_all` it also repairs what others have changed.
     pub(super) fn update(
         &mut self,
         table: &Arc<NetworkTable>,
-        subnet: Ipv4Net,
-        engine_bridge: Option<Ipv4Addr>,
-        listeners: Vec<ListenAddress>,
+        inputs: RuleInputs,
         checks_all: bool,
     ) -> io::Result<KernelState> {
+        let subnet = inputs.subnet;
         // After a failure everything is set up anew.
         let before = self.installed.take();
         let is_same = |it: &InstalledNetwork| !checks_all && it.table.machines == table.machines;
@@ -73,34 +72,22 @@ impl KernelNetwork {
             Some(before) if is_same(before) => before.state.clone(),
             _ => self.set_up_links(table, subnet)?,
         };
-        let local = |table: &'_ NetworkTable| -> Vec<Ipv4Addr> {
-            table.containers.keys().copied().filter(|address| subnet.contains(address)).collect()
+        let has_local_change = |before: &InstalledNetwork| {
+            let mut changed = before.inputs.rows.changes(&inputs.rows).filter_map(NetworkRow::address);
+            changed.any(|address| subnet.contains(&address))
         };
-        if checks_all || before.as_ref().is_none_or(|it| local(&it.table) != local(table)) {
+        if checks_all || before.as_ref().is_none_or(has_local_change) {
             links::allow_hairpins()?;
         }
         let rule_count = netfilter::count_rules(rules::TABLE)?;
-        let before = before.filter(|it| it.rule_count == rule_count && it.state.subnet == subnet);
-        let (rules, rule_count) = match before {
-            Some(before) if Arc::ptr_eq(&before.table, table) && before.listeners == listeners => {
-                (before.rules, rule_count)
-            }
-            before => {
-                let mut rules = Ruleset::of(table, subnet, engine_bridge.unwrap_or(machine_address(subnet)));
-                rules.add_direct_ports(table, subnet, &listeners);
-                (
-                    install(rules, before.map(|it| it.rules), table.settings)?,
-                    netfilter::count_rules(rules::TABLE)?,
-                )
-            }
+        let before = before.filter(|before| before.rule_count == rule_count);
+        let rules = match before.and_then(|before| inputs.changed_rules(&before.inputs, before.rules)) {
+            Some([before, after]) => change_rules(&before, after)?,
+            None => replace_rules(inputs.all_rules(), table.settings)?,
         };
-        self.installed = Some(InstalledNetwork {
-            table: table.clone(),
-            listeners,
-            rules,
-            rule_count,
-            state: state.clone(),
-        });
+        let rule_count = netfilter::count_rules(rules::TABLE)?;
+        self.installed =
+            Some(InstalledNetwork { table: table.clone(), inputs, rules, rule_count, state: state.clone() });
         if checks_all {
             // Only now that our rules keep strangers out.
             links::pass_iptables(table.settings, true)?;
@@ -135,17 +122,27 @@ impl KernelNetwork {
     }
 }
 
-fn install(mut rules: Ruleset, before: Option<Ruleset>, settings: NetworkSettings) -> io::Result<Ruleset> {
-    let transaction = rules.transaction(before.as_ref());
+fn replace_rules(mut rules: Ruleset, settings: NetworkSettings) -> io::Result<Ruleset> {
+    run("nft", &["-f", "-"], &rules.transaction(None))?;
+    netfilter::forget_udp_flows(None, |called, backend| {
+        settings.services().contains(called.ip()) && !rules.has_udp_target(called, backend)
+    })?;
+    Ok(rules)
+}
+
+fn change_rules(before: &Ruleset, mut rules: Ruleset) -> io::Result<Ruleset> {
+    let transaction = rules.transaction(Some(before));
     if !transaction.is_empty() {
         run("nft", &["-f", "-"], &transaction)?;
     }
-    if before.as_ref().is_none_or(|before| rules.drops_udp_backend(before)) {
-        let services = settings.services();
-        netfilter::forget_udp_flows(|called, backend| {
-            let was_ours = called != backend
-                && before.as_ref().is_some_and(|before| before.has_udp_target(called, backend));
-            (was_ours || services.contains(called.ip())) && !rules.has_udp_target(called, backend)
+    let addresses = rules.lost_udp_backends(before);
+    if let Some(first) = addresses.first() {
+        // The kernel walks its table for each request, so several addresses share one. A direct port has any address.
+        let only = (addresses.len() == 1 && !first.is_unspecified()).then_some(*first);
+        netfilter::forget_udp_flows(only, |called, backend| {
+            called != backend
+                && before.has_udp_target(called, backend)
+                && !rules.has_udp_target(called, backend)
         })?;
     }
     Ok(rules)

@@ -15,6 +15,8 @@ mod resets;
 mod routes;
 mod rules;
 mod supervisor;
+#[cfg(test)]
+mod tests;
 mod tunnel_watch;
 
 use std::io;
@@ -25,6 +27,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dns::NetworkNames;
+use feed::{NetworkRow, Replica};
 use rustix::process::geteuid;
 use spec::wire::network::NetworkTable;
 use spec::wire::{AgentMessage, RoutesPart};
@@ -79,7 +82,7 @@ async fn on_own_thread<T: Send + 'static>(
     result.await.map_err(io::Error::other)?
 }
 
-fn saved_table(data_dir: &Path) -> Option<Arc<NetworkTable>> {
+fn saved_table(data_dir: &Path) -> Option<NetworkTable> {
     serde_json::from_slice(&std::fs::read(data_dir.join(TABLE_FILE)).ok()?).ok()
 }
 
@@ -140,8 +143,7 @@ fn private_key(data_dir: &Path) -> io::Result<PrivateKey> {
 /// The agent loop's side of the supervisor, which ends when this is dropped.
 pub(crate) struct NetworkHandle {
     input: watch::Sender<NetworkInput>,
-    /// The parts of a table that have arrived.
-    received: Vec<u8>,
+    replica: Replica<NetworkRow>,
     names: Arc<TableNames>,
     problem: watch::Receiver<Option<String>>,
     /// What this machine does not reach, although it is set up.
@@ -168,7 +170,7 @@ impl NetworkHandle {
         let running = AbortOnDropHandle::new(tokio::spawn(supervisor.run(inputs)));
         Some(Self {
             input,
-            received: Vec::new(),
+            replica: Replica::default(),
             names,
             problem,
             unreached,
@@ -194,7 +196,7 @@ impl NetworkHandle {
 
     /// Sets the channel of a new session, or none at the end of one.
     pub(crate) fn set_leader(&mut self, leader: Option<mpsc::Sender<AgentMessage>>) {
-        self.received = Vec::new();
+        self.replica = Replica::default();
         self.input.send_modify(|input| input.leader = leader);
     }
 
@@ -205,11 +207,11 @@ impl NetworkHandle {
         }
     }
 
-    pub(crate) fn on_part(&mut self, part: &RoutesPart) {
-        self.received.extend(&part.json);
-        if part.is_last {
-            let table = Arc::new(std::mem::take(&mut self.received));
-            self.input.send_modify(|input| input.table = Some(table));
+    /// After an error the last table stays in effect, and on disk.
+    pub(crate) fn on_part(&mut self, part: &RoutesPart) -> io::Result<()> {
+        if let Some(rows) = self.replica.receive(part)? {
+            self.input.send_modify(|input| input.rows = Some(rows));
         }
+        Ok(())
     }
 }

@@ -1,11 +1,12 @@
 //! The names of the cluster network for the agent's resolver: those of service addresses, and short names by the group and the
 //! segments of the container that asks.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{PoisonError, RwLock};
 
 use dns::{NetworkName, NetworkNames};
+use feed::{NetworkRow, NetworkRows};
 use spec::app::cluster_network::SERVICE_DOMAIN;
 use spec::policy::ALL;
 use spec::wire::network::{AppAddress, NetworkContainer, NetworkTable};
@@ -15,14 +16,15 @@ use spec::wire::network::{AppAddress, NetworkContainer, NetworkTable};
 pub(crate) struct TableNames(RwLock<Option<NameIndex>>);
 
 struct NameIndex {
-    table: Arc<NetworkTable>,
+    /// Its machines and backends, which no name needs, may be outdated.
+    table: NetworkTable,
     services: HashMap<String, Ipv4Addr>,
     /// For each short name, the apps that have it.
     short: HashMap<String, Vec<NameHolder>>,
     /// For the name of replicas without a number, the positions of the apps that have it.
     replicas: HashMap<String, Vec<usize>>,
-    /// The numbers and addresses of containers, by the lasting address of their app.
-    tasks: HashMap<Ipv4Addr, Vec<(u32, Ipv4Addr)>>,
+    /// The addresses and numbers of containers, by the lasting address of their app.
+    tasks: HashMap<Ipv4Addr, BTreeMap<Ipv4Addr, u32>>,
 }
 
 struct NameHolder {
@@ -33,7 +35,22 @@ struct NameHolder {
 }
 
 impl TableNames {
-    pub(crate) fn set(&self, table: Option<Arc<NetworkTable>>) {
+    /// Follows a change of the table. The index is built anew only if a definition has changed the names.
+    pub(super) fn update(&self, before: &NetworkRows, now: &NetworkRows) {
+        if before.changes(now).any(NetworkRow::defines_names) {
+            return self.set(now.whole());
+        }
+        let changed: BTreeSet<_> = before.changes(now).filter_map(NetworkRow::address).collect();
+        if let Some(mut table) = now.excerpt(changed.iter().map(|address| (*address).into()))
+            && let Some(index) = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner)
+        {
+            changed
+                .iter()
+                .for_each(|address| index.set_container(*address, table.containers.remove(address)));
+        }
+    }
+
+    pub(crate) fn set(&self, table: Option<NetworkTable>) {
         let index = table.map(NameIndex::new);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = index;
     }
@@ -52,15 +69,16 @@ fn knows(client: &NetworkContainer, app: &AppAddress, only: Option<&String>) -> 
 }
 
 impl NameIndex {
-    fn new(table: Arc<NetworkTable>) -> Self {
+    fn new(mut table: NetworkTable) -> Self {
+        let containers = std::mem::take(&mut table.containers);
         let mut index = Self {
-            table: table.clone(),
             services: table.services.iter().map(|service| (service.name.clone(), service.address)).collect(),
             short: HashMap::new(),
             replicas: HashMap::new(),
             tasks: HashMap::new(),
+            table,
         };
-        for (position, app) in table.apps.iter().enumerate() {
+        for (position, app) in index.table.apps.iter().enumerate() {
             let in_segments = app.segments.iter().map(|(segment, names)| (Some(segment), names));
             for (segment, names) in in_segments.chain([(None, &app.names)]) {
                 for name in names {
@@ -72,12 +90,19 @@ impl NameIndex {
                 index.replicas.entry(replicas.name.clone()).or_default().push(position);
             }
         }
-        for (address, container) in &table.containers {
-            if let Some((app, number)) = container.replica {
-                index.tasks.entry(app).or_default().push((number, *address));
-            }
-        }
+        containers.into_iter().for_each(|(address, container)| index.set_container(address, Some(container)));
         index
+    }
+
+    fn set_container(&mut self, address: Ipv4Addr, container: Option<NetworkContainer>) {
+        if let Some((app, _)) = self.table.containers.remove(&address).and_then(|before| before.replica) {
+            self.tasks.entry(app).or_default().remove(&address);
+        }
+        let Some(container) = container else { return };
+        if let Some((app, number)) = container.replica {
+            self.tasks.entry(app).or_default().insert(address, number);
+        }
+        self.table.containers.insert(address, container);
     }
 
     /// Returns the apps that a short name means to a container. Those of its own group hide the others.
@@ -95,7 +120,7 @@ impl NameIndex {
     }
 
     fn tasks_of(&self, app: &AppAddress) -> impl Iterator<Item = (u32, Ipv4Addr)> + use<'_> {
-        self.tasks.get(&app.address).into_iter().flatten().copied()
+        self.tasks.get(&app.address).into_iter().flatten().map(|(address, number)| (*number, *address))
     }
 
     /// Returns the records of an app's name. Its own tasks get addresses on which they can listen, and others lasting ones.

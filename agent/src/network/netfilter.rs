@@ -18,6 +18,10 @@ const REPLY: u16 = 2;
 const ADDRESSES: u16 = 1;
 const PORTS: u16 = 2;
 const RULE_TABLE: u16 = 1;
+/// The attribute that limits a dump of flows, and its flags (`nf_internals.h`). Kernels before 5.8 ignore it.
+const FILTER: u16 = 25;
+const BY_DESTINATION: u32 = 1 << 1;
+const BY_PROTOCOL: u32 = 1 << 3;
 
 /// Returns the number of rules in an IPv4 table; 0 if there is none.
 pub(super) fn count_rules(table: &str) -> io::Result<usize> {
@@ -27,10 +31,13 @@ pub(super) fn count_rules(table: &str) -> io::Result<usize> {
 }
 
 /// Forgets the UDP flows for which `is_stale` holds, given the address that was called and the one that answers. Otherwise a flow
-/// keeps its destination for as long as its sender goes on.
-pub(super) fn forget_udp_flows(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+/// keeps its destination for as long as its sender goes on. With `to`, the kernel lists only the flows to that address.
+pub(super) fn forget_udp_flows(
+    to: Option<Ipv4Addr>,
+    is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool,
+) -> io::Result<()> {
     let mut stale = Vec::new();
-    each_flow(libc::IPPROTO_UDP, |original, [_, called, backend]| {
+    each_flow(libc::IPPROTO_UDP, to, |original, [_, called, backend]| {
         if is_stale(called, backend) {
             stale.push(attribute(ORIGINAL | NESTED, original));
         }
@@ -40,8 +47,16 @@ pub(super) fn forget_udp_flows(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> 
 
 /// Passes on each flow of a protocol: its original direction as the kernel describes it, the caller, the address that was called,
 /// and the one that answers.
-pub(super) fn each_flow(protocol: i32, mut on_flow: impl FnMut(&[u8], [SocketAddrV4; 3])) -> io::Result<()> {
-    request(GET_FLOWS, libc::NLM_F_DUMP, &[], |flow| {
+pub(super) fn each_flow(
+    protocol: i32,
+    to: Option<Ipv4Addr>,
+    mut on_flow: impl FnMut(&[u8], [SocketAddrV4; 3]),
+) -> io::Result<()> {
+    let mut tuple = attribute(PORTS | NESTED, &attribute(1, &[protocol as u8]));
+    tuple.extend(to.iter().flat_map(|to| attribute(ADDRESSES | NESTED, &attribute(2, &to.octets()))));
+    let flags = attribute(ORIGINAL, &(BY_PROTOCOL | to.map_or(0, |_| BY_DESTINATION)).to_ne_bytes());
+    let filter = [attribute(ORIGINAL | NESTED, &tuple), attribute(FILTER | NESTED, &flags)].concat();
+    request(GET_FLOWS, libc::NLM_F_DUMP, &filter, |flow| {
         if let (Some(original), Some(reply)) = (find(flow, ORIGINAL), find(flow, REPLY))
             && let (Some([caller, called]), Some([backend, _])) =
                 (ends(original, protocol), ends(reply, protocol))

@@ -42,7 +42,7 @@ fn reset_all(before: &NetworkTable, now: &NetworkTable, namespaces: &[PathBuf]) 
     let is_gone = |peer| now.has_given_up(peer) && !before.has_given_up(peer);
     // A socket knows only the service address that it has called.
     let mut translated = BTreeSet::new();
-    netfilter::each_flow(libc::IPPROTO_TCP, |_, [caller, called, backend]| {
+    netfilter::each_flow(libc::IPPROTO_TCP, None, |_, [caller, called, backend]| {
         if now.settings.services().contains(called.ip()) && is_gone(backend) {
             translated.insert([caller, called]);
         }

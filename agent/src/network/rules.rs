@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use feed::{NetworkRow, NetworkRows};
 use routes::{ListenAddress, ListenerKind};
 use spec::policy::ALL;
 use spec::wire::network::{Ipv4Net, NetworkTable};
@@ -22,16 +23,62 @@ pub(super) const TABLE: &str = "gantry";
 pub(super) const DELETION: &str = "table ip gantry\ndelete table ip gantry\n";
 /// The bridges of Docker's and Podman's own networks.
 const ENGINE_BRIDGES: &str = r#""docker0", "br-*", "podman*", "cni-podman*""#;
-/// Unused chains and sets that may pile up before the table is written anew.
-const UNUSED_PARTS_MAX: usize = 500;
+/// Chains and sets that may be added before the table is written anew, which drops the unused ones.
+const ADDED_PARTS_MAX: usize = 500;
 
-/// The contents of the table.
+/// What the rules of a machine follow from.
+#[derive(Clone)]
+pub(super) struct RuleInputs {
+    pub(super) rows: NetworkRows,
+    pub(super) subnet: Ipv4Net,
+    /// See [`Ruleset::of`].
+    pub(super) loopback_as: Ipv4Addr,
+    /// Those of the machine's ingress.
+    pub(super) listeners: Vec<ListenAddress>,
+}
+
+impl RuleInputs {
+    fn rules(&self, table: Option<NetworkTable>) -> Ruleset {
+        let Some(table) = table else { return Ruleset::default() };
+        let mut rules = Ruleset::of(&table, self.subnet, self.loopback_as);
+        rules.add_direct_ports(&table, self.subnet, &self.listeners);
+        rules
+    }
+
+    pub(super) fn all_rules(&self) -> Ruleset {
+        self.rules(self.rows.whole())
+    }
+
+    /// Returns the rules before and after a change, with only the elements that it may concern; `None` if the table has to be
+    /// written anew. `installed` are the rules of the last transaction.
+    pub(super) fn changed_rules(&self, earlier: &Self, installed: Ruleset) -> Option<[Ruleset; 2]> {
+        let changed = earlier.rows.changes(&self.rows).filter_map(NetworkRow::address);
+        let mut ranges: BTreeSet<Ipv4Net> = changed.map(Into::into).chain([self.subnet]).collect();
+        let mut after = self.rules(self.rows.excerpt(ranges.clone()));
+        if after.callers != installed.callers {
+            // A set of callers that comes or goes has containers of all machines.
+            ranges.extend(self.rows.excerpt([])?.settings.subnets());
+            after = self.rules(self.rows.excerpt(ranges.clone()));
+        }
+        let Ruleset { parts, added_parts, .. } = installed;
+        let before = Ruleset { parts, added_parts, ..earlier.rules(earlier.rows.excerpt(ranges)) };
+        let is_same_machine = earlier.subnet == self.subnet && earlier.loopback_as == self.loopback_as;
+        (is_same_machine && before.base == after.base && added_parts < ADDED_PARTS_MAX)
+            .then_some([before, after])
+    }
+}
+
+/// The contents of the table, or of a part of it.
 #[derive(Debug, Default)]
 pub(super) struct Ruleset {
     /// What depends only on the pool.
     base: String,
     /// Declarations that elements refer to: sets and maps, and then chains.
     parts: BTreeSet<(PartKind, String)>,
+    /// How many of them were added since the table was written anew.
+    added_parts: usize,
+    /// The names of the sets of callers in use.
+    callers: Vec<String>,
     /// By the names of their sets: the keys, each with the value in a map or an empty text.
     elements: BTreeMap<String, BTreeMap<String, String>>,
     /// The UDP flows that the rules set up: the address that is called, and a backend.
@@ -190,6 +237,7 @@ impl Ruleset {
         }
         self.parts
             .extend(callers.values().map(|set| (PartKind::Set, format!("set {set} {{ type ipv4_addr; }}"))));
+        self.callers = callers.values().cloned().collect();
         for (address, container) in &table.containers {
             let kinds = container.segments.iter().map(Callers::In).chain([Callers::All]);
             let kinds = kinds.chain(container.segments.is_empty().then_some(Callers::WithoutSegments));
@@ -203,9 +251,7 @@ impl Ruleset {
     /// Returns one transaction for `nft -f` that installs these rules in place of those that are `installed`, or of any. Chains
     /// and sets that are not used any more stay, and count as a part of these rules from now on.
     pub(super) fn transaction(&mut self, installed: Option<&Self>) -> String {
-        let is_usable =
-            |it: &&Self| it.base == self.base && it.parts.len() < self.parts.len() + UNUSED_PARTS_MAX;
-        let (installed, empty) = (installed.filter(is_usable), Self::default());
+        let empty = Self::default();
         let mut text = if installed.is_some() { String::new() } else { format!("{DELETION}{}", self.base) };
         let before = installed.unwrap_or(&empty);
         let new_parts: String =
@@ -229,12 +275,13 @@ impl Ruleset {
             }
         }
         self.parts.extend(before.parts.iter().cloned());
+        self.added_parts = installed.map_or(0, |old| old.added_parts + self.parts.len() - old.parts.len());
         text
     }
 
-    /// Whether these rules lack a UDP backend that `earlier` ones had.
-    pub(super) fn drops_udp_backend(&self, earlier: &Self) -> bool {
-        !earlier.udp_targets.is_subset(&self.udp_targets)
+    /// Returns the addresses that have lost a UDP backend since `earlier` rules.
+    pub(super) fn lost_udp_backends(&self, earlier: &Self) -> BTreeSet<Ipv4Addr> {
+        earlier.udp_targets.difference(&self.udp_targets).map(|(called, _)| *called.ip()).collect()
     }
 
     /// Whether the rules would still send UDP packets for `called` to `backend`.
@@ -348,7 +395,7 @@ mod tests {
             "delete element ip gantry udp_2 { 10.223.0.1 . 53 . 1 }\n\
              add element ip gantry udp_2 { 10.223.0.1 . 53 . 1 : 172.17.0.1 . 31005 }\n"
         );
-        assert!(second.drops_udp_backend(&first));
+        assert_eq!(second.lost_udp_backends(&first), [Ipv4Addr::new(10, 223, 0, 1)].into());
         let called = "10.223.0.1:53".parse().unwrap();
         assert!(second.has_udp_target(called, "10.0.0.1:31000".parse().unwrap()));
         assert!(!second.has_udp_target(called, "10.0.0.2:31000".parse().unwrap()));

@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use feed::NetworkRows;
 use spec::wire::AgentMessage;
-use spec::wire::network::{Ipv4Net, NetworkReport, NetworkSettings, NetworkTable};
+use spec::wire::network::{Ipv4Net, NetworkReport, NetworkSettings, NetworkTable, machine_address};
 use system::files;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
@@ -18,6 +19,7 @@ use wireguard::TunnelBackend;
 use super::kernel::{KernelNetwork, KernelState};
 use super::names::TableNames;
 use super::routes::ForeignRoutes;
+use super::rules::RuleInputs;
 use super::tunnel_watch::WorkingNetwork;
 use super::{TABLE_FILE, resets, saved_table};
 use crate::host::programs::find_program;
@@ -30,14 +32,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for the ingress.
 const INGRESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Saving writes the whole table, so the pause after it is this many times as long, up to [`CHECK_INTERVAL`].
+const SAVE_PAUSE_FACTOR: u32 = 50;
 
 /// What the agent loop has for the supervisor.
 #[derive(Clone, Default)]
 pub(super) struct NetworkInput {
     /// The channel to the leader, during a session.
     pub(super) leader: Option<mpsc::Sender<AgentMessage>>,
-    /// The last complete table, as JSON.
-    pub(super) table: Option<Arc<Vec<u8>>>,
+    /// The last complete table.
+    pub(super) rows: Option<NetworkRows>,
     pub(super) docker: Option<Arc<dyn Runtime>>,
     /// The machine's address on Docker's default bridge.
     pub(super) engine_bridge: Option<IpAddr>,
@@ -83,24 +87,20 @@ impl NetworkOutcome {
 impl NetworkSupervisor {
     /// Begins with the table of the last run, so that the network is back after a boot before a leader is found.
     pub(super) async fn run(mut self, mut inputs: watch::Receiver<NetworkInput>) {
-        let mut table = saved_table(&self.data_dir);
-        self.names.set(table.clone());
-        // The table whose interfaces and rules may exist.
-        let mut in_use = table.clone();
+        let mut rows = NetworkRows::of(saved_table(&self.data_dir));
+        self.names.set(rows.whole());
+        // The table whose interfaces and rules may exist. Like `table` below, it has no containers, apps and services.
+        let mut in_use = rows.excerpt([]).map(Arc::new);
+        let mut next_save = Instant::now();
+        let mut is_unsaved = false;
         let (mut seen, mut reported) = (NetworkInput::default(), None);
         let (mut next_check, mut given_to_docker) = (Instant::now(), None);
         let (mut routes, mut docker_problem) = (ForeignRoutes::default(), None);
         let mut diversion = None;
         loop {
             let input = inputs.borrow_and_update().clone();
-            let new_json =
-                input.table.clone().filter(|new| seen.table.as_ref().is_none_or(|it| !Arc::ptr_eq(it, new)));
-            if let Some(json) = &new_json {
-                match serde_json::from_slice(json) {
-                    Ok(new) => table = new,
-                    Err(error) => warn!(%error, "the table of the cluster network cannot be read"),
-                }
-            }
+            let earlier = input.rows.clone().map(|new| std::mem::replace(&mut rows, new));
+            let table = rows.excerpt([]).map(Arc::new);
             let layout = |table: &Arc<NetworkTable>| (table.cluster, table.settings.pool);
             if let Some(old) = in_use.clone().filter(|old| table.as_ref().map(layout) != Some(layout(old))) {
                 match self.remove(&old, input.docker.as_deref()).await {
@@ -117,18 +117,19 @@ impl NetworkSupervisor {
                 next_check = Instant::now() + CHECK_INTERVAL;
             }
             let outcome = match &table {
-                Some(table) => self.set_up(table, &input, &routes.main, checks_all).await,
+                Some(table) => self.set_up(&rows, table, &input, &routes.main, checks_all).await,
                 None => NetworkOutcome::of(ContainerNetwork::Unavailable(NOT_ENABLED.to_owned())),
             };
             let working = match outcome.containers {
-                ContainerNetwork::Bridge { subnet, .. } => table.clone().map(|table| (table, subnet)),
+                ContainerNetwork::Bridge { subnet, .. } => Some((rows.clone(), subnet)),
                 _ => None,
             };
             if checks_all || working.is_none() {
-                let (routes, working) = (routes.clone(), working.clone());
-                diversion = spawn_blocking(move || routes.diversion(&working?.0)).await.unwrap_or_default();
+                let routes = routes.clone();
+                let table = working.as_ref().and(table.clone());
+                diversion = spawn_blocking(move || routes.diversion(&*table?)).await.unwrap_or_default();
             }
-            if let Some(json) = new_json {
+            if let Some(earlier) = earlier.filter(|earlier| earlier.changes(&rows).next().is_some()) {
                 // The rules have changed, so a client that connects again gets another task.
                 if let Some((before, now)) = in_use.clone().zip(table.clone())
                     && now.gives_up_more_than(&before)
@@ -137,11 +138,15 @@ impl NetworkSupervisor {
                     tokio::spawn(resets::run(before, now, input.docker.clone()));
                 }
                 // Only now, so that a container which learns an address can use it.
-                self.names.set(table.clone());
-                if table.is_some() {
-                    in_use.clone_from(&table);
-                    self.save(json).await;
-                }
+                self.names.update(&earlier, &rows);
+                is_unsaved = table.is_some();
+                in_use = table.or(in_use);
+            }
+            if is_unsaved && Instant::now() >= next_save {
+                let begun = Instant::now();
+                self.save(rows.clone()).await;
+                next_save = begun + (begun.elapsed() * SAVE_PAUSE_FACTOR).min(CHECK_INTERVAL);
+                is_unsaved = false;
             }
             if let Some(docker) = &input.docker
                 && (checks_all || given_to_docker.as_ref() != Some(&outcome.containers))
@@ -174,7 +179,8 @@ impl NetworkSupervisor {
                 reported = timeout(CHECK_INTERVAL, leader.send(message)).await.is_ok().then_some(report);
             }
             seen = input;
-            if let Ok(Err(_)) = timeout_at(next_check, inputs.changed()).await {
+            let due = if is_unsaved { next_check.min(next_save) } else { next_check };
+            if let Ok(Err(_)) = timeout_at(due, inputs.changed()).await {
                 return;
             }
         }
@@ -182,6 +188,7 @@ impl NetworkSupervisor {
 
     async fn set_up(
         &mut self,
+        rows: &NetworkRows,
         table: &Arc<NetworkTable>,
         input: &NetworkInput,
         routes: &[Ipv4Net],
@@ -193,7 +200,8 @@ impl NetworkSupervisor {
             NetworkDuty::Shared => return NetworkOutcome::of(ContainerNetwork::Shared { cluster }),
             NetworkDuty::Unable(reason) => return NetworkOutcome::failed(reason.clone()),
             NetworkDuty::PerGroup => {
-                let problem = (!table.services.is_empty()).then(|| NO_SERVICE_ADDRESSES.to_owned());
+                let has_services = rows.whole().is_some_and(|table| !table.services.is_empty());
+                let problem = has_services.then(|| NO_SERVICE_ADDRESSES.to_owned());
                 return NetworkOutcome {
                     problem,
                     ..NetworkOutcome::of(ContainerNetwork::PerGroup { cluster })
@@ -222,10 +230,9 @@ impl NetworkSupervisor {
         {
             listeners = status.listeners;
         }
-        match self
-            .with_kernel(move |kernel| kernel.update(&table, subnet, bridge, listeners, checks_all))
-            .await
-        {
+        let loopback_as = bridge.unwrap_or(machine_address(subnet));
+        let inputs = RuleInputs { rows: rows.clone(), subnet, loopback_as, listeners };
+        match self.with_kernel(move |kernel| kernel.update(&table, inputs, checks_all)).await {
             Ok(KernelState { subnet, mtu, tunnel }) => NetworkOutcome {
                 containers: ContainerNetwork::Bridge { cluster, subnet, mtu },
                 has_kernel_tunnel: tunnel.clone().and_then(Result::ok).map(|it| it == TunnelBackend::Kernel),
@@ -271,9 +278,11 @@ impl NetworkSupervisor {
     }
 
     /// Keeps the table for the next run, and for the standby process.
-    async fn save(&self, json: Arc<Vec<u8>>) {
+    async fn save(&self, rows: NetworkRows) {
         let file = self.data_dir.join(TABLE_FILE);
-        if let Ok(Err(error)) = spawn_blocking(move || files::write_atomic(&file, &json, false)).await {
+        if let Ok(Err(error)) =
+            spawn_blocking(move || files::write_atomic(&file, &rows.to_json(), false)).await
+        {
             warn!(%error, "the table of the cluster network was not saved");
         }
     }

@@ -2,10 +2,10 @@
 //! also open the tunnels of a machine behind NAT, which others cannot call first.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use spec::wire::network::{Ipv4Net, NetworkMachine, NetworkTable, Reachability, machine_address};
+use feed::NetworkRows;
+use spec::wire::network::{Ipv4Net, NetworkMachine, Reachability, machine_address};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -18,7 +18,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const MACHINES_PER_ROUND: usize = 32;
 
 /// The latest table and the subnet of this machine, while the network is set up here.
-pub(super) type WorkingNetwork = Option<(Arc<NetworkTable>, Ipv4Net)>;
+pub(super) type WorkingNetwork = Option<(NetworkRows, Ipv4Net)>;
 
 /// Runs until it is dropped. A machine counts as unreached when it has failed twice in a row.
 pub(super) async fn run(network: watch::Receiver<WorkingNetwork>, problem: watch::Sender<Option<String>>) {
@@ -39,7 +39,8 @@ async fn test_round(
     round: usize,
     suspects: &BTreeSet<Ipv4Net>,
 ) -> Option<Vec<(Ipv4Net, String)>> {
-    let (table, own) = network.borrow().clone()?;
+    let (rows, own) = network.borrow().clone()?;
+    let table = rows.excerpt([])?;
     let own = table.machines.iter().find(|machine| machine.subnet == own)?;
     let turns = table.machines.len().div_ceil(MACHINES_PER_ROUND);
     let is_due = |(nth, machine): &(usize, &NetworkMachine)| {
@@ -49,7 +50,8 @@ async fn test_round(
     let due: Vec<_> = table.machines.iter().enumerate().filter(is_due).map(|(_, machine)| machine).collect();
     let addresses: Vec<_> = due.iter().map(|machine| machine_address(machine.subnet)).collect();
     let network = network.clone();
-    let latest = move || network.borrow().as_ref().map(|(table, _)| table.clone());
+    let subnets: Vec<_> = due.iter().map(|machine| machine.subnet).collect();
+    let latest = move || network.borrow().as_ref()?.0.excerpt(subnets.clone());
     let current = latest.clone();
     let results = on_own_thread(move || echo::reachability(&addresses, current)).await.ok()?;
     let away = &latest()?.away;

@@ -142,3 +142,21 @@ async fn a_udp_port_answers_from_the_address_that_was_called() {
         }
     }
 }
+
+#[test]
+fn a_full_udp_port_evicts_its_longest_idle_flows_in_one_batch() {
+    use crate::limits::{UDP_FLOWS_EVICTED, UDP_FLOWS_MAX};
+
+    let start = tokio::time::Instant::now();
+    let reads = std::cell::Cell::new(0);
+    let mut flows = std::collections::HashMap::new();
+    for client in 0..UDP_FLOWS_MAX + UDP_FLOWS_EVICTED {
+        crate::forwarding::make_room(&mut flows, |active_at| {
+            reads.set(reads.get() + 1);
+            *active_at
+        });
+        flows.insert(client, start + Duration::from_millis(client as u64));
+    }
+    assert_eq!((flows.len(), flows.keys().min()), (UDP_FLOWS_MAX, Some(&UDP_FLOWS_EVICTED)));
+    assert_eq!(reads.get(), UDP_FLOWS_MAX);
+}

@@ -40,7 +40,7 @@ impl RoutingTable {
 }
 
 /// The requests that go to one port of an app.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HttpRoute {
     /// The id of the app or pod, for metrics and access logs.
@@ -78,7 +78,7 @@ pub struct HttpRoute {
 }
 
 /// How the path of a route is compared with that of a request. Neither is decoded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PathMatch {
     /// `/api` matches `/api` and `/api/x`, but not `/apiary`.
     #[default]
@@ -90,7 +90,7 @@ pub enum PathMatch {
 }
 
 /// The protocol between an ingress and the backends of a route, which is independent of the client's.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BackendProtocol {
     /// HTTP/1.1.
     #[default]
@@ -100,7 +100,7 @@ pub enum BackendProtocol {
 }
 
 /// One task behind a route or a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WeightedBackend {
     /// Where the task listens.
     pub address: SocketAddr,
@@ -109,7 +109,7 @@ pub struct WeightedBackend {
 }
 
 /// A port of the ingress whose connections or datagrams go to an app.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortRoute {
     /// The id of the app or pod, for metrics.
@@ -130,7 +130,7 @@ pub struct PortRoute {
 }
 
 /// The transport protocol of a forwarded port.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PortTransport {
     /// Each connection goes to one backend.
     #[default]
@@ -140,7 +140,7 @@ pub enum PortTransport {
 }
 
 /// A certificate and its private key.
-#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PemCertificate {
     /// The server's certificate, followed by the intermediate ones.

@@ -4,6 +4,7 @@
 //! [`leader`] runs the control loop, [`agent_sessions`] sends tasks to agents and proposes what they report, and [`dns_zone`]
 //! follows the state with the DNS names. [`quorum`] connects, adds and removes masters, and [`rpc`] accepts the connections of
 //! agents and masters. [`certificates`] are those of masters and agents, and [`route_certificates`] those that ingresses serve.
+//! [`table_feed`] keeps the routing and network tables of agents up to date.
 //! [`tree_store`] passes uploaded files to agents, and keeps their copies.
 //! [`volume_transfers`] backs up, restores and moves persistent volumes.
 
@@ -18,6 +19,7 @@ pub mod recovery;
 pub mod replication;
 pub mod route_certificates;
 pub mod rpc;
+pub mod table_feed;
 pub mod transport;
 pub mod tree_store;
 pub mod volume_transfers;

@@ -97,6 +97,14 @@ pub enum Mutant {
     NeverEvictInQuota,
     /// Launch delays stay in the future when the cluster's time is set back.
     KeepFutureDelays,
+    /// An app gets an address that another one still has.
+    AddressTwice,
+    /// A backend counts as unused before every ingress has a table without it.
+    KillListed,
+    /// An agent that is several versions of a table behind gets only the last difference.
+    SkipDifference,
+    /// The rows of an app are not derived again when the agent of one of its tasks falls silent.
+    StaleRows,
     /// A release records only the apps that its change names.
     PartialRelease,
     /// A group that exists already can be made to expire.

@@ -3,6 +3,7 @@
 mod compare;
 mod containers;
 mod dns;
+mod files;
 mod jobs;
 mod masters;
 mod measurements;
@@ -13,6 +14,7 @@ pub mod place;
 mod proxies;
 mod servers;
 mod shares;
+mod spread;
 mod transfer;
 
 use std::os::unix::process::CommandExt;
@@ -51,6 +53,8 @@ pub enum BenchCommand {
     Million(million::MillionArgs),
     /// Memory and CPU time of an idle cluster: one process, an agent with tasks, its master.
     Idle(idle::IdleArgs),
+    /// Searches of the log archive beside `zcat | grep`, and the agent's CPU time with quiet containers.
+    Logs(containers::logs::LogsBenchArgs),
     /// How many good tasks stay when a release does not work, compared with Docker Swarm.
     BadRelease(bad_release::BadReleaseArgs),
     /// Simulated tasks that fail at a constant rate: each must be replaced, and neither memory nor disk may
@@ -80,8 +84,12 @@ pub enum BenchCommand {
     Backlog(million::backlog::BacklogArgs),
     /// Upload of a directory to two agents, compared with `tar` through TLS, and again after one file has changed.
     Transfer(transfer::TransferBenchArgs),
-    /// Cost of a service address, delay of its changes, and throughput of the tunnel beside `wireguard-go`.
-    Network,
+    /// Disk space and time of a job array with read-only files, compared with one without them.
+    Files(files::FilesBenchArgs),
+    /// One upload on many agents, with the leader's share and the latency of writes; a volume's move, compared with `tar` through TLS.
+    Spread(spread::SpreadBenchArgs),
+    /// Cost of a service address, delay of its changes, throughput of the tunnel, and the feed of a large cluster.
+    Network(network::NetworkArgs),
     /// Another benchmark with the programs of two builds in turn.
     Compare(compare::CompareArgs),
     /// Pages of the web UI of a large cluster: time, size, and the first one in a browser.
@@ -104,6 +112,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Million(options) => measure(million::run(options)),
         BenchCommand::Churn(options) => measure(million::churn::run(options)),
         BenchCommand::Gang(options) => measure(million::gang::run(options)),
+        BenchCommand::Logs(options) => measure(containers::logs::run(options)),
         BenchCommand::Idle(options) => idle::run(options),
         BenchCommand::Dns(options) => dns::run(options),
         BenchCommand::Ingress(options) => proxies::run(options),
@@ -114,8 +123,10 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Preempt(options) => preempt::run(options).map(Termination::report),
         BenchCommand::Urgent(options) => measure(million::urgent::run(options)),
         BenchCommand::Backlog(options) => measure(million::backlog::run(options)),
+        BenchCommand::Spread(options) => measure(spread::run(options)),
+        BenchCommand::Files(options) => files::run(options),
         BenchCommand::Transfer(options) => measure(transfer::run(options)),
-        BenchCommand::Network => network::run(),
+        BenchCommand::Network(options) => network::run(options),
         BenchCommand::Compare(options) => compare::run(options),
         BenchCommand::Ui(options) => measure(million::ui::run(options)),
     }

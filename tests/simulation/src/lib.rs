@@ -9,18 +9,23 @@
 //! pure functions in the same order as the product's async code.
 
 pub mod agent;
+mod alert_histories;
 pub mod checks;
 pub mod client;
 pub mod cluster;
 pub mod event_bus;
 pub mod master;
 pub mod membership_faults;
+mod mirror_histories;
 pub mod mutants;
 pub mod nemesis;
 pub mod network;
 pub mod queue;
 mod release_histories;
+mod scaling_histories;
 pub mod stats;
+mod store_histories;
+mod table_histories;
 pub mod tenants;
 mod time_repairs;
 pub mod trace;
@@ -61,11 +66,26 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
         cluster.masters.values().for_each(|master| master.disk.lose_syncs(true));
     }
     let result = catch_unwind(AssertUnwindSafe(|| {
+        if let Err(text) = scaling_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I54", text);
+        }
+        if let Err((invariant, text)) = mirror_histories::run(seed) {
+            return cluster.bus.checks.fail(0, invariant, text);
+        }
         if let Err(loss) = volume_histories::run(seed) {
             return cluster.bus.checks.fail(0, "I42", loss);
         }
+        if let Err((invariant, text)) = table_histories::run(seed) {
+            return cluster.bus.checks.fail(0, invariant, text);
+        }
         if let Err((invariant, text)) = release_histories::run(seed) {
             return cluster.bus.checks.fail(0, invariant, text);
+        }
+        if let Err(text) = store_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I53", text);
+        }
+        if let Err(text) = alert_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I59", text);
         }
         cluster.run();
     }));

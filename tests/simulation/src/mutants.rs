@@ -18,7 +18,7 @@ pub enum SimMutant {
 }
 
 /// All mutants, each with the maximum number of seeds that it may take to catch it.
-pub const ALL: [(SimMutant, u64); 53] = [
+pub const ALL: &[(SimMutant, u64)] = &[
     (SimMutant::LyingDisks, 10),
     (SimMutant::Master(MasterMutant::PromiseBeforeSync), 60),
     (SimMutant::Master(MasterMutant::DroppedIsRefused), 60),
@@ -53,6 +53,9 @@ pub const ALL: [(SimMutant, u64); 53] = [
     (SimMutant::Master(MasterMutant::ForgetVolumes), 30),
     (SimMutant::Master(MasterMutant::TrustOldVolumes), 30),
     (SimMutant::Master(MasterMutant::ExpireLastCopy), 30),
+    (SimMutant::Master(MasterMutant::ForgetStrayWriter), 30),
+    (SimMutant::Master(MasterMutant::ShortLease), 10),
+    (SimMutant::Master(MasterMutant::OverwriteMirror), 10),
     (SimMutant::Master(MasterMutant::SharedDevice), 30),
     (SimMutant::Master(MasterMutant::SharedIndex), 30),
     (SimMutant::Master(MasterMutant::SecondOnAgent), 300),
@@ -62,9 +65,17 @@ pub const ALL: [(SimMutant, u64); 53] = [
     (SimMutant::Master(MasterMutant::ForgetWaiting), 120),
     (SimMutant::Master(MasterMutant::NeverEvictInQuota), 300),
     (SimMutant::Master(MasterMutant::KeepFutureDelays), 300),
+    (SimMutant::Master(MasterMutant::StaleScaling), 10),
+    (SimMutant::Master(MasterMutant::AddressTwice), 10),
+    (SimMutant::Master(MasterMutant::KillListed), 30),
+    (SimMutant::Master(MasterMutant::SkipDifference), 5),
+    (SimMutant::Master(MasterMutant::StaleRows), 30),
     (SimMutant::Master(MasterMutant::PartialRelease), 5),
     (SimMutant::Master(MasterMutant::ExpireExisting), 5),
     (SimMutant::Master(MasterMutant::IgnoreRenewal), 5),
+    (SimMutant::Master(MasterMutant::ConfuseChannels), 10),
+    (SimMutant::Master(MasterMutant::ResolveUnseen), 5),
+    (SimMutant::Master(MasterMutant::CollectUsedTree), 5),
     (SimMutant::Agent(AgentMutant::OldFences), 30),
     (SimMutant::Agent(AgentMutant::LaunchTwice), 5),
     (SimMutant::Agent(AgentMutant::IgnoreKill), 5),

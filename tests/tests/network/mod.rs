@@ -2,6 +2,7 @@
 
 mod one_machine;
 mod three_machines;
+mod two_machines;
 
 use std::process::Command;
 

@@ -288,7 +288,8 @@ pub enum MasterMessage<D = JsonApp> {
     Network(RoutesPart),
 }
 
-/// A part of a `RoutingTable` of `libs/routes` or of a network table, as JSON. A table may be larger than a frame.
+/// A part of a `RoutingTable` of `libs/routes` or of a network table, which may be larger than a frame. In version 9 the parts make
+/// up the whole table as JSON, and since version 10 an update in the encoding of `libs/feed`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutesPart {
     /// The version of the table, which grows within a session.

@@ -22,7 +22,7 @@ pub const SUBNET_PREFIX: u8 = 23;
 pub type TunnelKey = [u8; 32];
 
 /// What the operator has chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NetworkSettings {
     /// All addresses: the subnets of machines, and in the last sixteenth those of apps and services.
     pub pool: Ipv4Net,
@@ -115,6 +115,23 @@ pub struct DirectPort {
 }
 
 impl NetworkTable {
+    /// Returns a table with nothing on the network.
+    pub fn new(cluster: Uuid, settings: NetworkSettings) -> Self {
+        Self {
+            cluster,
+            settings,
+            machines: Vec::new(),
+            containers: BTreeMap::new(),
+            apps: Vec::new(),
+            services: Vec::new(),
+            away: BTreeSet::new(),
+            lost: BTreeSet::new(),
+            awaited: BTreeSet::new(),
+            direct_ports: Vec::new(),
+            has_domains: false,
+        }
+    }
+
     /// Whether an address is on a machine that is lost or removed, and belongs to no task that may come back.
     pub fn has_given_up(&self, address: SocketAddrV4) -> bool {
         let ip = address.ip();
@@ -136,7 +153,7 @@ impl NetworkTable {
 }
 
 /// One end of the tunnels.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NetworkMachine {
     /// Its key, by which it also finds itself in the table.
     pub key: TunnelKey,
@@ -150,8 +167,12 @@ pub struct NetworkMachine {
 }
 
 /// Whom a container belongs to, and who may connect to it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NetworkContainer {
+    /// When its task was placed, in milliseconds. Docker gives an address to the next container before the end of the last one is
+    /// reported, so the greater of two has it.
+    #[serde(default)]
+    pub since: u64,
     /// Its top-level group.
     pub group: String,
     /// The other top-level groups that its policy lets in; `*` stands for all.
@@ -163,13 +184,14 @@ pub struct NetworkContainer {
     /// Whether it reaches nothing outside the network.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_internal: bool,
-    /// The lasting address of its app, and its number there from 1, unless it is ending or belongs to a run.
+    /// The lasting address of its app, and its number there from 1, unless it is ending or belongs to a run. The number is 0 in an
+    /// app without [`Replicas`], where the end of one task would otherwise change all later ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<(Ipv4Addr, u32)>,
 }
 
 /// The lasting address of an app, for all ports.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AppAddress {
     /// The address.
     pub address: Ipv4Addr,
@@ -191,7 +213,7 @@ pub struct AppAddress {
 }
 
 /// The names and addresses of an app's single tasks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Replicas {
     /// The name of the tasks before their numbers.
     pub name: String,
@@ -215,6 +237,13 @@ pub struct ServiceAddress {
     /// The same for UDP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub udp: BTreeMap<u16, Vec<SocketAddrV4>>,
+}
+
+impl ServiceAddress {
+    /// Returns a service without backends.
+    pub fn new(address: Ipv4Addr, name: String) -> Self {
+        Self { address, name, tcp: BTreeMap::new(), udp: BTreeMap::new() }
+    }
 }
 
 /// What an agent says of its machine. Its problems are in [`MachineConditions::network`](super::MachineConditions::network).

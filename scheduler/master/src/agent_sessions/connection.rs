@@ -261,10 +261,9 @@ impl Connection {
                 self.streams.on_more_input(stream, parts);
             }
             AgentFrame::Message(message @ (AgentMessage::Ingress(_) | AgentMessage::Network(_))) => {
-                let is_of_ingress = matches!(message, AgentMessage::Ingress(_));
                 session.on_message(message, now);
                 if let Some(agent) = session.agent() {
-                    if is_of_ingress { &server.ingress_feed } else { &server.network_feed }.on_report(agent);
+                    server.feed_reports.on_report(agent);
                 }
             }
             AgentFrame::Message(AgentMessage::Volumes(json)) => {

@@ -10,9 +10,8 @@
 //! the time.
 //! `failure_detector` proposes to declare agents lost that have had no session for too long, and `leases` to replace
 //! tasks that their agents have ended meanwhile. `task_streams`
-//! passes logs and exec sessions of tasks between agents and clients. `ingress_feed` gives agents that run an ingress the
-//! routing table, in the versions of `ingress_tables`, and `network_feed` gives all agents that of the cluster network; both are paced by
-//! `table_feed` and sent in `table_parts`. `tunnels` accepts the further connections that agents open for
+//! passes logs and exec sessions of tasks between agents and clients. `feed_driver` gives agents the routing and network tables.
+//! `tunnels` accepts the further connections that agents open for
 //! bulk data, and `leader_calls` answers what they ask on them.
 
 pub mod admission;
@@ -20,20 +19,16 @@ pub mod assignments;
 mod connection;
 mod dispatch;
 pub mod failure_detector;
+mod feed_driver;
 mod gang_peers;
-mod ingress_feed;
-mod ingress_tables;
 mod leader_calls;
 mod leases;
 mod log_shares;
 pub mod master_addresses;
-mod network_feed;
 mod registry;
 pub mod reports;
 pub mod rights;
 pub mod session;
-mod table_feed;
-mod table_parts;
 mod task_streams;
 mod tunnels;
 pub mod wire;
@@ -49,9 +44,9 @@ use crate::context::caller::CertifiedKey;
 use crate::context::{MasterContext, TaskStreamRequest};
 use crate::transport::frames::FrameBudget;
 use crate::transport::handshake::HandshakePermit;
+use feed_driver::FeedReports;
 use log_shares::LogShares;
 use registry::SessionRegistry;
-use table_feed::TableFeed;
 
 /// Serves the connections of agents to one master.
 pub struct AgentServer {
@@ -59,8 +54,7 @@ pub struct AgentServer {
     registry: SessionRegistry,
     log_shares: LogShares,
     frame_budget: FrameBudget,
-    ingress_feed: TableFeed,
-    network_feed: TableFeed,
+    feed_reports: FeedReports,
     shutdown: CancellationToken,
 }
 
@@ -74,20 +68,18 @@ impl AgentServer {
             registry,
             log_shares,
             frame_budget,
-            ingress_feed: TableFeed::default(),
-            network_feed: TableFeed::default(),
+            feed_reports: FeedReports::default(),
             shutdown,
         })
     }
 
-    /// Runs the dispatcher, the failure detector, the streams of tasks and the feeds of tables until `shutdown`.
+    /// Runs the dispatcher, the failure detector, the streams of tasks and the feed of tables until `shutdown`.
     pub async fn run(&self, streams: mpsc::Receiver<TaskStreamRequest>) {
         tokio::join!(
             dispatch::run(self),
             failure_detector::run(self),
             task_streams::run(self, streams),
-            ingress_feed::run(self),
-            network_feed::run(self)
+            feed_driver::run(self)
         );
     }
 

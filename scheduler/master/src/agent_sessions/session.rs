@@ -17,9 +17,7 @@ use std::time::{Duration, Instant};
 
 use base::ids::{AgentId, TaskId};
 use mutants::Mutant;
-use routes::IngressReport;
 use spec::task::volumes::VolumeKey;
-use spec::wire::network::NetworkReport;
 use spec::wire::{
     AGENT_HEARTBEAT_MILLIS, AgentMessage, Assignments, Fence, Hello, LEADER_HEARTBEAT_MILLIS,
     MachineConditions, MasterMessage, RENEWALS_SINCE, SESSION_TIMEOUT_MILLIS, TaskReport, VERSION_0_3,
@@ -31,9 +29,9 @@ use uuid::Uuid;
 use super::admission::{self, AdmissionError};
 use super::failure_detector::SILENT_AFTER;
 use super::leases::LeaseRenewal;
-use super::table_parts::{EncodedTable, TableSubscription};
 use super::{assignments, gang_peers, master_addresses, reports, rights};
 use crate::context::{CommandError, Leadership};
+use crate::table_feed::Subscriber;
 use crate::transport::frames::SMALL_FRAME_BYTES;
 
 /// Maximum number of volumes in one message.
@@ -225,10 +223,8 @@ pub struct AgentSession {
     conditions: Option<Arc<MachineConditions>>,
     /// The feature level at which the agent registers again, if a part of its description was left out.
     awaited_level: Option<FeatureLevel>,
-    /// The agent's ingress, once it has reported one.
-    ingress: Option<Box<TableSubscription<IngressReport>>>,
-    /// Its part in the cluster network, likewise.
-    network: Option<Box<TableSubscription<NetworkReport>>>,
+    /// Its part in the feed of tables, once it has reported on one.
+    subscriber: Option<Box<Subscriber>>,
 }
 
 impl AgentSession {
@@ -260,8 +256,7 @@ impl AgentSession {
             rejected_connections: 0,
             conditions: None,
             awaited_level: None,
-            ingress: None,
-            network: None,
+            subscriber: None,
         };
         match first {
             AgentMessage::Hello(hello) => session.admit(hello, master, now),
@@ -531,14 +526,14 @@ impl AgentSession {
             AgentMessage::Ingress(json) => {
                 self.owes_reply = true;
                 match serde_json::from_slice(&json) {
-                    Ok(report) => self.ingress.get_or_insert_default().report = Arc::new(report),
+                    Ok(report) => self.subscriber().ingress = Some(Arc::new(report)),
                     Err(_) => self.end(SessionEnd::UnexpectedMessage),
                 }
             }
             AgentMessage::Network(json) => {
                 self.owes_reply = true;
                 match serde_json::from_slice(&json) {
-                    Ok(report) => self.network.get_or_insert_default().report = Arc::new(report),
+                    Ok(report) => self.subscriber().network = Some(Arc::new(report)),
                     Err(_) => self.end(SessionEnd::UnexpectedMessage),
                 }
             }
@@ -595,21 +590,11 @@ impl AgentSession {
         self.conditions.as_ref()
     }
 
-    /// Returns the last report on the agent's ingress, if it runs one.
-    pub(super) fn ingress_report(&self) -> Option<Arc<IngressReport>> {
-        self.ingress.as_ref().map(|ingress| ingress.report.clone())
-    }
-
-    /// Sends the routing table, if the agent runs an ingress and lacks this version.
-    pub(super) fn offer_table(&mut self, latest: &EncodedTable) {
-        if let Some(ingress) = &mut self.ingress {
-            ingress.offer(latest);
-        }
-    }
-
-    /// Returns the agent's part in the cluster network, once it has reported on it.
-    pub(super) fn network(&mut self) -> Option<&mut TableSubscription<NetworkReport>> {
-        self.network.as_deref_mut()
+    /// Returns the agent's part in the feed of tables.
+    pub(super) fn subscriber(&mut self) -> &mut Subscriber {
+        let subscriber = self.subscriber.get_or_insert_default();
+        subscriber.takes_differences = self.protocol > spec::wire::VERSION_0_4;
+        subscriber
     }
 
     /// Handles a change of the agent's assignments.
@@ -743,8 +728,7 @@ impl AgentSession {
             None => {
                 let message = self.outgoing.pop_front().or_else(|| self.next_masters());
                 let message = message.or_else(|| self.next_definitions(state));
-                let message = message.or_else(|| self.network()?.next_part().map(MasterMessage::Network));
-                message.or_else(|| self.ingress.as_mut()?.next_part().map(MasterMessage::Routes))?
+                message.or_else(|| self.subscriber.as_mut()?.next_message())?
             }
         };
         let mut assignments = match message {
@@ -779,8 +763,7 @@ impl AgentSession {
     pub fn has_message(&self) -> bool {
         let is_waiting =
             !self.outgoing.is_empty() || !self.parts.is_empty() || !self.definitions_requested.is_empty();
-        let has_table = self.ingress.as_ref().is_some_and(|ingress| ingress.has_part())
-            || self.network.as_ref().is_some_and(|network| network.has_part());
+        let has_table = self.subscriber.as_deref().is_some_and(Subscriber::has_message);
         self.owes_reply || is_waiting || has_table || self.masters.is_some() && self.is_established()
     }
 

@@ -4,7 +4,9 @@ pub(crate) mod certificate_plan;
 pub(crate) mod network_table;
 pub(crate) mod routing_table;
 pub(crate) mod store_plan;
+mod table_changes;
 
 pub use certificate_plan::*;
 pub use routing_table::{RouteBackend, RouteStatus, RoutingScope};
 pub use store_plan::{TreeHealth, WantedCopies};
+pub use table_changes::TableChanges;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
-use base::ids::AppId;
+use base::ids::{AppId, Owner};
 use spec::app::cluster_network::{DIRECT_PORTS_LABEL, ServiceLabel, top_level_group};
 use spec::app::routing::RouteAddress;
 use spec::app::{App, Protocol, Publication};
@@ -40,34 +40,52 @@ fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
 impl State {
     /// Returns the table that agents follow; `None` while the network is not enabled.
     pub fn network_table(&self) -> Option<NetworkTable> {
+        let tasks = self.tasks.values().map(|task| &**task).collect();
+        self.with_workloads(self.network_machines()?, self.definitions().collect(), tasks)
+    }
+
+    /// Returns the part of the table that one app or run contributes.
+    pub fn network_table_of(&self, owner: &Owner) -> Option<NetworkTable> {
+        let empty = NetworkTable::new(self.cluster_id, self.network.as_ref()?.settings);
+        let (entry, tasks) = match owner {
+            Owner::App(app) => (self.app(app), self.tasks_of(app).map(|task| &**task).collect()),
+            Owner::Run(run) => (None, self.tasks_of_run(run).map(|task| &**task).collect()),
+        };
+        self.with_workloads(empty, entry.iter().map(|entry| &*entry.app).collect(), tasks)
+    }
+
+    /// Returns the rest of the table.
+    pub fn network_machines(&self) -> Option<NetworkTable> {
         let network = self.network.as_deref()?;
         let machines = network.members.iter().filter_map(|(id, member)| {
             let agent = self.agents.get(id).filter(|agent| !self.is_revoked(&agent.info))?;
             Some(member.machine(agent, network.settings.port))
         });
-        let (mut apps, mut services) = (Vec::new(), BTreeMap::new());
-        for app in self.definitions() {
-            apps.extend(self.app_address(network, app).map(|address| (app.id.as_str(), address)));
+        let mut table = NetworkTable::new(self.cluster_id, network.settings);
+        table.machines = machines.collect();
+        let mut routes = self.routing.apps().flat_map(|app| self.routing.routes_of(app));
+        table.has_domains = routes.any(|route| route.address.host().is_some());
+        self.add_absent_machines(network, &mut table);
+        Some(table)
+    }
+
+    fn with_workloads(
+        &self,
+        mut table: NetworkTable,
+        mut apps: Vec<&App>,
+        tasks: Vec<&Task>,
+    ) -> Option<NetworkTable> {
+        let network = self.network.as_deref()?;
+        let mut services = BTreeMap::new();
+        // Of two apps with the same name, the one that is nearer to the top-level group has it.
+        apps.sort_by_key(|app| app.id.as_str().matches('/').count());
+        for app in &apps {
+            table.apps.extend(self.app_address(network, app));
+            table.direct_ports.extend(self.direct_ports(app));
             self.add_service_backends(network, app, &mut services);
         }
-        // Of two apps with the same name, the one that is nearer to the top-level group has it.
-        apps.sort_by_key(|(id, _)| id.matches('/').count());
-        let mut table = NetworkTable {
-            cluster: self.cluster_id,
-            settings: network.settings,
-            machines: machines.collect(),
-            containers: self.network_containers(network),
-            apps: apps.into_iter().map(|(_, address)| address).collect(),
-            services: services.into_values().collect(),
-            away: BTreeSet::new(),
-            lost: BTreeSet::new(),
-            awaited: BTreeSet::new(),
-            direct_ports: self.definitions().flat_map(|app| self.direct_ports(app)).collect(),
-            has_domains: self
-                .routes(RoutingScope::Declared)
-                .any(|status| status.route.address.host().is_some()),
-        };
-        self.add_absent_machines(network, &mut table);
+        table.services = services.into_values().collect();
+        table.containers = self.network_containers(network, &apps, tasks);
         Some(table)
     }
 
@@ -123,33 +141,40 @@ impl State {
         task.goal == Goal::Running && (task.condition != Condition::UnreachableInactive || is_backend())
     }
 
-    fn network_containers(&self, network: &ClusterNetwork) -> BTreeMap<Ipv4Addr, NetworkContainer> {
-        let mut tasks: Vec<_> =
-            self.tasks.values().filter_map(|task| Some((network.address_of(task)?, task))).collect();
-        // Docker gives an address to the next container before the end of the last one is reported.
-        tasks.sort_by_key(|(_, task)| task.staged_at);
+    fn network_containers(
+        &self,
+        network: &ClusterNetwork,
+        apps: &[&App],
+        tasks: Vec<&Task>,
+    ) -> BTreeMap<Ipv4Addr, NetworkContainer> {
         let mut replicas = BTreeMap::new();
-        for (name, assigned) in &network.addresses {
-            let AddressName::App(app) = name else { continue };
+        for app in apps {
+            let name = AddressName::App(app.id.clone());
+            let Some(assigned) = app.cluster_network().and(network.addresses.get(&name)) else { continue };
+            let is_numbered = app.replica_name().is_some();
+            let numbers = (1..).map(|number| if is_numbered { number } else { 0 });
             // A task that is restarted holds the number for its successor.
-            let wanted = self.tasks_of(app).filter(|task| {
+            let wanted = self.tasks_of(&app.id).filter(|task| {
                 task.goal != Goal::Decommissioned && task.condition != Condition::UnreachableInactive
             });
-            replicas.extend(wanted.zip(1..).map(|(task, number)| (&task.id, (assigned.address, number))));
+            replicas.extend(wanted.zip(numbers).map(|(task, number)| (&task.id, (assigned.address, number))));
         }
         let mut callers: BTreeMap<&AppId, Vec<String>> = BTreeMap::new();
-        let containers = tasks.into_iter().map(|(address, task)| {
+        let containers = tasks.into_iter().filter_map(|task| {
+            let address = network.address_of(task)?;
             let app = &task.app;
             let container = NetworkContainer {
+                since: task.staged_at.millis(),
                 group: top_level_group(&app.id).to_owned(),
                 reachable_from: callers.entry(&app.id).or_insert_with(|| self.reachable_from(app)).clone(),
                 segments: app.segments().into_keys().collect(),
                 is_internal: app.is_internal(),
                 replica: replicas.get(&task.id).copied(),
             };
-            (address, container)
+            Some((address, container))
         });
-        containers.collect()
+        // Sorted, so that the later of two containers with one address stays.
+        containers.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn reachable_from(&self, app: &App) -> Vec<String> {
@@ -192,13 +217,7 @@ impl State {
         let mut names = Vec::new();
         for ServiceLabel { name, .. } in app.service_labels() {
             if let Some(address) = network.address_for(&app.id, &AddressName::Service(name.clone())) {
-                let (tcp, udp) = Default::default();
-                services.entry(name.clone()).or_insert(ServiceAddress {
-                    address,
-                    name: name.clone(),
-                    tcp,
-                    udp,
-                });
+                services.entry(name.clone()).or_insert(ServiceAddress::new(address, name.clone()));
                 names.push(name);
             }
         }

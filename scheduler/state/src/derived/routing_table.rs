@@ -79,11 +79,14 @@ impl RouteObstacle {
 impl State {
     /// Returns all routes, in order of the ids of their apps.
     pub fn routes(&self, scope: RoutingScope) -> impl Iterator<Item = RouteStatus> + use<'_> {
-        let apps: Vec<&AppId> = match scope {
+        self.routed_apps(scope).into_iter().flat_map(move |app| self.routes_of(app, scope))
+    }
+
+    pub(super) fn routed_apps(&self, scope: RoutingScope) -> Vec<&AppId> {
+        match scope {
             RoutingScope::Declared => self.routing.apps().collect(),
             RoutingScope::WithLocalhost => self.apps.keys().collect(),
-        };
-        apps.into_iter().flat_map(move |app| self.routes_of(app, scope))
+        }
     }
 
     /// Whether a route asks all agents to listen on its port.
@@ -179,8 +182,17 @@ impl State {
     /// Returns the routes and ports that the ingresses serve, without certificates and challenges. An entry of `routes` redirects
     /// to HTTPS once its host `is_trusted`, that is, has a certificate that clients accept.
     pub fn routing_table(&self, scope: RoutingScope, is_trusted: &dyn Fn(&str) -> bool) -> RoutingTable {
+        self.routing_table_of(self.routes(scope), is_trusted)
+    }
+
+    /// Returns the part of [`Self::routing_table`] with these routes.
+    pub fn routing_table_of(
+        &self,
+        routes: impl IntoIterator<Item = RouteStatus>,
+        is_trusted: &dyn Fn(&str) -> bool,
+    ) -> RoutingTable {
         let mut table = RoutingTable::default();
-        for RouteStatus { app, route, .. } in self.routes(scope).filter(|status| status.obstacle.is_none()) {
+        for RouteStatus { app, route, .. } in routes.into_iter().filter(|status| status.obstacle.is_none()) {
             let backends = self.backends(&app, &route);
             let alive = self.alive(&app, &route, &backends);
             // With equal weights, canaries get the share that their number gives them.

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use base::ids::{AgentId, AppId, TaskId};
 use base::limits::NETWORK_ADDRESSES_MAX;
 use imbl::OrdMap;
+use mutants::Mutant;
 use serde::{Deserialize, Serialize};
 use spec::app::App;
 use spec::app::cluster_network::top_level_group;
@@ -142,7 +143,8 @@ impl ClusterNetwork {
         let taken: BTreeSet<Ipv4Addr> = self.addresses.values().map(|it| it.address).collect();
         let (all, last) = (self.settings.services().hosts(), self.last_address);
         let in_turn = all.filter(|it| *it > last).chain(all.take_while(|it| *it <= last));
-        let mut free = in_turn.filter(|address| !taken.contains(address)).take(self.free_addresses());
+        let is_free = |address: &_| !taken.contains(address) || mutants::is_enabled(Mutant::AddressTwice);
+        let mut free = in_turn.filter(is_free).take(self.free_addresses());
         for (name, group) in added {
             if !self.addresses.contains_key(&name)
                 && let Some(address) = free.next()

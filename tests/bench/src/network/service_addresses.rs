@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use crate::{measured_programs, median};
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
-const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
+pub(super) const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
 /// The numbers of services that are compared, and how many of them one app has.
 const SERVICES: [usize; 2] = [5, 5000];
 const SERVICES_PER_APP: usize = 100;
@@ -27,7 +27,7 @@ const CONNECTIONS: usize = 10_000;
 const CHANGES: usize = 9;
 /// The goals.
 const OVERHEAD_MAX: f64 = 0.1;
-const DELAY_MAX: Duration = Duration::from_millis(200);
+pub(super) const DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// Measures, and returns whether the goals are met.
 pub(super) fn run() -> anyhow::Result<bool> {
@@ -110,7 +110,11 @@ fn measure(master: SocketAddr, server: &NetNamespace) -> anyhow::Result<bool> {
 }
 
 /// Deploys an app on the server, with a service address for each of the numbers. Returns the address of its task.
-fn deploy(master: SocketAddr, id: &str, numbers: std::ops::Range<usize>) -> anyhow::Result<SocketAddr> {
+pub(super) fn deploy(
+    master: SocketAddr,
+    id: &str,
+    numbers: std::ops::Range<usize>,
+) -> anyhow::Result<SocketAddr> {
     let labels: Map<_, _> = numbers.map(|n| (format!("VIP_{n}"), json!(format!("/s{n}:80")))).collect();
     master.create_app(&json!({"id": id, "cmd": "exec sleep 100000", "cpus": 0.01, "mem": 16,
         "constraints": [["hostname", "IS", SERVER]], "upgradeStrategy": {"minHealthySeconds": 0},
@@ -121,7 +125,7 @@ fn deploy(master: SocketAddr, id: &str, numbers: std::ops::Range<usize>) -> anyh
 }
 
 /// Returns the time that `connect` takes, in microseconds.
-fn connect(address: SocketAddr, listener: &TcpListener) -> anyhow::Result<f64> {
+pub(super) fn connect(address: SocketAddr, listener: &TcpListener) -> anyhow::Result<f64> {
     let begun = Instant::now();
     let _stream = TcpStream::connect(address)?;
     let time = begun.elapsed();

@@ -1,0 +1,81 @@
+//! The rows of the routing table.
+
+use std::mem::take;
+use std::net::SocketAddr;
+
+use routes::{HttpRoute, PemCertificate, PortRoute, RoutingTable, WeightedBackend};
+use serde::{Deserialize, Serialize};
+
+use crate::table::Row;
+
+/// A source, the position of one of its routes, and a fact about that route.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RouteRow(Box<str>, usize, Fact);
+
+/// `join` relies on the order: a route follows its tasks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Fact {
+    Backend(WeightedBackend),
+    Alive(SocketAddr),
+    Http(Box<HttpRoute>),
+    Port(Box<PortRoute>),
+    Certificate(String, Box<PemCertificate>),
+    Challenge(String, String),
+}
+
+impl RouteRow {
+    /// Returns the address of the task, if the row lists one as a backend.
+    pub fn backend(&self) -> Option<SocketAddr> {
+        if let Fact::Backend(backend) = self.2 { Some(backend.address) } else { None }
+    }
+}
+
+impl Row for RouteRow {
+    type Whole = RoutingTable;
+
+    fn split(source: &str, part: RoutingTable) -> Vec<Self> {
+        let http =
+            |mut route: HttpRoute| (take(&mut route.backends), route.alive.take(), Fact::Http(route.into()));
+        let port =
+            |mut route: PortRoute| (take(&mut route.backends), route.alive.take(), Fact::Port(route.into()));
+        let routes = part.routes.into_iter().map(http).chain(part.ports.into_iter().map(port));
+        let mut rows = Vec::new();
+        for (position, (backends, alive, route)) in routes.enumerate() {
+            let alive = alive.unwrap_or_else(|| backends.iter().map(|backend| backend.address).collect());
+            let tasks = backends.into_iter().map(Fact::Backend).chain(alive.into_iter().map(Fact::Alive));
+            rows.extend(tasks.chain([route]).map(|fact| Self(source.into(), position, fact)));
+        }
+        let certificates =
+            part.certificates.into_iter().map(|(name, pem)| Fact::Certificate(name, pem.into()));
+        let challenges = part.challenges.into_iter().map(|(token, answer)| Fact::Challenge(token, answer));
+        rows.extend(certificates.chain(challenges).map(|fact| Self(source.into(), 0, fact)));
+        rows
+    }
+
+    fn join<'a>(rows: impl Iterator<Item = &'a Self>) -> RoutingTable {
+        let mut table = RoutingTable::default();
+        let mut backends = Vec::new();
+        let mut alive = Vec::new();
+        for Self(_, _, fact) in rows {
+            match fact.clone() {
+                Fact::Backend(backend) => backends.push(backend),
+                Fact::Alive(address) => alive.push(address),
+                Fact::Http(route) => {
+                    let alive = unless_backends(take(&mut alive), &backends);
+                    table.routes.push(HttpRoute { backends: take(&mut backends), alive, ..*route });
+                }
+                Fact::Port(route) => {
+                    let alive = unless_backends(take(&mut alive), &backends);
+                    table.ports.push(PortRoute { backends: take(&mut backends), alive, ..*route });
+                }
+                Fact::Certificate(name, pem) => _ = table.certificates.entry(name).or_insert(*pem),
+                Fact::Challenge(token, answer) => _ = table.challenges.insert(token, answer),
+            }
+        }
+        table
+    }
+}
+
+fn unless_backends(alive: Vec<SocketAddr>, backends: &[WeightedBackend]) -> Option<Vec<SocketAddr>> {
+    alive.iter().ne(backends.iter().map(|backend| &backend.address)).then_some(alive)
+}

@@ -1,0 +1,217 @@
+//! The leader's feed of tables: an agent gets a snapshot when it connects or has fallen behind, and then differences. Pure.
+//!
+//! Each round derives the rows of the apps and runs that have changed. `publisher` keeps the versions of one table, and `backends`
+//! knows which tasks ingresses still use. `agent_sessions::feed_driver` runs the rounds, and so does the simulator.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+mod backends;
+mod publisher;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use base::ids::{AgentId, Owner};
+use feed::{CLUSTER_SOURCE, NetworkRow};
+use planner::control::IngressBackends;
+use routes::{IngressReport, RoutingTable};
+use spec::wire::MasterMessage;
+use spec::wire::network::{DEFAULT_POOLS, DEFAULT_TUNNEL_PORT, NetworkReport, NetworkSettings, NetworkTable};
+use state::{Command, KillReason, NetworkCommand, RoutingScope, State};
+
+use backends::RouteVersions;
+use publisher::{Delivery, Publisher};
+
+type NetworkReports = BTreeMap<AgentId, Arc<NetworkReport>>;
+
+/// A session's part in the feed. An agent subscribes to a table with its first report on it.
+#[derive(Clone, Debug, Default)]
+pub struct Subscriber {
+    /// Otherwise the agent is of 0.4, and gets whole tables.
+    pub takes_differences: bool,
+    /// The last report on its ingress.
+    pub ingress: Option<Arc<IngressReport>>,
+    /// The last report on its part in the cluster network.
+    pub network: Option<Arc<NetworkReport>>,
+    routes_sent: Delivery,
+    network_sent: Delivery,
+}
+
+/// The updates of one round for one session.
+#[derive(Debug)]
+pub struct TableUpdates {
+    routes: Option<Delivery>,
+    network: Option<Delivery>,
+}
+
+impl Subscriber {
+    /// Begins to send updates.
+    pub fn send(&mut self, updates: TableUpdates) {
+        if let Some(update) = updates.routes {
+            self.routes_sent = update;
+        }
+        if let Some(update) = updates.network {
+            self.network_sent = update;
+        }
+    }
+
+    pub(crate) fn has_message(&self) -> bool {
+        self.routes_sent.has_part() || self.network_sent.has_part()
+    }
+
+    /// Takes the next part of an update.
+    pub fn next_message(&mut self) -> Option<MasterMessage> {
+        let of_network = self.network_sent.next_part().map(MasterMessage::Network);
+        of_network.or_else(|| self.routes_sent.next_part().map(MasterMessage::Routes))
+    }
+}
+
+/// What a round reads.
+pub struct FeedInput<'a> {
+    /// The latest state.
+    pub state: Arc<State>,
+    /// The sessions.
+    pub subscribers: &'a [(AgentId, Subscriber)],
+    /// Which routes exist.
+    pub scope: RoutingScope,
+    /// Whether the network is enabled as soon as an app needs it.
+    pub is_network_on_demand: bool,
+    /// Adds certificates and challenges to the routes of an app.
+    pub certify: &'a dyn Fn(&mut RoutingTable),
+    /// Whether `certify` has the cluster's key, which may come later than the state.
+    pub has_key: bool,
+}
+
+/// The result of a round.
+#[derive(Debug, Default)]
+pub struct FeedRound {
+    /// For each session, in their order.
+    pub updates: Vec<TableUpdates>,
+    /// The backends that ingresses use.
+    pub backends: IngressBackends,
+    /// A change of the network to propose.
+    pub command: Option<Command>,
+    /// The reports of the agents that run an ingress, or should.
+    pub(crate) ingresses: BTreeMap<AgentId, Arc<IngressReport>>,
+    /// The last log index whose routes all whole ingresses have.
+    pub(crate) ingress_index: Option<u64>,
+    pub(crate) network_reports: Arc<NetworkReports>,
+}
+
+/// The tables, and what they were derived from.
+#[derive(Default)]
+pub struct TableFeed {
+    state: Arc<State>,
+    had_key: bool,
+    network_reports: Arc<NetworkReports>,
+    /// Whether the last round had a command, which may have failed.
+    had_command: bool,
+    network: Publisher<NetworkRow>,
+    routes: RouteVersions,
+    /// For agents without an ingress of their own: only the published ports, and so no keys.
+    ports: RouteVersions,
+}
+
+impl TableFeed {
+    /// Brings the tables up to date.
+    pub fn round(&mut self, input: &FeedInput<'_>) -> FeedRound {
+        let mut round = FeedRound::default();
+        let mut reports = NetworkReports::new();
+        let publishes = input.state.publishes_ports();
+        for (agent, subscriber) in input.subscribers {
+            reports.extend(subscriber.network.clone().map(|report| (agent.clone(), report)));
+            let ingress = subscriber.ingress.clone().filter(|report| publishes || !report.is_idle());
+            round.ingresses.extend(ingress.map(|report| (agent.clone(), report)));
+        }
+        let is_due = reports != *self.network_reports || self.had_command || self.had_key != input.has_key;
+        if is_due || self.state.index != input.state.index {
+            self.network_reports = Arc::new(reports);
+            let assigns = self.derive(input) || is_due;
+            round.command = next_command(input, &self.network_reports, assigns);
+            self.had_command = round.command.is_some();
+        }
+        round.network_reports = self.network_reports.clone();
+        round.updates = input.subscribers.iter().map(|(_, subscriber)| self.updates(subscriber)).collect();
+        let (on_demand, own): (Vec<_>, Vec<_>) =
+            round.ingresses.values().map(Arc::as_ref).partition(|report| report.is_on_demand);
+        round.ingress_index = self.routes.confirm(&own, &mut round.backends.draining);
+        self.ports.confirm(&on_demand, &mut round.backends.draining);
+        if !round.ingresses.is_empty() {
+            round.backends.listed = self.routes.listed.clone();
+        }
+        round
+    }
+
+    /// Returns whether subnets or addresses may have to be assigned.
+    fn derive(&mut self, input: &FeedInput<'_>) -> bool {
+        let state = &input.state;
+        let mut changes = state.table_changes(&self.state, input.scope);
+        if self.had_key != input.has_key || self.state.trust.authority != state.trust.authority {
+            changes.owners.extend(state.routes(input.scope).map(|route| Owner::App(route.app)));
+        }
+        for owner in &changes.owners {
+            let source = owner.to_string();
+            self.network.set(&source, state.network_table_of(owner));
+            let Owner::App(app) = owner else { continue };
+            let is_trusted = |host: &str| state.certificates.is_trusted(host);
+            let mut table = state.routing_table_of(state.routes_of(app, input.scope), &is_trusted);
+            (input.certify)(&mut table);
+            let ports = table.ports.iter().filter(|port| port.is_published).cloned().collect();
+            self.ports.publisher.set(&source, RoutingTable { ports, ..RoutingTable::default() });
+            self.routes.publisher.set(&source, table);
+        }
+        let machines = state.network_machines().map(|table| with_unready(table, &self.network_reports));
+        self.network.set(CLUSTER_SOURCE, machines);
+        self.network.publish();
+        self.routes.publish(state.index);
+        self.ports.publish(state.index);
+        self.state = state.clone();
+        self.had_key = input.has_key;
+        changes.concerns_addresses
+    }
+
+    fn updates(&mut self, subscriber: &Subscriber) -> TableUpdates {
+        let Subscriber { takes_differences, ingress, network, routes_sent, network_sent } = subscriber;
+        let routes = ingress.as_ref().and_then(|report| {
+            let table = if report.is_on_demand { &mut self.ports } else { &mut self.routes };
+            table.publisher.update(routes_sent, *takes_differences)
+        });
+        let network = network.as_ref().and_then(|_| self.network.update(network_sent, *takes_differences));
+        TableUpdates { routes, network }
+    }
+}
+
+/// A machine that is not set up says why itself, and the others would only guess.
+fn with_unready(mut table: NetworkTable, reports: &NetworkReports) -> NetworkTable {
+    let unready: BTreeSet<_> =
+        reports.values().filter(|report| !report.is_ready).filter_map(|report| report.key).collect();
+    table.away.extend(
+        table.machines.iter().filter(|machine| unready.contains(&machine.key)).map(|machine| machine.subnet),
+    );
+    table
+}
+
+fn next_command(input: &FeedInput<'_>, reports: &NetworkReports, assigns: bool) -> Option<Command> {
+    let state = &input.state;
+    if reports.is_empty() {
+        return None;
+    }
+    if state.network.is_none() {
+        let mut all =
+            DEFAULT_POOLS.into_iter().map(|pool| NetworkSettings { pool, port: DEFAULT_TUNNEL_PORT });
+        let is_free =
+            |pool: &NetworkSettings| reports.values().all(|report| pool.overlap(&report.routes).is_none());
+        let is_needed = input.is_network_on_demand && state.needs_network();
+        // If none is free, the agent says why.
+        let settings = is_needed.then(|| all.clone().find(is_free).or_else(|| all.next()))?;
+        return settings.map(NetworkCommand::Enable).map(Command::Network);
+    }
+    let keys = reports.iter().filter_map(|(agent, report)| Some((agent.clone(), report.key?)));
+    if assigns && let Some(update) = state.network_update(&keys.collect()) {
+        return Some(Command::Network(NetworkCommand::Update(update)));
+    }
+    let tasks = state.stranded_tasks();
+    (!tasks.is_empty()).then_some(Command::KillTasks { tasks, wipe: false, reason: KillReason::Outdated })
+}

@@ -1,0 +1,74 @@
+//! What a session is sent, and which backends are in use. The simulator checks the contents of the tables.
+
+use std::net::SocketAddr;
+
+use feed::{Replica, RouteRow};
+use routes::{HttpRoute, WeightedBackend};
+
+use super::*;
+
+fn address(port: u16) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, 1], port))
+}
+
+fn table(ports: impl IntoIterator<Item = u16>) -> RoutingTable {
+    let backends = ports.into_iter().map(|port| WeightedBackend { address: address(port), weight: 1 });
+    let route = HttpRoute { backends: backends.collect(), ..HttpRoute::default() };
+    RoutingTable { routes: vec![route], ..RoutingTable::default() }
+}
+
+fn replace(versions: &mut RouteVersions, table: RoutingTable, index: u64) {
+    versions.publisher.set("/web", table);
+    versions.publish(index);
+}
+
+#[test]
+fn a_large_table_arrives_whole_before_the_next_and_an_equal_one_is_not_sent() {
+    let mut versions = RouteVersions::default();
+    replace(&mut versions, table(1..20_000), 10);
+    let mut sent = versions.publisher.update(&Delivery::default(), false).unwrap();
+    let mut parts = vec![sent.next_part().unwrap()];
+    replace(&mut versions, table([1]), 20);
+    assert!(versions.publisher.update(&sent, false).is_none());
+    parts.extend(std::iter::from_fn(|| sent.next_part()));
+    assert!(parts.len() > 1 && parts.iter().position(|part| part.is_last) == Some(parts.len() - 1));
+    let json: Vec<u8> = parts.into_iter().flat_map(|part| part.json).collect();
+    assert!(serde_json::from_slice::<RoutingTable>(&json).unwrap() == table(1..20_000));
+
+    let mut sent = versions.publisher.update(&sent, false).unwrap();
+    assert!(sent.next_part().is_some_and(|part| part.version == 2 && part.is_last));
+    replace(&mut versions, table([1]), 30);
+    assert!(versions.publisher.update(&sent, false).is_none());
+}
+
+#[test]
+fn only_a_new_agent_and_one_that_is_far_behind_get_a_snapshot() {
+    let mut versions = RouteVersions::default();
+    let mut replica = Replica::<RouteRow>::default();
+    let mut sent = Delivery::default();
+    for (changes, is_snapshot) in [(1, true), (10, false), (100, true), (1, false)] {
+        (1..=changes).for_each(|port| replace(&mut versions, table([port]), 1));
+        sent = versions.publisher.update(&sent, true).unwrap();
+        let part = sent.next_part().unwrap();
+        assert_eq!(replica.receive(&part).unwrap().unwrap().whole(), table([changes]));
+        assert_eq!(Replica::<RouteRow>::default().receive(&part).is_ok(), is_snapshot);
+    }
+}
+
+#[test]
+fn a_removed_backend_is_in_use_until_every_ingress_has_the_table_and_no_traffic_for_it() {
+    let mut versions = RouteVersions::default();
+    replace(&mut versions, table([1, 2]), 10);
+    replace(&mut versions, table([1]), 20);
+    replace(&mut versions, table([1]), 30);
+    let mut draining = |version, ports: &[u16]| {
+        let draining = ports.iter().copied().map(address).collect();
+        let slow = IngressReport { version, draining, ..IngressReport::default() };
+        let fast = IngressReport { version: 2, ..IngressReport::default() };
+        let mut used = BTreeSet::new();
+        (versions.confirm(&[&slow, &fast], &mut used), Vec::from_iter(used))
+    };
+    assert_eq!(draining(1, &[]), (Some(10), vec![address(2)]));
+    assert_eq!(draining(2, &[2]), (Some(30), vec![address(2)]));
+    assert_eq!(draining(2, &[]), (Some(30), Vec::new()));
+}

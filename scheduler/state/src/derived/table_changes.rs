@@ -1,0 +1,83 @@
+//! Finds the apps and runs whose rows in the tables of agents may differ between two states.
+//!
+//! The states share what has not changed, so comparing their maps costs as much as reading the events between them. Unlike
+//! events, it cannot lag, and covers policies, certificates and addresses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::ids::Owner;
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use mutants::Mutant;
+
+use crate::{AddressName, Agent, RoutingScope, State};
+
+/// What has to be derived again.
+#[derive(Debug, Default)]
+pub struct TableChanges {
+    /// The apps and runs.
+    pub owners: BTreeSet<Owner>,
+    /// Whether [`State::network_update`] may have another result.
+    pub concerns_addresses: bool,
+}
+
+fn changed_keys<'a, K: Ord, V: PartialEq>(
+    before: &'a OrdMap<K, V>,
+    now: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = &'a K> {
+    before.diff(now).map(|change| match change {
+        DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => key,
+    })
+}
+
+impl State {
+    /// Returns what has changed since an earlier state.
+    pub fn table_changes(&self, before: &Self, scope: RoutingScope) -> TableChanges {
+        let mut owners = BTreeSet::new();
+        let definition = |state: &Self, app| state.app(app).map(|entry| Arc::as_ptr(&entry.app));
+        let apps = changed_keys(&before.apps, &self.apps);
+        owners.extend(
+            apps.filter(|app| definition(before, *app) != definition(self, *app)).cloned().map(Owner::App),
+        );
+        let mut concerns_addresses =
+            !owners.is_empty() || before.network != self.network || before.trust != self.trust;
+        owners.extend(changed_keys(&before.tasks, &self.tasks).map(|task| task.instance.owner.clone()));
+        for id in changed_keys(&before.agents, &self.agents) {
+            let is_silent = |agent: &Agent| agent.names_withdrawn && !mutants::is_enabled(Mutant::StaleRows);
+            let read =
+                |state: &Self| state.agents.get(id).map(|agent| (agent.info.clone(), is_silent(agent)));
+            if read(before) != read(self) {
+                concerns_addresses = true;
+                owners.extend(self.tasks_on(id).map(|task| task.id.instance.owner.clone()));
+            }
+        }
+        let settings = |state: &Self| state.network.as_ref().map(|network| network.settings);
+        if settings(before) != settings(self) || before.access.policies != self.access.policies {
+            owners.extend(self.apps.keys().cloned().map(Owner::App));
+            owners.extend(self.tasks.keys().map(|task| task.instance.owner.clone()));
+        }
+        if let (Some(earlier), Some(network)) = (&before.network, &self.network)
+            && earlier.addresses != network.addresses
+        {
+            let names: BTreeSet<_> = changed_keys(&earlier.addresses, &network.addresses).collect();
+            let named = self.definitions().filter(|app| {
+                AddressName::of(app).chain(AddressName::of_replicas(app)).any(|name| names.contains(&name))
+            });
+            owners.extend(named.map(|app| Owner::App(app.id.clone())));
+        }
+        // One app's route can take the place of another's.
+        let hosts: BTreeSet<&str> =
+            changed_keys(&before.certificates.hosts, &self.certificates.hosts).map(|host| &**host).collect();
+        if !hosts.is_empty() || !before.routing.ptr_eq(&self.routing) || before.masters != self.masters {
+            for app in self.routed_apps(scope) {
+                let routes = self.routes_of(app, scope);
+                let mut served = routes.iter().filter_map(|status| status.route.address.host());
+                if served.any(|host| hosts.contains(host)) || routes != before.routes_of(app, scope) {
+                    owners.insert(Owner::App(app.clone()));
+                }
+            }
+        }
+        TableChanges { owners, concerns_addresses }
+    }
+}
