@@ -19,7 +19,7 @@ use master::dns_zone::{self, ZoneOutputs};
 use master::leader::{control_driver, load_driver, problem_reporter};
 use master::quorum::membership::{self, Membership};
 use master::quorum::peers::{self, JoinError, PeerTransport, Peers, ReportForwarder};
-use master::quorum::{disk_reports, leader_probe};
+use master::quorum::{disk_reports, leader_probe, load_copies};
 use master::replication::proposer;
 use master::replication::state_machine::StateMachine;
 use master::{certificates, route_certificates, rpc, tree_store};
@@ -177,6 +177,7 @@ impl Master {
         tasks.spawn(master::leader::expiry_driver::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::leader::log_shipping::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(tree_store::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(load_copies::run(cluster.clone(), peers.clone(), data_dir.clone(), shutdown.clone()));
         tasks.spawn(leader_probe::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(membership::watch_disk(membership.clone(), data_dir.clone(), shutdown.clone()));
         tasks.spawn(disk_reports::run(cluster.clone(), peers.clone(), data_dir, shutdown.clone()));

@@ -132,6 +132,8 @@ export const followLoad = checked(async (page) => {
   await pointAt(({ times }) => times.at(-1));
   await chart.locator('.u-value').getByText(/^[12]$/).waitFor();
   await checkBothThemes(page);
+  await page.getByRole('link', { name: 'Last week' }).click();
+  await page.locator('[data-key=usage-week] .u-over').first().waitFor();
   await rest('DELETE', '/v2/apps/busy?force=true');
 
   // With the policy of the masters, which the checks above have to do without.

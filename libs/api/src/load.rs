@@ -5,7 +5,7 @@ use base::time::Timestamp;
 use crate::Keyword;
 
 described_objects! {
-    /// The load of an app within the last hour, as far as the current leader has measured it. All lists of numbers have one entry
+    /// The load of an app within the last hour, day or week. All lists of numbers have one entry
     /// for each of `times`, which is `null` where nothing was measured.
     pub struct AppLoad {
         pub app: String,
@@ -29,7 +29,7 @@ described_objects! {
         pub latency_p50: Vec<Option<f64>>,
         /// Its 95th percentile.
         pub latency_p95: Vec<Option<f64>>,
-        /// Changes of the app within the last hour, the oldest first.
+        /// Changes of the app within that time, the oldest first.
         pub marks: Vec<LoadMark>,
     }
 

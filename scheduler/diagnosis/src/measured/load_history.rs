@@ -1,6 +1,6 @@
-//! The load of each app within the last hour, and its peaks within the last day. Only the leader has it, in its memory. Pure.
+//! The load of each app within the last week, which all masters keep, and the leader's peaks within the last day. Pure.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use base::ids::AppId;
 use base::time::Timestamp;
@@ -9,6 +9,8 @@ use spec::streams::usage_history::HISTORY_MILLIS;
 use state::State;
 
 use super::load::LoadMeter;
+pub use super::load_series::LoadPoint;
+use super::load_series::{BucketWidths, ChartRange, LoadSeries};
 
 /// Time between two points in a small cluster.
 const STEP_MILLIS: u64 = 15_000;
@@ -21,25 +23,6 @@ const PERIODS_KEPT: usize = 5;
 /// Time that a task has to run before its CPU counts for the peaks. Programs may use much more while they start.
 const START_MILLIS: u64 = 60_000;
 const MEBIBYTE: f32 = 1024.0 * 1024.0;
-
-/// The load of an app at one moment. What was not measured is NaN, which takes half the memory of an `Option`.
-#[derive(Clone, Copy, Debug)]
-pub struct LoadPoint {
-    /// The time.
-    pub at: Timestamp,
-    /// Tasks that were measured.
-    pub tasks: u32,
-    /// Cores that they used, and had reserved.
-    pub cpus: [f32; 2],
-    /// MiB that they used, and had reserved.
-    pub mem: [f32; 2],
-    /// Requests a second since the point before.
-    pub requests: f32,
-    /// Errors a second since then.
-    pub errors: f32,
-    /// The median and the 95th percentile of the time to a response, in milliseconds.
-    pub latency: [f32; 2],
-}
 
 /// What single tasks of one configuration have used over some time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -76,7 +59,7 @@ impl UsePeaks {
 
 #[derive(Debug, Default)]
 struct AppHistory {
-    points: VecDeque<LoadPoint>,
+    series: LoadSeries,
     periods: Vec<UsePeaks>,
 }
 
@@ -94,7 +77,7 @@ impl AppHistory {
     }
 }
 
-/// The history of all apps that have had tasks or traffic within the last hour.
+/// The history of all apps that have had tasks or traffic within the last week.
 #[derive(Debug, Default)]
 pub struct LoadHistory(BTreeMap<AppId, AppHistory>);
 
@@ -105,17 +88,51 @@ impl LoadHistory {
         (STEP_MILLIS * steps as u64).clamp(STEP_MILLIS, HISTORY_MILLIS / 4)
     }
 
+    /// Returns that time for each [`ChartRange`]: in a small cluster 5 minutes for a day, and 30 for a week. These two grow only with
+    /// the apps, so that a burst of tasks does not thin out the past.
+    pub fn steps_millis(state: &State) -> BucketWidths {
+        let step = STEP_MILLIS * state.apps.len().div_ceil(APPS_PER_STEP).max(1) as u64;
+        let measured = Self::step_millis(state);
+        [measured, measured.max(20 * step), 120 * step]
+    }
+
+    /// Adds what was stored or what another master has, and forgets what is too old or belongs to removed apps.
+    pub fn merge(&mut self, mut added: BTreeMap<AppId, LoadSeries>, state: &State, now: Timestamp) {
+        for app in added.keys() {
+            self.0.entry(app.clone()).or_default();
+        }
+        let widths = Self::steps_millis(state);
+        self.0.retain(|app, AppHistory { series, periods }| {
+            series.merge(added.remove(app).unwrap_or_default(), widths, now);
+            if periods.last().is_some_and(|last| now.millis_since(last.until) >= HISTORY_MILLIS) {
+                periods.clear();
+            }
+            // A master that is catching up may not know the app yet.
+            series.latest().is_some_and(|latest| state.app(app).is_some() || state.now < latest)
+        });
+    }
+
+    /// Returns what has changed after a time, for [`Self::merge`].
+    pub fn since(&self, time: Timestamp) -> BTreeMap<AppId, LoadSeries> {
+        let changed = self.0.iter().filter(|(_, history)| history.series.latest() > Some(time));
+        changed.map(|(app, history)| (app.clone(), history.series.since(time))).collect()
+    }
+
+    /// Returns the time of the latest point.
+    pub fn latest(&self) -> Option<Timestamp> {
+        self.0.values().filter_map(|history| history.series.latest()).max()
+    }
+
+    /// Forgets the peaks, which would miss what happens under another leader.
+    pub fn forget_peaks(&mut self) {
+        self.0.values_mut().for_each(|history| history.periods.clear());
+    }
+
     /// Adds a point for each app, and forgets what is too old or belongs to removed apps.
     pub fn record(&mut self, meter: &mut LoadMeter<'_>) {
         let (state, now) = meter.moment();
-        let points_max = (HISTORY_MILLIS / Self::step_millis(state)) as usize;
-        self.0.retain(|app, AppHistory { points, .. }| {
-            // The clock may have been set back.
-            points.retain(|point| point.at < now && now.millis_since(point.at) < HISTORY_MILLIS);
-            points.drain(..(points.len() + 1).saturating_sub(points_max));
-            points.shrink_to(points_max);
-            state.app(app).is_some() && !points.is_empty()
-        });
+        self.0.retain(|app, _| state.app(app).is_some());
+        self.merge(BTreeMap::new(), state, now);
         for app in state.apps.values().filter(|entry| !entry.is_removed).map(|entry| &entry.app) {
             let (tasks, traffic) = (meter.tasks(&app.id), meter.traffic(&app.id));
             if tasks.is_empty() && traffic.is_none_or(|rates| rates.requests + rates.errors == 0.0) {
@@ -142,7 +159,7 @@ impl LoadHistory {
             let known = |value: Option<f64>| value.map_or(f32::NAN, |value| value as f32);
             let history = self.0.entry(app.id.clone()).or_default();
             history.add_peaks(peaks);
-            history.points.push_back(LoadPoint {
+            let point = LoadPoint {
                 at: now,
                 tasks: tasks.len() as u32,
                 cpus,
@@ -151,13 +168,19 @@ impl LoadHistory {
                 errors: known(traffic.map(|rates| rates.errors)),
                 latency: [0.5, 0.95]
                     .map(|share| known(traffic.and_then(|rates| rates.latency_millis(share)))),
-            });
+            };
+            history.series.add(point, Self::steps_millis(state));
         }
     }
 
-    /// Returns the points of an app, the oldest first.
+    /// Returns the points of an app within the last hour, the oldest first.
     pub fn points(&self, app: &AppId) -> Vec<LoadPoint> {
-        self.0.get(app).into_iter().flat_map(|history| &history.points).copied().collect()
+        self.points_within(app, ChartRange::Hour)
+    }
+
+    /// The same for any range.
+    pub fn points_within(&self, app: &AppId, range: ChartRange) -> Vec<LoadPoint> {
+        self.0.get(app).map(|history| history.series.points(range)).unwrap_or_default()
     }
 
     /// Returns the peaks of each app, since its configuration changed and for a little more than a day.

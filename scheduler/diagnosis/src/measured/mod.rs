@@ -4,6 +4,7 @@ pub mod blocked_transfer;
 pub mod ingresses;
 pub mod load;
 pub mod load_history;
+pub mod load_series;
 pub mod master_status;
 pub mod usage;
 pub mod volume_copies;

@@ -35,7 +35,7 @@ pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
                 () = lead(&cluster) => return,
                 _ = leaderships.wait_for(|it| !it.leading || it.term != term) => {}
             }
-            *cluster.loads.history() = LoadHistory::default();
+            cluster.loads.history().forget_peaks();
             cluster.loads.peaks.store(Arc::default());
             cluster.loads.findings.store(Arc::default());
         }

@@ -2,5 +2,6 @@
 
 pub mod disk_reports;
 pub mod leader_probe;
+pub mod load_copies;
 pub mod membership;
 pub mod peers;

@@ -3,6 +3,7 @@
 use axum::response::Response;
 use base::ids::Owner;
 use diagnosis::measured::load_history::LoadHistory;
+use diagnosis::measured::load_series::ChartRange;
 use system::clock::now;
 use views::json::app_status::{AppNaming, app_status};
 use views::json::cluster_status::cluster_status;
@@ -11,7 +12,8 @@ use views::json::load::app_load;
 use crate::context::ApiContext;
 use crate::handlers::apps::app_or_404;
 use crate::handlers::masters;
-use crate::responses::error::ApiResult;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
 
 /// `GET /v1/status`.
@@ -37,9 +39,16 @@ pub(crate) fn app(api: &ApiContext, path: &str) -> ApiResult {
 }
 
 /// `GET /v1/load/{app}`.
-pub(crate) fn load(api: &ApiContext, path: &str) -> ApiResult {
+pub(crate) fn load(api: &ApiContext, request: &ApiRequest, path: &str) -> ApiResult {
+    Ok(response::ok(&load_in_range(api, request, path)?))
+}
+
+/// Returns the load of an app within the `range` of a request.
+pub(crate) fn load_in_range(api: &ApiContext, request: &ApiRequest, path: &str) -> ApiResult<api::AppLoad> {
+    let range = request.query.get("range").map_or(Some(ChartRange::Hour), ChartRange::parse);
+    let range = range.ok_or_else(|| ApiError::bad_request("range must be hour, day or week"))?;
     let (state, master) = (api.cluster.state(), api.cluster.unrestricted());
     let entry = app_or_404(&state, path)?;
-    let points = master.loads.history().points(&entry.app.id);
-    Ok(response::ok(&app_load(entry, &points, LoadHistory::step_millis(&master.state()), now())))
+    let points = master.loads.history().points_within(&entry.app.id, range);
+    Ok(app_load(entry, &points, LoadHistory::steps_millis(&master.state())[range as usize], now()))
 }

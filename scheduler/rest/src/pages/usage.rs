@@ -1,24 +1,22 @@
-//! `GET /ui/usage?app=ID` or `?task=ID&agent=ID`: charts of the last hour. The leader keeps the load of whole apps. Each agent
-//! keeps the CPU and memory of its tasks, and is asked only when a page shows them.
+//! `GET /ui/usage?app=ID` or `?task=ID&agent=ID`: charts. The masters keep the load of whole apps, for each `range`. Each agent
+//! keeps the CPU and memory of its tasks for an hour, and is asked only when a page shows them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use base::ids::{AgentId, TaskId};
-use diagnosis::measured::load_history::LoadHistory;
 use futures_util::future::join_all;
 use master::context::StreamSource;
 use spec::streams::usage_history::TaskUsageHistory;
 use state::State;
 use system::clock::now;
 use ui::{TaskLimits, load_charts, usage_charts};
-use views::json::load::app_load;
 
 use super::html_response;
 use crate::context::ApiContext;
 use crate::handlers::apps::app_or_404;
-use crate::handlers::logs;
+use crate::handlers::{logs, status};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::ApiResult;
 
@@ -34,10 +32,7 @@ pub(crate) async fn charts(api: &ApiContext, request: &ApiRequest) -> ApiResult 
     let histories: Vec<TaskUsageHistory> = join_all(answers).await.into_iter().flatten().collect();
     let mut charts = String::new();
     if let (None, Some(app)) = (request.query.get("task"), request.query.get("app")) {
-        let (state, master) = (api.cluster.state(), api.cluster.unrestricted());
-        let entry = app_or_404(&state, app)?;
-        let points = master.loads.history().points(&entry.app.id);
-        let load = app_load(entry, &points, LoadHistory::step_millis(&master.state()), now());
+        let load = status::load_in_range(api, request, app)?;
         charts = load_charts(&load, now()).into_string();
     }
     Ok(html_response(

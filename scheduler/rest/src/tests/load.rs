@@ -151,6 +151,14 @@ async fn the_load_of_an_app_covers_an_hour_and_leads_to_a_better_size() {
 
     (21..600).for_each(|step| record(&master, &task, step));
     assert_eq!(master.get("/v1/load/web").await.expect(200)["times"].as_array().unwrap().len(), 240);
+    for (range, points) in [("day", 30..=31), ("week", 5..=6)] {
+        let load = master.get(&format!("/v1/load/web?range={range}")).await.expect(200);
+        assert!(
+            points.contains(&load["times"].as_array().unwrap().len()) && load["requests"][0] == 20.0,
+            "{load}"
+        );
+    }
+    master.get("/v1/load/web?range=year").await.expect(400);
     let reason = "in 2 hours a task used at most 0.05 of its 1 CPUs and at most 100 of its 1024 MiB";
     let expected = json!({"cpus": 0.1, "mem": 160.0, "reason": reason});
     assert_eq!(master.get("/v1/status/web").await.expect(200)["suggestion"], expected);

@@ -31,7 +31,7 @@
     rate: (value) => `${short(value)}/s`,
     millis: (value) => (value < 1000 ? `${short(value)} ms` : `${short(value / 1000)} s`),
   };
-  const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60].map((minutes) => minutes * 60);
+  const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1440, 2880].map((minutes) => minutes * 60);
   /** The steps of axes that are not decimal. */
   const STEPS = {
     bytes: Array.from({ length: 28 }, (_, power) => 2 ** (power + 18)),
@@ -40,6 +40,12 @@
 
   /** @param {number} seconds @param {'short' | 'medium'} timeStyle */
   const clock = (seconds, timeStyle) => new Date(seconds * 1000).toLocaleTimeString([], { timeStyle, hourCycle: 'h23' });
+  /** @param {number} seconds */
+  const day = (seconds) => new Date(seconds * 1000).toLocaleDateString([], { month: 'short', day: 'numeric' });
+  /** Names the day unless it is today. @param {number} seconds */
+  const moment = (seconds) => (day(seconds) === day(Date.now() / 1000) ? clock(seconds, 'medium') : `${day(seconds)} ${clock(seconds, 'short')}`);
+  /** Midnight is labelled with its day. @param {number} seconds */
+  const tick = (seconds) => (day(seconds) === day(seconds - 1) ? clock(seconds, 'short') : day(seconds));
   /** @param {string} name */
   const colour = (name) => getComputedStyle(document.body).getPropertyValue(`--${name}`);
 
@@ -64,7 +70,7 @@
   const markText = (plot, /** @type {ChartData} */ { marks }) => {
     const { left } = plot.cursor;
     const near = marks.filter(({ at }) => left >= 0 && Math.abs(plot.valToPos(at, 'x') - left) <= MARK_REACH);
-    return near.slice(-3).map(({ at, text }) => `${clock(at, 'medium')} ${text}`).join('; ');
+    return near.slice(-3).map(({ at, text }) => `${moment(at)} ${text}`).join('; ');
   };
 
   /** @param {HTMLElement} figure */
@@ -102,10 +108,10 @@
       padding: [12, 18, 0, 0],
       scales: { x: { range: span }, y: { range: (_, __, highest) => [0, (highest || (unit === 'bytes' ? MIB : 1)) * 1.1] } },
       axes: [
-        { ...axis, size: 26, space: 50, incrs: TIME_STEPS, values: (_, ticks) => ticks.map((at) => clock(at, 'short')) },
+        { ...axis, size: 26, space: 50, incrs: TIME_STEPS, values: (_, ticks) => ticks.map(tick) },
         { ...axis, size: 68, ...(unit in STEPS && { incrs: STEPS[unit] }), values: (_, ticks) => ticks.map(format) },
       ],
-      series: [{ label: 'Time', value: (_, at) => clock(at ?? times.at(-1), 'medium') }, ...series, ...(reserved ? [limit] : [])],
+      series: [{ label: 'Time', value: (_, at) => moment(at ?? times.at(-1)) }, ...series, ...(reserved ? [limit] : [])],
       cursor: { y: false, drag: { x: false }, sync: { key: 'charts' }, focus: { prox: lines.length > NAMED_MAX ? 1e3 : -1 } },
       legend: { markers: { width: 0, fill: (plot, number) => plot.series[number].stroke() } },
       hooks: {

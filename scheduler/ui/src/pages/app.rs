@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api::UsageInfo;
 use base::ids::{AgentId, AppId, TaskId};
 use diagnosis::app_address::{address_notes, address_of, assumed_port, network_notes, shared_names};
+use diagnosis::measured::load_series::ChartRange;
 use diagnosis::problems::repeated_failure;
 use diagnosis::reasons::Advice;
 use diagnosis::waits::{
@@ -77,7 +78,7 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
     };
     let (id, tab) = (&entry.app.id, AppTab::of(context));
     let (content, files): (_, &[&str]) = match tab {
-        AppTab::Metrics => (metrics(entry), &CHART_FILES),
+        AppTab::Metrics => (metrics(context, entry), &CHART_FILES),
         AppTab::Versions => (versions(context, entry), &[]),
         AppTab::Definition => (definition(context, entry), &[]),
         AppTab::Overview | AppTab::Logs => (overview(context, entry), &["output.js"]),
@@ -121,9 +122,15 @@ fn overview(context: &PageContext<'_>, entry: &Arc<AppEntry>) -> Markup {
     }
 }
 
-fn metrics(entry: &AppEntry) -> Markup {
+fn metrics(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
+    let shown = context.query.get("range").and_then(ChartRange::parse).unwrap_or_default().name();
     html! {
-        div data-key="usage" data-own data-load={ "/ui/usage?app=" (entry.app.id) } { p.quiet { "The agents are asked." } }
+        nav.tabs data-key="range" aria-label="Time range" {
+            @for range in ChartRange::ALL.map(ChartRange::name) {
+                a href={ (app_url(&entry.app.id)) "?tab=metrics&range=" (range) } aria-current=[(range == shown).then_some("true")] { "Last " (range) }
+            }
+        }
+        div data-key={ "usage-" (shown) } data-own data-load={ "/ui/usage?app=" (entry.app.id) "&range=" (shown) } { p.quiet { "The agents are asked." } }
     }
 }
 

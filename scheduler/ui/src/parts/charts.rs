@@ -1,4 +1,4 @@
-//! Charts over the last hour. Each is a `figure` with a caption in words and its numbers as JSON, which `charts.js` draws.
+//! Charts over time. Each is a `figure` with a caption in words and its numbers as JSON, which `charts.js` draws.
 
 use std::collections::BTreeMap;
 
@@ -130,8 +130,9 @@ pub fn load_charts(load: &AppLoad, now: Timestamp) -> Markup {
     if load.times.is_empty() {
         return html! {};
     }
-    // A deployment begins a little before its first task is measured.
-    let marks = load.marks.iter().filter(|mark| mark.time + SPAN_SECONDS_MIN >= load.times[0]);
+    // A deployment begins a little before its first task is measured, and a point has the time of the end of its step.
+    let step = load.times.get(1).map_or(0, |second| second.saturating_sub(load.times[0]));
+    let marks = load.marks.iter().filter(|mark| mark.time + SPAN_SECONDS_MIN.max(step) >= load.times[0]);
     let marks = marks.map(|mark| json!({"at": mark.time, "kind": &*mark.kind, "text": mark.text})).collect();
     let frame = ChartFrame { times: &load.times, marks, now };
     let line = |name: &str, tone, values: &[Option<f64>]| ChartLine {
@@ -166,7 +167,7 @@ pub fn load_charts(load: &AppLoad, now: Timestamp) -> Markup {
             (chart("Tasks", ChartUnit::Count, &[line("tasks", 5, &tasks)], None))
         }
         p.quiet.note.explains {
-            "All tasks together, for up to an hour. Solid lines mark deployments and dotted ones scaling: point at one to read it."
+            "All tasks together. Solid lines mark deployments and dotted ones scaling: point at one to read it."
             @if !has_requests { " Requests, errors and latency are measured for apps with " a href="/docs/load-balancing" { "routes" } "." }
         }
     }
@@ -214,7 +215,7 @@ pub fn usage_charts(
             (chart("Memory per task", ChartUnit::Bytes, limits.mem_bytes, |one| one.highest.mem_bytes as f64))
         }
         p.quiet.note.explains {
-            "Each point of a task is its highest use in half a minute. If it ran out of memory within seconds, that may be missing."
+            "Tasks show the last hour. Each point is the highest use in half a minute. If a task ran out of memory within seconds, that may be missing."
             @if left_out > 0 { " Not drawn: " (count(left_out, "further task")) "." }
         }
     }

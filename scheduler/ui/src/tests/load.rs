@@ -67,3 +67,14 @@ fn requests_have_charts_only_where_they_are_measured_and_marks_stay_text() {
     load.requests[1] = Some(12.0);
     assert_eq!(charts(&load).matches("<figure").count(), 6);
 }
+
+#[test]
+fn the_metrics_tab_loads_the_chosen_range_and_otherwise_an_hour() {
+    let mut state = cluster(&[]);
+    add_app(&mut state, app("/web", json!({})));
+    for (asked, shown) in [("week", "week"), ("ever", "hour")] {
+        let html = page(&state, &format!("/ui/app/web?tab=metrics&range={asked}"));
+        position(&html, &format!("/ui/usage?app=/web&amp;range={shown}"));
+        position(&html, &format!("aria-current=\"true\">Last {shown}<"));
+    }
+}

@@ -26,6 +26,7 @@ pub fn app_load(entry: &AppEntry, points: &[LoadPoint], step_millis: u64, now: T
         let values = rows.iter().map(|(_, point)| point.map(read).filter(|value| value.is_finite()));
         values.map(|value| value.map(|value| rounded(value.into(), 1000.0))).collect()
     };
+    let covered = points.first().map_or(0, |first| now.millis_since(first.at) + step_millis);
     AppLoad {
         app: entry.app.id.to_string(),
         times: rows.iter().map(|(at, _)| at.millis() / 1000).collect(),
@@ -38,7 +39,7 @@ pub fn app_load(entry: &AppEntry, points: &[LoadPoint], step_millis: u64, now: T
         errors: column(|point| point.errors),
         latency_p50: column(|point| point.latency[0]),
         latency_p95: column(|point| point.latency[1]),
-        marks: marks(entry, now),
+        marks: marks(entry, now, covered.max(HISTORY_MILLIS)),
     }
 }
 
@@ -46,7 +47,7 @@ fn rounded(value: f64, parts: f64) -> f64 {
     (value * parts).round() / parts
 }
 
-fn marks(entry: &AppEntry, now: Timestamp) -> Vec<LoadMark> {
+fn marks(entry: &AppEntry, now: Timestamp, span_millis: u64) -> Vec<LoadMark> {
     let decisions = entry.scale_decisions.iter();
     let mut marks: Vec<_> = decisions.map(|it| (it.version, "autoscale", format!("scaled {it}"))).collect();
     let mut before = None;
@@ -64,7 +65,7 @@ fn marks(entry: &AppEntry, now: Timestamp) -> Vec<LoadMark> {
             _ => Some((app.version, "deployment", format!("version {} deployed", app.version))),
         });
     }
-    marks.retain(|(at, ..)| now.millis_since(*at) <= HISTORY_MILLIS);
+    marks.retain(|(at, ..)| now.millis_since(*at) <= span_millis);
     marks.sort();
     marks
         .into_iter()

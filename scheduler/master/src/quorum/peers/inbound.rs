@@ -141,6 +141,10 @@ impl Peers {
             PeerRequest::ReadIndex => {
                 self.leader_reply(self.membership.read_index(), PeerReply::ReadIndex).await
             }
+            PeerRequest::Load(since) => {
+                connection.writer.reply(&welcome, version).await?;
+                return self.send_load(since, connection).await;
+            }
             PeerRequest::Disk => {
                 let (spaces, commit_time) = (self.cluster.disks.spaces(), self.commit_time());
                 let leadership = self.cluster.current_leadership();

@@ -13,6 +13,7 @@ mod connection;
 mod inbound;
 mod join;
 mod known_addresses;
+mod loads;
 mod outbound;
 mod snapshots;
 mod transport;

@@ -66,6 +66,8 @@ pub enum PeerRequest {
     ConfirmLeave,
     /// Get [`PeerReply::Disk`]. Masters before 0.3 close the connection.
     Disk,
+    /// Get the load history after this time, in chunks like a snapshot. Masters before 0.5 close the connection.
+    Load(Timestamp),
 }
 
 /// The identity of a member of the group.

@@ -50,8 +50,9 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(async move { status::app(call.api, call.id) })).query(&[STALE]).returns::<api::AppStatus>(),
     ]),
     Route::new(Status, "/v1/load/{appId}", OF_APP, &[
-        read(LeaderBarrier, Measured, "Shows the CPU, memory and traffic of an app within the last hour.",
-            |call| Box::pin(async move { status::load(call.api, call.id) })).returns::<api::AppLoad>(),
+        read(LeaderBarrier, Measured, "Shows the CPU, memory and traffic of an app over time.",
+            |call| Box::pin(async move { status::load(call.api, call.request, call.id) }))
+            .query(&[Field("range", Text, "`hour` (the default), `day` or `week`.")]).returns::<api::AppLoad>(),
     ]),
     Route::new(Status, "/v2/events", VISIBLE, &[
         read(Redirected, EventStream, "Sends events as they happen. The request needs `Accept: text/event-stream`.",
