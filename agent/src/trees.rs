@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
@@ -21,6 +21,8 @@ use transfer::{
 };
 
 use crate::connection::leader_client::LeaderClient;
+use crate::sandbox::task_files::{PUBLIC_VARIANT, owner_of, read_only_tree, variant_for, variant_of};
+use crate::task::FilesUser;
 
 /// Time for which a task waits for a leader or a holder that is away. The leader declares an agent lost after 75 s.
 const FETCH_PATIENCE: Duration = Duration::from_secs(120);
@@ -67,6 +69,46 @@ impl TreeCache {
     /// Returns a tree that the app or job at `path` names, with all its blocks intact. A tree that is here needs no leader.
     pub(crate) async fn fetch(&self, path: &str, tree: TreeId) -> io::Result<LocalTree> {
         let _one_at_a_time = self.lock(tree).await;
+        self.fetch_locked(path, tree).await
+    }
+
+    /// Points `link` to this machine's read-only copy of such a tree, which stays for as long as the link does.
+    pub(crate) async fn link_copy(
+        &self,
+        path: &str,
+        tree: TreeId,
+        user: FilesUser,
+        link: PathBuf,
+    ) -> io::Result<()> {
+        let one_at_a_time = self.lock(tree).await;
+        for key in TreeKey::around(path, tree) {
+            let link = link.clone();
+            let linked = self.on_disk(&key, move |store, key| {
+                Ok(store.link_copy(key, PUBLIC_VARIANT, &link)?
+                    || store.link_copy(key, &variant_of(user), &link)?)
+            });
+            if linked.await? {
+                return Ok(());
+            }
+        }
+        let found = self.fetch_locked(path, tree).await?;
+        let store = self.store.clone();
+        let (done, unpacked) = tokio::sync::oneshot::channel();
+        // The thread has the lock, since it outlives a launch that is cancelled.
+        tokio::task::spawn_blocking(move || {
+            let (variant, user) = variant_for(&found.tree, user);
+            let shown = read_only_tree(&found.tree, user);
+            let result =
+                shown.and_then(|shown| store.unpack(&found, &variant, &shown, owner_of(user), &link));
+            drop((one_at_a_time, done.send(result)));
+            if let Err(error) = store.remove_unpacked_blocks(&found, &variant) {
+                warn!(%tree, %error, "the blocks of an unpacked tree still take space");
+            }
+        });
+        unpacked.await.map_err(io::Error::other)?
+    }
+
+    async fn fetch_locked(&self, path: &str, tree: TreeId) -> io::Result<LocalTree> {
         let mut patience = Patience::new(FETCH_PATIENCE);
         let mut fetched_blocks = 0;
         loop {
@@ -97,7 +139,8 @@ impl TreeCache {
     ) -> TransferResult<LocalTree> {
         let keys: Vec<TreeKey> = TreeKey::around(path, tree).collect();
         for key in &keys {
-            if let Some(found) = self.inspect(key).await?.take_if_complete() {
+            let local = self.on_disk(key, |store, key| Ok(store.open(key)?.filter(LocalTree::is_complete)));
+            if let Some(found) = local.await? {
                 return Ok(found);
             }
         }

@@ -1,7 +1,9 @@
 //! The steps of a launch that take something from the cluster's store: a pushed image, `files`, and the first content of
 //! shared volumes.
 
+use std::fs::DirBuilder;
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use blobs::FileOwner;
@@ -9,8 +11,11 @@ use spec::task::image_pull::progress_text;
 use spec::task::runtime::RuntimeKind;
 use transfer::TransferBody;
 
+use crate::runtimes::shim::can_mount;
 use crate::sandbox::FetchUsers;
-use crate::sandbox::task_files::{needs_seed, write_files, write_seed};
+use crate::sandbox::task_files::{
+    is_mountable, mount_links, needs_seed, write_files, write_mount_point, write_seed,
+};
 use crate::storage::data_dir::DataDir;
 use crate::task::{FilesUser, LaunchSpec, ProgressFn, Runtime, RuntimeError};
 use crate::trees::TreeCache;
@@ -34,7 +39,7 @@ pub(super) async fn fetch_image(
     runtime.load_image(tree, Box::pin(archive)).await
 }
 
-/// Writes the `files` of a launch into its sandbox, after its image is fetched. They may take `bytes_max`.
+/// Writes the `files` of a launch into its sandbox or prepares their mounts, after its image is fetched. Copies may take `bytes_max`.
 pub(super) async fn fetch_files(
     runtime: &dyn Runtime,
     launch: &LaunchSpec,
@@ -48,11 +53,21 @@ pub(super) async fn fetch_files(
     }
     progress("fetching files");
     let (kind, of_image, mut bytes) = (runtime.kind(), runtime.files_user(launch).await?, 0_u64);
+    let name = launch.app.user.clone();
+    let user = blocking(move || of_image.map_or_else(|| user_of_machine(kind, name.as_deref()), Ok));
+    let user = user.await.map_err(|error| failure(&error, "the files"))?;
     let mut all: Vec<_> = launch.app.files.iter().cloned().enumerate().collect();
     // A target inside another one is written after it, whatever their order in the definition.
     all.sort_by_cached_key(|(_, files)| files.path());
     for (position, files) in all {
         let what = format!("the files for {}", files.target);
+        if files.read_only
+            && mount_files(kind, launch, position, user, trees)
+                .await
+                .map_err(|error| failure(&error, &what))?
+        {
+            continue;
+        }
         let found = trees.fetch(launch.app.id.as_str(), files.tree).await;
         let found = found.map_err(|error| failure(&error, &what))?;
         bytes = bytes.saturating_add(found.tree.bytes());
@@ -63,20 +78,43 @@ pub(super) async fn fetch_files(
             )));
         }
         let kept = launch.kept_place(position).map(|(_, name)| (name, disk.clone(), launch.task.clone()));
-        let (sandbox, user) = (launch.sandbox.clone(), launch.app.user.clone());
+        let sandbox = launch.sandbox.clone();
         let write = move || {
-            let user = of_image.map_or_else(|| user_of_machine(kind, user.as_deref()), Ok)?;
             let Some((name, disk, task)) = kept else {
                 return write_files(&sandbox, &files, position, &found.tree, user, &mut &found);
             };
             let renamed = spec::app::TaskFiles { target: name.clone(), ..files.clone() };
-            disk.volumes().add_files(&task, &files.target, &name, |directory| {
+            disk.volumes().add_files(&task, &files.target, &name, &found.tree, |directory| {
                 write_files(directory, &renamed, position, &found.tree, user, &mut &found)
             })
         };
         blocking(write).await.map_err(|error| failure(&error, &what))?;
     }
     Ok(())
+}
+
+/// Prepares the mount of an entry of `files` from the machine's copy. Returns false if the task needs a copy of its own.
+async fn mount_files(
+    kind: RuntimeKind,
+    launch: &LaunchSpec,
+    position: usize,
+    user: FilesUser,
+    trees: &TreeCache,
+) -> io::Result<bool> {
+    let asked = launch.clone();
+    let link = blocking(move || {
+        if !is_mountable(&asked, position) || kind != RuntimeKind::Docker && !can_mount() {
+            return Ok(None);
+        }
+        let links = mount_links(&asked.sandbox);
+        DirBuilder::new().recursive(true).mode(system::files::PRIVATE).create(&links)?;
+        Ok(Some(links.join(position.to_string())))
+    });
+    let Some(link) = link.await? else { return Ok(false) };
+    let files = launch.app.files[position].clone();
+    trees.link_copy(launch.app.id.as_str(), files.tree, user, link.clone()).await?;
+    let sandbox = launch.sandbox.clone();
+    blocking(move || write_mount_point(&sandbox, &files, &link, user).map(|()| true)).await
 }
 
 /// Writes its `tree` into each shared volume of a launch that has one and is empty.

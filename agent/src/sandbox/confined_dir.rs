@@ -5,16 +5,17 @@
 //! created with `O_EXCL`, and existing ones are opened only after their type is known. A path is never
 //! checked first and then looked up again.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, openat, statat, unlinkat};
+use fs_tree::Walk;
+use fs_tree::handle::{self, look_in, path_of};
+use fs_tree::metadata::FileMetadata;
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, openat, statat, unlinkat};
 use rustix::io::Errno;
 use system::files::UNFINISHED_SUFFIX;
 use tokio_util::sync::CancellationToken;
@@ -24,13 +25,10 @@ use super::check_not_cancelled;
 /// With `O_PATH` the file itself is not opened yet, so that a pipe cannot block and a device is not
 /// triggered.
 const LOOK: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-const LIST: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 /// Most nested directories that a measurement enters: each is open meanwhile, and some systems allow only 1,024 files.
 pub const MEASURED_LEVELS_MAX: usize = 128;
 /// What a file takes at least, for its inode and its name. So empty files cannot make a measurement endless.
 const FILE_BYTES_MIN: u64 = 256;
-/// The mode bits with which the owner of a directory can list and change it.
-const OWNER_RIGHTS: u32 = 0o700;
 /// Unit of `st_blocks`.
 const BLOCK_BYTES: i64 = 512;
 const CREATE: OFlags = OFlags::RDWR.union(OFlags::CREATE).union(OFlags::EXCL).union(OFlags::CLOEXEC);
@@ -48,12 +46,12 @@ pub struct DiskUsage {
 
 /// An open directory, outside of which no access can lead.
 #[derive(Debug)]
-pub struct ConfinedDir(OwnedFd);
+pub struct ConfinedDir(File);
 
 impl ConfinedDir {
     /// Opens a directory whose parent directories tasks cannot change.
     pub fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self(rustix::fs::open(path, LOOK | OFlags::DIRECTORY, Mode::empty())?))
+        Ok(Self(rustix::fs::open(path, LOOK | OFlags::DIRECTORY, Mode::empty())?.into()))
     }
 
     /// Opens a directory below this one.
@@ -99,7 +97,7 @@ impl ConfinedDir {
     /// refer to any file of the file system.
     pub fn open_file(&self, path: &Path, access: OFlags) -> io::Result<File> {
         let (parent, name) = self.parent(path)?;
-        let handle = File::from(openat(&parent.0, name, LOOK, Mode::empty())?);
+        let handle = parent.look_up(name)?;
         let metadata = handle.metadata()?;
         if metadata.is_file() && metadata.nlink() != 1 {
             return Err(io::Error::other(format!("{} has more than one name", path.display())));
@@ -137,8 +135,7 @@ impl ConfinedDir {
         }
     }
 
-    /// Removes a file or a directory with all its content. The tree may have any depth: deeper directories
-    /// are first moved up, so that neither the stack nor the number of open files grows with the depth.
+    /// Removes a file or a directory with all its content. The tree may have any depth.
     pub fn remove_tree(&self, name: &OsStr) -> io::Result<()> {
         self.remove_tree_within(name, Duration::MAX).map(drop)
     }
@@ -146,89 +143,19 @@ impl ConfinedDir {
     /// Like [`Self::remove_tree`], but ends after about this time. Returns whether everything is removed; if not, the next
     /// call goes on.
     pub fn remove_tree_within(&self, name: &OsStr, time: Duration) -> io::Result<bool> {
-        match self.discard(name) {
-            Ok(false) => {}
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
-            result => return result,
-        }
-        let (begin, top) = (Instant::now(), self.open_to_empty(name)?);
-        let is_over = || begin.elapsed() >= time;
-        while top.flatten(&is_over)? {
-            if is_over() {
-                return Ok(false);
-            }
-        }
-        unlinkat(&self.0, name, AtFlags::REMOVEDIR)?;
-        Ok(true)
-    }
-
-    /// Removes the content of this directory, after moving up the content of its subdirectories. Ends early when the time
-    /// `is_over`, but not before something was removed or moved. Returns whether there may be more.
-    fn flatten(&self, is_over: &impl Fn() -> bool) -> io::Result<bool> {
-        let mut has_more = false;
-        for name in self.list()? {
-            let name = name?;
-            if !self.discard(&name)? {
-                has_more = true;
-                if self.lift(&self.open_to_empty(&name)?, is_over)? {
-                    unlinkat(&self.0, &name, AtFlags::REMOVEDIR)?;
-                }
-            }
-            if is_over() {
-                return Ok(true);
-            }
-        }
-        Ok(has_more)
-    }
-
-    /// Empties a subdirectory, moving directories in it that are not empty into this one. Returns whether it is empty, and not
-    /// left early.
-    fn lift(&self, subdirectory: &Self, is_over: &impl Fn() -> bool) -> io::Result<bool> {
-        for name in subdirectory.list()? {
-            let name = name?;
-            if !subdirectory.discard(&name)? {
-                // Who moves a directory needs the right to change it, too.
-                subdirectory.open_to_empty(&name)?;
-                let unique = uuid::Uuid::new_v4().to_string();
-                rustix::fs::renameat(&subdirectory.0, &name, &self.0, unique)?;
-            }
-            if is_over() {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Removes a file or an empty directory; returns `false` for a directory that is not empty.
-    fn discard(&self, name: &OsStr) -> io::Result<bool> {
-        let result = match unlinkat(&self.0, name, AtFlags::empty()) {
-            Err(Errno::ISDIR) => unlinkat(&self.0, name, AtFlags::REMOVEDIR),
-            result => result,
-        };
-        match result {
-            Ok(()) => Ok(true),
-            Err(Errno::NOTEMPTY | Errno::EXIST) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        fs_tree::remove_tree(&self.0, name, time)
     }
 
     /// Measures the disk space that everything below takes, as `du` does. Stops counting when it is more than
     /// `enough` bytes.
     pub fn disk_usage(&self, enough: u64) -> io::Result<DiskUsage> {
         let device = rustix::fs::fstat(&self.0)?.st_dev;
-        let (mut levels, mut usage) = (vec![self.entries()?], DiskUsage::default());
-        while usage.bytes <= enough {
-            let has_room = levels.len() <= MEASURED_LEVELS_MAX;
-            let Some(entries) = levels.last_mut() else { break };
-            let Some(entry) = entries.next().transpose()? else {
-                levels.pop();
-                continue;
-            };
-            let (name, directory) = (entry.file_name(), entries.fd()?);
-            if is_self_or_parent(name.to_bytes()) {
-                continue;
-            }
-            let Ok(found) = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
+        let mut walk = self.walk()?;
+        let mut usage = DiskUsage::default();
+        while usage.bytes <= enough
+            && let Some(entry) = walk.next_entry()?
+        {
+            let Ok(found) = statat(&entry.parent, entry.name(), AtFlags::SYMLINK_NOFOLLOW) else {
                 // The task has removed the file since it was listed. It may go on to make and remove others.
                 usage.bytes += FILE_BYTES_MIN;
                 continue;
@@ -243,12 +170,10 @@ impl ConfinedDir {
             if !is_directory || found.st_dev != device {
                 continue;
             }
-            if !has_room {
+            if walk.depth() > MEASURED_LEVELS_MAX {
                 usage.is_too_deep = true;
-            } else if let Ok(child) = openat(directory, name, LOOK | OFlags::DIRECTORY, Mode::empty())
-                && let Ok(entries) = Self(child).entries()
-            {
-                levels.push(entries);
+            } else if let Ok(Some((child, _))) = entry.look() {
+                let _unless_it_is_unreadable = walk.enter(child, Path::new(""));
             }
         }
         Ok(usage)
@@ -258,50 +183,42 @@ impl ConfinedDir {
     /// systems. Fails beyond [`MEASURED_LEVELS_MAX`] nested directories, and once `cancelled` is: a process can add files
     /// without end.
     pub fn chown_tree(&self, uid: u32, gid: u32, cancelled: &CancellationToken) -> io::Result<()> {
-        self.chown_levels(Uid::from_raw(uid), Gid::from_raw(gid), MEASURED_LEVELS_MAX, cancelled)
-    }
-
-    fn chown_levels(
-        &self,
-        uid: Uid,
-        gid: Gid,
-        levels: usize,
-        cancelled: &CancellationToken,
-    ) -> io::Result<()> {
-        let levels = levels.checked_sub(1).ok_or_else(|| io::Error::other("too many nested directories"))?;
-        let device = rustix::fs::fstat(&self.0)?.st_dev;
-        for name in self.list()? {
+        let owner = FileMetadata { owner: Some((uid, gid)), ..FileMetadata::default() };
+        let device = self.0.metadata()?.dev();
+        let mut walk = self.walk()?;
+        let mut entered = vec![self.0.try_clone()?];
+        loop {
+            let entry = walk.next_entry()?;
+            entered.drain(walk.depth()..).rev().try_for_each(|left| owner.apply(&left))?;
+            let Some(entry) = entry else { return Ok(()) };
             check_not_cancelled(cancelled)?;
-            let entry = openat(&self.0, name?, LOOK, Mode::empty())?;
-            let found = rustix::fs::fstat(&entry)?;
-            match FileType::from_raw_mode(found.st_mode) {
-                FileType::Directory if found.st_dev != device => {}
-                FileType::Directory => Self(entry).chown_levels(uid, gid, levels, cancelled)?,
-                _ => chownat(entry, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?,
+            let Some((handle, found)) = entry.look()? else { continue };
+            if !found.is_dir() {
+                owner.apply(&handle)?;
+            } else if found.dev() == device {
+                if walk.depth() == MEASURED_LEVELS_MAX {
+                    return Err(io::Error::other("too many nested directories"));
+                }
+                entered.push(handle.try_clone()?);
+                walk.enter(handle, Path::new(""))?;
             }
         }
-        Ok(chownat(&self.0, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?)
     }
 
-    /// Opens the directory to read its entries, which include itself and its parent.
-    fn entries(&self) -> io::Result<Dir> {
-        Ok(Dir::new(openat(&self.0, ".", LIST, Mode::empty())?)?)
+    fn walk(&self) -> io::Result<Walk> {
+        let mut walk = Walk::default();
+        walk.enter(self.0.try_clone()?, Path::new("")).map(|()| walk)
+    }
+
+    /// Returns a handle of a directory or a regular file below this directory.
+    pub(crate) fn mount_point(&self, path: &Path) -> io::Result<File> {
+        let directory = self.open_dir(path).map(|directory| directory.0);
+        directory.or_else(|error| self.open_file(path, OFlags::PATH).map_err(|_| error))
     }
 
     /// Finds a name in this directory, without opening the file or following a link.
     pub(super) fn look_up(&self, name: &OsStr) -> io::Result<File> {
-        Ok(openat(&self.0, name, LOOK, Mode::empty())?.into())
-    }
-
-    /// Takes a directory that [`Self::look_up`] has found.
-    pub(super) fn of_found(directory: File) -> Self {
-        Self(directory.into())
-    }
-
-    pub(super) fn list(&self) -> io::Result<impl Iterator<Item = io::Result<OsString>> + use<>> {
-        let names =
-            self.entries()?.map(|entry| Ok(OsStr::from_bytes(entry?.file_name().to_bytes()).to_owned()));
-        Ok(names.filter(|name| !matches!(name, Ok(name) if is_self_or_parent(name.as_bytes()))))
+        look_in(&self.0, name)
     }
 
     /// Returns an error if any component of the path is a symbolic link. The path need not exist.
@@ -315,7 +232,7 @@ impl ConfinedDir {
             if FileType::from_raw_mode(rustix::fs::fstat(&entry)?.st_mode) == FileType::Symlink {
                 return Err(not_a_directory(name));
             }
-            directory = Self(entry);
+            directory = Self(entry.into());
         }
         Ok(())
     }
@@ -328,22 +245,12 @@ impl ConfinedDir {
     /// Gives its owner all rights to the directory, which a task may have taken away. Only an agent that is not root needs
     /// them, and it cannot change directories of others.
     pub fn let_owner_change(&self) {
-        let mode = rustix::fs::fstat(&self.0).map_or(OWNER_RIGHTS, |found| found.st_mode & 0o7777);
-        if mode & OWNER_RIGHTS != OWNER_RIGHTS {
-            let _the_next_access_fails = self.set_mode(mode | OWNER_RIGHTS);
-        }
-    }
-
-    /// Opens a subdirectory whose content is removed.
-    fn open_to_empty(&self, name: &OsStr) -> io::Result<Self> {
-        let directory = self.open_child(name)?;
-        directory.let_owner_change();
-        Ok(directory)
+        let _the_next_access_fails = fs_tree::let_owner_change(&self.0);
     }
 
     /// A path that refers to this directory while it is open, even if it is renamed.
     pub fn proc_path(&self) -> PathBuf {
-        proc_path(&self.0)
+        path_of(&self.0)
     }
 
     fn try_clone(&self) -> io::Result<Self> {
@@ -352,7 +259,7 @@ impl ConfinedDir {
 
     fn open_child(&self, name: &OsStr) -> io::Result<Self> {
         match openat(&self.0, name, LOOK | OFlags::DIRECTORY, Mode::empty()) {
-            Ok(directory) => Ok(Self(directory)),
+            Ok(directory) => Ok(Self(directory.into())),
             Err(Errno::NOTDIR | Errno::LOOP) => Err(not_a_directory(name)),
             Err(error) => Err(error.into()),
         }
@@ -364,22 +271,9 @@ impl ConfinedDir {
     }
 }
 
-/// Opens a file that was looked up with `O_PATH`. Anything but a regular file is refused without opening it:
-/// a pipe would block, and opening a device can have an effect. `O_NONBLOCK` is set because a lease on the
-/// file would block as well.
+/// Opens the regular file of a handle, without waiting for a lease on it.
 pub(super) fn open_regular(handle: &File, access: OFlags) -> io::Result<File> {
-    let metadata = handle.metadata()?;
-    if !metadata.is_file() {
-        let kind = if metadata.is_dir() { "a directory, " } else { "" };
-        return Err(io::Error::other(format!("{kind}not a regular file")));
-    }
-    let flags = access | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(proc_path(handle), flags, Mode::empty())?.into())
-}
-
-/// A path that refers to an open file.
-pub(crate) fn proc_path(handle: &impl AsRawFd) -> PathBuf {
-    format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
+    handle::open_regular(handle, access | OFlags::NONBLOCK)
 }
 
 /// Returns the name that [`ConfinedDir::write_atomic`] gives a file until it is complete.
@@ -387,11 +281,6 @@ pub fn unfinished_name(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(UNFINISHED_SUFFIX);
     name.into()
-}
-
-/// Whether an entry of a directory is the directory itself or its parent.
-fn is_self_or_parent(name: &[u8]) -> bool {
-    name == b"." || name == b".."
 }
 
 /// The components of a relative path; an error if it contains `..` or is absolute.

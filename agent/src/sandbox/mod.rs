@@ -164,6 +164,10 @@ impl Sandboxes {
     /// on.
     pub fn remove_within(&self, name: &str, time: Duration) -> io::Result<bool> {
         spool::remove(&spool::path(&self.private.join(name)))?;
+        let links = task_files::mount_links(&self.private.join(name));
+        if links.exists() {
+            fs::remove_dir_all(links)?;
+        }
         for root in [&self.shared, &self.private] {
             if !ConfinedDir::open(root)?.remove_tree_within(OsStr::new(name), time)? {
                 return Ok(false);

@@ -1,22 +1,15 @@
 //! Writes a file or a directory as a tar archive, for `clusterctl cp` in both directions. It follows no link, so a task that
 //! changes its files meanwhile cannot lead it elsewhere.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{File, Metadata};
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::ffi::OsStringExt;
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use base::limits::ARCHIVE_LEVELS_MAX;
-use rustix::fs::{OFlags, PROC_SUPER_MAGIC, fstatfs, readlinkat};
-use tar::{Builder, EntryType, Header};
+use rustix::fs::{PROC_SUPER_MAGIC, fstatfs};
 
 use super::ConfinedDir;
-use super::confined_dir::open_regular;
-
-/// Number of unreadable files that are named.
-pub(super) const SKIPPED_MAX: usize = 100;
 
 /// What is packed, and under which name.
 #[derive(Clone, Copy, Debug)]
@@ -31,132 +24,19 @@ pub struct PackSource<'a> {
     pub owner: Option<u32>,
 }
 
-/// Writes the archive, without owners, sockets, pipes and devices. Fails if the source itself cannot be read. Other files that
-/// cannot are left out; the sentences that say so are returned, and are in the archive as comments of global pax headers.
+/// Writes the archive with [`fs_tree::pack_copy`], and returns what it says of the files that are left out.
 pub fn pack(source: PackSource<'_>, out: &mut dyn Write) -> io::Result<Vec<String>> {
-    let found = FoundFile::open(source.dir, source.name, source.owner)?;
-    if matches!(found.content, FileContent::Special) {
-        return Err(io::Error::other("it is a socket, a pipe or a device"));
-    }
-    let mut packer = Packer { archive: Builder::new(out), owner: source.owner, skipped: Vec::new() };
-    packer.append(found, source.top)?;
-    packer.archive.finish()?;
-    Ok(packer.skipped)
-}
-
-struct Packer<'a> {
-    archive: Builder<&'a mut dyn Write>,
-    owner: Option<u32>,
-    skipped: Vec<String>,
-}
-
-impl Packer<'_> {
-    fn append(&mut self, FoundFile { metadata, content }: FoundFile, path: &Path) -> io::Result<()> {
-        let mut header = header(EntryType::Regular, 0);
-        header.set_mode(metadata.mode() & 0o777);
-        header.set_mtime(metadata.mtime().max(0).unsigned_abs());
-        match content {
-            FileContent::Special => Ok(()),
-            FileContent::Bytes(file) => {
-                header.set_size(metadata.len());
-                // The file may grow or shrink meanwhile, and its header has been written.
-                self.archive.append_data(&mut header, path, file.chain(io::repeat(0)).take(metadata.len()))
-            }
-            FileContent::Link(target) => {
-                header.set_entry_type(EntryType::Symlink);
-                self.archive.append_link(&mut header, path, target)
-            }
-            FileContent::Directory(dir, names) => {
-                header.set_entry_type(EntryType::Directory);
-                self.archive.append_data(&mut header, path, io::empty())?;
-                names.iter().try_for_each(|name| self.append_child(&dir, name, &path.join(name)))
-            }
-        }
-    }
-
-    fn append_child(&mut self, dir: &ConfinedDir, name: &OsStr, path: &Path) -> io::Result<()> {
-        if path.components().count() > ARCHIVE_LEVELS_MAX {
-            return self.skip(path, &io::Error::other("it is nested too deeply"));
-        }
-        match FoundFile::open(dir, name, self.owner) {
-            Ok(found) => self.append(found, path),
-            // It was removed after it was listed.
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) => self.skip(path, &error),
-        }
-    }
-
-    fn skip(&mut self, path: &Path, error: &io::Error) -> io::Result<()> {
-        if self.skipped.len() == SKIPPED_MAX {
-            return Ok(());
-        }
-        let text = format!("{path:?} was not copied: {error}");
-        let record = pax_record("comment", &text);
-        self.skipped.push(text);
-        let mut header = header(EntryType::XGlobalHeader, record.len() as u64);
-        self.archive.append_data(&mut header, "pax_global_header", record.as_bytes())
-    }
-}
-
-fn header(kind: EntryType, size: u64) -> Header {
-    let mut header = Header::new_gnu();
-    header.set_entry_type(kind);
-    header.set_size(size);
-    header.set_mode(0o644);
-    header.set_uid(0);
-    header.set_gid(0);
-    header
-}
-
-/// Returns a record of a pax header. It begins with its length, which includes the digits of that number.
-fn pax_record(key: &str, value: &str) -> String {
-    let rest = format!(" {key}={value}\n");
-    let with_digits = |length: usize| rest.len() + length.to_string().len();
-    format!("{}{rest}", with_digits(with_digits(rest.len())))
-}
-
-/// A file that is open, so that nothing but reading it can fail.
-struct FoundFile {
-    metadata: Metadata,
-    content: FileContent,
-}
-
-enum FileContent {
-    Bytes(File),
-    Link(PathBuf),
-    Directory(ConfinedDir, Vec<OsString>),
-    Special,
-}
-
-impl FoundFile {
-    fn open(dir: &ConfinedDir, name: &OsStr, owner: Option<u32>) -> io::Result<Self> {
-        let handle = dir.look_up(name)?;
-        let metadata = handle.metadata()?;
+    let check = |handle: &File, found: &Metadata| {
         // Whichever user a thread has, it may read there what belongs to its own process.
-        if fstatfs(&handle)?.f_type == PROC_SUPER_MAGIC {
+        if fstatfs(handle)?.f_type == PROC_SUPER_MAGIC {
             return Err(io::Error::other("files of /proc cannot be copied"));
         }
-        let content = if metadata.is_dir() {
-            let dir = ConfinedDir::of_found(handle);
-            let mut names = dir.list()?.collect::<io::Result<Vec<_>>>()?;
-            names.sort();
-            FileContent::Directory(dir, names)
-        } else if metadata.is_symlink() {
-            FileContent::Link(link_target(&handle)?)
-        } else if !metadata.is_file() {
-            FileContent::Special
-        } else if metadata.nlink() > 1 && owner.is_some_and(|owner| owner != metadata.uid()) {
+        if found.is_file() && found.nlink() > 1 && source.owner.is_some_and(|owner| owner != found.uid()) {
             return Err(io::Error::other("it is a hard link to a file of another user"));
-        } else {
-            FileContent::Bytes(open_regular(&handle, OFlags::RDONLY)?)
-        };
-        Ok(Self { metadata, content })
-    }
-}
-
-/// Returns the target of a link that [`ConfinedDir::look_up`] has found.
-pub(super) fn link_target(link: &File) -> io::Result<PathBuf> {
-    Ok(OsString::from_vec(readlinkat(link, "", Vec::new())?.into_bytes()).into())
+        }
+        Ok(())
+    };
+    fs_tree::pack_copy(source.dir.look_up(source.name)?, source.top, check, out)
 }
 
 #[cfg(test)]
@@ -164,6 +44,9 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::{PermissionsExt, symlink};
     use std::os::unix::net::UnixListener;
+
+    use fs_tree::tar_format::{pax_record, plain_header};
+    use tar::{Builder, EntryType};
 
     use super::*;
     use crate::sandbox::unpack_copy;
@@ -215,9 +98,13 @@ mod tests {
         [&to, &outside].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
         let archive = |path: &str| {
             let mut archive = Builder::new(Vec::new());
-            archive.append_data(&mut header(EntryType::Directory, 0), "top", io::empty()).unwrap();
-            archive.append_link(&mut header(EntryType::Symlink, 0), "top/link", &outside).unwrap();
-            let mut file = header(EntryType::Regular, 0);
+            archive
+                .append_data(&mut plain_header(EntryType::Directory, 0o644, 0), "top", io::empty())
+                .unwrap();
+            archive
+                .append_link(&mut plain_header(EntryType::Symlink, 0o644, 0), "top/link", &outside)
+                .unwrap();
+            let mut file = plain_header(EntryType::Regular, 0o644, 0);
             file.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
             file.set_cksum();
             archive.append(&file, io::empty()).unwrap();
@@ -234,7 +121,7 @@ mod tests {
     #[test]
     fn a_pax_record_counts_its_own_digits() {
         for length in 80..100 {
-            let record = pax_record("comment", &"x".repeat(length));
+            let record = String::from_utf8(pax_record(b"comment", &b"x".repeat(length))).unwrap();
             assert_eq!(record.split(' ').next(), Some(record.len().to_string().as_str()));
         }
     }

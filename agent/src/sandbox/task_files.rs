@@ -1,18 +1,21 @@
-//! Writes a task's copies of `files` into its sandbox, and the first content of a shared volume.
+//! Writes a task's copies of `files` into its sandbox, and the first content of a shared volume. Decides which `files` are
+//! mounted from the machine's copy instead.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
-use blobs::{BlockSource, Tree, TreeEntry, TreeEntryKind, WriteOptions};
-use spec::app::TaskFiles;
+use blobs::{BlockSource, FileOwner, Tree, TreeEntry, TreeEntryKind, WriteOptions};
+use spec::app::{TaskFiles, Volume};
 use spec::wire::LogFile;
 
 use super::log::written_names;
-use crate::task::{FilesUser, SharedDirectory};
+use crate::task::{FilesUser, LaunchSpec, SharedDirectory};
 
 /// A file beside a shared volume while its first content is incomplete. No volume can have this name.
 const SEEDING: &str = ".seeding";
+/// The variant of a tree that every user can read, so that all share one copy.
+pub(crate) const PUBLIC_VARIANT: &str = "public";
 
 /// Whether a shared volume is empty, or has only a part of its first content.
 pub(crate) fn needs_seed(place: &SharedDirectory) -> io::Result<bool> {
@@ -50,8 +53,7 @@ pub(crate) fn write_files(
     user: FilesUser,
     source: &mut impl BlockSource,
 ) -> io::Result<()> {
-    let owner = if let FilesUser::Owner(owner) = user { Some(owner) } else { None };
-    let options = WriteOptions { owner, ..WriteOptions::default() };
+    let options = WriteOptions { owner: owner_of(user), ..WriteOptions::default() };
     blobs::write_tree(sandbox, &in_sandbox(files, position, tree, user)?, options, source).map(drop)
 }
 
@@ -79,15 +81,100 @@ fn in_sandbox(files: &TaskFiles, position: usize, tree: &Tree, user: FilesUser) 
             TreeEntryKind::HardLink { target } => TreeEntryKind::HardLink { target: moved(target) },
             kind => kind.clone(),
         };
-        let is_protected = files.read_only && kind != TreeEntryKind::Directory;
-        let mode = if is_protected { entry.mode & !0o222 } else { entry.mode };
-        entries.push(TreeEntry { path: moved(&entry.path), kind, mode, stamp: None });
+        entries.push(TreeEntry { path: moved(&entry.path), kind, mode: entry.mode, stamp: None });
     }
-    for entry in entries.iter_mut().filter(|_| user == FilesUser::Anyone) {
-        let of_owner = entry.mode & 0o700;
-        entry.mode |= (of_owner >> 3) | (of_owner >> 6);
+    with_modes(entries, files.read_only, user)
+}
+
+fn with_modes(mut entries: Vec<TreeEntry>, read_only: bool, user: FilesUser) -> io::Result<Tree> {
+    for entry in entries.iter_mut().filter(|entry| !matches!(entry.kind, TreeEntryKind::Symlink { .. })) {
+        if read_only && entry.kind != TreeEntryKind::Directory {
+            entry.mode &= !0o222;
+        }
+        if user == FilesUser::Anyone {
+            let of_owner = entry.mode & 0o700;
+            entry.mode |= (of_owner >> 3) | (of_owner >> 6);
+        }
     }
     Tree::new(entries)
+}
+
+/// Returns a tree with the modes of a read-only copy.
+pub(crate) fn read_only_tree(tree: &Tree, user: FilesUser) -> io::Result<Tree> {
+    with_modes(tree.entries().to_vec(), true, user)
+}
+
+pub(crate) fn owner_of(user: FilesUser) -> Option<FileOwner> {
+    if let FilesUser::Owner(owner) = user { Some(owner) } else { None }
+}
+
+/// Returns the variant of a tree with private files.
+pub(crate) fn variant_of(user: FilesUser) -> String {
+    match user {
+        FilesUser::Agent => "agent".to_owned(),
+        FilesUser::Anyone => "anyone".to_owned(),
+        FilesUser::Owner(FileOwner { uid, gid }) => format!("{uid}-{gid}"),
+    }
+}
+
+/// Returns which copy of a tree a user mounts, and for whom that is written.
+pub(crate) fn variant_for(tree: &Tree, user: FilesUser) -> (String, FilesUser) {
+    let is_public = |entry: &TreeEntry| (entry.mode >> 6) & !(entry.mode & (entry.mode >> 3)) & 0o5 == 0;
+    match tree.entries().iter().all(is_public) {
+        true => (PUBLIC_VARIANT.to_owned(), FilesUser::Agent),
+        false => (variant_of(user), user),
+    }
+}
+
+/// Returns the directory with a sandbox's links to the copies that its task mounts. The task cannot reach it.
+pub(crate) fn mount_links(sandbox: &Path) -> PathBuf {
+    let data_dir = sandbox.ancestors().nth(2).unwrap_or(sandbox);
+    data_dir.join("mounted-files").join(sandbox.file_name().unwrap_or_default())
+}
+
+/// Returns the source of the mount for an entry of `files`; `None` if the task has a copy of its own.
+pub(crate) fn mount_source(launch: &LaunchSpec, position: usize) -> Option<PathBuf> {
+    Some(mount_links(&launch.sandbox).join(position.to_string())).filter(|link| link.is_symlink())
+}
+
+/// Whether an entry of `files` can be mounted: it is read-only, and nothing else in the sandbox is merged with it or refers to it.
+pub(crate) fn is_mountable(launch: &LaunchSpec, position: usize) -> bool {
+    let files = &launch.app.files[position];
+    let place = launch.sandbox.join(files.place(position));
+    let volumes = launch.app.container.iter().flat_map(|container| &container.volumes);
+    let paths = volumes.flat_map(|volume| match volume {
+        Volume::Host { host_path, .. } if !host_path.starts_with('/') => {
+            vec![volume.container_path(), host_path]
+        }
+        _ => vec![volume.container_path()],
+    });
+    let paths = paths.chain(launch.ephemeral_mounts().map(|(_, mount)| mount.mount_path.as_str()));
+    let inner = launch.app.files.iter().filter(|other| launch.sandbox.join(other.path()).starts_with(&place));
+    let is_entangled = inner.count() > 1
+        || paths
+            .map(|path| launch.sandbox.join(path))
+            .any(|path| path.starts_with(&place) || place.starts_with(path));
+    let is_free = mount_source(launch, position).is_some() || place.symlink_metadata().is_err();
+    files.read_only && is_free && !is_entangled
+}
+
+/// Creates an empty file or directory at a relative target, on which `source` can be mounted.
+pub(crate) fn write_mount_point(
+    sandbox: &Path,
+    files: &TaskFiles,
+    source: &Path,
+    user: FilesUser,
+) -> io::Result<()> {
+    if files.path().is_absolute() {
+        return Ok(());
+    }
+    let kind = if source.is_dir() {
+        TreeEntryKind::Directory
+    } else {
+        TreeEntryKind::File { size: 0, blocks: Vec::new() }
+    };
+    let empty = Tree::new(vec![TreeEntry { path: PathBuf::new(), kind, mode: 0o755, stamp: None }])?;
+    write_files(sandbox, files, 0, &empty, user, &mut blobs::BlockReader::new(io::empty()))
 }
 
 #[cfg(test)]

@@ -10,11 +10,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use base::ids::TaskId;
+use fs_tree::handle::link_target;
 use system::disk_space::DiskSpace;
 use tokio::task::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult};
 
-use super::pack::{PackSource, link_target, pack};
+use super::pack::{PackSource, pack};
 use super::{ConfinedDir, SANDBOX, Sandboxes, unpack_copy};
 use crate::host::free_space::SpaceGuard;
 use crate::host::user::UnixUser;

@@ -34,7 +34,7 @@ pub struct RunArgs {
     #[arg(required_unless_present_any = ["command", "job"], conflicts_with_all = ["command", "job"])]
     pub file: Option<String>,
     /// Start this saved job, and leave its definition as it is.
-    #[arg(long, value_name = "JOB", conflicts_with_all = ["command", "workdir", "push"], value_parser = JobId::parse)]
+    #[arg(long, value_name = "JOB", conflicts_with_all = ["command", "workdir", "mount", "push"], value_parser = JobId::parse)]
     pub job: Option<JobId>,
     /// Ignore unknown fields in the file with a warning, even those that resemble a known one.
     #[arg(long, requires = "file")]
@@ -63,6 +63,10 @@ pub struct RunArgs {
     /// Start in a copy of this local directory, without .git and the files that git ignores. Only changes are uploaded.
     #[arg(long, value_name = "DIR")]
     pub workdir: Option<std::path::PathBuf>,
+    /// Upload a local file or directory and mount it read-only, by default under its name in the sandbox; may be repeated. The tasks on a
+    /// machine share one copy.
+    #[arg(long, value_name = "PATH[:TARGET]")]
+    pub mount: Vec<String>,
     /// First send the images that the local Docker has to the cluster, so that agents need no registry for them.
     #[arg(long)]
     pub push: bool,

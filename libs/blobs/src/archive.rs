@@ -8,7 +8,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use base::limits::BLOCK_BYTES_MAX;
-use tar::{EntryType, Header};
+use fs_tree::tar_format::{END_OF_ARCHIVE, plain_header, write_entry};
+use tar::EntryType;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
 use crate::scan::{BlockPlace, Scan};
@@ -102,34 +103,23 @@ impl BlockSpool {
 }
 
 /// Writes what is in a directory's tree as a tar archive, without owners and times.
-pub fn write_tar(tree: &Tree, source: &mut impl BlockSource, out: impl Write) -> io::Result<()> {
+pub fn write_tar(tree: &Tree, source: &mut impl BlockSource, mut out: impl Write) -> io::Result<()> {
     if tree.is_file() {
         return Err(io::Error::new(ErrorKind::NotADirectory, "the tree is a single file"));
     }
-    let mut archive = tar::Builder::new(out);
     for entry in &tree.entries()[1..] {
-        let (kind, size) = match &entry.kind {
-            TreeEntryKind::Directory => (EntryType::Directory, 0),
-            TreeEntryKind::File { size, .. } => (EntryType::Regular, *size),
-            TreeEntryKind::Symlink { .. } => (EntryType::Symlink, 0),
-            TreeEntryKind::HardLink { .. } => (EntryType::Link, 0),
+        let (kind, size, target) = match &entry.kind {
+            TreeEntryKind::Directory => (EntryType::Directory, 0, Path::new("")),
+            TreeEntryKind::File { size, .. } => (EntryType::Regular, *size, Path::new("")),
+            TreeEntryKind::Symlink { target } => (EntryType::Symlink, 0, target.as_path()),
+            TreeEntryKind::HardLink { target } => (EntryType::Link, 0, target.as_path()),
         };
-        let mut header = Header::new_gnu();
-        header.set_entry_type(kind);
-        header.set_size(size);
-        header.set_mode(entry.mode & 0o777);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(0);
-        if let TreeEntryKind::Symlink { target } | TreeEntryKind::HardLink { target } = &entry.kind {
-            archive.append_link(&mut header, &entry.path, target)?;
-        } else {
-            let content =
-                BlocksOfFile { blocks: entry.blocks(), source: &mut *source, current: Cursor::default() };
-            archive.append_data(&mut header, &entry.path, content)?;
-        }
+        let content =
+            BlocksOfFile { blocks: entry.blocks(), source: &mut *source, current: Cursor::default() };
+        write_entry(&mut out, plain_header(kind, entry.mode, size), &entry.path, target, content)?;
     }
-    archive.into_inner()?.flush()
+    out.write_all(END_OF_ARCHIVE)?;
+    out.flush()
 }
 
 /// Reads the blocks of a file.

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use base::limits::SPARSE_RANGES_MAX;
+use fs_tree::tar_format::*;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use tar::{EntryType, Header};
 use tempfile::{TempDir, tempdir};
 
-use crate::tar_format::*;
 use crate::*;
 
 const EXACT: ScanMode = ScanMode::Exact { previous: None };

@@ -1,9 +1,11 @@
 //! Blocks: the pieces of a file, each known by its hash.
 
 use std::fmt;
+use std::fs::File;
 use std::io::{self, ErrorKind};
 
 use base::limits::BLOCK_BYTES_MAX;
+pub(crate) use fs_tree::invalid;
 use serde::{Deserialize, Serialize};
 
 /// [`BLOCK_BYTES_MAX`] as a distance in a file.
@@ -21,10 +23,13 @@ impl BlockHash {
 
     /// Returns the hash of a block, or [`Self::HOLE`].
     pub fn of(data: &[u8]) -> Self {
-        // Slices are compared with `memcmp`, which is fast at any level of optimization.
-        let is_zero = data.chunks(4096).all(|page| page == &[0; 4096][..page.len()]);
-        if is_zero { Self::HOLE } else { Self(blake3::hash(data).into()) }
+        if is_zero(data) { Self::HOLE } else { Self(blake3::hash(data).into()) }
     }
+}
+
+pub(crate) fn is_zero(data: &[u8]) -> bool {
+    // Slices are compared with `memcmp`, which is fast at any level of optimization.
+    data.chunks(4096).all(|page| page == &[0; 4096][..page.len()])
 }
 
 impl fmt::Display for BlockHash {
@@ -64,9 +69,9 @@ impl BlockRef {
 pub trait BlockSource {
     /// Returns a block, checked against its hash; `None` if it is gone or has changed.
     fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>>;
-}
 
-/// Returns the error for data that breaks a format or a limit.
-pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, reason.into())
+    /// Returns a local file that is positioned at a checked copy of the block, from which the kernel can clone it.
+    fn locate(&mut self, _block: BlockRef) -> io::Result<Option<File>> {
+        Ok(None)
+    }
 }

@@ -8,15 +8,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use base::tagged::{put, take};
+use fs_tree::handle::{
+    is_gone, link_target, look_at, look_below, look_in, naming, path_of, sync_file_system,
+};
+use fs_tree::metadata::FileMetadata;
+use fs_tree::pack_selection;
 use rustix::fs::{AtFlags, Mode};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::block::invalid;
-use crate::metadata::FileMetadata;
-use crate::open::{is_gone, look_at, look_below, look_in, naming, path_of};
-use crate::pack::pack_selection;
 use crate::tree::check_manifest;
 
 /// The kind and the content of what is at a path.
@@ -102,7 +104,7 @@ impl Fingerprint {
         Ok(if found.is_dir() {
             Self::Directory
         } else if found.is_symlink() {
-            Self::Link(short_hash(rustix::fs::readlinkat(&handle, "", Vec::new())?.as_bytes()))
+            Self::Link(short_hash(link_target(&handle)?.as_os_str().as_encoded_bytes()))
         } else if found.is_file() {
             let content = File::open(path_of(&handle))?.take(found.len());
             Self::File(shortened(blake3::Hasher::new().update_reader(content)?.finalize()))
@@ -162,7 +164,7 @@ impl EditList {
                 access.apply(&handle)?;
             }
         }
-        Ok(rustix::fs::syncfs(File::open(path_of(&root))?)?)
+        sync_file_system(&root)
     }
 }
 

@@ -27,7 +27,7 @@ pub fn decode_refs(encoded: &[u8]) -> io::Result<Vec<BlockRef>> {
     }
 }
 
-fn decode_ref(encoded: &[u8; BLOCK_REF_BYTES]) -> io::Result<BlockRef> {
+pub(crate) fn decode_ref(encoded: &[u8; BLOCK_REF_BYTES]) -> io::Result<BlockRef> {
     let [hash @ .., a, b, c, d] = *encoded;
     let bytes = u32::from_be_bytes([a, b, c, d]);
     if bytes as usize > BLOCK_BYTES_MAX {
@@ -46,11 +46,15 @@ pub fn send_blocks(
     for block in blocks {
         let data = source.read_block(*block)?.unwrap_or_default();
         missing += usize::from(data.is_empty());
-        out.write_all(&encode_refs(&[BlockRef { hash: block.hash, bytes: data.len() as u32 }]))?;
-        out.write_all(&data)?;
+        write_frame(&mut out, block.hash, &data)?;
     }
     out.flush()?;
     Ok(missing)
+}
+
+pub(crate) fn write_frame(mut out: impl Write, hash: BlockHash, data: &[u8]) -> io::Result<()> {
+    out.write_all(&encode_refs(&[BlockRef { hash, bytes: data.len() as u32 }]))?;
+    out.write_all(data)
 }
 
 /// Reads frames. As a [`BlockSource`] it has to be asked for the blocks in the order in which they were sent.

@@ -8,15 +8,14 @@ mod archive;
 #[cfg(test)]
 mod archive_tests;
 mod block;
+mod block_files;
+mod capture;
 pub mod edits;
+mod frame_file;
 mod frames;
-mod metadata;
-mod open;
-mod pack;
 mod project;
 mod scan;
 mod store;
-mod tar_format;
 mod tar_reader;
 #[cfg(test)]
 mod tests;
@@ -26,8 +25,10 @@ mod write;
 
 pub use archive::{scan_tar, write_tar};
 pub use block::{BlockHash, BlockRef, BlockSource};
+pub use capture::{Baseline, Capture};
+pub use frame_file::FrameFile;
 pub use frames::{BLOCK_REF_BYTES, BlockReader, decode_refs, encode_refs, send_blocks};
-pub use pack::{pack_selection, pack_tar};
+pub use fs_tree::{pack_selection, pack_tar};
 pub use project::IgnoredFiles;
 pub use scan::{Scan, ScanMode, scan};
 pub use store::{BlockStore, GroupBlocks, LocalTree};

@@ -1,20 +1,20 @@
 //! Turns a directory or a file into a tree, and reads its blocks later.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ffi::OsString;
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Read, Seek};
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use base::limits::BLOCK_BYTES_MAX;
+use fs_tree::Walk;
+use fs_tree::handle::{is_gone, link_target, look_at, look_below, naming, open_regular, sync_file_system};
+use fs_tree::metadata::{SpecialFile, read_xattrs};
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource, invalid};
-use crate::metadata::{SpecialFile, read_xattrs};
-use crate::open::{is_gone, look_at, look_below, look_in, naming, path_of};
 use crate::project::{IgnoredFiles, ProjectFilter};
 use crate::tree::{
     EntryExtras, FileStamp, Tree, TreeEntry, TreeEntryKind, check_count, check_depth, check_manifest,
@@ -50,7 +50,7 @@ pub struct Scan {
     root: File,
     places: HashMap<BlockHash, BlockPlace>,
     /// For each entry, what shows that it is unchanged.
-    marks: Vec<Option<ChangeMark>>,
+    pub(crate) marks: Vec<Option<ChangeMark>>,
 }
 
 /// Where a block is.
@@ -63,7 +63,7 @@ pub(crate) struct BlockPlace {
 
 /// The inode of a file and the time of its last change, which no program can set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ChangeMark {
+pub(crate) struct ChangeMark {
     inode: u64,
     ctime: (i64, i64),
     size: u64,
@@ -76,12 +76,13 @@ impl Scan {
         Self { tree, skipped: Vec::new(), ignored, root: spool, places, marks: Vec::new() }
     }
 
-    fn read(&self, place: BlockPlace, data: &mut [u8]) -> io::Result<()> {
-        let handle = look_below(&self.root, &self.tree.entries()[place.entry].path)?;
+    /// Opens the regular file at a position among the entries.
+    pub(crate) fn open(&self, entry: usize) -> io::Result<File> {
+        let handle = look_below(&self.root, &self.tree.entries()[entry].path)?;
         if !handle.metadata()?.is_file() {
             return Err(ErrorKind::NotFound.into());
         }
-        File::open(path_of(&handle))?.read_exact_at(data, place.offset)
+        open_regular(&handle, OFlags::RDONLY)
     }
 }
 
@@ -89,7 +90,7 @@ impl BlockSource for &Scan {
     fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
         let Some(place) = self.places.get(&block.hash) else { return Ok(None) };
         let mut data = vec![0; block.bytes as usize];
-        match self.read(*place, &mut data) {
+        match self.open(place.entry).and_then(|file| file.read_exact_at(&mut data, place.offset)) {
             Ok(()) => Ok(block.matches(&data).then_some(data)),
             Err(error) if is_gone(&error) || error.kind() == ErrorKind::UnexpectedEof => Ok(None),
             Err(error) => Err(error),
@@ -99,17 +100,27 @@ impl BlockSource for &Scan {
 
 /// Reads a directory or a file. Follows no link below `path`, and leaves out files that vanish meanwhile.
 pub fn scan(path: &Path, mode: ScanMode) -> io::Result<Scan> {
+    scan_with(path, mode, true)
+}
+
+/// An exact scan that neither flushes nor reads content: all blocks are holes.
+pub(crate) fn outline(path: &Path) -> io::Result<Scan> {
+    scan_with(path, ScanMode::Exact { previous: None }, false)
+}
+
+fn scan_with(path: &Path, mode: ScanMode, reads_content: bool) -> io::Result<Scan> {
     let top = Path::new("");
     let absolute = path.canonicalize().map_err(naming(path, top))?;
     let root = look_at(&absolute).map_err(naming(path, top))?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    if matches!(mode, ScanMode::Exact { .. }) && root.metadata()?.is_dir() {
+    if reads_content && matches!(mode, ScanMode::Exact { .. }) && root.metadata()?.is_dir() {
         // A write to a mapped page changes the file's time only if the page was clean.
-        rustix::fs::syncfs(File::open(path_of(&root)).map_err(naming(path, top))?)?;
+        sync_file_system(&root).map_err(naming(path, top))?;
     }
     let mut scanner = DirectoryScanner {
         root: &absolute,
         mode,
+        reads_content,
         settled_before: now.as_secs() as i64 - SETTLE_SECONDS,
         project: matches!(mode, ScanMode::WithoutIgnored).then(|| ProjectFilter::new(&absolute)),
         entries: Vec::new(),
@@ -120,7 +131,13 @@ pub fn scan(path: &Path, mode: ScanMode) -> io::Result<Scan> {
         list_bytes: 0,
         buffer: Vec::with_capacity(BLOCK_BYTES_MAX),
     };
-    scanner.add(&root, top)?;
+    let mut walk = Walk::default();
+    scanner.add(&mut walk, &root, root.metadata()?, top)?;
+    while let Some(entry) = walk.next_entry()? {
+        if let Some((handle, found)) = entry.look().map_err(naming(&absolute, &entry.path))? {
+            scanner.add(&mut walk, &handle, found, &entry.path)?;
+        }
+    }
     let DirectoryScanner { entries, extras, marks, skipped, project, .. } = scanner;
     let ignored = project.map(|project| project.ignored).unwrap_or_default();
     if entries.is_empty() {
@@ -138,6 +155,7 @@ pub fn scan(path: &Path, mode: ScanMode) -> io::Result<Scan> {
 struct DirectoryScanner<'a> {
     root: &'a Path,
     mode: ScanMode<'a>,
+    reads_content: bool,
     settled_before: i64,
     project: Option<ProjectFilter>,
     entries: Vec<TreeEntry>,
@@ -152,10 +170,9 @@ struct DirectoryScanner<'a> {
 }
 
 impl DirectoryScanner<'_> {
-    fn add(&mut self, handle: &File, path: &Path) -> io::Result<()> {
+    fn add(&mut self, walk: &mut Walk, handle: &File, found: Metadata, path: &Path) -> io::Result<()> {
         let root = self.root;
         let named = naming(root, path);
-        let found = handle.metadata().map_err(&named)?;
         if self.project.as_mut().is_some_and(|project| !project.admits(path, found.is_dir())) {
             return Ok(());
         }
@@ -176,7 +193,11 @@ impl DirectoryScanner<'_> {
         self.marks.push((found.ctime() < self.settled_before).then(|| mark_of(&found)));
         self.entries.push(TreeEntry { path: path.to_owned(), kind, mode, stamp });
         check_count(self.entries.len()).map_err(naming(root, Path::new("")))?;
-        if found.is_dir() { self.add_children(handle, path) } else { Ok(()) }
+        if found.is_dir() {
+            check_depth(walk.depth()).map_err(&named)?;
+            walk.enter_sorted(handle.try_clone()?, path, check_count).map_err(&named)?;
+        }
+        Ok(())
     }
 
     fn add_extras(&mut self, handle: &File, found: &Metadata, path: &Path) -> io::Result<()> {
@@ -188,31 +209,13 @@ impl DirectoryScanner<'_> {
         check_manifest(self.list_bytes)
     }
 
-    fn add_children(&mut self, directory: &File, path: &Path) -> io::Result<()> {
-        let root = self.root;
-        let names = check_depth(path.iter().count()).and_then(|()| sorted_names(directory, check_count));
-        let names = names.map_err(naming(root, path))?;
-        for name in names {
-            let path = path.join(&name);
-            match look_in(directory, &name) {
-                Ok(handle) => self.add(&handle, &path)?,
-                Err(error) if is_gone(&error) => {}
-                Err(error) => return Err(naming(root, &path)(error)),
-            }
-        }
-        Ok(())
-    }
-
     /// Returns `None` for what a tree cannot contain.
     fn kind_of(&mut self, handle: &File, found: &Metadata, path: &Path) -> io::Result<Option<TreeEntryKind>> {
         if found.is_dir() {
             return Ok(Some(TreeEntryKind::Directory));
         }
         if found.is_symlink() {
-            let target = rustix::fs::readlinkat(handle, "", Vec::new())?;
-            return Ok(Some(TreeEntryKind::Symlink {
-                target: OsString::from_vec(target.into_bytes()).into(),
-            }));
+            return Ok(Some(TreeEntryKind::Symlink { target: link_target(handle)? }));
         }
         let is_exact = matches!(self.mode, ScanMode::Exact { .. });
         let is_special = is_exact && SpecialFile::of(found).is_some();
@@ -232,7 +235,11 @@ impl DirectoryScanner<'_> {
         check_manifest(self.list_bytes)?;
         match self.unchanged(found, path) {
             Some(kind) => Ok(Some(kind)),
-            None => self.hash_file(File::open(path_of(handle))?, found.len()).map(Some),
+            None if !self.reads_content => {
+                let blocks = vec![BlockHash::HOLE; found.len().div_ceil(BLOCK_BYTES) as usize];
+                Ok(Some(TreeEntryKind::File { size: found.len(), blocks }))
+            }
+            None => self.hash_file(open_regular(handle, OFlags::RDONLY)?, found.len()).map(Some),
         }
     }
 
@@ -276,24 +283,4 @@ impl DirectoryScanner<'_> {
 
 fn mark_of(found: &Metadata) -> ChangeMark {
     ChangeMark { inode: found.ino(), ctime: (found.ctime(), found.ctime_nsec()), size: found.len() }
-}
-
-/// Lists a directory; it is empty if it was removed.
-pub(crate) fn sorted_names(
-    directory: &File,
-    check_count: fn(usize) -> io::Result<()>,
-) -> io::Result<Vec<OsString>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(path_of(directory))? {
-        match entry {
-            Ok(entry) => names.push(entry.file_name()),
-            Err(error) if is_gone(&error) => break,
-            Err(error) => return Err(error),
-        }
-        check_count(names.len())?;
-    }
-    names.sort_unstable();
-    // A file that is renamed meanwhile can be listed twice.
-    names.dedup();
-    Ok(names)
 }

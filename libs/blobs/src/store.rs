@@ -1,27 +1,30 @@
-//! Trees on an agent's disk. Each group has a directory, with a file for each manifest and each block, named by its hash.
+//! Trees on an agent's disk. Each group has a directory, with a file for each manifest, named by its hash, and with its blocks.
 //!
-//! No file is trusted: each read checks the hash, and a damaged file counts as missing. So nothing records what is complete, and a
+//! No file is trusted: a block is hashed before its use, and a damaged one counts as missing. So nothing records what is complete, and a
 //! crash needs no recovery. A manifest's modification time is its last use.
 
-use std::collections::HashSet;
-use std::ffi::OsString;
+mod copies;
+
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::SystemTime;
 
 use base::ids::{GroupId, TreeKey};
 use disk_space::{DiskPressure, DiskSpace};
-use rustix::io::Errno;
 
-use crate::block::{BlockRef, BlockSource, invalid};
-use crate::frames::BlockReader;
+use crate::block::{BlockHash, BlockRef, BlockSource, invalid};
+use crate::block_files::{BLOCKS, BlockFiles, COPIES, MANIFESTS, list, manifest_of, read_tree, unless_lost};
+use crate::frames::{BlockReader, write_frame};
 use crate::tree::Tree;
 
-const MANIFESTS: &str = "trees";
-const BLOCKS: &str = "blocks";
+/// Shorter blocks go into packs. A file for a longer one wastes at most 6 % on a disk with blocks of 4 KiB.
+const SMALL_BLOCK_BYTES: usize = 64 << 10;
+/// A pack is assembled in memory, and rewritten when it loses a block.
+const PACK_BYTES: usize = 4 << 20;
 
 /// The trees on one machine.
 #[derive(Debug)]
@@ -31,17 +34,20 @@ pub struct BlockStore {
     headroom: f64,
     /// Keeps trees from being added or opened while blocks are removed.
     collecting: RwLock<()>,
+    /// By their directories.
+    groups: Mutex<HashMap<PathBuf, GroupBlocks>>,
 }
 
 /// The blocks of one group.
 #[derive(Clone, Debug)]
-pub struct GroupBlocks(PathBuf);
+pub struct GroupBlocks(Arc<Mutex<BlockFiles>>);
 
 /// A tree whose manifest is in the store. It is not collected while this exists.
 #[derive(Debug)]
 pub struct LocalTree {
     /// The tree.
     pub tree: Tree,
+    key: TreeKey,
     blocks: GroupBlocks,
     /// The manifest's file, with a shared lock.
     _lock: File,
@@ -50,7 +56,7 @@ pub struct LocalTree {
 impl BlockStore {
     /// Returns the store in a directory, which is created when it is first needed.
     pub fn new(root: PathBuf, headroom: f64) -> Self {
-        Self { root, headroom, collecting: RwLock::default() }
+        Self { root, headroom, collecting: RwLock::default(), groups: Mutex::default() }
     }
 
     /// Whether it has no trees.
@@ -90,26 +96,36 @@ impl BlockStore {
             DirBuilder::new().recursive(true).mode(0o700).create(self.group_dir(&key.group).join(part))?;
         }
         let path = self.manifest_path(key);
+        let is_repair = path.exists() && self.manifest(key)?.is_none();
         self.put(&path, manifest)?;
-        Ok(LocalTree { tree, blocks: self.blocks(&key.group), _lock: lock_for_use(&path)? })
+        if is_repair {
+            self.blocks(&key.group).lock().invalidate();
+        }
+        Ok(LocalTree { tree, key: key.clone(), blocks: self.blocks(&key.group), _lock: lock_for_use(&path)? })
     }
 
-    /// Adds the manifest of a tree, and hard links to those of its blocks that other groups have. No block is changed in place,
-    /// so each group can still lose or collect its own.
+    /// Adds the manifest of a tree, and those of its blocks that other groups have, as hard links where they are files. These never
+    /// change in place, so each group can still lose or collect its own.
     pub fn borrow_blocks(&self, key: &TreeKey, manifest: &[u8], lenders: &[GroupId]) -> io::Result<()> {
         let local = self.add_manifest(key, manifest)?;
         let lenders: Vec<GroupBlocks> = lenders.iter().map(|group| self.blocks(group)).collect();
-        for name in local.tree.distinct_blocks().iter().map(|block| block.hash.to_string()) {
-            let link = local.blocks.0.join(&name);
-            let _else_it_is_uploaded = link.exists()
-                || lenders.iter().any(|lender| fs::hard_link(lender.0.join(&name), &link).is_ok());
-        }
-        Ok(())
+        let borrowed = local.missing_blocks()?.into_iter().map(|(_, block)| {
+            let link = local.blocks.lock().own_file(block.hash);
+            let lent = lenders.iter().map(GroupBlocks::lock).find_map(|mut lender| {
+                match fs::hard_link(lender.own_file(block.hash), &link) {
+                    Ok(()) => Some(Vec::new()),
+                    Err(_) => lender.read(block, None).ok()?,
+                }
+            });
+            Ok((block.hash, lent.unwrap_or_default()))
+        });
+        self.add(&local.blocks, borrowed)
     }
 
     /// Returns a manifest; `None` if it is missing or damaged.
     pub fn manifest(&self, key: &TreeKey) -> io::Result<Option<Vec<u8>>> {
-        Ok(read(&self.manifest_path(key))?.filter(|manifest| Tree::id_of(manifest) == key.tree))
+        Ok(unless_lost(fs::read(self.manifest_path(key)))?
+            .filter(|manifest| Tree::id_of(manifest) == key.tree))
     }
 
     /// Opens a tree; `None` if its manifest is missing or damaged.
@@ -117,12 +133,18 @@ impl BlockStore {
         let _adding = self.adding();
         let Some(manifest) = self.manifest(key)? else { return Ok(None) };
         let (tree, blocks) = (Tree::decode(&manifest)?, self.blocks(&key.group));
-        Ok(Some(LocalTree { tree, blocks, _lock: lock_for_use(&self.manifest_path(key))? }))
+        Ok(Some(LocalTree { tree, key: key.clone(), blocks, _lock: lock_for_use(&self.manifest_path(key))? }))
     }
 
     /// Returns the blocks of a group.
     pub fn blocks(&self, group: &GroupId) -> GroupBlocks {
-        GroupBlocks(self.group_dir(group).join(BLOCKS))
+        self.blocks_in(&self.group_dir(group))
+    }
+
+    fn blocks_in(&self, group: &Path) -> GroupBlocks {
+        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || GroupBlocks(Arc::new(BlockFiles::new(group.to_owned()).into()));
+        groups.entry(group.to_owned()).or_insert_with(new).clone()
     }
 
     /// Adds the blocks in a stream of frames. Fails with [`ErrorKind::NotFound`] if the manifest of their tree was not added.
@@ -131,23 +153,42 @@ impl BlockStore {
             let _adding = self.adding();
             lock_for_use(&self.manifest_path(key))?
         };
-        let (blocks, mut frames) = (self.blocks(&key.group), BlockReader::new(frames));
-        while let Some((hash, data)) = frames.next_frame()? {
-            if !data.is_empty() {
-                let _adding = self.adding();
-                self.put(&blocks.0.join(hash.to_string()), &data)?;
-            }
-        }
-        Ok(())
+        let mut frames = BlockReader::new(frames);
+        self.add(&self.blocks(&key.group), std::iter::from_fn(|| frames.next_frame().transpose()))
     }
 
-    /// Returns when all that was added is on disk. One call for the file system is far faster than one for each small block.
+    /// Stores the blocks that have data. Those before an error stay, so that a transfer can resume.
+    fn add(
+        &self,
+        group: &GroupBlocks,
+        mut blocks: impl Iterator<Item = io::Result<(BlockHash, Vec<u8>)>>,
+    ) -> io::Result<()> {
+        let flush = |pack: Vec<u8>| match pack.len() {
+            0 => Ok(()),
+            bytes => self.check_room(bytes as u64).and_then(|()| group.lock().add_pack(&pack).map(drop)),
+        };
+        let mut pack = Vec::new();
+        let added = blocks.try_for_each(|block| {
+            let (hash, data) = block?;
+            if data.len() >= SMALL_BLOCK_BYTES {
+                // The lock keeps a collection from removing the unfinished file.
+                let files = group.lock();
+                self.put(&files.own_file(hash), &data)?;
+            } else if !data.is_empty() {
+                write_frame(&mut pack, hash, &data)?;
+            }
+            if pack.len() < PACK_BYTES { Ok(()) } else { flush(std::mem::take(&mut pack)) }
+        });
+        added.and(flush(pack))
+    }
+
+    /// Returns when all that was added is on disk.
     pub fn sync(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(File::open(&self.root)?)?)
+        fs_tree::handle::sync_file_system(&File::open(&self.root)?)
     }
 
     /// Removes the trees that are not `held`, not open and not used since `unused_since`, and the blocks that only they need. Being
-    /// held counts as a use. Returns the number of removed trees.
+    /// held or mounted counts as a use. Copies that nobody mounts turn back into blocks. Returns the number of removed trees.
     pub fn collect(&self, held: &[TreeKey], unused_since: SystemTime) -> io::Result<usize> {
         let held: HashSet<PathBuf> = held.iter().map(|key| self.manifest_path(key)).collect();
         // One group with an unreadable file must not keep the others from being collected.
@@ -163,10 +204,21 @@ impl BlockStore {
         unused_since: SystemTime,
     ) -> io::Result<usize> {
         let _collecting = self.collecting.write().unwrap_or_else(PoisonError::into_inner);
+        let blocks = self.blocks_in(group);
+        blocks.lock().invalidate();
+        let mut mounted = HashSet::new();
+        let mut idle = Vec::new();
+        for copy in list(&group.join(COPIES))? {
+            if copies::has_users(&copy)? {
+                mounted.insert(manifest_of(&copy));
+            } else {
+                idle.push(copy);
+            }
+        }
         let (mut kept, mut unused) = (Vec::new(), Vec::new());
         for path in list(&group.join(MANIFESTS))? {
             let file = File::open(&path)?;
-            if held.contains(&path) {
+            if held.contains(&path) || mounted.contains(&path) {
                 file.set_modified(SystemTime::now())?;
                 kept.push(path);
             } else if file.metadata()?.modified()? < unused_since && file.try_lock().is_ok() {
@@ -176,25 +228,20 @@ impl BlockStore {
             }
         }
         if kept.is_empty() {
-            return fs::remove_dir_all(group).map(|()| unused.len());
+            return copies::remove_directory(&blocks, group).map(|()| unused.len());
         }
-        if unused.is_empty() {
+        if unused.is_empty() && idle.is_empty() {
             return Ok(0);
         }
-        let mut needed: HashSet<OsString> = HashSet::new();
+        let mut needed = HashSet::new();
         for path in &kept {
-            let is_intact = |manifest: &Vec<u8>| path.ends_with(Tree::id_of(manifest).to_string());
             // Until a damaged manifest is repaired or expires, any block may be one of its tree.
-            let Some(manifest) = read(path)?.filter(is_intact) else { return Ok(0) };
-            let blocks = Tree::decode(&manifest)?.distinct_blocks();
-            needed.extend(blocks.iter().map(|block| OsString::from(block.hash.to_string())));
+            let Some(tree) = read_tree(path)? else { return Ok(0) };
+            needed.extend(tree.distinct_blocks().iter().map(|block| block.hash));
         }
-        for block in fs::read_dir(group.join(BLOCKS))? {
-            let block = block?;
-            if !needed.contains(&block.file_name()) {
-                fs::remove_file(block.path())?;
-            }
-        }
+        // On a full disk one step may fail for lack of the space that a later one frees.
+        let retained = blocks.lock().retain(|hash| needed.contains(hash));
+        idle.iter().map(|copy| self.remove_copy(&blocks, copy, &needed)).fold(retained, Result::and)?;
         // The manifests go last, so that a collection that is interrupted is repeated.
         unused.iter().try_for_each(fs::remove_file)?;
         Ok(unused.len())
@@ -203,7 +250,7 @@ impl BlockStore {
     /// Writes a file. An intact one is never replaced: it may be on disk already, and the new one is not.
     fn put(&self, path: &Path, data: &[u8]) -> io::Result<()> {
         let exists = path.exists();
-        if exists && read(path)?.is_some_and(|found| found == data) {
+        if exists && unless_lost(fs::read(path))?.is_some_and(|found| found == data) {
             return Ok(());
         }
         self.check_room(data.len() as u64)?;
@@ -234,11 +281,19 @@ impl BlockStore {
 }
 
 impl LocalTree {
+    /// Whether all blocks are here. It hashes only those that have changed since they were last read.
+    pub fn is_complete(&self) -> bool {
+        self.tree
+            .distinct_blocks()
+            .into_iter()
+            .all(|block| matches!(self.blocks.lock().locate(block), Ok(Some(_))))
+    }
+
     /// Reads all blocks. Returns those that are missing or damaged, each with its position in [`Tree::distinct_blocks`].
     pub fn missing_blocks(&self) -> io::Result<Vec<(u32, BlockRef)>> {
         let mut missing = Vec::new();
         for (position, block) in (0..).zip(self.tree.distinct_blocks()) {
-            if self.blocks.read(block)?.is_none() {
+            if self.blocks.lock().read(block, None)?.is_none() {
                 missing.push((position, block));
             }
         }
@@ -247,20 +302,24 @@ impl LocalTree {
 }
 
 impl GroupBlocks {
-    fn read(&self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
-        Ok(read(&self.0.join(block.hash.to_string()))?.filter(|data| block.matches(data)))
+    fn lock(&self) -> MutexGuard<'_, BlockFiles> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl BlockSource for GroupBlocks {
     fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
-        self.read(block)
+        self.lock().read(block, None)
     }
 }
 
 impl BlockSource for &LocalTree {
     fn read_block(&mut self, block: BlockRef) -> io::Result<Option<Vec<u8>>> {
-        self.blocks.read(block)
+        self.blocks.lock().read(block, None)
+    }
+
+    fn locate(&mut self, block: BlockRef) -> io::Result<Option<File>> {
+        self.blocks.lock().locate(block)
     }
 }
 
@@ -271,20 +330,4 @@ fn lock_for_use(manifest: &Path) -> io::Result<File> {
     // A disk that has become read-only can still be read.
     let _ = file.set_modified(SystemTime::now());
     Ok(file)
-}
-
-/// Reads a file; `None` if it does not exist, or if the disk has lost it.
-fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Ok(data) => Ok(Some(data)),
-        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::IO)) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
-    }
 }

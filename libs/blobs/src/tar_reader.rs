@@ -11,14 +11,14 @@ use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
 use base::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX};
+use fs_tree::metadata::{SpecialFile, Xattrs};
+use fs_tree::tar_format::{
+    CHECKSUM_NOTICE, Hashed, RECORD_BYTES, checksum_trailer, padding, parse_pax, parse_time, xattr_name,
+};
 use rustix::fs::Timespec;
 use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use crate::block::invalid;
-use crate::metadata::{SpecialFile, Xattrs};
-use crate::tar_format::{
-    CHECKSUM_NOTICE, Hashed, RECORD_BYTES, checksum_trailer, padding, parse_pax, parse_time, xattr_name,
-};
 
 /// Enough for the deepest directories of a volume with the longest names. Paths appear in errors.
 const PATH_BYTES_MAX: usize = 33 << 10;

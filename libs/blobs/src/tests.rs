@@ -56,8 +56,12 @@ fn missing(store: &BlockStore, key: &TreeKey) -> usize {
 }
 
 fn block_files(store: &Path) -> Vec<PathBuf> {
-    let groups = fs::read_dir(store).unwrap().map(|group| group.unwrap().path().join("blocks"));
-    groups.flat_map(|blocks| fs::read_dir(blocks).unwrap()).map(|block| block.unwrap().path()).collect()
+    let groups = fs::read_dir(store).unwrap().map(|group| group.unwrap().path());
+    let parts = groups.flat_map(|group| ["blocks", "packs"].map(|part| group.join(part)));
+    parts
+        .flat_map(|part| fs::read_dir(part).into_iter().flatten())
+        .map(|block| block.unwrap().path())
+        .collect()
 }
 
 #[test]
@@ -243,4 +247,136 @@ fn collection_keeps_the_blocks_of_held_open_and_recent_trees() {
     drop(open);
     assert_eq!(store.collect(&[], later).unwrap(), 2);
     assert!(store.is_empty());
+}
+
+/// Unpacks a tree as an agent does.
+fn mount(store: &BlockStore, key: &TreeKey, link: &Path) {
+    let local = store.open(key).unwrap().unwrap();
+    store.unpack(&local, "plain", &local.tree, None, link).unwrap();
+    store.remove_unpacked_blocks(&local, "plain").unwrap();
+}
+
+fn later() -> SystemTime {
+    SystemTime::now() + Duration::from_secs(3600)
+}
+
+#[test]
+fn small_files_share_a_pack_which_shrinks_when_they_are_collected() {
+    let dir = tempdir().unwrap();
+    let store = BlockStore::new(dir.path().to_owned(), 0.0);
+    let names: Vec<String> = (1000..2000).map(|number| number.to_string()).collect();
+    let files: Vec<_> = names.iter().map(|name| (name.as_str(), name.as_bytes())).collect();
+    let all = add(&store, "/", &files);
+    let sizes = || Vec::from_iter(block_files(dir.path()).iter().map(|file| file.metadata().unwrap().len()));
+    assert_eq!(sizes(), [40_000]);
+    assert_eq!(missing(&BlockStore::new(dir.path().to_owned(), 0.0), &all), 0);
+
+    let tree = scan(directory(&files[..10]).path(), ScanMode::Plain).unwrap().tree;
+    let few = [TreeKey { tree: tree.id(), ..all }];
+    store.add_manifest(&few[0], &tree.encode()).unwrap();
+    assert_eq!(store.collect(&few, later()).unwrap(), 1);
+    assert_eq!((sizes(), missing(&store, &few[0])), (vec![400], 0));
+}
+
+#[test]
+fn a_pack_with_random_damage_gives_no_wrong_block_and_can_be_repaired() {
+    let files: [(&str, &[u8]); 3] = [("a", b"first"), ("b", b"second"), ("c", b"third")];
+    for seed in 0..100 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let dir = tempdir().unwrap();
+        let store = BlockStore::new(dir.path().to_owned(), 0.0);
+        let key = add(&store, "/", &files);
+        let pack = &block_files(dir.path())[0];
+        let mut bytes = fs::read(pack).unwrap();
+        bytes.truncate(random.usize(1..bytes.len()));
+        *random.choice(&mut bytes).unwrap() ^= random.u8(..);
+        fs::write(pack, bytes).unwrap();
+        assert!(missing(&store, &key) > 0, "seed {seed}");
+        add(&store, "/", &files);
+        let local = store.open(&key).unwrap().unwrap();
+        let copy = dir.path().join("copy");
+        write_tree(&copy, &local.tree, WriteOptions::default(), &mut &local).unwrap();
+        assert_eq!(scan(&copy, ScanMode::Plain).unwrap().tree, local.tree, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_store_of_0_4_opens_whole() {
+    let source = directory(&[("large", &vec![1; MIB + 5]), ("small", b"s")]);
+    let found = scan(source.path(), ScanMode::Plain).unwrap();
+    let key = TreeKey { group: "/shop".parse().unwrap(), tree: found.tree.id() };
+    let group = blake3::hash(b"/shop");
+    let block = |data: &[u8]| format!("store/{group}/blocks/{}", blake3::hash(data));
+    let full = vec![1; MIB];
+    let dir = directory(&[
+        (&format!("store/{group}/trees/{}", key.tree), &found.tree.encode()),
+        (&block(&full), &full),
+        (&block(&[1; 5]), &[1; 5]),
+        (&block(b"s"), b"s"),
+    ]);
+    let store = BlockStore::new(dir.path().join("store"), 0.0);
+    add(&store, "/shop", &[("new", b"new")]);
+    assert_eq!(store.collect(std::slice::from_ref(&key), later()).unwrap(), 1);
+    assert_eq!(missing(&store, &key), 0);
+    mount(&store, &key, &dir.path().join("link"));
+    assert_eq!(scan(&dir.path().join("link"), ScanMode::Plain).unwrap().tree, found.tree);
+}
+
+#[test]
+fn a_copy_replaces_its_blocks_stays_while_it_is_linked_and_gives_back_those_of_other_trees() {
+    let dir = tempdir().unwrap();
+    let [root, first, second] = ["store", "first", "second"].map(|name| dir.path().join(name));
+    let store = BlockStore::new(root.clone(), 0.0);
+    let large = vec![1; MIB + 5];
+    let mounted = add(&store, "/", &[("a/large", &large), ("small", b"s")]);
+    let held = [add(&store, "/", &[("same", &large)])];
+    assert!(!store.link_copy(&mounted, "plain", &first).unwrap());
+    mount(&store, &mounted, &first);
+    assert!(store.link_copy(&mounted, "plain", &second).unwrap());
+    assert!(block_files(&root).is_empty());
+
+    let store = BlockStore::new(root.clone(), 0.0);
+    let borrower = TreeKey { group: "/lab".parse().unwrap(), tree: mounted.tree };
+    let manifest = store.manifest(&mounted).unwrap().unwrap();
+    store.borrow_blocks(&borrower, &manifest, std::slice::from_ref(&mounted.group)).unwrap();
+    assert_eq!([&mounted, &held[0], &borrower].map(|key| missing(&store, key)), [0; 3]);
+    fs::remove_file(first).unwrap();
+    assert_eq!(store.collect(&held, later()).unwrap(), 1);
+    assert!(fs::read(second.join("a/large")).unwrap() == large);
+
+    let copy = second.canonicalize().unwrap();
+    fs::remove_file(second).unwrap();
+    assert_eq!(store.collect(&held, later()).unwrap(), 1);
+    assert_eq!((copy.exists(), missing(&store, &held[0]), block_files(&root).len()), (false, 0, 2));
+}
+
+#[test]
+fn a_damaged_copy_is_not_linked_again_until_it_is_repaired() {
+    let dir = tempdir().unwrap();
+    let store = BlockStore::new(dir.path().join("store"), 0.0);
+    let link = dir.path().join("link");
+    let key = add(&store, "/", &[("file", b"data")]);
+    mount(&store, &key, &link);
+    fs::write(link.join("file"), b"dada").unwrap();
+    assert_eq!(missing(&store, &key), 1);
+    assert!(!store.link_copy(&key, "plain", &link).unwrap());
+    add(&store, "/", &[("file", b"data")]);
+    mount(&store, &key, &link);
+    assert_eq!(fs::read(link.join("file")).unwrap(), b"data");
+    assert!(store.link_copy(&key, "plain", &link).unwrap());
+}
+
+#[test]
+fn a_launch_hashes_a_block_again_only_if_its_file_has_a_new_time() {
+    let dir = tempdir().unwrap();
+    let store = BlockStore::new(dir.path().to_owned(), 0.0);
+    let local = store.open(&add(&store, "/", &[("file", &vec![1; MIB])])).unwrap().unwrap();
+    assert!(local.is_complete());
+    let file = File::options().write(true).open(&block_files(dir.path())[0]).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    file.write_all_at(b"other", 0).unwrap();
+    for (time, is_trusted) in [(modified, true), (later(), false)] {
+        file.set_modified(time).unwrap();
+        assert_eq!(local.is_complete(), is_trusted);
+    }
 }

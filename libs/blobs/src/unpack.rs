@@ -5,12 +5,12 @@ use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use fs_tree::check_levels;
+use fs_tree::handle::{look_at, look_below, look_in, naming, sync_file_system};
+use fs_tree::metadata::FileMetadata;
 use rustix::fs::{AtFlags, Timespec};
 
-use crate::block::{BLOCK_BYTES, invalid};
-use crate::metadata::FileMetadata;
-use crate::open::{look_at, look_below, look_in, naming, path_of};
-use crate::pack::check_levels;
+use crate::block::{BLOCK_BYTES, invalid, is_zero};
 use crate::tar_reader::{TarEntry, TarKind, TarReader};
 use crate::write::{allow_changes, create_file, hard_link, make_directory, unlink};
 
@@ -36,7 +36,7 @@ pub fn unpack_tar(
         }
     }
     unpacker.enter(Path::new(""))?;
-    Ok(rustix::fs::syncfs(File::open(path_of(&unpacker.root))?)?)
+    sync_file_system(&unpacker.root)
 }
 
 struct TarUnpacker {
@@ -115,7 +115,9 @@ impl TarUnpacker {
                 while let Some(offset) = content.next_data() {
                     let length = content.read(&mut buffer)?;
                     admit(&entry.path, length as u64)?;
-                    file.write_all_at(&buffer[..length], offset)?;
+                    if !is_zero(&buffer[..length]) {
+                        file.write_all_at(&buffer[..length], offset)?;
+                    }
                 }
             }
         }

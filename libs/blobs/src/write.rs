@@ -1,18 +1,18 @@
 //! Makes a directory or a file equal to a tree. Follows no link, so nothing is written outside of it.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::mem::discriminant;
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, Timespec};
+use fs_tree::handle::{link_to, look_at, look_below, look_in, naming, path_of, punch_hole, sync_file_system};
+use fs_tree::metadata::FileMetadata;
+use rustix::fs::{AtFlags, Mode, OFlags, Timespec};
 use rustix::io::Errno;
 
 use crate::block::{BLOCK_BYTES, BlockHash, BlockRef, BlockSource};
-use crate::metadata::FileMetadata;
-use crate::open::{look_at, look_below, look_in, naming, path_of};
 use crate::tree::{Tree, TreeEntry, TreeEntryKind};
 
 /// The smallest hole that file systems have.
@@ -103,7 +103,7 @@ pub fn write_tree(
         writer.finish(entry).map_err(naming(dest, &entry.path))?;
     }
     if options.durable {
-        rustix::fs::syncfs(File::open(path_of(&look_in(&writer.parent, name)?))?)?;
+        sync_file_system(&look_in(&writer.parent, name)?)?;
     }
     Ok(WrittenTree { tree: tree.with_entries(written)?, missing: writer.missing })
 }
@@ -227,15 +227,8 @@ fn replaced() -> io::Error {
 /// Checks what a handle refers to, and lets its owner change it: an agent need not be root.
 pub(crate) fn allow_changes(handle: &File, is_directory: bool) -> io::Result<()> {
     let found = handle.metadata()?;
-    let rights = match is_directory {
-        true if found.is_dir() => 0o700,
-        false if found.is_file() => 0o600,
-        _ => return Err(replaced()),
-    };
-    match found.mode() & rights == rights {
-        true => Ok(()),
-        false => fs::set_permissions(path_of(handle), Permissions::from_mode(found.mode() | rights)),
-    }
+    let is_expected = if is_directory { found.is_dir() } else { found.is_file() };
+    if is_expected { fs_tree::let_owner_change(handle) } else { Err(replaced()) }
 }
 
 pub(crate) fn unlink(directory: &File, name: &OsStr, flags: AtFlags) -> io::Result<()> {
@@ -247,8 +240,7 @@ pub(crate) fn unlink(directory: &File, name: &OsStr, flags: AtFlags) -> io::Resu
 
 pub(crate) fn hard_link(original: &File, directory: &File, name: &OsStr) -> io::Result<()> {
     unlink(directory, name, AtFlags::empty())?;
-    // The path of a handle is a link to exactly its file, which is not followed further.
-    Ok(rustix::fs::linkat(rustix::fs::CWD, path_of(original), directory, name, AtFlags::SYMLINK_FOLLOW)?)
+    link_to(original, directory, name)
 }
 
 /// Returns whether the directory is new.
@@ -273,16 +265,21 @@ fn reopen_file(directory: &File, name: &OsStr) -> io::Result<File> {
     File::options().write(true).open(path_of(&handle))
 }
 
-/// Returns whether the source has the block. Its pages of zeros become holes, if the file system has those.
+/// Returns whether the source has the block. Unless it is cloned, its pages of zeros become holes where possible.
 fn write_block(file: &File, offset: u64, block: BlockRef, source: &mut impl BlockSource) -> io::Result<bool> {
-    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    let punch = || rustix::fs::fallocate(file, flags, offset, block.bytes.into()).is_ok();
+    let punch = || punch_hole(file, offset, block.bytes.into());
     if block.hash == BlockHash::HOLE {
         return if punch() {
             Ok(true)
         } else {
             file.write_all_at(&vec![0; block.bytes as usize], offset).map(|()| true)
         };
+    }
+    if let Some(original) = source.locate(block)? {
+        let mut file = file;
+        file.seek(SeekFrom::Start(offset))?;
+        // On Linux this is `copy_file_range`, which shares extents on XFS and Btrfs.
+        return Ok(io::copy(&mut original.take(block.bytes.into()), &mut file)? == u64::from(block.bytes));
     }
     let Some(data) = source.read_block(block)? else { return Ok(false) };
     let mut is_hole: Vec<bool> = data.chunks(PAGE_BYTES).map(|page| page == [0; PAGE_BYTES]).collect();

@@ -10,6 +10,7 @@ use spec::app::{ExternalVolume, Volume, VolumeMode};
 
 use super::create::SANDBOX;
 use crate::sandbox::ConfinedDir;
+use crate::sandbox::task_files::mount_source;
 use crate::task::{LaunchSpec, RuntimeError, split_host_path};
 
 /// Mounts the sandbox, then every volume of the app, and its `files`.
@@ -52,7 +53,9 @@ pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), St
         if files.read_only || files.path().is_absolute() {
             let mode = if files.read_only { VolumeMode::Ro } else { VolumeMode::Rw };
             let kept = launch.kept_place(position).map(|(directory, name)| directory.join(name));
-            let source = kept.unwrap_or_else(|| launch.sandbox.join(files.place(position)));
+            let source = kept
+                .or_else(|| mount_source(launch, position))
+                .unwrap_or_else(|| launch.sandbox.join(files.place(position)));
             binds.push(bind(text(&source)?, &inside(text(&files.path())?), mode)?);
         }
     }

@@ -1,4 +1,4 @@
-//! Launches process tasks: plans the launch (pure, except for looking up users), starts a shim, and waits
+//! Launches process tasks: plans the launch (pure, except for looking up users and files), starts a shim, and waits
 //! until the shim reports that the task is running.
 
 use std::net::IpAddr;
@@ -24,6 +24,7 @@ use crate::options::ShimCommand;
 use crate::runtimes::cgroup::{Cgroup, CgroupLimits, task_processes_max};
 use crate::runtimes::shim::{self, ANSWER_BYTES_MAX, READY, READY_WITHOUT_ISOLATION};
 use crate::sandbox::ConfinedDir;
+use crate::sandbox::task_files::mount_source;
 use crate::task::{LaunchSpec, RuntimeError};
 
 /// The result of planning a launch.
@@ -71,9 +72,14 @@ pub(super) fn plan(
     let persistent = app.persistent_volumes().map(|(path, _)| own(launch.volumes.join(path), path, false));
     let ephemeral =
         launch.ephemeral_mounts().map(|(source, mount)| own(source, &mount.mount_path, mount.read_only));
+    let files = app
+        .files
+        .iter()
+        .enumerate()
+        .filter_map(|(position, files)| Some(own(mount_source(launch, position)?, &files.target, true)));
     // Host volumes are last, because a relative `hostPath` may lead to a persistent volume.
     let mut mounts: Vec<_> =
-        persistent.chain(ephemeral).chain(volume_mounts(app, &launch.sandbox)?).collect();
+        files.chain(persistent).chain(ephemeral).chain(volume_mounts(app, &launch.sandbox)?).collect();
     let links = match is_root {
         true => Vec::new(),
         false => mounts.drain(..).map(|mount| link(launch, mount)).collect::<Result<_, _>>()?,
@@ -239,7 +245,7 @@ fn prepare(directory: &Path, plan: &LaunchPlan) -> io::Result<()> {
         fs::write(directory.join(name), text)?;
         fs::set_permissions(directory.join(name), fs::Permissions::from_mode(0o644))?;
     }
-    for mount in &plan.spec.mounts {
+    for mount in plan.spec.mounts.iter().filter(|mount| !mount.target.is_file()) {
         if let Ok(target) = mount.target.strip_prefix(&plan.spec.sandbox) {
             ConfinedDir::open(&plan.spec.sandbox)?.create_directories(target)?;
         }

@@ -4,6 +4,7 @@ use std::ffi::CString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
@@ -170,6 +171,15 @@ fn if_possible(result: rustix::io::Result<()>) -> io::Result<()> {
     }
 }
 
+/// Whether process tasks can have mounts. Within a container, even root may lack that right.
+pub(crate) fn can_mount() -> bool {
+    static CAN_MOUNT: LazyLock<bool> = LazyLock::new(|| {
+        let probe = std::thread::Builder::new().spawn(enter_mount_namespace);
+        probe.is_ok_and(|probe| matches!(probe.join(), Ok(Ok(()))))
+    });
+    rustix::process::geteuid().is_root() && *CAN_MOUNT
+}
+
 fn enter_mount_namespace() -> io::Result<()> {
     // SAFETY: only the mount namespace is unshared, not the file descriptors.
     unsafe { unshare_unsafe(UnshareFlags::NEWNS) }?;
@@ -203,19 +213,19 @@ fn restrictions(mounted: &Path) -> io::Result<MountFlags> {
     Ok(flags)
 }
 
-/// The source or target of a mount. A directory in the sandbox is held open, because other processes of the
+/// The source or target of a mount. What is in the sandbox is held open, because other processes of the
 /// task's user could replace it by a link. A mount on `/etc` would then affect privileged programs of the
 /// task.
 enum MountPoint<'a> {
-    Sandbox(PathBuf, ConfinedDir),
+    Sandbox(PathBuf, fs::File),
     Machine(&'a Path),
 }
 
 impl<'a> MountPoint<'a> {
     fn find(sandbox: &Path, path: &'a Path) -> io::Result<Self> {
         let Ok(inside) = path.strip_prefix(sandbox) else { return Ok(Self::Machine(path)) };
-        let directory = ConfinedDir::open(sandbox)?.open_dir(inside)?;
-        Ok(Self::Sandbox(directory.proc_path(), directory))
+        let handle = ConfinedDir::open(sandbox)?.mount_point(inside)?;
+        Ok(Self::Sandbox(fs_tree::handle::path_of(&handle), handle))
     }
 
     fn path(&self) -> &Path {

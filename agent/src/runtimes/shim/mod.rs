@@ -20,7 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-pub(crate) use confine::restore_signals;
+pub(crate) use confine::{can_mount, restore_signals};
 pub(crate) use isolation::{Isolation, spawn_in_task};
 pub(crate) use relay::RelaySpec;
 

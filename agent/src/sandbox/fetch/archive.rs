@@ -17,7 +17,6 @@ use tar::{Archive, Entry, EntryType};
 use tokio_util::sync::CancellationToken;
 
 use super::zip;
-use crate::sandbox::pack::SKIPPED_MAX;
 use crate::sandbox::{ConfinedDir, check_not_cancelled};
 
 /// Limits for the content of an archive, so that no archive can fill the disk or the memory.
@@ -258,7 +257,7 @@ fn create_entry(entry: &mut Entry<'_, impl Read>, destination: &mut Destination<
     if let Some(copy) = &mut destination.copy
         && kind.is_pax_global_extensions()
         && entry.size() <= COMMENT_BYTES_MAX
-        && copy.comments.len() < SKIPPED_MAX
+        && copy.comments.len() < fs_tree::SKIPPED_MAX
     {
         let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
         let comment = records.find(|record| record.key_bytes() == b"comment");

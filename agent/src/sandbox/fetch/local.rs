@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::{SourceContent, too_large, with_silence_limit};
 use crate::host::user::{UnixUser, run_as};
-use crate::sandbox::confined_dir::{open_regular, proc_path};
+use crate::sandbox::confined_dir::open_regular;
 
 /// Maximum number of files that are read at the same time. A file system that does not answer (NFS, FUSE)
 /// blocks the thread that reads from it, so this bounds the blocked threads. Other artifacts fail after the
@@ -49,7 +49,7 @@ fn read(path: &str, size: oneshot::Sender<u64>, parts: &mpsc::Sender<Bytes>) -> 
     let path = fs::canonicalize(path)?;
     let handle = File::from(rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
     // The user may have put such a link into the path meanwhile.
-    if fs::read_link(proc_path(&handle))? != path {
+    if fs::read_link(fs_tree::handle::path_of(&handle))? != path {
         return Err(io::Error::other("its path has changed while it was opened"));
     }
     // In /proc, the kernel would show the agent's own data.

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use base::ids::{TaskId, TreeId};
-use blobs::ScanMode;
+use blobs::{ScanMode, Tree};
 use serde::{Deserialize, Serialize};
 use spec::task::volumes::VolumeKey;
 use spec::wire::volume_copies::{CopyLabel, ReleaseGround, TaskWrites};
@@ -40,12 +40,13 @@ impl Volumes {
         self.path(&key_of(task, ""))
     }
 
-    /// Has `write` create the entry `name` in that directory, which the task sees at `path`, and notes its content.
+    /// Has `write` create the entry `name` in that directory, which the task sees at `path`, with the content of `tree`.
     pub(crate) fn add_files(
         &self,
         task: &TaskId,
         path: &str,
         name: &str,
+        tree: &Tree,
         write: impl FnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut watch = self.watch_of(task)?;
@@ -60,7 +61,7 @@ impl Volumes {
             files::make_dir(&directory, files::PRIVATE)?;
         }
         write(&directory)?;
-        watch.files.insert(path.to_owned(), (name.to_owned(), content_of(&directory.join(name))?));
+        watch.files.insert(path.to_owned(), (name.to_owned(), content_of(tree)));
         self.save_watch(&watch)
     }
 
@@ -84,7 +85,9 @@ impl Volumes {
         let directory = self.files_of(task);
         if let Some(TaskWrites { paths: known, .. }) = read_label(&directory).writes {
             let changed = self.watch_of(task)?.files.into_iter().filter(|(path, (name, first))| {
-                !is_gone && known.contains(path) || content_of(&directory.join(name)).ok() != Some(*first)
+                !is_gone && known.contains(path)
+                    || !blobs::scan(&directory.join(name), ScanMode::Plain)
+                        .is_ok_and(|found| content_of(&found.tree) == *first)
             });
             let paths: Vec<String> = changed.map(|(path, _)| path).collect();
             if is_gone && paths.is_empty() {
@@ -166,8 +169,7 @@ fn key_of(task: &TaskId, part: &str) -> VolumeKey {
 }
 
 /// Hashes names and bytes. Entrypoints set owners and modes, and Docker creates empty directories as mount points.
-fn content_of(path: &Path) -> io::Result<TreeId> {
-    let tree = blobs::scan(path, ScanMode::Plain)?.tree;
+fn content_of(tree: &Tree) -> TreeId {
     let mut content = Vec::new();
     for entry in tree.entries().iter().filter(|entry| entry.kind != blobs::TreeEntryKind::Directory) {
         content.extend(entry.path.as_os_str().as_encoded_bytes());
@@ -177,7 +179,7 @@ fn content_of(path: &Path) -> io::Result<TreeId> {
         }
         entry.blocks().for_each(|block| content.extend(block.hash.0));
     }
-    Ok(TreeId(blobs::BlockHash::of(&content).0))
+    TreeId(blobs::BlockHash::of(&content).0)
 }
 
 #[cfg(test)]
@@ -190,7 +192,9 @@ mod tests {
         for (written, is_kept) in [("first", false), ("other", true), ("", true)] {
             let data = tempfile::tempdir().unwrap();
             let volumes = Volumes::new(data.path());
-            volumes.add_files(&task, "/a.db", "a", |copy| fs::write(copy.join("a"), "first")).unwrap();
+            fs::write(data.path().join("source"), "first").unwrap();
+            let tree = blobs::scan(&data.path().join("source"), ScanMode::Plain).unwrap().tree;
+            volumes.add_files(&task, "/a.db", "a", &tree, |copy| fs::write(copy.join("a"), "first")).unwrap();
             assert!(volumes.inventory(0.0).unwrap().copies.is_empty());
             let file = volumes.files_of(&task).join("a");
             fs::write(&file, written).unwrap();

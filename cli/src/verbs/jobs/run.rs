@@ -98,6 +98,9 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     }
     let mut files = LocalFiles::default();
     files.add(&mut job, args.file.as_deref().unwrap_or_default()).await?;
+    for mount in &args.mount {
+        files.add_mount(&mut job, mount).await?;
+    }
     if let Some(directory) = &args.workdir {
         files.add_workdir(&mut job, directory).await?;
     }

@@ -126,20 +126,38 @@ impl LocalFiles {
     /// Lets a job start in a copy of a directory, without what git ignores.
     pub async fn add_workdir(&mut self, job: &mut Value, directory: &Path) -> anyhow::Result<()> {
         ensure!(directory.is_dir(), "--workdir: {} is not a directory", directory.display());
-        let group = parts_of(job).pop().and_then(|part| part.owner.parent()).unwrap_or_else(GroupId::root);
         let scan = scan(directory, ScanMode::WithoutIgnored).await?;
         note_ignored(&scan.ignored);
-        let tree = self.remember(group, directory.to_owned(), scan);
+        self.add_to_job(job, directory, scan, json!({"target": "."}));
+        Ok(())
+    }
+
+    /// Gives a job read-only files, which `mount` names as `PATH[:TARGET]`.
+    pub async fn add_mount(&mut self, job: &mut Value, mount: &str) -> anyhow::Result<()> {
+        let named = mount.rsplit_once(':').or_else(|| Some((mount, Path::new(mount).file_name()?.to_str()?)));
+        let named = named.filter(|(source, target)| !source.is_empty() && !target.is_empty());
+        let (source, target) = named.context("--mount: write PATH:TARGET, such as ./data:data")?;
+        let scan = scan(Path::new(source), ScanMode::Plain).await.context("--mount")?;
+        ensure!(
+            !(scan.tree.is_file() && target.ends_with('/')),
+            "--mount: the target of a file must include its name"
+        );
+        self.add_to_job(job, Path::new(source), scan, json!({"target": target, "readOnly": true}));
+        Ok(())
+    }
+
+    fn add_to_job(&mut self, job: &mut Value, source: &Path, scan: Arc<Scan>, mut entry: Value) {
+        let group = parts_of(job).pop().and_then(|part| part.owner.parent()).unwrap_or_else(GroupId::root);
+        entry["tree"] = json!(self.remember(group, source.to_owned(), scan));
         let add = |files: &mut Value| match files {
-            Value::Array(list) => list.push(json!({"target": ".", "tree": tree})),
-            Value::Null => *files = json!([{"target": ".", "tree": tree}]),
+            Value::Array(list) => list.push(entry.clone()),
+            Value::Null => *files = json!([entry]),
             _ => {}
         };
         add(&mut job["run"]["files"]);
         // The list of a role takes the place of that of `run`.
         let roles = job.get_mut("roles").and_then(Value::as_array_mut).into_iter().flatten();
         roles.filter_map(|role| role.get_mut("files")).for_each(add);
-        Ok(())
     }
 
     fn remember(&mut self, group: GroupId, path: PathBuf, scan: Arc<Scan>) -> TreeId {

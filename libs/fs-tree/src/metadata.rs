@@ -7,12 +7,12 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use rustix::buffer::spare_capacity;
-use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, Timespec, Timestamps, UTIME_OMIT, Uid, XattrFlags};
+use rustix::fs::{AtFlags, CWD, FileType, Gid, Timespec, Timestamps, UTIME_OMIT, Uid, XattrFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use crate::block::invalid;
-use crate::open::path_of;
+use crate::handle::path_of;
+use crate::invalid;
 
 /// Linux's bound for the value of an attribute, and for the list of a file's names of attributes.
 const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -25,20 +25,24 @@ const LOCAL_XATTRS: [&str; 5] =
 const HARMLESS_DEVICES: [(u32, u32); 7] = [(0, 0), (1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
 
 /// Extended attributes by name.
-pub(crate) type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
+pub type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// A pipe, or a device with its major and minor number. A socket is useless without its process, and is never copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum SpecialFile {
+pub enum SpecialFile {
+    /// A FIFO.
     Pipe,
+    /// A character device.
     Character(u32, u32),
+    /// A block device.
     Block(u32, u32),
 }
 
 impl SpecialFile {
-    pub(crate) fn of(found: &Metadata) -> Option<Self> {
-        let (major, minor) = (rustix::fs::major(found.rdev()), rustix::fs::minor(found.rdev()));
-        match FileType::from_raw_mode(found.mode()) {
+    /// Returns `None` for other kinds of files.
+    pub fn of(found: &Metadata) -> Option<Self> {
+        let (major, minor) = (rustix::fs::major(found.rdev() as _), rustix::fs::minor(found.rdev() as _));
+        match FileType::from_raw_mode(found.mode() as _) {
             FileType::Fifo => Some(Self::Pipe),
             FileType::CharacterDevice => Some(Self::Character(major, minor)),
             FileType::BlockDevice => Some(Self::Block(major, minor)),
@@ -46,7 +50,9 @@ impl SpecialFile {
         }
     }
 
-    pub(crate) fn create(self, directory: &File, name: &OsStr) -> io::Result<()> {
+    /// Creates it, unless it is a dangerous device.
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+    pub fn create(self, directory: &File, name: &OsStr) -> io::Result<()> {
         let (kind, device) = match self {
             Self::Pipe => (FileType::Fifo, 0),
             Self::Character(major, minor) if HARMLESS_DEVICES.contains(&(major, minor)) => {
@@ -54,7 +60,10 @@ impl SpecialFile {
             }
             _ => return Err(invalid("this device would give tasks access to the machine: leave it out")),
         };
-        Ok(rustix::fs::mknodat(directory, name, kind, Mode::RUSR | Mode::WUSR, device)?)
+        cfg_select! {
+            target_os = "linux" => Ok(rustix::fs::mknodat(directory, name, kind, 0o600.into(), device)?),
+            _ => Err(invalid("pipes and devices can be created only on Linux")),
+        }
     }
 }
 
@@ -64,8 +73,11 @@ fn is_portable(name: &[u8]) -> bool {
     NAMESPACES.iter().any(is_prefix) && !LOCAL_XATTRS.iter().any(is_prefix)
 }
 
-/// Reads the attributes of the file of a handle, which may be a symbolic link.
-pub(crate) fn read_xattrs(handle: &File) -> io::Result<Xattrs> {
+/// Reads the attributes of the file of a handle, which may be a symbolic link. Those of macOS are not portable.
+pub fn read_xattrs(handle: &File) -> io::Result<Xattrs> {
+    if cfg!(not(target_os = "linux")) {
+        return Ok(Xattrs::new());
+    }
     let (path, mut xattrs) = (path_of(handle), Xattrs::new());
     let mut names = Vec::with_capacity(XATTR_BYTES_MAX);
     match rustix::fs::listxattr(&path, spare_capacity(&mut names)) {
@@ -106,20 +118,26 @@ fn about(name: &[u8], error: Errno) -> io::Error {
 
 /// What a file is given once its content is written. `None` leaves that part as it is.
 #[derive(Default)]
-pub(crate) struct FileMetadata<'a> {
-    pub(crate) owner: Option<(u32, u32)>,
-    pub(crate) xattrs: Option<&'a Xattrs>,
+pub struct FileMetadata<'a> {
+    /// The user and the group.
+    pub owner: Option<(u32, u32)>,
+    /// All extended attributes.
+    pub xattrs: Option<&'a Xattrs>,
     /// `None` for a symbolic link.
-    pub(crate) mode: Option<u32>,
-    pub(crate) mtime: Option<Timespec>,
+    pub mode: Option<u32>,
+    /// The modification time.
+    pub mtime: Option<Timespec>,
 }
 
 impl FileMetadata<'_> {
     /// The order matters: a change of the owner clears capabilities and the setuid and setgid bits.
-    pub(crate) fn apply(&self, handle: &File) -> io::Result<()> {
+    pub fn apply(&self, handle: &File) -> io::Result<()> {
         if let Some((uid, gid)) = self.owner {
             let (user, group) = (Uid::from_raw_unchecked(uid), Gid::from_raw_unchecked(gid));
+            #[cfg(target_os = "linux")]
             rustix::fs::chownat(handle, "", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
+            #[cfg(not(target_os = "linux"))]
+            rustix::fs::fchown(handle, Some(user), Some(group))?;
         }
         if let Some(xattrs) = self.xattrs {
             write_xattrs(handle, xattrs)?;
@@ -130,7 +148,8 @@ impl FileMetadata<'_> {
         if let Some(last_modification) = self.mtime {
             let times =
                 Timestamps { last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT }, last_modification };
-            rustix::fs::utimensat(CWD, path_of(handle), &times, AtFlags::empty())?;
+            let flags = if cfg!(target_os = "linux") { AtFlags::empty() } else { AtFlags::SYMLINK_NOFOLLOW };
+            rustix::fs::utimensat(CWD, path_of(handle), &times, flags)?;
         }
         Ok(())
     }

@@ -11,26 +11,25 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use base::limits::{ARCHIVE_HEADER_BYTES_MAX, SPARSE_RANGES_MAX, VOLUME_LEVELS_MAX};
-use rustix::fs::{SeekFrom, Timespec};
+use base::limits::{SPARSE_RANGES_MAX, VOLUME_LEVELS_MAX};
+use rustix::fs::{OFlags, SeekFrom, Timespec};
 use rustix::io::Errno;
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use crate::block::invalid;
+use crate::handle::{link_target, look_at, naming, open_regular};
 use crate::metadata::{SpecialFile, read_xattrs};
-use crate::open::{is_gone, look_at, look_in, naming, path_of};
-use crate::scan::sorted_names;
 use crate::tar_format::{
-    CHECKSUM_NOTICE, Hashed, RECORD_BYTES, checksum_trailer, extension, format_time, padding, pax_record,
-    xattr_key,
+    CHECKSUM_NOTICE, END_OF_ARCHIVE, Hashed, RECORD_BYTES, checksum_trailer, extension, format_time, padding,
+    pax_record, write_headers, xattr_key,
 };
+use crate::{Walk, invalid};
 
 const READ_BYTES: usize = 256 * 1024;
 /// Ranges of a sparse file that fit into its header, and into each further one.
 const RANGES_IN_HEADER: usize = 4;
 const RANGES_IN_EXTENSION: usize = 21;
 
-/// Writes an archive of everything in `directory` except sockets, with a checksum that [`unpack_tar`](crate::unpack_tar) verifies.
+/// Writes an archive of everything in `directory` except sockets, with a checksum that `blobs::unpack_tar` verifies.
 pub fn pack_tar(directory: &Path, out: impl Write) -> io::Result<()> {
     pack_selection(directory, Path::new(""), &|_| true, out)
 }
@@ -42,57 +41,48 @@ pub fn pack_selection(
     selects: &dyn Fn(&Path) -> bool,
     out: impl Write,
 ) -> io::Result<()> {
-    let selects = &|path: &Path| selects(path.strip_prefix(top).unwrap_or(path));
-    let mut packer = TarPacker { out: Hashed::new(out), linked: HashMap::new(), selects };
+    let mut packer = TarPacker { out: Hashed::new(out), linked: HashMap::new() };
     packer.out.write_all(&extension(EntryType::XGlobalHeader, CHECKSUM_NOTICE))?;
     let root = look_at(directory)?;
     if !top.as_os_str().is_empty() {
         packer.add(&root, &root.metadata()?, top)?;
     }
-    packer.add_children(&root, top)?;
-    packer.out.write_all(&[0; 2 * RECORD_BYTES])?;
+    let mut walk = Walk::default();
+    walk.enter_sorted(root, top, |_| Ok(())).map_err(naming(Path::new(""), top))?;
+    while let Some(entry) = walk.next_entry()? {
+        let path = &entry.path;
+        if !selects(path.strip_prefix(top).unwrap_or(path)) {
+            continue;
+        }
+        let named = naming(Path::new(""), path);
+        let Some((handle, found)) = entry.look().map_err(&named)? else { continue };
+        if !found.file_type().is_socket() {
+            packer.add(&handle, &found, path).map_err(&named)?;
+        }
+        if found.is_dir() {
+            check_levels(path)?;
+            walk.enter_sorted(handle, path, |_| Ok(())).map_err(&named)?;
+        }
+    }
+    packer.out.write_all(END_OF_ARCHIVE)?;
     packer.out.write_all(&checksum_trailer(packer.out.hash()))
 }
 
-pub(crate) fn check_levels(directory: &Path) -> io::Result<()> {
+/// Fails for a directory that is nested too deeply for a volume.
+pub fn check_levels(directory: &Path) -> io::Result<()> {
     match directory.iter().count() {
         ..=VOLUME_LEVELS_MAX => Ok(()),
         _ => Err(invalid(format!("there are more than {VOLUME_LEVELS_MAX} nested directories"))),
     }
 }
 
-struct TarPacker<'a, W> {
-    selects: &'a dyn Fn(&Path) -> bool,
+struct TarPacker<W> {
     out: Hashed<W>,
     /// The first paths of files with several names, by device and inode.
     linked: HashMap<(u64, u64), PathBuf>,
 }
 
-impl<W: Write> TarPacker<'_, W> {
-    fn add_children(&mut self, directory: &File, path: &Path) -> io::Result<()> {
-        let top = Path::new("");
-        check_levels(path)?;
-        for name in sorted_names(directory, |_| Ok(())).map_err(naming(top, path))? {
-            let path = path.join(&name);
-            if !(self.selects)(&path) {
-                continue;
-            }
-            let named = naming(top, &path);
-            let handle = match look_in(directory, &name) {
-                Err(error) if is_gone(&error) => continue,
-                handle => handle.map_err(&named)?,
-            };
-            let found = handle.metadata().map_err(&named)?;
-            if !found.file_type().is_socket() {
-                self.add(&handle, &found, &path).map_err(&named)?;
-            }
-            if found.is_dir() {
-                self.add_children(&handle, &path)?;
-            }
-        }
-        Ok(())
-    }
-
+impl<W: Write> TarPacker<W> {
     fn add(&mut self, handle: &File, found: &Metadata, path: &Path) -> io::Result<()> {
         let mut header = Header::new_gnu();
         header.set_metadata(found);
@@ -118,7 +108,7 @@ impl<W: Write> TarPacker<'_, W> {
             records.extend(pax_record(&xattr_key(&name), &value));
         }
         if found.is_symlink() {
-            let target = rustix::fs::readlinkat(handle, "", Vec::new())?;
+            let target = link_target(handle)?.into_os_string();
             return write_headers(&mut self.out, header, &records, path, target.as_bytes());
         }
         if let Some(SpecialFile::Character(major, minor) | SpecialFile::Block(major, minor)) =
@@ -130,7 +120,7 @@ impl<W: Write> TarPacker<'_, W> {
         if !found.is_file() {
             return write_headers(&mut self.out, header, &records, path, b"");
         }
-        let file = File::open(path_of(handle))?;
+        let file = open_regular(handle, OFlags::RDONLY)?;
         let ranges = data_ranges(&file, found)?;
         let bytes = ranges.iter().map(|range| range.end - range.start).sum();
         header.set_size(bytes);
@@ -142,37 +132,6 @@ impl<W: Write> TarPacker<'_, W> {
         io::copy(&mut BufReader::with_capacity(READ_BYTES, data), &mut self.out)?;
         self.out.write_all(padding(bytes))
     }
-}
-
-/// Writes the header of an entry, after its pax records and long names. The setters of `Header` would turn `a//b` into `a/b`.
-fn write_headers(
-    out: &mut impl Write,
-    mut header: Header,
-    records: &[u8],
-    path: &Path,
-    target: &[u8],
-) -> io::Result<()> {
-    let mut extensions = if records.is_empty() { Vec::new() } else { extension(EntryType::XHeader, records) };
-    let fields = header.as_old_mut();
-    for (field, kind, name) in [
-        (&mut fields.linkname, EntryType::GNULongLink, target),
-        (&mut fields.name, EntryType::GNULongName, path.as_os_str().as_bytes()),
-    ] {
-        let length = name.len().min(field.len());
-        field[..length].copy_from_slice(&name[..length]);
-        if length < name.len() {
-            extensions.extend(extension(kind, &[name, b"\0"].concat()));
-        }
-    }
-    if extensions.len() as u64 > ARCHIVE_HEADER_BYTES_MAX {
-        return Err(invalid(format!(
-            "its extended attributes exceed {} MiB",
-            ARCHIVE_HEADER_BYTES_MAX >> 20
-        )));
-    }
-    header.set_cksum();
-    out.write_all(&extensions)?;
-    out.write_all(header.as_bytes())
 }
 
 /// Returns the parts of a file that are not holes. If it ends with a hole, the last one is empty and marks its end.
