@@ -5,6 +5,7 @@
 //! failed, 2 the command line was wrong. After Ctrl-C the process ends by that signal (`host::ended_by_signal`).
 
 mod args;
+mod backup_target;
 mod command_line;
 mod connection;
 mod daemon;

@@ -112,6 +112,9 @@ impl AgentLoop {
             _ => Err(crate::task::RuntimeError::NotFound),
         };
         let runtime = match call {
+            AgentCall::Backup(call) => {
+                super::backup_calls::task_of(call).and_then(|task| self.core.runtime_of(task))
+            }
             AgentCall::KeepVolume(at, _) => self.core.runtime_of(&at.task),
             AgentCall::ReadFiles(at) | AgentCall::WriteFiles(at) => self.core.runtime_of(&at.task),
             _ => None,
@@ -173,6 +176,10 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
             described.map_err(|error| TransferError::Refused(error.to_string()))
         }
         AgentCall::Peer(_) => Err(TransferError::Refused("transfers cannot be nested".to_owned())),
+        AgentCall::Backup(call) => {
+            let CallContext { disk, trees, runtime, snapshots, .. } = context;
+            super::backup_calls::BackupWorker { disk, trees, runtime, snapshots }.answer(*call, body).await
+        }
         AgentCall::HasData(path) => {
             let has_data = match tokio::fs::read_dir(&path).await {
                 Ok(mut entries) => entries.next_entry().await?.is_some(),

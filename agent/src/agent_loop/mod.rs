@@ -2,6 +2,7 @@
 //! connection to the leader. It makes no decisions about tasks itself.
 
 mod agent_calls;
+mod backup_calls;
 mod checkpoints;
 mod disk_limits;
 mod effects;

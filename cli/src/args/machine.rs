@@ -13,6 +13,12 @@ pub struct InitArgs {
     /// Address at which the other machines reach this one.
     #[arg(long, value_name = "IP")]
     pub ip: IpAddr,
+    /// Bring back a lost cluster from the target of `clusterctl backups enable`, with the same password and variables.
+    #[arg(long, value_name = "TARGET")]
+    pub restore: Option<String>,
+    /// Restore it as of this time [default: the latest backups].
+    #[arg(long, value_name = "TIME", requires = "restore", value_parser = super::backups::past_time)]
+    pub at: Option<base::time::Timestamp>,
     /// Also run the load balancer, which serves the routes of all apps on ports 80 and 443 of this machine.
     #[arg(long)]
     pub ingress: bool,

@@ -46,8 +46,11 @@ pub struct BackupArgs {
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// File that `clusterctl backup` wrote.
+    /// File that `clusterctl backup` wrote; or, if all machines are lost, the target of `clusterctl backups enable`.
     pub file: PathBuf,
+    /// With a target: restore the cluster as of this time [default: the latest backups].
+    #[arg(long, value_name = "TIME", value_parser = super::backups::past_time)]
+    pub at: Option<base::time::Timestamp>,
     /// Name of the first master of the new cluster.
     #[arg(long)]
     pub name: String,

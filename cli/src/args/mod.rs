@@ -3,6 +3,7 @@
 mod access;
 mod agents;
 mod array;
+mod backups;
 mod compose;
 mod compose_containers;
 mod copy;
@@ -42,6 +43,7 @@ pub use access::{
 };
 pub use agents::AgentsVerb;
 pub use array::ArrayArgs;
+pub use backups::{BackupsVerb, EnableBackupsArgs, RestoreBackupArgs};
 pub use copy::{CollectArgs, CopyEnd, CpArgs};
 pub use daemon::{AgentArgs, DevArgs, DocumentArgs, MasterArgs, RuntimeArg};
 pub use images::{ImageArgs, ImagesVerb};
@@ -251,6 +253,12 @@ A master that lost its data directory joins again under its old name and replace
         verb: Option<VolumesVerb>,
         #[command(flatten)]
         list: ListArgs,
+    },
+    /// Show, set up, run and restore the scheduled backups of all data to a bucket or a directory.
+    #[command(after_help = "Example:\n  clusterctl backups enable /mnt/backups\n  clusterctl backups")]
+    Backups {
+        #[command(subcommand)]
+        verb: Option<BackupsVerb>,
     },
     /// List the images that the cluster stores itself, push one from the local Docker, or remove one.
     #[command(after_help = "Example:\n  clusterctl images\n  clusterctl images push web:1.2")]

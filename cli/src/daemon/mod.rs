@@ -9,6 +9,7 @@ mod data_dir;
 pub mod dev;
 mod ingress_flags;
 pub mod install;
+mod lost_cluster;
 pub mod master;
 mod next_steps;
 pub mod recover;
@@ -22,9 +23,9 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use ::master::context::options::DocsFile;
 use anyhow::bail;
 use identity::TlsMode;
-use ::master::context::options::DocsFile;
 use scheduler::master::MasterError;
 use system::files;
 use tracing_subscriber::EnvFilter;

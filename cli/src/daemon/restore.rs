@@ -17,14 +17,27 @@ use crate::output::terminal;
 /// Creates the data directory and prints the next steps.
 pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let (file, name, dir) = (args.file.display(), &args.name, args.data_dir.display());
-    let open = File::open(&args.file).with_context(|| format!("cannot open {file}"))?;
+    let is_target = args.file.is_dir() || file.to_string().starts_with("s3:");
+    anyhow::ensure!(
+        is_target || args.at.is_none(),
+        "--at is for a bucket or a directory, and {file} is neither"
+    );
+    anyhow::ensure!(
+        !is_target || args.ca_key.is_none() && !args.new_ca,
+        "{file} has the keys: leave out --ca-key and --new-ca"
+    );
     let keys = match &args.ca_key {
         Some(keys) => RestoredKeys::Known(master::context::keys::read_exported_keys(keys)?),
         None if args.new_ca => RestoredKeys::New,
         None => RestoredKeys::Nothing,
     };
     let epoch_min = args.epoch.max(recovery::epoch_at(clock::now()));
-    let restored = recovery::restore(BufReader::new(open), &args.data_dir, name, epoch_min, keys);
+    let restored = if is_target {
+        super::lost_cluster::restore(&file.to_string(), args.at, &args.data_dir, name, epoch_min)
+    } else {
+        let open = File::open(&args.file).with_context(|| format!("cannot open {file}"))?;
+        recovery::restore(BufReader::new(open), &args.data_dir, name, epoch_min, keys).map_err(Into::into)
+    };
     let (head, cluster) = restored.with_context(|| format!("nothing was restored from {file}"))?;
     let warning = format!(
         "{}Warning:{} this is the cluster as of {}; what was changed later is gone. Tasks that were started \
@@ -52,6 +65,7 @@ pub fn run(output: Output, args: RestoreArgs) -> anyhow::Result<ExitCode> {
             "Restart each agent with a new token (`clusterctl token create agent`). Secrets are still listed, but cannot be \
              read: put each one again (`clusterctl secret put NAME`) before its tasks are replaced."
         }
+        false if is_target => super::lost_cluster::NEXT,
         false => "Agents that know one of the addresses come by themselves.",
     };
     println!(

@@ -199,6 +199,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Images { verb: None, list } => {
             show(output, list.watch, async || images::list(master, output).await).await?;
         }
+        Verb::Backups { verb } => cluster::backups::run(master, output, verb).await?,
         Verb::Backup(args) => backup::run(master, output, args).await?,
         Verb::Ca { verb } => ca::ca(master, output, verb).await?,
         Verb::Token { verb } => tokens::run(master, output, verb).await?,

@@ -33,6 +33,7 @@ macro_rules! described_objects {
 mod access;
 mod agents;
 mod apps;
+mod backups;
 mod deployments;
 mod errors;
 mod events;
@@ -57,6 +58,7 @@ mod volumes;
 pub use access::*;
 pub use agents::*;
 pub use apps::*;
+pub use backups::*;
 pub use deployments::*;
 pub use errors::*;
 pub use events::*;

@@ -20,6 +20,9 @@ described_objects! {
         /// Tasks that ran on agents which do not answer now, if there are any.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub tasks_silent: Option<usize>,
+        /// Only if there are volumes, or backups are on.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub backups: Option<crate::BackupSummary>,
         /// Number of apps.
         pub apps: usize,
         /// Number of running deployments, stopped ones included.

@@ -96,6 +96,8 @@ limits! {
     HELD_STALL_SECONDS: u64 = 60;
     /// The same while the task runs. An agent sends nothing while it hashes a volume, which takes hours for some terabytes.
     TRANSFER_STALL_SECONDS: u64 = 21_600;
+    /// Time without progress after which a step of the scheduled backups fails. The other steps wait for it.
+    BACKUP_STALL_SECONDS: u64 = 3600;
     /// Roles of a job. Every master derives a definition from each. 422 beyond.
     ROLES_MAX: usize = 64;
     /// Bytes of a job, multiplied by the number of its roles: each role has all that the job has, in the memory of every

@@ -95,7 +95,7 @@ pub fn write_entry(
 }
 
 /// Writes the header of an entry, after its pax records and long names. The setters of `Header` would turn `a//b` into `a/b`.
-pub(crate) fn write_headers(
+pub fn write_headers(
     out: &mut impl Write,
     mut header: Header,
     records: &[u8],

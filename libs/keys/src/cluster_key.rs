@@ -1,4 +1,4 @@
-//! The cluster key, which all masters have on disk and no backup contains. It encrypts what the replicated state keeps
+//! The cluster key, which all masters have on disk and no snapshot contains. It encrypts what the replicated state keeps
 //! secret: the key of the CA, and secrets of users.
 
 use std::fmt;
@@ -22,6 +22,14 @@ impl ClusterKey {
     /// Creates a random key.
     pub fn generate() -> Self {
         Self(random_bytes())
+    }
+
+    /// Derives a key from a password. This is slow on purpose.
+    pub fn from_password(password: &str, salt: &[u8]) -> Self {
+        const ROUNDS: std::num::NonZeroU32 = std::num::NonZeroU32::new(600_000).unwrap();
+        let mut key = [0; 32];
+        ring::pbkdf2::derive(ring::pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, salt, password.as_bytes(), &mut key);
+        Self(key)
     }
 
     /// Encrypts a text. `purpose` says what the text is. [`Self::open`] needs the same purpose, so that no text can take the

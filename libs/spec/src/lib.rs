@@ -10,6 +10,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod app;
+pub mod backups;
 pub mod dns;
 pub mod explain;
 pub mod job;

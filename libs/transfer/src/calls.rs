@@ -33,6 +33,8 @@ pub enum AgentCall {
     Volume(crate::VolumeCall),
     /// Releases, packs or renames a copy of volumes that is set aside.
     Copy(crate::CopyCall),
+    /// Works with the repository of backups.
+    Backup(Box<crate::BackupCall>),
     /// Takes a JSON list of the keys of volumes, and answers with the bytes that each takes on disk.
     MeasureVolumes,
     /// Takes a query of the log archive as JSON, and answers with one entry on each line. Since protocol 10.

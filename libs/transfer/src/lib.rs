@@ -4,6 +4,7 @@
 //! ([`AgentCall`], [`LeaderCall`]) the agent opens a further connection to the leader, a [`tunnel`]. Heartbeats therefore never
 //! wait behind data, and nothing stays open between calls. A [`PeerCall`] lets data flow from one agent to another.
 
+mod backup_calls;
 mod body;
 mod calls;
 mod error;
@@ -14,6 +15,7 @@ mod store_calls;
 pub mod tunnel;
 mod volume_calls;
 
+pub use backup_calls::{BackupAction, BackupCall, BackupProgress, ClusterParts};
 pub use body::TransferBody;
 pub use calls::*;
 pub use error::{TransferError, TransferResult};

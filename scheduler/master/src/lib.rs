@@ -19,6 +19,7 @@ pub mod recovery;
 pub mod replication;
 pub mod route_certificates;
 pub mod rpc;
+pub mod scheduled_backups;
 pub mod table_feed;
 pub mod transport;
 pub mod tree_store;

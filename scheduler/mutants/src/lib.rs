@@ -71,6 +71,8 @@ pub enum Mutant {
     ForgetVolumes,
     /// A cluster that is restored from a backup goes on with the transfers and deletions of volumes in it.
     TrustOldVolumes,
+    /// A cluster that comes back from off-site backups forgets its old agents before their volumes are restored.
+    ForgetUnrestored,
     /// The source of a move expires although the agent of the copy in use is gone.
     ExpireLastCopy,
     /// A failover forgets the tasks that were given up without a lease.

@@ -28,6 +28,8 @@ pub enum PageRoute {
     Queue,
     Routes,
     Volumes,
+    /// The backups and mirrors.
+    Backups,
     Secrets,
     Quotas,
     Tokens,
@@ -61,6 +63,7 @@ impl PageRoute {
             ["edit-job", id] => Self::EditJob(Some(text(id))),
             ["queue"] => Self::Queue,
             ["routes"] => Self::Routes,
+            ["backups"] => Self::Backups,
             ["volumes"] => Self::Volumes,
             ["secrets"] => Self::Secrets,
             ["quotas"] => Self::Quotas,

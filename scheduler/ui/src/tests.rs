@@ -181,6 +181,7 @@ fn every_value_is_escaped() {
         "/ui/queue".to_owned(),
         "/ui/routes".to_owned(),
         "/ui/volumes".to_owned(),
+        "/ui/backups".to_owned(),
         format!("/ui/agents{query}"),
         agent,
         "/ui/map".to_owned(),

@@ -34,13 +34,24 @@ const ROOT: &str = "/";
 
 /// Starts a new cluster on this machine.
 pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
-    let InitArgs { ip, ingress, master: options } = args;
+    let InitArgs { ip, ingress, master: options, restore, at } = args;
     check_address(*ip)?;
-    let first = master(*ip, options, &["--bootstrap".to_owned()])?;
+    let first = master(*ip, options, restore.is_none().then(|| "--bootstrap".to_owned()).as_slice())?;
     // With `bootstrap` left in its settings, a master that lost its disk would start a second, empty cluster.
     let settled = master(*ip, options, &[])?;
     check_machine(&[MASTER, AGENT])?;
     check_ports(*ip, options)?;
+    if let Some(target) = restore {
+        let name = options.name.clone().unwrap_or_else(|| ip.to_string());
+        let (head, cluster) =
+            crate::daemon::lost_cluster::restore(target, *at, Path::new(MASTER_DATA), &name, 0)?;
+        terminal::announce(&format!(
+            "Restored the cluster as of {}, with {} apps. {}",
+            head.at,
+            cluster.apps,
+            crate::daemon::lost_cluster::NEXT
+        ));
+    }
 
     let file = MASTER.settings_file(Path::new(ROOT));
     let token = start(&first).and_then(|()| wait_for(&MASTER, "start", create_token));
@@ -66,7 +77,7 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
          Keep the token secret: it gives full control of the cluster.\n\
          Between the machines, open the TCP ports {http_port}, {rpc_port} and {transfer_port}, and {dns_port} for DNS.\n\
          The web UI is at https://{http}/ui, and takes a token from `clusterctl token create admin --name NAME`.\n\
-         Backups contain no keys, so save them now: `clusterctl ca export-key FILE --data-dir {MASTER_DATA}`"
+         `clusterctl backups enable TARGET` saves all data and keys. To save only the keys: `clusterctl ca export-key FILE --data-dir {MASTER_DATA}`"
     ));
     Ok(ExitCode::SUCCESS)
 }

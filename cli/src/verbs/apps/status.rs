@@ -144,6 +144,9 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
         format!("reserved: {cpus} CPUs, {} of {} MiB memory{gpus}", mem.reserved, mem.capacity),
         String::new(),
     ];
+    if let Some(backups) = &status.backups {
+        lines.insert(lines.len() - 1, crate::verbs::cluster::backups::summary_line(backups, now));
+    }
     let mut rows = table(&["PROBLEM", "WHERE", "SINCE"]);
     let (causes, causes_left_out) = causes(status);
     for CauseInfo { severity, problem, affects, affects_left_out } in causes.iter().take(PROBLEMS_SHOWN) {

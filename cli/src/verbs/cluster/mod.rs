@@ -2,6 +2,7 @@
 
 pub mod agents;
 pub mod backup;
+pub mod backups;
 pub mod ca;
 pub mod events;
 pub mod masters;

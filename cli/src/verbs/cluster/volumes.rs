@@ -359,7 +359,7 @@ fn copy_uncompressed(archive: impl Read, out: &mut dyn Write) -> io::Result<()> 
 }
 
 /// Waits for the end of a transfer unless `detach`, and says where the volume is. `before` is the volume before the transfer.
-async fn finish(
+pub(super) async fn finish(
     master: &MasterClient,
     output: Output,
     before: &VolumeInfo,

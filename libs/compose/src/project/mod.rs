@@ -65,6 +65,11 @@ impl Project {
         self.tree.find(&["services", service, "volumes"])?.items().get(index)?.flag_of(key)
     }
 
+    /// Returns an `x-` flag of a declared volume.
+    pub(crate) fn volume_flag(&self, volume: &str, key: &str) -> Option<bool> {
+        self.tree.find(&["volumes", volume])?.flag_of(key)
+    }
+
     /// The text of `config --format json`.
     pub fn to_json(&self) -> String {
         print::json(&self.config)

@@ -47,6 +47,8 @@ objects! {
         secrets: BTreeMap<String, Secret>,
         files: Vec<Files>,
         keep_changed_files: bool,
+        backup_dump: Option<String>,
+        backup_exclude: Vec<String>,
         pinned_images: BTreeMap<String, String>,
         indexed: bool,
         shared_volumes: Vec<SharedMount>,

@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod anonymous;
+mod backups;
 mod builds;
 pub mod definition;
 mod draft;
@@ -105,6 +106,7 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
     let mut drafts = begin_drafts(project, &root);
     for draft in &mut drafts {
         builds::read(project, &root, draft, &mut translation);
+        backups::read(draft);
         options::read(draft);
         placement::read(draft);
         ports::read(draft);

@@ -120,6 +120,20 @@ impl<'a> KnownCauses<'a> {
                 None => Vec::new(),
             },
             (_, ProblemCause::Mirror) => self.on_absent_host(problem.host.as_deref().unwrap_or_default()),
+            (_, ProblemCause::Backup) if !self.absent.is_empty() => {
+                let volumes = self
+                    .state
+                    .volumes
+                    .iter()
+                    .filter(|(key, _)| key.owner_id() == name)
+                    .map(|(_, claim)| claim);
+                let mounted = self
+                    .state
+                    .app_by_path(name)
+                    .into_iter()
+                    .flat_map(|entry| self.state.shared_claims(&entry.app));
+                self.absent_among(volumes.chain(mounted).map(|claim| &claim.agent))
+            }
             (ProblemKind::Job, _) => self.of_job(name, &problem.reason),
             (ProblemKind::Store, _) if !self.absent.is_empty() => {
                 let trees = self.state.store.trees.iter().filter(|(key, _)| key.group.as_str() == name);

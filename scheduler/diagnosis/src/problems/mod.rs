@@ -4,6 +4,8 @@
 mod access;
 mod agents;
 mod apps;
+mod backups;
+mod channels;
 mod failures;
 mod groups;
 mod ingress;
@@ -93,10 +95,12 @@ pub fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         .chain(ingress::problems(view))
         .chain(jobs)
         .chain(store::problems(view))
+        .chain(backups::problems(view))
         .chain(store::blocked_transfers(view))
         .chain(volumes::problems(view))
         .chain(mirrors::problems(view))
         .chain(access::problems(view))
+        .chain(channels::problems(view))
         .collect();
     problems.sort_by_key(|problem| (problem.severity, problem.kind));
     problems

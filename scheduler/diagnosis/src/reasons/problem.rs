@@ -41,6 +41,8 @@ pub enum ProblemReason {
          master"
     )]
     TwoMasters,
+    #[error("the last delivery has failed: {failure}; `clusterctl notify test {name}` tries it now")]
+    ChannelFails { name: String, failure: String },
     #[error(
         "the cluster's time is {0} ahead of the masters' clocks, so schedules run at the wrong time and certificates may not be \
          valid yet; to do: if the clocks are right, `clusterctl masters repair-time` sets it back"
@@ -189,6 +191,18 @@ pub enum ProblemReason {
          `clusterctl volumes failover {0}`"
     )]
     LostWithMirrors(String),
+    #[error(
+        "the {step} step of its backup has failed: {failure}. `clusterctl backups run {name}` tries again"
+    )]
+    BackupFailed { step: &'static str, failure: String, name: String },
+    #[error(
+        "the check of the backups has failed: {0}. None is deleted until `clusterctl backups check` passes"
+    )]
+    BackupCheckFailed(String),
+    #[error("its last backup is from {0}, and the next one is overdue")]
+    BackupOverdue(Timestamp),
+    #[error("its tasks wait until its data is restored: {}", .0.as_deref().unwrap_or("that is in progress"))]
+    AwaitsBackup(Option<String>),
     #[error(
         "its data is unavailable or outdated. The newest copy is on {host}, last written at {written_at}; to do: `clusterctl volumes \
          use {copy}` goes on with it"

@@ -21,6 +21,8 @@ pub struct VolumeActivity {
     measured: Mutex<BTreeMap<AgentId, MeasuredVolumes>>,
     /// Has the leader look at the transfers at once.
     pub changed: Notify,
+    /// The bytes that the current step of the scheduled backups has read.
+    pub backup_bytes: AtomicU64,
     inventories: Mutex<Arc<Inventories>>,
     /// The copies that are set aside, as of the leader's last review.
     pub set_aside: ArcSwap<Vec<SetAsideCopy>>,

@@ -23,6 +23,11 @@ pub(crate) async fn answer(
             let state = cluster.state();
             let unknown = || TransferError::NotFound("the cluster does not have it".to_owned());
             let (key, _) = state.store.tree_for(&path, tree).ok_or_else(unknown)?;
+            if state.backups.as_ref().is_some_and(|backups| backups.recovery.uploads.is_some())
+                && sources(&state, key, agent).is_empty()
+            {
+                return Err(TransferError::Unavailable("it is being restored from a backup".to_owned()));
+            }
             Ok(TransferBody::json(&TreeSources { key: key.clone(), sources: sources(&state, key, agent) }))
         }
         StoreRequest::Deliver { key, .. } | StoreRequest::Read { key, .. }

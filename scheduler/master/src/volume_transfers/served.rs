@@ -148,6 +148,30 @@ impl ServedTransfer {
         }
     }
 
+    /// Carries out a restore that has begun. `fill` gets the target's agent, its directory, the names of the volumes, and the
+    /// counter of bytes.
+    pub(crate) async fn restore_with<F: Future<Output = TransferResult<()>>>(
+        &self,
+        fill: impl FnOnce(AgentId, VolumeKey, Vec<String>, Arc<AtomicU64>) -> F,
+    ) -> TransferResult<()> {
+        let restored = async {
+            let claim = self.claim()?;
+            let VolumeCopy { agent, number } = target_of(&claim)?.clone();
+            let mut filling = std::pin::pin!(fill(
+                agent,
+                claim.directory(number),
+                self.volume_names(&claim)?,
+                self.sent_bytes.clone()
+            ));
+            while tokio::time::timeout(PAUSE_MAX, &mut filling).await.ok().transpose()?.is_none() {
+                self.claim_with_transfer()?;
+            }
+            self.hold().await?;
+            self.step(VolumeStep::Switch).await
+        };
+        self.conclude(restored.await).await
+    }
+
     /// Stops the task, and waits until it has ended.
     pub(super) async fn hold(&self) -> TransferResult<()> {
         self.step(VolumeStep::Hold).await?;

@@ -3,6 +3,7 @@
 pub(crate) mod agents;
 pub(crate) mod apply_set;
 pub(crate) mod apps;
+pub(crate) mod backups;
 pub(crate) mod changes;
 pub(crate) mod deployments;
 pub(crate) mod docs;

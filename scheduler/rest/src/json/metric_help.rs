@@ -68,6 +68,12 @@ const HELP: &[(&str, &str)] = &[
         "Time for which apps have waited for resources, since this master became the leader.",
     ),
     (
+        "gantry_backup_age_seconds",
+        "Age of the oldest among the last backups of volumes, dumps and the cluster; 0 without any.",
+    ),
+    ("gantry_backups_failed", "Scheduled backups, checks and prunes whose last attempt has failed."),
+    ("gantry_backups_missing", "Volumes without a backup."),
+    (
         "gantry_certificate_days_left",
         "Days until the certificate of this master ends and, on the leader, the first one of an agent. They are \
          renewed by themselves.",

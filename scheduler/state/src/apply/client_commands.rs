@@ -99,6 +99,8 @@ impl ApplyContext<'_> {
                 self.state.volumes.get(&command.volume).map_or(Ok(()), |claim| self.check_task(&claim.task))
             }
             Command::ResetDelay { app: id } | Command::PromoteCanaries { app: id } => app(id),
+            // It selects only what the token covers.
+            Command::Backup(crate::model::BackupCommand::Run { .. }) => Ok(()),
             Command::Store(command) => self.check_path(command.group().map_or("/", GroupId::as_str)),
             Command::Job(command) => self.check_job_command(command),
             Command::ChangeJob { expected, change } => {

@@ -4,9 +4,11 @@
 
 mod access;
 mod agents;
+mod alerts;
 mod arrays;
 mod autoscaling;
 mod backoff;
+mod backups;
 mod certificates;
 mod client_commands;
 mod dependencies;
@@ -140,6 +142,8 @@ impl ApplyContext<'_> {
             Command::ExpireLeases { tasks } => Ok(self.expire_leases(&tasks)),
             Command::Autoscale { id, app, decision } => self.autoscale(id, &app, decision),
             Command::SetTimeBack { to } => Ok(self.set_time_back(to)),
+            Command::Alert(command) => self.state.alerting.apply(command, self.state.now),
+            Command::Backup(command) => Ok(self.apply_backup_command(command)),
             Command::Network(command) => self.apply_network_command(command),
             Command::Store(command) => self.apply_store_command(command),
             Command::Trust(command) => self.apply_trust_command(command),

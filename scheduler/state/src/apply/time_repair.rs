@@ -38,7 +38,7 @@ impl ApplyContext<'_> {
     }
 }
 
-/// Leaves tokens the time that they had left, and has the certificates of routes replaced that are not valid yet.
+/// Leaves tokens and silences the time that they had left, and has the certificates of routes replaced that are not valid yet.
 fn set_back_credentials(state: &mut State, to: Timestamp) {
     let gap = state.now.millis_since(to);
     let shift = |time: &mut Timestamp| *time = Timestamp::from_millis(time.millis().saturating_sub(gap));
@@ -46,6 +46,10 @@ fn set_back_credentials(state: &mut State, to: Timestamp) {
     change_all(&mut state.access.tokens, |token| {
         token.expires_at.iter_mut().filter(|_| token.created_at > to).for_each(shift);
     });
+    for (subject, mut silence) in state.alerting.silences.clone() {
+        shift(&mut silence.expires_at);
+        state.alerting.silences.insert(subject, silence);
+    }
     change_all(&mut Arc::make_mut(&mut state.certificates).hosts, |host| {
         host.certificate.take_if(|one| one.source == CertificateSource::Local && one.obtained_at > to);
         // Good certificates may have seemed expired.
@@ -77,6 +81,16 @@ impl<'a> TimeVisitor<'a> {
 
     fn state(&mut self, state: &mut State) {
         self.times([&mut state.root_version]);
+        if let Some(backups) = state.backups.as_mut().map(Arc::make_mut) {
+            self.times([&mut backups.scheduled_at]);
+            for (subject, mut record) in backups.records.clone() {
+                self.times(record.succeeded_at.iter_mut().chain([&mut record.attempted_at]));
+                backups.records.insert(subject, record);
+            }
+        }
+        change_all(&mut state.alerting.incidents, |own| {
+            self.times(own.iter_mut().flat_map(|one| one.ended_at.iter_mut().chain([&mut one.began_at])));
+        });
         change_all(&mut state.apps, |entry| self.app(entry));
         change_all(&mut state.groups, |group| self.times([&mut group.changed_at]));
         for change in state.root_changes.iter_mut().map(Arc::make_mut) {

@@ -1,5 +1,6 @@
 //! What the leader derives from the state: plans of what is due, and the tables of agents. None of it is replicated.
 
+mod backup_plan;
 pub(crate) mod certificate_plan;
 pub(crate) mod network_table;
 pub(crate) mod routing_table;

@@ -127,6 +127,10 @@ pub enum Command {
     Autoscale { id: DeploymentId, app: AppId, decision: ScaleDecision },
     /// Sets the time of the state back, with all times in it that are later. Ignored unless `to` is earlier.
     SetTimeBack { to: Timestamp },
+    /// Changes the scheduled backups.
+    Backup(super::BackupCommand),
+    /// Changes notification channels or silences, or records what was sent.
+    Alert(super::AlertCommand),
 }
 
 impl Command {
@@ -402,6 +406,8 @@ pub enum RefusalReason {
     Store(#[from] StoreRefusal),
     #[error(transparent)]
     Network(#[from] NetworkRefusal),
+    #[error(transparent)]
+    Alert(#[from] super::AlertRefusal),
 }
 
 impl RefusalReason {

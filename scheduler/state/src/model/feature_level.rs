@@ -205,6 +205,8 @@ impl Command {
                 FeatureLevel::LEVEL_16
             }
             Command::SetTimeBack { .. } => FeatureLevel::LEVEL_17,
+            Command::Alert(_) => FeatureLevel::LEVEL_17,
+            Command::Backup(_) => FeatureLevel::LEVEL_17,
             Command::Autoscale { .. } => FeatureLevel::LEVEL_16,
             Command::Certificates(_) | Command::Store(_) | Command::Network(_) => FeatureLevel::LEVEL_16,
             Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })

@@ -13,6 +13,7 @@ pub(crate) mod app_indexes;
 pub(crate) mod array;
 pub(crate) mod audit_log;
 pub(crate) mod autoscaling;
+mod backups;
 pub(crate) mod certificates;
 pub(crate) mod command;
 pub(crate) mod counters;
@@ -67,6 +68,7 @@ pub use app_indexes::AppsByName;
 pub use array::{ArrayProgress, IndexAttempts, PositionSet};
 pub use audit_log::*;
 pub use autoscaling::*;
+pub use backups::*;
 pub use certificates::*;
 pub use command::*;
 pub use counters::ConditionCounts;
@@ -156,6 +158,8 @@ pub struct State {
     pub volumes: OrdMap<VolumeKey, Arc<VolumeClaim>>,
     /// The volumes that each agent has to delete. Since 0.5 only a person's command adds to them.
     pub released_volumes: OrdMap<AgentId, OrdSet<VolumeKey>>,
+    /// The scheduled backups, while they are on. The part that a client sees has all of it, and queries leave out other groups.
+    pub backups: Option<Arc<Backups>>,
     /// Running deployments.
     pub deployments: OrdMap<DeploymentId, Arc<Deployment>>,
     /// Derived: the locks that running deployments hold, by app.

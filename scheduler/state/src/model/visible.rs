@@ -67,6 +67,7 @@ impl State {
             trust: self.trust.clone(),
             certificates: self.certificates.clone(),
             network: self.network.clone(),
+            backups: self.backups.clone(),
             store: TreeStore {
                 trees: filtered(visible.store.trees, &earlier.store.trees, &self.store.trees, |key| {
                     is_usable(&key.group)

@@ -5,6 +5,7 @@ mod app;
 mod app_heading;
 mod apps;
 mod array_grid;
+mod backups;
 mod containers;
 mod editor;
 mod events;
@@ -64,6 +65,7 @@ pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
         PageRoute::Queue => queue::page(context),
         PageRoute::Routes => routes::page(context),
         PageRoute::Volumes => volumes::page(context),
+        PageRoute::Backups => backups::page(context),
         PageRoute::Secrets => secrets::page(context),
         PageRoute::Quotas => shares::page(context),
         PageRoute::Tokens => tokens::page(context),

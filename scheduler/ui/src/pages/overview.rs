@@ -131,6 +131,7 @@ fn kind_name(kind: ProblemKind) -> &'static str {
         ProblemKind::Access => "access",
         ProblemKind::Route => "route",
         ProblemKind::Store => "store",
+        ProblemKind::Backup => "backup",
         ProblemKind::Volume => "volume",
     }
 }
@@ -144,6 +145,7 @@ fn problem_url(problem: &Problem) -> String {
         ProblemKind::Route => "/ui/routes".to_owned(),
         ProblemKind::Store => "/ui/agents".to_owned(),
         ProblemKind::Volume => "/ui/volumes".to_owned(),
+        ProblemKind::Backup => "/ui/backups".to_owned(),
         ProblemKind::Master | ProblemKind::Access => "/ui/masters".to_owned(),
     }
 }

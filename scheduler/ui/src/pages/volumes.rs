@@ -150,7 +150,7 @@ fn state_of(volume: &VolumeInfo) -> Markup {
     }
 }
 
-fn mirror_of(context: &PageContext<'_>, volume: &VolumeInfo) -> Markup {
+pub(super) fn mirror_of(context: &PageContext<'_>, volume: &VolumeInfo) -> Markup {
     let Some(mirror) = &volume.mirror else { return html! {} };
     html! {
         @if let Some(at) = mirror.taken_at { (age(at, context.now)) } @else { (badge("orange", "incomplete")) }

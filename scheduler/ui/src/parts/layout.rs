@@ -26,6 +26,7 @@ const NAVIGATION: [(&str, &[NavigationLink]); 4] = [
     ("Resources", &[
         ("/ui/routes", "Routes", "M2 8h4l3-4h5M6 8l3 4h5M12 2l2 2-2 2M12 10l2 2-2 2"),
         ("/ui/volumes", "Volumes", "M3 4a5 2 0 1 0 10 0A5 2 0 1 0 3 4v8a5 2 0 0 0 10 0V4M3 8a5 2 0 0 0 10 0"),
+        ("/ui/backups", "Backups", "M2 3h12v3H2zM3 6v7h10V6M6 9h4"),
         ("/ui/secrets", "Secrets", "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2"),
         ("/ui/quotas", "Quotas", "M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8M8 2v6h6"),
     ]),

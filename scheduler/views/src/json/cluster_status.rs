@@ -86,6 +86,7 @@ pub fn cluster_status(
             total: instances + state.runs.values().map(|run| wanted_tasks(run)).sum::<usize>(),
         },
         tasks_silent: Some(silent).filter(|count| *count > 0),
+        backups: super::backups::backup_summary(&super::backups::backup_status(state)),
         apps: lookup::apps(state).count(),
         deployments: state.deployments.len(),
         cpus: Reserved { reserved: cores(&reserved), capacity: cores(&capacity) },
@@ -127,6 +128,7 @@ pub fn problem_info(problem: &Problem) -> ProblemInfo {
         ProblemKind::Access => "access",
         ProblemKind::Route => "route",
         ProblemKind::Store => "store",
+        ProblemKind::Backup => "backup",
         ProblemKind::Volume => "volume",
     };
     ProblemInfo {

@@ -3,6 +3,7 @@
 pub mod agent;
 pub mod app;
 pub mod app_status;
+pub mod backups;
 pub mod change_plan;
 pub mod cluster_status;
 pub mod deployment;

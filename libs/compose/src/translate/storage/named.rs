@@ -51,6 +51,13 @@ impl StoragePlan<'_> {
         if name.starts_with('/') {
             declared.warn(format!("is the volume {name} of another project"));
         }
+        match self.project.volume_flag(key, "x-backup") {
+            Some(false) if !draft.is_global() => draft.app.backup_exclude.push(name.clone()),
+            None if self.project.locate(&["volumes", key, "x-backup"]).is_some() => {
+                declared.get("x-backup").reject("must be true or false")
+            }
+            _ => {}
+        }
         storage.external.extend(is_external.then(|| name.clone()));
         storage.docker_names.insert(name.clone(), full_name);
         let volume = SharedMount {

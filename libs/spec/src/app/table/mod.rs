@@ -61,6 +61,12 @@ app_fields! {
     /// Pause before a task that has failed is started again.
     21 backoff_seconds "backoffSeconds": always u32 = 1, read count, stored plain,
         shown One(Integer), after "upgradeStrategy.imageHealthCheck";
+    /// A command for the shell, such as `pg_dumpall`. Each scheduled backup runs it in one task, and stores its output.
+    74 backup_dump "backupDump": optional String, read non_empty, stored plain, shown One(Text), after "priority",
+        extension Rollout;
+    /// The volumes that scheduled backups leave out: the `name` of a shared one, or the `containerPath` of every persistent one.
+    75 backup_exclude "backupExclude": omitted Vec<String>, read texts, stored plain, shown List(Text), after "backupDump",
+        extension Rollout;
     /// Whether the task uses what others have reserved and leave unused. Only jobs set this.
     45 best_effort "bestEffort": omitted bool, read only_of_jobs, stored plain, extension Run;
     34 check "check": optional Check, read checks::check, stored json;

@@ -1,6 +1,7 @@
 //! The rules of app definitions, with Marathon's messages and paths (marathon.md sections 2.2 to 2.12).
 //! Validation changes nothing; all violations of one stage are reported together.
 
+mod backups;
 mod checks;
 mod container;
 mod deprecated;
@@ -94,6 +95,7 @@ pub(super) fn complete(subject: ValidationInput<'_>) -> Vec<Violation> {
     identity(subject, &mut found);
     container::container(subject, &mut found);
     volume::volumes(subject, &mut found);
+    backups::backups(subject, &mut found);
     shared_volumes::shared_volumes(subject, &mut found);
     lifecycle::lifecycle(subject, &mut found);
     network::networks(subject, &mut found);

@@ -89,6 +89,17 @@ pub(crate) async fn show(api: &ApiContext, request: &ApiRequest) -> Response {
             let bytes = bytes.load(std::sync::atomic::Ordering::Relaxed);
             samples.counter_with("gantry_transfer_bytes_total", &[("path", path)], bytes as f64);
         }
+        let backups = views::json::backups::backup_status(&state);
+        let summary = views::json::backups::backup_summary(&backups).unwrap_or_default();
+        samples.gauge(
+            "gantry_backup_age_seconds",
+            summary.succeeded_at.map_or(0.0, |at| now().millis_since(at) as f64 / 1000.0),
+        );
+        samples.gauge(
+            "gantry_backups_failed",
+            backups.subjects.iter().filter(|subject| subject.failure.is_some()).count() as f64,
+        );
+        samples.gauge("gantry_backups_missing", summary.unprotected as f64);
         let set_aside = api.cluster.set_aside();
         let waiting = set_aside.iter().filter(|copy| copy.expires_at.is_none());
         samples.gauge("gantry_volume_copies_waiting", waiting.count() as f64);

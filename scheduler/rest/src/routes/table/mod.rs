@@ -2,6 +2,7 @@
 
 mod administration;
 mod archived_logs;
+mod backups;
 mod cluster;
 mod data;
 mod notifications;
@@ -72,6 +73,7 @@ pub(crate) fn all_routes() -> impl Iterator<Item = &'static Route> {
         cluster::ROUTES,
         notifications::ROUTES,
         data::ROUTES,
+        backups::ROUTES,
         administration::ROUTES,
         web::ROUTES,
     ]

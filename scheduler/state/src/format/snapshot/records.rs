@@ -68,6 +68,10 @@ pub(super) enum SnapshotRecord {
     Releases(GroupId, Arc<[Arc<crate::model::GroupRelease>]>),
     /// Written after those for each group that expires.
     Expiry(GroupId, crate::model::GroupExpiry),
+    /// Written after the network while backups are on.
+    Backups(Arc<crate::model::Backups>),
+    /// Written after those for notifications.
+    Alerting(super::alerts::AlertRecord),
 }
 
 /// A record that no release has written, and that cannot be read.
@@ -562,10 +566,12 @@ pub(super) fn snapshot_records(
     let headers = headers.chain(certificates::records(&state.certificates).map(SnapshotRecord::Certificates));
     let headers = headers.chain(store::records(&state.store).map(SnapshotRecord::Store));
     let headers = headers.chain(state.network.clone().map(SnapshotRecord::Network));
+    let headers = headers.chain(state.backups.clone().map(SnapshotRecord::Backups));
     let releases =
         state.group_releases.clone().into_iter().map(|(id, all)| SnapshotRecord::Releases(id, all));
     let expiries = state.expiries.clone().into_iter().map(|(id, expiry)| SnapshotRecord::Expiry(id, expiry));
     let headers = headers.chain(releases).chain(expiries);
+    let headers = headers.chain(super::alerts::records(state.alerting.clone()).map(SnapshotRecord::Alerting));
     let headers = headers.chain(job_header.map(SnapshotRecord::JobHeader)).chain(groups);
     let headers = headers.chain(volumes_records(state).map(SnapshotRecord::Volumes));
     headers.chain(agents).chain(apps).chain(root_changes).chain(jobs).chain(tasks).chain(deployments)

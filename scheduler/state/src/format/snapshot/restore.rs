@@ -178,6 +178,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
         SnapshotRecord::Trust(trust) => state.trust = trust,
         SnapshotRecord::Releases(group, releases) => drop(state.group_releases.insert(group, releases)),
         SnapshotRecord::Expiry(group, expiry) => drop(state.expiries.insert(group, expiry)),
+        SnapshotRecord::Backups(backups) => state.backups = Some(backups),
         SnapshotRecord::Network(network) => state.network = Some(network),
         SnapshotRecord::Agent(record) => {
             let agent = agent(record);

@@ -1,0 +1,60 @@
+//! Creates the first master of a lost cluster from the repository of its scheduled backups.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use backups::{Repository, Watch};
+use base::time::Timestamp;
+use master::backup::BackupHeader;
+use master::recovery::{self, NewCluster, RestoredKeys};
+use spec::backups::{BackupSnapshot, BackupSubject, KEYS_FILE, STATE_FILE};
+
+use crate::backup_target;
+
+/// What follows a restore.
+pub const NEXT: &str = "Volumes and uploads are restored as agents join, and apps wait for them: `clusterctl backups` shows the progress.";
+
+/// Writes the data directory of the master `name`.
+pub fn restore(
+    location: &str,
+    at: Option<Timestamp>,
+    dir: &Path,
+    name: &str,
+    epoch_min: u32,
+) -> anyhow::Result<(BackupHeader, NewCluster)> {
+    let mut target = backup_target::with_credentials(location);
+    let mut repository = Repository::new(&target, Watch::default())?;
+    let password = backup_target::password(false)?;
+    target.key = repository.unlock(&password, false)?;
+    let snapshot = choose(repository.snapshots()?, at)?;
+    let opened = repository.snapshot(&snapshot.id)?;
+    let mut files = [Vec::new(), Vec::new()];
+    for (name, content) in [STATE_FILE, KEYS_FILE].into_iter().zip(&mut files) {
+        opened.write_path(name, content).with_context(|| {
+            format!("cannot read the backup of {}; --at takes an earlier one", snapshot.at)
+        })?;
+    }
+    let (backup, keys) =
+        master::scheduled_backups::recovered_cluster(&snapshot, files, target, &password, at.is_some())?;
+    let epoch_min = epoch_min.max(recovery::epoch_at(system::clock::now()));
+    Ok(recovery::restore(backup.as_slice(), dir, name, epoch_min, RestoredKeys::Known(keys))?)
+}
+
+fn choose(mut snapshots: Vec<BackupSnapshot>, at: Option<Timestamp>) -> anyhow::Result<BackupSnapshot> {
+    snapshots.retain(|snapshot| {
+        snapshot.subject == BackupSubject::Cluster && at.is_none_or(|at| snapshot.at <= at)
+    });
+    // The latest may be that of an empty cluster, which somebody has pointed at the target after the loss.
+    let clusters: BTreeMap<_, _> =
+        snapshots.iter().map(|snapshot| (snapshot.origin.split('.').next(), snapshot.at)).collect();
+    let choices: String = clusters
+        .iter()
+        .map(|(id, at)| format!("\n  --at {at} for the cluster {}", id.unwrap_or_default()))
+        .collect();
+    ensure!(
+        at.is_some() || clusters.len() < 2,
+        "the repository has backups of several clusters. Choose one:{choices}"
+    );
+    snapshots.pop().context("the repository has no backup of a cluster, or none from that time")
+}

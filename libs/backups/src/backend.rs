@@ -1,0 +1,124 @@
+//! The layout of a repository's files, on any storage.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+
+use bytes::Bytes;
+use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBackend};
+
+use crate::watch::{Watch, for_rustic};
+
+/// The least that is read of a pack, and how many such parts are kept. Otherwise each small file would take a round trip.
+const READAHEAD_BYTES: u32 = 512 << 10;
+const READAHEAD_PARTS: usize = 16;
+
+/// Files by their relative paths.
+pub(crate) trait Storage: Send + Sync {
+    /// Returns the names and sizes of the files below a directory, at any depth.
+    fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>>;
+    /// Reads a file, or what it has of a range; `None` if it is missing.
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Option<Bytes>>;
+    /// Writes a file atomically and durably.
+    fn write(&self, path: &str, parts: Vec<Bytes>) -> io::Result<()>;
+    fn remove(&self, path: &str) -> io::Result<()>;
+}
+
+pub(crate) struct Backend {
+    pub(crate) location: String,
+    pub(crate) storage: Box<dyn Storage>,
+    pub(crate) watch: Watch,
+    /// Parts of packs with their offsets, the latest first.
+    pub(crate) readahead: Mutex<VecDeque<(Id, u32, Bytes)>>,
+}
+
+fn path_of(kind: FileType, id: &Id) -> String {
+    let name = id.to_hex();
+    match kind {
+        FileType::Config => "config".to_owned(),
+        FileType::Pack => format!("data/{}/{}", &name[..2], name.as_str()),
+        _ => format!("{}/{}", kind.dirname(), name.as_str()),
+    }
+}
+
+impl Backend {
+    fn access<T>(&self, verb: &str, io: impl FnOnce(&dyn Storage) -> io::Result<T>) -> RusticResult<T> {
+        let named = |error: io::Error| {
+            io::Error::new(error.kind(), format!("cannot {verb} {}: {error}", self.location))
+        };
+        self.watch.guard(|| io(&*self.storage).map_err(named)).map_err(for_rustic)
+    }
+
+    fn read(&self, path: &str, range: Option<Range<u64>>, bytes_min: u32) -> RusticResult<Bytes> {
+        let found = self.access("read", |storage| storage.read(path, range))?;
+        let found = found
+            .filter(|bytes| bytes.len() >= bytes_min as usize)
+            .inspect(|bytes| self.watch.add(bytes.len()));
+        found.ok_or_else(|| for_rustic(io::Error::other(format!("{path} is missing or cut short"))))
+    }
+}
+
+impl ReadBackend for Backend {
+    fn location(&self) -> String {
+        self.location.clone()
+    }
+
+    fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        if kind == FileType::Config {
+            let config = self.access("read", |storage| storage.read("config", None))?;
+            return Ok(Vec::from_iter(config.map(|config| (Id::default(), config.len() as u32))));
+        }
+        let files = self.access("read", |storage| storage.list(kind.dirname()))?;
+        Ok(files
+            .into_iter()
+            .filter_map(|(name, size)| Some((name.parse().ok()?, size.try_into().ok()?)))
+            .collect())
+    }
+
+    fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
+        // Every file has at least a nonce and a MAC.
+        self.read(&path_of(kind, id), None, 32)
+    }
+
+    fn read_partial(
+        &self,
+        kind: FileType,
+        id: &Id,
+        _: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
+        let parts = || self.readahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = parts().iter().find_map(|(pack, start, bytes)| {
+            let from = offset.checked_sub(*start)? as usize;
+            (pack == id && from + length as usize <= bytes.len())
+                .then(|| bytes.slice(from..from + length as usize))
+        });
+        if let Some(bytes) = kept {
+            return Ok(bytes);
+        }
+        let end = u64::from(offset) + u64::from(length.max(READAHEAD_BYTES));
+        let bytes = self.read(&path_of(kind, id), Some(offset.into()..end), length)?;
+        if length < READAHEAD_BYTES {
+            let mut parts = parts();
+            parts.push_front((*id, offset, bytes.clone()));
+            parts.truncate(READAHEAD_PARTS);
+        }
+        Ok(bytes.slice(..length as usize))
+    }
+
+    fn warmup_path(&self, kind: FileType, id: &Id) -> String {
+        path_of(kind, id)
+    }
+}
+
+impl WriteBackend for Backend {
+    fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
+        self.access("write to", |storage| storage.write(&path_of(kind, id), content.into_vec()))
+    }
+
+    fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
+        self.access("delete from", |storage| storage.remove(&path_of(kind, id)))
+    }
+}

@@ -1,0 +1,224 @@
+//! Opens a repository, and saves, lists, checks and prunes its snapshots.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use base::time::Timestamp;
+use rustic_core::jiff::tz::TimeZone;
+use rustic_core::repofile::{SnapshotFile, SnapshotId};
+use rustic_core::{
+    BackupOptions, CheckOptions, CheckResults, ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus,
+    ParentOptions, PruneOptions, ReadBackend, ReadSubsetOption, RepositoryBackends, RepositoryOptions,
+    RusticResult,
+};
+use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, Retention};
+use spec::task::volumes::VolumeKey;
+
+use crate::backend::{Backend, Storage};
+use crate::bucket::Bucket;
+use crate::directory::Directory;
+use crate::read::OpenSnapshot;
+use crate::source::{self, Entries, NamedFile, Source};
+use crate::watch::{Watch, damaged};
+
+/// How much a check reads of random packs, and how much it restores of a random snapshot.
+const SAMPLE_BYTES: u64 = 256 << 20;
+
+/// A repository, for one piece of work.
+pub struct Repository {
+    backend: Arc<Backend>,
+    key: String,
+    watch: Watch,
+}
+
+impl Repository {
+    /// Checks the form of a target, without any I/O.
+    pub fn new(target: &BackupTarget, watch: Watch) -> io::Result<Self> {
+        let location = target.location.clone();
+        let storage: Box<dyn Storage> = match location.strip_prefix("s3:") {
+            Some(address) => Box::new(Bucket::new(address, target)?),
+            None if location.starts_with('/') => Box::new(Directory(location.clone().into())),
+            None => {
+                return Err(io::Error::other(
+                    "a target is s3:https://HOST/BUCKET[/PREFIX], or the absolute path of a directory",
+                ));
+            }
+        };
+        let backend = Backend { location, storage, watch: watch.clone(), readahead: Mutex::default() };
+        Ok(Self { backend: Arc::new(backend), key: target.key.clone(), watch })
+    }
+
+    /// Returns the master key, and uses it from now on. With `creates`, a target without any part of a repository gets a new one.
+    pub fn unlock(&mut self, password: &str, creates: bool) -> io::Result<String> {
+        let password = Credentials::password(password);
+        let opened = if creates && !self.has(FileType::Config)? && !self.has(FileType::Pack)? {
+            self.watch.explain(self.closed()?.init(
+                &password,
+                &KeyOptions::default(),
+                &ConfigOptions::default(),
+            ))?
+        } else {
+            self.open_with(&password)?
+        };
+        self.key = serde_json::to_string(&opened.key())?;
+        Ok(self.key.clone())
+    }
+
+    fn has(&self, kind: FileType) -> io::Result<bool> {
+        Ok(!self.watch.explain(self.backend.list(kind))?.is_empty())
+    }
+
+    fn closed(&self) -> io::Result<rustic_core::Repository<()>> {
+        let backends = RepositoryBackends::new(self.backend.clone(), None);
+        self.watch
+            .explain(rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends))
+    }
+
+    fn open_with(&self, credentials: &Credentials) -> io::Result<rustic_core::Repository<OpenStatus>> {
+        let location = &self.backend.location;
+        let hint = if location.starts_with('/') {
+            ": the same directory must be mounted on every machine"
+        } else {
+            ""
+        };
+        if !self.has(FileType::Config)? {
+            return Err(io::Error::other(format!("there is no repository at {location}{hint}")));
+        }
+        self.watch.explain(self.closed()?.open(credentials)).map_err(|error| match error.kind() {
+            ErrorKind::InvalidData => {
+                io::Error::other(format!("{location} has another repository, or a damaged one{hint}"))
+            }
+            _ => error,
+        })
+    }
+
+    fn open(&self) -> io::Result<rustic_core::Repository<OpenStatus>> {
+        self.open_with(&Credentials::Masterkey(serde_json::from_str(&self.key)?))
+    }
+
+    /// Returns the id of the repository.
+    pub fn id(&self) -> io::Result<String> {
+        Ok(self.open()?.config().id.to_hex().to_string())
+    }
+
+    /// Lists Gantry's snapshots, the oldest first. A damaged one must not hide the others, so only a check reports it.
+    pub fn snapshots(&self) -> io::Result<Vec<BackupSnapshot>> {
+        let repository = self.open()?;
+        let files = self.watch.explain(repository.stream_files::<SnapshotFile>())?;
+        let mut snapshots: Vec<_> = files.flatten().filter_map(|(id, file)| describe(id, &file)).collect();
+        snapshots.sort_by_key(|snapshot| snapshot.at);
+        self.watch.check().map(|()| snapshots)
+    }
+
+    /// Opens the snapshot with this id.
+    pub fn snapshot(&self, id: &str) -> io::Result<OpenSnapshot> {
+        let repository = self.watch.explain(self.open()?.to_indexed())?;
+        let root = self.watch.explain(repository.node_from_snapshot_path(id, |_| true))?;
+        Ok(OpenSnapshot { repository, root, watch: self.watch.clone() })
+    }
+
+    /// Saves a directory, and returns its size. All files are read, since writes through `mmap` may leave their times unchanged.
+    pub fn save_directory(
+        &self,
+        subject: &BackupSubject,
+        origin: &str,
+        at: Timestamp,
+        root: &Path,
+    ) -> io::Result<u64> {
+        self.save(subject, origin, at, source::walk(root)?, None)
+    }
+
+    /// Saves some files, and returns their size.
+    pub fn save_files(
+        &self,
+        subject: &BackupSubject,
+        origin: &str,
+        at: Timestamp,
+        mut files: Vec<NamedFile>,
+    ) -> io::Result<u64> {
+        files.sort_by(|one, other| one.name.cmp(&other.name));
+        let earlier = if files.iter().any(|file| file.is_immutable) { self.snapshots()? } else { Vec::new() };
+        let parent =
+            earlier.into_iter().rfind(|snapshot| snapshot.subject == *subject).map(|snapshot| snapshot.id);
+        let intact = parent.as_ref().and_then(|id| self.snapshot(id).ok()?.indexed_files().ok());
+        let mut intact: BTreeMap<_, _> =
+            intact.into_iter().flatten().map(|node| (node.name.clone(), node)).collect();
+        let entries = files.into_iter().filter_map(move |file| {
+            let earlier = intact.remove(&file.name);
+            source::file_entry(file, earlier).map(Ok)
+        });
+        self.save(subject, origin, at, Box::new(entries), parent)
+    }
+
+    fn save(
+        &self,
+        subject: &BackupSubject,
+        origin: &str,
+        at: Timestamp,
+        entries: Entries,
+        parent: Option<String>,
+    ) -> io::Result<u64> {
+        let time = at.to_jiff().unwrap_or_default().to_zoned(TimeZone::UTC);
+        let mut file = SnapshotFile { time, hostname: origin.to_owned(), ..SnapshotFile::default() };
+        file.tags.add(match subject {
+            BackupSubject::Volume(key) => format!("gantry-volume={key}"),
+            _ => format!("gantry-{}={}", subject.kind(), subject.name()),
+        });
+        let parent = ParentOptions::default().force(parent.is_none()).parents(Vec::from_iter(parent));
+        let options = BackupOptions::default().parent_opts(parent);
+        let source = Source(Mutex::new(Some(entries)), self.watch.clone());
+        let repository = self.watch.explain(self.open()?.to_indexed_ids())?;
+        let saved =
+            self.watch.explain(repository.archive(&options, &source, file, &[subject.name().into()]))?;
+        Ok(saved.summary.map_or(0, |summary| summary.total_bytes_processed))
+    }
+
+    /// Checks that all snapshots are complete, verifies all or some data against its hashes, and restores a sample.
+    pub fn check(&self, reads_all: bool) -> io::Result<()> {
+        let subset = if reads_all { ReadSubsetOption::All } else { ReadSubsetOption::Size(SAMPLE_BYTES) };
+        let options = CheckOptions::default().read_data(true).read_data_subset(subset);
+        for finding in self.watch.explain(self.open()?.check(options))?.0 {
+            let text = finding.1.to_string();
+            // The others are warnings, as about the leftovers of an interrupted backup.
+            CheckResults(vec![finding]).is_ok().map_err(|_| damaged(&text))?;
+        }
+        let latest: BTreeMap<_, _> =
+            self.snapshots()?.into_iter().map(|snapshot| (snapshot.subject, snapshot.id)).collect();
+        fastrand::choice(latest.values()).map_or(Ok(()), |id| self.snapshot(id)?.restore_sample(SAMPLE_BYTES))
+    }
+
+    /// Deletes the expired snapshots of `origin`. Their data is only marked, and a later call deletes it after 23 hours, or takes it
+    /// back if a backup has used it meanwhile.
+    pub fn prune(&self, origin: &str, retention: Retention) -> io::Result<()> {
+        let expired = retention.expired(&self.snapshots()?, origin);
+        let repository = self.open()?;
+        let prune = || {
+            repository
+                .delete_snapshots(&expired.iter().map(|id| id.parse()).collect::<RusticResult<Vec<_>>>()?)?;
+            let options = PruneOptions::default();
+            repository.prune(&options, repository.prune_plan(&options)?)
+        };
+        self.watch.explain(prune())
+    }
+}
+
+fn describe(id: SnapshotId, file: &SnapshotFile) -> Option<BackupSnapshot> {
+    let subject = file.tags.iter().find_map(|tag| match tag.split_once('=')? {
+        ("gantry-volume", key) => {
+            let (owner, member) = key.split_once('#')?;
+            Some(BackupSubject::Volume(VolumeKey { owner: owner.to_owned(), member: member.to_owned() }))
+        }
+        ("gantry-dump", app) => app.parse().ok().map(BackupSubject::Dump),
+        ("gantry-cluster", _) => Some(BackupSubject::Cluster),
+        _ => None,
+    })?;
+    Some(BackupSnapshot {
+        id: id.to_hex().to_string(),
+        subject,
+        origin: file.hostname.clone(),
+        at: Timestamp::from_millis(file.time.timestamp().as_millisecond().try_into().ok()?),
+        bytes: file.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed),
+    })
+}

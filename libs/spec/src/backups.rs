@@ -1,0 +1,148 @@
+//! What masters, agents and clients share about off-site backups: their target, their subjects, and the retention rule.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use base::ids::{AppId, GroupId};
+use base::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::task::volumes::VolumeKey;
+
+/// The file in the backup of a dump.
+pub const DUMP_FILE: &str = "dump";
+/// The file in the backup of a cluster that has its state, as `clusterctl backup` writes it.
+pub const STATE_FILE: &str = "cluster.gantry";
+/// The file beside it with the cluster's keys. It is encrypted once more, since agents can read the repository.
+pub const KEYS_FILE: &str = "keys";
+
+/// A bucket or a directory, with its credentials.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupTarget {
+    /// As restic writes it: `s3:https://HOST/BUCKET/PREFIX`, or an absolute path.
+    pub location: String,
+    /// The region of a bucket; empty for the default.
+    pub region: String,
+    /// Empty for a directory.
+    pub access_key_id: String,
+    /// Empty for a directory.
+    pub secret_access_key: String,
+    /// The repository's master key, which its password unlocks; empty before that.
+    pub key: String,
+}
+
+impl fmt::Debug for BackupTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.location)
+    }
+}
+
+/// A step of a round of backups, in the order in which they run. The first three write a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BackupSubject {
+    /// The volumes with this key.
+    Volume(VolumeKey),
+    /// The output of the app's `backupDump`.
+    Dump(AppId),
+    /// The state, the keys and the uploads.
+    Cluster,
+    /// Verifies the repository.
+    Check,
+    /// Applies the retention rule.
+    Prune,
+}
+
+impl BackupSubject {
+    /// Returns the word for its kind.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Volume(_) => "volume",
+            Self::Dump(_) => "dump",
+            Self::Cluster => "cluster",
+            Self::Check => "check",
+            Self::Prune => "prune",
+        }
+    }
+
+    /// Returns the id of the app, the job or the shared volume; `/` for the whole cluster.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Volume(key) => key.owner_id(),
+            Self::Dump(app) => app.as_str(),
+            Self::Cluster | Self::Check | Self::Prune => "/",
+        }
+    }
+
+    /// Whether it belongs to a group. A shared volume that is named like the group belongs to the one above.
+    pub fn is_in(&self, group: &GroupId) -> bool {
+        match self {
+            Self::Volume(key) => key.is_in(group) && key.shared_id() != Some(group.as_str()),
+            _ => group.contains(self.name()),
+        }
+    }
+}
+
+/// A backup in a repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSnapshot {
+    /// The id that restic shows.
+    pub id: String,
+    /// What it contains.
+    pub subject: BackupSubject,
+    /// The cluster that has written it, and its epoch: `ID.EPOCH`.
+    pub origin: String,
+    /// It has every write from before this time.
+    pub at: Timestamp,
+    /// The size of its files.
+    pub bytes: u64,
+}
+
+/// How many backups of each subject are kept: the latest ones, and the last of each day, week and month that has any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the type describes them")]
+pub struct Retention {
+    pub last: u32,
+    pub daily: u32,
+    pub weekly: u32,
+    pub monthly: u32,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self { last: 3, daily: 7, weekly: 4, monthly: 6 }
+    }
+}
+
+impl Retention {
+    /// Returns the ids of the snapshots that `origin` may delete. Only its own later backups of the same subject displace one, so
+    /// neither time, nor a new cluster, nor a new volume of the same name does.
+    pub fn expired(self, snapshots: &[BackupSnapshot], origin: &str) -> Vec<String> {
+        let mut series: BTreeMap<&BackupSubject, Vec<&BackupSnapshot>> = BTreeMap::new();
+        for snapshot in snapshots.iter().filter(|snapshot| snapshot.origin == origin) {
+            series.entry(&snapshot.subject).or_default().push(snapshot);
+        }
+        let mut expired = Vec::new();
+        for mut snapshots in series.into_values() {
+            snapshots.sort_by_key(|snapshot| Reverse(snapshot.at));
+            let mut rules = [self.last.max(1), self.daily, self.weekly, self.monthly]
+                .map(|count| (count, BTreeSet::new()));
+            for snapshot in snapshots {
+                let mut is_kept = false;
+                for ((count, seen), period) in rules.iter_mut().zip(periods(snapshot.at)) {
+                    is_kept |= seen.len() < *count as usize && seen.insert(period);
+                }
+                expired.extend((!is_kept).then(|| snapshot.id.clone()));
+            }
+        }
+        expired
+    }
+}
+
+/// Numbers the instant, the day, the week and the month of a time, in UTC.
+fn periods(at: Timestamp) -> [u64; 4] {
+    let day = at.millis() / 86_400_000;
+    let date = jiff::tz::TimeZone::UTC.to_datetime(at.to_jiff().unwrap_or_default());
+    // 1970 began on a Thursday.
+    [at.millis(), day, (day + 3) / 7, date.year() as u64 * 12 + date.month() as u64]
+}

@@ -1,0 +1,55 @@
+//! Finds backups that have failed or are overdue, and data that waits to be restored.
+
+use spec::backups::BackupSubject;
+use state::Backups;
+
+use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
+use crate::reasons::ProblemReason;
+
+/// How long after its scheduled time a backup is overdue.
+const OVERDUE_SECONDS: u64 = 12 * 3600;
+
+/// Returns the problems of backups, one for each name and cause.
+pub(super) fn problems(view: ClusterView<'_>) -> Vec<Problem> {
+    let state = view.state;
+    let Some(backups) = &state.backups else { return Vec::new() };
+    let volumes = state.volumes_with_data().filter(|claim| state.awaits_backup(claim));
+    let uploads = backups.recovery.uploads.iter().map(|_| BackupSubject::Cluster);
+    let awaited = volumes.map(|claim| BackupSubject::Volume(claim.key())).chain(uploads).map(|subject| {
+        let reason = ProblemReason::AwaitsBackup(backups.recovery.failures.get(&subject).cloned());
+        Problem::new(
+            Severity::Critical,
+            ProblemKind::Backup,
+            subject.name().to_owned(),
+            ProblemCause::Restore,
+            reason,
+        )
+    });
+    let failed = state.backup_subjects().filter_map(|subject| {
+        let reason = reason(view, backups, &subject)?;
+        Some(Problem::new(
+            Severity::Warning,
+            ProblemKind::Backup,
+            subject.name().to_owned(),
+            ProblemCause::Backup,
+            reason,
+        ))
+    });
+    let mut seen = std::collections::BTreeSet::new();
+    awaited.chain(failed).filter(|problem| seen.insert((problem.name.clone(), problem.cause))).collect()
+}
+
+fn reason(view: ClusterView<'_>, backups: &Backups, subject: &BackupSubject) -> Option<ProblemReason> {
+    let record = backups.records.get(subject)?;
+    if let Some(failure) = record.failure.clone() {
+        return Some(match subject {
+            BackupSubject::Check => ProblemReason::BackupCheckFailed(failure),
+            _ => {
+                ProblemReason::BackupFailed { step: subject.kind(), failure, name: subject.name().to_owned() }
+            }
+        });
+    }
+    let since = record.succeeded_at.filter(|_| *subject <= BackupSubject::Cluster)?;
+    (backups.round_after(since)?.plus_seconds(OVERDUE_SECONDS) <= view.now)
+        .then_some(ProblemReason::BackupOverdue(since))
+}

@@ -1,0 +1,133 @@
+//! Restores the uploads and volumes of a lost cluster to new agents, and then forgets the old ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::ids::TreeKey;
+use spec::backups::{BackupSnapshot, BackupSubject};
+use state::{
+    BackupCommand, BackupRecovery, Backups, Command, Outcome, StoreCommand, TreeHealth, VolumeClaim,
+    VolumeTransferKind,
+};
+use tokio::time::{Instant, sleep};
+use transfer::{BackupAction, TransferResult};
+
+use super::repository::{RemoteRepository, refused, workers};
+use crate::context::MasterContext;
+use crate::volume_transfers::ServedTransfer;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The first and the longest pause after a failure. A change of the agents or of the settings ends it.
+const RETRY_MIN: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(600);
+
+/// Runs for one term.
+pub(super) async fn run(cluster: &Arc<MasterContext>) {
+    let mut known = None;
+    let mut pause = RETRY_MIN;
+    let mut tried_at = Instant::now();
+    loop {
+        sleep(INTERVAL).await;
+        let backups =
+            cluster.state().backups.clone().filter(|backups| backups.recovery != BackupRecovery::default());
+        let Some(backups) = backups else { continue };
+        let Ok(agents) = workers(cluster) else { continue };
+        let now = Some((agents, backups.settings.clone()));
+        if now != known || tried_at.elapsed() >= pause {
+            pause = if now == known { RETRY_MAX.min(pause * 2) } else { RETRY_MIN };
+            known = now;
+            restore_all(cluster, &backups).await;
+            tried_at = Instant::now();
+        }
+    }
+}
+
+async fn commit(cluster: &MasterContext, command: Command) -> TransferResult<()> {
+    match cluster.propose(command).await.map_err(refused)? {
+        Outcome::Refused(refusal) => Err(refused(refusal)),
+        _ => Ok(()),
+    }
+}
+
+/// Makes one attempt at all that is left. The next one repeats what was not recorded.
+async fn restore_all(cluster: &Arc<MasterContext>, backups: &Backups) {
+    let mut recovery = BackupRecovery { failures: Default::default(), ..backups.recovery.clone() };
+    let record = |recovery| commit(cluster, Command::Backup(BackupCommand::SetRecovery(Box::new(recovery))));
+    if let Some(snapshot) = recovery.uploads.clone() {
+        match restore_uploads(cluster, backups, snapshot).await {
+            Ok(()) => recovery.uploads = None,
+            Err(error) => drop(recovery.failures.insert(BackupSubject::Cluster, error.to_string())),
+        }
+        let _repeated = record(recovery.clone()).await;
+    }
+    let snapshots = async { RemoteRepository::of(cluster, &backups.settings)?.snapshots().await }.await;
+    let keys: Vec<_> = cluster.state().volumes_with_data().map(|claim| claim.key()).collect();
+    for key in keys {
+        // A person may have restored it meanwhile.
+        let state = cluster.state();
+        if let Some(claim) = state.volumes.get(&key).filter(|claim| state.awaits_backup(claim))
+            && let Err(error) = restore_volume(cluster, backups, claim, &snapshots).await
+        {
+            recovery.failures.insert(BackupSubject::Volume(key), error.to_string());
+        }
+    }
+    for id in cluster.state().recovered_agents() {
+        let _repeated = commit(cluster, Command::ForgetAgent { id }).await;
+    }
+    recovery.agents.retain(|agent| cluster.state().is_of_lost_cluster(agent));
+    recovery.until_millis.take_if(|_| recovery.agents.is_empty());
+    if recovery != backups.recovery {
+        let _repeated = record(recovery).await;
+    }
+}
+
+async fn restore_uploads(
+    cluster: &Arc<MasterContext>,
+    backups: &Backups,
+    snapshot: String,
+) -> TransferResult<()> {
+    let repository = RemoteRepository::of(cluster, &backups.settings)?;
+    let agent = repository.worker()?;
+    let state = cluster.state();
+    let wanted = state.wanted_copies();
+    let lost: Vec<&TreeKey> = state
+        .store
+        .trees
+        .keys()
+        .filter(|key| state.tree_health(&state.store.trees[*key], wanted) == TreeHealth::Unavailable)
+        .collect();
+    let body = serde_json::to_vec(&lost).map_err(refused)?;
+    let restored: Vec<(TreeKey, u64)> =
+        repository.ask(&agent, BackupAction::RestoreUploads { snapshot }, body).await?;
+    for (key, bytes) in restored {
+        commit(cluster, Command::Store(StoreCommand::Add { key, bytes, holders: vec![agent.clone()] }))
+            .await?;
+    }
+    Ok(())
+}
+
+async fn restore_volume(
+    cluster: &Arc<MasterContext>,
+    backups: &Backups,
+    claim: &VolumeClaim,
+    snapshots: &TransferResult<Vec<BackupSnapshot>>,
+) -> TransferResult<()> {
+    let subject = BackupSubject::Volume(claim.key());
+    let until = backups.recovery.until_millis.unwrap_or(u64::MAX);
+    let snapshots = snapshots.as_ref().map_err(Clone::clone)?;
+    let Some(latest) =
+        snapshots.iter().rfind(|snapshot| snapshot.subject == subject && snapshot.at.millis() <= until)
+    else {
+        return Err(refused(format!(
+            "it has no backup. Once the other volumes are back, `clusterctl agents remove {} --wipe` starts it empty",
+            claim.agent
+        )));
+    };
+    let to = cluster.state().agent_for_restore(claim);
+    let to = to.ok_or_else(|| {
+        refused("no agent has room for its tasks and meets their constraints: add a machine")
+    })?;
+    let transfer = ServedTransfer::new(cluster, claim.key());
+    commit(cluster, transfer.begin(VolumeTransferKind::Restore, Some(to))).await?;
+    RemoteRepository::of(cluster, &backups.settings)?.restore(&transfer, latest.id.clone()).await
+}

@@ -1,0 +1,165 @@
+//! Reaches the repository through agents.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use base::ids::AgentId;
+use base::limits::{BACKUP_STALL_SECONDS, MANIFEST_BYTES_MAX};
+use futures_util::StreamExt;
+use identity::ClusterKey;
+use identity::request::ClusterKeys;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use spec::backups::{BackupSnapshot, BackupTarget};
+use spec::wire::Fence;
+use state::BackupSettings;
+use system::clock;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::codec::{FramedRead, LinesCodec};
+use tokio_util::io::StreamReader;
+use transfer::{AgentCall, BackupAction, BackupCall, BackupProgress, TransferError, TransferResult};
+
+use crate::context::MasterContext;
+use crate::volume_transfers::ServedTransfer;
+
+pub(super) const KEYS_PURPOSE: &str = "keys in a backup";
+const SECRETS_PURPOSE: &str = "target of backups";
+const STALL_MAX: Duration = Duration::from_secs(BACKUP_STALL_SECONDS);
+
+/// What the state keeps encrypted. The password itself is kept nowhere.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct BackupSecrets {
+    pub(super) target: BackupTarget,
+    /// Derived from the password. Agents never get it.
+    pub(super) password_key: ClusterKey,
+}
+
+impl BackupSecrets {
+    pub(super) fn store(&self, key: &ClusterKey, settings: &mut BackupSettings) {
+        settings.sealed = key.seal(SECRETS_PURPOSE, serde_json::json!(self).to_string().as_bytes());
+        settings.location.clone_from(&self.target.location);
+    }
+}
+
+pub(super) fn refused(reason: impl ToString) -> TransferError {
+    TransferError::Refused(reason.to_string())
+}
+
+pub(super) fn cluster_keys(cluster: &MasterContext) -> TransferResult<ClusterKeys> {
+    let keys = cluster.tls.identity().map(|identity| identity.cluster_keys().clone());
+    keys.ok_or_else(|| {
+        refused("the leader has no cluster key to encrypt credentials with: `clusterctl ca init` creates one")
+    })
+}
+
+/// Returns the agents that can work with a repository, at least one. Those on the machines of masters come first.
+pub(super) fn workers(cluster: &MasterContext) -> TransferResult<Vec<AgentId>> {
+    let state = cluster.state();
+    let conditions = cluster.observed_conditions();
+    let is_away =
+        |id: &AgentId| conditions.of_agents().get(id).is_some_and(|agent| agent.is_silent_or_disconnected());
+    let mut agents: Vec<_> =
+        state.agents.values().filter(|agent| agent.can_back_up() && !is_away(&agent.id)).collect();
+    agents.sort_by_key(|agent| state.masters.values().all(|master| master.info.rpc.ip() != agent.info.ip));
+    if agents.is_empty() {
+        return Err(refused("backups need a connected agent of version 0.5 or later"));
+    }
+    Ok(agents.into_iter().map(|agent| agent.id.clone()).collect())
+}
+
+/// The repository of a cluster, as its leader uses it.
+#[derive(Debug)]
+pub struct RemoteRepository {
+    pub(super) cluster: Arc<MasterContext>,
+    pub(super) secrets: BackupSecrets,
+}
+
+impl RemoteRepository {
+    /// Returns the repository in these settings.
+    pub fn of(cluster: &Arc<MasterContext>, settings: &BackupSettings) -> TransferResult<Self> {
+        let secrets = cluster_keys(cluster)?.cluster_key.open(SECRETS_PURPOSE, &settings.sealed);
+        let secrets = secrets.and_then(|secrets| serde_json::from_slice(&secrets).ok());
+        let secrets = secrets.ok_or_else(|| {
+            refused("the cluster has a new key: run `clusterctl backups enable TARGET` again")
+        })?;
+        Ok(Self { cluster: cluster.clone(), secrets })
+    }
+
+    /// Returns an agent for work that any one can do.
+    pub fn worker(&self) -> TransferResult<AgentId> {
+        Ok(workers(&self.cluster)?.swap_remove(0))
+    }
+
+    /// Lists all snapshots, the oldest first.
+    pub async fn snapshots(&self) -> TransferResult<Vec<BackupSnapshot>> {
+        self.ask(&self.worker()?, BackupAction::List, Vec::new()).await
+    }
+
+    /// Returns a file of a snapshot, or a tar archive of a directory.
+    pub async fn download(&self, snapshot: String, path: String) -> TransferResult {
+        self.call(&self.worker()?, BackupAction::Download { snapshot, path }, Vec::new()).await
+    }
+
+    /// Carries out a restore that has begun. Tasks keep running until all data is on the disk.
+    pub async fn restore(&self, transfer: &ServedTransfer, snapshot: String) -> TransferResult<()> {
+        let fill = |agent, directory, names, read: Arc<AtomicU64>| async move {
+            self.follow(
+                &agent,
+                BackupAction::RestoreVolumes { snapshot, directory, names },
+                Vec::new(),
+                &read,
+            )
+            .await
+        };
+        transfer.restore_with(fill).await
+    }
+
+    async fn call(&self, agent: &AgentId, action: BackupAction, body: Vec<u8>) -> TransferResult {
+        let state = self.cluster.state();
+        if !state.agents.get(agent).is_some_and(|agent| agent.can_back_up()) {
+            return Err(refused("the agent is lost, or older than version 0.5"));
+        }
+        let epoch = Fence { term: self.cluster.current_leadership().term, index: 0 }.epoch();
+        let origin = format!("{}.{epoch}", state.cluster_id);
+        let call = BackupCall { target: self.secrets.target.clone(), origin, at: clock::now(), action };
+        self.cluster.call_agent(agent, &AgentCall::Backup(Box::new(call)), body.into()).await
+    }
+
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        agent: &AgentId,
+        action: BackupAction,
+        body: Vec<u8>,
+    ) -> TransferResult<T> {
+        self.follow(agent, action, body, &AtomicU64::new(0)).await
+    }
+
+    /// Returns the result of a call, and keeps `read` up to date meanwhile.
+    pub(super) async fn follow<T: DeserializeOwned>(
+        &self,
+        agent: &AgentId,
+        action: BackupAction,
+        body: Vec<u8>,
+        read: &AtomicU64,
+    ) -> TransferResult<T> {
+        let result = async {
+            let answer = StreamReader::new(self.call(agent, action, body).await?.into_stream());
+            let mut lines = FramedRead::new(answer, LinesCodec::new_with_max_length(MANIFEST_BYTES_MAX));
+            let mut deadline = Instant::now() + STALL_MAX;
+            while let Ok(line) = timeout_at(deadline, lines.next()).await {
+                let line = line
+                    .and_then(Result::ok)
+                    .ok_or_else(|| refused("the agent has stopped or disconnected"))?;
+                match serde_json::from_str(&line).map_err(io::Error::from)? {
+                    BackupProgress::Done(result) => return result,
+                    BackupProgress::Read(bytes) if read.swap(bytes, Ordering::Relaxed) == bytes => {}
+                    BackupProgress::Read(_) => deadline = Instant::now() + STALL_MAX,
+                }
+            }
+            Err(refused(format!("it has made no progress for {BACKUP_STALL_SECONDS} s")))
+        };
+        result.await.map_err(|error| self.cluster.on_agent(agent, error))
+    }
+}

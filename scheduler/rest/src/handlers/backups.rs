@@ -1,0 +1,298 @@
+//! Handlers of `/v1/backups`: the settings of scheduled backups, runs and checks on request, and restores.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use api::{BackupChange, BackupList, BackupStatus};
+use axum::http::StatusCode;
+use base::ids::AgentId;
+use base::limits::MIRROR_PAUSE_MILLIS_MAX;
+use base::time::Timestamp;
+use master::scheduled_backups::{self, RemoteRepository};
+use spec::app::SharedVolume;
+use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, DUMP_FILE};
+use spec::job::cron::Cron;
+use spec::task::volumes::VolumeKey;
+use state::{
+    BackupCommand, BackupSettings, Backups, Command, Presence, State, VolumeClaim, VolumeCommand, VolumeStep,
+    VolumeTransferKind, short_task,
+};
+use views::json::backups::{backup_info, backup_status, subject_info};
+
+use super::{changes, volumes};
+use crate::context::ApiContext;
+use crate::requests::request::ApiRequest;
+use crate::responses::error::{ApiError, ApiResult};
+use crate::responses::response;
+
+const DEFAULT_SCHEDULE: &str = "0 3 * * *";
+/// Longer than that of a mirror, since it is taken once a night.
+const DEFAULT_PAUSE_MILLIS: u64 = 10_000;
+/// The target and its credentials are part of each call to an agent.
+const CHANGE_BYTES_MAX: usize = 4096;
+
+/// `GET /v1/backups`.
+pub(crate) fn show(api: &ApiContext) -> ApiResult {
+    let read_bytes = api.cluster.unrestricted().volumes.backup_bytes.load(Ordering::Relaxed);
+    Ok(response::ok(&BackupStatus { read_bytes, ..backup_status(&api.cluster.state()) }))
+}
+
+fn settings(api: &ApiContext) -> ApiResult<BackupSettings> {
+    let settings = api.cluster.state().backups.as_ref().map(|backups| backups.settings.clone());
+    settings.ok_or_else(|| {
+        ApiError::conflict("Backups are off: `clusterctl backups enable TARGET` turns them on")
+    })
+}
+
+/// `POST /v1/backups/enable`.
+pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let invalid = |reason: String| ApiError::unprocessable(format!("Backups were not changed: {reason}"));
+    let change: BackupChange = request
+        .take_upload()
+        .into_json(CHANGE_BYTES_MAX)
+        .await
+        .map_err(|error| invalid(error.to_string()))?;
+    if !api.cluster.state().feature_level().since_0_5() {
+        return Err(ApiError::conflict("Scheduled backups need version 0.5 on all masters"));
+    }
+    let mut settings = match settings(api) {
+        Err(_) if change.target.is_some() => BackupSettings {
+            schedule: DEFAULT_SCHEDULE.into(),
+            pause_millis_max: DEFAULT_PAUSE_MILLIS,
+            ..BackupSettings::default()
+        },
+        known => known?,
+    };
+    change_rules(&mut settings, &change).map_err(invalid)?;
+    let BackupChange { target, password, access_key_id, secret_access_key, region, .. } = change;
+    if target.is_some() == password.is_empty() || target.is_none() && !secret_access_key.is_empty() {
+        return Err(invalid("a target, its password and its credentials are given together".to_owned()));
+    }
+    if let Some(location) = target {
+        let target = BackupTarget { location, region, access_key_id, secret_access_key, key: String::new() };
+        let set =
+            scheduled_backups::set_target(api.cluster.unrestricted(), &mut settings, target, password).await;
+        set.map_err(|error| invalid(error.to_string()))?;
+    }
+    changes::execute(api, Command::Backup(BackupCommand::Enable(Box::new(settings)))).await?;
+    show(api)
+}
+
+fn change_rules(settings: &mut BackupSettings, change: &BackupChange) -> Result<(), String> {
+    let keep = &mut settings.retention;
+    keep.last = change.keep_last.unwrap_or(keep.last);
+    keep.daily = change.keep_daily.unwrap_or(keep.daily);
+    keep.weekly = change.keep_weekly.unwrap_or(keep.weekly);
+    keep.monthly = change.keep_monthly.unwrap_or(keep.monthly);
+    if keep.last == 0 {
+        return Err("the last backup is always kept, so that number is at least 1".to_owned());
+    }
+    settings.pause_millis_max = change.max_pause_millis.unwrap_or(settings.pause_millis_max);
+    if !(1..=u64::from(MIRROR_PAUSE_MILLIS_MAX)).contains(&settings.pause_millis_max) {
+        return Err(format!("the longest pause is from 1 to {MIRROR_PAUSE_MILLIS_MAX} ms"));
+    }
+    if let Some(schedule) = &change.schedule {
+        schedule
+            .parse::<Cron>()
+            .map_err(|error| format!("the schedule is no cron expression: {}", error.0))?;
+        settings.schedule.clone_from(schedule);
+    }
+    let backups = Backups { settings: settings.clone(), ..Backups::default() };
+    backups.round_after(system::clock::now()).map(drop).ok_or_else(|| "the schedule is never due".to_owned())
+}
+
+/// `POST /v1/backups/disable`.
+pub(crate) async fn disable(api: &ApiContext) -> ApiResult {
+    changes::execute(api, Command::Backup(BackupCommand::Disable)).await?;
+    show(api)
+}
+
+/// `POST /v1/backups/run`.
+pub(crate) async fn run(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let name = request.query.get("name").unwrap_or("/").to_owned();
+    let subjects = api.cluster.state().named_backup_subjects(&name, &api.cluster.token_group());
+    if subjects.is_empty() {
+        return Err(ApiError::not_found(format!(
+            "{name} has nothing to back up; `clusterctl backups` lists what has"
+        )));
+    }
+    queue(api, BackupCommand::Run { name }, &subjects).await
+}
+
+/// `POST /v1/backups/check`.
+pub(crate) async fn check(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    queue(
+        api,
+        BackupCommand::Check { reads_all: request.query.flag("readData", false) },
+        &[BackupSubject::Check],
+    )
+    .await
+}
+
+async fn queue(api: &ApiContext, command: BackupCommand, subjects: &[BackupSubject]) -> ApiResult {
+    settings(api)?;
+    if api.cluster.state().backups.as_ref().is_some_and(|backups| backups.recovery.uploads.is_some()) {
+        return Err(ApiError::conflict(
+            "The cluster's uploads are not restored yet; `clusterctl backups` says more",
+        ));
+    }
+    changes::execute(api, Command::Backup(command)).await?;
+    let state = api.cluster.state();
+    let subjects = subjects.iter().map(|subject| subject_info(&state, subject)).collect();
+    Ok(response::json(StatusCode::ACCEPTED, &BackupStatus { subjects, ..backup_status(&state) }))
+}
+
+/// Returns the volumes that a client means by the id of an app, a job, a shared volume or a task.
+fn named_volumes<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<VolumeClaim>> {
+    let path = format!("/{}", name.trim_matches('/'));
+    let own: Vec<_> = (state.volumes.values())
+        .filter(|claim| {
+            [name, &path].contains(&claim.key().owner_id())
+                || claim.task.to_string() == name
+                || short_task(&claim.task) == name
+        })
+        .collect();
+    match state.app_by_path(&path) {
+        Some(entry) if own.is_empty() => state.shared_claims(&entry.app).collect(),
+        _ => own,
+    }
+}
+
+/// Returns the repository, and those of its snapshots that the client may see and has named.
+async fn named_snapshots(
+    api: &ApiContext,
+    name: Option<&str>,
+) -> ApiResult<(RemoteRepository, Vec<BackupSnapshot>)> {
+    let repository = RemoteRepository::of(api.cluster.unrestricted(), &settings(api)?)?;
+    let mut snapshots = repository.snapshots().await?;
+    let group = api.cluster.token_group();
+    snapshots.retain(|snapshot| snapshot.subject.is_in(&group));
+    if let Some(name) = name {
+        let volumes: Vec<_> = named_volumes(&api.cluster.state(), name)
+            .iter()
+            .map(|claim| BackupSubject::Volume(claim.key()))
+            .collect();
+        snapshots.retain(|snapshot| {
+            snapshot.subject.name().trim_matches('/') == name.trim_matches('/')
+                || volumes.contains(&snapshot.subject)
+                || name.len() >= 8 && snapshot.id.starts_with(name)
+        });
+    }
+    Ok((repository, snapshots))
+}
+
+/// `GET /v1/backups/snapshots`.
+pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let (_, snapshots) = named_snapshots(api, request.query.get("name")).await?;
+    let state = api.cluster.state();
+    Ok(response::ok(&BackupList {
+        snapshots: snapshots.iter().map(|snapshot| backup_info(&state, snapshot)).collect(),
+    }))
+}
+
+/// Returns the last snapshot of a kind by `name` and `at`.
+async fn choose(
+    api: &ApiContext,
+    request: &ApiRequest,
+    kind: &str,
+) -> ApiResult<(RemoteRepository, BackupSnapshot)> {
+    let name = request.query.get("name").ok_or_else(|| ApiError::unprocessable("name must be given"))?;
+    let at = request.query.get("at").filter(|at| !at.is_empty()).map(str::parse::<Timestamp>).transpose();
+    let at = at.map_err(|_| ApiError::unprocessable("at must be a time such as 2026-01-31T03:00:00Z"))?;
+    let (repository, mut snapshots) = named_snapshots(api, Some(name)).await?;
+    snapshots.retain(|snapshot| snapshot.subject.kind() == kind && at.is_none_or(|at| snapshot.at <= at));
+    let state = api.cluster.state();
+    if snapshots
+        .iter()
+        .filter_map(|snapshot| backup_info(&state, snapshot).task_id)
+        .collect::<BTreeSet<_>>()
+        .len()
+        > 1
+    {
+        return Err(ApiError::conflict(format!(
+            "{name} has several volumes: name one, or a backup from `clusterctl backups list`"
+        )));
+    }
+    let when = at.map(|at| format!(" from {at} or earlier")).unwrap_or_default();
+    let missing = || {
+        ApiError::not_found(format!("{name} has no {kind} backup{when}; `clusterctl backups list` shows all"))
+    };
+    Ok((repository, snapshots.pop().ok_or_else(missing)?))
+}
+
+/// `POST /v1/backups/download`.
+pub(crate) async fn download(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let (kind, path) = match request.query.flag("dump", false) {
+        true => ("dump", DUMP_FILE),
+        false => ("volume", request.query.get("path").unwrap_or_default()),
+    };
+    let (repository, snapshot) = choose(api, request, kind).await?;
+    api.cluster.record_change().await;
+    Ok(response::download(
+        "application/octet-stream",
+        repository.download(snapshot.id, path.to_owned()).await?,
+    ))
+}
+
+/// `POST /v1/backups/restore`.
+pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let to = volumes::named_target(api, request)?;
+    let (repository, snapshot) = choose(api, request, "volume").await?;
+    let agent = to.clone().map_or_else(|| repository.worker(), Ok)?;
+    let claim = destination(api, &snapshot.subject, request.query.get("into"), agent).await?;
+    if let Some(lost) = api
+        .cluster
+        .state()
+        .agents
+        .get(&claim.agent)
+        .filter(|agent| to.is_none() && agent.presence == Presence::Lost)
+    {
+        return Err(ApiError::conflict(format!(
+            "Agent {} is lost. Make sure that its machine is off, and restore to another one with `--to HOST`",
+            lost.info.hostname
+        )));
+    }
+    volumes::check_answers(api, &claim.agent)?;
+    repository
+        .restore(&volumes::begin(api, &claim, VolumeTransferKind::Restore, to).await?, snapshot.id)
+        .await?;
+    volumes::describe(api, &claim, StatusCode::OK)
+}
+
+/// Returns the volume that gets a backup. A shared one that is missing is created `on` an agent.
+async fn destination(
+    api: &ApiContext,
+    subject: &BackupSubject,
+    into: Option<&str>,
+    on: AgentId,
+) -> ApiResult<Arc<VolumeClaim>> {
+    let BackupSubject::Volume(key) = subject else { return Err(ApiError::internal()) };
+    let state = api.cluster.state();
+    let name = into.unwrap_or(subject.name());
+    let found = state
+        .volumes
+        .get(key)
+        .filter(|_| into.is_none())
+        .map_or_else(|| named_volumes(&state, name), |same| vec![same]);
+    let is_path = name.starts_with('/') && name.split('/').skip(1).all(SharedVolume::is_name);
+    match found[..] {
+        [claim] => Ok(claim.clone()),
+        [] if key.shared_id().is_some()
+            && is_path
+            && (into.is_none() || state.app_by_path(name).is_none()) =>
+        {
+            let command = VolumeCommand {
+                volume: VolumeKey::first_of_shared(name),
+                id: 0,
+                step: VolumeStep::Create { on },
+            };
+            changes::execute(api, Command::Volume(command)).await?;
+            api.cluster.state().shared_claim(name).cloned().ok_or_else(ApiError::internal)
+        }
+        [] => Err(ApiError::not_found(format!("{name} has no volume to restore into: deploy it first"))),
+        _ => Err(ApiError::conflict(format!(
+            "{name} has several volumes: pass one from `clusterctl volumes` as --into"
+        ))),
+    }
+}

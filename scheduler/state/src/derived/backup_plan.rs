@@ -1,0 +1,215 @@
+//! Decides what is backed up and when, and where the volumes of a lost cluster go.
+
+use std::sync::Arc;
+
+use base::ids::{AgentId, GroupId};
+use base::time::Timestamp;
+use mutants::Mutant;
+use spec::backups::BackupSubject;
+use spec::job::cron::{Cron, time_zone};
+use spec::primitives::resources::Resources;
+
+use crate::feasibility::speaks;
+use crate::model::{
+    Agent, BackupCommand, BackupRecord, BackupRecovery, Backups, Command, CommandEntry, Presence, State,
+    VolumeClaim,
+};
+
+/// The version of the protocol from which agents make backups.
+const BACKUPS_SINCE: u16 = 10;
+/// The pauses before a failed step is repeated. They are few, because each attempt may freeze a database.
+const RETRY_SECONDS: [u64; 3] = [60, 900, 7200];
+
+impl Agent {
+    /// Whether the agent can work with a repository.
+    pub fn can_back_up(&self) -> bool {
+        self.can_hold_trees() && speaks(&self.info.version, BACKUPS_SINCE)
+    }
+}
+
+impl Backups {
+    /// Returns how a subject has fared.
+    pub fn record(&self, subject: &BackupSubject) -> BackupRecord {
+        self.records.get(subject).cloned().unwrap_or_default()
+    }
+
+    /// Returns the time of the first scheduled round after `time`.
+    pub fn round_after(&self, time: Timestamp) -> Option<Timestamp> {
+        self.settings.schedule.parse::<Cron>().ok()?.next_run(time, &time_zone("UTC")?)
+    }
+
+    fn is_due(&self, subject: &BackupSubject, record: &BackupRecord, now: Timestamp) -> bool {
+        let pause =
+            record.failure.as_ref().and_then(|_| RETRY_SECONDS.get(record.failures.checked_sub(1)? as usize));
+        let is_repeated = pause.is_some_and(|pause| record.attempted_at.plus_seconds(*pause) <= now);
+        match subject {
+            // The older backups may be the only good ones.
+            BackupSubject::Prune if self.record(&BackupSubject::Check).failure.is_some() => false,
+            BackupSubject::Check if self.reads_all => record.requests > 0,
+            _ => record.requests > 0 || is_repeated,
+        }
+    }
+}
+
+impl State {
+    /// Returns the volumes that may have data, also those that have opted out.
+    pub fn volumes_with_data(&self) -> impl Iterator<Item = &Arc<VolumeClaim>> {
+        let has_started =
+            |claim: &VolumeClaim| self.tasks.get(&claim.task).is_some_and(|task| task.started_at.is_some());
+        self.volumes
+            .values()
+            .filter(move |claim| !claim.is_released && (claim.has_data || has_started(claim)))
+    }
+
+    /// Whether an app has the volume in its `backupExclude`.
+    pub fn is_excluded_from_backups(&self, claim: &VolumeClaim) -> bool {
+        let Some(id) = claim.shared_id() else {
+            return self.app_of(&claim.task).is_some_and(|entry| !entry.app.backup_exclude.is_empty());
+        };
+        let mut apps = self.apps_in(
+            id.rsplit_once('/').map(|(group, _)| group).filter(|group| !group.is_empty()).unwrap_or("/"),
+        );
+        apps.any(|entry| entry.app.backup_exclude.iter().any(|name| entry.app.shared_volume_id(name) == id))
+    }
+
+    /// Returns the steps of a whole round, in order.
+    pub fn backup_subjects(&self) -> impl Iterator<Item = BackupSubject> {
+        let volumes = self.volumes_with_data().filter(|claim| !self.is_excluded_from_backups(claim));
+        let apps = self.apps.values().filter(|entry| !entry.is_removed).map(|entry| &entry.app);
+        let dumped = apps.filter(|app| app.backup_dump.is_some() && app.instances > 0);
+        volumes
+            .map(|claim| BackupSubject::Volume(claim.key()))
+            .chain(dumped.map(|app| BackupSubject::Dump(app.id.clone())))
+            .chain([BackupSubject::Cluster, BackupSubject::Check, BackupSubject::Prune])
+    }
+
+    /// Returns the subjects of an app, a job, a shared volume or a group that are `within` a token's group.
+    pub fn named_backup_subjects(&self, name: &str, within: &GroupId) -> Vec<BackupSubject> {
+        let path = format!("/{}", name.trim_matches('/'));
+        let group = GroupId::parse(&path).ok();
+        let app = self.apps.get(path.as_str());
+        let is_named = |subject: &BackupSubject| {
+            [name, path.as_str()].contains(&subject.name())
+                || group.as_ref().is_some_and(|group| subject.is_in(group))
+                || app.is_some_and(|entry| entry.app.mounts_volume(subject.name()))
+        };
+        self.backup_subjects().filter(|subject| subject.is_in(within) && is_named(subject)).collect()
+    }
+
+    /// Returns the steps to take now, in order. Volumes that apps mount together form one step, so that they are of one instant.
+    pub fn due_backups(&self, now: Timestamp) -> Vec<Vec<BackupSubject>> {
+        let Some(backups) = &self.backups else { return Vec::new() };
+        let is_due = |subject: &BackupSubject| {
+            backups.records.get(subject).is_some_and(|record| backups.is_due(subject, record, now))
+        };
+        // The state would be saved without its uploads.
+        if backups.recovery.uploads.is_some() || !backups.records.keys().any(is_due) {
+            return Vec::new();
+        }
+        let mut steps: Vec<Vec<BackupSubject>> = Vec::new();
+        for subject in self.backup_subjects().filter(is_due) {
+            let BackupSubject::Volume(key) = &subject else {
+                steps.push(vec![subject]);
+                continue;
+            };
+            let claim = &self.volumes[key];
+            if !self.awaits_backup(claim) && !steps.iter().any(|step| step.contains(&subject)) {
+                let beside = self.connected_volumes(claim).into_iter().filter(|other| {
+                    other.task == claim.task
+                        || other.agent == claim.agent
+                            && other.has_data
+                            && !self.is_excluded_from_backups(other)
+                });
+                steps.push(beside.map(|other| BackupSubject::Volume(other.key())).collect());
+            }
+        }
+        steps
+    }
+
+    /// Returns the volume, and all that have to be on its machine.
+    fn connected_volumes<'a>(&'a self, claim: &'a VolumeClaim) -> Vec<&'a VolumeClaim> {
+        let mut found = vec![claim];
+        let mut next = 0;
+        while let Some(claim) = found.get(next) {
+            for other in self.apps_sharing(claim).into_iter().flat_map(|entry| self.shared_claims(&entry.app))
+            {
+                if found.iter().all(|known| known.task != other.task) {
+                    found.push(other);
+                }
+            }
+            next += 1;
+        }
+        found
+    }
+
+    /// Turns a saved state into that of a cluster whose machines are all gone. `snapshot` has its uploads.
+    pub fn begin_recovery(&mut self, snapshot: String, until: Option<Timestamp>) {
+        let agents = self.agents.keys().cloned().collect();
+        let uploads = (!self.store.trees.is_empty()).then_some(snapshot);
+        let recovery = BackupRecovery {
+            agents,
+            uploads,
+            until_millis: until.map(Timestamp::millis),
+            ..BackupRecovery::default()
+        };
+        let mut commands: Vec<_> =
+            self.agents.keys().map(|id| Command::MarkAgentLost { id: id.clone() }).collect();
+        commands.push(Command::Expunge { tasks: self.tasks.keys().cloned().collect() });
+        commands.push(Command::Backup(BackupCommand::SetRecovery(Box::new(recovery))));
+        self.apply(self.index + 1, CommandEntry { at: self.now, seed: self.index, commands });
+        // The state was saved in the middle of a round.
+        if let Some(backups) = self.backups.as_mut().map(Arc::make_mut) {
+            let settled =
+                |(subject, record)| (subject, BackupRecord { requests: 0, failure: None, ..record });
+            backups.records = backups.records.clone().into_iter().map(settled).collect();
+            backups.records.entry(BackupSubject::Cluster).or_default().succeeded_at = Some(self.now);
+        }
+    }
+
+    /// Whether the agent was lost with its whole cluster, and has not come back.
+    pub fn is_of_lost_cluster(&self, agent: &AgentId) -> bool {
+        self.backups.as_ref().is_some_and(|backups| backups.recovery.agents.contains(agent))
+            && self.agents.get(agent).is_some_and(|agent| agent.presence == Presence::Lost)
+    }
+
+    /// Whether the volume waits to be restored.
+    pub fn awaits_backup(&self, claim: &VolumeClaim) -> bool {
+        !claim.is_released && self.is_of_lost_cluster(&claim.agent)
+    }
+
+    /// Returns the agents of a lost cluster that can be forgotten. With a volume left, its app would then start empty.
+    pub fn recovered_agents(&self) -> Vec<AgentId> {
+        let is_needed = |agent: &AgentId| {
+            self.volumes_with_data().any(|claim| claim.agent == *agent)
+                && !mutants::is_enabled(Mutant::ForgetUnrestored)
+        };
+        self.agents
+            .keys()
+            .filter(|agent| self.is_of_lost_cluster(agent) && !is_needed(agent))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the agent that gets a volume whose own is lost: that of a connected volume, or else one with room for all their apps.
+    pub fn agent_for_restore(&self, claim: &VolumeClaim) -> Option<AgentId> {
+        let connected = self.connected_volumes(claim);
+        if let Some(agent) = connected
+            .iter()
+            .filter_map(|other| self.agents.get(&other.agent))
+            .find(|agent| agent.can_back_up())
+        {
+            return Some(agent.id.clone());
+        }
+        let mut apps: Vec<_> =
+            connected.iter().flat_map(|other| self.apps_sharing(other)).map(|entry| &entry.app).collect();
+        apps.sort_by_key(|app| &app.id);
+        apps.dedup_by_key(|app| app.id.clone());
+        let tasks = apps
+            .iter()
+            .filter(|app| !app.run_to_completion)
+            .flat_map(|app| (0..app.instances).map(|_| app.resources()));
+        let needed = tasks.fold(Resources::default(), |sum, task| sum.plus(&task));
+        self.target_for_claim(claim, |agent| agent.can_back_up() && needed.fits(&agent.free()))
+            .map(|agent| agent.id.clone())
+    }
+}

@@ -1,0 +1,111 @@
+//! The page of backups: their settings, and the last backup and the mirror of each volume.
+
+use api::{BackupSettingsInfo, BackupSubjectInfo, VolumeInfo};
+use maud::{Markup, html};
+use views::json::backups::backup_status;
+use views::json::volumes::volume_list;
+
+use super::volumes::mirror_of;
+use crate::context::PageContext;
+use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, actions};
+use crate::parts::elements::TableColumn::Text;
+use crate::parts::elements::{
+    TableRow, age, badge, empty, list_page, memory_of_bytes, sentence, table, until,
+};
+use crate::parts::heading::Masthead;
+use crate::parts::layout::Page;
+use crate::route::segment;
+
+/// Returns the page.
+pub(super) fn page(context: &PageContext<'_>) -> Page {
+    let status = backup_status(context.state);
+    let volumes = volume_list(context.state, &context.measured.volumes).volumes;
+    let shown = list_page(&status.subjects, "/ui/backups", context.query);
+    let columns = ["Backup of", "Last success", "Size", "State", "Mirror", "Actions"].map(Text);
+    let content = html! {
+        (Masthead::named("Backups"))
+        section data-key="backups" {
+            @match &status.settings {
+                Some(settings) => { (settings_of(context, settings)) }
+                None => {
+                    (empty("Backups are off", html! {
+                        code { "clusterctl backups enable TARGET" } " saves all data to a bucket or a directory. "
+                        a href="/docs/backup" { "How it works" }
+                    }))
+                }
+            }
+            @if !status.subjects.is_empty() {
+                (table(&columns, shown.items.iter().map(|subject| row(context, subject, &volumes))))
+                (shown.links)
+            }
+        }
+        p.command data-key="command" { code { "clusterctl backups" } }
+    };
+    Page::new("Backups", "app: job: agent:", content)
+}
+
+fn settings_of(context: &PageContext<'_>, settings: &BackupSettingsInfo) -> Markup {
+    html! {
+        p data-key="settings" {
+            "Backups go to " code { (settings.target) } " at " code { (settings.schedule) }
+            @if let Some(at) = settings.next_at { ", next " (until(at, context.now)) }
+            ". The last " (settings.keep_last) " are kept, and " (settings.keep_daily) " daily, " (settings.keep_weekly)
+            " weekly and " (settings.keep_monthly) " monthly ones."
+            @if settings.same_disk { " " (badge("orange", "warning")) " The target is on the same disk as volumes." }
+        }
+    }
+}
+
+fn row(context: &PageContext<'_>, subject: &BackupSubjectInfo, volumes: &[VolumeInfo]) -> TableRow {
+    let color = match &*subject.state {
+        "ok" => "green",
+        "failed" => "red",
+        "excluded" => "grey",
+        _ => "orange",
+    };
+    let volume = volumes.iter().find(|volume| Some(&volume.task_id) == subject.task_id.as_ref());
+    let cells = vec![
+        html! { (subject.name) p.note { (&*subject.kind) } },
+        html! { @if let Some(at) = subject.succeeded_at { (age(at, context.now)) } },
+        html! { @if subject.bytes > 0 { (memory_of_bytes(subject.bytes)) } },
+        html! { (badge(color, &subject.state)) @if let Some(failure) = &subject.failure { p { (sentence(failure)) } } },
+        html! { @if let Some(volume) = volume { (mirror_of(context, volume)) } },
+        html! { @if context.state.backups.is_some() { (actions(context.principal, &actions_for(subject))) } },
+    ];
+    TableRow { key: format!("{}:{}", subject.kind, subject.task_id.as_ref().unwrap_or(&subject.name)), cells }
+}
+
+fn actions_for(subject: &BackupSubjectInfo) -> Vec<Action> {
+    let action = |label, effect: &str, verb: &str, name: Option<&String>| {
+        let query = name.map(|name| format!("?name={}", segment(name))).unwrap_or_default();
+        let argument = name.map(|name| format!(" {name}")).unwrap_or_default();
+        Action::new(
+            label,
+            effect,
+            "POST",
+            format!("/v1/backups/{verb}{query}"),
+            format!("clusterctl backups {verb}{argument}"),
+        )
+    };
+    let run = action("Back up", "Makes a backup now. Tasks are frozen briefly.", "run", Some(&subject.name));
+    match (&*subject.kind, &*subject.state) {
+        ("prune", _) | (_, "excluded" | "restoring") => Vec::new(),
+        ("check", _) => {
+            vec![action("Check", "Verifies the repository and a sample of its data.", "check", None)]
+        }
+        ("cluster", _) => {
+            vec![run, action("Disable", "Stops all backups. Those in the repository stay.", "disable", None)]
+        }
+        ("volume", _) if subject.succeeded_at.is_some() => {
+            let time =
+                ActionField::new(FieldTarget::Query, FieldInput::Line("2026-01-31T12:00:00Z"), "at", "As of");
+            let effect =
+                "The tasks restart with the last backup up to this time. Their current data is set aside.";
+            vec![
+                run,
+                action("Restore", effect, "restore", subject.task_id.as_ref()).with(time.optional("--at")),
+            ]
+        }
+        _ => vec![run],
+    }
+}

@@ -1,0 +1,94 @@
+//! The JSON of `/v1/backups`, and the summary of backups in the cluster's status.
+
+use api::{BackupInfo, BackupSettingsInfo, BackupStatus, BackupSubjectInfo, BackupSummary};
+use spec::backups::{BackupSnapshot, BackupSubject};
+use state::{State, VolumeClaim};
+
+/// Number of volumes without a backup that the summary names.
+const NAMES_MAX: usize = 5;
+
+/// Describes the settings and all subjects, also the volumes that have opted out.
+pub fn backup_status(state: &State) -> BackupStatus {
+    let volumes = state.volumes_with_data().map(|claim| BackupSubject::Volume(claim.key()));
+    let others = state
+        .backups
+        .iter()
+        .flat_map(|_| state.backup_subjects())
+        .filter(|subject| claim_of(state, subject).is_none());
+    let settings = state.backups.as_ref().map(|backups| {
+        let settings = &backups.settings;
+        BackupSettingsInfo {
+            target: settings.location.clone(),
+            same_disk: settings.is_same_disk,
+            schedule: settings.schedule.clone(),
+            next_at: backups.round_after(backups.scheduled_at),
+            keep_last: settings.retention.last,
+            keep_daily: settings.retention.daily,
+            keep_weekly: settings.retention.weekly,
+            keep_monthly: settings.retention.monthly,
+            max_pause_millis: settings.pause_millis_max,
+        }
+    });
+    let subjects = volumes.chain(others).map(|subject| subject_info(state, &subject)).collect();
+    BackupStatus { settings, subjects, read_bytes: 0 }
+}
+
+fn claim_of<'a>(state: &'a State, subject: &BackupSubject) -> Option<&'a VolumeClaim> {
+    let BackupSubject::Volume(key) = subject else { return None };
+    state.volumes.get(key).map(|claim| &**claim)
+}
+
+/// Describes how a subject has fared.
+pub fn subject_info(state: &State, subject: &BackupSubject) -> BackupSubjectInfo {
+    let backups = state.backups.clone().unwrap_or_default();
+    let record = backups.record(subject);
+    let claim = claim_of(state, subject);
+    let is_restoring = claim.is_some_and(|claim| state.awaits_backup(claim))
+        || *subject == BackupSubject::Cluster && backups.recovery.uploads.is_some();
+    let (word, failure) = match record.failure {
+        _ if is_restoring => ("restoring", backups.recovery.failures.get(subject).cloned()),
+        _ if state.backups.is_some() && claim.is_some_and(|claim| state.is_excluded_from_backups(claim)) => {
+            ("excluded", None)
+        }
+        failure if record.requests > 0 => ("pending", failure),
+        Some(failure) => ("failed", Some(failure)),
+        None if record.succeeded_at.is_some() => ("ok", None),
+        None => ("none", None),
+    };
+    BackupSubjectInfo {
+        kind: subject.kind().into(),
+        name: subject.name().to_owned(),
+        task_id: claim.map(|claim| claim.task.to_string()),
+        state: word.into(),
+        succeeded_at: record.succeeded_at.filter(|_| word != "excluded"),
+        bytes: record.bytes,
+        failure,
+    }
+}
+
+/// Describes a backup.
+pub fn backup_info(state: &State, snapshot: &BackupSnapshot) -> BackupInfo {
+    BackupInfo {
+        id: snapshot.id.clone(),
+        kind: snapshot.subject.kind().into(),
+        name: snapshot.subject.name().to_owned(),
+        task_id: claim_of(state, &snapshot.subject).map(|claim| claim.task.to_string()),
+        at: snapshot.at,
+        bytes: snapshot.bytes,
+    }
+}
+
+/// Sums up the backups; `None` if they are off and there are no volumes.
+pub fn backup_summary(status: &BackupStatus) -> Option<BackupSummary> {
+    let saved = status.subjects.iter().filter(|subject| !matches!(&*subject.kind, "check" | "prune"));
+    let unprotected =
+        saved.clone().filter(|subject| subject.task_id.is_some() && subject.succeeded_at.is_none());
+    let mut names: Vec<&String> = unprotected.clone().map(|subject| &subject.name).collect();
+    names.dedup();
+    (!status.subjects.is_empty()).then(|| BackupSummary {
+        enabled: status.settings.is_some(),
+        succeeded_at: saved.filter_map(|subject| subject.succeeded_at).min(),
+        unprotected: unprotected.count(),
+        unprotected_names: names.into_iter().take(NAMES_MAX).cloned().collect(),
+    })
+}
