@@ -172,6 +172,7 @@ impl Master {
         tasks.spawn(control_driver::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(load_driver::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(problem_reporter::run(cluster.clone(), shutdown.clone()));
+        tasks.spawn(master::notifications::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(route_certificates::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::volume_transfers::run(cluster.clone(), shutdown.clone()));
         tasks.spawn(master::leader::expiry_driver::run(cluster.clone(), shutdown.clone()));

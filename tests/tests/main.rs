@@ -24,6 +24,7 @@ mod membership;
 mod mounted_files;
 mod network;
 mod no_refused_connection;
+mod notifications;
 mod operator;
 mod parameter_server;
 mod pods;

@@ -2,6 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
 
 import { act, fill, openProfile, options, rest, send, until } from './browser.mjs';
 import { checkBothThemes } from './looks.mjs';
@@ -88,6 +90,30 @@ export const keepSecret = checked(async (page) => {
   await page.locator('#notice', { hasText: 'still used by /vault/app' }).waitFor();
   assert.deepEqual((await rest('GET', '/v1/secrets')).secrets, []);
   await rest('DELETE', '/v2/groups/vault?force=true');
+});
+
+/** A channel is added, tested and removed, and an app with a timeline is silenced. It needs the cluster key of `keepSecret`. */
+export const addChannel = checked(async (page) => {
+  const paths = [];
+  const receiver = createServer((request, response) => { paths.push(request.url); response.end(); }).listen(0, '127.0.0.1').unref();
+  await once(receiver, 'listening');
+  await rest('POST', '/v2/apps', app('/quiet', `echo '${HOSTILE}'`, { instances: 0 }));
+  await page.goto('/ui/app/quiet');
+  await page.getByRole('link', { name: 'Timeline' }).click();
+  await page.locator('td', { hasText: HOSTILE }).waitFor();
+  await checkBothThemes(page);
+  await page.getByRole('link', { name: 'Alerts' }).click();
+  await send(page, 'New channel', { URL: `http://127.0.0.1:${receiver.address().port}/sesame` });
+  await page.locator('#notice', { hasText: 'The signing key of webhook' }).waitFor();
+  await act(page, 'Test');
+  assert.deepEqual(paths, ['/sesame']);
+  await act(page, 'Silence', { 'App, job, group or machine': 'quiet' });
+  await row(page, '/quiet').waitFor();
+  await checkBothThemes(page);
+  await act(page, 'End');
+  await act(page, 'Remove', { 'Type webhook to confirm': 'webhook' });
+  assert.deepEqual(await rest('GET', '/v1/channels'), { channels: [], silences: [] });
+  await rest('DELETE', '/v2/apps/quiet?force=true');
 });
 
 /** A quota is set, loses the amount whose field is cleared, and is removed. */

@@ -16,7 +16,8 @@ const FULL = [
   'lookAtEmpty', 'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'openTabs', 'findCause', 'repair', 'upgrade',
   'goBack', 'changeOneOfTwo', 'scaleTooFar', 'scaleByKeyboard', 'followLogs', 'tellTrouble', 'masterReturns', 'readLogs', 'findInLog',
   'drain', 'runJob', 'waitAtMaximum', 'runCommand', 'readEnded', 'manyTabs', 'manyLogs', 'missNothing', 'useRoutes', 'deployByForm',
-  'keepSecret', 'setQuota', 'followLoad', 'finishOnce', 'loseMachine', 'lookAtAll', 'lookAtMany', 'loseLeader', 'signIn',
+  'keepSecret', 'addChannel',
+  'setQuota', 'followLoad', 'finishOnce', 'loseMachine', 'lookAtAll', 'lookAtMany', 'loseLeader', 'signIn',
 ];
 
 const profile = await openProfile();

@@ -16,6 +16,7 @@ mod machine;
 mod masters;
 mod names;
 mod network;
+pub mod notify;
 mod quotas;
 mod releases;
 mod routes;
@@ -511,6 +512,12 @@ An app in /shop gets it as an environment variable with
     Secret {
         #[command(subcommand)]
         verb: SecretVerb,
+    },
+    /// Be told of problems by chat, push message, e-mail or webhook.
+    #[command(after_help = "Example:\n  clusterctl notify add https://ntfy.example.com/ops")]
+    Notify {
+        #[command(subcommand)]
+        verb: notify::NotifyVerb,
     },
     /// Show the audit log: who changed what, and which requests were rejected.
     #[command(after_help = "Example:\n  clusterctl audit -f")]

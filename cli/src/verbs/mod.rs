@@ -109,6 +109,7 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Volumes { verb: None | Some(VolumesVerb::List), .. }
         | Verb::Policy { verb: PolicyVerb::Show { .. } }
         | Verb::Quota { verb: QuotaVerb::List { .. } }
+        | Verb::Notify { verb: crate::args::notify::NotifyVerb::List }
         | Verb::Token { verb: TokenVerb::List }
         | Verb::Ca { verb: CaVerb::Show }
         | Verb::Jobs(JobsArgs { start: None, save: None, remove: None, .. })
@@ -205,6 +206,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Token { verb } => tokens::run(master, output, verb).await?,
         Verb::Login(args) => login::run(master, &args).await?,
         Verb::Policy { verb } => access::policy(master, output, verb).await?,
+        Verb::Notify { verb } => cluster::notify::run(master, output, verb).await?,
         Verb::Quota { verb } => quotas::run(master, output, verb).await?,
         Verb::Secret { verb } => access::secret(master, output, verb).await?,
         Verb::Audit(args) => access::audit(master, output, &args).await?,

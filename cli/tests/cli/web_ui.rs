@@ -50,6 +50,8 @@ fn the_commands_that_pages_show_are_valid() {
         "/ui/secrets",
         "/ui/quotas",
         "/ui/tokens",
+        "/ui/alerts",
+        "/ui/timeline/t/good",
         "/ui/network",
     ] {
         let page = cluster.cluster.exchange("GET", path, b"").unwrap();

@@ -32,6 +32,7 @@ macro_rules! described_objects {
 
 mod access;
 mod agents;
+mod alerts;
 mod apps;
 mod backups;
 mod deployments;
@@ -57,6 +58,7 @@ mod volumes;
 
 pub use access::*;
 pub use agents::*;
+pub use alerts::*;
 pub use apps::*;
 pub use backups::*;
 pub use deployments::*;

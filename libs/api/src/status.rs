@@ -81,7 +81,7 @@ described_objects! {
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub unknown: bool,
         /// What it is about.
-        #[schemars(extend("enum" = ["master", "agent", "deployment", "app", "job", "access", "route", "store", "volume"]))]
+        #[schemars(extend("enum" = ["master", "agent", "deployment", "app", "job", "access", "channel", "route", "store", "volume"]))]
         pub kind: Keyword,
         /// The name of the master or the host, the id of the app or the job, or the host name of the route.
         pub name: String,

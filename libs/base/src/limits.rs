@@ -215,6 +215,12 @@ limits! {
     JOIN_TOKENS_MAX: usize = 1000;
     /// Access tokens that have not expired. Each request with a token compares it with all. 409 beyond.
     ACCESS_TOKENS_MAX: usize = 1000;
+    /// Notification channels, ping URLs included. The leader checks the problems of each group that has one. 409 beyond.
+    CHANNELS_MAX: usize = 100;
+    /// Silences that have not expired. 409 beyond.
+    SILENCES_MAX: usize = 1000;
+    /// Unresolved alerts of a channel, and apps and jobs with problems on their timeline. Both are in the replicated state.
+    ALERTS_MAX: usize = 1000;
     /// Groups with a policy. 409 beyond.
     GROUP_POLICIES_MAX: usize = 1000;
     /// Groups with a quota. Each pass of the queue may read all. 409 beyond.

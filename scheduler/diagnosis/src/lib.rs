@@ -3,6 +3,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod alerts;
 pub mod app_address;
 pub mod changes;
 pub mod measured;

@@ -5,7 +5,7 @@
 //! follows the state with the DNS names. [`quorum`] connects, adds and removes masters, and [`rpc`] accepts the connections of
 //! agents and masters. [`certificates`] are those of masters and agents, and [`route_certificates`] those that ingresses serve.
 //! [`table_feed`] keeps the routing and network tables of agents up to date.
-//! [`tree_store`] passes uploaded files to agents, and keeps their copies.
+//! [`tree_store`] passes uploaded files to agents, and keeps their copies. [`notifications`] tells people of problems.
 //! [`volume_transfers`] backs up, restores and moves persistent volumes.
 
 pub mod agent_sessions;
@@ -14,6 +14,7 @@ pub mod certificates;
 pub mod context;
 pub mod dns_zone;
 pub mod leader;
+pub mod notifications;
 pub mod quorum;
 pub mod recovery;
 pub mod replication;

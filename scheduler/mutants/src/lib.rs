@@ -113,6 +113,10 @@ pub enum Mutant {
     ExpireExisting,
     /// Time that was counted before an expiry was renewed is taken off the new one.
     IgnoreRenewal,
+    /// A delivery is recorded for a channel that has replaced the one that got it.
+    ConfuseChannels,
+    /// A leader resolves alerts before the agents have connected to it.
+    ResolveUnseen,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

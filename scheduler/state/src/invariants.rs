@@ -105,6 +105,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         queue_counters: _,
         group_releases: _,
         expiries: _,
+        alerting: _,
         backups: _,
     } = before;
     // Invariants bound other times by this one, which only grows.

@@ -39,6 +39,9 @@ pub enum PageRoute {
     Network,
     Masters,
     Events,
+    Alerts,
+    /// The timeline of an app or a group.
+    Timeline(String),
     Unknown,
 }
 
@@ -67,6 +70,8 @@ impl PageRoute {
             ["volumes"] => Self::Volumes,
             ["secrets"] => Self::Secrets,
             ["quotas"] => Self::Quotas,
+            ["alerts"] => Self::Alerts,
+            ["timeline", ref path @ ..] => Self::Timeline(app(path)),
             ["tokens"] => Self::Tokens,
             ["agents"] => Self::Agents,
             ["agent", id] => Self::Agent(text(id)),

@@ -7,6 +7,7 @@ pub mod ca;
 pub mod events;
 pub mod masters;
 pub mod network;
+pub mod notify;
 pub mod quotas;
 mod volume_copies;
 pub mod volumes;

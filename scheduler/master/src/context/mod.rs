@@ -10,10 +10,12 @@ pub mod keys;
 pub mod leader_probes;
 mod master_clocks;
 pub mod memory_guard;
+pub mod notifier;
 pub mod options;
 mod pipe;
 pub mod transfer_activity;
 mod tree_sources;
+mod visible;
 pub mod volume_activity;
 
 use std::collections::BTreeMap;
@@ -308,6 +310,8 @@ pub struct MasterContext {
     pub disks: DiskGuard,
     /// Which masters do not reach the REST API of the leader.
     pub leader_probes: LeaderProbes,
+    /// What notification channels are to be told.
+    pub notifier: notifier::Notifier,
     /// The transfers and measurements of persistent volumes.
     pub volumes: VolumeActivity,
     /// The transfers between agents.
@@ -342,6 +346,7 @@ impl MasterContext {
             memory: MemoryGuard::default(),
             disks: DiskGuard::default(),
             leader_probes: LeaderProbes::default(),
+            notifier: notifier::Notifier::default(),
             volumes: VolumeActivity::default(),
             transfers: TransferActivity::new(options.relay_limit),
             tree_sources: SourcePools::default(),

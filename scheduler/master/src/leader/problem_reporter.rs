@@ -1,9 +1,12 @@
 //! Logs when a problem begins and ends, each on a line of its own with the host or the app ([`ProblemLog`]). The leader
-//! reports the problems of the cluster, and each master that it knows no leader.
+//! reports the problems of the cluster, and each master that it knows no leader. Notifications use the same checks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::ids::GroupId;
+use diagnosis::alerts::Findings;
 use diagnosis::problems::{
     ClusterView, Problem, ProblemCause, ProblemChange, ProblemKind, ProblemLog, no_leader, problems,
 };
@@ -12,6 +15,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::context::notifier::ProblemCheck;
 use crate::context::{Leadership, MasterContext};
 
 /// Shortest pause between two checks.
@@ -58,12 +62,13 @@ fn current_leadership(leaderships: &mut watch::Receiver<Leadership>, led: &mut P
     current.clone()
 }
 
-/// Returns what is not well in the cluster that this master leads.
+/// Returns what is not well in the cluster that this master leads, and passes it on to the notification channels.
 async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
+    let at = cluster.elapsed();
     let masters = cluster.masters().await.unwrap_or_default();
     let cluster = cluster.clone();
     let finding = tokio::task::spawn_blocking(move || {
-        problems(ClusterView {
+        let view = ClusterView {
             state: &cluster.state(),
             reports: &cluster.queue_reports.load(),
             waiting_runs: &cluster.waiting_runs.load(),
@@ -76,7 +81,18 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
             requires_tokens: cluster.requires_tokens(),
             requires_tls: cluster.options.requires_tls(),
             now: now(),
-        })
+        };
+        let found = problems(view);
+        let mut by_group = BTreeMap::new();
+        for group in view.state.alerting.channels.values().filter_map(|channel| channel.group()) {
+            by_group.entry(group).or_insert_with_key(|group| findings_in(&cluster, view, &found, group));
+        }
+        cluster.notifier.check.store(Arc::new(ProblemCheck {
+            at,
+            by_group,
+            for_timeline: Findings::by_path(&found),
+        }));
+        found
     });
     match finding.await {
         Ok(problems) => problems,
@@ -86,6 +102,21 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
             Err(_) => Vec::new(),
         },
     }
+}
+
+/// Finds a group's problems anew from what its tokens see, because the reasons of `all` may name the apps of others.
+fn findings_in(cluster: &MasterContext, view: ClusterView<'_>, all: &[Problem], group: &GroupId) -> Findings {
+    if group.is_root() || all.is_empty() {
+        return Findings::by_cause(view.state, all, group, view.now);
+    }
+    let view = ClusterView {
+        state: &view.state.visible_in(group),
+        reports: &cluster.queue_reports_in(group),
+        waiting_runs: &cluster.waiting_runs_in(group),
+        agents: &view.agents.without_reports(),
+        ..view
+    };
+    Findings::by_cause(view.state, &problems(view), group, view.now)
 }
 
 fn write(changes: Vec<ProblemChange>) {

@@ -1,7 +1,7 @@
 //! Requests to an ACME authority, each on a connection of its own.
 
 use std::error::Error;
-use std::io;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,22 +9,17 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use base::time::Timestamp;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Limited};
-use hyper::header::{HOST, HeaderValue, RETRY_AFTER};
+use hyper::header::RETRY_AFTER;
 use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use identity::proxy::{self, OutgoingStream, ProxySettings};
-use identity::public_tls::{self, RootCertStore};
+use identity::http_client;
+use identity::proxy::ProxySettings;
+use identity::public_tls::RootCertStore;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use system::clock;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 
 /// Time for a request, from the connect to the end of the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Largest response. The longest is a chain of certificates.
-const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 type AnyError = Box<dyn Error + Send + Sync>;
 
@@ -63,33 +58,13 @@ impl AuthorityClient {
         self.retry_after.load_full().as_deref().copied()
     }
 
-    async fn connect(&self, url: &Uri) -> io::Result<Box<dyn OutgoingStream>> {
-        let Some(proxy) = self.proxies.for_uri(url)? else {
-            return Ok(Box::new(TcpStream::connect((proxy::host(url), proxy::port(url))).await?));
-        };
-        let connecting = async {
-            let stream = TcpStream::connect((proxy::host(proxy.uri()), proxy::port(proxy.uri()))).await?;
-            // The CAs of the settings are those of the authority alone.
-            proxy::connect_through(stream, &proxy, url, None).await
-        };
-        connecting.await.map_err(|error| proxy::of_proxy(&proxy, &error))
-    }
-
-    async fn exchange(&self, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, AnyError> {
-        let url = request.uri().clone();
-        let (host, _) = server_of(&url).ok_or("it is not an https:// URL")?;
-        let authority = url.authority().map_or(host, |authority| authority.as_str());
-        request.headers_mut().insert(HOST, HeaderValue::from_str(authority)?);
-        *request.uri_mut() = url.path_and_query().map_or_else(Uri::default, |path| path.clone().into());
-
+    async fn exchange(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, AnyError> {
+        server_of(request.uri()).ok_or("it is not an https:// URL")?;
         self.retry_after.store(None);
-        let stream = public_tls::handshake(self.connect(&url).await?, host, self.roots.as_ref()).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let (parts, body) = sender.send_request(request).await?.into_parts();
+        let (parts, body) =
+            http_client::exchange(request, &self.proxies, self.roots.as_ref()).await?.into_parts();
         let retry_after = parts.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
         self.retry_after.store(retry_after.and_then(|value| retry_time(value, clock::now())).map(Arc::new));
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
         // A load balancer before the authority answers without a problem document, and a response to HEAD has no body.
         let is_limit =
             || serde_json::from_slice(&body).is_ok_and(|problem| has_type(&problem, "rateLimited"));

@@ -9,7 +9,7 @@ use diagnosis::waits::QueueReports;
 use master::context::options::MasterOptions;
 use master::context::{CommandError, MasterContext, StreamPart, StreamSource};
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
-use planner::placement::{PlacementReason, RunReasons};
+use planner::placement::RunReasons;
 use spec::wire::StreamError;
 use state::agent_condition::ObservedConditions;
 use state::{AccessCommand, AuditEntry, Command, Outcome, Requester, RoutingScope, State};
@@ -115,27 +115,12 @@ impl RestrictedCluster {
 
     /// Returns why tasks wait for an agent, by app, as far as the client may see it.
     pub fn queue_reports(&self) -> Arc<QueueReports> {
-        let (all, group) = (self.master.queue_reports.load_full(), self.token_group());
-        if group.is_root() {
-            return all;
-        }
-        let visible = all.iter().filter(|(app, _)| group.contains(app.as_str()));
-        Arc::new(visible.map(|(app, report)| (app.clone(), Arc::new(report.visible_in(&group)))).collect())
+        self.master.queue_reports_in(&self.token_group())
     }
 
     /// Returns why runs wait for an agent, as far as the client may see it.
     pub fn waiting_runs(&self) -> Arc<RunReasons> {
-        let (all, group) = (self.master.waiting_runs.load_full(), self.token_group());
-        if group.is_root() {
-            return all;
-        }
-        let visible = all.iter().filter(|(run, _)| group.contains(&run.job.path()));
-        let hidden = |reason: &PlacementReason| {
-            let mut reason = reason.clone();
-            reason.hide_outside(&group);
-            reason
-        };
-        Arc::new(visible.map(|(run, reason)| (run.clone(), hidden(reason))).collect())
+        self.master.waiting_runs_in(&self.token_group())
     }
 
     /// Returns where the `wanted` apps and runs stand in the queue, as far as the client may see it. Each call sorts the queue.

@@ -246,6 +246,11 @@ mod tests {
         ("/v1/images/shop/web:1", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/secrets", Deploy, Deploy, VISIBLE, VISIBLE),
         ("/v1/secrets/shop/key", Deploy, Deploy, VISIBLE, VISIBLE),
+        ("/v1/channels", View, Admin, VISIBLE, CLUSTER),
+        ("/v1/channels/slack", Admin, Admin, CLUSTER, CLUSTER),
+        ("/v1/channels/slack/test", Admin, Admin, CLUSTER, CLUSTER),
+        ("/v1/silences", View, Deploy, VISIBLE, VISIBLE),
+        ("/v1/timeline/shop", View, Deploy, VISIBLE, VISIBLE),
         ("/v1/audit", Operate, Operate, CLUSTER, CLUSTER),
         ("/v1/whoami", View, View, VISIBLE, VISIBLE),
     ];

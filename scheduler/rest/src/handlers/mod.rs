@@ -1,6 +1,7 @@
 //! The handlers of the routes. They read the published state and turn requests into commands.
 
 pub(crate) mod agents;
+pub(crate) mod alerts;
 pub(crate) mod apply_set;
 pub(crate) mod apps;
 pub(crate) mod backups;

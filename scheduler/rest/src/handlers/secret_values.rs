@@ -74,7 +74,7 @@ pub(crate) async fn offer(api: &ApiContext, request: &ApiRequest, name: &str, va
 }
 
 /// Returns the key with which a value can be stored.
-fn key_for(api: &ApiContext, value: &Bytes) -> ApiResult<ClusterKey> {
+pub(super) fn key_for(api: &ApiContext, value: &Bytes) -> ApiResult<ClusterKey> {
     if value.is_empty() || value.len() > SECRET_BYTES_MAX {
         let message = format!(
             "The value of a secret has 1 to {SECRET_BYTES_MAX} bytes, and this one has {}",

@@ -84,6 +84,7 @@ const HELP: &[(&str, &str)] = &[
     ),
     ("gantry_evictions_total", "Tasks that were evicted, by cause."),
     ("gantry_expiring_groups", "Groups that are removed when their time is over, such as previews."),
+    ("gantry_failing_channels", "Notification channels whose last delivery has failed."),
     (
         "gantry_group_cpus",
         "CPU cores of a group: what its tasks have reserved, and the guarantee and the maximum of its quota.",

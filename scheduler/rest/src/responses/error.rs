@@ -508,7 +508,9 @@ impl From<RefusalReason> for ApiError {
             RefusalReason::Store(state::StoreRefusal::NoImage(_)) => Self::not_found(message),
             RefusalReason::Store(state::StoreRefusal::Full(_)) => Self::conflict(message),
             RefusalReason::Trust(TrustRefusal::NoToken(_)) => Self::not_found(message),
-            RefusalReason::Trust(_) | RefusalReason::Network(_) => Self::conflict(message),
+            RefusalReason::Alert(_) | RefusalReason::Trust(_) | RefusalReason::Network(_) => {
+                Self::conflict(message)
+            }
         }
     }
 }

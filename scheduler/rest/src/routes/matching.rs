@@ -46,6 +46,7 @@ const PATH_PARAMETERS: &[PathParameter] = &[
     PathParameter("agentId", One, "The id of an agent.", "0f4a3c5e-8d5c-11f0-a3d4-0242ac110002-S1"),
     PathParameter("masterId", One, "The id or the name of a master.", "m2"),
     PathParameter("tokenId", One, "The id of a join token.", "1a2b3c4d"),
+    PathParameter("channelName", One, "The name of a notification channel.", "slack"),
     PathParameter("tokenName", One, "The name of an access token.", "ann"),
     PathParameter("secretName", Relative(1), "The name of a secret. Slashes may stand as they are.", "shop/DB_PASSWORD"),
     PathParameter("jobId", One, "The id of a job.", "prod.report"),

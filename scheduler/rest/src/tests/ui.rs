@@ -131,6 +131,8 @@ async fn each_link_and_each_action_of_a_page_has_a_route() {
         "/ui/secrets",
         "/ui/quotas",
         "/ui/tokens",
+        "/ui/alerts",
+        "/ui/timeline",
         "/ui/network",
     ];
     let more =

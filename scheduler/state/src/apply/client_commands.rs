@@ -102,6 +102,11 @@ impl ApplyContext<'_> {
             // It selects only what the token covers.
             Command::Backup(crate::model::BackupCommand::Run { .. }) => Ok(()),
             Command::Store(command) => self.check_path(command.group().map_or("/", GroupId::as_str)),
+            Command::Alert(crate::model::AlertCommand::Silence { subject, .. })
+                if subject.starts_with('/') =>
+            {
+                self.check_path(subject)
+            }
             Command::Job(command) => self.check_job_command(command),
             Command::ChangeJob { expected, change } => {
                 self.check_path(&expected.id.path())?;

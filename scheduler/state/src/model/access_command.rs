@@ -140,6 +140,10 @@ impl Command {
             Self::Volume(command) => vec![command.volume.to_string().into()],
             Self::Job(JobCommand::Create { job }) => vec![job.id.as_str().into()],
             Self::Access(AccessCommand::AddToken { name, .. }) => vec![name.clone()],
+            Self::Alert(
+                super::AlertCommand::AddChannel { name, .. }
+                | super::AlertCommand::Silence { subject: name, .. },
+            ) => vec![name.as_str().into()],
             _ => Vec::new(),
         }
     }

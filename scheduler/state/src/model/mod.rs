@@ -8,6 +8,7 @@
 pub(crate) mod access;
 pub(crate) mod access_command;
 pub(crate) mod agent;
+mod alerts;
 pub(crate) mod app;
 pub(crate) mod app_indexes;
 pub(crate) mod array;
@@ -63,6 +64,7 @@ use uuid::Uuid;
 pub use access::*;
 pub use access_command::*;
 pub use agent::*;
+pub use alerts::*;
 pub use app::*;
 pub use app_indexes::AppsByName;
 pub use array::{ArrayProgress, IndexAttempts, PositionSet};
@@ -126,6 +128,8 @@ pub struct State {
     pub trust: Arc<TrustStore>,
     /// What people and programs may do.
     pub access: Access,
+    /// Notification channels, silences and past problems.
+    pub alerting: Alerting,
     /// The certificates of routes.
     pub certificates: Arc<CertificateStore>,
     /// The uploaded trees and pushed images. The part that a client sees includes those of the groups around its own.

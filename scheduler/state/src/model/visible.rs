@@ -78,6 +78,7 @@ impl State {
             },
             access: self.access.visible_after(&earlier.access, visible.access, group),
             groups,
+            alerting: self.alerting.visible_after(&earlier.alerting, visible.alerting, group),
             root_changes: Vector::new(),
             root_changes_bytes: 0,
             group_releases: filtered(
@@ -260,6 +261,29 @@ impl Access {
             quotas: filtered(visible.quotas, &earlier.quotas, &self.quotas, concerns),
             secrets: filtered(visible.secrets, &earlier.secrets, &self.secrets, has_secret),
             audit: AuditLog::default(),
+        }
+    }
+}
+
+impl super::Alerting {
+    /// Returns what is about a group, given what was `visible` `earlier`.
+    fn visible_after(&self, earlier: &Self, visible: Self, group: &GroupId) -> Self {
+        // A silence of a machine, or of a group around this one, also holds back its notifications.
+        let applies = |subject: &String| {
+            !subject.starts_with('/')
+                || group.contains(subject)
+                || GroupId::parse(subject).is_ok_and(|other| other.contains(group.as_str()))
+        };
+        Self {
+            channels: updated(visible.channels, &earlier.channels, &self.channels, |_, channel| {
+                group.contains(&channel.subject).then(|| channel.clone())
+            }),
+            silences: filtered(visible.silences, &earlier.silences, &self.silences, applies),
+            incidents: updated(visible.incidents, &earlier.incidents, &self.incidents, |path, own| {
+                group
+                    .contains(path)
+                    .then(|| Arc::new(own.iter().map(super::Incident::without_reason).collect()))
+            }),
         }
     }
 }

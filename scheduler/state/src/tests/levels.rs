@@ -32,6 +32,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         let to = Timestamp::from_millis(test.at);
         test.advance(3_600_000);
         test.deploy(vec![app("/ahead", json!({}))]);
+        super::alerts::use_alerts(&mut test);
         test.run(Command::SetTimeBack { to });
         test.at = to.millis();
     }

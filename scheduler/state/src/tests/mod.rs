@@ -2,6 +2,7 @@
 
 mod access;
 mod agents;
+mod alerts;
 mod app_indexes;
 mod arrays;
 mod certificates;

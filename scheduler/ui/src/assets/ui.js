@@ -539,11 +539,12 @@ function requestOf(form) {
   return { url, body, text: form.dataset.method === 'DELETE' ? undefined : raw ?? JSON.stringify(body) };
 }
 
-/** Shows a new access token. The masters keep only its hash. */
-function showToken({ name, token }) {
+/** Shows a new access token or signing key, which no later response has. */
+function showToken({ name, signingKey, token = signingKey }) {
   const copy = { label: 'Copy', run: ({ target }) => navigator.clipboard.writeText(token).then(() => { target.textContent = 'Copied'; }) };
   // Browsers have no clipboard for pages without TLS.
-  say(`The token of ${name} is shown only this once: `, '', ...(navigator.clipboard ? [copy] : []), { label: 'Hide', run: () => say('') });
+  const what = signingKey ? 'signing key' : 'token';
+  say(`The ${what} of ${name} is shown only this once: `, '', ...(navigator.clipboard ? [copy] : []), { label: 'Hide', run: () => say('') });
   const code = document.createElement('code');
   code.textContent = token;
   notice.firstChild.after(code);
@@ -565,7 +566,7 @@ async function sendAction(form) {
   // Otherwise the next Tab would begin at the top of the page.
   sender?.focus({ preventScroll: true });
   const done = ({ json }) => {
-    if (json.token) showToken(json);
+    if (json.token || json.signingKey) showToken(json);
     // Its fields follow the page again: another person may change the same.
     form.reset();
     if (method === 'DELETE') hasRemoved = true;

@@ -81,7 +81,7 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
         AppTab::Metrics => (metrics(context, entry), &CHART_FILES),
         AppTab::Versions => (versions(context, entry), &[]),
         AppTab::Definition => (definition(context, entry), &[]),
-        AppTab::Overview | AppTab::Logs => (overview(context, entry), &["output.js"]),
+        AppTab::Overview | AppTab::Logs | AppTab::Timeline => (overview(context, entry), &["output.js"]),
     };
     Page::new(id.as_str(), format!("app:{id}"), html! { (heading(context, entry, tab)) (content) })
         .loading(files)

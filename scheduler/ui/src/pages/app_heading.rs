@@ -23,12 +23,13 @@ pub(super) enum AppTab {
     Overview,
     Metrics,
     Logs,
+    Timeline,
     Versions,
     Definition,
 }
 
 impl AppTab {
-    /// Returns the tab that `tab` in the query names. The logs have an address of their own.
+    /// Returns the tab that `tab` in the query names. The logs and the timeline have addresses of their own.
     pub fn of(context: &PageContext<'_>) -> Self {
         match context.query.get("tab") {
             Some("metrics") => Self::Metrics,
@@ -71,6 +72,7 @@ pub(super) fn heading(context: &PageContext<'_>, entry: &Arc<AppEntry>, shown: A
         ("Overview", url.clone(), AppTab::Overview),
         ("Metrics", format!("{url}?tab=metrics"), AppTab::Metrics),
         ("Logs", logs_url(id), AppTab::Logs),
+        ("Timeline", format!("/ui/timeline{id}"), AppTab::Timeline),
         ("Versions", format!("{url}?tab=versions"), AppTab::Versions),
         ("Definition", format!("{url}?tab=definition"), AppTab::Definition),
     ];

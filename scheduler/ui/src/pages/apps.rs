@@ -230,6 +230,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             @if !rows.is_empty() { (table(&COLUMNS, shown.items.iter().map(|row| table_row(context, row)))) }
         }
         (shown.links)
+        @if !rows.is_empty() { p data-key="timeline" { a href={ "/ui/timeline" (group) } { "Timeline" } } }
         (super::releases::of_group(context, &group))
     };
     Page::new(if group == "/" { "Apps" } else { group.as_str() }, "app:", content)

@@ -1,6 +1,7 @@
 //! One module for each page, and which of them an address leads to.
 
 mod agents;
+mod alerts;
 mod app;
 mod app_heading;
 mod apps;
@@ -23,6 +24,7 @@ mod secrets;
 mod shares;
 pub(crate) mod sign_in;
 mod task;
+mod timeline;
 mod tokens;
 mod volumes;
 
@@ -68,6 +70,8 @@ pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
         PageRoute::Backups => backups::page(context),
         PageRoute::Secrets => secrets::page(context),
         PageRoute::Quotas => shares::page(context),
+        PageRoute::Alerts => alerts::page(context),
+        PageRoute::Timeline(path) => timeline::page(context, path),
         PageRoute::Tokens => tokens::page(context),
         PageRoute::Agents => agents::list_page_of_agents(context),
         PageRoute::Agent(id) => agents::page(context, id),

@@ -126,6 +126,7 @@ pub fn problem_info(problem: &Problem) -> ProblemInfo {
         ProblemKind::App => "app",
         ProblemKind::Job => "job",
         ProblemKind::Access => "access",
+        ProblemKind::Channel => "channel",
         ProblemKind::Route => "route",
         ProblemKind::Store => "store",
         ProblemKind::Backup => "backup",

@@ -5,6 +5,7 @@ pub mod app;
 pub mod app_status;
 pub mod backups;
 pub mod change_plan;
+pub mod channels;
 pub mod cluster_status;
 pub mod deployment;
 pub mod ingress;
@@ -18,6 +19,7 @@ pub mod queue;
 pub mod releases;
 pub mod shares;
 pub mod task;
+pub mod timeline;
 pub mod volumes;
 
 /// Returns the texts of ids.

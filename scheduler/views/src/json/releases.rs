@@ -12,7 +12,7 @@ pub fn origin_of(state: &State, app: &App) -> Option<ReleaseOrigin> {
     releases.iter().find(|release| release.version == app.version).map(|release| origin(release))
 }
 
-fn origin(release: &GroupRelease) -> ReleaseOrigin {
+pub(super) fn origin(release: &GroupRelease) -> ReleaseOrigin {
     let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     ReleaseOrigin {
         number: release.number,

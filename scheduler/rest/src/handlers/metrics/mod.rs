@@ -237,6 +237,8 @@ fn add_network(samples: &mut Samples, state: &State) {
 fn add_store(samples: &mut Samples, state: &State) {
     let (trees, unprotected) = (&state.store.trees, state.unprotected_trees());
     samples.gauge("gantry_store_bytes", trees.values().map(|record| record.bytes).sum::<u64>() as f64);
+    let failing = state.alerting.channels.values().filter(|channel| channel.failure.is_some());
+    samples.gauge("gantry_failing_channels", failing.count() as f64);
     samples.gauge("gantry_expiring_groups", state.expiries.len() as f64);
     samples.gauge("gantry_store_trees", trees.len() as f64);
     for (name, health) in [("degraded", TreeHealth::Degraded), ("unavailable", TreeHealth::Unavailable)] {

@@ -3,6 +3,7 @@
 //! format is refused as a whole. Derived indexes are not written; restoring rebuilds them.
 
 mod access;
+mod alerts;
 mod certificates;
 mod chunks;
 mod records;

@@ -176,6 +176,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
             state.masters = masters.into_iter().map(entry).collect();
         }
         SnapshotRecord::Trust(trust) => state.trust = trust,
+        SnapshotRecord::Alerting(record) => super::alerts::restore(&mut state.alerting, record),
         SnapshotRecord::Releases(group, releases) => drop(state.group_releases.insert(group, releases)),
         SnapshotRecord::Expiry(group, expiry) => drop(state.expiries.insert(group, expiry)),
         SnapshotRecord::Backups(backups) => state.backups = Some(backups),

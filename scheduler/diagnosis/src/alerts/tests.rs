@@ -1,0 +1,69 @@
+//! Tests of what is due for a channel.
+
+use state::Silence;
+
+use super::*;
+use crate::problems::no_leader;
+
+fn of_app(name: &str, severity: Severity) -> Problem {
+    Problem { severity, kind: ProblemKind::App, cause: ProblemCause::App, ..no_leader(name) }
+}
+
+fn findings(problems: &[Problem]) -> Findings {
+    Findings::by_cause(&State::default(), problems, &GroupId::root(), Timestamp::default())
+}
+
+/// Returns how many alerts fire and are resolved at the last of these checks, each with its time in seconds.
+fn due(known: &[Problem], checks: &[(u64, &[Problem])]) -> [usize; 2] {
+    let mut timers = AlertTimers::default();
+    let mut last = AlertChanges::default();
+    for (at, problems) in checks {
+        last = timers.due(
+            &findings(problems),
+            &findings(known).alerts,
+            Duration::from_secs(60),
+            Duration::from_secs(*at),
+        );
+    }
+    [last.fired.len(), last.resolved.len()]
+}
+
+#[test]
+fn problems_are_sent_together_when_one_has_lasted_without_a_break() {
+    let all = ["/a", "/b", "/c"].map(|name| of_app(name, Severity::Warning));
+    assert_eq!(due(&[], &[(0, &all), (59, &all)]), [0, 0]);
+    assert_eq!(due(&[], &[(0, &all), (30, &[]), (35, &all), (60, &all)]), [0, 0]);
+    assert_eq!(due(&[], &[(0, &all[..1]), (30, &all[..2]), (31, &all), (60, &all)]), [2, 0]);
+    assert_eq!(due(&all, &[(0, &[]), (59, &[])]), [0, 0]);
+    assert_eq!(due(&all, &[(0, &[]), (60, &all[..1])]), [0, 2]);
+}
+
+#[test]
+fn a_known_problem_is_sent_again_only_when_it_becomes_critical() {
+    let [critical, warning, notice] =
+        [Severity::Critical, Severity::Warning, Severity::Notice].map(|severity| [of_app("/a", severity)]);
+    assert_eq!(due(&warning, &[(0, &critical), (60, &critical)]), [1, 0]);
+    assert_eq!(due(&critical, &[(0, &warning), (60, &warning)]), [0, 0]);
+    assert_eq!(due(&[], &[(0, &notice), (60, &notice)]), [0, 0]);
+    let [before, after] =
+        ["m1", "m2"].map(|leader| [Problem { cause: ProblemCause::TwoMasters, ..no_leader(leader) }]);
+    assert_eq!(due(&before, &[(0, &after), (60, &after)]), [0, 0]);
+}
+
+#[test]
+fn a_silence_holds_back_its_group_until_it_expires_and_resolves_nothing() {
+    let mut state = State::default();
+    state.alerting.silences.insert("/shop".to_owned(), Silence { expires_at: Timestamp::from_millis(10) });
+    let job = Problem { kind: ProblemKind::Job, ..of_app("shop.report", Severity::Warning) };
+    let problems = [of_app("/shop/web", Severity::Warning), of_app("/shopping", Severity::Warning), job];
+    let counts = |group, millis| {
+        let found = Findings::by_cause(
+            &state,
+            &problems,
+            &GroupId::parse(group).unwrap(),
+            Timestamp::from_millis(millis),
+        );
+        [found.alerts.len(), found.present.len()]
+    };
+    assert_eq!([counts("/", 9), counts("/", 10), counts("/shop", 10)], [[1, 3], [3, 3], [2, 2]]);
+}

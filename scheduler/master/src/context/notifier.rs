@@ -1,0 +1,66 @@
+//! What the parts of a leader hand to its notification channels.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use base::ids::GroupId;
+use diagnosis::alerts::Findings;
+use tokio::sync::broadcast;
+
+/// News that a channel may lag behind while a delivery takes its time.
+const NEWS_BACKLOG: usize = 4096;
+
+/// The input of the channels. Nothing here waits for them.
+#[derive(Debug)]
+pub struct Notifier {
+    pub(crate) check: ArcSwap<ProblemCheck>,
+    pub(crate) news: broadcast::Sender<News>,
+}
+
+/// The latest check for problems.
+#[derive(Debug, Default)]
+pub(crate) struct ProblemCheck {
+    /// When it began, by [`MasterContext::elapsed`](super::MasterContext::elapsed).
+    pub at: Duration,
+    /// For each group with a channel.
+    pub by_group: BTreeMap<GroupId, Findings>,
+    pub for_timeline: Findings,
+}
+
+/// Something that has happened to the app or the job with the path `subject`, and that needs no all-clear.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct News {
+    pub subject: String,
+    pub kind: NewsKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum NewsKind {
+    Released,
+    RolledBack,
+    RunSucceeded,
+    RunFailed,
+    RunStopped,
+    BackedUp,
+    Test,
+}
+
+impl Default for Notifier {
+    fn default() -> Self {
+        Self { check: ArcSwap::default(), news: broadcast::channel(NEWS_BACKLOG).0 }
+    }
+}
+
+impl Notifier {
+    /// Has the ping URLs requested that watch the backups of this path.
+    pub fn backup_succeeded(&self, path: &str) {
+        self.announce(path.to_owned(), NewsKind::BackedUp);
+    }
+
+    pub(crate) fn announce(&self, subject: String, kind: NewsKind) {
+        // There may be no channel.
+        let _ = self.news.send(News { subject, kind });
+    }
+}

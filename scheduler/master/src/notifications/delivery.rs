@@ -1,0 +1,124 @@
+//! Keeps the URL of a channel secret, and makes one attempt to deliver a message to it.
+
+use std::time::Duration;
+
+use diagnosis::alerts::one_line;
+use identity::{ClusterKey, http_client};
+use state::{AlertCommand, Channel, ChannelKind, Command};
+use system::clock::now;
+use url::Url;
+
+use super::email::MailServer;
+use super::message::{Envelope, Message};
+use super::requests::request;
+use crate::context::MasterContext;
+use crate::context::notifier::{News, NewsKind};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const URL_BYTES_MAX: usize = 2048;
+const URL_PURPOSE: &str = "notification channel";
+
+/// Why a message was not accepted. The text never has the URL, nor a response's body, which may repeat it.
+#[derive(Debug)]
+pub(super) struct DeliveryError {
+    pub text: String,
+    pub retry_after: Duration,
+}
+
+impl<E: ToString> From<E> for DeliveryError {
+    fn from(error: E) -> Self {
+        Self { text: one_line(&error.to_string()), retry_after: Duration::ZERO }
+    }
+}
+
+/// Returns the kind of channel that a URL looks like.
+pub fn guess_kind(url: &str) -> ChannelKind {
+    let Ok(url) = Url::parse(url) else { return ChannelKind::Webhook };
+    match url.host_str().unwrap_or_default() {
+        _ if url.scheme().starts_with("smtp") => ChannelKind::Email,
+        "hooks.slack.com" => ChannelKind::Slack,
+        "discord.com" | "discordapp.com" => ChannelKind::Discord,
+        host if host.starts_with("ntfy.") => ChannelKind::Ntfy,
+        _ if url.path().ends_with("/api/v2/alerts") => ChannelKind::Alertmanager,
+        _ => ChannelKind::Webhook,
+    }
+}
+
+/// Checks that a URL suits a channel, and stores it there encrypted.
+pub fn set_url(channel: &mut Channel, text: &str, key: &ClusterKey) -> Result<(), String> {
+    if text.len() > URL_BYTES_MAX || text.contains(char::is_whitespace) {
+        return Err(format!("it must have no spaces and at most {URL_BYTES_MAX} bytes"));
+    }
+    let mut url =
+        Url::parse(text).map_err(|error| format!("{error}; expected https://HOST/PATH or smtp://HOST"))?;
+    match (channel.kind, url.path()) {
+        (ChannelKind::Ntfy, "/") => return Err("it lacks the topic".to_owned()),
+        (ChannelKind::Alertmanager, "/") => url.set_path("/api/v2/alerts"),
+        _ => {}
+    }
+    match channel.kind {
+        ChannelKind::Email => drop(MailServer::at(&url).map_err(|error| error.to_string())?),
+        _ => drop(http_client::parse_url(url.as_str()).map_err(|error| error.to_string())?),
+    }
+    channel.server = url.host_str().unwrap_or_default().to_owned();
+    channel.sealed_url = key.seal(URL_PURPOSE, url.as_str().as_bytes());
+    Ok(())
+}
+
+/// Returns the key of a webhook's signatures. It is derived, so that it need not be stored.
+pub fn signing_key(channel: &Channel, key: &ClusterKey) -> String {
+    base::hex::encode(&key.fingerprint("webhook", &channel.id.to_be_bytes()))
+}
+
+/// Sends a test message at once.
+pub async fn send_test(cluster: &MasterContext, name: &str, channel: &Channel) -> Result<(), String> {
+    let news = vec![News { subject: name.to_owned(), kind: NewsKind::Test }];
+    deliver(cluster, name, channel, &Message { news, ..Message::default() }).await.map_err(|error| error.text)
+}
+
+/// Sends a message, and records for `status` whether the channel works.
+pub(super) async fn deliver(
+    cluster: &MasterContext,
+    name: &str,
+    channel: &Channel,
+    message: &Message,
+) -> Result<(), DeliveryError> {
+    let result = attempt(cluster, channel, message).await;
+    let failure = result.as_ref().err().map(|error| error.text.clone());
+    if failure != channel.failure {
+        // If this is lost, the next attempt finds the same difference.
+        let _ = cluster
+            .propose(Command::Alert(AlertCommand::SetFailure {
+                name: name.to_owned(),
+                id: channel.id,
+                failure,
+            }))
+            .await;
+    }
+    result
+}
+
+async fn attempt(cluster: &MasterContext, channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
+    let key = cluster.tls.cluster_key().ok_or("the leader does not have the cluster key")?;
+    let url =
+        key.open(URL_PURPOSE, &channel.sealed_url).ok_or("its URL was encrypted with another cluster key")?;
+    let url = String::from_utf8(url)?;
+    let envelope = Envelope {
+        message,
+        channel,
+        cluster: cluster.options.label.as_ref().map_or("Gantry", |label| &label.text),
+        master_url: &cluster.options.advertised_url(),
+        now: now(),
+    };
+    if channel.kind == ChannelKind::Email {
+        let server = MailServer::at(&url.parse()?)?;
+        let sent = tokio::time::timeout(TIMEOUT, server.send(envelope)).await;
+        return Ok(sent.map_err(|_| format!("no answer within {} s", TIMEOUT.as_secs()))??);
+    }
+    let response = http_client::send(request(&url, envelope, &signing_key(channel, &key))?, TIMEOUT).await?;
+    if response.status().is_success() {
+        return Ok(());
+    }
+    let retry_after = http_client::retry_after(response.headers()).unwrap_or_default();
+    Err(DeliveryError { text: format!("{} answered {}", channel.server, response.status()), retry_after })
+}

@@ -1,0 +1,60 @@
+//! Tests of URLs and of the form of messages. Nothing is sent.
+
+use std::sync::Arc;
+
+use base::time::Timestamp;
+use identity::ClusterKey;
+use proptest::prelude::*;
+use serde_json::Value;
+use state::{Alert, Channel, ChannelKind};
+
+use super::message::{Envelope, Message};
+use super::requests::request;
+use super::{guess_kind, set_url};
+
+#[test]
+fn a_bad_url_is_refused_without_being_repeated() {
+    let mail = "from=a@example.com&to=b@example.com";
+    for (url, reason) in [
+        ("SECRET".to_owned(), "expected"),
+        ("file:///SECRET".to_owned(), "https://"),
+        ("https://example.com/SECRET\r\nHost: a".to_owned(), "spaces"),
+        ("https://:SECRET@ntfy.example.com".to_owned(), "topic"),
+        ("smtp://ann:SECRET@example.com?from=a@example.com".to_owned(), "to=ADDRESS"),
+        (format!("smtp://ann:SECRET@example.com?{mail}&tls=none"), "only sent with TLS"),
+        (format!("smtp://example.com?{mail}%0D%0ABcc:SECRET@example.com"), "e-mail addresses"),
+    ] {
+        let mut channel = Channel { kind: guess_kind(&url), ..Channel::default() };
+        let error = set_url(&mut channel, &url, &ClusterKey::generate()).unwrap_err();
+        assert!(error.contains(reason) && !error.contains("SECRET"), "{url}: {error}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn any_names_and_reasons_stay_text_within_the_limits(text in "(```|<!here>|@all|\r\nBcc: a|=\\?|&|é|\\PC){0,300}", count in 1..50_usize) {
+        let alert = Arc::new(Alert { subject: text.clone(), reason: text.clone(), affects: text, ..Alert::default() });
+        let mut message = Message::default();
+        message.changes.fired = vec![alert; count];
+        let build = |kind| {
+            let channel = &Channel { kind, ..Channel::default() };
+            let envelope = Envelope { message: &message, channel, cluster: "c", master_url: "https://m", now: Timestamp::default() };
+            request("https://example.com/a", envelope, "").unwrap()
+        };
+        for (kind, key, limit, forbidden) in [
+            (ChannelKind::Slack, "text", 4000, "<"),
+            (ChannelKind::Mattermost, "text", 4000, "@all"),
+            (ChannelKind::Discord, "content", 2000, "\nBcc"),
+        ] {
+            let body: Value = serde_json::from_slice(build(kind).body()).unwrap();
+            let text = body[key].as_str().unwrap();
+            prop_assert!(text.len() <= limit && text.matches('`').count() == 6 && !text.contains(forbidden), "{text}");
+            let left_out = count - text.matches("\n[c] warning").count();
+            prop_assert!(left_out == 0 || text.contains(&format!("\nand {left_out} more\n")), "{text}");
+        }
+        let push = build(ChannelKind::Ntfy);
+        prop_assert!(push.body().len() < 4096 && !push.headers()["title"].as_bytes().contains(&b'='));
+    }
+}
