@@ -35,6 +35,7 @@ mod refused_options;
 mod restarts;
 mod security;
 mod shared_services;
+mod snapshots;
 mod store;
 mod test_setup;
 mod volume_copies;

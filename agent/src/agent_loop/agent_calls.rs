@@ -25,6 +25,7 @@ use crate::trees::TreeCache;
 /// What the answer to one call needs of the agent.
 pub(super) struct CallContext {
     disk: Arc<DataDir>,
+    snapshots: crate::snapshots::Snapshots,
     trees: TreeCache,
     archiver: TransferResult<Arc<LogArchiver>>,
     /// The runtime of the task that the call is about, unless the task has been removed from it.
@@ -120,6 +121,11 @@ impl AgentLoop {
             _ => None,
         };
         let is_volume_in_use = match call {
+            AgentCall::Mirror(transfer::MirrorCall::Send(request)) => {
+                request.stopped.as_ref().is_some_and(|instance| {
+                    request.volumes.iter().any(|volume| self.core.may_write_to(&volume.source, instance))
+                })
+            }
             AgentCall::Volume(call) => call
                 .stopped
                 .as_ref()
@@ -142,6 +148,7 @@ impl AgentLoop {
             pull,
             docker_socket: self.options.docker_socket.clone(),
             disk: self.disk.clone(),
+            snapshots: self.snapshots(),
             trees: self.trees.clone(),
             archiver: self
                 .archiver
@@ -167,6 +174,13 @@ async fn answer(context: CallContext, call: AgentCall, body: TransferBody) -> Tr
         }
         AgentCall::Copy(call) => {
             volume_copies::answer(context.disk, call, context.is_volume_in_use, context.docker_socket).await
+        }
+        AgentCall::Mirror(call) => {
+            crate::snapshots::mirror_calls::answer(context.snapshots, call, context.is_volume_in_use, body)
+                .await
+        }
+        AgentCall::PackSnapshot(key, pause_millis_max) => {
+            context.snapshots.pack(&key, pause_millis_max).await
         }
         AgentCall::KeepVolume(at, name) => {
             super::task_writes::keep_volume(context.runtime, &context.disk, at, name).await

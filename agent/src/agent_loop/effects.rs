@@ -247,7 +247,8 @@ impl AgentLoop {
             }
             Effect::Restart { task, host_ports } => {
                 if let Some(runtime) = self.registry.get(RuntimeKind::Docker) {
-                    self.operations.restart(runtime, task, host_ports, self.reserved_ports());
+                    let volumes = self.core.volumes_of(&task);
+                    self.operations.restart(runtime, task, volumes, host_ports, self.reserved_ports());
                 }
             }
             Effect::CancelLaunch(task) => self.operations.cancel_launch(&task),
@@ -586,6 +587,7 @@ impl AgentLoop {
                 self.on_memory_measured();
                 self.core.memory_measured(&memory, now)
             }
+            AgentEvent::UsersAsked(query) => self.on_users_query(query),
             AgentEvent::Called(call) => self.on_call(*call, now),
             AgentEvent::TaskStreamEnded(stream) => {
                 self.task_streams.remove(&stream);

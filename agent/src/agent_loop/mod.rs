@@ -22,6 +22,7 @@ mod task_trees;
 mod task_writes;
 mod timer;
 mod volume_copies;
+mod volume_users;
 
 use std::collections::HashMap;
 use std::io;
@@ -139,6 +140,8 @@ pub async fn run(mut options: AgentOptions, shutdown: CancellationToken) -> Resu
         open_files::raise_limit();
     }
     let (disk, mut identity) = open(&options.data_dir, is_real).await?;
+    crate::runtimes::shim::watchdog::thaw_leftovers(disk.root());
+    disk.volumes().clear_scratch();
     if options.ingress == IngressChoice::Off {
         ingress_supervisor::stop(disk.root()).await;
     }

@@ -41,6 +41,7 @@ use crate::launch::rights::{self, LaunchSecrets};
 use crate::log_archiver::LogArchiver;
 use crate::probes::{image_health, prober};
 use crate::sandbox::{self, FetchRules, FetchUsers};
+use crate::snapshots::freezer::Freezer;
 use crate::storage::data_dir::{DataDir, DiskError};
 use crate::task::{Exit, LaunchSpec, ObservedTask, ProgressFn, Runtime, RuntimeError, Signal};
 use crate::trees::TreeCache;
@@ -112,6 +113,8 @@ pub(super) enum AgentEvent {
     TaskStreamEnded(u64),
     /// The leader has sent a call through a tunnel.
     Called(Box<ArrivedCall>),
+    /// A snapshot is about to freeze tasks, or has thawed them.
+    UsersAsked(super::volume_users::UsersQuery),
     /// These persistent volumes are gone.
     VolumesRemoved(Vec<VolumeKey>),
 }
@@ -139,6 +142,7 @@ pub(super) struct FetchSources {
 /// All operations in progress.
 pub(super) struct Operations {
     events: mpsc::Sender<AgentEvent>,
+    pub(super) freezer: Arc<Freezer>,
     launches: HashMap<TaskId, CancellationToken>,
     exit_waits: HashMap<TaskId, AbortOnDropHandle<()>>,
     /// Forwards the exits of each runtime that reports those of all its tasks in one place.
@@ -161,6 +165,7 @@ impl Operations {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let operations = Self {
             events,
+            freezer: Arc::default(),
             launches: HashMap::new(),
             exit_waits: HashMap::new(),
             exit_watchers: HashMap::new(),
@@ -247,7 +252,9 @@ impl Operations {
         let (events, task) = (self.events.clone(), launch.task.clone());
         let progress = progress_sender(self.events.clone(), task.clone());
         let slow_launches = self.events.clone();
+        let freezer = self.freezer.clone();
         let starting = self.run_launch_step(task, async move {
+            let _no_snapshot = freezer.admit_start(&volumes).await;
             make_sandbox(kind, &launch, &disk, secrets).await?;
             let volumes = StartingVolumes::label(disk, volumes).await;
             let started = match kind {
@@ -271,11 +278,14 @@ impl Operations {
         &mut self,
         runtime: Arc<dyn Runtime>,
         task: TaskId,
+        volumes: Vec<VolumeKey>,
         host_ports: Vec<u16>,
         reserved_ports: Vec<(u16, u16)>,
     ) {
         let slow_launches = self.events();
+        let freezer = self.freezer.clone();
         let starting = self.run_launch_step(task.clone(), async move {
+            let _no_snapshot = freezer.admit_start(&volumes).await;
             let restarting = runtime.restart(&task, host_ports, reserved_ports);
             start_container(restarting, &slow_launches).await.map(AgentEvent::Started)
         });
@@ -392,6 +402,7 @@ impl Operations {
         {
             return;
         }
+        self.freezer.interrupt(&task);
         if signal == Signal::Kill && self.kills.get(&task).is_some_and(|kill| !kill.is_finished()) {
             return;
         }
@@ -464,6 +475,7 @@ impl Operations {
 
     /// Drops everything that belongs to a task that has been removed.
     pub(super) fn forget(&mut self, task: &TaskId) {
+        self.freezer.forget(task);
         self.exit_waits.remove(task);
         self.checks.remove(task);
         self.kills.remove(task);
@@ -474,13 +486,17 @@ impl Operations {
         let limit = self.probe_limits.entry(runtime.kind());
         let limit = limit.or_insert_with(|| Arc::new(Semaphore::new(prober::PROBES_MAX))).clone();
         let checks = specs.into_iter().map(|spec| {
-            let (events, task_id) = (self.events.clone(), task.clone());
-            let checking =
-                prober::run(spec, task.clone(), runtime.clone(), limit.clone(), move |key, result| {
-                    let (events, task) = (events.clone(), task_id.clone());
-                    async move { events.send(AgentEvent::Probed(task, key, result)).await.is_ok() }
-                });
-            AbortOnDropHandle::new(tokio::spawn(checking))
+            let checking = run_check(
+                spec,
+                task.clone(),
+                runtime.clone(),
+                limit.clone(),
+                self.freezer.clone(),
+                self.events(),
+            );
+            AbortOnDropHandle::new(tokio::spawn(
+                self.freezer.clone().suspending(task.clone(), Box::pin(checking)),
+            ))
         });
         let checks = checks.collect();
         self.checks.insert(task.clone(), checks);
@@ -499,6 +515,27 @@ impl Operations {
     pub(super) fn stop_checks(&mut self, task: &TaskId) {
         self.checks.remove(task);
     }
+}
+
+/// Probes a task, and reports the results. A failure that a freeze may have caused counts only if it happens again.
+async fn run_check(
+    spec: ProbeSpec,
+    task: TaskId,
+    runtime: Arc<dyn Runtime>,
+    limit: Arc<Semaphore>,
+    freezer: Arc<Freezer>,
+    events: mpsc::Sender<AgentEvent>,
+) {
+    let report = |key, result| async {
+        let result = match result {
+            ProbeResult::Failed(..) if freezer.was_frozen(&task, spec.timeout) => {
+                Box::pin(prober::probe(&spec, &task, &*runtime)).await
+            }
+            result => result,
+        };
+        events.send(AgentEvent::Probed(task.clone(), key, result)).await.is_ok()
+    };
+    prober::run(spec.clone(), task.clone(), runtime.clone(), limit, report).await;
 }
 
 /// Returns what tells the agent loop of waits for the disk from `wait_min` on, and of the rest of such a wait: otherwise two slow

@@ -443,6 +443,20 @@ impl Core {
         self.tasks.values().flat_map(|task| task.volume_keys()).collect()
     }
 
+    /// The tasks and containers that may have processes with one of these volumes, with their runtimes.
+    pub(crate) fn users_of(&self, volumes: &[VolumeKey]) -> Vec<(TaskId, RuntimeKind)> {
+        let present = self.tasks.values().filter(|task| !task.has_ended() || task.may_run);
+        // Nobody knows what a task mounts whose checkpoint was lost.
+        let users =
+            present.filter(|task| task.app.is_none() || task.volume_keys().any(|key| volumes.contains(&key)));
+        users.filter_map(|task| Some((task.id().clone(), task.own_runtime()?))).collect()
+    }
+
+    /// The keys under which a task may have persistent volumes.
+    pub(crate) fn volumes_of(&self, id: &TaskId) -> Vec<VolumeKey> {
+        self.tasks.get(id).into_iter().flat_map(|task| task.volume_keys()).collect()
+    }
+
     /// Whether a task of this instance, or with these volumes, may still run.
     pub fn may_write_to(&self, volumes: &VolumeKey, instance: &base::ids::InstanceId) -> bool {
         let mut running = self.tasks.values().filter(|task| !task.has_ended() || task.may_run);

@@ -29,7 +29,9 @@ pub fn fate(ground: ReleaseGround, label: &CopyLabel, may_have_writes: bool) -> 
         }
         // Even an empty one may be mounted in its task.
         _ if label.writes.is_some() => CopyFate::SetAside,
-        ReleaseGround::Redundant if label.is_superseded || label.is_incomplete => CopyFate::Deleted,
+        ReleaseGround::Redundant if label.is_superseded || label.is_incomplete || label.is_mirror => {
+            CopyFate::Deleted
+        }
         ReleaseGround::Unclaimed if !may_have_writes || mutants::is_enabled(Mutant::DeleteUnclaimed) => {
             CopyFate::Deleted
         }

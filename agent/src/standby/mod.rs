@@ -245,6 +245,7 @@ impl StandbyConfig {
     pub async fn run(self) {
         info!("the agent has ended: the standby process acts for its tasks");
         let Self { data_dir, docker_socket, resolver } = self;
+        crate::runtimes::shim::watchdog::thaw_leftovers(&data_dir);
         let duties = async {
             tokio::join!(resolver.run(&data_dir), stop_tasks::run(&data_dir, docker_socket.as_deref()));
         };

@@ -4,7 +4,7 @@
 
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base::limits::MANIFEST_BYTES_MAX;
@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult, VolumeAction, VolumeCall};
 
 use super::volume_archive;
-use super::volumes::Volumes;
+use super::volumes::{Volumes, check_takes_passes, locked};
 use crate::host::free_space::{SpaceGuard, SpaceNeed, check_space};
 use crate::sandbox::ConfinedDir;
 
@@ -31,11 +31,13 @@ const PAGE_BYTES: u64 = 4096;
 #[derive(Debug, Default)]
 pub(super) struct CopyProgress {
     /// On the source: the last scan.
-    scan: Option<Scan>,
+    pub(super) scan: Option<Scan>,
+    /// On the source: what its mirror was last sent.
+    pub(super) baseline: Option<Arc<blobs::Baseline>>,
     /// On the target: what the directory contains, if that is known.
-    written: Option<Tree>,
+    pub(super) written: Option<Tree>,
     /// On the target: the pass in progress, and what the directory is to contain after it.
-    wanted: Option<(u64, Tree)>,
+    pub(super) wanted: Option<(u64, Tree)>,
 }
 
 /// Answers a call. `is_in_use`: a task that has to have ended for it may still run.
@@ -109,7 +111,13 @@ pub(crate) async fn measure(volumes: &Volumes, body: TransferBody) -> TransferRe
 }
 
 /// Keeps the progress of a copy for [`KEPT_TIME`] after it is dropped, since nobody says when a move has failed.
-struct KeptProgress(Arc<Mutex<CopyProgress>>);
+pub(crate) struct KeptProgress(Arc<Mutex<CopyProgress>>);
+
+impl KeptProgress {
+    pub(crate) fn of(volumes: &Volumes, key: &VolumeKey) -> Self {
+        Self(volumes.progress_of(key))
+    }
+}
 
 impl Drop for KeptProgress {
     fn drop(&mut self) {
@@ -123,16 +131,14 @@ impl Drop for KeptProgress {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     spawn_blocking(work).await?
 }
 
-fn locked(progress: &Mutex<CopyProgress>) -> MutexGuard<'_, CopyProgress> {
-    progress.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The error after which the leader begins the pass again.
-fn restarted() -> io::Error {
+pub(super) fn restarted() -> io::Error {
     io::Error::new(ErrorKind::ConnectionAborted, "the agent has lost track of the copy")
 }
 
@@ -140,7 +146,7 @@ fn parent_of(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 
-fn check_exists(path: &Path) -> io::Result<()> {
+pub(super) fn check_exists(path: &Path) -> io::Result<()> {
     match path.try_exists()? {
         true => Ok(()),
         false => Err(io::Error::new(ErrorKind::NotFound, format!("{} does not exist", path.display()))),
@@ -154,20 +160,26 @@ fn scan(path: &Path, progress: &mut CopyProgress) -> io::Result<Vec<u8>> {
 }
 
 fn compare(path: &Path, progress: &mut CopyProgress, pass: u64, manifest: &[u8]) -> io::Result<Vec<u8>> {
+    check_takes_passes(path)?;
     let tree = Tree::decode(manifest)?;
     files::make_dir(parent_of(path), files::PRIVATE)?;
     if progress.written.is_none() && path.try_exists()? {
         progress.written = Some(blobs::scan(path, ScanMode::Exact { previous: None })?.tree);
     }
-    let (wanted, present) = (space_of(&tree), progress.written.as_ref().map(space_of).unwrap_or_default());
-    let growth = SpaceNeed {
-        bytes: wanted.bytes.saturating_sub(present.bytes),
-        files: wanted.files.saturating_sub(present.files),
-    };
-    check_space(DiskSpace::of(parent_of(path))?, growth)?;
+    check_space(DiskSpace::of(parent_of(path))?, growth(&tree, progress.written.as_ref()))?;
     let needed = blobs::needed_blocks(&tree, progress.written.as_ref());
     progress.wanted = Some((pass, tree));
     Ok(blobs::encode_refs(&needed))
+}
+
+/// Estimates how much more a copy takes with the tree `wanted`.
+pub(super) fn growth(wanted: &Tree, present: Option<&Tree>) -> SpaceNeed {
+    let wanted = space_of(wanted);
+    let present = present.map(space_of).unwrap_or_default();
+    SpaceNeed {
+        bytes: wanted.bytes.saturating_sub(present.bytes),
+        files: wanted.files.saturating_sub(present.files),
+    }
 }
 
 /// Estimates what a copy takes. Holes that are smaller than a block count as data.

@@ -2,9 +2,13 @@
 //! deletes them.
 
 mod copies;
+mod mirrors;
+mod staging;
 mod task_writes;
 
 pub(crate) use copies::check_not_superseded;
+pub(crate) use mirrors::check_takes_passes;
+pub(crate) use staging::ScratchDir;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -210,7 +214,7 @@ impl Volumes {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

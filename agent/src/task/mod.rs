@@ -563,6 +563,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
         Ok(None)
     }
 
+    /// Returns the name of the control group with all processes of a task; `None` if it has no process.
+    async fn cgroup(&self, _task: &TaskId) -> Result<Option<String>, RuntimeError> {
+        Ok(None)
+    }
+
     /// Returns how many processes and threads a running task has; 0 if that is not known.
     fn process_count(&self, _task: &TaskId) -> u64 {
         0

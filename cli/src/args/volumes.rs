@@ -75,6 +75,12 @@ pub enum VolumesVerb {
         /// Keep the task running. Files that change meanwhile may be inconsistent, so don't use this for a database.
         #[arg(long)]
         live: bool,
+        /// Keep the task running, and archive a consistent snapshot, for which it is frozen briefly.
+        #[arg(long, conflicts_with = "live")]
+        snapshot: bool,
+        /// Fail instead of freezing the task for longer.
+        #[arg(long, requires = "snapshot", value_name = "TIME", default_value = "2s", value_parser = super::duration)]
+        max_pause: Duration,
         /// Replace the file if it exists.
         #[arg(long)]
         force: bool,

@@ -31,6 +31,10 @@ pub enum AgentCall {
     Peer(crate::PeerCall),
     /// Copies, packs or unpacks persistent volumes.
     Volume(crate::VolumeCall),
+    /// Updates or promotes a mirror. Since protocol 10.
+    Mirror(crate::MirrorCall),
+    /// Answers with a tar archive of a snapshot, for which tasks may be frozen for these milliseconds. Since protocol 10.
+    PackSnapshot(spec::task::volumes::VolumeKey, u64),
     /// Releases, packs or renames a copy of volumes that is set aside.
     Copy(crate::CopyCall),
     /// Works with the repository of backups.

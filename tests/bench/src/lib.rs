@@ -8,6 +8,7 @@ mod jobs;
 mod masters;
 mod measurements;
 mod million;
+mod mirror;
 mod network;
 mod pack;
 pub mod place;
@@ -84,6 +85,8 @@ pub enum BenchCommand {
     Backlog(million::backlog::BacklogArgs),
     /// Upload of a directory to two agents, compared with `tar` through TLS, and again after one file has changed.
     Transfer(transfer::TransferBenchArgs),
+    /// The pause and the lost transactions of a PostgreSQL with a mirror, on ext4 and XFS.
+    Mirror(mirror::MirrorBenchArgs),
     /// Disk space and time of a job array with read-only files, compared with one without them.
     Files(files::FilesBenchArgs),
     /// One upload on many agents, with the leader's share and the latency of writes; a volume's move, compared with `tar` through TLS.
@@ -127,6 +130,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Files(options) => files::run(options),
         BenchCommand::Transfer(options) => measure(transfer::run(options)),
         BenchCommand::Network(options) => network::run(options),
+        BenchCommand::Mirror(options) => measure(mirror::run(options)),
         BenchCommand::Compare(options) => compare::run(options),
         BenchCommand::Ui(options) => measure(million::ui::run(options)),
     }

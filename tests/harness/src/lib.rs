@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 pub use clients::rest::RestClient;
-pub use clients::{dns_query, http};
+pub use clients::{bank, dns_query, http};
 pub use clusters::dev_cluster::{DevCluster, DevOptions, DevSetup, remove_dev_cluster};
 pub use clusters::process_cluster::{ProcessCluster, TASK_PORTS};
 pub use host::daemon::{

@@ -281,33 +281,50 @@ impl Cgroup {
             return;
         }
         // Frozen processes cannot fork while they are killed one by one.
-        let frozen = self.freeze(true);
+        let frozen = self.set_frozen(true).is_ok();
+        if frozen {
+            self.wait_until_frozen(Instant::now() + FREEZE_MAX);
+        }
         for pid in self.pids() {
             if let Some(pid) = rustix::process::Pid::from_raw(pid) {
                 let _gone_already = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }
         }
         if frozen {
-            self.freeze(false);
+            self.thaw();
         }
     }
 
-    /// Freezes or thaws the group; returns whether the kernel accepted the request.
-    fn freeze(&self, freeze: bool) -> bool {
-        let (file, value, state) = match (self.version, freeze) {
-            (CgroupVersion::V1, true) => ("freezer.state", "FROZEN", "FROZEN"),
-            (CgroupVersion::V1, false) => ("freezer.state", "THAWED", ""),
-            (CgroupVersion::V2, true) => ("cgroup.freeze", "1", "frozen 1"),
-            (CgroupVersion::V2, false) => ("cgroup.freeze", "0", ""),
-        };
-        if self.write("freezer", file, value).is_err() {
-            return false;
+    /// Asks the kernel to freeze or thaw the group.
+    pub(crate) fn set_frozen(&self, is_frozen: bool) -> io::Result<()> {
+        match self.version {
+            CgroupVersion::V1 => {
+                self.write("freezer", "freezer.state", if is_frozen { "FROZEN" } else { "THAWED" })
+            }
+            CgroupVersion::V2 => self.write("", "cgroup.freeze", if is_frozen { "1" } else { "0" }),
         }
-        let report = if self.version == CgroupVersion::V1 { "freezer.state" } else { "cgroup.events" };
-        let deadline = Instant::now() + FREEZE_MAX;
-        while !self.read("freezer", report).is_some_and(|text| text.contains(state))
-            && Instant::now() < deadline
-        {
+    }
+
+    pub(crate) fn thaw(&self) {
+        let _gone_already = self.set_frozen(false);
+    }
+
+    /// Whether the last request was to freeze the group.
+    pub(crate) fn is_set_frozen(&self) -> bool {
+        let file = if self.version == CgroupVersion::V1 { "freezer.self_freezing" } else { "cgroup.freeze" };
+        self.read("freezer", file).is_some_and(|text| text.trim() == "1")
+    }
+
+    /// Returns whether all processes have stopped before the deadline, and before a thaw.
+    pub(crate) fn wait_until_frozen(&self, deadline: Instant) -> bool {
+        let (report, state) = match self.version {
+            CgroupVersion::V1 => ("freezer.state", "FROZEN"),
+            CgroupVersion::V2 => ("cgroup.events", "frozen 1"),
+        };
+        while !self.read("freezer", report).is_some_and(|text| text.contains(state)) {
+            if Instant::now() >= deadline || !self.is_set_frozen() {
+                return false;
+            }
             sleep(POLL_INTERVAL);
         }
         true

@@ -663,6 +663,13 @@ impl Runtime for DockerRuntime {
         self.health_of_task(task).await
     }
 
+    async fn cgroup(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
+        let answer = self.exec_transport.version.inspect(&container_name(task)).await;
+        let found = answer.map_err(errors::container_error)?;
+        let pid = found.state.and_then(|state| state.pid).filter(|pid| *pid > 0);
+        Ok(found.id.zip(pid).map(|(id, pid)| usage::actual_cgroup(&id, pid, self.has_systemd_cgroups)))
+    }
+
     fn process_count(&self, task: &TaskId) -> u64 {
         self.known(task).map_or(0, |known| usage::process_count(&known.id))
     }

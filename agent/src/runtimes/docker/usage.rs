@@ -52,6 +52,15 @@ pub(super) fn cgroup(id: &str, by_systemd: bool) -> Cgroup {
     Cgroup::new(if by_systemd { format!("system.slice/docker-{id}.scope") } else { format!("docker/{id}") })
 }
 
+/// Returns the name of a running container's cgroup, also below another parent. Its first process may be in a group within it.
+pub(super) fn actual_cgroup(id: &str, pid: i64, by_systemd: bool) -> String {
+    let listed = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    let paths = listed.lines().filter_map(|line| Some(std::path::Path::new(line.split_once(":/")?.1)));
+    let names = paths.flat_map(|path| path.ancestors()).filter_map(|path| path.to_str());
+    let outermost = names.filter(|name| name.contains(id)).min_by_key(|name| name.len());
+    outermost.unwrap_or(cgroup(id, by_systemd).name()).to_owned()
+}
+
 async fn read_stats(api: &bollard::Docker, id: &str) -> Option<UsageReading> {
     let options = StatsOptionsBuilder::default().stream(false).one_shot(true).build();
     let stats = Box::pin(api.stats(id, Some(options))).next().await?.ok()?;

@@ -326,6 +326,15 @@ impl Runtime for ProcessRuntime {
         killed
     }
 
+    async fn cgroup(&self, task: &TaskId) -> Result<Option<String>, RuntimeError> {
+        if !self.has_cgroups {
+            return Err(RuntimeError::Unsupported(
+                "the agent has no control groups: run it as root".to_owned(),
+            ));
+        }
+        Ok(Some(cgroup_name(task)).filter(|name| !Cgroup::new(name).pids().is_empty()))
+    }
+
     fn process_count(&self, task: &TaskId) -> u64 {
         Cgroup::new(cgroup_name(task)).process_count()
     }

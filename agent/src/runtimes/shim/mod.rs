@@ -13,6 +13,7 @@ mod output;
 mod own_files;
 mod relay;
 mod supervise;
+pub(crate) mod watchdog;
 
 use std::ffi::OsString;
 use std::fs;
@@ -68,6 +69,9 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     let started = spec_path(args).and_then(|path| {
         if path.extension().is_some_and(|extension| extension == relay::EXTENSION) {
             return fork(|| relay::run(&path));
+        }
+        if path.ends_with(watchdog::RECORD_FILE) {
+            return fork(|| watchdog::run(&path));
         }
         let (directory, spec) = read_spec(&path)?;
         fork(|| supervise::supervise(&directory, &spec))

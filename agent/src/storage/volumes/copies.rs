@@ -78,12 +78,14 @@ impl Volumes {
 
     /// Creates the target of a transfer, unless it exists.
     pub(crate) fn begin_copy(&self, key: &VolumeKey) -> io::Result<()> {
+        if self.path(key).try_exists()? { Ok(()) } else { self.create_target(key, false) }
+    }
+
+    pub(super) fn create_target(&self, key: &VolumeKey, is_mirror: bool) -> io::Result<()> {
         let directory = self.path(key);
-        if directory.try_exists()? {
-            return Ok(());
-        }
         files::make_dir(&self.root, files::PRIVATE)?;
-        let label = CopyLabel { key: Some(key.clone()), is_incomplete: true, ..CopyLabel::default() };
+        let label =
+            CopyLabel { key: Some(key.clone()), is_incomplete: true, is_mirror, ..CopyLabel::default() };
         self.write_label(&directory, &label)?;
         files::make_dir(&directory, files::PRIVATE)?;
         self.changed.notify_one();
@@ -97,7 +99,10 @@ impl Volumes {
 
     /// Writes a tar archive of a copy, which is not deleted meanwhile.
     pub(crate) fn pack_copy(&self, directory: &Path, out: &mut dyn Write) -> io::Result<()> {
-        self.exclusively(directory, || volume_archive::pack(directory, out))
+        self.exclusively(directory, || {
+            self.replay(directory, &mut CopyProgress::default())?;
+            volume_archive::pack(directory, out)
+        })
     }
 
     /// Makes a copy the one with the key `to`. It must be complete, and have the volumes `names`.
@@ -111,6 +116,7 @@ impl Volumes {
             return Err(io::Error::other(format!("the copy has no volume named `{name}`")));
         }
         self.exclusively(directory, || {
+            self.replay(directory, &mut CopyProgress::default())?;
             let target = self.path(to);
             self.finish_copy(to)?;
             if let Ok(runtime) = fs::read_link(runtime_record(directory)) {
@@ -180,6 +186,7 @@ impl Volumes {
 
     /// Removes what is known of a directory that is gone.
     fn forget(&self, directory: &Path) -> io::Result<()> {
+        self.discard_journal(directory)?;
         locked(&self.unused).remove(directory);
         locked(&self.contents).remove(directory);
         self.changed.notify_one();
@@ -210,9 +217,13 @@ impl Volumes {
     }
 }
 
-/// Refuses a copy that tasks have left. Only a state that is older than the disk names one.
+/// Refuses a mirror, and a copy that tasks have left. Only a state that is older than the disk names one.
 pub(crate) fn check_not_superseded(directory: &Path) -> io::Result<()> {
-    if !read_label(directory).is_superseded {
+    let label = read_label(directory);
+    if label.is_mirror {
+        return Err(io::Error::other("its volumes are a mirror that has not been promoted"));
+    }
+    if !label.is_superseded {
         return Ok(());
     }
     Err(io::Error::other(

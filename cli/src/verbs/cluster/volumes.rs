@@ -55,14 +55,18 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
             let before = before.iter().find(|volume| short_task(&volume.task_id) == instance);
             finish(master, output, before.unwrap_or(&after), answer, detach).await
         }
-        VolumesVerb::Backup { volume, file, live, force } => {
+        VolumesVerb::Backup { volume, file, live, snapshot, max_pause, force } => {
             let file = (file != "-").then(|| PathBuf::from(file));
             check_destination(file.as_deref(), force)?;
             let (path, name) = match volume_copies::find(master, &volume.volume).await? {
                 Some(copy) => (format!("{}/backup", volume_copies::path_of(&copy.id)), copy.owner),
                 None => {
                     let volume = find(master, &volume.volume).await?;
-                    (format!("{}/backup?live={live}", path_of(&volume)), name_of(&volume))
+                    let query = match snapshot {
+                        true => format!("snapshot=true&maxPauseMillis={}", max_pause.as_millis()),
+                        false => format!("live={live}"),
+                    };
+                    (format!("{}/backup?{query}", path_of(&volume)), name_of(&volume))
                 }
             };
             backup(master, output, &path, &name, file).await

@@ -41,6 +41,10 @@ pub struct CopyLabel {
     pub is_incomplete: bool,
     /// Whether tasks have gone on with another copy. No task starts with this one, whatever an older state says.
     pub is_superseded: bool,
+    /// Whether it takes snapshots of another copy. No task starts with it until it is promoted.
+    pub is_mirror: bool,
+    /// Whether it has been a mirror. No transfer writes to it any more.
+    pub is_promoted: bool,
     /// Set if it has the files of one task, rather than volumes.
     pub writes: Option<TaskWrites>,
 }

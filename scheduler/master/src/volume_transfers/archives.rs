@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use state::VolumeStep;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use transfer::{TransferBody, TransferResult, VolumeAction};
+use transfer::{AgentCall, TransferBody, TransferResult, VolumeAction};
 
 use super::served::{HELD_STALL_MAX, STALL_MAX, ServedTransfer, refused, target_of};
 
@@ -17,7 +17,23 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Returns the archive of a backup that has begun. With `stops_task` the task is stopped until the archive is sent.
 pub async fn backup(transfer: ServedTransfer, stops_task: bool) -> TransferResult {
-    let archive = match open_archive(&transfer, stops_task).await {
+    let archive = open_archive(&transfer, stops_task).await;
+    relay(transfer, archive).await
+}
+
+/// Returns the archive of a snapshot, for which the tasks are frozen for at most these milliseconds.
+pub async fn backup_snapshot(transfer: ServedTransfer, pause_millis_max: u64) -> TransferResult {
+    let cluster = &transfer.cluster;
+    let packed = transfer.patiently(|claim| async move {
+        let call = AgentCall::PackSnapshot(claim.directory(claim.copies.number), pause_millis_max);
+        cluster.call_naming(&claim.agent, &call, TransferBody::default()).await
+    });
+    let archive = transfer.unless_stalled(STALL_MAX, packed).await;
+    relay(transfer, archive).await
+}
+
+async fn relay(transfer: ServedTransfer, archive: TransferResult) -> TransferResult {
+    let archive = match archive {
         Ok(archive) => transfer.counting(archive),
         failed => return transfer.conclude(failed).await,
     };

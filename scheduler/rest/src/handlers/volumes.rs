@@ -85,9 +85,35 @@ pub(super) async fn begin(
 pub(crate) async fn backup(api: &ApiContext, request: &ApiRequest, id: &str) -> ApiResult {
     let claim = find(api, id)?;
     check_answers(api, &claim.agent)?;
+    let budget =
+        request.query.flag("snapshot", false).then(|| snapshot_budget(api, request, &claim)).transpose()?;
     let transfer = begin(api, &claim, VolumeTransferKind::Backup, None).await?;
-    let archive = volume_transfers::backup(transfer, !request.query.flag("live", false)).await?;
+    let archive = match budget {
+        Some(millis) => volume_transfers::backup_snapshot(transfer, millis.into()).await?,
+        None => volume_transfers::backup(transfer, !request.query.flag("live", false)).await?,
+    };
     Ok(response::download("application/x-tar", archive))
+}
+
+/// Returns for how many milliseconds a snapshot may freeze the tasks. Fails if their agent takes no snapshots.
+fn snapshot_budget(api: &ApiContext, request: &ApiRequest, claim: &VolumeClaim) -> ApiResult<u32> {
+    let state = api.cluster.unrestricted().state();
+    if let Some(agent) = state.agents.get(&claim.agent)
+        && !state::feasibility::speaks(&agent.info.version, spec::wire::VERSION_0_4 + 1)
+    {
+        return Err(ApiError::conflict(format!(
+            "Snapshots need version 0.5 on agent {}",
+            agent.info.hostname
+        )));
+    }
+    let Some(millis) = request.query.get("maxPauseMillis") else {
+        return Ok(spec::app::MirrorPolicy::default().max_pause_millis);
+    };
+    let max = base::limits::MIRROR_PAUSE_MILLIS_MAX;
+    let millis = millis.parse().ok().filter(|millis| (1..=max).contains(millis));
+    millis.ok_or_else(|| {
+        ApiError::unprocessable(format!("The longest pause must be from 1 to {max} milliseconds"))
+    })
 }
 
 /// `POST /v1/volumes/{taskId}/restore`.

@@ -65,7 +65,9 @@ pub(super) static ROUTES: &[Route] = &[
     Route::new(Volumes, "/v1/volumes/{taskId}/backup", OF_TASK, &[
         change("POST", LeaderBarrier, Transfer, &[], "Sends a tar archive of the volumes, and stops the task meanwhile.",
             |call| Box::pin(volumes::backup(call.api, call.request, call.id))).sends("application/x-tar")
-            .query(&[Field("live", Flag, "Lets the task keep running. The archive may then be inconsistent.")]),
+            .query(&[Field("live", Flag, "Lets the task keep running. The archive may then be inconsistent."),
+                Field("snapshot", Flag, "Archives a consistent snapshot, for which the task is only frozen briefly."),
+                Field("maxPauseMillis", Integer, "How long the snapshot may freeze it; 2,000 without it.")]),
     ]),
     Route::new(Volumes, "/v1/volumes/{taskId}/restore", OF_TASK, &[
         change("POST", LeaderBarrier, Transfer, &[], "Replaces the data with a tar archive, and restarts the task.",

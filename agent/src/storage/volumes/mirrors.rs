@@ -1,0 +1,250 @@
+//! Mirrors on the disk of their agent.
+//!
+//! A snapshot is first written to a journal, which one rename commits for all its volumes. Only then do the mirrors change, and
+//! whoever reads one first replays what a crash has left. So a mirror is always seen as exactly one snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use base::ids::TreeId;
+use blobs::{BlockReader, FrameFile, ScanMode, Tree, WriteOptions};
+use spec::task::volumes::VolumeKey;
+use spec::wire::volume_copies::CopyLabel;
+use system::disk_space::DiskSpace;
+use system::files;
+use transfer::MirrorContent;
+
+use super::copies::read_label;
+use super::{ScratchDir, Volumes, check_not_superseded, locked};
+use crate::host::free_space::SpaceGuard;
+use crate::storage::volume_calls::{CopyProgress, growth, restarted};
+
+/// The extension of a committed journal. It has a manifest with the name of each mirror, and a file of blocks beside that.
+const JOURNAL: &str = "journal";
+const BLOCKS: &str = "blocks";
+
+impl Volumes {
+    /// Creates a mirror unless it exists.
+    pub(crate) fn open_mirror(&self, key: &VolumeKey) -> io::Result<MirrorContent> {
+        let directory = self.path(key);
+        let progress = self.progress_of(key);
+        let mut progress = locked(&progress);
+        if !directory.try_exists()? {
+            *progress = CopyProgress::default();
+            self.discard_journal(&directory)?;
+            self.create_target(key, true)?;
+        }
+        check_is_mirror(&directory)?;
+        self.replay(&directory, &mut progress)?;
+        match read_label(&directory).is_incomplete {
+            true => Ok(MirrorContent::Incomplete),
+            false => Ok(MirrorContent::Snapshot(content(&directory, &mut progress)?.id())),
+        }
+    }
+
+    /// Returns what a mirror contains.
+    pub(crate) fn mirrored_tree(&self, key: &VolumeKey) -> io::Result<Tree> {
+        self.replayed(&self.path(key), &mut locked(&self.progress_of(key))).cloned()
+    }
+
+    fn replayed<'a>(&self, directory: &Path, progress: &'a mut CopyProgress) -> io::Result<&'a Tree> {
+        check_is_mirror(directory)?;
+        self.replay(directory, progress)?;
+        content(directory, progress)
+    }
+
+    /// Makes a mirror a copy that tasks can use.
+    pub(crate) fn promote(&self, key: &VolumeKey) -> io::Result<()> {
+        let directory = self.path(key);
+        // Only the first pass to a mirror holds the lock while it waits for the source.
+        check_complete(&directory)?;
+        let progress = self.progress_of(key);
+        let mut progress = locked(&progress);
+        check_complete(&directory)?;
+        self.replay(&directory, &mut progress)?;
+        *progress = CopyProgress::default();
+        self.write_label(
+            &directory,
+            &CopyLabel { is_mirror: false, is_promoted: true, ..read_label(&directory) },
+        )?;
+        check_not_superseded(&directory)
+    }
+
+    /// Does `work` while the mirrors among these copies don't change. The others must be copies that tasks may use.
+    pub(crate) fn holding_mirrors<T>(
+        &self,
+        keys: &[VolumeKey],
+        work: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let (mirrors, others): (BTreeSet<PathBuf>, _) =
+            keys.iter().map(|key| self.path(key)).partition(|path| read_label(path).is_mirror);
+        others.iter().try_for_each(|directory| check_not_superseded(directory))?;
+        mirrors.iter().try_for_each(|directory| check_complete(directory))?;
+        let progress: Vec<_> = mirrors.iter().map(|directory| self.progress_at(directory)).collect();
+        let mut held: Vec<_> = progress.iter().map(|progress| locked(progress)).collect();
+        mirrors
+            .iter()
+            .zip(&mut held)
+            .try_for_each(|(directory, progress)| self.replay(directory, progress))?;
+        work()
+    }
+
+    pub(crate) fn begin_journal(&self) -> io::Result<Journal<'_>> {
+        Ok(Journal { volumes: self, scratch: self.scratch()?, baselines: BTreeMap::new() })
+    }
+
+    /// Applies the committed snapshot of a mirror, if it has one.
+    pub(super) fn replay(&self, directory: &Path, progress: &mut CopyProgress) -> io::Result<()> {
+        let Some(manifest) = self.journal_of(directory)?.filter(|_| read_label(directory).is_mirror) else {
+            return Ok(());
+        };
+        let tree = Tree::decode(&fs::read(&manifest)?)?;
+        let mut blocks = FrameFile::new(File::open(manifest.with_added_extension(BLOCKS))?)?;
+        content(directory, progress)?;
+        // After an error, only a scan tells what the directory contains.
+        let previous = progress.written.take();
+        let options = WriteOptions { previous: previous.as_ref(), durable: true, ..WriteOptions::default() };
+        progress.written = Some(blobs::write_tree(directory, &tree, options, &mut blocks)?.tree);
+        self.discard_journal(directory)
+    }
+
+    fn journal_of(&self, directory: &Path) -> io::Result<Option<PathBuf>> {
+        for journal in self.entries_with(JOURNAL)? {
+            let manifest = journal.join(directory.file_name().unwrap_or_default());
+            if manifest.try_exists()? {
+                return Ok(Some(manifest));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn discard_journal(&self, directory: &Path) -> io::Result<()> {
+        let Some(manifest) = self.journal_of(directory)? else { return Ok(()) };
+        let journal = manifest.parent().unwrap_or(&manifest);
+        fs::remove_file(&manifest)?;
+        // It must not come back after a later snapshot.
+        File::open(journal)?.sync_all()?;
+        fs::remove_file(manifest.with_added_extension(BLOCKS))?;
+        let _has_other_mirrors = fs::remove_dir(journal);
+        Ok(())
+    }
+}
+
+/// A snapshot that is arriving. It holds no lock, so a promotion does not wait for a source that has died.
+pub(crate) struct Journal<'a> {
+    volumes: &'a Volumes,
+    scratch: ScratchDir,
+    /// The tree that each mirror must have, in the order in which they are locked.
+    baselines: BTreeMap<PathBuf, TreeId>,
+}
+
+impl Journal<'_> {
+    /// Stores the manifest of one mirror, and the blocks that `baseline` lacks. The manifest is empty if nothing has changed.
+    pub(crate) fn add(
+        &mut self,
+        key: &VolumeKey,
+        baseline: TreeId,
+        manifest: &[u8],
+        blocks: &mut dyn Read,
+    ) -> io::Result<()> {
+        let directory = self.volumes.path(key);
+        self.baselines.insert(directory.clone(), baseline);
+        if manifest.is_empty() {
+            return Ok(());
+        }
+        let old = Some(self.volumes.mirrored_tree(key)?)
+            .filter(|old| old.id() == baseline)
+            .ok_or_else(restarted)?;
+        let new = Tree::decode(manifest)?;
+        if !read_label(&directory).is_incomplete {
+            check_not_emptied(&old, &new)?;
+        }
+        let needed = blobs::needed_blocks(&new, Some(&old));
+        let mut need = growth(&new, Some(&old));
+        need.bytes += needed.iter().map(|block| u64::from(block.bytes)).sum::<u64>();
+        self.volumes.check_room(need)?;
+        let path = self.scratch.path().join(key.directory_name());
+        let file = File::create(path.with_added_extension(BLOCKS))?;
+        let mut blocks = BlockReader::new(SpaceGuard::new(blocks, || DiskSpace::of(&directory)));
+        if blobs::send_blocks(&needed, &mut blocks, &file)? > 0 {
+            return Err(io::Error::other("the source has lost blocks of its snapshot"));
+        }
+        file.sync_all()?;
+        files::write_atomic(&path, manifest, true)
+    }
+
+    /// Makes the snapshot that of its mirrors, unless one was promoted or updated meanwhile.
+    pub(crate) fn commit(self) -> io::Result<()> {
+        let Self { volumes, scratch, baselines } = self;
+        let progress: Vec<_> = baselines.keys().map(|directory| volumes.progress_at(directory)).collect();
+        let mut held: Vec<_> = progress.iter().map(|progress| locked(progress)).collect();
+        for ((directory, baseline), progress) in baselines.iter().zip(&mut held) {
+            if volumes.replayed(directory, progress)?.id() != *baseline {
+                return Err(restarted());
+            }
+        }
+        if fs::read_dir(scratch.path())?.next().is_some() {
+            fs::rename(scratch.path(), scratch.path().with_extension(JOURNAL))?;
+            File::open(&volumes.root)?.sync_all()?;
+        }
+        for (directory, progress) in baselines.keys().zip(&mut held) {
+            // A first pass that is late finds nothing to write.
+            progress.wanted = None;
+            volumes.replay(directory, progress)?;
+            let label = read_label(directory);
+            if label.is_incomplete {
+                volumes.write_label(directory, &CopyLabel { is_incomplete: false, ..label })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn content<'a>(directory: &Path, progress: &'a mut CopyProgress) -> io::Result<&'a Tree> {
+    let scan = || blobs::scan(directory, ScanMode::Exact { previous: None }).map(|scan| scan.tree);
+    let tree = progress.written.take().map_or_else(scan, Ok)?;
+    Ok(progress.written.insert(tree))
+}
+
+fn check_is_mirror(directory: &Path) -> io::Result<()> {
+    match read_label(directory) {
+        CopyLabel { is_mirror: true, is_superseded: false, .. } => Ok(()),
+        _ => Err(io::Error::other("the copy is no longer a mirror")),
+    }
+}
+
+fn check_complete(directory: &Path) -> io::Result<()> {
+    match directory.try_exists()? && !read_label(directory).is_incomplete {
+        true => Ok(()),
+        false => Err(io::Error::new(ErrorKind::NotFound, "the mirror has no complete snapshot")),
+    }
+}
+
+/// Refuses the pass of a move to a copy that has, or has had, a snapshot.
+pub(crate) fn check_takes_passes(directory: &Path) -> io::Result<()> {
+    let label = read_label(directory);
+    match label.is_promoted || label.is_mirror && !label.is_incomplete {
+        true => Err(io::Error::other("the copy has a snapshot, which a move must not overwrite")),
+        false => Ok(()),
+    }
+}
+
+/// A volume that has lost all its files has more likely lost its disk.
+fn check_not_emptied(old: &Tree, new: &Tree) -> io::Result<()> {
+    fn filled(tree: &Tree) -> BTreeSet<&OsStr> {
+        tree.entries().iter().filter_map(|entry| entry.path.parent()?.iter().next()).collect()
+    }
+    let Some(name) = filled(old).difference(&filled(new)).next().copied() else { return Ok(()) };
+    let text = format!(
+        "the volume {} is empty, so its mirror keeps the last snapshot: fail over to get the data back, or turn the mirror off \
+         and on again",
+        name.display()
+    );
+    Err(io::Error::new(ErrorKind::NotFound, text))
+}
+
+#[cfg(test)]
+mod tests;

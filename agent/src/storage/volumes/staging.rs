@@ -1,0 +1,94 @@
+//! What snapshots need on the disk of the volumes: scratch directories, room, and the baseline of each mirrored volume.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use blobs::{Baseline, Capture, ScanMode, Tree};
+use spec::task::volumes::VolumeKey;
+use system::disk_space::DiskSpace;
+use system::files;
+
+use super::{Volumes, check_not_superseded, locked};
+use crate::host::free_space::{SpaceNeed, check_space};
+use crate::sandbox::ConfinedDir;
+use crate::storage::volume_calls::check_exists;
+
+const EXTENSION: &str = "scratch";
+
+/// A directory beside the volumes. It is deleted when this is dropped, or else at the next start of the agent.
+#[derive(Debug)]
+pub(crate) struct ScratchDir(PathBuf);
+
+impl ScratchDir {
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.0);
+        // It may be large, and this may be a thread of the async runtime.
+        let _left_for_the_next_start = std::thread::Builder::new()
+            .spawn(move || ConfinedDir::open(path.parent()?).ok()?.remove_tree(path.file_name()?).ok());
+    }
+}
+
+impl Volumes {
+    pub(super) fn scratch(&self) -> io::Result<ScratchDir> {
+        let path = self.root.join(format!("{:016x}.{EXTENSION}", fastrand::u64(..)));
+        files::make_dir(&path, files::PRIVATE).map(|()| ScratchDir(path))
+    }
+
+    /// Deletes the scratch directories of an earlier run.
+    pub(crate) fn clear_scratch(&self) {
+        self.entries_with(EXTENSION).into_iter().flatten().map(ScratchDir).for_each(drop);
+    }
+
+    pub(super) fn entries_with(&self, extension: &str) -> io::Result<Vec<PathBuf>> {
+        let mut paths: Vec<PathBuf> = match fs::read_dir(&self.root) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            entries => entries?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?,
+        };
+        paths.retain(|path| path.extension().is_some_and(|found| found == extension));
+        Ok(paths)
+    }
+
+    pub(crate) fn check_room(&self, need: SpaceNeed) -> io::Result<()> {
+        check_space(DiskSpace::of(&self.root)?, need)
+    }
+
+    /// Returns a new capture of a copy, and its staging directory.
+    pub(crate) fn begin_capture(
+        &self,
+        key: &VolumeKey,
+        baseline: Option<Arc<Baseline>>,
+    ) -> io::Result<(Capture, ScratchDir)> {
+        check_exists(&self.path(key))?;
+        let staging = self.scratch()?;
+        Ok((Capture::new(&self.path(key), staging.path(), baseline)?, staging))
+    }
+
+    /// Returns what the mirror of a copy was last sent. Fails if the copy is not one that tasks may use.
+    pub(crate) fn baseline(&self, key: &VolumeKey) -> io::Result<Option<Arc<Baseline>>> {
+        check_exists(&self.path(key))?;
+        check_not_superseded(&self.path(key))?;
+        Ok(locked(&self.progress_of(key)).baseline.clone())
+    }
+
+    pub(crate) fn set_baseline(&self, key: &VolumeKey, baseline: Baseline) {
+        locked(&self.progress_of(key)).baseline = Some(baseline.into());
+    }
+
+    /// Finds out which files of a copy its mirror has, whose tree this is.
+    pub(crate) fn find_baseline(&self, key: &VolumeKey, mirrored: Tree) -> io::Result<()> {
+        let progress = self.progress_of(key);
+        let mut progress = locked(&progress);
+        let scan = blobs::scan(&self.path(key), ScanMode::Exact { previous: progress.scan.as_ref() })?;
+        progress.baseline = Some(Baseline::new(mirrored, &scan).into());
+        progress.scan = Some(scan);
+        Ok(())
+    }
+}
