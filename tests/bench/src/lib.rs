@@ -127,7 +127,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Urgent(options) => measure(million::urgent::run(options)),
         BenchCommand::Backlog(options) => measure(million::backlog::run(options)),
         BenchCommand::Spread(options) => measure(spread::run(options)),
-        BenchCommand::Files(options) => files::run(options),
+        BenchCommand::Files(options) => files::run(options).map(Termination::report),
         BenchCommand::Transfer(options) => measure(transfer::run(options)),
         BenchCommand::Network(options) => network::run(options),
         BenchCommand::Mirror(options) => measure(mirror::run(options)),

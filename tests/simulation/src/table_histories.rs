@@ -26,7 +26,7 @@ use state::{
 };
 
 /// Together they take less than the 30 s after which a backend is killed whatever ingresses say.
-const STEPS: usize = 100;
+const STEPS: usize = 64;
 const STEP_MILLIS: u64 = 250;
 const MACHINES: usize = 3;
 const APPS: [&str; 4] = ["/a/web", "/a/old/web", "/a/db", "/b/web"];

@@ -98,7 +98,7 @@ fn join(
 fn fill(leader: SocketAddr, options: &NetworkArgs) -> anyhow::Result<()> {
     let app = |id: &str, host: &str, instances: usize| {
         json!({"id": id, "instances": instances, "cpus": 0.1, "mem": 32, "taskKillDelaySeconds": 0,
-            "upgradeStrategy": {"minHealthySeconds": 0, "maximumOverCapacity": 0.05},
+            "upgradeStrategy": {"minHealthySeconds": 0, "minimumHealthCapacity": 1, "maximumOverCapacity": 0.05},
             "container": {"docker": {"image": "web"}, "portMappings": [{"containerPort": 80}]},
             "networks": [{"mode": "container", "name": "gantry"}], "routes": [{"host": host, "httpOnly": true}]})
     };
