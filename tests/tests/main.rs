@@ -18,6 +18,7 @@ mod generated_pages;
 mod ingress;
 mod killed_cluster;
 mod load_history;
+mod log_archive;
 mod masters_disk;
 mod masters_faults;
 mod membership;

@@ -541,6 +541,12 @@ export async function findInLog(page) {
   await rest('DELETE', `/v2/apps${id}?force=true`);
   await page.locator('#outdated', { hasText: 'the app was removed' }).waitFor();
   check(await lines.count() === 1, 'the lines have gone with the app');
+  await page.goto(`/ui/log-search?path=${id}&since=1h`);
+  await page.locator('.log-state', { hasText: 'The newest 1000 lines' }).waitFor();
+  await page.locator('.log [name=grep]').fill('^line 4[23] ');
+  await page.locator('.log [type=submit]').click();
+  await page.locator('.log-state', { hasText: 'Lines found: 2.' }).waitFor();
+  check((await lines.last().textContent()).endsWith('line 43 of the flood\n'), 'the archive lacks the removed app');
 }
 
 /** With many logs side by side other pages still open, since only the logs that were looked at last go on. */

@@ -2,14 +2,16 @@
 //! thread that rotates logs says when a process has written.
 
 use std::error::Error;
-use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, mem};
 
 use futures_util::{StreamExt, stream};
-use log_archive::{LineSplitter, LogCursor, LogSource};
+use log_archive::{LineSplitter, LogCursor, LogSource, nanos};
 use spec::task::runtime::RuntimeKind;
 use spec::wire::OpenLog;
+use system::clock;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -20,7 +22,7 @@ use crate::task::{LogStream, Runtime, RuntimeError};
 
 /// Time before a log is opened. Short tasks are gone by then, and are read once, from their sandbox.
 const OPEN_DELAY: Duration = Duration::from_secs(1);
-/// Time before a log is opened again after an error, or after Docker has ended it.
+/// Time before a log is opened again after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Time for which followed lines are collected. Docker still has them if the agent dies.
 const BATCH_DELAY: Duration = Duration::from_secs(2);
@@ -66,6 +68,7 @@ impl Follower {
             sandboxes,
             archive,
             wanted: wanted.subscribe(),
+            gapless_until: 0,
             results,
         };
         Self { source, wanted, done, _copying: AbortOnDropHandle::new(tokio::spawn(copier.run())) }
@@ -97,6 +100,9 @@ struct Copier {
     sandboxes: Sandboxes,
     archive: Arc<SharedArchive>,
     wanted: watch::Receiver<Wanted>,
+    /// Following has shown that no line lies between the cursor and this position. Docker rotates both outputs together, so a
+    /// quiet one would otherwise seem to have a gap.
+    gapless_until: u64,
     results: watch::Sender<(u64, Result<(), String>)>,
 }
 
@@ -107,52 +113,38 @@ impl Copier {
             let done = self.results.borrow().0;
             drop(timeout(delay, self.wanted.wait_for(|wanted| wanted.round > done)).await);
             let Wanted { stage, round } = *self.wanted.borrow_and_update();
-            let result = self.copy(stage, false).await.map_err(|error| error.to_string());
+            let result = self.copy(stage).await.map_err(|error| error.to_string());
             self.results.send_modify(|done| *done = (round, result.clone()));
             delay = OPEN_DELAY;
             if result.is_err() {
                 delay = RETRY_DELAY;
             } else if stage == Stage::Running && self.runtime.kind() == RuntimeKind::Docker {
-                let _found_again_next_round = self.copy(stage, true).await;
+                delay = self.follow().await.unwrap_or(OPEN_DELAY);
             } else if self.wanted.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    /// Copies from the cursor to the present end of the log, or follows it for as long as the stage lasts.
-    async fn copy(&mut self, stage: Stage, follow: bool) -> CopyResult<()> {
-        let source = self.source.clone();
-        let mut cursor = self.archive.with(move |archive| Ok(archive.cursor(&source))).await?;
-        let before = cursor;
-        let mut parts = self.open(&mut cursor, stage, follow).await?;
+    /// Copies from the cursor to the present end of the log.
+    async fn copy(&mut self, stage: Stage) -> CopyResult<()> {
+        let mut gapless_until = mem::take(&mut self.gapless_until);
+        let before = self.cursor().await?;
+        let mut cursor = before;
+        let mut parts = self.open(&mut cursor, stage, false).await?;
         let mut was_truncated = cursor != before;
         let mut lines = LineSplitter::new(self.source.clone(), cursor);
-        let mut due = Instant::now() + SILENCE_MAX;
         let result = loop {
-            tokio::select! {
-                biased;
-                Ok(()) = self.wanted.changed(), if follow => {
-                    let wanted = *self.wanted.borrow();
-                    if wanted.stage != stage {
-                        break Ok(());
-                    }
-                    self.append(&mut lines).await?;
-                    self.results.send_modify(|done| done.0 = wanted.round);
-                }
-                part = parts.next() => {
-                    let Some(Ok(part)) = part else { break part.transpose().map(drop) };
-                    let is_first = lines.batch().is_empty();
-                    lines.add(part.position, &part.data, std::mem::take(&mut was_truncated) || part.follows_gap);
-                    if lines.batch().is_full() {
-                        self.append(&mut lines).await?;
-                    }
-                    if is_first || !follow {
-                        due = Instant::now() + if follow { BATCH_DELAY } else { SILENCE_MAX };
-                    }
-                }
-                () = sleep_until(due), if follow && !lines.batch().is_empty() => self.append(&mut lines).await?,
-                () = sleep_until(due), if !follow && self.runtime.kind() == RuntimeKind::Docker => break self.runtime.check().await,
+            let part = match timeout(SILENCE_MAX, parts.next()).await {
+                Ok(Some(Ok(part))) => part,
+                Ok(end) => break end.transpose().map(drop),
+                Err(_) if self.runtime.kind() == RuntimeKind::Docker => break self.runtime.check().await,
+                Err(_) => continue,
+            };
+            let follows_gap = part.position > mem::take(&mut gapless_until) && part.follows_gap;
+            lines.add(part.position, &part.data, mem::take(&mut was_truncated) || follows_gap);
+            if lines.batch().is_full() {
+                self.append(&mut lines).await?;
             }
         };
         if stage != Stage::Running && result.is_ok() {
@@ -160,6 +152,64 @@ impl Copier {
         }
         self.append(&mut lines).await?;
         Ok(result?)
+    }
+
+    /// Follows a container until it exits or its log rotates. Returns the time until the next copy, which reads again what is
+    /// not appended yet: at a rotation, Docker 20.10 repeats, drops and garbles the lines that it sends to followers.
+    async fn follow(&mut self) -> CopyResult<Duration> {
+        let file = self.runtime.log_file(&self.source.task).await;
+        let identity = || async {
+            let found = tokio::fs::metadata(file.as_ref()?).await.ok()?;
+            Some((found.ino(), found.created().ok()))
+        };
+        let followed = identity().await;
+        let mut cursor = self.cursor().await?;
+        let mut parts = self.open(&mut cursor, Stage::Running, true).await?;
+        let mut opened_at = Some(nanos(clock::now()));
+        let mut lines = LineSplitter::new(self.source.clone(), cursor);
+        let mut due = Some(Instant::now() + BATCH_DELAY);
+        let mut has_parts = false;
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = self.wanted.changed() => {}
+                part = parts.next() => {
+                    let Some(Ok(part)) = part else { return Ok(OPEN_DELAY) };
+                    // A first line that is newer than the request had no backlog before it.
+                    let follows_gap = opened_at.take().is_none_or(|at| part.position < at) && part.follows_gap;
+                    if !mem::replace(&mut has_parts, true) {
+                        self.gapless_until = if follows_gap { 0 } else { part.position };
+                    }
+                    lines.add(part.position, &part.data, follows_gap);
+                    due.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
+                    if !lines.batch().is_full() {
+                        continue;
+                    }
+                }
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => if !has_parts {
+                    self.gapless_until = u64::MAX;
+                    due = None;
+                }
+            }
+            let wanted = *self.wanted.borrow();
+            if wanted.stage != Stage::Running {
+                return Ok(OPEN_DELAY);
+            }
+            if mem::take(&mut has_parts) {
+                if identity().await != followed {
+                    return Ok(Duration::ZERO);
+                }
+                self.append(&mut lines).await?;
+                self.gapless_until = 0;
+                due = Some(Instant::now() + BATCH_DELAY);
+            }
+            self.results.send_modify(|done| done.0 = wanted.round);
+        }
+    }
+
+    async fn cursor(&self) -> io::Result<LogCursor> {
+        let source = self.source.clone();
+        self.archive.with(move |archive| Ok(archive.cursor(&source))).await
     }
 
     async fn append(&self, lines: &mut LineSplitter) -> io::Result<()> {

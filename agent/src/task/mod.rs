@@ -602,6 +602,11 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
         Err(TransferError::Refused(NO_FILES.to_owned()))
     }
 
+    /// Returns the file to which the runtime writes a task's log, if the agent may see it. A rotation replaces it.
+    async fn log_file(&self, _task: &TaskId) -> Option<PathBuf> {
+        None
+    }
+
     /// Reads a task's log.
     async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError>;
 }

@@ -172,6 +172,7 @@ fn every_value_is_escaped() {
         format!("/ui/new-app{}", query.replace("q=", "group=")),
         format!("/ui/map{}", query.replace("q=", "group=")),
         format!("/ui/app/{HOSTILE}"),
+        format!("/ui/log-search{}", query.replace("q=", "grep=")),
         format!("/ui/logs/shop/web{}", query.replace("q=", "find=")),
         format!("/ui/task/{task}"),
         "/ui/edit-app/shop/web".to_owned(),

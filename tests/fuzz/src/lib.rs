@@ -12,6 +12,7 @@ mod compose_files;
 mod dns_messages;
 mod documents;
 mod groups;
+mod log_batches;
 mod memory;
 mod messages;
 mod raft_messages;
@@ -52,6 +53,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "raft", run: raft_messages::messages, examples: raft_messages::examples },
     FuzzTarget { name: "archive", run: archive::unpack, examples: archive::examples },
     FuzzTarget { name: "volume", run: archive::restore, examples: archive::volume_examples },
+    FuzzTarget { name: "log-batch", run: log_batches::decode, examples: log_batches::examples },
     FuzzTarget { name: "log", run: stored::log, examples: stored::log_examples },
     FuzzTarget { name: "snapshot", run: stored::snapshot, examples: stored::snapshot_examples },
     FuzzTarget { name: "backup", run: stored::backup, examples: stored::backup_examples },

@@ -115,6 +115,16 @@ impl ContainerLogs {
         })
     }
 
+    /// Returns the file that a container's driver writes. Remote drivers write a cache.
+    pub(super) async fn file(&self, id: &str) -> Option<PathBuf> {
+        let directory = self.containers_dir.as_ref()?.join(id);
+        let files = ["local-logs/container.log", &format!("{id}-json.log"), "container-cached.log"]
+            .map(|name| directory.join(name));
+        // During a rotation only the older file exists.
+        let exists = |file: &PathBuf| file.exists() || file.with_extension("log.1").exists();
+        read_blocking(move || files.into_iter().find(exists)).await.ok()?
+    }
+
     /// Reads one stream of a container's log.
     pub(super) async fn read(
         &self,

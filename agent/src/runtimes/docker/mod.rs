@@ -689,6 +689,11 @@ impl Runtime for DockerRuntime {
         copy::write(&self.exec_transport.version, at, archive).await
     }
 
+    async fn log_file(&self, task: &TaskId) -> Option<PathBuf> {
+        let container = self.inspect(task).await.ok()?;
+        self.logs.file(&container.id).await
+    }
+
     async fn log(&self, request: &OpenLog) -> Result<LogStream, RuntimeError> {
         // The log stream reports a missing container too late, so that is checked first.
         let container = self.inspect(&request.task).await?;

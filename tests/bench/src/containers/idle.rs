@@ -93,12 +93,18 @@ pub fn run(options: &IdleArgs) -> anyhow::Result<ExitCode> {
         (Some(IdleRuntime::Process), _) => {}
         (None, Err(reason)) => println!("containers are not measured: no Docker Engine answers ({reason})"),
         (Some(IdleRuntime::Docker), _) | (None, Ok(())) => {
-            let _engine = DockerEngine::ensure()?;
-            let _image = IdleImage::make(&programs)?;
-            single_threaded(measure_agent(IdleRuntime::Docker, options, &dir, &programs))?;
+            single_threaded(measure_containers(options.tasks, options.seconds, &dir))?;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Measures an agent with idle containers, and its master.
+pub(super) async fn measure_containers(tasks: usize, seconds: u64, dir: &Path) -> anyhow::Result<()> {
+    let programs = measured_programs();
+    let _engine = DockerEngine::ensure()?;
+    let _image = IdleImage::make(&programs)?;
+    measure_agent(IdleRuntime::Docker, &IdleArgs { tasks, seconds, runtime: None }, dir, &programs).await
 }
 
 fn measure_dev_cluster(options: &IdleArgs, dir: &Path, programs: &Path) -> anyhow::Result<()> {

@@ -3,3 +3,4 @@
 pub mod bad_release;
 pub mod idle;
 pub mod launch;
+pub mod logs;
