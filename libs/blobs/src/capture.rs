@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use rustix::fs::{SeekFrom, ioctl_ficlone};
+use fs_tree::handle::{reflink, sync_file_system};
+use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
 use crate::frames::BlockReader;
@@ -23,7 +24,7 @@ const PAGE_BYTES: usize = 4096;
 /// Beyond this many files, one flush of their file system is cheaper than one of each.
 const SINGLE_FLUSHES_MAX: usize = 256;
 /// tmpfs never writes a page back, so writes through a mapping leave no trace in a file's times.
-const TMPFS_MAGIC: i64 = 0x0102_1994;
+const TMPFS_MAGIC: i128 = 0x0102_1994;
 
 /// A tree that somebody has already, and the files of a directory that are known to equal it.
 #[derive(Debug)]
@@ -68,9 +69,8 @@ impl Capture {
     /// Lists `source`. `staging` is an empty directory on its file system. Files that the baseline has are not copied.
     pub fn new(source: &Path, staging: &Path, baseline: Option<Arc<Baseline>>) -> io::Result<Self> {
         Ok(Self {
-            has_reflinks: ioctl_ficlone(tempfile::tempfile_in(staging)?, tempfile::tempfile_in(staging)?)
-                .is_ok(),
-            trusts_marks: rustix::fs::statfs(source)?.f_type != TMPFS_MAGIC,
+            has_reflinks: reflink(&tempfile::tempfile_in(staging)?, &tempfile::tempfile_in(staging)?).is_ok(),
+            trusts_marks: i128::from(rustix::fs::statfs(source)?.f_type) != TMPFS_MAGIC,
             outline: outline(source)?,
             source: source.to_owned(),
             staging: staging.to_owned(),
@@ -106,7 +106,7 @@ impl Capture {
         let outdated = self.outdated();
         let flushes_each = outdated.len() <= SINGLE_FLUSHES_MAX;
         if !flushes_each {
-            rustix::fs::syncfs(File::open(&self.source)?)?;
+            sync_file_system(&File::open(&self.source)?)?;
         }
         for at in outdated {
             let mark = self.mark(at);
@@ -225,7 +225,7 @@ impl Capture {
             .open(self.staging.join(&staged.name))?;
         let found = file.metadata()?;
         // A clone neither shortens its target nor, on every file system, punches holes into it.
-        if !self.has_reflinks || copy.set_len(0).and_then(|()| Ok(ioctl_ficlone(&copy, file)?)).is_err() {
+        if !self.has_reflinks || copy.set_len(0).and_then(|()| reflink(&copy, file)).is_err() {
             admit(found.blocks().saturating_sub(copy.metadata()?.blocks()) * 512)?;
             copy_differences(file, &copy, found.len(), deadline)?;
         }

@@ -81,6 +81,15 @@ pub fn sync_file_system(handle: &File) -> io::Result<()> {
     }
 }
 
+/// Lets `copy` share all extents of `original`. Fails if the system cannot.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn reflink(copy: &File, original: &File) -> io::Result<()> {
+    cfg_select! {
+        target_os = "linux" => Ok(rustix::fs::ioctl_ficlone(copy, original)?),
+        _ => Err(ErrorKind::Unsupported.into()),
+    }
+}
+
 /// Turns a range of a file into a hole. Returns false if the system cannot.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub fn punch_hole(file: &File, offset: u64, bytes: u64) -> bool {
