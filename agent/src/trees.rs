@@ -144,13 +144,12 @@ impl TreeCache {
                 return Ok(found);
             }
         }
-        let answer = self.ask(StoreRequest::Find { path: path.to_owned(), tree }, Vec::new()).await?;
+        let answer = self.ask(StoreRequest::Find { path: path.to_owned(), tree }).await?;
         let TreeSources { key, sources } = answer.into_json(SMALL_BODY_BYTES_MAX).await?;
         let mut lacking = Vec::new();
         let completed = self.complete(&key, &sources, &mut lacking, fetched_blocks).await;
         for source in lacking {
-            let _the_daily_check_follows =
-                self.ask(StoreRequest::Doubt { key: key.clone(), source }, Vec::new()).await;
+            let _the_daily_check_follows = self.ask(StoreRequest::Doubt { key: key.clone(), source }).await;
         }
         completed
     }
@@ -208,36 +207,7 @@ impl TreeCache {
         }
         // The leader watches the progress, and may first wait for a source.
         let deliver = LeaderCall::Store(StoreRequest::Deliver { key: key.clone(), source: source.cloned() });
-        match (self.leader.call(&deliver, wanted.into()).await.map(drop), source) {
-            (Err(TransferError::Conflict(_)), Some(source)) => {
-                self.download_through_0_4(key, source, copy).await
-            }
-            (Err(TransferError::Conflict(_)), None) => Ok(()),
-            (delivered, _) => delivered,
-        }
-    }
-
-    /// A leader of 0.4 can only relay.
-    async fn download_through_0_4(
-        &self,
-        key: &TreeKey,
-        source: &AgentId,
-        mut copy: LocalCopy,
-    ) -> TransferResult<()> {
-        let read = |part| StoreRequest::Read { key: key.clone(), source: source.clone(), part };
-        if copy.tree.is_none() {
-            let manifest =
-                self.ask(read(TreePart::Manifest), Vec::new()).await?.into_bytes(MANIFEST_BYTES_MAX).await?;
-            self.on_disk(key, move |store, key| store.add_manifest(key, &manifest).map(drop)).await?;
-            copy = self.inspect(key).await?;
-        }
-        if !copy.missing.is_empty() {
-            let bytes = copy.missing.iter().map(|block| u64::from(block.bytes)).sum();
-            self.on_disk(key, move |store, _| store.check_room(bytes)).await?;
-            let blocks = self.ask(read(TreePart::Blocks), blobs::encode_refs(&copy.missing)).await?;
-            self.add_blocks(key.clone(), blocks).await?;
-        }
-        Ok(())
+        self.leader.call(&deliver, wanted.into()).await.map(drop)
     }
 
     /// Reads all that this machine has of a tree.
@@ -326,19 +296,19 @@ impl TreeCache {
     async fn collect(&self, kept_for: Duration) -> TransferResult<usize> {
         // Before the question: a tree that the answer does not have yet was used after this.
         let unused_since = SystemTime::now() - kept_for;
-        let held: Vec<TreeKey> =
-            self.ask(StoreRequest::Held, Vec::new()).await?.into_json(MANIFEST_BYTES_MAX).await?;
+        let held: Vec<TreeKey> = self.ask(StoreRequest::Held).await?.into_json(MANIFEST_BYTES_MAX).await?;
         let store = self.store.clone();
         let collected = tokio::task::spawn_blocking(move || store.collect(&held, unused_since)).await;
         Ok(collected.map_err(io::Error::other)??)
     }
 
-    /// Calls the leader. The call and its answer fail when they stall, as they do if the disk of a source hangs.
-    async fn ask(&self, request: StoreRequest, body: Vec<u8>) -> TransferResult {
+    /// Calls the leader. The call and its answer fail when they stall.
+    async fn ask(&self, request: StoreRequest) -> TransferResult {
         let stalled = || io::Error::new(ErrorKind::TimedOut, "the transfer has stalled");
         let call = LeaderCall::Store(request);
-        let answer =
-            timeout(SILENCE, self.leader.call(&call, body.into())).await.map_err(|_| stalled())??;
+        let answer = timeout(SILENCE, self.leader.call(&call, TransferBody::default()))
+            .await
+            .map_err(|_| stalled())??;
         Ok(answer.unless_silent(SILENCE))
     }
 

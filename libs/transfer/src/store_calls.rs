@@ -44,7 +44,7 @@ pub enum StoreRequest {
     /// Has `source`, or else any agent with a copy, send the blocks that the body lists. With an empty body it sends the manifest,
     /// and the blocks that are missing then. Answers when they have arrived. Since 0.5.
     Deliver { key: TreeKey, source: Option<AgentId> },
-    /// Relays a part of a tree from `source`, if the agent or the leader is of 0.4.
+    /// Relays a part of a tree from `source` to an agent of 0.4.
     Read { key: TreeKey, source: AgentId, part: TreePart },
     /// Reports that `source` lacks a part of a tree.
     Doubt { key: TreeKey, source: AgentId },
