@@ -113,6 +113,8 @@ pub enum Mutant {
     ExpireExisting,
     /// Time that was counted before an expiry was renewed is taken off the new one.
     IgnoreRenewal,
+    /// A tree is collected although a definition has named it since the leader found it unused.
+    CollectUsedTree,
     /// A delivery is recorded for a channel that has replaced the one that got it.
     ConfuseChannels,
     /// A leader resolves alerts before the agents have connected to it.

@@ -33,7 +33,9 @@ impl ApplyContext<'_> {
             }
             StoreCommand::Forget { trees } => {
                 for (key, used_at) in trees {
-                    if self.state.store.trees.get(&key).is_some_and(|record| record.used_at == used_at) {
+                    if self.state.store.trees.get(&key).is_some_and(|record| record.used_at == used_at)
+                        || mutants::is_enabled(mutants::Mutant::CollectUsedTree)
+                    {
                         self.state.store.trees.remove(&key);
                     }
                 }
