@@ -9,6 +9,7 @@ mod compose;
 mod conformance;
 mod copying;
 mod diagnosis;
+mod direct_transfers;
 mod dns;
 mod docker_bridge;
 mod documentation;

@@ -89,7 +89,7 @@ pub async fn run(options: &TransferBenchArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn log_in(cluster: &DevCluster) -> anyhow::Result<MasterClient> {
+pub(crate) fn log_in(cluster: &DevCluster) -> anyhow::Result<MasterClient> {
     let authority: AuthorityInfo = cluster.read("/v1/ca")?;
     let root = key_file::from_pem("CERTIFICATE", &authority.certificate).context("no certificate")?;
     let token = cluster.request_ok("POST", "/v1/tokens?role=deploy&name=bench", &Value::Null)?;
@@ -108,7 +108,7 @@ async fn upload(client: &MasterClient, source: &Path) -> anyhow::Result<(Duratio
 }
 
 /// Returns the time of `tar -c | TLS | tar -x && sync`.
-async fn copy_with_tar(source: &Path, target: &Path) -> anyhow::Result<Duration> {
+pub(crate) async fn copy_with_tar(source: &Path, target: &Path) -> anyhow::Result<Duration> {
     fs::create_dir(target)?;
     let key = NodeKey::generate();
     let server = Credentials::self_signed(&key)?.server_config()?;
@@ -151,7 +151,7 @@ async fn pass(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> 
     to.shutdown().await
 }
 
-async fn sync(dir: &Path) -> anyhow::Result<()> {
+pub(crate) async fn sync(dir: &Path) -> anyhow::Result<()> {
     ensure!(Command::new("sync").arg("--file-system").arg(dir).status().await?.success(), "sync has failed");
     Ok(())
 }

@@ -44,6 +44,17 @@ pub trait RestClient {
         serde_json::from_value(self.get(path)?).with_context(|| format!("GET {path}"))
     }
 
+    /// Returns the bytes that agents have sent each other directly, and through this master, which has to lead.
+    fn transferred_bytes(&self) -> anyhow::Result<[u64; 2]> {
+        let metrics = self.exchange("GET", "/metrics/prometheus", &[])?.body;
+        let bytes = |path: &str| {
+            let name = format!("gantry_transfer_bytes_total{{path=\"{path}\"}} ");
+            let value = metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok());
+            value.ok_or_else(|| anyhow::anyhow!("the metrics lack {name}"))
+        };
+        Ok([bytes("direct")?, bytes("relayed")?])
+    }
+
     /// Creates an app.
     fn create_app(&self, app: &Value) -> anyhow::Result<()> {
         self.request_ok("POST", "/v2/apps", app).map(drop)

@@ -83,6 +83,14 @@ impl DevCluster {
         command
     }
 
+    /// Like [`Self::clusterctl`], but needs no login if the cluster is protected.
+    pub fn clusterctl_as_owner(&self, args: &[&str]) -> Command {
+        let Some(socket) = &self.socket else { return self.clusterctl(args) };
+        let mut command = Command::new(&self.clusterctl);
+        command.args(["--master", &format!("unix:{}", socket.display())]).args(args);
+        command
+    }
+
     /// Kills the cluster without any cleanup, as a power cut would.
     pub fn kill(mut self) {
         let _ = self.daemon.kill();
