@@ -235,6 +235,13 @@ impl SeparateMachines {
         Ok(fs::remove_dir_all(&self.machines[index].disk)?)
     }
 
+    /// Drops all that a machine sends to the others, or lets it pass again. The client still reaches it.
+    pub fn set_cut_off(&self, index: usize, is_cut_off: bool) -> anyhow::Result<()> {
+        let mut others = self.network.nodes();
+        let own = others.remove(index);
+        if is_cut_off { self.network.cut(own, &others) } else { self.network.heal(own, &others) }
+    }
+
     /// Waits for a leader that runs, and returns the index of its machine.
     pub fn leader(&self) -> anyhow::Result<usize> {
         wait_until("a leader", || {

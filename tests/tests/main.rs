@@ -13,6 +13,7 @@ mod direct_transfers;
 mod dns;
 mod docker_bridge;
 mod documentation;
+mod failover;
 mod failure_modes;
 mod gangs;
 mod generated_pages;

@@ -27,6 +27,7 @@ fn each_field_is_stored_read_back_and_hidden_from_marathons_clients() {
         json!({"sharedVolumes": mount(json!({"readOnly": true, "subPath": "a/b", "noCopy": true}))}),
         json!({"restart": {"policy": "ON_FAILURE", "attempts": 3}, "runToCompletion": true}),
         json!({"autoscale": autoscale()}),
+        json!({"sharedVolumes": mount(json!({})), "mirror": {"everySeconds": 5}, "failover": {}}),
         json!({"keepUnhealthy": true, "plainEnv": true}),
         json!({"keepChangedFiles": true, "pinnedImages": {"web": format!("@sha256:{:064}", 0)}}),
         json!({"sharedVolumes": mount(json!({"perInstance": true})), "indexed": true, "restart": {"policy": "NEVER"}}),
@@ -64,6 +65,15 @@ fn a_setting_that_cannot_work_is_rejected_at_its_field() {
         (json!({"autoscale": {"min": 1, "max": 2}}), "/autoscale"),
         (json!({"autoscale": autoscale(), "cpus": 0}), "/autoscale/cpuPercent"),
         (json!({"autoscale": autoscale(), "perAgent": true}), "/autoscale"),
+        (json!({"mirror": {}}), "/mirror"),
+        (
+            json!({"sharedVolumes": mount(json!({})), "failover": {"leaseSeconds": 1}}),
+            "/failover/leaseSeconds",
+        ),
+        (
+            json!({"sharedVolumes": mount(json!({})), "failover": {"maxAgeSeconds": 60}}),
+            "/failover/maxAgeSeconds",
+        ),
         (json!({"runToCompletion": true}), "/runToCompletion"),
         (json!({"restartInPlace": true, "restartTogether": true}), "/restartInPlace"),
         (json!({"dependencyConditions": {"/db": "READY"}}), "/dependencyConditions"),

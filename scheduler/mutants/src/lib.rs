@@ -79,8 +79,8 @@ pub enum Mutant {
     ForgetStrayWriter,
     /// The leader takes a task for ended when its lease runs out, without its grace period.
     ShortLease,
-    /// A mirror expires although the data that it is a copy of was replaced.
-    ExpireLastMirror,
+    /// Snapshots go on to the same mirror after a restore has replaced the data.
+    OverwriteMirror,
     /// A task gets devices that another one has.
     SharedDevice,
     /// An instance of an app gets a number that another one has.

@@ -197,7 +197,7 @@ impl ApplyContext<'_> {
     fn use_copy(&self, claim: &mut VolumeClaim, copy: VolumeCopy, is_exact: bool) {
         if self.state.feature_level().since_0_5() {
             // The next snapshot would overwrite what may be the last copy of the data from before.
-            let replaces_data = !is_exact && !mutants::is_enabled(mutants::Mutant::ExpireLastMirror);
+            let replaces_data = !is_exact && !mutants::is_enabled(mutants::Mutant::OverwriteMirror);
             if replaces_data || claim.copies.mirror.copies().any(|mirror| mirror.agent == copy.agent) {
                 claim.leave_mirror(self.state.now);
             }

@@ -21,6 +21,7 @@ mod histories;
 mod jobs;
 mod kills;
 mod levels;
+mod mirrors;
 mod network;
 mod per_agent;
 mod placements;

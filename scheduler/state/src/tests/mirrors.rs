@@ -1,0 +1,130 @@
+//! Tests of mirrors: a failover waits for the last writer, and what may be the only copy never expires.
+
+use spec::task::volumes::VolumeKey;
+
+use super::*;
+
+/// A running database with a complete mirror on a second agent.
+struct Mirrored<'a> {
+    test: &'a mut TestState,
+    task: TaskId,
+    source: AgentId,
+    snapshot: MirrorSnapshot,
+}
+
+impl<'a> Mirrored<'a> {
+    fn new(test: &'a mut TestState, has_lease: bool) -> Self {
+        let [source, target] = ["source", "target"].map(|host| {
+            let info = AgentInfo { version: "0.5.0".into(), hostname: host.into(), ..info_with_disk() };
+            test.run(Command::RegisterAgent { id: None, info });
+            test.state.agents.values().find(|agent| agent.info.hostname == host).unwrap().id.clone()
+        });
+        let failover = has_lease.then(Default::default);
+        test.deploy(vec![App { id: id("/mirrored"), failover, ..resident(json!({"instances": 1})) }]);
+        let position = test.state.agents.keys().position(|agent| *agent == source).unwrap();
+        let task = test.start_task("/mirrored", position, 31_060);
+        let copy = VolumeCopy { agent: target, number: 5 };
+        let snapshot =
+            MirrorSnapshot { copy: copy.clone(), taken_at: test.state.now, sent_bytes: 1, pause_millis: 2 };
+        let mut db = Self { test, task, source, snapshot };
+        db.mirror(MirrorStep::Enable(MirrorSetting::default())).unwrap();
+        db.mirror(MirrorStep::Assign(copy)).unwrap();
+        db.record().unwrap();
+        db
+    }
+
+    fn claim(&self) -> &VolumeClaim {
+        &self.test.state.volumes[&VolumeKey::of_instance(&self.task.instance)]
+    }
+
+    fn step(&mut self, step: VolumeStep) -> Result<(), VolumeRefusal> {
+        let outcome =
+            self.test.run(Command::Volume(VolumeCommand { volume: self.claim().key(), id: 7, step }));
+        let state = &self.test.state;
+        assert_eq!(broken_invariants(state), Vec::<String>::new());
+        assert_eq!(State::restore(state.snapshot().collect::<Vec<_>>()).unwrap().volumes, state.volumes);
+        match outcome {
+            Outcome::Refused(RefusalReason::Volume(refusal)) => Err(refusal),
+            Outcome::Done => Ok(()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn mirror(&mut self, step: MirrorStep) -> Result<(), VolumeRefusal> {
+        self.step(VolumeStep::Mirror(step))
+    }
+
+    fn record(&mut self) -> Result<(), VolumeRefusal> {
+        self.mirror(MirrorStep::Record(vec![self.claim().key()], self.snapshot.clone()))
+    }
+
+    /// Returns the numbers of the former copies, each with whether it may expire.
+    fn former(&self) -> Vec<(u64, bool)> {
+        self.claim().copies.former.iter().map(|former| (former.copy.number, former.is_replaced)).collect()
+    }
+}
+
+pub(super) fn use_mirrors(test: &mut TestState) {
+    let mut db = Mirrored::new(test, true);
+    db.mirror(MirrorStep::Fail("the disk is full".to_owned())).unwrap();
+    db.mirror(MirrorStep::FailOver(FailoverGround::Request)).unwrap();
+}
+
+#[test]
+fn the_leader_fails_over_only_after_the_lease_and_within_the_greatest_age() {
+    for (seconds, expected) in [(300, Ok(())), (301, Err(MirrorRefusal::TooOld(300).into()))] {
+        let mut test = TestState::new(0);
+        let mut db = Mirrored::new(&mut test, true);
+        assert_eq!(db.mirror(MirrorStep::FailOver(FailoverGround::Policy)), Err(VolumeRefusal::InUse));
+        db.test.run(Command::ExpireLeases { tasks: vec![db.task.clone()] });
+        db.test.advance(seconds * 1000);
+        assert_eq!(db.mirror(MirrorStep::FailOver(FailoverGround::Policy)), expected);
+    }
+}
+
+#[test]
+fn a_task_that_was_given_up_without_a_lease_blocks_a_failover_until_a_person_vouches() {
+    let mut test = TestState::new(0);
+    let mut db = Mirrored::new(&mut test, false);
+    db.test.run(Command::MarkAgentLost { id: db.source.clone() });
+    db.mirror(MirrorStep::FailOver(FailoverGround::Request)).unwrap();
+    assert_eq!(db.step(VolumeStep::Switch), Err(VolumeRefusal::InUse));
+    db.test.run(Command::Expunge { tasks: vec![db.task.clone()] });
+    assert_eq!(db.step(VolumeStep::Switch), Err(MirrorRefusal::MayStillRun("source".into()).into()));
+    db.step(VolumeStep::End { failure: None }).unwrap();
+
+    db.mirror(MirrorStep::FailOver(FailoverGround::MachineOff(Vec::new()))).unwrap();
+    db.step(VolumeStep::Switch).unwrap();
+    assert_eq!((db.claim().current_copy(), db.former()), (db.snapshot.copy.clone(), vec![(0, false)]));
+    assert_eq!(db.record(), Err(VolumeRefusal::Ended));
+}
+
+#[test]
+fn a_move_to_the_machine_of_the_mirror_uses_it_and_a_restore_sets_it_aside_for_good() {
+    for (kind, number, former) in [
+        (VolumeTransferKind::Move, 5, vec![(0, true)]),
+        (VolumeTransferKind::Restore, 7, vec![(5, false), (0, false)]),
+    ] {
+        let mut test = TestState::new(0);
+        let mut db = Mirrored::new(&mut test, false);
+        db.step(VolumeStep::Begin { kind, to: Some(db.snapshot.copy.agent.clone()) }).unwrap();
+        db.step(VolumeStep::Hold).unwrap();
+        db.test.report_state(&db.task, TaskState::Killed);
+        db.step(VolumeStep::Switch).unwrap();
+        assert_eq!((db.claim().copies.number, db.former()), (number, former));
+    }
+}
+
+#[test]
+fn a_mirror_stays_until_its_successor_is_complete_and_never_expires_after_failed_snapshots() {
+    let mut test = TestState::new(0);
+    let mut db = Mirrored::new(&mut test, false);
+    db.snapshot.copy.number = 6;
+    db.mirror(MirrorStep::Assign(db.snapshot.copy.clone())).unwrap();
+    assert_eq!((db.claim().other_copies().count(), db.former()), (2, vec![]));
+    db.record().unwrap();
+    db.mirror(MirrorStep::Fail("the volume is empty".to_owned())).unwrap();
+    db.mirror(MirrorStep::Disable).unwrap();
+    assert_eq!(db.former(), [(5, true), (6, false)]);
+    assert!(db.test.state.released_volumes.is_empty());
+}
