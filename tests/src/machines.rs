@@ -170,10 +170,15 @@ pub struct SeparateMachines {
 impl SeparateMachines {
     /// Creates the machines and starts their Engines, but no master and no agent.
     pub fn new(scratch: &Path) -> anyhow::Result<Self> {
+        Self::named(scratch, &MACHINES)
+    }
+
+    /// The same with any number of machines, for a test that starts their programs itself.
+    pub fn named(scratch: &Path, names: &[&str]) -> anyhow::Result<Self> {
         // Hides the socket of the host's own Engine.
         run_command(Command::new("mount").args(["-t", "tmpfs", "gantry-machines", "/run"]))?;
         let network =
-            BridgeNetwork::new(MACHINES.into_iter().chain(["client"]).map(str::to_owned).collect())?;
+            BridgeNetwork::new(names.iter().copied().chain(["client"]).map(str::to_owned).collect())?;
         let machines = network.nodes().into_iter().map(|node| TestMachine::new(&network, node, scratch));
         let mut machines = machines.collect::<anyhow::Result<Vec<_>>>()?;
         machines.iter_mut().try_for_each(TestMachine::start_engine)?;

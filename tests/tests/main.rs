@@ -3,6 +3,7 @@
 mod agent_sessions;
 mod app_documents;
 mod arrays;
+mod backups;
 mod bad_input;
 mod certificates;
 mod compose;

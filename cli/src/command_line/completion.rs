@@ -69,6 +69,8 @@ const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("agents", "agent", &[Agent]),
     ("volumes", "volume", &[App, Job]),
     ("volumes", "to", &[Agent]),
+    ("backups", "name", &[App, Job]),
+    ("backups", "to", &[Agent]),
     ("masters", "name", &[Master]),
     ("masters", "to", &[Master]),
     ("token", "id", &[JoinToken]),

@@ -180,6 +180,14 @@ impl Repository {
         let subset = if reads_all { ReadSubsetOption::All } else { ReadSubsetOption::Size(SAMPLE_BYTES) };
         let options = CheckOptions::default().read_data(true).read_data_subset(subset);
         for finding in self.watch.explain(self.open()?.check(options))?.0 {
+            // rustic forgets the size of an interrupted backup's pack while that waits for its deletion, and does not export this
+            // type. A snapshot that needs such a pack is a finding of its own.
+            let shape = format!("{:?}", finding.1);
+            if (shape.starts_with("PackSizeMismatchIndex") || shape.starts_with("NoPack"))
+                && shape.contains("to_delete: true")
+            {
+                continue;
+            }
             let text = finding.1.to_string();
             // The others are warnings, as about the leftovers of an interrupted backup.
             CheckResults(vec![finding]).is_ok().map_err(|_| damaged(&text))?;

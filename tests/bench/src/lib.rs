@@ -1,5 +1,6 @@
 //! Benchmarks. Each prints measurements and ratios of one run on one machine.
 
+mod backup;
 mod compare;
 mod containers;
 mod dns;
@@ -85,6 +86,8 @@ pub enum BenchCommand {
     Backlog(million::backlog::BacklogArgs),
     /// Upload of a directory to two agents, compared with `tar` through TLS, and again after one file has changed.
     Transfer(transfer::TransferBenchArgs),
+    /// First backup of a volume to an S3 server, compared with `restic backup`.
+    Backup(backup::BackupBenchArgs),
     /// The pause and the lost transactions of a PostgreSQL with a mirror, on ext4 and XFS.
     Mirror(mirror::MirrorBenchArgs),
     /// Disk space and time of a job array with read-only files, compared with one without them.
@@ -128,6 +131,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Backlog(options) => measure(million::backlog::run(options)),
         BenchCommand::Spread(options) => measure(spread::run(options)),
         BenchCommand::Files(options) => files::run(options).map(Termination::report),
+        BenchCommand::Backup(options) => backup::run(options),
         BenchCommand::Transfer(options) => measure(transfer::run(options)),
         BenchCommand::Network(options) => network::run(options),
         BenchCommand::Mirror(options) => measure(mirror::run(options)),

@@ -23,6 +23,7 @@ pub use host::daemon::{
 };
 pub use host::engine_relay::{EngineRelay, RelayMode};
 pub use host::net_namespace::NetNamespace;
+pub use host::s3::S3Server;
 pub use host::small_disk::SmallDisk;
 pub use host::virtual_machine::{MachineOptions, VirtualMachine};
 pub use host::wireguard_go::WireguardGo;

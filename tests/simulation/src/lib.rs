@@ -10,6 +10,7 @@
 
 pub mod agent;
 mod alert_histories;
+mod backup_histories;
 pub mod checks;
 pub mod client;
 pub mod cluster;
@@ -71,6 +72,9 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
         }
         if let Err((invariant, text)) = mirror_histories::run(seed) {
             return cluster.bus.checks.fail(0, invariant, text);
+        }
+        if let Err(text) = backup_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I58", text);
         }
         if let Err(loss) = volume_histories::run(seed) {
             return cluster.bus.checks.fail(0, "I42", loss);

@@ -60,6 +60,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         use_restart_in_place(&mut test);
         use_volume_of_other_group(&mut test);
         super::mirrors::use_mirrors(&mut test);
+        super::backups::use_backups(&mut test);
         let info = AgentInfo { architectures: vec!["arm64".to_owned()], ..info_with_disk() };
         test.run(Command::RegisterAgent { id: None, info });
         test.deploy(vec![pod("/saving", json!({"sidecars": [{"name": "upload", "image": {"id": "up"}}]}))]);

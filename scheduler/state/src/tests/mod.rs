@@ -5,6 +5,7 @@ mod agents;
 mod alerts;
 mod app_indexes;
 mod arrays;
+mod backups;
 mod certificates;
 mod dependencies;
 mod deploy;

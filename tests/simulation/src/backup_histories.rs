@@ -1,0 +1,162 @@
+//! I58: a cluster prunes only its own backups and never the last of a subject, and after its loss no task starts without its data.
+//!
+//! These histories run on one state, as those of volumes do. Rounds succeed or fail while days pass, and the cluster is lost and
+//! comes back from its last saved state. The state, the plan and the retention rule are the product's.
+
+use serde_json::json;
+use spec::backups::{BackupSnapshot, BackupSubject, Retention};
+use spec::wire::{AgentInfo, TaskState};
+use state::testing::cluster::{TestState, info_with_disk, resident};
+use state::{
+    BackupCommand, BackupResult, BackupSettings, Command, State, VolumeCommand, VolumeStep,
+    VolumeTransferKind,
+};
+
+const STEPS: usize = 150;
+const REPOSITORY: &str = "repository";
+
+struct BackupHistory {
+    rng: fastrand::Rng,
+    cluster: TestState,
+    snapshots: Vec<BackupSnapshot>,
+    saved: Option<State>,
+    epoch: u32,
+    has_check_failed: bool,
+}
+
+/// Runs the history of a seed.
+pub(crate) fn run(seed: u64) -> Result<(), String> {
+    let rng = fastrand::Rng::with_seed(seed);
+    let mut history = BackupHistory {
+        rng,
+        cluster: TestState::new(0),
+        snapshots: Vec::new(),
+        saved: None,
+        epoch: 0,
+        has_check_failed: false,
+    };
+    history.join();
+    history.cluster.run_app(resident(json!({"instances": 2})));
+    let volumes: Vec<_> = history.cluster.state.volumes.keys().cloned().collect();
+    let [last, daily, weekly, monthly] = [(); 4].map(|()| history.rng.u32(..3));
+    let retention = Retention { last, daily, weekly, monthly };
+    let settings = BackupSettings { repository: REPOSITORY.into(), retention, ..BackupSettings::default() };
+    history.cluster.run(Command::Backup(BackupCommand::Enable(Box::new(settings))));
+    for step in 0..STEPS {
+        history.cluster.advance(history.rng.u64(1..40_000_000));
+        match history.rng.u32(..100) {
+            0..10 => drop(history.cluster.run(Command::Backup(BackupCommand::BeginRound))),
+            10..70 => history.take_step(retention)?,
+            70..73 => history.lose_cluster(),
+            _ => history.recover(),
+        }
+        if !history.cluster.state.volumes.keys().eq(&volumes) {
+            return Err(format!(
+                "in step {step} of the backup history, an instance has lost its volume and starts empty"
+            ));
+        }
+    }
+    Ok(())
+}
+
+impl BackupHistory {
+    fn join(&mut self) {
+        self.cluster.run(Command::RegisterAgent {
+            id: None,
+            info: AgentInfo { version: "simulated".to_owned(), ..info_with_disk() },
+        });
+    }
+
+    fn take_step(&mut self, retention: Retention) -> Result<(), String> {
+        let at = base::time::Timestamp::from_millis(self.cluster.at);
+        let Some(subject) = self.cluster.state.due_backups(at).into_iter().flatten().next() else {
+            return Ok(());
+        };
+        let fails = self.rng.u32(..5) == 0;
+        let origin = self.epoch.to_string();
+        match subject {
+            BackupSubject::Check => self.has_check_failed = fails,
+            _ if fails => {}
+            BackupSubject::Prune => {
+                let expired = retention.expired(&self.snapshots, &origin);
+                for gone in self
+                    .snapshots
+                    .extract_if(.., |snapshot| expired.contains(&snapshot.id))
+                    .collect::<Vec<_>>()
+                {
+                    let is_replaced =
+                        self.snapshots.iter().any(|kept| kept.subject == gone.subject && kept.at > gone.at);
+                    if gone.origin != origin || !is_replaced || self.has_check_failed {
+                        return Err(format!("{gone:?} was pruned in epoch {origin}"));
+                    }
+                }
+            }
+            _ => {
+                if subject == BackupSubject::Cluster {
+                    self.saved = Some(
+                        State::restore(self.cluster.state.snapshot()).map_err(|error| error.to_string())?,
+                    );
+                }
+                self.snapshots.push(BackupSnapshot {
+                    id: at.to_string(),
+                    subject: subject.clone(),
+                    origin,
+                    at,
+                    bytes: 1,
+                });
+            }
+        }
+        let result = match fails {
+            true => BackupResult::Failed { reason: "simulated".into(), is_damage: self.rng.bool() },
+            false => BackupResult::Succeeded { began_at: at, bytes: 1 },
+        };
+        self.cluster.run(Command::Backup(BackupCommand::Finish {
+            repository: REPOSITORY.into(),
+            subject,
+            served: u32::MAX,
+            result,
+        }));
+        Ok(())
+    }
+
+    fn lose_cluster(&mut self) {
+        let Some(mut state) = self.saved.clone() else { return };
+        state.begin_recovery(String::new(), None);
+        self.cluster.state = master::backup::restored_state(state);
+        self.epoch += 1;
+        self.join();
+    }
+
+    /// Restores at most one volume, forgets what the plan allows, and starts what can start.
+    fn recover(&mut self) {
+        let state = self.cluster.state.clone();
+        let is_saved = |key| self.snapshots.iter().any(|snapshot| snapshot.subject == key);
+        if let Some(claim) = state
+            .volumes
+            .values()
+            .find(|claim| state.awaits_backup(claim) && is_saved(BackupSubject::Volume(claim.key())))
+        {
+            let id = self.rng.u64(1..);
+            let end = if self.rng.bool() {
+                VolumeStep::Switch
+            } else {
+                VolumeStep::End { failure: Some("simulated".into()) }
+            };
+            for step in [
+                VolumeStep::Begin { kind: VolumeTransferKind::Restore, to: state.agent_for_restore(claim) },
+                VolumeStep::Hold,
+                end,
+            ] {
+                self.cluster.run(Command::Volume(VolumeCommand { volume: claim.key(), id, step }));
+            }
+        }
+        for id in self.cluster.state.recovered_agents() {
+            self.cluster.run(Command::ForgetAgent { id });
+        }
+        let agent =
+            self.cluster.state.agents.values().position(|agent| agent.can_back_up()).unwrap_or_default();
+        for task in self.cluster.place("/db", agent, &[self.rng.u16(31_000..31_005)]) {
+            self.cluster.report_state(&task, TaskState::Running);
+        }
+    }
+}

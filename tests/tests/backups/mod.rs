@@ -1,0 +1,170 @@
+//! Tests of scheduled backups, on machines that `init` and `join` have set up.
+
+mod bucket;
+
+use std::fs;
+use std::ops::Range;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use gantry_tests::in_namespace;
+use gantry_tests::machines::SeparateMachines;
+use harness::{S3Server, cargo, docker, programs_dir, wait_for, wait_until};
+
+/// Gives a machine system directories of its own, with `clusterctl` and a stand-in for systemd.
+const BARE_MACHINE: &str = r#"
+for dir in /etc /var/lib /usr/local /root; do
+    mkdir -p "/run/disk$dir/new" "/run/disk$dir/work"
+    mount -t overlay -o "lowerdir=$dir,upperdir=/run/disk$dir/new,workdir=/run/disk$dir/work" gantry "$dir"
+done
+touch /usr/local/bin/clusterctl
+mount --bind "$0" /usr/local/bin/clusterctl
+install "$1" /usr/local/bin/systemctl
+"#;
+
+const PROJECT: &str = r#"
+name: shop
+x-service: &service
+  image: gantry-test/backups
+  command: [sleep, "1000"]
+  stop_grace_period: 1s
+  deploy: {update_config: {monitor: 0s}}
+services:
+  db:
+    <<: *service
+    volumes: ["data:/data", "wal:/wal", "./app.conf:/app.conf:ro"]
+    secrets: [key]
+    x-backup-dump: cat /data/rows
+  cache:
+    <<: *service
+    volumes: ["cache:/cache"]
+volumes: {data: {}, wal: {}, cache: {x-backup: false}}
+secrets: {key: {file: key}}
+"#;
+
+/// Runs a command with the credentials, and returns what it has printed, as an error if it has failed.
+fn printed(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.envs(S3Server::VARIABLES).output()?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    ensure!(output.status.success(), "{text}");
+    Ok(text)
+}
+
+#[track_caller]
+fn assert_fails(result: anyhow::Result<String>, part: &str) {
+    let text = result.unwrap_err().root_cause().to_string();
+    assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(part), "{text}");
+}
+
+struct Site(SeparateMachines);
+
+impl Site {
+    fn new(scratch: &Path, names: &[&str]) -> anyhow::Result<Self> {
+        let site = Self(SeparateMachines::named(scratch, names)?);
+        let systemctl = cargo::root().join("tests/devtools/src/suites/systemctl.sh");
+        for machine in &site.0.machines {
+            printed(
+                machine
+                    .command("sh")
+                    .args(["-ec", BARE_MACHINE])
+                    .arg(programs_dir()?.join("clusterctl"))
+                    .arg(&systemctl),
+            )?;
+        }
+        Ok(site)
+    }
+
+    fn run(&self, machine: usize, line: &str) -> anyhow::Result<String> {
+        let mut command = self.0.machines[machine].command("sh");
+        command
+            .env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
+            .env("HOME", "/root")
+            .env_remove("XDG_CONFIG_HOME");
+        printed(command.args(["-ec", &format!("cd /run/disk; {line}")])).with_context(|| line.to_owned())
+    }
+
+    fn init(&self, machines: Range<usize>, options: &str) -> anyhow::Result<()> {
+        let ip = self.0.machines[machines.start].ip;
+        let said = self.run(machines.start, &format!("clusterctl init --ip {ip} {options}"))?;
+        let token =
+            said.split_whitespace().find(|word| word.starts_with("gantry-master-")).context("no token")?;
+        machines.skip(1).try_for_each(|machine| {
+            self.run(machine, &format!("clusterctl join {ip} --token {token}")).map(drop)
+        })
+    }
+
+    /// Deploys the project from the first machine, which alone has its image.
+    fn deploy(&self) -> anyhow::Result<()> {
+        let machine = &self.0.machines[0];
+        fs::remove_file("/run/docker.sock")?;
+        std::os::unix::fs::symlink(machine.docker_socket(), "/run/docker.sock")?;
+        docker::create_image_of_programs(
+            "gantry-test/backups:latest",
+            &["sh", "sleep", "cat"].map(|name| docker::which(name).unwrap()),
+        )?;
+        for (name, text) in [("compose.yaml", PROJECT), ("app.conf", "setting\n"), ("key", "secret\n")] {
+            fs::write(machine.disk.join(name), text)?;
+        }
+        self.run(0, "clusterctl network enable; clusterctl compose up --push")?;
+        self.exec(0, "echo first > /data/rows; echo log > /wal/1").map(drop)
+    }
+
+    fn exec(&self, machine: usize, script: &str) -> anyhow::Result<String> {
+        self.run(machine, &format!("clusterctl exec /shop/db -- sh -c '{script}'"))
+    }
+
+    /// Checks that the first task of the database has all its data, and that the volume without a backup waits for a person.
+    fn assert_recovered(&self, machine: usize, rows: &str) -> anyhow::Result<()> {
+        let status =
+            || self.run(machine, "clusterctl backups; clusterctl status || true").unwrap_or_default();
+        let found = wait_until("the database", || {
+            self.exec(machine, "cat /data/rows /wal/1 /app.conf /run/secrets/key; true")
+        });
+        assert_eq!(found.with_context(status)?, format!("{rows}log\nsetting\nsecret\n"));
+        let advice = wait_until("the advice", || {
+            let status = self.run(machine, "clusterctl backups --output json")?;
+            status.split('`').find(|part| part.ends_with("--wipe")).map(str::to_owned).context(status.clone())
+        })?;
+        assert!(self.run(machine, "clusterctl exec /shop/cache -- sleep 0").is_err());
+        self.run(machine, &advice)?;
+        wait_until("a cluster without problems", || {
+            let status = self.run(machine, "clusterctl exec /shop/cache -- sleep 0; clusterctl status")?;
+            ensure!(!status.contains("PROBLEM"), "{status}");
+            Ok(())
+        })
+    }
+}
+
+#[test]
+fn a_directory_brings_back_a_file_a_volume_and_a_lost_cluster() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let directory = tempfile::tempdir_in("/var/tmp")?;
+        let target = directory.path().display();
+        let mut site = Site::new(scratch, &["old", "new"])?;
+        site.init(0..1, "")?;
+        site.deploy()?;
+        let backups = |line: &str| site.run(0, &format!("clusterctl backups {line}"));
+        backups(&format!("enable {target}"))?;
+        let status = site.run(0, "clusterctl status")?;
+        assert!(status.contains("old; volumes without one: 1 (/shop/cache)"), "{status}");
+        let then = system::clock::now();
+
+        site.exec(0, ": > /data/rows")?;
+        assert_fails(backups("run /shop/db"), "has written nothing");
+        assert!(site.run(0, "clusterctl status")?.contains("the dump step of its backup has failed"));
+        assert_eq!(backups("restore /shop/db --dump --file -")?, "first\n");
+        assert_eq!(backups("restore /shop/data --path data/rows --file -")?, "");
+        assert_fails(backups("restore /shop/data --path rows --file -"), "that directory has: data");
+        backups(&format!("restore /shop/data --at {then} --into /copy/old"))?;
+        assert_eq!(site.run(0, "clusterctl volumes backup /copy/old - | tar -xO old/rows")?, "first\n");
+        backups(&format!("restore /shop/data --at {then} --detach"))?;
+        wait_for("the old rows", || Ok(site.exec(0, "cat /data/rows")? == "first\n"))?;
+        site.exec(0, "echo second >> /data/rows")?;
+        backups("run")?;
+
+        site.0.destroy(0)?;
+        site.init(1..2, &format!("--restore {target}"))?;
+        site.assert_recovered(1, "first\nsecond\n")
+    })
+}
