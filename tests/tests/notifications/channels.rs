@@ -46,8 +46,9 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
     for id in ["bad", "shop.good"] {
         cluster.request_ok("POST", &format!("/v1/jobs/{id}/runs"), &json!({}))?;
     }
-    cluster.create_app(&json!({"id": "/crash", "cmd": "exit 3", "cpus": 0.1, "mem": 32}))?;
-    cluster.wait_for_failure("/crash")?;
+    cluster.create_app(&json!({"id": "/work", "cmd": "exit 3", "cpus": 0.1, "mem": 32}))?;
+    // It is listed last, so that a full message still has the details of the names below.
+    cluster.wait_for_failure("/work")?;
     cluster.create_app(&app("/shop/good", &image.0, ".*"))?;
     cluster.create_app(&app("/shop/stuck", &image.0, "```<!channel> & @everyone"))?;
     for number in 0..30 {
@@ -118,8 +119,8 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
         cluster.exchange("GET", "/ui/timeline/shop", b"")?.body.contains(&format!("deployed {}", image.0))
     );
     assert_eq!(cluster.exchange("GET", "/v1/timeline/shpo", b"")?.status, 404);
-    cluster.request_ok("PATCH", "/v2/apps/crash?force=true", &json!({"instances": 0}))?;
-    let events = cluster.read::<api::Timeline>("/v1/timeline/crash")?.events;
+    cluster.request_ok("PATCH", "/v2/apps/work?force=true", &json!({"instances": 0}))?;
+    let events = cluster.read::<api::Timeline>("/v1/timeline/work")?.events;
     let mut kinds: Vec<&str> =
         events.iter().map(|event| &*event.kind).filter(|kind| *kind != "problem").collect();
     kinds.dedup();

@@ -44,6 +44,11 @@ impl ProcessCluster {
         })
     }
 
+    /// Gives the agents that start from now on another range of ports.
+    pub fn use_other_ports(&mut self) {
+        self.first_port = task_ports();
+    }
+
     /// Returns a path in the cluster's directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
