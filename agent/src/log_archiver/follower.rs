@@ -208,8 +208,7 @@ impl Copier {
     }
 
     async fn cursor(&self) -> io::Result<LogCursor> {
-        let source = self.source.clone();
-        self.archive.with(move |archive| Ok(archive.cursor(&source))).await
+        self.archive.in_memory(|archive| archive.cursor(&self.source)).await
     }
 
     async fn append(&self, lines: &mut LineSplitter) -> io::Result<()> {

@@ -110,7 +110,8 @@ impl LogArchiver {
             if let Err(error) = follower.catch_up(REMOVAL_WAIT).await {
                 tracing::info!(%task, error, "the end of a log was not archived");
                 let source = follower.source.clone();
-                self.archive.spawn(move |archive| archive.abandon(&source, nanos(clock::now())));
+                let _reported =
+                    self.archive.with(move |archive| archive.abandon(&source, nanos(clock::now()))).await;
             }
         }))
         .await;
@@ -119,10 +120,8 @@ impl LogArchiver {
     /// Drops what belongs to a task that was removed.
     pub(crate) fn forget(&self, task: &TaskId) {
         if let Some((task, _)) = self.followers().remove_entry(task) {
-            self.archive.spawn(move |archive| {
-                archive.forget(&task);
-                Ok(())
-            });
+            let archive = self.archive.clone();
+            tokio::spawn(async move { archive.in_memory(|archive| archive.forget(&task)).await });
         }
     }
 

@@ -66,10 +66,14 @@ impl SharedArchive {
             .inspect_err(|error| self.report(Trouble::Disk, format!("logs are not archived: {error}")))
     }
 
-    /// Like [`Self::with`], without waiting.
-    pub fn spawn(self: &Arc<Self>, work: impl FnOnce(&mut Archive) -> io::Result<()> + Send + 'static) {
-        let shared = self.clone();
-        tokio::spawn(async move { shared.with(work).await });
+    /// Runs `work` that touches no file. An array ends hundreds of tasks a second, so this saves the change of threads.
+    pub async fn in_memory<T>(self: &Arc<Self>, work: impl FnOnce(&mut Archive) -> T) -> io::Result<T> {
+        loop {
+            if let Some(archive) = &mut *self.archive.lock().await {
+                return Ok(work(archive));
+            }
+            self.with(|_opened| Ok(())).await?;
+        }
     }
 
     pub fn report(&self, trouble: Trouble, text: String) {

@@ -172,7 +172,10 @@ impl Search {
                 continue;
             }
             for gap in &batch.gaps {
-                let cause = format!("its {} was rotated before the agent read it", batch.source.file.name());
+                let cause = format!(
+                    "its {} was rotated or truncated before the agent read it",
+                    batch.source.file.name()
+                );
                 self.add_gap("rotated", &batch.source.task.to_string(), *gap, &cause);
             }
             let matches = |(time, place): &(u64, Range<usize>)| {

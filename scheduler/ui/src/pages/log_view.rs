@@ -74,8 +74,8 @@ pub(super) fn search_page(query: &QueryParams) -> Page {
     let fields = [
         ("path", "App or group", "/shop"),
         ("grep", "Regular expression", ""),
-        ("since", "From", "2d"),
-        ("until", "Until", "1h"),
+        ("since", "From", "such as 2d"),
+        ("until", "Until", "now"),
         ("container", "Container", ""),
     ];
     let content = html! {

@@ -96,10 +96,10 @@ async fn search(options: &LogsBenchArgs, dir: &Path) -> anyhow::Result<()> {
     let mut measure = |copies: usize, runs: usize| {
         let mut agent = Daemon::start(&mut agent, &dir.join("agent.log"))?;
         wait_until("the agent", || output_of(&mut logs(&["--grep=.", "--tail=1"])))?;
-        let before = ProcessMemory::of(agent.pid())?.peak >> 20;
+        let before = ProcessMemory::of(agent.pid())?.peak >> 10;
         let (seconds, lines) = timed(&mut logs(&["--grep", PATTERN]), runs)?;
         ensure!(lines == matches * copies, "the search found {lines} lines");
-        let after = ProcessMemory::of(agent.pid())?.peak >> 20;
+        let after = ProcessMemory::of(agent.pid())?.peak >> 10;
         let size = options.megabytes * copies as u64;
         println!(
             "logs --grep, {size} MB: {seconds:.2} s; the agent's peak memory goes from {before} to {after} MiB"
@@ -162,7 +162,7 @@ fn generate(dir: &Path, megabytes: u64) -> anyhow::Result<()> {
             let [client, order, millis] = [256, 1000, 1000].map(|end| rng.u32(100..end));
             writeln!(
                 text,
-                "level=info request={number:010} client=10.0.0.{client} method=GET path=/api/v1/orders/{order} status={status} result=\"{result} {millis} ms\""
+                "level=info request={number:011} client=10.0.0.{client} method=GET path=/api/v1/orders/{order} status={status} result=\"{result} {millis} ms\""
             )?;
             batch.push(start + number * (DAY_NANOS / lines) + rng.u64(..1_000_000), &text[begin..]);
         }
