@@ -80,7 +80,8 @@ fn mutants(name: &str, seeds: Option<u64>) -> ExitCode {
     let mut missed = false;
     println!("{:<34} {:<10} {:>6} {:>6}  failure", "mutant", "caught by", "seeds", "max");
     let of_name = |mutant: &simulation::mutants::SimMutant| format!("{mutant:?}").contains(name);
-    for (mutant, seeds_max) in simulation::mutants::ALL.into_iter().filter(|(mutant, _)| of_name(mutant)) {
+    for (mutant, seeds_max) in simulation::mutants::ALL.iter().copied().filter(|(mutant, _)| of_name(mutant))
+    {
         match simulation::mutants::catch_mutant(mutant, seeds.unwrap_or(seeds_max)) {
             Some(caught) => {
                 missed |= caught.seeds > seeds_max;

@@ -23,11 +23,11 @@ impl ApplyContext<'_> {
         decision: ScaleDecision,
     ) -> Result<Outcome, RefusalReason> {
         let entry = self.state.app(app).ok_or_else(|| RefusalReason::NoApp(app.clone()))?;
-        if entry.app.version != decision.replaces {
+        if entry.app.version != decision.replaces && !mutants::is_enabled(mutants::Mutant::StaleScaling) {
             return Err(RefusalReason::Changed(app.clone()));
         }
         let scaled = StoredApp(Arc::new(App { instances: decision.to, ..App::clone(&entry.app) }));
-        let put = vec![PutApp { app: scaled, expect: Expect::Version(decision.replaces) }];
+        let put = vec![PutApp { app: scaled, expect: Expect::Version(entry.app.version) }];
         // Decisions in a row are one version of the groups.
         let root_changes = follows_autoscaling(self.state)
             .then(|| (self.state.root_changes.clone(), self.state.root_changes_bytes));
