@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::time::Timestamp;
 use blobs::Capture;
 use futures_util::future::BoxFuture;
 use spec::task::volumes::VolumeKey;
@@ -25,8 +24,8 @@ use crate::storage::volumes::ScratchDir;
 
 /// How long a snapshot waits for tasks that are starting, and for Docker. Other starts wait behind it.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// A flush that takes less leaves too few dirty pages to be worth another one before files are cloned.
-const SHORT_FLUSH: Duration = Duration::from_millis(20);
+/// A pass with reflinks that takes less leaves too few dirty pages to be worth another one.
+const SHORT_PASS: Duration = Duration::from_millis(20);
 
 /// Finds the tasks that have processes and one of these volumes.
 pub(crate) type FindUsers =
@@ -45,8 +44,6 @@ pub(crate) struct Snapshots {
 #[derive(Debug)]
 pub(crate) struct SnapshotDirectory {
     path: PathBuf,
-    pub(crate) taken_at: Timestamp,
-    pub(crate) pause: Duration,
     _scratch: ScratchDir,
 }
 
@@ -63,16 +60,7 @@ struct Pause {
 }
 
 impl Snapshots {
-    /// Takes a snapshot of one copy.
-    pub(crate) async fn directory(
-        &self,
-        key: &VolumeKey,
-        pause_max: Duration,
-    ) -> io::Result<SnapshotDirectory> {
-        Ok(self.directories(std::slice::from_ref(key), pause_max).await?.remove(0))
-    }
-
-    /// Takes snapshots of several copies at one instant. They may be mirrors.
+    /// Takes snapshots of several copies at one instant.
     pub(crate) async fn directories(
         &self,
         keys: &[VolumeKey],
@@ -80,16 +68,13 @@ impl Snapshots {
     ) -> io::Result<Vec<SnapshotDirectory>> {
         let snapshots = self.clone();
         let keys = keys.to_vec();
-        let taking = move || {
-            snapshots.disk.volumes().holding_mirrors(&keys, || snapshots.write_directories(&keys, pause_max))
-        };
-        tokio::task::spawn_blocking(taking).await?
+        tokio::task::spawn_blocking(move || snapshots.write_directories(&keys, pause_max)).await?
     }
 
     /// Answers with a tar archive of a snapshot.
     pub(crate) async fn pack(&self, key: &VolumeKey, pause_millis_max: u64) -> TransferResult {
-        let snapshot = self.directory(key, Duration::from_millis(pause_millis_max)).await?;
-        tracing::info!(volumes = %key, at = ?snapshot.taken_at, pause = ?snapshot.pause, "snapshot taken");
+        let pause_max = Duration::from_millis(pause_millis_max);
+        let snapshot = self.directories(std::slice::from_ref(key), pause_max).await?.remove(0);
         Ok(TransferBody::written_by(move |out| blobs::pack_tar(snapshot.path(), out)))
     }
 
@@ -100,14 +85,11 @@ impl Snapshots {
     ) -> io::Result<Vec<SnapshotDirectory>> {
         let begun = keys.iter().map(|key| self.disk.volumes().begin_capture(key, None));
         let (mut captures, staging): (Vec<_>, Vec<_>) = begun.collect::<io::Result<_>>()?;
-        let began_at = Instant::now();
-        let now = system::clock::now();
-        let pause = self.capture(keys, &mut captures, pause_max)?;
-        let taken_at = now.plus_millis((pause.began_at - began_at).as_millis() as u64);
+        self.capture(keys, &mut captures, pause_max)?;
         let written = captures.into_iter().zip(staging).map(|(capture, scratch)| {
             let path = scratch.path().join("snapshot");
             capture.into_directory(&path)?;
-            Ok(SnapshotDirectory { path, taken_at, pause: pause.length, _scratch: scratch })
+            Ok(SnapshotDirectory { path, _scratch: scratch })
         });
         written.collect()
     }
@@ -131,7 +113,7 @@ impl Snapshots {
             captures.iter_mut().try_for_each(|capture| capture.live_pass(&admit))?;
             let took = began_at.elapsed();
             // Each pass has to halve the time, so there are only a few.
-            if took < if has_reflinks { SHORT_FLUSH } else { pause_max } || took > before / 2 {
+            if took < if has_reflinks { SHORT_PASS } else { pause_max } || took > before / 2 {
                 break;
             }
             before = took;

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use crate::write::{WriteOptions, write_tree};
 
 /// Two buffers of this size stay in the processor's cache.
 const CHUNK_BYTES: usize = 128 << 10;
+const CLONE_STEP_BYTES: u64 = 16 << 20;
 const PAGE_BYTES: usize = 4096;
 /// Beyond this many files, one flush of their file system is cheaper than one of each.
 const SINGLE_FLUSHES_MAX: usize = 256;
@@ -115,9 +116,8 @@ impl Capture {
                 if flushes_each && (mark.is_some() || self.has_reflinks) {
                     file.sync_data()?;
                 }
-                // A busy file is cloned again anyway, and each clone blocks its writers.
-                if mark.is_none() && self.has_reflinks {
-                    return Ok(());
+                if self.has_reflinks {
+                    clone_in_steps(&file, &self.open_staged(at)?.0, admit)?;
                 }
                 self.stage(at, &file, mark, None, admit)
             });
@@ -206,14 +206,8 @@ impl Capture {
         self.outline.tree.with_entries(entries)
     }
 
-    fn stage(
-        &mut self,
-        at: usize,
-        file: &File,
-        mark: Option<ChangeMark>,
-        deadline: Option<Instant>,
-        admit: &dyn Fn(u64) -> io::Result<()>,
-    ) -> io::Result<()> {
+    /// Opens the copy of a file, which counts as outdated from now on.
+    fn open_staged(&mut self, at: usize) -> io::Result<(File, &mut StagedFile)> {
         let new = StagedFile { name: self.staged.len().to_string().into(), mark: None };
         let staged = self.staged.entry(self.outline.tree.entries()[at].path.clone()).or_insert(new);
         staged.mark = None;
@@ -223,15 +217,38 @@ impl Capture {
             .create(true)
             .truncate(false)
             .open(self.staging.join(&staged.name))?;
+        Ok((copy, staged))
+    }
+
+    fn stage(
+        &mut self,
+        at: usize,
+        file: &File,
+        mark: Option<ChangeMark>,
+        deadline: Option<Instant>,
+        admit: &dyn Fn(u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let has_reflinks = self.has_reflinks;
+        let (copy, staged) = self.open_staged(at)?;
         let found = file.metadata()?;
-        // A clone neither shortens its target nor, on every file system, punches holes into it.
-        if !self.has_reflinks || copy.set_len(0).and_then(|()| reflink(&copy, file)).is_err() {
+        // A clone does not shorten its target.
+        if !has_reflinks || copy.set_len(found.len()).and_then(|()| reflink(&copy, file)).is_err() {
             admit(found.blocks().saturating_sub(copy.metadata()?.blocks()) * 512)?;
             copy_differences(file, &copy, found.len(), deadline)?;
         }
         staged.mark = mark;
         Ok(())
     }
+}
+
+/// Prepares the clone of a whole file. That blocks its writers for each extent that is not shared yet, and a database has many.
+fn clone_in_steps(file: &File, mut copy: &File, admit: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
+    for _ in 0..file.metadata()?.len() / CLONE_STEP_BYTES {
+        // Between files this is `copy_file_range`, which copies what it cannot clone.
+        admit(0)?;
+        io::copy(&mut file.take(CLONE_STEP_BYTES), &mut copy)?;
+    }
+    Ok(())
 }
 
 /// Makes `copy` equal to `file`. Only pages that differ are written, so holes stay, and a second call hardly waits for the disk.

@@ -73,25 +73,6 @@ impl Volumes {
         check_not_superseded(&directory)
     }
 
-    /// Does `work` while the mirrors among these copies don't change. The others must be copies that tasks may use.
-    pub(crate) fn holding_mirrors<T>(
-        &self,
-        keys: &[VolumeKey],
-        work: impl FnOnce() -> io::Result<T>,
-    ) -> io::Result<T> {
-        let (mirrors, others): (BTreeSet<PathBuf>, _) =
-            keys.iter().map(|key| self.path(key)).partition(|path| read_label(path).is_mirror);
-        others.iter().try_for_each(|directory| check_not_superseded(directory))?;
-        mirrors.iter().try_for_each(|directory| check_complete(directory))?;
-        let progress: Vec<_> = mirrors.iter().map(|directory| self.progress_at(directory)).collect();
-        let mut held: Vec<_> = progress.iter().map(|progress| locked(progress)).collect();
-        mirrors
-            .iter()
-            .zip(&mut held)
-            .try_for_each(|(directory, progress)| self.replay(directory, progress))?;
-        work()
-    }
-
     pub(crate) fn begin_journal(&self) -> io::Result<Journal<'_>> {
         Ok(Journal { volumes: self, scratch: self.scratch()?, baselines: BTreeMap::new() })
     }

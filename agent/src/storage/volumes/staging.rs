@@ -67,6 +67,7 @@ impl Volumes {
         baseline: Option<Arc<Baseline>>,
     ) -> io::Result<(Capture, ScratchDir)> {
         check_exists(&self.path(key))?;
+        check_not_superseded(&self.path(key))?;
         let staging = self.scratch()?;
         Ok((Capture::new(&self.path(key), staging.path(), baseline)?, staging))
     }
