@@ -254,3 +254,24 @@ fn a_refusing_unreachable_full_or_damaged_target_harms_no_task_and_no_backup() -
         wait_for("a scheduled backup", || Ok(last()? != before))
     })
 }
+
+#[test]
+fn a_successful_backup_requests_the_urls_of_its_app_and_of_the_cluster() -> anyhow::Result<()> {
+    in_namespace(|scratch| {
+        let (cluster, _daemons, _) = one_machine()?;
+        let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
+        for (listener, (name, path)) in listeners.iter().zip([("db", "/db"), ("all", "/")]) {
+            let url = format!("http://{}/ping", listener.local_addr()?);
+            printed(&mut cluster.clusterctl(&["notify", "add", &url, "--name", name, "--backups", path])?)?;
+            listener.set_nonblocking(true)?;
+            assert!(listener.accept().is_err());
+        }
+        backups(&cluster, &format!("enable {}", scratch.display()))?;
+        for listener in listeners {
+            let mut line = [0; 9];
+            wait_until("the request", || Ok(listener.accept()?))?.0.read_exact(&mut line)?;
+            assert_eq!(&line, b"GET /ping");
+        }
+        Ok(())
+    })
+}
