@@ -79,7 +79,7 @@ impl Segment {
     }
 
     pub fn seal(&mut self) -> io::Result<()> {
-        let compressed = zstd::bulk::compress(&self.read(0)?, 1)?;
+        let compressed = zstd::encode_all(File::open(self.path())?.take(self.bytes), 1)?;
         let sealed = Self { is_sealed: true, bytes: compressed.len() as u64, ..self.clone() };
         files::write_atomic(&sealed.path(), &compressed, true)?;
         std::mem::replace(self, sealed).remove()
