@@ -88,7 +88,7 @@ impl RestClient for AlertCluster {
     }
 
     fn exchange(&self, method: &str, path: &str, body: &[u8]) -> anyhow::Result<HttpResponse> {
-        Ok(http::unix(&self.base.path("m0.sock"), method, path, "application/json", body)?)
+        http::unix(&self.base.path("m0.sock"), method, path, "application/json", body)
     }
 }
 
