@@ -66,6 +66,12 @@ fn a_manual_failover_says_what_it_loses_and_the_old_machine_keeps_that() -> anyh
             "m2",
         ])?;
         assert!(cluster.run(&["volumes"])?.contains("mirror on m2"));
+        let leader = cluster.machines[cluster.leader()?].addresses().http;
+        for (path, part) in [("/ui/volumes", "on m2"), ("/metrics/prometheus", "gantry_mirror_age_seconds{")]
+        {
+            let text = harness::http::tcp(leader, "GET", path, &[])?.body;
+            assert!(text.contains(part), "{text}");
+        }
         exec(&cluster, "echo late >> data/rows")?;
         assert!(refusal(&cluster, &["volumes", "failover", APP])?.contains("without a loss"));
 

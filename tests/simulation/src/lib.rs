@@ -70,9 +70,7 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
         if let Err(text) = scaling_histories::run(seed) {
             return cluster.bus.checks.fail(0, "I54", text);
         }
-        if let Err((invariant, text)) = mirror_histories::run(seed) {
-            return cluster.bus.checks.fail(0, invariant, text);
-        }
+
         if let Err(text) = backup_histories::run(seed) {
             return cluster.bus.checks.fail(0, "I58", text);
         }
@@ -92,6 +90,12 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
             return cluster.bus.checks.fail(0, "I59", text);
         }
         cluster.run();
+        // It runs the control loop too, and must not hide whether the cluster's checks find the mutants of that.
+        if cluster.bus.checks.failure().is_none()
+            && let Err((invariant, text)) = mirror_histories::run(seed)
+        {
+            cluster.bus.checks.fail(0, invariant, text);
+        }
     }));
     if let Err(panic) = result {
         let now = cluster.bus.now;

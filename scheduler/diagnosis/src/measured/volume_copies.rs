@@ -133,6 +133,10 @@ fn classify(state: &State, inventories: &Inventories, agent: &AgentId, stored: &
     });
     let is_stranded =
         claim.is_some_and(|claim| CurrentCopy::of(state, inventories, claim) == CurrentCopy::Unusable);
+    // A mirror is newer than every copy that tasks have left.
+    let has_mirror = claim
+        .and_then(|claim| state.agents.get(&claim.copies.mirror.complete_copy()?.agent))
+        .is_some_and(|agent| agent.presence == Presence::NotLost);
     let expires_at = match former {
         _ if claim.is_none() || is_stranded && !mutants::is_enabled(mutants::Mutant::ExpireLastCopy) => None,
         _ if stored.label.is_incomplete => Some(state.now),
@@ -145,7 +149,7 @@ fn classify(state: &State, inventories: &Inventories, agent: &AgentId, stored: &
         volume: claim.map(VolumeClaim::key),
         left_at: former.map(|former| former.left_at),
         expires_at,
-        is_offered: is_stranded && !stored.label.is_incomplete,
+        is_offered: is_stranded && !has_mirror && !stored.label.is_incomplete,
     }
 }
 

@@ -8,18 +8,37 @@ use crate::reasons::{MirrorProblem, ProblemReason};
 /// How long a failover is reported.
 const FAILOVER_SHOWN_MILLIS: u64 = 24 * 3_600_000;
 
-/// Returns at most one problem for each set of volumes. Its host is the machine whose absence would explain it.
+/// Returns the problems of mirrors, and the recent failovers.
 pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    of_mirrors(view).chain(view.state.volumes.iter().filter_map(move |(key, claim)| {
+        let [from, at] = claim
+            .copies
+            .mirror
+            .lost_period
+            .filter(|[_, at]| view.now.millis_since(*at) < FAILOVER_SHOWN_MILLIS)?;
+        let reason = ProblemReason::Mirror(MirrorProblem::FailedOver { from, at });
+        Some(Problem::new(
+            Severity::Notice,
+            ProblemKind::Volume,
+            key.owner_id().to_owned(),
+            ProblemCause::Failover,
+            reason,
+        ))
+    }))
+}
+
+/// Returns at most one problem for each set of volumes. Its host is the machine whose absence would explain it.
+fn of_mirrors(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.state.mirror_sets().into_iter().filter_map(move |set| {
         let claim = set.first();
         let source = view.state.agents.get(&claim.agent).filter(|_| !claim.is_held())?;
         let is_away = source.presence == Presence::Lost || view.agents.silent_seconds(&source.id).is_some();
-        let (severity, reason) = if is_away { without_source(view, &set)? } else { with_source(view, &set)? };
+        let reason = if is_away { without_source(view, &set)? } else { with_source(view, &set)? };
         let agent =
             claim.copies.mirror.copies().next().filter(|_| !is_away).map_or(&source.id, |copy| &copy.agent);
         let name = claim.key().owner_id().to_owned();
         let problem = Problem::new(
-            severity,
+            Severity::Warning,
             ProblemKind::Volume,
             name,
             ProblemCause::Mirror,
@@ -33,18 +52,18 @@ fn obstacle(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<VolumeRefusal>
     set.check_automatic(view.now).and_then(|()| Ok(set.check_leases()?)).err()
 }
 
-fn without_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<(Severity, MirrorProblem)> {
+fn without_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
     let snapshot = set.snapshot().ok()?;
     let host = view.state.host_of(&snapshot.copy.agent);
     let Some(obstacle) = obstacle(view, set) else {
-        return Some((Severity::Warning, MirrorProblem::AwaitsLease { host }));
+        return Some(MirrorProblem::AwaitsLease { host });
     };
     let volume = short_task(&set.first().task);
     let obstacle = set.failover().map(|_| obstacle);
-    Some((Severity::Warning, MirrorProblem::Offered { host, taken_at: snapshot.taken_at, volume, obstacle }))
+    Some(MirrorProblem::Offered { host, taken_at: snapshot.taken_at, volume, obstacle })
 }
 
-fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<(Severity, MirrorProblem)> {
+fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<MirrorProblem> {
     let every_millis = u64::from(set.setting()?.policy.every_seconds) * 1000;
     let mirror = &set.first().copies.mirror;
     let taken_at = set.snapshot().ok().map(|snapshot| snapshot.taken_at);
@@ -66,9 +85,7 @@ fn with_source(view: ClusterView<'_>, set: &MirrorSet<'_>) -> Option<(Severity, 
     } else if let Some(obstacle) = obstacle(view, set).filter(is_lasting) {
         MirrorProblem::NotAutomatic(obstacle)
     } else {
-        let [from, at] =
-            mirror.lost_period.filter(|[_, at]| view.now.millis_since(*at) < FAILOVER_SHOWN_MILLIS)?;
-        return Some((Severity::Notice, MirrorProblem::FailedOver { from, at }));
+        return None;
     };
-    Some((Severity::Warning, reason))
+    Some(reason)
 }

@@ -125,6 +125,8 @@ pub enum ProblemCause {
     CopySetAside,
     /// A mirror is missing or old, or is needed.
     Mirror,
+    /// A volume has recently gone on with its mirror.
+    Failover,
     /// A scheduled backup has failed, or is overdue.
     Backup,
     /// Data of a lost cluster is not restored yet.
@@ -178,6 +180,7 @@ impl ProblemCause {
             Self::VolumeTransfer => "transfer of a volume has stopped its task or has failed",
             Self::Backup => "backup has failed or is overdue",
             Self::Restore => "data waits to be restored",
+            Self::Failover => "volume has failed over",
             Self::Mirror => "mirror of a volume is behind or is needed",
             Self::CopySetAside => "copy of a volume waits for a decision",
         }

@@ -138,7 +138,7 @@ pub enum Advice {
     LookAtTasks(AppId),
 
     #[error(
-        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any other copy, and \
+        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any mirror or other copy, and \
          `clusterctl volumes restore {0} FILE --to HOST` goes on with a backup. `clusterctl kill --wipe {0}` starts the task \
          elsewhere without the data"
     )]
@@ -149,7 +149,7 @@ pub enum Advice {
     )]
     CopyData(TaskId),
     #[error(
-        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any other copy, \
+        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any mirror or other copy, \
          `clusterctl volumes restore {0} FILE --to HOST` goes on with a backup, and `clusterctl agents remove HOST --wipe` with empty volumes"
     )]
     SharedData(String),

@@ -108,6 +108,34 @@ mod tests {
     }
 
     #[test]
+    fn no_earlier_copy_is_offered_while_there_is_a_mirror() {
+        let (mut test, inventories) = restored_and_moved();
+        let volume = test.state.volumes.keys().next().unwrap().clone();
+        let copy = state::VolumeCopy { agent: test.agent(0), number: 3 };
+        let snapshot = state::MirrorSnapshot {
+            copy: copy.clone(),
+            taken_at: test.state.now,
+            sent_bytes: 0,
+            pause_millis: 0,
+        };
+        for step in
+            [state::MirrorStep::Assign(copy), state::MirrorStep::Record(vec![volume.clone()], snapshot)]
+        {
+            test.run(Command::Volume(VolumeCommand {
+                volume: volume.clone(),
+                id: 0,
+                step: VolumeStep::Mirror(step),
+            }));
+        }
+        test.run(Command::MarkAgentLost { id: test.agent(1) });
+        let copies = set_aside_copies(&test.state, &inventories);
+        assert_eq!(
+            Vec::from_iter(copies.iter().map(|copy| (copy.is_offered, copy.expires_at))),
+            [(false, None); 2]
+        );
+    }
+
+    #[test]
     fn the_copy_that_was_last_in_use_is_offered_when_the_agent_is_lost() {
         let (mut test, inventories) = restored_and_moved();
         test.run(Command::MarkAgentLost { id: test.agent(1) });
