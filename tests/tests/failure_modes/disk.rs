@@ -170,9 +170,10 @@ fn a_sandbox_that_exceeds_its_disk_ends_the_task() -> anyhow::Result<()> {
     cluster.remove_all()
 }
 
-fn resident_kib(pid: u32) -> u64 {
+/// Leaves out the pages of the program's file, which grow with the debug build and not with what it buffers.
+fn anonymous_kib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default().to_owned();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap_or_default().to_owned();
     line.split_whitespace().next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
@@ -197,8 +198,8 @@ fn much_output_of_tasks_fills_neither_memory_nor_disk() -> anyhow::Result<()> {
             Ok(String::from_utf8_lossy(&output.stdout).contains("the flood is over"))
         })?;
     }
-    let resident = resident_kib(agent.pid());
-    assert!(resident < 100 * 1024, "{resident} KiB");
+    let resident = anonymous_kib(agent.pid());
+    assert!((1..30 * 1024).contains(&resident), "{resident} KiB");
     wait_for("the sandboxes to be small", || {
         let used = Command::new("du").arg("-sm").arg(cluster.path("agent-1/sandboxes")).output()?;
         let used = String::from_utf8_lossy(&used.stdout).into_owned();
