@@ -111,6 +111,8 @@ pub enum Mutant {
     PartialRelease,
     /// A group that exists already can be made to expire.
     ExpireExisting,
+    /// A decision of the autoscaler is applied although the app has changed since.
+    StaleScaling,
     /// Time that was counted before an expiry was renewed is taken off the new one.
     IgnoreRenewal,
     /// A tree is collected although a definition has named it since the leader found it unused.
