@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
+import { mkdirSync } from 'node:fs';
 import { createServer } from 'node:http';
 
 import { act, fill, openProfile, options, rest, send, until } from './browser.mjs';
@@ -114,6 +115,30 @@ export const addChannel = checked(async (page) => {
   await act(page, 'Remove', { 'Type webhook to confirm': 'webhook' });
   assert.deepEqual(await rest('GET', '/v1/channels'), { channels: [], silences: [] });
   await rest('DELETE', '/v2/apps/quiet?force=true');
+});
+
+/** Backups are enabled and changed, and a volume is restored as of a time. It needs the cluster key of `keepSecret`. */
+export const restoreBackup = checked(async (page) => {
+  const volumes = [{ containerPath: 'data', mode: 'RW', persistent: { size: 1 } }];
+  await rest('POST', '/v2/apps', app('/saved', 'echo row >> data/rows; exec sleep 1000', { container: { type: 'MESOS', volumes } }));
+  const subjects = async () => (await rest('GET', '/v1/backups')).subjects;
+  await until('the volume', async () => (await subjects()).some(({ name }) => name === '/saved'));
+  await page.goto('/ui/backups');
+  const target = `${options.home}/backups`;
+  mkdirSync(target, { recursive: true });
+  const form = await fill(page, 'Enable', { 'Bucket or directory': target, Password: '1234', 'Secret access key': 'sesame' });
+  assert.equal(await form.locator('.command').textContent(), `clusterctl backups enable ${target}`);
+  await checkBothThemes(page);
+  await form.locator('[type=submit]').click();
+  await act(page, 'Schedule', { Cron: '0 4 1 1 *', Daily: '9' });
+  await page.getByText('and 9 daily').waitFor();
+  await until('the first round', async () => (await subjects()).every(({ state }) => state === 'ok'));
+  await send(page, 'Restore', { 'App, volume or backup': '/saved', 'As of': '2001-01-01T00:00:00Z' });
+  await page.locator('#notice', { hasText: 'no volume backup from 2001' }).waitFor();
+  await act(page, 'Restore', { 'App, volume or backup': '/saved', 'As of': new Date().toISOString() });
+  await act(page, 'Disable');
+  await page.getByText('Backups are off').waitFor();
+  await rest('DELETE', '/v2/apps/saved?force=true&wipe=true');
 });
 
 /** A quota is set, loses the amount whose field is cleared, and is removed. */

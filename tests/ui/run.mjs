@@ -16,7 +16,7 @@ const FULL = [
   'lookAtEmpty', 'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'openTabs', 'findCause', 'repair', 'upgrade',
   'goBack', 'changeOneOfTwo', 'scaleTooFar', 'scaleByKeyboard', 'followLogs', 'tellTrouble', 'masterReturns', 'readLogs', 'findInLog',
   'drain', 'runJob', 'waitAtMaximum', 'runCommand', 'readEnded', 'manyTabs', 'manyLogs', 'missNothing', 'useRoutes', 'deployByForm',
-  'keepSecret', 'addChannel',
+  'keepSecret', 'addChannel', 'restoreBackup',
   'setQuota', 'followLoad', 'finishOnce', 'loseMachine', 'lookAtAll', 'lookAtMany', 'loseLeader', 'signIn',
 ];
 

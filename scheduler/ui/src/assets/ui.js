@@ -506,7 +506,7 @@ const isCleared = ({ value, defaultValue }) => value === '' && Boolean(defaultVa
 /** Shows the `clusterctl` line of an action with what is in its fields: the same rule as `command_line` in action.rs. */
 function showCommand(form) {
   const value = (_, name) => form.elements.namedItem(name).value || name.toUpperCase();
-  const given = [...form.querySelectorAll('[data-option]')].filter((field) => field.value || isCleared(field));
+  const given = [...form.querySelectorAll('[data-option^="-"]')].filter((field) => field.value || isCleared(field));
   const options = given.map((field) => ` ${field.dataset.option} ${field.value || 'none'}`).join('');
   const [code, text] = [form.querySelector('.command code'), form.dataset.command.replace(/\{(\w+)\}/g, value) + options];
   // A line that a person has selected to copy it stays selected.
@@ -534,6 +534,7 @@ function requestOf(form) {
     if (place === 'query') url.searchParams.set(name, value);
     else if (place === 'path') url.pathname += value.replace(/^\/+/, '');
     else if (place === 'text') raw = value;
+    else if (field.type === 'text') body[key] = value;
     else body[key] = inner ? { ...body[key], [inner]: number } : number;
   }
   return { url, body, text: form.dataset.method === 'DELETE' ? undefined : raw ?? JSON.stringify(body) };

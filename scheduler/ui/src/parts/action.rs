@@ -45,7 +45,7 @@ pub(crate) struct ActionField {
 /// What a field is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldTarget {
-    /// A number in the JSON body.
+    /// A number or a line in the JSON body.
     Body,
     /// A parameter of the query.
     Query,
@@ -175,7 +175,7 @@ impl Action {
             option,
             value.as_str(),
         ) {
-            (Some(_), "") => line,
+            (Some(_), "") | (Some(""), _) => line,
             (Some(option), value) => format!("{line} {option} {value}"),
             (None, "") => line.replace(&format!("{{{name}}}"), &name.to_uppercase()),
             (None, value) => line.replace(&format!("{{{name}}}"), value),
@@ -197,7 +197,7 @@ impl ActionField {
         Self { value: value.to_string(), ..self }
     }
 
-    /// Lets it stay empty. `option` is its name on the command line.
+    /// Lets it stay empty. `option` is its name on the command line, or empty if it must not appear there.
     pub fn optional(self, option: &'static str) -> Self {
         Self { option: Some(option), ..self }
     }
