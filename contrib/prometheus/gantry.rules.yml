@@ -217,6 +217,28 @@ groups:
           summary: "{{ $value }} uploads are {{ $labels.health }}"
           description: "`clusterctl status` shows their groups, and what to do."
 
+      # Raise the limit if a mirror has an interval of more than a few minutes.
+      - alert: GantryMirrorOld
+        expr: max by (owner) (gantry_mirror_age_seconds) > 15 * 60
+        for: 5m
+        keep_firing_for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The mirror of {{ $labels.owner }} is {{ $value | humanizeDuration }} old
+          description: "A failover would lose the writes since then. `clusterctl volumes` shows why."
+
+      # A daily round with its retries. Raise the limit for a rarer schedule.
+      - alert: GantryBackupOld
+        expr: max(gantry_backup_age_seconds) > 28 * 3600
+        for: 5m
+        keep_firing_for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Some data was last backed up {{ $value | humanizeDuration }} ago
+          description: "`clusterctl backups` shows which, and why."
+
       # Certificates of ACME and of the local CA are renewed long before this. One from a secret is yours to replace.
       - alert: GantryRouteCertificateExpiring
         expr: min by (name) (gantry_route_certificate_days_left) < 14
