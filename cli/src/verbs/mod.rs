@@ -124,6 +124,9 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Remove { .. } => Some(
             "interrupted; changes that a master has accepted continue, and `clusterctl deployments` lists them",
         ),
+        Verb::Backups { verb: Some(crate::args::BackupsVerb::Restore(_)) } => Some(
+            "interrupted; the restore is cancelled unless all data had arrived, and `clusterctl volumes` shows which",
+        ),
         _ => Some("interrupted; changes that a master has accepted continue"),
     }
 }
@@ -245,5 +248,6 @@ mod tests {
             assert_eq!(text(&format!("clusterctl {reads}")), None, "{reads}");
         }
         assert!(text("clusterctl masters remove m2").is_some());
+        assert!(text("clusterctl backups restore /db").unwrap().contains("cancelled"));
     }
 }

@@ -127,7 +127,9 @@ impl Site {
             status.split('`').find(|part| part.ends_with("--wipe")).map(str::to_owned).context(status.clone())
         })?;
         assert!(self.run(machine, "clusterctl exec /shop/cache -- sleep 0").is_err());
-        self.run(machine, &advice)?;
+        let said = status().split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(said.contains("keep its machine off") && !said.contains("with its data directory"), "{said}");
+        wait_until("the removal", || self.run(machine, &advice))?;
         wait_until("a cluster without problems", || {
             let status = self.run(machine, "clusterctl exec /shop/cache -- sleep 0; clusterctl status")?;
             ensure!(!status.contains("PROBLEM"), "{status}");
@@ -156,7 +158,8 @@ fn a_directory_brings_back_a_file_a_volume_and_a_lost_cluster() -> anyhow::Resul
         assert_eq!(backups("restore /shop/db --dump --file -")?, "first\n");
         assert_eq!(backups("restore /shop/data --path data/rows --file -")?, "");
         assert_fails(backups("restore /shop/data --path rows --file -"), "that directory has: data");
-        backups(&format!("restore /shop/data --at {then} --into /copy/old"))?;
+        let said = backups(&format!("restore /shop/data --at {then} --into /copy/old"))?;
+        assert!(said.contains("the data is that of backup"), "{said}");
         assert_eq!(site.run(0, "clusterctl volumes backup /copy/old - | tar -xO old/rows")?, "first\n");
         backups(&format!("restore /shop/data --at {then} --detach"))?;
         wait_for("the old rows", || Ok(site.exec(0, "cat /data/rows")? == "first\n"))?;
@@ -165,6 +168,11 @@ fn a_directory_brings_back_a_file_a_volume_and_a_lost_cluster() -> anyhow::Resul
 
         site.0.destroy(0)?;
         site.init(1..2, &format!("--restore {target}"))?;
-        site.assert_recovered(1, "first\nsecond\n")
+        site.assert_recovered(1, "first\nsecond\n")?;
+
+        site.exec(1, "echo last > /data/rows")?;
+        site.run(1, "clusterctl backups run /shop/db --detach; clusterctl compose -p shop down -v")?;
+        assert_eq!(site.run(1, "clusterctl backups restore /shop/data --path data/rows --file -")?, "last\n");
+        Ok(())
     })
 }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use api::{BackupChange, BackupList, BackupStatus, BackupSubjectInfo, BackupSummary, VolumeInfo, VolumeList};
 use base::time::Timestamp;
 use client::{MasterClient, Method};
@@ -128,6 +128,29 @@ async fn finish(
     Listing::of(output, answer, |status| status_lines(status, master.now()))?.print()?;
     let failed = count(&status, "failed");
     ensure!(failed == 0, "{failed} of {} steps have failed", asked.len());
+    Ok(())
+}
+
+/// Waits for the queued backups of a volume or a group that is about to be deleted, and fails if one of them does.
+pub async fn await_queued(master: &MasterClient, path: &str) -> anyhow::Result<()> {
+    // A master of 0.4 lacks the route.
+    let Ok(mut status) = master.get::<BackupStatus>("/v1/backups").await else { return Ok(()) };
+    let mut queued = status.subjects.clone();
+    queued.retain(|subject| subject.state == "pending" && Path::new(&subject.name).starts_with(path));
+    for BackupSubjectInfo { kind, name, task_id, .. } in queued {
+        terminal::print_error(&format!("waiting for the {kind} backup of {name}"));
+        let is_same =
+            |now: &&BackupSubjectInfo| now.name == name && now.kind == kind && now.task_id == task_id;
+        while status.subjects.iter().filter(is_same).any(|now| now.state == "pending") {
+            tokio::time::sleep(POLL).await;
+            status = master.get("/v1/backups").await?;
+        }
+        if let Some(failure) = status.subjects.iter().find(is_same).and_then(|now| now.failure.as_ref()) {
+            bail!(
+                "nothing was deleted, since the backup of {name} has failed: {failure}. Repeat the command to delete without it"
+            );
+        }
+    }
     Ok(())
 }
 

@@ -108,6 +108,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: VolumesVerb) -> an
                 }
                 None => {
                     let volume = find(master, &volume.volume).await?;
+                    super::backups::await_queued(master, &volume.owner).await?;
                     (
                         master.call(Method::DELETE, &path_of(&volume), None).await?,
                         format!("the volume {}", volume.owner),
@@ -218,12 +219,16 @@ fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a Volum
         is_owner || volume.task_id == name || short_task(&volume.task_id) == name
     };
     let mounted = mounted_by(volumes, name);
+    let group = format!("/{}/", name.trim_matches('/'));
     match volumes.iter().filter(is_named).collect::<Vec<_>>()[..] {
         [volume] => Ok(volume),
         [] if mounted.len() == 1 => Ok(mounted[0]),
         [] if !mounted.is_empty() => {
             let ids: Vec<&str> = mounted.iter().map(|volume| volume.owner.as_str()).collect();
             bail!("{name} mounts several volumes: name one of {}", ids.join(", "))
+        }
+        [] if volumes.iter().any(|volume| volume.owner.starts_with(&group)) => {
+            bail!("{name} is a group: name one of its apps or volumes, which `clusterctl volumes` lists")
         }
         [] if name.starts_with("copy-") => {
             bail!("no copy {name} is set aside; `clusterctl volumes` lists those that are")
@@ -461,6 +466,9 @@ mod tests {
         for (name, position) in [("/db", 0), ("db", 0), ("2b3c4d5e", 2), (volumes[1].task_id.as_str(), 1)] {
             assert_eq!(choose(&volumes, name).unwrap().task_id, volumes[position].task_id, "{name}");
         }
+        assert!(
+            choose(&[volume("/shop/db", "0f4a3c5e")], "shop").unwrap_err().to_string().contains("is a group")
+        );
         for (name, part) in [("/kv", "such as 1a2b3c4d"), ("/web", "nothing named /web has")] {
             assert!(choose(&volumes, name).unwrap_err().to_string().contains(part), "{name}");
         }

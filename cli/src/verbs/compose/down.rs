@@ -14,6 +14,7 @@ use super::services::{self, Service, containers, state_of};
 use crate::args::{DownArgs, Output, RmArgs};
 use crate::output::table::{print_done, print_json};
 use crate::output::terminal;
+use crate::verbs::cluster::backups;
 use crate::verbs::ids::url_segment;
 use crate::verbs::wait::AcceptedChange;
 
@@ -31,6 +32,9 @@ pub async fn down(
         }
         loaded => loaded.ok(),
     };
+    if args.volumes {
+        backups::await_queued(master, &deployed.group).await?;
+    }
     let is_whole = args.stop.services.is_empty();
     if let timeout_seconds @ Some(_) = args.stop.timeout {
         let runs = |service: &&Service| {

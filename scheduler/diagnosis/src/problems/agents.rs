@@ -21,6 +21,11 @@ pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
         let name = agent.name_in_commands(&shared_hosts);
         let is_off = agents.refusal(&agent.id).is_none();
         found.map(move |problem| match is_off && keeps_data(state, agent) {
+            _ if is_off && state.is_of_lost_cluster(&agent.id) => Problem {
+                reason: ProblemReason::LostWithCluster,
+                command: "clusterctl backups".to_owned(),
+                ..problem
+            },
             true => with_last_shortage(lost_data(problem, state, agent, name), agents, agent),
             false if problem.cause == ProblemCause::Scheduling => with_silent_agent(problem, view, agent),
             false => with_last_shortage(problem, agents, agent),

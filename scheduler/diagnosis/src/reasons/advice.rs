@@ -51,7 +51,8 @@ pub enum Advice {
     #[error("change the app's placement requirements, or add an agent that meets them")]
     ChangeRequirements,
     #[error(
-        "make the agent that has the data available again, or use another copy that `clusterctl volumes` lists, or delete the data: \
+        "make the agent that has the data available again, or go on with a mirror (`clusterctl volumes failover VOLUME`), a backup \
+         (`clusterctl backups restore VOLUME --to HOST`) or another copy that `clusterctl volumes` lists, or delete the data: \
          `clusterctl kill --wipe TASK`"
     )]
     RestoreData,
@@ -153,6 +154,13 @@ pub enum Advice {
          `clusterctl volumes restore {0} FILE --to HOST` goes on with a backup, and `clusterctl agents remove HOST --wipe` with empty volumes"
     )]
     SharedData(String),
+    #[error(
+        "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any mirror or other copy, \
+         and `clusterctl backups restore {0} --to HOST` goes on with the last backup"
+    )]
+    RestoreBackup(String),
+    #[error("follow the restore of its data with `clusterctl backups`")]
+    AwaitRestore,
     #[error("look at {part} on {host}: the data of the task is on this machine")]
     LookAtMachine { part: &'static str, host: String },
     #[error(

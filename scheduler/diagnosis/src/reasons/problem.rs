@@ -84,6 +84,10 @@ pub enum ProblemReason {
     )]
     LostWithData(SuggestedCommand),
     #[error(
+        "the cluster is being restored without it: keep its machine off. It is forgotten once its volumes are back"
+    )]
+    LostWithCluster,
+    #[error(
         "it was revoked, with data of persistent volumes: copy what you need from its disk. Then `{0}` forgets it and the data"
     )]
     RevokedWithData(SuggestedCommand),

@@ -216,9 +216,26 @@ pub(super) fn for_old_tasks(entry: &AppEntry, report: &QueueReport, deployment: 
     or_take_back(old_tasks_advice(entry, &report.last_agents), deployment)
 }
 
+/// Returns the advice for a volume on a lost agent, if scheduled backups cover it.
+pub(super) fn for_saved_volume(state: &State, claim: &state::VolumeClaim) -> Option<Advice> {
+    if state.awaits_backup(claim) {
+        return Some(Advice::AwaitRestore);
+    }
+    let record = state.backups.as_ref()?.record(&spec::backups::BackupSubject::Volume(claim.key()));
+    let name = claim.shared_id().map_or_else(|| state::short_task(&claim.task), str::to_owned);
+    record.succeeded_at.map(|_| Advice::RestoreBackup(name))
+}
+
 /// Returns what a person has to do for the next task of an instance whose data is on a lost agent. `task` was the last one
 /// there.
 pub(super) fn for_lost_data(state: &State, agent: &AgentId, task: &TaskId) -> Advice {
+    let shared = state.tasks.get(task).and_then(|task| state.shared_claims(&task.app).next());
+    let claim = shared.or_else(|| {
+        state.backups.as_ref().and_then(|_| state.volumes.values().find(|claim| claim.task == *task))
+    });
+    if let Some(advice) = claim.and_then(|claim| for_saved_volume(state, claim)) {
+        return advice;
+    }
     if let Some(id) = state.tasks.get(task).and_then(|task| task.app.shared_volume_ids().pop_first()) {
         return Advice::SharedData(id);
     }

@@ -84,7 +84,8 @@ fn for_shared_volume(state: &State, app: &App) -> Option<Wait> {
         }
         let lost = state.agents.get(&claim.agent).filter(|agent| agent.presence == Presence::Lost)?;
         let wait = Wait::new(&app.id, WaitCause::Data, data_reason(state, &lost.id), lost.presence_since);
-        Some(Wait { advice: Some(Advice::SharedData(claim.shared_id()?.to_owned())), ..wait })
+        let unsaved = Advice::SharedData(claim.shared_id()?.to_owned());
+        Some(Wait { advice: super::advice::for_saved_volume(state, claim).or(Some(unsaved)), ..wait })
     })
 }
 

@@ -87,6 +87,7 @@ pub(crate) async fn forget(api: &ApiContext, request: &ApiRequest, id: &str) -> 
     if !is_silent_or_lost(api, &id)? {
         return Err(RefusalReason::AgentBusy(id).into());
     }
+    super::backups::check_not_restoring(&api.cluster.state(), &id)?;
     let owners = api.cluster.state().owners_of_data_on(&id);
     if let Some(owners) = removal_warnings::listed(&owners).filter(|_| !request.query.flag("wipe", false)) {
         let mut refusal = data_refusal(&id, &owners);

@@ -254,10 +254,12 @@ pub(crate) async fn restore(api: &ApiContext, request: &ApiRequest) -> ApiResult
         )));
     }
     volumes::check_answers(api, &claim.agent)?;
+    let taken =
+        format!("the data is that of backup {:.8}, without the writes since {}", snapshot.id, snapshot.at);
     repository
         .restore(&volumes::begin(api, &claim, VolumeTransferKind::Restore, to).await?, snapshot.id)
         .await?;
-    volumes::describe(api, &claim, StatusCode::OK)
+    Ok(response::with_warning(volumes::describe(api, &claim, StatusCode::OK)?, &taken))
 }
 
 /// Returns the volume that gets a backup. A shared one that is missing is created `on` an agent.
@@ -296,3 +298,20 @@ async fn destination(
         ))),
     }
 }
+
+/// Refuses to forget an agent of a lost cluster until each of its volumes is restored or has failed: its app would start empty.
+pub(super) fn check_not_restoring(state: &State, agent: &AgentId) -> ApiResult<()> {
+    let claims =
+        state.volumes_with_data().filter(|claim| claim.agent == *agent && state.awaits_backup(claim));
+    let mut subjects = claims.map(|claim| subject_info(state, &BackupSubject::Volume(claim.key())));
+    match subjects.find(|subject| subject.failure.is_none()) {
+        Some(subject) => Err(ApiError::conflict(format!(
+            "{} is being restored, and the agent is forgotten after that; `clusterctl backups` shows the progress",
+            subject.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;
