@@ -606,7 +606,7 @@ async fn logs_are_rotated_as_soon_as_they_are_too_large() {
     let began = std::time::Instant::now();
     for _ in 0..10 {
         log_file.set_len(LOG_BYTES_MAX + 1).unwrap();
-        fake.until(|_| log.metadata().unwrap().len() == 0).await;
+        fake.until(|_| log.metadata().unwrap().len() <= 1).await;
     }
     assert!(began.elapsed() < 5 * MAINTENANCE_INTERVAL_MAX, "{:?}", began.elapsed());
     test.agent.stop().await;

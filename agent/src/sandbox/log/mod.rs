@@ -2,9 +2,9 @@
 //! files, so only regular files are accessed, and never through a link.
 //!
 //! Rotation keeps process tasks from filling the disk. The end of a log that is too large is copied to
-//! `stdout.1` or `stderr.1`, and the log is truncated. As with `copytruncate` of `logrotate`, the task need
-//! not reopen its log. Data that is written between the copy and the truncation is lost, which only affects
-//! tasks that write very fast. `stdout.offsets` says which part of all that the task has written is in which
+//! `stdout.1` or `stderr.1`, and cut out of the log, which the task need not reopen. Where the file system
+//! cannot do that, the log is truncated as with `copytruncate` of `logrotate`, and what is written during
+//! the copy is a gap. `stdout.offsets` says which part of all that the task has written is in which
 //! file, so that readers continue across rotations. `stdout.written` has the times of its lines (`times`).
 //!
 //! The Docker Engine keeps the logs of containers. Before a container is removed, its last lines are saved in

@@ -56,11 +56,15 @@ fn find_tail(
     offsets: LogOffsets,
 ) -> io::Result<u64> {
     let missing = seek_tail(log, lines)?;
-    if missing > 0
+    if lines > 0
+        && log.stream_position()? == 0
         && offsets.rotated < offsets.current
         && let Ok(mut rotated) = directory.open_file(&rotated_name(file), OFlags::RDONLY)
     {
-        seek_tail(&mut rotated, missing)?;
+        // The first line of the log may begin in the rotated part.
+        let mut last = *b"\n";
+        rotated.read_at(&mut last, offsets.current - offsets.rotated - 1)?;
+        seek_tail(&mut rotated, missing + u32::from(missing < lines && last != *b"\n"))?;
         return Ok(offsets.rotated + rotated.stream_position()?);
     }
     Ok(offsets.current + log.stream_position()?)

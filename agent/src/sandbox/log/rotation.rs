@@ -1,11 +1,11 @@
 //! Rotates logs that are too large.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 
-use rustix::fs::OFlags;
+use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use spec::wire::LogFile;
 
 use super::offsets::{LogOffsets, TRUNCATION};
@@ -48,17 +48,37 @@ fn record_times(sandbox: &Path, file: LogFile) {
 fn rotate_file(sandbox: &Path, file: LogFile) -> io::Result<()> {
     record_times(sandbox, file);
     let sandbox = ConfinedDir::open(sandbox)?;
-    let mut log = sandbox.open_file(file_name(file), OFlags::RDWR)?;
+    let mut log = sandbox.open_file(file_name(file), OFlags::RDWR | OFlags::APPEND)?;
     let before = LogOffsets::read(&sandbox, file);
     let copied = copy_tail(&mut log, &sandbox, file, before);
     let _no_reader = TRUNCATION.write();
-    let length = log.metadata()?.len();
-    // Truncated even if the copy failed, because the most likely reason is a full disk.
-    log.set_len(0)?;
-    let current = before.current + length;
+    // Shortened even if the copy failed, because the most likely reason is a full disk.
+    let end = if copied.is_ok() { log.stream_position()? } else { 0 };
+    let removed = remove_head(&log, end)?;
+    let current = before.current + removed;
     let rotated = copied.as_ref().map_or(current, |start| before.current + start);
     LogOffsets { rotated, current }.write(&sandbox, file)?;
-    copied.map(drop)
+    let kept = removed.min(end).saturating_sub(copied?);
+    sandbox.open_file(&rotated_name(file), OFlags::RDWR)?.set_len(kept)
+}
+
+/// Shortens a log that is copied up to `end`, and returns by how much its offset advances.
+fn remove_head(mut log: &File, end: u64) -> io::Result<u64> {
+    let metadata = log.metadata()?;
+    // A collapse loses no concurrent write. It takes whole blocks short of the end, and flushes them, which a flood is spared.
+    let head = end.saturating_sub(1) / metadata.blksize().max(1) * metadata.blksize();
+    if metadata.len() <= 2 * LOG_BYTES_MAX && fallocate(log, FallocateFlags::COLLAPSE_RANGE, 0, head).is_ok()
+    {
+        return Ok(head);
+    }
+    let length = log.metadata()?.len();
+    log.set_len(0)?;
+    if length == end {
+        return Ok(length);
+    }
+    // The task may have written even more. A skipped position is a gap to every reader, which reports it with the next line.
+    let _disk_may_be_full = log.write_all(b"\n");
+    Ok(length + 1)
 }
 
 /// Copies the end of a log with these offsets in place of its rotated part; returns the offset in the log at which the copy
@@ -82,9 +102,21 @@ pub(super) fn copy_tail(
 #[cfg(test)]
 mod tests {
     use std::fs::OpenOptions;
-    use std::io::Write;
 
     use super::*;
+
+    #[test]
+    fn what_is_written_after_the_copy_stays_or_is_a_gap() {
+        for end in [LOG_BYTES_MAX + 1, 3 * LOG_BYTES_MAX] {
+            let mut log = tempfile::Builder::new().append(true).tempfile().unwrap();
+            log.as_file().set_len(end).unwrap();
+            log.write_all(b"late").unwrap();
+            let removed = remove_head(log.as_file(), end).unwrap();
+            let left = std::fs::read(log.path()).unwrap();
+            let outcomes = [(end - 1, &b"\0late"[..]), (end + 5, &b"\n"[..])];
+            assert!(outcomes.contains(&(removed, &left[..])), "{removed}");
+        }
+    }
 
     #[test]
     fn the_end_is_kept_and_writing_goes_on() {
@@ -98,9 +130,9 @@ mod tests {
         writer.write_all(b"end").unwrap();
         rotate(sandbox.path()).unwrap();
         writer.write_all(b"more").unwrap();
-        assert_eq!(std::fs::read(&path).unwrap(), b"more");
-        let kept = std::fs::read(sandbox.path().join("stdout.1")).unwrap();
-        assert!(kept.len() as u64 == LOG_BYTES_MAX && kept.ends_with(b"xend"));
+        assert!(path.metadata().unwrap().len() <= 12);
+        let kept = [path.with_extension("1"), path].map(|part| std::fs::read(part).unwrap()).concat();
+        assert!(kept.len() as u64 == LOG_BYTES_MAX + 4 && kept.ends_with(b"xendmore"));
     }
 
     #[test]
@@ -111,7 +143,7 @@ mod tests {
         std::fs::hard_link(&other, sandbox.path().join("stdout")).unwrap();
         std::fs::copy(&other, sandbox.path().join("stderr")).unwrap();
         assert!(rotate(sandbox.path()).is_err());
-        assert_eq!(std::fs::metadata(sandbox.path().join("stderr")).unwrap().len(), 0);
+        assert!(std::fs::metadata(sandbox.path().join("stderr")).unwrap().len() <= 1);
         std::fs::remove_file(sandbox.path().join("stdout")).unwrap();
         std::os::unix::fs::symlink(&other, sandbox.path().join("stdout")).unwrap();
         rotate(sandbox.path()).unwrap();
@@ -119,7 +151,7 @@ mod tests {
         std::fs::copy(&other, sandbox.path().join("stderr")).unwrap();
         rotate(sandbox.path()).unwrap();
         assert_eq!(std::fs::metadata(&other).unwrap().len(), LOG_BYTES_MAX + 1, "not written through a link");
-        assert_eq!(std::fs::metadata(sandbox.path().join("stderr")).unwrap().len(), 0);
+        assert!(std::fs::metadata(sandbox.path().join("stderr")).unwrap().len() <= 1);
         assert!(std::fs::symlink_metadata(sandbox.path().join("stderr.1")).unwrap().is_file());
     }
 }

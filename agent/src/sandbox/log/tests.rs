@@ -40,7 +40,8 @@ async fn the_rotated_part_of_a_log_is_read_first() {
     rotate(sandbox.path()).unwrap();
     assert_eq!(read(Some(2)).await, "the\nend\n");
     assert!(read(None).await.ends_with("x\nthe\nend\n"));
-    std::fs::write(&path, "new\nnext\n").unwrap();
+    assert!(read(Some(3)).await.starts_with('x'), "a line that is in both parts is whole");
+    write(sandbox.path(), "new\nnext\n");
     for (lines, expected) in [(0, ""), (1, "next\n"), (2, "new\nnext\n"), (3, "end\nnew\nnext\n")] {
         assert_eq!(read(Some(lines)).await, expected);
     }
@@ -134,7 +135,7 @@ async fn a_reader_of_the_rotated_part_sees_nothing_twice_during_the_next_rotatio
     let offsets = LogOffsets::read(&directory, LogFile::Stdout);
     copy_tail(&mut log, &directory, LogFile::Stdout, offsets).unwrap();
     let rest: Vec<Bytes> = parts.map(|part| part.unwrap().data).collect().await;
-    assert_eq!(rest.concat().len(), 3 * PART);
+    assert_eq!(rest.concat(), std::fs::read(path.join("stdout")).unwrap());
 }
 
 #[tokio::test]
@@ -210,7 +211,7 @@ fn the_last_lines_of_a_log_are_found_while_it_is_rotated() {
     let mut log = LogRotatedBeforeRead { log: File::open(path.join("stdout")).unwrap(), sandbox: path };
     let position = tail_position(&directory, LogFile::Stdout, &mut log, 2).unwrap();
     assert_eq!(position, LOG_BYTES_MAX + 1);
-    assert_eq!(std::fs::metadata(path.join("stdout")).unwrap().len(), 0, "it was rotated");
+    assert!(std::fs::metadata(path.join("stdout")).unwrap().len() <= 9, "it was rotated");
 }
 
 #[tokio::test]
@@ -240,7 +241,7 @@ fn a_task_cannot_stop_rotation_by_impossible_offsets() {
     write(sandbox.path(), &"x".repeat(LOG_BYTES_MAX as usize + 1));
     std::fs::write(sandbox.path().join("stdout.offsets"), format!("0 {}\n", u64::MAX)).unwrap();
     rotate(sandbox.path()).unwrap();
-    assert_eq!(std::fs::metadata(sandbox.path().join("stdout")).unwrap().len(), 0);
+    assert!(std::fs::metadata(sandbox.path().join("stdout")).unwrap().len() <= 1);
 }
 
 #[tokio::test]
