@@ -189,7 +189,10 @@ fn a_group_searches_all_releases_on_three_machines_and_hears_of_a_silent_one() -
         assert!(!older.is_empty() && [older, newer].concat() == all);
 
         lines("compose down")?;
-        assert_eq!(lines("logs /shop/web --grep -42$")?.len(), 6);
+        for logs in ["logs /shop/web", "compose logs", "compose logs web"] {
+            assert_eq!(lines(&format!("{logs} --grep -42$"))?.len(), 6, "{logs}");
+        }
+        refused(command("logs /shop/web --since 1h -n 2")?, "add --grep")?;
         refused(command("logs / --grep 42")?, "is for the group /shop")?;
         refused(command("logs /shopping --since 1h")?, "is for the group /shop")?;
         refused(command("logs /shop/typo --grep 42")?, "does not exist")?;

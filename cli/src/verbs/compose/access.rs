@@ -112,7 +112,11 @@ pub async fn logs(
         let numbered = containers(service).into_iter().zip(1..);
         log.names.extend(numbered.map(|(task, number)| (task.id.clone(), format!("{name}-{number}"))));
     }
-    if log.names.is_empty() {
+    if search.grep.is_some() || search.until.is_some() || since.is_some() && !follow && tail.is_none() {
+        // The archive also has the services that were removed.
+        let project = compose::project_name(options)?;
+        log.names.extend(names.into_iter().map(|name| (compose::translate::app_id(&project, &name), name)));
+    } else if log.names.is_empty() {
         return Ok(());
     }
     let args =

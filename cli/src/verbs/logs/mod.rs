@@ -108,7 +108,9 @@ pub async fn print(
     mut args: LogsArgs,
     project: Option<ProjectLog>,
 ) -> anyhow::Result<()> {
-    args.id = find_logged(master, &args.id).await?;
+    let found = find_logged(master, &args.id).await?;
+    search::print_scope(&args, &found);
+    args.id = found;
     if let Some(index) = args.index {
         args.id = log_tasks::task_of_index(master, &args.id, index).await?;
     }

@@ -18,6 +18,24 @@ use crate::verbs::jobs::{run_id, run_path};
 
 const ENTRIES_PER_WRITE: usize = 512;
 
+/// Says so if the options cover less than they seem to. `found` is what the id stands for.
+pub fn print_scope(args: &LogsArgs, found: &str) {
+    let needs_archive = args.search.until.is_some() || args.search.grep.is_some();
+    if args.follow || args.previous || !needs_archive && args.since.is_none() {
+        return;
+    }
+    if let Some(run) = run_id(found).filter(|run| run.job.to_string() == args.id) {
+        terminal::print_error(&format!(
+            "only the last run is searched; for all runs, search {}",
+            run.job.path()
+        ));
+    } else if !needs_archive && args.tail.is_some() && found.parse::<TaskId>().is_err() {
+        terminal::print_error(
+            "--tail leaves out replaced tasks and removed apps; add --grep . to search them too",
+        );
+    }
+}
+
 /// Prints the lines that the options select. Returns false if the tasks' own logs have to be read instead.
 pub async fn print(
     master: &MasterClient,
@@ -70,7 +88,7 @@ pub async fn print(
 
 fn search_path(args: &LogsArgs, project: Option<&ProjectLog>) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
-    match project {
+    match project.filter(|project| !project.names.is_empty()) {
         Some(project) => {
             query.extend_pairs(project.names.keys().filter(|id| id.starts_with('/')).map(|app| ("path", app)))
         }
@@ -142,7 +160,7 @@ impl EntryPrinter<'_> {
         let owner = task.id.parse::<TaskId>().ok()?.instance.owner.path();
         match (self.project, &self.scope) {
             (Some(ProjectLog { names, has_prefix }), _) => {
-                names.get(&task.id).or(names.get(&owner)).filter(|_| *has_prefix).cloned()
+                has_prefix.then(|| names.get(&task.id).or(names.get(&owner)).unwrap_or(&owner).clone())
             }
             (None, Scope::OneInstance) => None,
             (None, Scope::Instances(_)) => Some(task.name()),
