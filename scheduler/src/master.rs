@@ -128,6 +128,8 @@ impl Master {
     /// cluster only, because half of a log is not the state of the cluster.
     pub async fn start(setup: MasterSetup) -> Result<Self, MasterError> {
         let MasterSetup { mut options, data_dir, start, on_idle } = setup;
+        // Temporary files have absolute paths. A rename to a relative one fails once a mount covers the working directory.
+        let data_dir = std::path::absolute(&data_dir).unwrap_or(data_dir);
         let sockets = MasterSockets::bind(&mut options).await?;
         let (cluster, receivers) = MasterContext::new(options);
         cluster.tls.load(&data_dir)?;
