@@ -9,7 +9,8 @@ use base::ids::{GroupId, JobId};
 use base::limits::ALERTS_MAX;
 use base::time::Timestamp;
 use mutants::Mutant;
-use state::{Alert, AlertChanges, State};
+use spec::backups::BackupSubject;
+use state::{Alert, AlertChanges, State, short_task};
 
 use crate::problems::{Problem, ProblemCause, ProblemKind, Severity, group_by_cause};
 
@@ -17,6 +18,8 @@ use crate::problems::{Problem, ProblemCause, ProblemKind, Severity, group_by_cau
 const BATCH_MAX: usize = 50;
 /// Longest reason, and longest list of what is affected.
 const TEXT_BYTES_MAX: usize = 600;
+/// Volumes of a dead machine whose commands fit in such a text.
+const VOLUMES_MAX: usize = 3;
 
 /// The result of one check for problems.
 #[derive(Clone, Debug, Default)]
@@ -42,12 +45,15 @@ impl Findings {
             let Some(worst) = worst.filter(|_| !is_silenced(&one.cause)) else { continue };
             let mut names: BTreeSet<String> = one.effects.iter().filter(matters).map(subject).collect();
             // The master on a dead machine has the same name.
-            names.remove(&one.cause.name);
+            if names.remove(&one.cause.name) && is_absence(&one.cause) {
+                names.insert("its master".to_owned());
+            }
             let more = (one.effects_left_out > 0).then(|| format!("and {} more", one.effects_left_out));
             let affects = one_line(&Vec::from_iter(names.into_iter().chain(more)).join(", "));
             found.alerts.push(Arc::new(Alert {
                 is_critical: worst == Severity::Critical,
                 affects,
+                command: recovery(state, &one.cause, now).unwrap_or_else(|| one.cause.command.clone()),
                 ..alert(&one.cause)
             }));
         }
@@ -55,10 +61,21 @@ impl Findings {
     }
 
     /// Returns one alert for each problem that belongs on a timeline.
-    pub fn by_path(problems: &[Problem]) -> Self {
+    pub fn by_path(state: &State, problems: &[Problem]) -> Self {
+        let absent: BTreeMap<_, _> =
+            problems.iter().filter(|one| is_absence(one)).map(|one| (&one.agent, &one.name)).collect();
+        // A group's token sees only the summary.
+        let with_machine = |problem: &Problem| {
+            let app = state.app_by_path(&problem.name).filter(|_| !absent.is_empty());
+            let mut tasks = app.into_iter().flat_map(|entry| state.tasks_of(&entry.app.id));
+            let host = tasks.find_map(|task| absent.get(&task.agent.to_string()));
+            let mut alert = alert(problem);
+            alert.summary.extend(host.map(|host| format!(", and its machine {host} does not answer")));
+            Arc::new(alert)
+        };
         let matters =
             |problem: &&Problem| problem.severity != Severity::Notice && subject(problem).starts_with('/');
-        let alerts = problems.iter().filter(matters).take(ALERTS_MAX).map(alert).map(Arc::new).collect();
+        let alerts = problems.iter().filter(matters).take(ALERTS_MAX).map(with_machine).collect();
         Self { alerts, ..Self::of(problems, matters) }
     }
 
@@ -68,6 +85,42 @@ impl Findings {
             .any(|problem| matches!(problem.cause, ProblemCause::AgentsAwaited | ProblemCause::CutOff));
         Self { alerts: Vec::new(), present: problems.iter().filter(matters).map(key).collect(), is_partial }
     }
+}
+
+fn is_absence(problem: &Problem) -> bool {
+    matches!(problem.cause, ProblemCause::AgentSilent | ProblemCause::AgentLost)
+}
+
+/// Says what to do about the volumes of a dead machine. Its only message may be sent before it is declared lost.
+fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> {
+    let sets = is_absence(machine).then(|| state.mirror_sets())?;
+    let claims = state.volumes_with_data().filter(|claim| claim.agent.to_string() == machine.agent);
+    let steps = claims.map(|claim| {
+        let key = claim.key();
+        let name = key.owner_id();
+        let volume = claim.shared_id().map_or_else(|| short_task(&claim.task), |id| id.to_string());
+        let set = sets.iter().find(|set| set.claims.iter().any(|own| own.key() == key));
+        let backup = state
+            .backups
+            .as_ref()
+            .and_then(|all| all.records.get(&BackupSubject::Volume(claim.key()))?.succeeded_at);
+        match set.and_then(|set| Some((set, set.snapshot().ok()?.taken_at))) {
+            Some((set, _)) if set.check_automatic(now).is_ok() && set.check_leases().is_ok() => {
+                format!("{name} fails over by itself")
+            }
+            Some((set, at)) => format!(
+                "{name} needs `clusterctl volumes failover {}`, without the writes since {at}",
+                short_task(&set.first().task)
+            ),
+            None if backup.is_some() => format!("{name} needs `clusterctl backups restore {name} --to HOST`"),
+            None => format!(
+                "{name} needs a backup of yours: `clusterctl volumes restore {volume} FILE --to HOST`"
+            ),
+        }
+    });
+    let steps = Vec::from_iter(steps.take(VOLUMES_MAX)).join("; ");
+    let first = "start the machine again: apps wait for its volumes (`clusterctl volumes` lists all)";
+    (!steps.is_empty()).then(|| one_line(&format!("{first}. If it is gone, {steps}")))
 }
 
 /// A group hears of a machine only as the cause of its own problems.
@@ -99,6 +152,10 @@ fn cause_name(problem: &Problem) -> String {
 }
 
 fn key(problem: &Problem) -> String {
+    // All machines ship to one receiver, so the first speaks for the others.
+    if problem.cause == ProblemCause::Logs {
+        return cause_name(problem);
+    }
     format!("{}:{}:{}", cause_name(problem), subject(problem), problem.agent)
 }
 

@@ -1,6 +1,7 @@
 //! Tests of what is due for a channel.
 
-use state::Silence;
+use state::testing::cluster::{TestState, info_with_disk, resident};
+use state::{Command, Silence};
 
 use super::*;
 use crate::problems::no_leader;
@@ -48,6 +49,28 @@ fn a_known_problem_is_sent_again_only_when_it_becomes_critical() {
     let [before, after] =
         ["m1", "m2"].map(|leader| [Problem { cause: ProblemCause::TwoMasters, ..no_leader(leader) }]);
     assert_eq!(due(&before, &[(0, &after), (60, &after)]), [0, 0]);
+}
+
+#[test]
+fn a_dead_machine_comes_with_its_master_and_the_way_to_recover_its_volumes() {
+    let mut test = TestState::new(0);
+    test.run(Command::RegisterAgent { id: None, info: info_with_disk() });
+    let tasks = test.run_app(resident(serde_json::json!({"instances": 1})));
+    let problems = [
+        Problem { cause: ProblemCause::AgentSilent, agent: test.agent(0).to_string(), ..no_leader("m1") },
+        Problem { cause: ProblemCause::MasterUnreachable, ..no_leader("m1") },
+        of_app("/db", Severity::Warning),
+    ];
+    let found = Findings::by_cause(&test.state, &problems, &GroupId::root(), Timestamp::default());
+    assert!(found.alerts[0].command.contains(&format!("volumes restore {}", short_task(&tasks[0]))));
+    assert_eq!(found.alerts[0].affects, "its master");
+    assert!(Findings::by_path(&test.state, &problems).alerts[0].summary.contains("its machine m1"));
+}
+
+#[test]
+fn an_absent_receiver_of_logs_is_one_alert() {
+    let all = ["m1", "m2"].map(|host| Problem { cause: ProblemCause::Logs, ..no_leader(host) });
+    assert_eq!(due(&[], &[(0, &all), (60, &all)]), [1, 0]);
 }
 
 #[test]

@@ -157,7 +157,7 @@ impl ProblemCause {
             Self::SlowDisk => "disk is slow",
             Self::Memory => "memory is nearly exhausted",
             Self::Processes => "no more processes can be started",
-            Self::Logs => "logs are not archived or shipped",
+            Self::Logs => "archiving or shipping of logs fails",
             Self::Dns => "tasks do not see names of the cluster",
             Self::Network => "the cluster network does not work",
             Self::Limits => "tasks run without CPU and memory limits",

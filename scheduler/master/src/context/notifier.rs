@@ -1,11 +1,13 @@
 //! What the parts of a leader hand to its notification channels.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use base::ids::GroupId;
 use diagnosis::alerts::Findings;
+use state::EndedRun;
 use tokio::sync::broadcast;
 
 /// News that a channel may lag behind while a delivery takes its time.
@@ -29,10 +31,12 @@ pub(crate) struct ProblemCheck {
 }
 
 /// Something that has happened to the app or the job with the path `subject`, and that needs no all-clear.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct News {
     pub subject: String,
     pub kind: NewsKind,
+    /// The run that has ended.
+    pub run: Option<Arc<EndedRun>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
@@ -56,11 +60,11 @@ impl Default for Notifier {
 impl Notifier {
     /// Has the ping URLs requested that watch the backups of this path.
     pub fn backup_succeeded(&self, path: &str) {
-        self.announce(path.to_owned(), NewsKind::BackedUp);
+        self.announce(path.to_owned(), NewsKind::BackedUp, None);
     }
 
-    pub(crate) fn announce(&self, subject: String, kind: NewsKind) {
+    pub(crate) fn announce(&self, subject: String, kind: NewsKind, run: Option<Arc<EndedRun>>) {
         // There may be no channel.
-        let _ = self.news.send(News { subject, kind });
+        let _ = self.news.send(News { subject, kind, run });
     }
 }

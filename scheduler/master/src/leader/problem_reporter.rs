@@ -90,7 +90,7 @@ async fn cluster_problems(cluster: &Arc<MasterContext>) -> Vec<Problem> {
         cluster.notifier.check.store(Arc::new(ProblemCheck {
             at,
             by_group,
-            for_timeline: Findings::by_path(&found),
+            for_timeline: Findings::by_path(view.state, &found),
         }));
         found
     });

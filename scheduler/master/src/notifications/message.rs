@@ -60,11 +60,16 @@ impl Envelope<'_> {
             .resolved
             .iter()
             .map(|alert| format!("resolved{scope}: {}: {}", alert.subject, alert.summary));
-        let news = news.iter().map(|News { subject, kind }| match kind {
+        let news = news.iter().map(|News { subject, kind, run }| match kind {
             NewsKind::Released => format!("{subject} was released"),
             NewsKind::RolledBack => format!("{subject} was rolled back"),
             NewsKind::RunSucceeded => format!("job {subject} has succeeded"),
-            NewsKind::RunFailed => format!("job {subject} has failed"),
+            NewsKind::RunFailed => {
+                let cause = run
+                    .as_ref()
+                    .map(|run| format!(": {}. Next: clusterctl logs {}", run.reason(), run.info.id));
+                format!("job {subject} has failed{}", cause.unwrap_or_default())
+            }
             NewsKind::RunStopped => format!("job {subject} was stopped"),
             NewsKind::BackedUp => format!("{subject} was backed up"),
             NewsKind::Test => format!("test of the channel {subject}"),

@@ -13,8 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ids::AppId;
+use base::time::Timestamp;
 use diagnosis::alerts::AlertTimers;
-use state::{ActionKind, AlertCommand, Command, Event, INCIDENT_DELAY_SECONDS, RunOutcome};
+use state::{ActionKind, AlertCommand, Command, Event, INCIDENT_DELAY_SECONDS, RunOutcome, State};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -26,6 +28,9 @@ pub use delivery::{guess_kind, send_test, set_url, signing_key};
 
 /// Pause between two looks for work. Slack accepts one message a second.
 const TICK: Duration = Duration::from_secs(1);
+
+/// Apps whose deployment is done, with its version. That of a new app is done as soon as its tasks run, if only for a moment.
+type Unproven = BTreeMap<AppId, (Timestamp, NewsKind)>;
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
@@ -40,6 +45,8 @@ async fn follow_log(cluster: &Arc<MasterContext>) {
     let mut entries = cluster.subscribe();
     let mut workers = BTreeMap::new();
     let mut channels = imbl::OrdMap::new();
+    let mut unproven = Unproven::new();
+    let mut ticks = tokio::time::interval(TICK);
     loop {
         let current = cluster.state().alerting.channels.clone();
         if !current.ptr_eq(&channels) {
@@ -50,21 +57,41 @@ async fn follow_log(cluster: &Arc<MasterContext>) {
                 workers.entry(channel.id).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(work())));
             }
         }
-        if let Ok(entry) = entries.recv().await
-            && !workers.is_empty()
-        {
-            entry.events.iter().for_each(|event| announce(cluster, event));
+        tokio::select! {
+            entry = entries.recv() => if let Ok(entry) = entry && !workers.is_empty() {
+                entry.events.iter().for_each(|event| announce(cluster, event, &mut unproven));
+            },
+            _ = ticks.tick() => for (app, kind) in take_proven(&mut unproven, &cluster.state(), system::clock::now()) {
+                cluster.notifier.announce(app.to_string(), kind, None);
+            },
         }
     }
 }
 
-fn announce(cluster: &MasterContext, event: &Event) {
+/// Takes the releases that `deploy` would call a success, and forgets those that were replaced.
+fn take_proven(unproven: &mut Unproven, state: &State, now: Timestamp) -> Vec<(AppId, NewsKind)> {
+    let mut proven = Vec::new();
+    unproven.retain(|app, (version, kind)| {
+        let current = state.app(app).filter(|entry| {
+            // Scaling keeps a release, but to suspend an app proves nothing.
+            let changed_at =
+                if entry.app.instances == 0 { entry.app.version } else { entry.app.config_version() };
+            !entry.is_removed && changed_at <= *version
+        });
+        let is_proven = current.is_some_and(|entry| state.is_proven(entry, now));
+        proven.extend(is_proven.then(|| (app.clone(), *kind)));
+        current.is_some() && !is_proven
+    });
+    proven
+}
+
+fn announce(cluster: &MasterContext, event: &Event, unproven: &mut Unproven) {
     match event {
         Event::DeploymentDone { deployment } => {
             let kind = if deployment.reverts.is_some() { NewsKind::RolledBack } else { NewsKind::Released };
             for action in deployment.actions() {
                 if matches!(action.kind, ActionKind::StartApplication | ActionKind::RestartApplication) {
-                    cluster.notifier.announce(action.app.to_string(), kind);
+                    unproven.insert(action.app.clone(), (deployment.version, kind));
                 }
             }
         }
@@ -74,7 +101,7 @@ fn announce(cluster: &MasterContext, event: &Event) {
                 RunOutcome::Failed => NewsKind::RunFailed,
                 RunOutcome::Stopped(_) => NewsKind::RunStopped,
             };
-            cluster.notifier.announce(run.info.id.job.path(), kind);
+            cluster.notifier.announce(run.info.id.job.path(), kind, Some(run.clone()));
         }
         _ => {}
     }

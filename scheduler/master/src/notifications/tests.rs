@@ -6,11 +6,21 @@ use base::time::Timestamp;
 use identity::ClusterKey;
 use proptest::prelude::*;
 use serde_json::Value;
+use state::testing::cluster::{TestState, app, id};
 use state::{Alert, Channel, ChannelKind};
 
 use super::message::{Envelope, Message};
 use super::requests::request;
-use super::{guess_kind, set_url};
+use super::{NewsKind, Unproven, guess_kind, set_url, take_proven};
+
+#[test]
+fn a_release_is_announced_once_when_its_tasks_have_served() {
+    let (test, _) = TestState::with_running(app("/web", serde_json::json!({"instances": 1})));
+    let mut unproven = Unproven::from([(id("/web"), (test.entry("/web").app.version, NewsKind::Released))]);
+    let count =
+        |millis: u64| take_proven(&mut unproven, &test.state, Timestamp::from_millis(test.at + millis)).len();
+    assert_eq!([4_999, 5_000, 6_000].map(count), [0, 1, 0]);
+}
 
 #[test]
 fn a_bad_url_is_refused_without_being_repeated() {

@@ -92,7 +92,12 @@ fn channel_row(context: &PageContext<'_>, channel: &ChannelInfo) -> TableRow {
     let mut cells = Vec::from([name.as_str(), kind, server, subject, sends].map(|text| html! { (text) }));
     cells.push(match &channel.failure {
         Some(failure) => html! { (badge("red", "failing")) " " (failure) },
-        None => html! { (channel.firing) " firing" },
+        None => html! {
+            (channel.firing) " firing"
+            @for alert in context.state.alerting.channels.get(name).into_iter().flat_map(|own| &own.firing).take(10) {
+                div { a href=(alert.page) { (alert.subject) } ": " (alert.summary) }
+            }
+        },
     });
     cells.push(html! { div.actions { (buttons(context.principal, &[test, removal])) } });
     TableRow { key: name.clone(), cells }
