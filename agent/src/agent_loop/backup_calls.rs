@@ -254,19 +254,17 @@ impl BackupWork {
                 let group = group.clone();
                 let left_out = left_out.clone();
                 let make = move || {
-                    let content =
-                        work.wait(work.agent.trees.fetch(group.as_str(), tree)).and_then(|local| {
-                            match is_manifest {
-                                true => Ok(in_memory(local.tree.encode())),
-                                false => work.spooled(|out| {
-                                    match blobs::send_blocks(&local.tree.distinct_blocks(), &mut &local, out)?
-                                    {
-                                        0 => Ok(()),
-                                        _ => Err(io::Error::other(format!("the upload {tree} is damaged"))),
-                                    }
-                                }),
-                            }
-                        });
+                    let content = work.wait(work.agent.trees.fetch(group.as_str(), tree)).and_then(|local| {
+                        match is_manifest {
+                            true => Ok(in_memory(local.tree.encode())),
+                            false => work.spooled(|out| {
+                                match blobs::send_blocks(&local.tree.distinct_blocks(), &mut &local, out)? {
+                                    0 => Ok(()),
+                                    _ => Err(io::Error::other(format!("the upload {tree} is damaged"))),
+                                }
+                            }),
+                        }
+                    });
                     content.map_err(|error| left_out.set(error)).ok()
                 };
                 files.push(NamedFile {

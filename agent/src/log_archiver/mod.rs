@@ -143,7 +143,7 @@ impl LogArchiver {
             let mut search = archive.search(&query, &host)?;
             for (follower, result) in followers.iter().zip(results) {
                 let (source, Err(cause)) = (&follower.source, result) else { continue };
-                let times = (archive.cursor(source).time.max(nanos(source.version)), nanos(clock::now()));
+                let times = archive.cursor(source).time.max(nanos(source.version))..nanos(clock::now());
                 let cause = format!("its {} is not archived: {cause}", source.file.name());
                 search.add_gap("unread", &source.task.to_string(), times, &cause);
             }

@@ -245,7 +245,7 @@ impl Archive {
                     Loss::Trimmed => ("deleted", "the archive was full (--log-archive-size), or its disk"),
                     Loss::Unread => ("unread", "a task was removed whose log could not be archived"),
                 };
-                search.add_gap(kind, path, *times, cause);
+                search.add_gap(kind, path, times.0..times.1, cause);
             }
             log.segments.iter().for_each(|segment| search.add_segment(path, segment));
         }

@@ -71,7 +71,7 @@ impl LogQuery {
             && self.file.is_none_or(|file| file == source.file)
     }
 
-    fn overlaps(&self, (first, last): (u64, u64)) -> bool {
+    fn overlaps(&self, first: u64, last: u64) -> bool {
         last >= self.since && self.until.is_none_or(|until| first < until)
     }
 }
@@ -102,19 +102,20 @@ impl Search {
     }
 
     /// Reports that lines of `subject` are missing between two times, if these are searched.
-    pub fn add_gap(&mut self, kind: &'static str, subject: &str, times: (u64, u64), cause: &str) {
-        if self.query.overlaps(times) {
-            let [first, last] = [times.0, times.1].map(|time| Timestamp::from_millis(time / NANOS_PER_MILLI));
+    pub fn add_gap(&mut self, kind: &'static str, subject: &str, times: Range<u64>, cause: &str) {
+        if self.query.overlaps(times.start, times.end) {
+            let [first, last] =
+                [times.start, times.end].map(|time| Timestamp::from_millis(time / NANOS_PER_MILLI));
             let text =
                 format!("lines of {subject} on {} may be missing from {first} to {last}: {cause}", self.host);
-            let time = times.1.saturating_sub(1);
+            let time = times.end.saturating_sub(1);
             let gap = LogEntry { time: time_text(time), ..LogEntry::gap(kind, &self.host, text) };
             self.add(time, Pending::Gap(gap.into()));
         }
     }
 
     pub(crate) fn add_segment(&mut self, path: &str, segment: &Segment) {
-        if self.query.overlaps((segment.first, segment.last)) {
+        if self.query.overlaps(segment.first, segment.last) {
             let time = if self.query.tail.is_some() { segment.last } else { segment.first };
             self.add(time, Pending::Segment(path.to_owned(), segment.clone()));
         }
@@ -161,7 +162,12 @@ impl Search {
         let times = (segment.first, segment.last);
         let bytes = segment.read(0).unwrap_or_else(|error| {
             let kind = if error.kind() == ErrorKind::NotFound { "deleted" } else { "damaged" };
-            self.add_gap(kind, path, times, &format!("a file of the archive cannot be read: {error}"));
+            self.add_gap(
+                kind,
+                path,
+                times.0..times.1,
+                &format!("a file of the archive cannot be read: {error}"),
+            );
             Vec::new()
         });
         let mut rest = &bytes[..];
@@ -176,11 +182,11 @@ impl Search {
                     "its {} was rotated or truncated before the agent read it",
                     batch.source.file.name()
                 );
-                self.add_gap("rotated", &batch.source.task.to_string(), *gap, &cause);
+                self.add_gap("rotated", &batch.source.task.to_string(), gap.0..gap.1, &cause);
             }
             let matches = |(time, place): &(u64, Range<usize>)| {
                 let line = without_break(&batch.text[place.clone()]);
-                self.query.overlaps((*time, *time))
+                self.query.overlaps(*time, *time)
                     && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(line))
             };
             let before = lines.len();
@@ -188,7 +194,7 @@ impl Search {
             batches.extend((lines.len() > before).then_some(batch));
         }
         if !rest.is_empty() {
-            self.add_gap("damaged", path, times, "a file of the archive is damaged");
+            self.add_gap("damaged", path, times.0..times.1, "a file of the archive is damaged");
         }
         lines.sort_by_key(|(time, ..)| *time);
         if self.query.tail.is_none() {

@@ -1,6 +1,8 @@
 //! What the leader and agents ask of each other through tunnels. Calls are sent as JSON, so variants may be in any order, and a
 //! new field needs a default.
 
+mod peer;
+
 use base::ids::{TaskId, TreeKey};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -8,6 +10,7 @@ use spec::app::App;
 use spec::task::image::ImageHashes;
 
 use crate::store_calls::{StoreCall, StoreRequest};
+pub use peer::{PeerCall, Ticket};
 
 /// What the leader asks of an agent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,7 +31,7 @@ pub enum AgentCall {
     /// Does something with a tree in the agent's store.
     Store(TreeKey, StoreCall),
     /// Sends data to another agent, or gets it from one. Since protocol 10.
-    Peer(crate::PeerCall),
+    Peer(PeerCall),
     /// Copies, packs or unpacks persistent volumes.
     Volume(crate::VolumeCall),
     /// Updates or promotes a mirror. Since protocol 10.

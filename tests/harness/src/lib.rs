@@ -18,12 +18,12 @@ pub use clients::rest::RestClient;
 pub use clients::{bank, dns_query, http};
 pub use clusters::dev_cluster::{DevCluster, DevOptions, DevSetup, remove_dev_cluster};
 pub use clusters::process_cluster::{ProcessCluster, TASK_PORTS};
+pub use clusters::s3::S3Server;
 pub use host::daemon::{
     Daemon, MasterAddresses, add_agent_args, add_master_args, free_address, join_addresses,
 };
 pub use host::engine_relay::{EngineRelay, RelayMode};
 pub use host::net_namespace::NetNamespace;
-pub use host::s3::S3Server;
 pub use host::small_disk::SmallDisk;
 pub use host::virtual_machine::{MachineOptions, VirtualMachine};
 pub use host::wireguard_go::WireguardGo;

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_after_the_copy_stays_or_is_a_gap() {
+    fn a_write_after_the_copy_stays_or_is_a_gap() {
         for end in [LOG_BYTES_MAX + 1, 3 * LOG_BYTES_MAX] {
             let mut log = tempfile::Builder::new().append(true).tempfile().unwrap();
             log.as_file().set_len(end).unwrap();

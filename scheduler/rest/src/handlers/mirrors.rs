@@ -77,7 +77,7 @@ pub(crate) async fn fail_over(api: &ApiContext, request: &ApiRequest, id: &str) 
         // Also what a repeated request meets, which would otherwise fail over again.
         (_, false) if !request.query.flag("force", false) => {
             return Err(ApiError::conflict(format!(
-                "Agent {} responds, so `clusterctl volumes move` can go to the mirror without a loss. If the data there is damaged, \
+                "Agent {} responds, so `clusterctl volumes move VOLUME` can go to the mirror without a loss. If the data there is damaged, \
                  add `--force`",
                 state.host_of(&claim.agent)
             )));

@@ -7,8 +7,11 @@ use std::path::Path;
 
 use base::ids::JobId;
 use serde_json::json;
-use spec::wire::TaskState;
-use state::{CertificateSource, Command, JobCommand};
+use spec::task::volumes::VolumeKey;
+use spec::wire::{AgentInfo, TaskState};
+use state::{
+    CertificateSource, Command, JobCommand, MirrorSnapshot, MirrorStep, VolumeCommand, VolumeCopy, VolumeStep,
+};
 use system::clock::now;
 
 use super::TestMaster;
@@ -25,7 +28,33 @@ async fn metrics() -> String {
     *master.fake.known.lock().unwrap() = vec![super::fake_membership::master(1, "m1")];
     master.post("/v1/ca", json!(null)).await.expect(200);
     skip_a_start(&master).await;
+    mirror_a_volume(&mut master).await;
     master.get("/metrics").await.text
+}
+
+async fn mirror_a_volume(master: &mut TestMaster) {
+    let agent = master.agent(2);
+    let mut info = AgentInfo::clone(&master.cluster.state().agents[&agent].info);
+    info.capacity.disk_mib = 100;
+    master.propose(Command::RegisterAgent { id: Some(agent), info }).await;
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 10}});
+    master.app("/g/db", json!({"role": "g", "container": {"type": "MESOS", "volumes": [volume]}})).await;
+    let key = VolumeKey::of_instance(&master.task("/g/db", 2, TaskState::Running).await.instance);
+    let copy = VolumeCopy { agent: master.agent(1), number: 5 };
+    let snapshot = MirrorSnapshot { copy: copy.clone(), taken_at: now(), sent_bytes: 1, pause_millis: 2 };
+    for step in [
+        MirrorStep::Enable(Default::default()),
+        MirrorStep::Assign(copy),
+        MirrorStep::Record(vec![key.clone()], snapshot),
+    ] {
+        master
+            .propose(Command::Volume(VolumeCommand {
+                volume: key.clone(),
+                id: 7,
+                step: VolumeStep::Mirror(step),
+            }))
+            .await;
+    }
 }
 
 /// Creates the job `a`, whose run blocks a scheduled start. Returns the name of the run.

@@ -10,7 +10,6 @@ pub mod packages;
 pub mod process_memory;
 pub mod prometheus;
 pub mod python;
-pub mod s3;
 pub mod side_by_side;
 pub mod small_disk;
 pub mod stop;
