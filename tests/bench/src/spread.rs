@@ -1,7 +1,7 @@
 //! `cargo xtask bench spread`: moves a volume, and brings one upload to many agents, in a cluster with TLS.
 //!
 //! The upload is a directory. It travels as an image does, which agents that share a Docker Engine would load only once. The agents
-//! have the lowest CPU priority, since they would have machines of their own.
+//! would have machines of their own, so they run only when a processor is idle, and leave one to the leader during the distribution.
 
 use std::cell::Cell;
 use std::fs;
@@ -61,6 +61,7 @@ pub async fn run(options: &SpreadBenchArgs) -> anyhow::Result<()> {
     write_files(&dir.join("source"), options.megabytes).await?;
     let measured = async {
         let ratio = move_volume(&cluster, &dir, options.megabytes).await?;
+        agents.iter().try_for_each(leave_first_processor)?;
         spread(&cluster, &dir, options).await?;
         ensure!(ratio >= MOVE_RATIO_MIN, "a move has less than {MOVE_RATIO_MIN} of the throughput of tar");
         Ok(())
@@ -79,8 +80,8 @@ fn start_agent(cluster: &DevCluster, dir: &Path, number: u8) -> anyhow::Result<D
         String::from_utf8(cluster.clusterctl_as_owner(&["token", "create", "agent"]).output()?.stdout)?;
     let rpc = cluster.get("/v2/masters")?["masters"][0]["rpc"].as_str().context("no master")?.parse()?;
     let name = format!("agent-{number}");
-    let mut command = Command::new("nice");
-    command.arg("-n19").arg(measured_programs().join("clusterctl"));
+    let mut command = Command::new("chrt");
+    command.args(["--idle", "0"]).arg(measured_programs().join("clusterctl"));
     add_agent_args(
         &mut command,
         "process",
@@ -91,6 +92,14 @@ fn start_agent(cluster: &DevCluster, dir: &Path, number: u8) -> anyhow::Result<D
     command.args(["--hostname", &name, "--token", token.trim(), "--gc-disk-headroom=0", "--no-resolver"]);
     command.arg(format!("--ports={0}-{0}", 31_500 + u16::from(number)));
     Daemon::start(&mut command, &dir.join(format!("{name}.log")))
+}
+
+fn leave_first_processor(agent: &Daemon) -> anyhow::Result<()> {
+    let others = format!("1-{}", std::thread::available_parallelism()?.get() - 1);
+    // It fails if a thread ends meanwhile.
+    harness::wait_until("taskset", || {
+        cargo::output_of(Command::new("taskset").args(["-apc", &others, &agent.pid().to_string()])).map(drop)
+    })
 }
 
 fn app(id: &str, instances: u8) -> Value {

@@ -15,8 +15,8 @@ use state::{Command, Deploy, ScaleDecision};
 const APP: &str = "/web";
 const STEP: Duration = Duration::from_secs(20);
 const STEPS_WITH_FAULTS: usize = 250;
-/// Enough for a step down.
-const STEADY_STEPS: usize = 20;
+/// Enough for two steps down: the first may still be sized by the earlier load.
+const STEADY_STEPS: usize = 40;
 const REQUESTS_PER_INSTANCE: u32 = 100;
 
 /// Runs the history of a seed.

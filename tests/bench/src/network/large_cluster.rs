@@ -113,8 +113,11 @@ fn fill(leader: SocketAddr, options: &NetworkArgs) -> anyhow::Result<()> {
         leader.request_ok("PUT", "/v2/apps", &json!(some))?;
         wait_for_deployments(leader)?;
     }
-    let addresses = leader.read::<NetworkStatus>("/v1/network")?.addresses;
-    let containers: usize = addresses.iter().map(|address| address.backend_count).sum();
+    let containers = others + options.rollout;
+    wait_for("the addresses of all apps", || {
+        let addresses = leader.read::<NetworkStatus>("/v1/network")?.addresses;
+        Ok(addresses.iter().map(|address| address.backend_count).sum::<usize>() == containers)
+    })?;
     println!(
         "{containers} containers of {} apps on {} agents started in {:.1?}",
         apps.len(),
