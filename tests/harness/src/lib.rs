@@ -3,6 +3,7 @@
 //! [`DevCluster`] is `clusterctl dev`, a whole cluster in one process; [`ProcessCluster`] has one process for each master and
 //! agent. [`RestClient`] calls the REST API of either.
 
+pub mod bank;
 mod clients;
 mod clusters;
 mod host;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 
 pub use clients::rest::RestClient;
-pub use clients::{bank, dns_query, http};
+pub use clients::{dns_query, http};
 pub use clusters::dev_cluster::{DevCluster, DevOptions, DevSetup, remove_dev_cluster};
 pub use clusters::process_cluster::{ProcessCluster, TASK_PORTS};
 pub use clusters::s3::S3Server;

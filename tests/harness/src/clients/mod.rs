@@ -1,6 +1,5 @@
-//! Clients for HTTP, the REST API, DNS and PostgreSQL.
+//! Clients for HTTP, the REST API and DNS.
 
-pub mod bank;
 pub mod dns_query;
 pub mod http;
 pub mod rest;
