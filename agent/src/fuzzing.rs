@@ -13,8 +13,9 @@ use tokio_util::sync::CancellationToken;
 use crate::agent_loop::master_connection;
 use crate::connection::definition_cache::DefinitionCache;
 use crate::sandbox::ConfinedDir;
-use crate::sandbox::fetch::archive::{self, ArchiveLimits, Destination};
+use crate::sandbox::fetch::archive;
 use crate::sandbox::fetch::zip;
+use fs_tree::unpack::{ArchiveLimits, Destination};
 
 /// Small limits, so that each input is unpacked quickly.
 const ARCHIVE_LIMITS: ArchiveLimits =
@@ -38,11 +39,11 @@ pub fn unpack(archive: &[u8], into: &Path) -> io::Result<()> {
         return zip::unpack(file, &mut into());
     }
     if archive.starts_with(b"BZh") {
-        return archive::unpack(MultiBzDecoder::new(archive), &mut into());
+        return fs_tree::unpack::unpack(MultiBzDecoder::new(archive), &mut into());
     }
     if archive.starts_with(b"\xfd7zXZ") {
-        return archive::unpack(archive::read_xz(archive, XZ_KIB_MAX), &mut into());
+        return fs_tree::unpack::unpack(archive::read_xz(archive, XZ_KIB_MAX), &mut into());
     }
-    archive::unpack(archive, &mut into())
-        .or_else(|_| archive::unpack(MultiGzDecoder::new(archive), &mut into()))
+    fs_tree::unpack::unpack(archive, &mut into())
+        .or_else(|_| fs_tree::unpack::unpack(MultiGzDecoder::new(archive), &mut into()))
 }

@@ -4,10 +4,16 @@
 //! `verbs` has everything that talks to a master. This file prints errors and returns the exit code: 0 the request succeeded, 1 it
 //! failed, 2 the command line was wrong. After Ctrl-C the process ends by that signal (`host::ended_by_signal`).
 
+#![cfg_attr(
+    not(feature = "servers"),
+    allow(dead_code, unused_imports, reason = "options that only servers read")
+)]
+
 mod args;
 mod backup_target;
 mod command_line;
 mod connection;
+#[cfg(feature = "servers")]
 mod daemon;
 mod host;
 mod output;
@@ -19,20 +25,22 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use args::{CaVerb, Cli, Verb};
 use command_line::{completion, foreign_verbs, reference, settings};
+#[cfg(feature = "servers")]
 use daemon::install;
 use host::ended_by_signal::EndedBySignal;
-use host::{allocator, hidden_tokens, name_lookup};
+use host::{hidden_tokens, name_lookup};
 use output::terminal;
 
+#[cfg(feature = "servers")]
 #[global_allocator]
-static ALLOCATOR: allocator::Allocator = allocator::Allocator;
+static ALLOCATOR: host::allocator::Allocator = host::allocator::Allocator;
 
 fn main() -> ExitCode {
     name_lookup::use_built_in_sources();
     // Each process task has a shim. Building the parser of all commands would cost it more time and memory than its own work.
-    let mut args = std::env::args_os().skip(1);
-    if args.next().is_some_and(|verb| verb == "shim") {
-        return agent::runtimes::shim::run(args);
+    #[cfg(feature = "servers")]
+    if std::env::args_os().nth(1).is_some_and(|verb| verb == "shim") {
+        return agent::runtimes::shim::run(std::env::args_os().skip(2));
     }
     let error = match parse().and_then(|(cli, matches)| run(cli, &matches)) {
         Ok(code) => return code,
@@ -51,12 +59,14 @@ fn main() -> ExitCode {
 /// Parses the command line with the options of its settings file. Ends the process if an option is not valid.
 fn parse() -> anyhow::Result<(Cli, ArgMatches)> {
     let args = std::env::args_os().collect();
+    #[cfg(target_os = "linux")]
     if let Err(error) = hidden_tokens::hide() {
         terminal::print_error(&format!(
             "warning: the token stays in the command line, where others can read it: {error}"
         ));
     }
     let args = settings::expand(args, &Cli::command())?;
+    #[cfg(feature = "servers")]
     let args = install::with_defaults(args);
     let matches = Cli::command().try_get_matches_from(&args).unwrap_or_else(|mut error| {
         foreign_verbs::add_tip(&mut error, &args, &Cli::command());
@@ -80,6 +90,49 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
         reset_sigpipe();
     }
     match cli.verb {
+        Verb::Completions { shell } => {
+            print!("{}", completion::script(shell));
+            Ok(ExitCode::SUCCESS)
+        }
+        Verb::Complete { words } => Ok(completion::complete(words)),
+        Verb::Reference => {
+            print!("{}", reference::page(Cli::command()));
+            Ok(ExitCode::SUCCESS)
+        }
+        #[cfg(feature = "servers")]
+        ref verb if needs_servers(verb) => run_server(cli, matches),
+        #[cfg(not(feature = "servers"))]
+        ref verb if needs_servers(verb) => anyhow::bail!(
+            "`{}` acts on this machine, and needs the full program on Linux; this is the client. To install a cluster from here: \
+             clusterctl init ssh://USER@HOST",
+            matches.subcommand_name().unwrap_or_default()
+        ),
+        verb => verbs::run(cli.client, verb),
+    }
+}
+
+/// Whether a verb runs or installs a master or an agent on this machine, or works on its files.
+fn needs_servers(verb: &Verb) -> bool {
+    matches!(
+        verb,
+        Verb::Standby
+            | Verb::ServeIngress { .. }
+            | Verb::WireguardTunnel { .. }
+            | Verb::Dev(_)
+            | Verb::Master(_)
+            | Verb::Agent(_)
+            | Verb::Restore(_)
+            | Verb::Recover(_)
+            | Verb::Ca { verb: CaVerb::ExportKey { .. } }
+            | Verb::Init(_)
+            | Verb::Join(_)
+            | Verb::Install { .. }
+    )
+}
+
+#[cfg(feature = "servers")]
+fn run_server(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
+    match cli.verb {
         Verb::Standby => match agent::standby::wait_for_end_of_agent() {
             Some(standby) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, async {
                 standby.run().await;
@@ -96,15 +149,6 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             agent::network::run_tunnel(&interface, &control_socket)?;
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Completions { shell } => {
-            print!("{}", completion::script(shell));
-            Ok(ExitCode::SUCCESS)
-        }
-        Verb::Complete { words } => Ok(completion::complete(words)),
-        Verb::Reference => {
-            print!("{}", reference::page(Cli::command()));
-            Ok(ExitCode::SUCCESS)
-        }
         Verb::Dev(dev) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, daemon::dev::run(dev)),
         Verb::Master(master) => daemon::block_on(daemon::DEFAULT_LOG_FILTER, daemon::master::run(master)),
         Verb::Agent(agent) => {
@@ -118,7 +162,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
         Verb::Init(init) => install::machine::init(&init),
         Verb::Join(join) => install::machine::join(&join),
         Verb::Install { service } => install::run(service, matches),
-        verb => verbs::run(cli.client, verb),
+        _ => anyhow::bail!("this verb belongs to the client"),
     }
 }
 

@@ -13,8 +13,8 @@ use tracing::{debug, warn};
 
 use super::AgentLoop;
 use super::operations::AgentEvent;
-use crate::sandbox::confined_dir::{DiskUsage, MEASURED_LEVELS_MAX};
 use crate::sandbox::{ConfinedDir, log};
+use fs_tree::confined_dir::{DiskUsage, MEASURED_LEVELS_MAX};
 
 /// Shortest pause, in intervals of maintenance: 15 s by default, as with Mesos'
 /// `--container_disk_watch_interval`.

@@ -1,10 +1,8 @@
 //! The sandboxes of tasks: directories that are created before a task starts, hold its artifacts and logs,
 //! and are kept for some time after it has ended.
 
-pub mod confined_dir;
 pub mod fetch;
 pub mod log;
-mod pack;
 pub mod retention;
 pub(crate) mod spool;
 pub(crate) mod task_files;
@@ -20,12 +18,9 @@ use std::time::{Duration, SystemTime};
 use base::ids::TaskId;
 use base::time::Timestamp;
 use system::files;
-use tokio_util::sync::CancellationToken;
 
-pub use confined_dir::ConfinedDir;
-pub use fetch::archive::unpack_copy;
 pub use fetch::{FetchRules, FetchUsers, fetch};
-pub use pack::{PackSource, pack};
+pub use fs_tree::{ConfinedDir, PackSource, confined_dir, pack, unpack_copy};
 
 use crate::host::user::UnixUser;
 use crate::task::task_key::task_key;
@@ -202,11 +197,6 @@ fn closed_parent(shared: &Path) -> Option<&Path> {
     shared.ancestors().skip(2).find(is_closed)
 }
 
-/// Fails once the task for which a thread works on files has ended.
-fn check_not_cancelled(cancelled: &CancellationToken) -> io::Result<()> {
-    if cancelled.is_cancelled() { Err(io::Error::other("no task waits for it any more")) } else { Ok(()) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -258,5 +248,24 @@ mod tests {
             assert_eq!((now == old, mode), if is_container { (false, 0o755) } else { (true, 0o700) });
             sandboxes.remove(&task_key(&task())).unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_tree_without_write_permission_is_removed_by_its_owner() {
+        let sandbox = tempfile::tempdir().unwrap();
+        let owner = UnixUser::anyone();
+        fs::create_dir_all(sandbox.path().join("tree/a/b/c")).unwrap();
+        fs::write(sandbox.path().join("tree/a/b/c/file"), "x").unwrap();
+        for (name, mode) in
+            [("tree/a/b/c", 0o500), ("tree/a/b", 0), ("tree/a", 0o500), ("tree", 0o500), (".", 0o700)]
+        {
+            fs::set_permissions(sandbox.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
+            owner.chown(&sandbox.path().join(name)).unwrap();
+        }
+        let directory = ConfinedDir::open(sandbox.path()).unwrap();
+        crate::host::user::run_as(Some(owner), move || directory.remove_tree(OsStr::new("tree")))
+            .await
+            .unwrap();
+        assert!(!sandbox.path().join("tree").exists());
     }
 }

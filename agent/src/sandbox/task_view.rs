@@ -15,10 +15,10 @@ use system::disk_space::DiskSpace;
 use tokio::task::spawn_blocking;
 use transfer::{TransferBody, TransferError, TransferResult};
 
-use super::pack::{PackSource, pack};
 use super::{ConfinedDir, SANDBOX, Sandboxes, unpack_copy};
 use crate::host::free_space::SpaceGuard;
 use crate::host::user::UnixUser;
+use fs_tree::{PackSource, pack};
 
 /// Links that are followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use base::backup_file::EPOCH_MAX;
 use clap::{Args, Subcommand};
-use master::recovery::EPOCH_MAX;
 
 #[derive(Debug, Subcommand)]
 pub enum MastersVerb {

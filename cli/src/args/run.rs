@@ -3,8 +3,6 @@
 use base::ids::JobId;
 use clap::Args;
 
-use super::daemon::mebibytes;
-
 /// The arguments that name a whole definition. The options that describe a command conflict with them.
 pub(super) const DEFINED: [&str; 2] = ["file", "job"];
 
@@ -122,4 +120,12 @@ fn time_limit(text: &str) -> Result<u32, String> {
     let limit = super::duration(text).ok().filter(|limit| has_unit && limit.subsec_nanos() == 0);
     let seconds = limit.and_then(|limit| u32::try_from(limit.as_secs()).ok()).filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| "write at least a second, with its unit: 90s, 30m or 12h".to_owned())
+}
+
+/// Parses a size in MiB, or with a unit.
+pub(super) fn mebibytes<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+    let size =
+        spec::reader::parse_mebibytes(text).filter(|size| (0.0..1e15).contains(size) && size.fract() == 0.0);
+    let size = size.and_then(|size| T::try_from(size as u64).ok());
+    size.ok_or_else(|| "write a whole number of MiB, or a size with a unit such as 2G".to_owned())
 }

@@ -82,9 +82,13 @@ impl StopSignals {
     }
 }
 
-/// Returns whether SIGHUP is ignored: bit 0 of the mask that Linux shows in `/proc/self/status`.
+/// Returns whether SIGHUP is ignored, as it is under `nohup`.
+#[allow(unsafe_code, reason = "the standard library cannot read the disposition of a signal")]
 fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+    // SAFETY: zeros are a valid `sigaction`, and without a new action the call only writes to the old one.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut action);
+        action.sa_sigaction == libc::SIG_IGN
+    }
 }

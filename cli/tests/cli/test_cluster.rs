@@ -12,7 +12,8 @@ use serde_json::Value;
 
 /// Returns the path of the program under test.
 pub fn clusterctl() -> PathBuf {
-    PathBuf::from(env!("CARGO_BIN_EXE_clusterctl"))
+    // Set by `.ci/platforms client`.
+    std::env::var_os("GANTRY_TESTED_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_clusterctl").into()).into()
 }
 
 /// A cluster that runs processes, with a directory of its own.

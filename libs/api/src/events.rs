@@ -137,3 +137,31 @@ objects! {
         pub up_to: u64,
     }
 }
+
+/// The types of all events but `gantry_events_missed`, which only clients get that resume.
+pub const EVENT_TYPES: [&str; 24] = [
+    "add_health_check_event",
+    "api_post_event",
+    "app_terminated_event",
+    "deployment_failed",
+    "deployment_info",
+    "deployment_step_failure",
+    "deployment_step_success",
+    "deployment_success",
+    "event_stream_attached",
+    "event_stream_detached",
+    "failed_health_check_event",
+    "gantry_app_autoscaled",
+    "gantry_task_evicted",
+    "group_change_success",
+    "health_status_changed_event",
+    "instance_changed_event",
+    "instance_health_changed_event",
+    "pod_created_event",
+    "pod_deleted_event",
+    "pod_updated_event",
+    "remove_health_check_event",
+    "status_update_event",
+    "unhealthy_instance_kill_event",
+    "unknown_instance_terminated_event",
+];

@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
 /// The flags for a handle, and the one that makes it refer to a link itself. macOS lacks `O_PATH`, and opens the file for reading.
-const LOOK: [OFlags; 2] = cfg_select! {
+pub(crate) const LOOK: [OFlags; 2] = cfg_select! {
     target_os = "linux" => [OFlags::PATH, OFlags::NOFOLLOW],
     _ => [OFlags::NONBLOCK, OFlags::SYMLINK],
 };
@@ -99,6 +99,15 @@ pub fn punch_hole(file: &File, offset: u64, bytes: u64) -> bool {
             rustix::fs::fallocate(file, flags, offset, bytes).is_ok()
         }
         _ => false,
+    }
+}
+
+/// Whether a file belongs to Linux's `/proc`.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub(crate) fn is_in_proc(handle: &File) -> io::Result<bool> {
+    cfg_select! {
+        target_os = "linux" => Ok(rustix::fs::fstatfs(handle)?.f_type == rustix::fs::PROC_SUPER_MAGIC),
+        _ => Ok(false),
     }
 }
 

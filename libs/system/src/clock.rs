@@ -142,7 +142,10 @@ pub fn set_back(to: Timestamp) {
 /// Returns the time since the start of the machine. It is the same for all processes, goes on while the machine sleeps, and
 /// does not change when the clock is set.
 pub fn since_boot() -> Duration {
-    time_of(ClockId::Boottime)
+    time_of(cfg_select! {
+        target_os = "linux" => ClockId::Boottime,
+        _ => ClockId::Monotonic,
+    })
 }
 
 /// Returns for how long the calling thread has had a processor. The time in which it waits, or other threads have the

@@ -8,6 +8,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+pub use base::backup_file::EPOCH_MAX;
 use base::ids::KeyId;
 use base::time::Timestamp;
 use consensus::store::{OWN_NAME_PREFIXES, StoreError};
@@ -28,8 +29,6 @@ use crate::replication::state_machine::FrozenState;
 /// File in a restored data directory with the masters that the cluster had. Its state does not have them, and the first master
 /// enters itself only when it runs.
 const FORMER_MASTERS_FILE: &str = "former-masters.json";
-/// Highest epoch with which a cluster can be told to begin. The epoch is the high half of the term, and terms are below 2^63.
-pub const EPOCH_MAX: u32 = 1 << 30;
 /// Epochs are minutes since then: 2026-01-01T00:00:00Z.
 const EPOCHS_SINCE: Timestamp = Timestamp::from_millis(1_767_225_600_000);
 

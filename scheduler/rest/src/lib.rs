@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::transport::server;
 
-pub use json::event::EVENT_TYPES;
+pub use api::EVENT_TYPES;
 pub use mesos_dns::serve as serve_mesos_dns;
 pub use responses::query::LabelSelector;
 pub use routes::refusal;

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::{SourceContent, too_large, with_silence_limit};
 use crate::host::user::{UnixUser, run_as};
-use crate::sandbox::confined_dir::open_regular;
+use fs_tree::confined_dir::open_regular;
 
 /// Maximum number of files that are read at the same time. A file system that does not answer (NFS, FUSE)
 /// blocks the thread that reads from it, so this bounds the blocked threads. Other artifacts fail after the

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use flate2::read::DeflateDecoder;
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 
-use super::archive::{Destination, other};
+use fs_tree::unpack::{Destination, other};
 
 /// File types in the mode of an entry.
 const TYPE_MASK: u32 = 0o170_000;
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
     use crate::sandbox::ConfinedDir;
-    use crate::sandbox::fetch::archive::ArchiveLimits;
+    use fs_tree::unpack::ArchiveLimits;
 
     const SMALL: ArchiveLimits = ArchiveLimits { bytes: 1 << 20, entries: 3, header_bytes: 0 };
 

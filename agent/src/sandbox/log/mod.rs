@@ -32,9 +32,9 @@ pub use self::rotation::{LOG_BYTES_MAX, allowed_bytes, rotate, rotate_large};
 pub use self::times::SeenLogs;
 use self::times::records_name;
 use crate::sandbox::ConfinedDir;
-use crate::sandbox::confined_dir::unfinished_name;
 use crate::task::timed_log::TimedLines;
 use crate::task::{LogPart, LogStream};
+use fs_tree::confined_dir::unfinished_name;
 
 /// Most logs that are read at the same time. When the disk hangs, no more threads wait for it, and health checks go on.
 const READS_MAX: usize = 64;

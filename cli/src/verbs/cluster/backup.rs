@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use base::backup_file::{BackupError, RecordReader};
 use client::{BodyStream, MasterClient};
 use futures_util::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
-use master::backup::{BackupError, BackupHeader, BackupReader};
 use serde_json::json as value;
 use system::files::AtomicFile;
 use tokio::sync::mpsc;
@@ -45,6 +45,16 @@ pub async fn run(master: &MasterClient, output: Output, args: BackupArgs) -> any
     forward_body(answer, parts).await;
     let saved = saving.await.context("the thread that writes the backup panicked")??;
     report(output, place.as_deref(), &saved)
+}
+
+/// The first record of a backup, in the order in which masters encode it.
+#[derive(serde::Deserialize)]
+struct BackupHeader {
+    cluster_id: uuid::Uuid,
+    term: u64,
+    index: u64,
+    at: base::time::Timestamp,
+    version: String,
 }
 
 /// The header and the size of a backup that was written.
@@ -109,12 +119,11 @@ fn save(
 fn copy_checked(received: ChannelReader, to: &mut impl Write) -> anyhow::Result<SavedBackup> {
     let progress = progress();
     let mut copy = CopyingReader { from: received, to, bytes: 0, progress: progress.clone() };
-    let mut reader = BackupReader::open(&mut copy).map_err(backup_error)?;
+    let (mut reader, head) = RecordReader::open(&mut copy).map_err(backup_error)?;
     let mut chunk_count = 0;
     while reader.next_chunk().map_err(backup_error)?.is_some() {
         chunk_count += 1;
     }
-    let head = reader.header().clone();
     copy.to.flush()?;
     progress.finish_and_clear();
     Ok(SavedBackup { head, chunk_count, bytes: copy.bytes })

@@ -26,7 +26,7 @@ pub async fn require_current_agents(master: &MasterClient, services: &[Value]) -
     for id in BTreeSet::from_iter(tasks.flatten().filter_map(|task| task["slaveId"].as_str())) {
         let api::OneAgent { agent } = master.get(&format!("/v2/agents/{id}")).await?;
         anyhow::ensure!(
-            state::feasibility::speaks(&agent.version, PROTOCOL),
+            spec::wire::spoken::speaks(&agent.version, PROTOCOL),
             "the project runs on {}, so upgrade that agent to 0.5 or later first. Nothing was changed",
             agent.hostname
         );

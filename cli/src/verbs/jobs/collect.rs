@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use agent::sandbox::ConfinedDir;
 use client::{MasterClient, StatusCode};
+use fs_tree::ConfinedDir;
 use futures_util::{StreamExt, stream};
 use indicatif::HumanBytes;
 

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
-use agent::sandbox::{ConfinedDir, PackSource, pack, unpack_copy};
 use anyhow::{Context, bail, ensure};
 use api::RunDetails;
 use base::ids::TaskId;
 use client::{ClientError, MasterClient, Method, StatusCode};
+use fs_tree::{ConfinedDir, PackSource, pack, unpack_copy};
 use indicatif::HumanBytes;
 use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;

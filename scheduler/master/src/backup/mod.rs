@@ -1,15 +1,5 @@
 //! A backup: the whole replicated state in one file, which can be checked without a cluster. Pure: it yields
-//! bytes and reads from [`std::io::Read`]. Storage, transfer and recovery are elsewhere.
-//!
-//! ```text
-//! "GANTRYBK"  format (u16)  record...
-//! record:     kind (1 byte)  length (u32)  contents  checksum (u32)
-//! kinds:      H header (once, first)   P chunk of the state   E end: number of chunks (u64)
-//! ```
-//!
-//! Numbers are little endian. A checksum is the CRC32 of everything before it in the file except the other
-//! checksums, so a missing, repeated or foreign record is detected like a changed bit. (If it included the
-//! other checksums, the CRC would have the same value after every record, and would detect none of that.)
+//! bytes and reads from [`std::io::Read`]. Storage, transfer and recovery are elsewhere, and [`base::backup_file`] has the format.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -18,6 +8,7 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
+use base::backup_file::{CHUNK, END, FORMAT, HEAD, MAGIC, RECORD_BYTES_MAX};
 use base::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use state::{CHUNK_BYTES_MAX, SnapshotError, State};
@@ -26,14 +17,7 @@ use uuid::Uuid;
 pub use initial_state::{recovered_state, restored_state, without_keys};
 pub use reader::BackupReader;
 
-const MAGIC: [u8; 8] = *b"GANTRYBK";
-/// The format that this version writes, and the highest that it reads.
-const FORMAT: u16 = 1;
-const HEAD: u8 = b'H';
-const CHUNK: u8 = b'P';
-const END: u8 = b'E';
-/// Longest record that is read: four times the longest that is written today.
-const RECORD_BYTES_MAX: usize = 4 * CHUNK_BYTES_MAX;
+const _: () = assert!(RECORD_BYTES_MAX == 4 * CHUNK_BYTES_MAX);
 
 /// The header of a backup: whose state it holds, and from when.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,44 +43,7 @@ impl BackupHeader {
 }
 
 /// Why a file is not a usable backup.
-#[derive(Debug, thiserror::Error)]
-pub enum BackupError {
-    /// The file has another format altogether.
-    #[error("this is no backup of Gantry")]
-    NotABackup,
-    /// A later version wrote the backup.
-    #[error(
-        "the backup has format {found}, this version reads up to {FORMAT}: use the clusterctl that wrote it"
-    )]
-    Format {
-        /// The format of the file.
-        found: u16,
-    },
-    /// The file has no end record.
-    #[error("the backup is cut short after {chunk_count} chunks: copy it again, or use another one")]
-    Truncated {
-        /// Number of complete chunks.
-        chunk_count: u64,
-    },
-    /// A checksum is wrong.
-    #[error("the backup is damaged after {chunk_count} good chunks: copy it again, or use another one")]
-    Damaged {
-        /// Number of chunks before the damage.
-        chunk_count: u64,
-    },
-    /// Bytes follow the end record.
-    #[error("the backup is followed by bytes that are not part of it")]
-    Trailing,
-    /// The file is complete, but its contents are not a valid state.
-    #[error(transparent)]
-    State(#[from] SnapshotError),
-    /// The header does not match the state.
-    #[error("the header of the backup does not match its state: use another one")]
-    HeaderMismatch,
-    /// Reading the disk or the connection failed.
-    #[error("the backup cannot be read: {0}")]
-    Io(#[from] std::io::Error),
-}
+pub type BackupError = base::backup_file::BackupError<SnapshotError>;
 
 /// Returns the bytes of a backup in order, in parts of about the size of a chunk. `chunks` are those of
 /// [`State::snapshot`], which are only made when they are needed.

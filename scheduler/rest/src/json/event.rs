@@ -29,34 +29,6 @@ use views::json::task::{
 use views::lookup::agent_hostname;
 use views::request::embed::FieldSet;
 
-/// The types of all events but `gantry_events_missed`, which only clients get that resume.
-pub const EVENT_TYPES: [&str; 24] = [
-    "add_health_check_event",
-    "api_post_event",
-    "app_terminated_event",
-    "deployment_failed",
-    "deployment_info",
-    "deployment_step_failure",
-    "deployment_step_success",
-    "deployment_success",
-    "event_stream_attached",
-    "event_stream_detached",
-    "failed_health_check_event",
-    "gantry_app_autoscaled",
-    "gantry_task_evicted",
-    "group_change_success",
-    "health_status_changed_event",
-    "instance_changed_event",
-    "instance_health_changed_event",
-    "pod_created_event",
-    "pod_deleted_event",
-    "pod_updated_event",
-    "remove_health_check_event",
-    "status_update_event",
-    "unhealthy_instance_kill_event",
-    "unknown_instance_terminated_event",
-];
-
 /// Start of each list of apps in a deployment plan. No string in JSON contains it, because quotation marks are escaped there.
 const APP_LIST: &str = "\"apps\":[";
 
@@ -153,7 +125,10 @@ impl SseEvent {
 
 /// Returns the frame of an event with these fields.
 fn frame_text(event_type: &'static str, at: Timestamp, fields: impl Serialize) -> String {
-    debug_assert!(event_type.starts_with("gantry_") || EVENT_TYPES.contains(&event_type), "{event_type}");
+    debug_assert!(
+        event_type.starts_with("gantry_") || api::EVENT_TYPES.contains(&event_type),
+        "{event_type}"
+    );
     let event = StreamEvent { fields, event_type: event_type.into(), timestamp: at };
     format!("event: {event_type}\r\ndata: {}\r\n\r\n", serde_json::to_string(&event).unwrap_or_default())
 }

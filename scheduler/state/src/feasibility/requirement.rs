@@ -8,7 +8,8 @@ use base::ids::AgentId;
 use spec::app::{Constraint, Operator, pattern};
 use spec::task::runtime::RuntimeKind;
 use spec::task::template::Template;
-use spec::wire::{AgentInfo, VERSION_0_3, VERSION_0_4};
+use spec::wire::AgentInfo;
+pub use spec::wire::spoken::{OLD_PROTOCOL, speaks};
 
 use super::{AgentView, AppTaskCounts, CountHistogram, Reason};
 
@@ -298,25 +299,6 @@ pub(super) const CONTAINERS_SINCE: u16 = 9;
 pub(crate) const VOLUME_TRANSFERS_SINCE: u16 = 9;
 /// The first version of the protocol in which a pod may have sidecars.
 const POD_SIDECARS_SINCE: u16 = 10;
-/// Separates the version of an agent from its protocol, as in `0.3.0+protocol.8`. The leader adds the protocol if it is older
-/// than its own (`agent_sessions::admission`).
-pub const OLD_PROTOCOL: &str = "+protocol.";
-
-/// Whether an agent of this version speaks this protocol, which is one since [`RUNS_SINCE`]: releases before 0.3 speak none of
-/// them, and 0.3 and 0.4 speak their own, which a leader of the same release has not added. Later ones speak that of the leader
-/// with which they have registered, unless the version names an older one.
-pub fn speaks(version: &str, protocol: u16) -> bool {
-    if let Some((_, spoken)) = version.split_once(OLD_PROTOCOL) {
-        return spoken.parse::<u16>().is_ok_and(|spoken| spoken >= protocol);
-    }
-    let mut numbers = version.split('.').map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(0)), Some(Ok(0..3))) => false,
-        (Some(Ok(0)), Some(Ok(3))) => protocol <= VERSION_0_3,
-        (Some(Ok(0)), Some(Ok(4))) => protocol <= VERSION_0_4,
-        _ => true,
-    }
-}
 
 /// Whether GROUP_BY with a number admits one more task, as in Marathon 1.11: each group gets `instances /
 /// groups` tasks, and the first ones get one of the remainder each.

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use agent::sandbox::ConfinedDir;
 use anyhow::Context;
 use api::TaskList;
 use base::ids::TreeId;
@@ -10,6 +9,7 @@ use blobs::edits::Fingerprint;
 use blobs::{ScanMode, TreeEntryKind};
 use client::MasterClient;
 use compose::translate::Translation;
+use fs_tree::ConfinedDir;
 
 use super::folder::choice;
 use super::merge::Side;

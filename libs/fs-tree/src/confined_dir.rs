@@ -12,19 +12,19 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use fs_tree::Walk;
-use fs_tree::handle::{self, look_in, path_of};
-use fs_tree::metadata::FileMetadata;
+use crate::Walk;
+use crate::handle::{self, look_in, path_of};
+use crate::metadata::FileMetadata;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, openat, statat, unlinkat};
 use rustix::io::Errno;
 use system::files::UNFINISHED_SUFFIX;
 use tokio_util::sync::CancellationToken;
 
-use super::check_not_cancelled;
+use crate::check_not_cancelled;
 
 /// With `O_PATH` the file itself is not opened yet, so that a pipe cannot block and a device is not
 /// triggered.
-const LOOK: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const LOOK: OFlags = handle::LOOK[0].union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 /// Most nested directories that a measurement enters: each is open meanwhile, and some systems allow only 1,024 files.
 pub const MEASURED_LEVELS_MAX: usize = 128;
 /// What a file takes at least, for its inode and its name. So empty files cannot make a measurement endless.
@@ -143,7 +143,7 @@ impl ConfinedDir {
     /// Like [`Self::remove_tree`], but ends after about this time. Returns whether everything is removed; if not, the next
     /// call goes on.
     pub fn remove_tree_within(&self, name: &OsStr, time: Duration) -> io::Result<bool> {
-        fs_tree::remove_tree(&self.0, name, time)
+        crate::remove_tree(&self.0, name, time)
     }
 
     /// Measures the disk space that everything below takes, as `du` does. Stops counting when it is more than
@@ -163,6 +163,7 @@ impl ConfinedDir {
             let is_directory = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
             // A file with several names counts in equal parts for each. A directory has one name; its other links are `.` and
             // `..`.
+            #[allow(clippy::cast_lossless, reason = "its type differs between systems")]
             let names_of_it = if is_directory { 1 } else { found.st_nlink.max(1) as i64 };
             let bytes = u64::try_from(found.st_blocks * BLOCK_BYTES / names_of_it).unwrap_or(0);
             usage.bytes += bytes.max(FILE_BYTES_MIN);
@@ -211,13 +212,13 @@ impl ConfinedDir {
     }
 
     /// Returns a handle of a directory or a regular file below this directory.
-    pub(crate) fn mount_point(&self, path: &Path) -> io::Result<File> {
+    pub fn mount_point(&self, path: &Path) -> io::Result<File> {
         let directory = self.open_dir(path).map(|directory| directory.0);
-        directory.or_else(|error| self.open_file(path, OFlags::PATH).map_err(|_| error))
+        directory.or_else(|error| self.open_file(path, handle::LOOK[0]).map_err(|_| error))
     }
 
     /// Finds a name in this directory, without opening the file or following a link.
-    pub(super) fn look_up(&self, name: &OsStr) -> io::Result<File> {
+    pub fn look_up(&self, name: &OsStr) -> io::Result<File> {
         look_in(&self.0, name)
     }
 
@@ -225,14 +226,14 @@ impl ConfinedDir {
     pub fn check_no_link(&self, path: &Path) -> io::Result<()> {
         let mut directory = self.try_clone()?;
         for name in names(path)? {
-            let entry = match openat(&directory.0, name, LOOK, Mode::empty()) {
-                Err(Errno::NOENT) => return Ok(()),
+            let entry = match directory.look_up(name) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 entry => entry?,
             };
             if FileType::from_raw_mode(rustix::fs::fstat(&entry)?.st_mode) == FileType::Symlink {
                 return Err(not_a_directory(name));
             }
-            directory = Self(entry.into());
+            directory = Self(entry);
         }
         Ok(())
     }
@@ -245,7 +246,7 @@ impl ConfinedDir {
     /// Gives its owner all rights to the directory, which a task may have taken away. Only an agent that is not root needs
     /// them, and it cannot change directories of others.
     pub fn let_owner_change(&self) {
-        let _the_next_access_fails = fs_tree::let_owner_change(&self.0);
+        let _the_next_access_fails = crate::let_owner_change(&self.0);
     }
 
     /// A path that refers to this directory while it is open, even if it is renamed.
@@ -272,7 +273,7 @@ impl ConfinedDir {
 }
 
 /// Opens the regular file of a handle, without waiting for a lease on it.
-pub(super) fn open_regular(handle: &File, access: OFlags) -> io::Result<File> {
+pub fn open_regular(handle: &File, access: OFlags) -> io::Result<File> {
     handle::open_regular(handle, access | OFlags::NONBLOCK)
 }
 
@@ -310,7 +311,6 @@ mod tests {
     use rustix::fs::{CWD, mknodat};
 
     use super::*;
-    use crate::host::user::{UnixUser, run_as};
 
     /// A sandbox, and a directory outside of it that must not change.
     struct LinkFixture {
@@ -460,22 +460,6 @@ mod tests {
         }
         let usage = |enough| fixture.directory.disk_usage(enough).unwrap().bytes;
         assert_eq!((usage(u64::MAX), usage(1000)), (100 * FILE_BYTES_MIN, 4 * FILE_BYTES_MIN));
-    }
-
-    #[tokio::test]
-    async fn a_tree_without_write_permission_is_removed_by_its_owner() {
-        let (fixture, owner) = (LinkFixture::new(), UnixUser::anyone());
-        fixture.directory.create_directories(Path::new("tree/a/b/c")).unwrap();
-        fs::write(fixture.path("tree/a/b/c/file"), "x").unwrap();
-        for (name, mode) in
-            [("tree/a/b/c", 0o500), ("tree/a/b", 0), ("tree/a", 0o500), ("tree", 0o500), (".", 0o700)]
-        {
-            fs::set_permissions(fixture.path(name), Permissions::from_mode(mode)).unwrap();
-            owner.chown(&fixture.path(name)).unwrap();
-        }
-        let directory = ConfinedDir::open(fixture.sandbox.path()).unwrap();
-        run_as(Some(owner), move || directory.remove_tree(OsStr::new("tree"))).await.unwrap();
-        assert!(!fixture.path("tree").exists());
     }
 
     #[test]

@@ -7,9 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{PROC_SUPER_MAGIC, fstatfs};
-
-use super::ConfinedDir;
+use crate::ConfinedDir;
 
 /// What is packed, and under which name.
 #[derive(Clone, Copy, Debug)]
@@ -24,11 +22,11 @@ pub struct PackSource<'a> {
     pub owner: Option<u32>,
 }
 
-/// Writes the archive with [`fs_tree::pack_copy`], and returns what it says of the files that are left out.
+/// Writes the archive with [`crate::pack_copy`], and returns what it says of the files that are left out.
 pub fn pack(source: PackSource<'_>, out: &mut dyn Write) -> io::Result<Vec<String>> {
     let check = |handle: &File, found: &Metadata| {
         // Whichever user a thread has, it may read there what belongs to its own process.
-        if fstatfs(handle)?.f_type == PROC_SUPER_MAGIC {
+        if crate::handle::is_in_proc(handle)? {
             return Err(io::Error::other("files of /proc cannot be copied"));
         }
         if found.is_file() && found.nlink() > 1 && source.owner.is_some_and(|owner| owner != found.uid()) {
@@ -36,7 +34,7 @@ pub fn pack(source: PackSource<'_>, out: &mut dyn Write) -> io::Result<Vec<Strin
         }
         Ok(())
     };
-    fs_tree::pack_copy(source.dir.look_up(source.name)?, source.top, check, out)
+    crate::pack_copy(source.dir.look_up(source.name)?, source.top, check, out)
 }
 
 #[cfg(test)]
@@ -45,11 +43,11 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
     use std::os::unix::net::UnixListener;
 
-    use fs_tree::tar_format::{pax_record, plain_header};
+    use crate::tar_format::{pax_record, plain_header};
     use tar::{Builder, EntryType};
 
     use super::*;
-    use crate::sandbox::unpack_copy;
+    use crate::unpack_copy;
 
     fn packed(dir: &Path, name: &str, owner: Option<u32>) -> io::Result<Vec<u8>> {
         let (dir, mut archive) = (ConfinedDir::open(dir)?, Vec::new());
