@@ -25,6 +25,7 @@ pub mod probes;
 pub mod resolver;
 pub mod runtimes;
 pub mod sandbox;
+mod saving;
 mod snapshots;
 pub mod standby;
 pub mod storage;

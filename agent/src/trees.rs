@@ -1,6 +1,8 @@
 //! The agent's part of the cluster's store. One directory has the trees that the agent holds for the cluster, and those that its
 //! tasks have needed.
 
+pub(crate) mod saved;
+
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -252,6 +254,10 @@ impl TreeCache {
                 let bytes =
                     self.on_disk(&key, move |store, _| store.sync().map(|()| held.tree.bytes())).await?;
                 Ok(TransferBody::json(&bytes))
+            }
+            StoreCall::Pack(at) => self.pack(&key, &at).await,
+            StoreCall::Expire => {
+                Ok(self.on_disk(&key, BlockStore::expire).await.map(|()| TransferBody::default())?)
             }
             StoreCall::Read(TreePart::Manifest) => {
                 let manifest = self.on_disk(&key, BlockStore::manifest).await?;

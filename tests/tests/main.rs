@@ -37,6 +37,7 @@ mod pushed_images;
 mod reclamation;
 mod refused_options;
 mod restarts;
+mod results;
 mod security;
 mod shared_services;
 mod snapshots;

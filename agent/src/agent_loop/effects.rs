@@ -26,6 +26,7 @@ use crate::core::{Effect, LaunchRequest};
 use crate::host::conditions::{ConditionMonitor, MachineCheck};
 use crate::host::devices;
 use crate::host::interface;
+use crate::launch::batch;
 use crate::launch::environment::{EnvInput, environment};
 use crate::launch::gang::GangMember;
 use crate::launch::parts;
@@ -231,7 +232,11 @@ impl AgentLoop {
                 if let Some((runtime, launch, _)) = self.prepare(request) {
                     let bytes_max = self.artifact_bytes_max(&launch.app);
                     let (disk, collector) = (self.disk.clone(), self.collector.clone());
-                    let sources = super::operations::FetchSources { rules, trees: self.trees.clone() };
+                    let saves_files = self
+                        .core
+                        .whole_definition(&launch.task)
+                        .is_some_and(|app| crate::saving::saves_files(&launch.task, app));
+                    let sources = operations::FetchSources { rules, trees: self.trees.clone(), saves_files };
                     self.operations.fetch(runtime, launch, disk, sources, bytes_max, collector);
                 }
             }
@@ -255,7 +260,12 @@ impl AgentLoop {
             Effect::AwaitExit { task, runtime } => {
                 if let Some(runtime) = self.registry.get(runtime) {
                     self.archive_output(&task, &runtime, true);
-                    self.operations.await_exit(runtime, task);
+                    let is_batch =
+                        self.core.whole_definition(&task).is_some_and(|app| batch::is_batch(&task, app));
+                    let saver = self.core.whole_definition(&task).and_then(|app| {
+                        self.operations.savers.add(&task, app, &runtime, &self.disk, &self.trees)
+                    });
+                    self.operations.await_exit(runtime, task, is_batch.then(|| self.disk.clone()), saver);
                 }
             }
             Effect::Signal { task, runtime, signal } => {
@@ -366,6 +376,9 @@ impl AgentLoop {
         let mut env = if real { self.environment(&request, &agent, &sandbox) } else { BTreeMap::new() };
         if real {
             self.join_gang(&mut request, &mut env);
+            if batch::is_batch(&request.task, &request.app) {
+                request.app = Arc::new(batch::wrapped_definition(&request.app));
+            }
         }
         let volumes = match request.app.has_persistent_volumes() {
             true => self.disk.volumes().path(&request.volume_key()),
@@ -666,6 +679,12 @@ impl AgentLoop {
         let kind = self.core.runtime_of(&request.task).or(request.attaches().then_some(RuntimeKind::Docker));
         let runtime = kind.and_then(|kind| self.registry.get(kind));
         let (input, messages) = mpsc::channel(INPUT_WINDOW as usize);
+        if let Some(port) = request.options.as_ref().and_then(|options| options.port) {
+            let connecting = super::forward::connect(runtime, request.task, self.options.ip, port);
+            return self.start_task_stream(stream, Some(input), |sender| {
+                super::forward::run(connecting, messages, sender)
+            });
+        }
         self.start_task_stream(stream, Some(input), |sender| exec::run(request, runtime, messages, sender));
     }
 

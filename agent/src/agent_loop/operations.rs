@@ -29,7 +29,7 @@ use tracing::{debug, info, warn};
 use super::agent_calls::ArrivedCall;
 use super::logs;
 use super::sandbox_collector::{SandboxChange, with_room};
-use super::task_trees::{fetch_files, fetch_image, seed_volumes};
+use super::task_trees::{fetch_files, fetch_image, prepare_saved_files, seed_volumes};
 use super::volume_copies::StartingVolumes;
 use crate::core::AgentIdentity;
 use crate::core::MeasuredMemory;
@@ -37,10 +37,12 @@ use crate::core::checks::probe_spec::ProbeSpec;
 use crate::core::checks::{CheckKey, ProbeResult};
 use crate::host::conditions::MachineCheck;
 use crate::host::machine;
+use crate::launch::batch;
 use crate::launch::rights::{self, LaunchSecrets};
 use crate::log_archiver::LogArchiver;
 use crate::probes::{image_health, prober};
 use crate::sandbox::{self, FetchRules, FetchUsers};
+use crate::saving::{TaskSaver, TaskSavers};
 use crate::snapshots::freezer::Freezer;
 use crate::storage::data_dir::{DataDir, DiskError};
 use crate::task::{Exit, LaunchSpec, ObservedTask, ProgressFn, Runtime, RuntimeError, Signal};
@@ -137,12 +139,15 @@ impl AgentEvent {
 pub(super) struct FetchSources {
     pub(super) rules: FetchRules,
     pub(super) trees: TreeCache,
+    /// Whether the task has results or a checkpoint.
+    pub(super) saves_files: bool,
 }
 
 /// All operations in progress.
 pub(super) struct Operations {
     events: mpsc::Sender<AgentEvent>,
     pub(super) freezer: Arc<Freezer>,
+    pub(super) savers: TaskSavers,
     launches: HashMap<TaskId, CancellationToken>,
     exit_waits: HashMap<TaskId, AbortOnDropHandle<()>>,
     /// Forwards the exits of each runtime that reports those of all its tasks in one place.
@@ -166,6 +171,7 @@ impl Operations {
         let operations = Self {
             events,
             freezer: Arc::default(),
+            savers: TaskSavers::default(),
             launches: HashMap::new(),
             exit_waits: HashMap::new(),
             exit_watchers: HashMap::new(),
@@ -219,7 +225,7 @@ impl Operations {
         let (events, task) = (self.events.clone(), launch.task.clone());
         let progress = progress_sender(self.events.clone(), task.clone());
         let fetching = self.run_launch_step(task, async move {
-            let FetchSources { rules, trees } = sources;
+            let FetchSources { rules, trees, saves_files } = sources;
             if !launch.app.fetch.is_empty() {
                 progress("fetching artifacts");
             }
@@ -231,6 +237,10 @@ impl Operations {
             with_room(collector.as_ref(), Some(disk.root()), copy).await?;
             let seed = || seed_volumes(&*runtime, &launch, &trees);
             with_room(collector.as_ref(), Some(disk.root()), seed).await?;
+            if saves_files {
+                let prepare = || prepare_saved_files(&*runtime, &launch, &trees);
+                with_room(collector.as_ref(), Some(disk.root()), prepare).await?;
+            }
             Ok(AgentEvent::Fetched(launch.task))
         });
         self.spawn(async move { drop(events.send(fetching.await).await) });
@@ -356,7 +366,14 @@ impl Operations {
         }
     }
 
-    pub(super) fn await_exit(&mut self, runtime: Arc<dyn Runtime>, task: TaskId) {
+    /// `batch_disk` has the sandbox, if the task is a batch.
+    pub(super) fn await_exit(
+        &mut self,
+        runtime: Arc<dyn Runtime>,
+        task: TaskId,
+        batch_disk: Option<Arc<DataDir>>,
+        saver: Option<Box<TaskSaver>>,
+    ) {
         if let Some(watcher) = runtime.exit_watcher() {
             watcher.watch(&task);
             return self.forward_exits(runtime);
@@ -365,8 +382,17 @@ impl Operations {
         let watched = task.clone();
         let waiting = async move {
             let event = loop {
-                match runtime.wait(&watched).await {
-                    Ok(exit) => {
+                match saver
+                    .as_ref()
+                    .map_or_else(|| runtime.wait(&watched), |saver| saver.wait().boxed())
+                    .await
+                {
+                    Ok(mut exit) => {
+                        if let Some(disk) = batch_disk {
+                            let task = watched.clone();
+                            let read = move || batch::passed(&disk.sandboxes().path(&task));
+                            exit.passed = tokio::task::spawn_blocking(read).await.ok().flatten();
+                        }
                         let exit = logs::with_logged_cause(&*runtime, &watched, exit).await;
                         break AgentEvent::Exited(watched, exit);
                     }
@@ -403,6 +429,9 @@ impl Operations {
             return;
         }
         self.freezer.interrupt(&task);
+        if !matches!(signal, Signal::Notice(_)) {
+            self.savers.end(&task);
+        }
         if signal == Signal::Kill && self.kills.get(&task).is_some_and(|kill| !kill.is_finished()) {
             return;
         }
@@ -476,6 +505,7 @@ impl Operations {
     /// Drops everything that belongs to a task that has been removed.
     pub(super) fn forget(&mut self, task: &TaskId) {
         self.freezer.forget(task);
+        self.savers.end(task);
         self.exit_waits.remove(task);
         self.checks.remove(task);
         self.kills.remove(task);
@@ -684,6 +714,9 @@ async fn make_sandbox(
         };
         let owner = users.owner.as_ref();
         disk.sandboxes().create(&sandbox, owner)?;
+        if batch::is_batch(&task, &app) {
+            batch::prepare(&sandbox)?;
+        }
         if let Some(part) = part {
             part.mounts
                 .iter()

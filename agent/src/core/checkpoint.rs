@@ -212,7 +212,7 @@ fn reconcile_task(
             RunStatus::Exited(exit) => {
                 let exit = exit.clone();
                 task.note_unseen_start(observed.started_at);
-                task.report.addresses = observed.addresses;
+                task.report.addresses.clone_from(&observed.addresses);
                 if has_machine_restarted && task.id().app().is_some() {
                     if !task.keep_exited(&Exit { engine_stopped: true, ..exit }, cx) {
                         task.lost("It ended when the machine was restarted", cx);
@@ -221,6 +221,11 @@ fn reconcile_task(
                     // An earlier run of the agent, or its standby process, has killed it because there was no leader.
                     task.is_isolated |=
                         task.is_kill_requested() && task.isolated_grace_millis(silence_millis).is_some();
+                    if task.app.as_ref().is_some_and(|app| app.results.is_some() || app.checkpoint.is_some())
+                    {
+                        // The wait for its exit saves its files.
+                        return task.on_running(observed, cx);
+                    }
                     task.exited(&exit, cx);
                 }
             }

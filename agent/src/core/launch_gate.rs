@@ -47,7 +47,10 @@ pub(super) struct HeldResources {
 pub(super) fn fetches_always(app: &App) -> bool {
     let docker = app.container.as_ref().and_then(|container| container.docker.as_ref());
     let has_files = !app.files.is_empty() || app.shared_volumes.iter().any(|volume| volume.tree.is_some());
-    !app.fetch.is_empty() || has_files || docker.is_some_and(|docker| docker.force_pull_image)
+    !app.fetch.is_empty()
+        || has_files
+        || app.checkpoint.is_some()
+        || docker.is_some_and(|docker| docker.force_pull_image)
 }
 
 impl LocalTask {

@@ -13,8 +13,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use base::time::Timestamp;
 use system::disk_space::DiskPressure;
 
-/// Most sandboxes of ended tasks that are kept.
+/// Most sandboxes of ended tasks that are kept of all apps together.
 pub const SANDBOXES_KEPT_MAX: usize = 200;
+/// The same for the jobs of each top-level group. It only bounds the agent's memory and its time to start.
+const RUN_SANDBOXES_KEPT_MAX: usize = 5_000;
 /// Longest time that they are kept: a week, as with Mesos' `--gc_delay`.
 pub const SANDBOX_AGE_MILLIS_MAX: u64 = 7 * 24 * 3600 * 1000;
 /// Number of sandboxes of each app that are deleted last.
@@ -42,6 +44,12 @@ struct AppSandboxes {
 }
 
 impl AppSandboxes {
+    /// Returns the top-level group of a job, which is empty for the root; `None` for an app.
+    fn job_group(&self) -> Option<&str> {
+        let (job, _) = self.ended.first()?.1.split_once("__")?;
+        Some(job.split_once(['.', '_']).map_or("", |(group, _)| group))
+    }
+
     /// Returns the sandbox that goes first when room is needed.
     fn least_wanted(&self) -> Option<&(Timestamp, String)> {
         let mut older = self.ended.iter().take(self.ended.len().saturating_sub(NEWEST_OF_APP));
@@ -120,14 +128,22 @@ impl SandboxRetention {
         let expired =
             oldest.min_by_key(|(ended, rank, _)| (ended.0, *rank)).filter(|(ended, ..)| is_expired(ended.0));
         let next = expired.or_else(|| {
-            let has_surplus =
-                self.apps.values().map(|app| app.ended.len()).sum::<usize>() > SANDBOXES_KEPT_MAX;
+            let mut crowded = BTreeMap::<Option<&str>, usize>::new();
+            self.apps
+                .values()
+                .for_each(|app| *crowded.entry(app.job_group()).or_default() += app.ended.len());
+            crowded
+                .retain(|group, count| *count > group.map_or(SANDBOXES_KEPT_MAX, |_| RUN_SANDBOXES_KEPT_MAX));
+            let has_surplus = !crowded.is_empty();
             let spares_results = pressure == DiskPressure::Low && !has_surplus;
             let is_spared = |(ended_at, sandbox): &(Timestamp, String)| {
                 spares_results && sandbox.contains("__") && now.millis_since(*ended_at) < COLLECTION_MILLIS
             };
-            let candidates =
-                self.apps.iter().filter_map(|(app, of)| Some((of.least_wanted()?, of.rank(), app)));
+            let candidates = self
+                .apps
+                .iter()
+                .filter(|(_, of)| !has_surplus || crowded.contains_key(&of.job_group()))
+                .filter_map(|(app, of)| Some((of.least_wanted()?, of.rank(), app)));
             let next = candidates
                 .filter(|(ended, ..)| !is_spared(ended))
                 .max_by_key(|(ended, rank, _)| (*rank, Reverse(ended.0)))?;
@@ -197,6 +213,13 @@ mod tests {
         assert_eq!(deleted(&mut sandboxes, week + 4, DiskPressure::None), [0, 1, 4]);
         assert_eq!(deleted(&mut sandboxes, 2 * week, DiskPressure::None).len(), SANDBOXES_KEPT_MAX - 3);
         assert!(sandboxes.apps.is_empty());
+    }
+
+    #[test]
+    fn a_sweep_displaces_only_the_sandboxes_of_its_own_group() {
+        let mut apps = vec!["vision_night__1"; 6];
+        apps.extend(vec!["nlp_sweep__1"; RUN_SANDBOXES_KEPT_MAX + 2]);
+        assert_eq!(deleted(&mut kept(&apps), 10_000, DiskPressure::None), [6, 7]);
     }
 
     #[test]

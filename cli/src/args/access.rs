@@ -177,6 +177,9 @@ pub struct PolicyArgs {
     /// Highest `priority` that apps, pods and jobs in the group may have; `none` removes the limit.
     #[arg(long, value_parser = maximum_priority, allow_negative_numbers = true, value_name = "N")]
     pub max_priority: Option<Value>,
+    /// Space for the results and checkpoints of its jobs, in MiB or with a unit; `none` restores the default.
+    #[arg(long, value_parser = maximum_size, value_name = "MIB")]
+    pub max_results: Option<Value>,
     /// Maximum number of instances of all apps and jobs in the group together; `none` removes the limit. Definitions that exceed
     /// this or the next four limits are rejected. To queue work instead, use `clusterctl quota set`.
     #[arg(long, value_parser = maximum, value_name = "N")]

@@ -1,6 +1,6 @@
 //! The options of `clusterctl cp`, and those with which `clusterctl run` fetches results.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 
@@ -25,15 +25,25 @@ pub enum CopyEnd {
     InTask { id: String, path: String },
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct CollectArgs {
     /// Fetch this file or directory of the sandbox when the run has ended, even if it failed; may be repeated. With several
-    /// instances or indexes, each gets a directory with its name.
-    #[arg(long, value_name = "PATH", value_parser = sandbox_path, conflicts_with = "detach")]
+    /// instances or indexes, each gets a directory with its name. With --detach, `clusterctl collect` fetches it later.
+    #[arg(long, value_name = "PATH", value_parser = sandbox_path)]
     pub collect: Vec<PathBuf>,
     /// Directory for what --collect fetches, by default the current one. Files with the same names are replaced.
-    #[arg(long, value_name = "DIR", requires = "collect")]
+    #[arg(long, value_name = "DIR", requires = "collect", conflicts_with = "detach")]
     pub collect_to: Option<PathBuf>,
+    /// Keep the output and what --collect names for this long after the run; 7d with --detach or --collect.
+    #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with = "job")]
+    pub keep: Option<u32>,
+    /// Directory of the sandbox that the next attempt gets, on any machine, after an eviction, a drain or a failure. A command then
+    /// has 3 --retries by default.
+    #[arg(long, value_name = "DIR", value_parser = sandbox_path, conflicts_with = "job")]
+    pub checkpoint: Option<PathBuf>,
+    /// Also save it at this interval, in case the machine is lost; 5m by default.
+    #[arg(long, value_name = "DURATION", value_parser = seconds, requires = "checkpoint")]
+    pub checkpoint_interval: Option<u32>,
 }
 
 /// Parses a path. Ids begin with a slash or a letter, so a local path with a colon has to begin with a dot.
@@ -51,14 +61,16 @@ pub(super) fn copy_end(text: &str) -> Result<CopyEnd, String> {
 }
 
 /// Parses a path in a sandbox. The sandbox itself is the empty path.
-fn sandbox_path(text: &str) -> Result<PathBuf, String> {
-    let parts = || Path::new(text).components().filter(|part| *part != Component::CurDir);
-    match !text.is_empty() && parts().all(|part| matches!(part, Component::Normal(_))) {
-        true => Ok(parts().collect()),
-        false => {
-            Err("only the sandbox outlasts a task, so give a path relative to it, such as `out`".to_owned())
-        }
-    }
+pub(super) fn sandbox_path(text: &str) -> Result<PathBuf, &'static str> {
+    spec::job::saved_files::sandbox_path(text)
+        .ok_or("only the sandbox outlasts a task, so give a path relative to it, such as `out`")
+}
+
+/// Needs a unit, since `--keep 30` is hardly meant as seconds.
+fn seconds(text: &str) -> Result<u32, String> {
+    let seconds = u32::try_from(super::duration(text)?.as_secs()).ok();
+    let seconds = seconds.filter(|seconds| *seconds > 0 && text.ends_with(char::is_alphabetic));
+    seconds.ok_or_else(|| "write at least a second, with its unit: 90s, 12h or 30d".to_owned())
 }
 
 #[cfg(test)]

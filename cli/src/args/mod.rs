@@ -1,26 +1,34 @@
 //! Defines the command line with clap: verbs, options and help texts. It contains no behaviour.
 
 mod access;
+pub mod accounting;
 mod agents;
 mod array;
 mod backups;
 mod compose;
 mod compose_containers;
 mod copy;
+#[cfg_attr(not(feature = "servers"), path = "no_daemon.rs")]
 mod daemon;
 mod framework;
 mod images;
 mod jobs;
 mod logs;
-mod machine;
+pub mod machine;
 mod masters;
+#[cfg(feature = "servers")]
 mod names;
 mod network;
 pub mod notify;
+pub mod pages;
 mod quotas;
 mod releases;
-mod routes;
+pub mod remote;
+pub mod results;
+pub(crate) mod routes;
 mod run;
+pub mod run_task;
+pub mod slurm;
 mod tls;
 mod volumes;
 
@@ -28,10 +36,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
+use api::EVENT_TYPES;
 use base::time::Timestamp;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use rest::EVENT_TYPES;
 
 pub use self::compose::{BuildArgs, ComposeVerb, ConfigFormat, ProjectArgs, UpArgs};
 pub use self::compose_containers::{
@@ -46,12 +54,13 @@ pub use agents::AgentsVerb;
 pub use array::ArrayArgs;
 pub use backups::{BackupsVerb, EnableBackupsArgs, RestoreBackupArgs};
 pub use copy::{CollectArgs, CopyEnd, CpArgs};
-pub use daemon::{AgentArgs, DevArgs, DocumentArgs, MasterArgs, RuntimeArg};
+pub use daemon::*;
 pub use images::{ImageArgs, ImagesVerb};
 pub use jobs::JobsArgs;
 pub use logs::{LogSearchArgs, LogShippingVerb};
 pub use machine::{InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT};
 pub use masters::{BackupArgs, MastersVerb, RecoverArgs, RestoreArgs};
+#[cfg(feature = "servers")]
 pub use names::{ForwardArgs, MesosDnsArgs, ZoneArgs};
 pub use network::NetworkVerb;
 pub use quotas::{QuotaArgs, QuotaVerb};
@@ -104,6 +113,13 @@ pub struct ClientArgs {
         help_heading = "Connection and output options"
     )]
     pub master: Vec<String>,
+    /// The saved cluster to use. By default the `x-context` of a Compose file, or else that of `clusterctl context use`.
+    #[arg(long, global = true, env = "CLUSTERCTL_CONTEXT", hide_env_values = true, value_name = "NAME")]
+    #[arg(help_heading = "Connection and output options")]
+    pub context: Option<String>,
+    /// Whether `master` was given, perhaps with its default value.
+    #[arg(skip)]
+    pub names_master: bool,
     /// File with the certificate of the cluster's CA, for https. By default the file that `clusterctl ca trust` has written, or
     /// /etc/gantry/ca.pem.
     #[arg(
@@ -139,21 +155,14 @@ pub enum Verb {
     /// Run a whole cluster in one process, for development.
     #[command(after_help = "Example:\n  clusterctl dev --data-dir ~/cluster --agents 2")]
     Dev(DevArgs),
-    /// Start a new cluster: install a master and an agent on this machine.
-    #[command(after_help = "\
-Example:
-  clusterctl init --ip 10.0.0.1
-
-Needs root and systemd. It prints the command with which other machines join. For more options, edit
-the files in /etc/gantry afterwards, or use `clusterctl install`.")]
+    /// Start a new cluster, on machines that SSH reaches or on this one.
     Init(InitArgs),
-    /// Add this machine to a cluster, as a master and an agent or only as an agent.
-    #[command(after_help = "\
-Example:
-  clusterctl join 10.0.0.1 --token TOKEN
-
-Needs root and systemd. Three or five masters are enough: add further machines as agents.")]
+    /// Add machines to a cluster over SSH, or add this one.
     Join(JoinArgs),
+    /// Upgrade Gantry on all machines over SSH, one service at a time.
+    Upgrade(machine::UpgradeArgs),
+    /// Remove Gantry from machines over SSH. Their volumes stay.
+    Uninstall(machine::UninstallArgs),
     /// Run a master.
     #[command(after_help = "\
 Example:
@@ -234,6 +243,8 @@ A master that lost its data directory joins again under its old name and replace
     /// List the load balancer's routes, with their backends and certificates, and the ingress machines.
     #[command(after_help = "Example:\n  clusterctl routes /shop\n  clusterctl routes --local-ca > ca.pem")]
     Routes(RoutesArgs),
+    #[command(flatten)]
+    Page(pages::PageVerb),
     /// Show which agents and tasks use the most CPU and memory.
     #[command(
         after_help = "Example:\n  clusterctl top\n\nOn a terminal it refreshes every 2 seconds, until Ctrl-C."
@@ -358,19 +369,20 @@ A master that lost its data directory joins again under its old name and replace
     },
     /// Run a job to completion and print its output.
     Run(Box<RunArgs>),
+    /// Follow a run again: print its output, or the progress of an array.
+    Attach(results::AttachArgs),
+    /// Fetch the output and the results of a run.
+    Collect(results::CollectRunArgs),
+    /// Use Slurm's commands with this cluster.
+    #[command(subcommand, after_help = "Example:\n  clusterctl slurm link ~/bin")]
+    Slurm(slurm::SlurmVerb),
     /// List jobs with their schedules and results, or start, save or remove one.
     #[command(after_help = "Example:\n  clusterctl jobs\n  clusterctl jobs --start report")]
     Jobs(JobsArgs),
-    /// List the runs of a job, active and finished, or the tasks of a run.
-    #[command(
-        after_help = "Example:\n  clusterctl runs report\n  clusterctl runs report/20200101120000ab1c2"
-    )]
-    Runs {
-        /// Job id or run id.
-        id: String,
-        #[command(flatten)]
-        list: ListArgs,
-    },
+    /// List all active runs, the runs of a job, or the tasks of a run.
+    Runs(accounting::RunsArgs),
+    /// Show the CPU and GPU hours that groups and people have reserved.
+    Usage(accounting::UsageArgs),
     /// Stop a run and its tasks.
     #[command(
         after_help = "Example:\n  clusterctl stop report\n  clusterctl stop report/20200101120000ab1c2"
@@ -409,6 +421,8 @@ A master that lost its data directory joins again under its old name and replace
                       your terminal, as with ssh."
     )]
     Exec(ExecArgs),
+    #[command(flatten)]
+    Remote(remote::RemoteVerb),
     /// Copy files from or to a task.
     #[command(
         after_help = "Example:\n  clusterctl cp /shop/web:/tmp/heap.hprof .\n  clusterctl cp fixtures /shop/web:/srv\n  \
@@ -465,6 +479,12 @@ A master that lost its data directory joins again under its old name and replace
     Network {
         #[command(subcommand)]
         verb: Option<NetworkVerb>,
+    },
+    /// Trust a proxy in front of the load balancer, or put the web UI on a domain.
+    #[command(after_help = "Example:\n  clusterctl ingress set --trusted-proxies 10.0.0.0/24")]
+    Ingress {
+        #[command(subcommand)]
+        verb: routes::IngressVerb,
     },
     /// Get certificates for routes automatically, from Let's Encrypt or another ACME authority.
     #[command(after_help = "Example:\n  clusterctl acme enable --email ops@example.com")]

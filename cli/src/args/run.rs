@@ -80,7 +80,7 @@ pub struct RunArgs {
     /// Also use what services have reserved and are not using. The run is evicted and queued again when they need the memory.
     #[arg(long, conflicts_with_all = DEFINED)]
     pub best_effort: bool,
-    /// Id of the job, which is then kept. Without this option the job is removed after its run, with --detach a day later.
+    /// Id of the job, which is then kept. Without this option the job is removed after its run, with --detach when its results expire.
     #[arg(long, conflicts_with_all = DEFINED, value_name = "JOB")]
     pub name: Option<String>,
     /// Return as soon as the run is created.

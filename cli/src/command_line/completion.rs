@@ -66,6 +66,8 @@ const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("jobs", "remove", &[Job]),
     ("runs", "id", &[Job]),
     ("stop", "run", &[Job]),
+    ("attach", "run", &[Job]),
+    ("collect", "run", &[Job]),
     ("agents", "agent", &[Agent]),
     ("volumes", "volume", &[App, Job]),
     ("volumes", "to", &[Agent]),

@@ -44,7 +44,7 @@ const FOREIGN_VERBS: &[(&[&str], &str)] = &[
         "`clusterctl rollback APP` rolls back, and `clusterctl restart APP` replaces all tasks",
     ),
     (&["history"], "`clusterctl versions APP` lists the versions of an app"),
-    (&["attach", "sh", "shell", "ssh"], "`clusterctl exec APP -- sh` opens a shell in a task"),
+    (&["sh", "shell", "ssh"], "`clusterctl exec APP -- sh` opens a shell in a task"),
     (
         &["node", "nodes", "cordon", "drain", "uncordon"],
         "`clusterctl agents` lists the machines, and `clusterctl agents drain HOST` empties one",

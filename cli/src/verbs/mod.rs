@@ -16,11 +16,14 @@ pub mod ids;
 mod jobs;
 mod listing;
 mod logs;
+mod pages;
 mod routes;
+pub mod slurm;
 mod tasks;
 mod uploads;
 mod wait;
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -33,6 +36,7 @@ use self::cluster::{agents, backup, ca, events, masters, network, quotas, volume
 use self::listing::{read_known, show};
 use self::tasks::{exec, top};
 use self::uploads::images;
+use crate::args::remote::{ContextVerb, RemoteVerb};
 use crate::args::{
     AcmeVerb, AgentsVerb, CaVerb, ClientArgs, ComposeVerb, DeploymentsArgs, ImagesVerb, JobsArgs,
     MastersVerb, NetworkVerb, Output, PolicyVerb, QueueArgs, QuotaVerb, TokenVerb, Verb, VolumesVerb,
@@ -47,15 +51,29 @@ const THREADS_END_MAX: Duration = Duration::from_secs(2);
 /// Runs one verb and returns its exit code. Ctrl-C, SIGTERM and the end of the terminal end the verb with
 /// [`EndedBySignal`](crate::host::ended_by_signal::EndedBySignal), and changes that a master has accepted continue. `run` stops its
 /// run then.
-pub fn run(args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
+pub fn run(mut args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
+    if args.context.is_none() && !args.names_master {
+        args.context = compose::pinned_context(&verb)?;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let interrupted = interrupt_text(&verb);
     let ended = runtime.block_on(async {
         if let Verb::Ca { verb: CaVerb::Trust { url, fingerprint } } = verb {
             return connection::trust(&url, fingerprint).await.map(|()| ExitCode::SUCCESS);
         }
+        if let Verb::Remote(RemoteVerb::Context { verb }) = verb {
+            return access::context::run(&args, verb.unwrap_or(ContextVerb::List))
+                .await
+                .map(|()| ExitCode::SUCCESS);
+        }
         connection::wait_for_installed_master(&args).await;
         let master = connection::master_client(&args)?;
+        // Most changes ask no question, which would name it.
+        if let Some(context) =
+            crate::contexts::ACTIVE.get().filter(|_| interrupted.is_some() && std::io::stderr().is_terminal())
+        {
+            terminal::print_error(&format!("context {}", context.name));
+        }
         // Signals that are not caught end a verb that only reads, also while it waits for a paused reader of its output. The
         // first process of a container is ended only by those that it catches.
         let ends_uncaught = interrupted.is_none() && std::process::id() != 1;
@@ -83,7 +101,11 @@ pub fn run(args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
 fn interrupt_text(verb: &Verb) -> Option<&'static str> {
     match verb {
         Verb::Exec(_) => Some("interrupted; the command is killed"),
-        Verb::Cp(_) => Some("interrupted; the copy is not complete"),
+        Verb::Remote(RemoteVerb::Forward { .. } | RemoteVerb::Ui { .. }) => None,
+        Verb::Remote(RemoteVerb::Reboot(_)) => {
+            Some("interrupted; `clusterctl agents` shows whether a machine is still drained")
+        }
+        Verb::Cp(_) | Verb::Collect(_) => Some("interrupted; the copy is not complete"),
         Verb::Images { verb: Some(ImagesVerb::Push(_)), .. } => {
             Some("interrupted; the next push resumes this one")
         }
@@ -96,11 +118,14 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
         | Verb::Routes(_)
         | Verb::Network { verb: None | Some(NetworkVerb::Status | NetworkVerb::Check) }
         | Verb::Acme { verb: AcmeVerb::Show }
+        | Verb::Ingress { verb: crate::args::routes::IngressVerb::Show }
         | Verb::LogShipping { verb: crate::args::LogShippingVerb::Show }
         | Verb::Queue(QueueArgs { retry: None, .. })
         | Verb::Versions { .. }
-        | Verb::Runs { .. }
+        | Verb::Runs(_)
+        | Verb::Usage(_)
         | Verb::Logs(_)
+        | Verb::Attach(_)
         | Verb::Events { .. }
         | Verb::Audit(_)
         | Verb::Agents { verb: None | Some(AgentsVerb::List), .. }
@@ -168,8 +193,10 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             let read = async || tasks::list(master, output, app.as_deref()).await;
             show(output, list.watch, async || read_known(master, &read).await).await?;
         }
+        Verb::Page(verb) => pages::run(master, output, verb).await?,
         Verb::Routes(args) => routes::run(master, output, args).await?,
         Verb::Network { verb } => network::run(master, output, verb.unwrap_or(NetworkVerb::Status)).await?,
+        Verb::Ingress { verb } => routes::ingress(master, output, verb).await?,
         Verb::Acme { verb } => routes::acme(master, output, verb).await?,
         Verb::Top => top::run(master, output).await?,
         Verb::Kill { task, scale, wipe } => tasks::kill(master, output, &task, scale, wipe).await?,
@@ -182,13 +209,19 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Promote { app } => deployments::promote(master, output, &app).await?,
         Verb::Run(args) => return jobs::run::run(master, output, &args).await,
         Verb::Jobs(args) => jobs::jobs(master, output, args).await?,
-        Verb::Runs { id, list } => {
-            show(output, list.watch, async || jobs::runs(master, output, &id).await).await?;
+        Verb::Runs(args) => {
+            show(output, args.list.watch, async || jobs::accounting::runs(master, output, &args).await)
+                .await?
+        }
+        Verb::Usage(args) => {
+            show(output, false, async || jobs::accounting::usage(master, output, &args).await).await?
         }
         Verb::Stop { run } => jobs::stop(master, output, &run).await?,
         Verb::LogShipping { verb } => logs::shipping::run(master, output, verb).await?,
         Verb::Logs(args) => logs::run(master, output, args).await?,
         Verb::Exec(args) => return exec::run(master, args).await,
+        Verb::Attach(args) => return jobs::results::attach(master, output, &args.run).await,
+        Verb::Collect(args) => return jobs::results::collect(master, &args).await,
         Verb::Cp(args) => return tasks::copy::run(master, args).await,
         Verb::Events { types } => events::run(master, output, &types).await?,
         Verb::Masters { verb: Some(verb), .. } => masters::run(master, output, verb).await?,
@@ -213,17 +246,29 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
         Verb::Quota { verb } => quotas::run(master, output, verb).await?,
         Verb::Secret { verb } => access::secret(master, output, verb).await?,
         Verb::Audit(args) => access::audit(master, output, &args).await?,
+        Verb::Remote(RemoteVerb::Ui { port, no_browser }) => {
+            access::ui::run(master, port, no_browser).await?
+        }
+        Verb::Remote(RemoteVerb::Forward { id, ports }) => tasks::forward::run(master, &id, &ports).await?,
+        Verb::Remote(RemoteVerb::Reboot(args)) => return cluster::reboot::run(master, output, &args).await,
+        Verb::Remote(RemoteVerb::Rebalance { timeout }) => {
+            return cluster::rebalance::run(master, output, timeout).await;
+        }
         Verb::Dev(_)
+        | Verb::Remote(RemoteVerb::Context { .. })
         | Verb::Master(_)
         | Verb::Agent(_)
         | Verb::Restore(_)
         | Verb::Recover(_)
         | Verb::Init(_)
         | Verb::Join(_)
+        | Verb::Upgrade(_)
+        | Verb::Uninstall(_)
         | Verb::Install { .. }
         | Verb::Completions { .. }
         | Verb::Complete { .. }
         | Verb::Reference
+        | Verb::Slurm(_)
         | Verb::ServeIngress { .. }
         | Verb::WireguardTunnel { .. }
         | Verb::Standby => anyhow::bail!("this verb does not talk to a master"),

@@ -132,6 +132,9 @@ described_objects! {
         /// The highest `priority` of its apps, pods and jobs.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub max_priority: Option<i32>,
+        /// MiB that the results and checkpoints of its jobs may take.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub max_results: Option<u64>,
         /// Most tasks of all apps and jobs of the group.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub max_tasks: Option<u64>,

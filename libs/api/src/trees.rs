@@ -11,6 +11,40 @@ described_objects! {
         pub missing: Vec<u32>,
     }
 
+    /// The space for a job's results and checkpoints.
+    pub struct ResultsBudget {
+        /// The group whose jobs share it.
+        pub group: String,
+        pub bytes: u64,
+        pub max_bytes: u64,
+        /// Why nothing more can be kept, if so.
+        pub refusal: Option<String>,
+        /// Whether all masters and agents are of 0.5 or later.
+        pub supported: bool,
+    }
+
+    /// What the store has of a run. `/v1/files/{taskId}` sends it.
+    pub struct RunResults {
+        /// What is kept of each task, besides `stdout` and `stderr`.
+        pub paths: Vec<String>,
+        pub tasks: Vec<SavedTaskInfo>,
+        pub checkpoint_path: Option<String>,
+        /// The tasks that saved the latest checkpoints.
+        pub checkpoints: Vec<SavedTaskInfo>,
+        pub bytes: u64,
+        /// When they are deleted; null while the run is active.
+        pub expires_at: Option<base::time::Timestamp>,
+        /// Why something was not saved.
+        pub failure: Option<String>,
+    }
+
+    /// A task with files in the store.
+    pub struct SavedTaskInfo {
+        pub id: String,
+        /// Such as `index-7` or `worker-0`.
+        pub instance: Option<String>,
+    }
+
     /// A tree that is on the disks of its holders.
     pub struct StoredTree {
         /// The hash of its manifest.

@@ -481,6 +481,14 @@ limits! {
     TREE_BYTES_MAX: u64 = 64 << 30;
     /// Trees in the store. Each has a record in the replicated state. 409 beyond.
     TREES_MAX: usize = 40_000;
+    /// Those of them with the results and checkpoints of one group, so that it can still upload. Small results share a tree.
+    RESULT_TREES_MAX: usize = 10_000;
+    /// Their size, unless a policy sets `maxResults`: room for a few checkpoints of a large model.
+    RESULT_BYTES_MAX: u64 = 100 << 30;
+    /// Entries in `results.paths`. Each tree's record repeats them.
+    RESULT_PATHS_MAX: usize = 32;
+    /// `results.keepSeconds`. The store is no archive.
+    RESULT_SECONDS_MAX: u32 = 366 * 86_400;
     /// Tags of pushed images. 409 beyond.
     PUSHED_IMAGES_MAX: usize = 10_000;
     /// Time for which an uploaded tree is kept although nothing refers to it, so that the definition can follow the upload.

@@ -182,6 +182,26 @@ impl BlockStore {
         added.and(flush(pack))
     }
 
+    /// Makes a tree count as unused for a long time.
+    pub fn expire(&self, key: &TreeKey) -> io::Result<()> {
+        File::open(self.manifest_path(key))?.set_modified(SystemTime::UNIX_EPOCH)
+    }
+
+    /// Adds a tree from this machine. Each block that the store lacks has to be in one of the scans.
+    pub fn add_tree(
+        &self,
+        key: &TreeKey,
+        tree: &Tree,
+        scans: &[&crate::scan::Scan],
+    ) -> io::Result<LocalTree> {
+        let local = self.add_manifest(key, &tree.encode())?;
+        let blocks = local.missing_blocks()?.into_iter().map(|(_, block)| {
+            let found = scans.iter().copied().find_map(|mut scan| scan.read_block(block).transpose());
+            Ok((block.hash, found.ok_or_else(|| block.missing())??))
+        });
+        self.add(&local.blocks, blocks).map(|()| local)
+    }
+
     /// Returns when all that was added is on disk.
     pub fn sync(&self) -> io::Result<()> {
         fs_tree::handle::sync_file_system(&File::open(&self.root)?)

@@ -210,3 +210,24 @@ fn the_definition_of_a_run_is_that_of_metronome() {
     assert_eq!((container.kind, image.networks[0].mode), (ContainerType::Docker, NetworkMode::Bridge));
     assert_eq!((container.port_mappings.as_deref(), image.ports().len()), (Some(&[][..]), 0));
 }
+
+#[test]
+fn results_and_checkpoints_must_be_in_the_sandbox() {
+    let is_valid = |field: &str, value: Value| {
+        spec::job::create(
+            &json!({"id": "a", field: value, "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "true"}}),
+        )
+        .is_ok()
+    };
+    for (path, as_result, as_checkpoint) in [
+        ("./a/b/", true, true),
+        (".", true, false),
+        ("stdout", true, false),
+        ("/a", false, false),
+        ("a/../..", false, false),
+    ] {
+        assert_eq!(is_valid("results", json!({"paths": [path]})), as_result, "{path}");
+        assert_eq!(is_valid("checkpoint", json!({"path": path})), as_checkpoint, "{path}");
+    }
+    assert!(!is_valid("results", json!({"keepSeconds": 400 * 86_400})));
+}

@@ -22,5 +22,5 @@ pub use error::{TransferError, TransferResult};
 pub use flow::{BandwidthLimit, stalled};
 pub use mirror_calls::*;
 pub use patience::Patience;
-pub use store_calls::{StoreCall, StoreRequest, TreePart, TreeSources};
+pub use store_calls::{SaveRequest, StoreCall, StoreRequest, TreePart, TreeSources};
 pub use volume_calls::{CopyAction, CopyCall, SyncStep, VolumeAction, VolumeCall};

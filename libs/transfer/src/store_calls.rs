@@ -1,6 +1,6 @@
 //! The calls about the cluster's store of trees. Each can be repeated without harm.
 
-use base::ids::{AgentId, TreeId, TreeKey};
+use base::ids::{AgentId, TaskId, TreeId, TreeKey};
 use serde::{Deserialize, Serialize};
 
 /// What the leader asks of an agent about one tree.
@@ -19,6 +19,10 @@ pub enum StoreCall {
     },
     /// Sends a part of the tree.
     Read(TreePart),
+    /// Sends what the tree has saved of a task at a path, as a tar archive. Since 0.5.
+    Pack(crate::TaskPath),
+    /// Lets the next collection delete the tree unless the agent holds it. Since 0.5.
+    Expire,
     /// Takes the manifest in the body, and those of its blocks that the agent has for other groups. Since 0.5.
     Borrow {
         /// These groups, all of which the uploader may use.
@@ -50,6 +54,29 @@ pub enum StoreRequest {
     Doubt { key: TreeKey, source: AgentId },
     /// Answers with the keys of the trees that the agent has to keep.
     Held,
+    /// Has a tree of the agent copied and recorded. Since 0.5, like the next two.
+    Save(SaveRequest),
+    /// Reports why the results or the checkpoint of a task were not saved.
+    SaveFailed { task: TaskId, is_checkpoint: bool, reason: String },
+    /// Answers with the id of the tree from which a task continues, or with null.
+    FindCheckpoint { task: TaskId },
+}
+
+/// A tree with a directory for each of some tasks of one run.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SaveRequest {
+    /// The tree. Its group has the path of the job.
+    pub key: TreeKey,
+    /// The size of its files.
+    pub bytes: u64,
+    /// The tasks that are new in it.
+    pub tasks: Vec<TaskId>,
+    /// What was looked for in their sandboxes.
+    pub paths: Vec<String>,
+    /// Otherwise it has results.
+    pub is_checkpoint: bool,
+    /// An earlier tree of results, which it contains and replaces.
+    pub extends: Option<TreeId>,
 }
 
 /// Where a tree is.

@@ -107,6 +107,10 @@ pub enum Mutant {
     SkipDifference,
     /// The rows of an app are not derived again when the agent of one of its tasks falls silent.
     StaleRows,
+    /// An app's route stays in the tables when the API gets its host.
+    SharedApiHost,
+    /// The routes of an app are not derived again when its maintenance begins or ends.
+    StaleMaintenance,
     /// A release records only the apps that its change names.
     PartialRelease,
     /// A group that exists already can be made to expire.
@@ -117,10 +121,18 @@ pub enum Mutant {
     IgnoreRenewal,
     /// A tree is collected although a definition has named it since the leader found it unused.
     CollectUsedTree,
+    /// A task that was given up replaces the checkpoint of its successor.
+    AcceptStaleCheckpoint,
+    /// The indexes that a batch has not reached count as succeeded.
+    DropRestOfBatch,
     /// A delivery is recorded for a channel that has replaced the one that got it.
     ConfuseChannels,
+    /// A run gets a number that an index of an earlier array has.
+    ReuseRunNumber,
     /// A leader resolves alerts before the agents have connected to it.
     ResolveUnseen,
+    /// A task is charged only for the day on which it ends.
+    ChargeLastDay,
 }
 
 #[cfg(any(debug_assertions, feature = "mutants"))]

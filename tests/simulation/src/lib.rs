@@ -11,6 +11,8 @@
 pub mod agent;
 mod alert_histories;
 mod backup_histories;
+mod batch_histories;
+mod checkpoint_histories;
 pub mod checks;
 pub mod client;
 pub mod cluster;
@@ -23,6 +25,7 @@ pub mod nemesis;
 pub mod network;
 pub mod queue;
 mod release_histories;
+mod requeue_histories;
 mod scaling_histories;
 pub mod stats;
 mod store_histories;
@@ -30,6 +33,7 @@ mod table_histories;
 pub mod tenants;
 mod time_repairs;
 pub mod trace;
+mod usage_histories;
 mod volume_histories;
 mod volume_moves;
 
@@ -67,6 +71,9 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
         cluster.masters.values().for_each(|master| master.disk.lose_syncs(true));
     }
     let result = catch_unwind(AssertUnwindSafe(|| {
+        if let Err(text) = batch_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I66", text);
+        }
         if let Err(text) = scaling_histories::run(seed) {
             return cluster.bus.checks.fail(0, "I54", text);
         }
@@ -83,8 +90,17 @@ pub fn run_with(seed: u64, keep_trace: bool, mutant: Option<mutants::SimMutant>)
         if let Err((invariant, text)) = release_histories::run(seed) {
             return cluster.bus.checks.fail(0, invariant, text);
         }
+        if let Err(text) = checkpoint_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I63", text);
+        }
         if let Err(text) = store_histories::run(seed) {
             return cluster.bus.checks.fail(0, "I53", text);
+        }
+        if let Err(text) = requeue_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I65", text);
+        }
+        if let Err(text) = usage_histories::run(seed) {
+            return cluster.bus.checks.fail(0, "I64", text);
         }
         if let Err(text) = alert_histories::run(seed) {
             return cluster.bus.checks.fail(0, "I59", text);

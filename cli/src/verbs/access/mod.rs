@@ -17,7 +17,7 @@ use crate::output::table::{age, paint, print_done, print_json, table, text};
 use crate::output::terminal;
 
 /// The fields of a policy and the options that set them.
-const SETTINGS: [(&str, &str); 17] = [
+const SETTINGS: [(&str, &str); 18] = [
     ("allowRoot", "root"),
     ("allowPrivileged", "privileged"),
     ("allowHostNamespaces", "host-namespaces"),
@@ -30,6 +30,7 @@ const SETTINGS: [(&str, &str); 17] = [
     ("reachableFrom", "reachable-from"),
     ("volumes", "volume"),
     ("maxPriority", "max-priority"),
+    ("maxResults", "max-results"),
     ("maxTasks", "max-tasks"),
     ("maxCpus", "max-cpus"),
     ("maxMem", "max-mem"),
@@ -106,6 +107,7 @@ fn policy_change(args: &PolicyArgs) -> Map<String, Value> {
         ("allowPrivileged", privileged),
         ("allowHostNamespaces", host_namespaces),
         ("maxPriority", &args.max_priority),
+        ("maxResults", &args.max_results),
         ("maxTasks", max_tasks),
         ("maxCpus", max_cpus),
         ("maxMem", max_mem),

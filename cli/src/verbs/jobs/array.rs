@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use spec::job::{JobArray, index_name};
 use tokio::time::sleep;
 
-use super::collect::{DOWNLOADS_MAX, download};
+use super::collect::{DOWNLOADS_MAX, download, shown_path};
 use super::run_output::FollowedRun;
 use super::{job_id, last_run, run_id, run_path};
 use crate::args::{ArrayArgs, CollectArgs, Output, RunArgs};
@@ -83,13 +83,14 @@ fn changed_index(saved: &[Value], new: &[Value], failed: &[u32]) -> Option<usize
 pub async fn follow(
     master: &MasterClient,
     output: Output,
-    args: &RunArgs,
+    args: Option<&RunArgs>,
     id: &RunId,
 ) -> anyhow::Result<FollowedRun> {
     master.discover_masters().await;
     let style = ProgressStyle::with_template(BAR)?.progress_chars("=> ");
     let bar = ProgressBar::new(0).with_style(style).with_finish(ProgressFinish::AndClear);
-    let mut results = IndexResults::new(&args.results);
+    let nothing = CollectArgs::default();
+    let mut results = IndexResults::new(args.map_or(&nothing, |args| &args.results));
     loop {
         let answer = poll(master, id).await?;
         let run: RunDetails = parse(&answer)?;
@@ -119,6 +120,17 @@ pub async fn follow(
     }
 }
 
+/// Returns a run when it has ended.
+pub(super) async fn wait_for_end(master: &MasterClient, id: &RunId) -> anyhow::Result<RunDetails> {
+    loop {
+        let run: RunDetails = parse(&poll(master, id).await?)?;
+        if run.completed_at.is_some() {
+            return Ok(run);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Returns the run, and waits for a new leader if need be.
 async fn poll(master: &MasterClient, id: &RunId) -> anyhow::Result<Value> {
     let began = Instant::now();
@@ -133,8 +145,9 @@ async fn poll(master: &MasterClient, id: &RunId) -> anyhow::Result<Value> {
 }
 
 /// Returns the command that repeats the failed indexes, with the options that the job does not keep.
-fn rerun_command(args: &RunArgs, id: &RunId) -> String {
+fn rerun_command(args: Option<&RunArgs>, id: &RunId) -> String {
     let mut command = format!("clusterctl run --job {} --failed", id.job);
+    let Some(args) = args else { return command };
     let parameters = args.env.iter().filter(|_| args.command.is_empty());
     let parameters = parameters.map(|(name, value)| ("-e", format!("{name}={value}")));
     let paths = args.results.collect.iter().map(|path| ("--collect", shown_path(path)));
@@ -143,10 +156,6 @@ fn rerun_command(args: &RunArgs, id: &RunId) -> String {
         command += &format!(" {option} {}", quote(&value));
     }
     command
-}
-
-fn shown_path(path: &Path) -> String {
-    if path.as_os_str().is_empty() { ".".to_owned() } else { path.to_string_lossy().into_owned() }
 }
 
 /// Says how far the indexes of a run are: `297 of 300 indexes succeeded, 3 failed (7,40-41)`.
@@ -226,7 +235,8 @@ impl<'a> IndexResults<'a> {
                 (
                     name,
                     task,
-                    download(master, &source, asked, root, Path::new(name).join(path), progress).await,
+                    download(master, &source.files_path(asked), root, Path::new(name).join(path), progress)
+                        .await,
                 )
             });
             let results: Vec<_> = stream::iter(downloads).buffer_unordered(DOWNLOADS_MAX).collect().await;

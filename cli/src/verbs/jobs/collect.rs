@@ -1,4 +1,4 @@
-//! `clusterctl run --collect`: fetches results from the sandboxes of a run that has ended.
+//! Fetches files from the tasks of a run. The masters take them from the store, or else from sandboxes.
 
 use std::path::{Path, PathBuf};
 
@@ -24,23 +24,68 @@ pub async fn collect(master: &MasterClient, args: &CollectArgs, run: &FollowedRu
     if args.collect.is_empty() || run.last_tasks.is_empty() {
         return true;
     }
-    let instances = run.last_tasks.len();
-    let (root, mut is_complete) = (args.collect_to.as_deref().unwrap_or(Path::new(".")), true);
+    let root = args.collect_to.as_deref().unwrap_or(Path::new("."));
+    let mut collection = Collection::new(master, root, run.last_tasks.len() > 1);
+    let mut is_complete = true;
     for path in &args.collect {
-        let asked = if path.as_os_str().is_empty() { ".".into() } else { path.to_string_lossy() };
-        let progress = TransferProgress::new(&format!("collecting {asked}"), None);
-        let downloads = run.last_tasks.iter().map(|task| {
-            let own = if instances > 1 { task.name() } else { String::new() };
-            download(master, task, &asked, root, Path::new(&own).join(path), &progress)
+        is_complete &= collection.fetch_and_report(&run.last_tasks, path).await > 0;
+    }
+    is_complete && !collection.has_failed
+}
+
+/// Returns a path in a sandbox as users and masters write it.
+pub(super) fn shown_path(path: &Path) -> String {
+    if path.as_os_str().is_empty() { ".".to_owned() } else { path.to_string_lossy().into_owned() }
+}
+
+/// Downloads from the tasks of a run into one local directory.
+pub struct Collection<'a> {
+    master: &'a MasterClient,
+    root: &'a Path,
+    /// Whether each instance gets a directory.
+    has_several: bool,
+    /// Whether the files come from the checkpoints of the tasks.
+    pub(super) is_checkpoint: bool,
+    /// The reason was printed.
+    pub(super) has_failed: bool,
+}
+
+impl<'a> Collection<'a> {
+    pub fn new(master: &'a MasterClient, root: &'a Path, has_several: bool) -> Self {
+        Self { master, root, has_several, is_checkpoint: false, has_failed: false }
+    }
+
+    /// Like [`Self::fetch`], for a path that some task should have.
+    pub(super) async fn fetch_and_report(&mut self, tasks: &[LogTask], path: &Path) -> usize {
+        let found = self.fetch(tasks, path).await;
+        if found == 0 && !self.has_failed {
+            terminal::print_error(&format!(
+                "{} was not collected: the run has written no such file in its sandbox ($MESOS_SANDBOX)",
+                shown_path(path)
+            ));
+        }
+        found
+    }
+
+    /// Fetches a path, and returns the number of tasks that have it.
+    pub(super) async fn fetch(&mut self, tasks: &[LogTask], path: &Path) -> usize {
+        let Self { master, root, has_several, is_checkpoint, .. } = *self;
+        let asked = shown_path(path);
+        let progress = &TransferProgress::new(&format!("collecting {asked}"), None);
+        let downloads = tasks.iter().map(|task| {
+            let own = if has_several { task.name() } else { String::new() };
+            let source = task.files_path(&asked) + if is_checkpoint { "&checkpoint=true" } else { "" };
+            async move { download(master, &source, root, Path::new(&own).join(path), progress).await }
         });
         let results: Vec<_> = stream::iter(downloads).buffered(DOWNLOADS_MAX).collect().await;
-        let (bytes, mut found, mut has_failed) = (progress.finish(), 0, false);
-        for (task, result) in run.last_tasks.iter().zip(results) {
+        let bytes = progress.finish();
+        let mut found = 0;
+        for (task, result) in tasks.iter().zip(results) {
             match result {
                 Ok(None) => {}
                 Ok(Some(skipped)) => {
                     skipped.iter().for_each(|line| terminal::print_error(line));
-                    has_failed |= !skipped.is_empty();
+                    self.has_failed |= !skipped.is_empty();
                     found += 1;
                 }
                 Err(error) => {
@@ -48,34 +93,31 @@ pub async fn collect(master: &MasterClient, args: &CollectArgs, run: &FollowedRu
                         "{asked} was not collected: {error:#}. To try again: clusterctl cp {} .",
                         quote(&format!("{}:{asked}", task.id))
                     ));
-                    has_failed = true;
+                    self.has_failed = true;
                 }
             }
         }
         if found > 0 {
-            let from =
-                if instances > 1 { format!(" from {found} of {instances} instances") } else { String::new() };
+            let from = if has_several {
+                format!(" from {found} of {} instances", tasks.len())
+            } else {
+                String::new()
+            };
             terminal::print_error(&format!("collected {asked}{from} ({})", HumanBytes(bytes)));
-        } else if !has_failed {
-            terminal::print_error(&format!(
-                "{asked} was not collected: the run has left no such file in its sandbox ($MESOS_SANDBOX)"
-            ));
         }
-        is_complete &= found > 0 && !has_failed;
+        found
     }
-    is_complete
 }
 
-/// Copies `path` of a task to `target` below `root`. Returns what the agent has left out; `None` if the task has no such file.
+/// Copies the files at a REST path to `target` below `root`. Returns what the agent has left out; `None` if there is no such file.
 pub(super) async fn download(
     master: &MasterClient,
-    task: &LogTask,
-    path: &str,
+    source: &str,
     root: &Path,
     target: PathBuf,
     progress: &TransferProgress,
 ) -> anyhow::Result<Option<Vec<String>>> {
-    let archive = match master.download(&task.files_path(path)).await {
+    let archive = match master.download(source).await {
         Err(error) if error.has_status(StatusCode::NOT_FOUND) => return Ok(None),
         archive => archive?,
     };

@@ -9,6 +9,8 @@ use crate::output::shell::quote;
 
 /// The role of the instances that `run --instances` starts.
 const INSTANCES_ROLE: &str = "worker";
+/// Without retries, no attempt would follow a drain or a lost machine.
+const CHECKPOINT_RETRIES: u32 = 3;
 
 /// Returns the job of a command. Unless it has a name, it is in `group`, the path of the only group that the client may change.
 pub fn job_of(args: &RunArgs, group: &str) -> Value {
@@ -30,7 +32,7 @@ pub fn job_of(args: &RunArgs, group: &str) -> Value {
     if args.gpus > 0 {
         job["run"]["gpus"] = args.gpus.into();
     }
-    if let Some(retries) = args.retries {
+    if let Some(retries) = args.retries.or(args.results.checkpoint.as_ref().map(|_| CHECKPOINT_RETRIES)) {
         job["run"]["restart"] = match retries {
             0 => json!({"policy": "NEVER"}),
             _ => json!({"policy": "ON_FAILURE", "attempts": retries}),

@@ -1,9 +1,12 @@
 //! `clusterctl jobs`, `runs` and `stop`, and how jobs are read and saved. [`run`] has `clusterctl run`.
 
+pub mod accounting;
 mod array;
-mod collect;
+pub mod collect;
 mod command_job;
 mod dependents;
+mod interactive;
+pub mod results;
 pub mod run;
 pub mod run_output;
 pub mod waiting;
@@ -295,15 +298,10 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
     let mut rows = table(&["RUN", "STATUS", "CREATED", "ENDED", "TASKS"]);
     for run in runs {
         let id = format!("{job}/{}", run.id);
-        let colour = match &*run.status {
-            "SUCCESS" | "ACTIVE" => GREEN,
-            "STARTING" | "STOPPED" => YELLOW,
-            _ => RED,
-        };
         let wait = waits.get(&id).map(|run| wait_text(run, now));
         rows.add_row([
             id,
-            paint(colour, &run.status),
+            painted_status(&run.status),
             age(run.created_at.0, now),
             age(run.completed_at.map(|at| at.0), now),
             run.instances
@@ -324,6 +322,15 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
         lines.extend([format!("skipped starts: {count}, the last one {last} ago"), format!("  {reason}")]);
     }
     Ok(Listing::Lines(lines))
+}
+
+fn painted_status(status: &str) -> String {
+    let colour = match status {
+        "SUCCESS" | "ACTIVE" => GREEN,
+        "STARTING" | "STOPPED" => YELLOW,
+        _ => RED,
+    };
+    paint(colour, status)
 }
 
 /// Lists the tasks of a run, and below them what the run waits for.

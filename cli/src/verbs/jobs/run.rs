@@ -64,6 +64,17 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     if let Some(id) = &args.job {
         let job: Option<Value> = master.get_optional(&format!("/v1/jobs/{id}")).await?;
         let job = job.with_context(|| format!("there is no job {id}; `clusterctl jobs` lists them"))?;
+        let kept = || {
+            job["results"]["paths"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|path| spec::job::saved_files::sandbox_path(path.as_str()?))
+        };
+        ensure!(
+            !args.detach || args.results.collect.iter().all(|path| kept().any(|kept| path.starts_with(kept))),
+            "--job leaves the job as it is, so with --detach its `results.paths` must have what --collect names"
+        );
         return run_to_end(master, output, args, &job).await;
     }
     let mut from_file = None;
@@ -96,6 +107,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
         );
         array::check_same_lines(master, &job).await?;
     }
+    super::results::add_options(master, args, &mut job).await?;
     let mut files = LocalFiles::default();
     files.add(&mut job, args.file.as_deref().unwrap_or_default()).await?;
     for mount in &args.mount {
@@ -118,7 +130,10 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
         error.is::<NotStarted>() || error.is::<EndedBySignal>() || error.is::<Unwritable>()
     };
     let is_over = ended.as_ref().err().is_none_or(ends_run);
-    if is_temporary(args) && is_over {
+    // Removing the job would delete a checkpoint, or results that may not have arrived.
+    let has_files = job["checkpoint"].is_object() || job["results"].is_object();
+    let keeps_files = has_files && !matches!(ended, Ok(code) if code == ExitCode::SUCCESS);
+    if is_temporary(args) && is_over && !keeps_files {
         let removal = format!("/v1/jobs/{}?stopCurrentJobRuns=true", text(job["id"].as_str()));
         let removed = master.execute(Method::DELETE, &removal, None).await;
         // A refusal may concern the job itself, and a signal may come before the answer that tells whether there is one.
@@ -155,7 +170,11 @@ async fn try_out(master: &MasterClient, job: &Value, file: Option<&SourcedDefini
 /// Whether the job of a run is removed at its end, and with it the run and its log. That of an array stays, for its logs and
 /// for a rerun.
 fn is_temporary(args: &RunArgs) -> bool {
-    !args.command.is_empty() && args.name.is_none() && !args.detach && !args.array.is_array()
+    !args.command.is_empty()
+        && args.name.is_none()
+        && !args.detach
+        && !args.array.is_array()
+        && args.results.keep.is_none()
 }
 
 /// A master has refused to start a run.
@@ -318,7 +337,7 @@ async fn follow(
 ) -> anyhow::Result<FollowedRun> {
     wait_for_start(master, !args.command.is_empty(), run).await?;
     if job["array"].is_object() {
-        return array::follow(master, output, args, run).await;
+        return array::follow(master, output, Some(args), run).await;
     }
     let followed = run_output::follow(master, output, job, run).await;
     if followed.as_ref().is_err_and(|error| error.is::<Unwritable>()) {
@@ -343,7 +362,7 @@ fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let reason = text(ended.reason.as_ref());
-    terminal::print_error(&match is_temporary(args) {
+    terminal::print_error(&match is_temporary(args) && args.results.checkpoint.is_none() {
         // Its id would be of no use.
         true => format!("the command has failed: {reason} (`--name JOB` keeps the run and its log)"),
         false => format!("{run} has failed: {reason}"),
@@ -356,6 +375,11 @@ fn exit_code(args: &RunArgs, run: &RunId, followed: &FollowedRun) -> ExitCode {
             quote(command)
         ));
     }
+    failure_code(ended)
+}
+
+/// Returns the exit code for a run that has not succeeded.
+pub(super) fn failure_code(ended: &RunDetails) -> ExitCode {
     let code = ended.exit_code.flatten().and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
     ExitCode::from(code.unwrap_or(1))
 }

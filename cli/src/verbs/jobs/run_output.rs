@@ -196,7 +196,7 @@ fn new_evictions(run: &RunDetails, told: &mut BTreeSet<u32>) -> Vec<String> {
     let evictions =
         run.tasks.iter().filter_map(|task| Some((split_task_id(&task.id).1, task.eviction.as_ref()?)));
     let new = evictions.filter(|(attempt, _)| told.insert(*attempt));
-    new.map(|(_, eviction)| format!("the run was {eviction}; it is queued again and starts over")).collect()
+    new.map(|(_, eviction)| format!("the run was {eviction}; it is queued again")).collect()
 }
 
 /// Whether a log certainly was the whole output of its task, unchanged.

@@ -12,6 +12,7 @@ use base::ids::TaskId;
 use client::{ClientError, MasterClient, Method, StatusCode};
 use fs_tree::{ConfinedDir, PackSource, pack, unpack_copy};
 use indicatif::HumanBytes;
+use spec::job::saved_files::sandbox_path;
 use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;
 
@@ -21,6 +22,8 @@ use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
 use crate::verbs::containers;
 use crate::verbs::ids::find_logged;
+use crate::verbs::jobs::collect::Collection;
+use crate::verbs::jobs::results::RunFiles;
 use crate::verbs::jobs::{run_id, run_path};
 use crate::verbs::logs::log_tasks::{LogTask, latest_tasks, locate};
 
@@ -30,6 +33,19 @@ pub async fn run(master: &MasterClient, args: CpArgs) -> anyhow::Result<ExitCode
     let progress = TransferProgress::new("copying", None);
     let skipped = match (&args.source, &args.destination) {
         (CopyEnd::InTask { id, path }, CopyEnd::Local(destination)) => {
+            if let Some(run) = run_id(&find_logged(master, id).await?)
+                && let Some(path) = sandbox_path(path)
+                && let files = RunFiles::of(master, run).await?
+                && files.has_several()
+            {
+                drop(progress);
+                let tasks: Vec<_> =
+                    files.tasks().into_iter().map(|task| task.with_container(container)).collect();
+                let is_complete = files
+                    .fetch(&mut Collection::new(master, Path::new(destination), true), &tasks, &[path])
+                    .await;
+                return Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+            }
             let task = find_task(master, id, container).await?;
             let (dir, top) = local_target(path, destination)?;
             let archive = master.download(&task.files_path(path)).await;

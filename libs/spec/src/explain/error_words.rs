@@ -91,6 +91,8 @@ const APP_EXAMPLES: &[(&str, &str)] = &[
 ];
 const JOB_EXAMPLES: &[(&str, &str)] = &[
     ("array", r#"{"indexes": "0-299"}"#),
+    ("checkpoint", r#"{"path": "ckpt"}"#),
+    ("results", r#"{"paths": ["out"]}"#),
     ("artifacts", r#"[{"uri": "https://example.com/site.tar.gz"}]"#),
     ("constraints", r#"[{"attribute": "rack", "operator": "IS", "value": "a"}]"#),
     ("dependencies", r#"[{"id": "prod.import"}]"#),

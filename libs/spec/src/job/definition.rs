@@ -54,6 +54,8 @@ impl Job {
             // Runs have delays of their own.
             backoff_factor: 1.0,
             best_effort: spec.best_effort,
+            bound_user: spec.bound_user.clone(),
+            checkpoint: self.checkpoint.clone().map(Box::new),
             cmd: spec.cmd.clone(),
             constraints: spec.placement.constraints.iter().filter_map(constraint).collect(),
             container: container(spec, &networks, ports),
@@ -72,6 +74,7 @@ impl Job {
             networks,
             priority: self.priority,
             require_ports: !ports.is_empty(),
+            results: self.results.clone().map(Box::new),
             secrets: spec.secrets.clone(),
             task_kill_delay_seconds: Some(0),
             task_kill_grace_period_seconds: spec.task_kill_grace_period_seconds,

@@ -14,6 +14,7 @@ mod identity;
 pub mod model;
 mod parameters;
 mod roles;
+pub mod saved_files;
 mod schema;
 mod trees;
 mod validate;
@@ -41,6 +42,7 @@ pub fn create(document: &Value) -> Result<Job, Violations> {
     Violations::check(array::array_values(document).into_iter().collect())?;
     let job = read(&*with_complete_lists(document)?)?;
     Violations::check(validate::rules(&job))?;
+    Violations::check(saved_files::violations(&job))?;
     Violations::check(array::array_rules(&job).into_iter().collect())?;
     Ok(job)
 }

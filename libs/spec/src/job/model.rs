@@ -18,6 +18,7 @@ use super::cron::{Cron, time_zone};
 use super::framework::Framework;
 use super::roles::{Notice, RoleSpec};
 pub use crate::app::RestartPolicy;
+use crate::app::{CheckpointSpec, ResultsSpec};
 use crate::app::{DockerParameter, EnvValue, Network, PodContainer, Secret, TaskFiles, Volume};
 
 /// The label of a job that is removed some time after its last run. Its value is `true`.
@@ -46,6 +47,12 @@ pub struct Job {
     /// The indexes for each of which a run executes its command. A field of ours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub array: Option<JobArray>,
+    /// What goes to the store when a task ends. A field of ours.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub results: Option<ResultsSpec>,
+    /// What the next attempt gets. A field of ours.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<CheckpointSpec>,
     /// Runs of higher priority are placed first, and evict work of lower priority. A field of ours.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
@@ -336,6 +343,7 @@ impl Job {
         self.array.is_some()
             || self.has_several_containers()
             || self.framework.is_some()
+            || self.saves_files()
             || self.priority != 0
             || self.run.best_effort
             || has_files
@@ -358,6 +366,8 @@ impl Job {
         (job.run.devices, job.run.files, job.run.pushed_images) = Default::default();
         (job.run.init_containers, job.run.sidecars) = (Vec::new(), Vec::new());
         job.run.restart = plain_restart;
+        job.results = None;
+        job.checkpoint = None;
         Cow::Owned(job)
     }
 

@@ -134,7 +134,15 @@ pub(super) const JOB: Schema = Schema::Object(&[
     Optional("framework", Schema::Choice(&Framework::NAMES)),
     Optional("priority", Schema::Priority),
     Optional("array", Schema::Object(ARRAY)),
+    Optional("results", Schema::Object(RESULTS)),
+    Optional("checkpoint", Schema::Object(CHECKPOINT)),
 ]);
+
+const RESULTS: &[SchemaField] =
+    &[Optional("paths", Schema::List(&Schema::Text(1))), Optional("keepSeconds", Schema::Integer(1))];
+
+const CHECKPOINT: &[SchemaField] =
+    &[Required("path", Schema::Text(1)), Optional("intervalSeconds", Schema::Integer(1))];
 
 const ARRAY: &[SchemaField] = &[
     Optional("indexes", Schema::Text(1)),

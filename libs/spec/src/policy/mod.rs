@@ -55,6 +55,8 @@ pub struct Policy {
     pub networks: Option<Vec<String>>,
     /// The highest `priority` that apps and jobs may have. Only masters judge it.
     pub max_priority: Option<i32>,
+    /// MiB that the results and checkpoints of the group's jobs may take in the store. Only masters judge it.
+    pub max_results: Option<u64>,
     /// The ports of the load balancer that routes may take: numbers, or ranges such as `10000-10100`. Only masters judge them.
     pub route_ports: Option<Vec<String>>,
     /// The other top-level groups whose containers may connect to those of this group on the cluster network.
@@ -76,6 +78,7 @@ base::tagged_fields!(Policy {
     10 route_ports = None;
     11 reachable_from = None;
     15 volumes = None;
+    16 max_results = None;
 });
 base::serde_as_tagged_fields!(Policy);
 
@@ -209,6 +212,7 @@ impl Policy {
             fetch: list(&self.fetch, &outer.fetch),
             networks: list(&self.networks, &outer.networks),
             max_priority: self.max_priority.or(outer.max_priority),
+            max_results: self.max_results.or(outer.max_results),
             route_ports: list(&self.route_ports, &outer.route_ports),
             reachable_from: list(&self.reachable_from, &outer.reachable_from),
             volumes: list(&self.volumes, &outer.volumes),

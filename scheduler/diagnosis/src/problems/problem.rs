@@ -119,6 +119,8 @@ pub enum ProblemCause {
     UploadsDegraded,
     /// No agent that is present has an intact copy of some uploads.
     UploadsUnavailable,
+    /// Results or a checkpoint of a run have not reached the store.
+    FilesNotSaved,
     /// A backup, a restore or a move keeps a task stopped, or has failed.
     VolumeTransfer,
     /// A copy of a volume that no task uses may have writes that exist nowhere else.
@@ -175,6 +177,7 @@ impl ProblemCause {
             Self::RouteNotServed => "route is not served",
             Self::Certificate => "certificate of a route has a problem",
             Self::TransfersRelayed => "transfers pass through the leader",
+            Self::FilesNotSaved => "results or checkpoint not saved",
             Self::UploadsDegraded => "uploads have too few copies",
             Self::UploadsUnavailable => "uploads are unavailable",
             Self::VolumeTransfer => "transfer of a volume has stopped its task or has failed",

@@ -22,8 +22,28 @@ pub(super) fn blocked_transfers(view: ClusterView<'_>) -> impl Iterator<Item = P
     })
 }
 
-/// Returns the problems of each group's uploads.
+/// Returns the problems of each group's uploads, and of each job's results and checkpoints.
 pub(super) fn problems(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
+    let state = view.state;
+    let unsaved = state.jobs.values().filter(|entry| entry.job.saves_files()).filter_map(move |entry| {
+        let last = entry.ended_runs().first().copied().map(|run| &run.info);
+        // The checkpoint of a run that has ended is of no more use.
+        let last = last.filter(|run| run.save_failure.as_ref().is_some_and(|failure| !failure.is_checkpoint));
+        let mut runs = state.runs_of(&entry.job.id).map(|run| &run.info).chain(last);
+        let reason = runs
+            .find_map(|run| Some(ProblemReason::FilesNotSaved(run.id.clone(), run.save_failure.clone()?)))?;
+        Some(Problem::new(
+            Severity::Warning,
+            ProblemKind::Job,
+            entry.job.id.to_string(),
+            ProblemCause::FilesNotSaved,
+            reason,
+        ))
+    });
+    unprotected(view).chain(unsaved)
+}
+
+fn unprotected(view: ClusterView<'_>) -> impl Iterator<Item = Problem> {
     view.state.unprotected_trees().into_iter().map(|((group, health), count)| {
         let (severity, cause, reason) = match health {
             TreeHealth::Unavailable => (

@@ -131,7 +131,7 @@ pub enum ProblemReason {
     RunFailed { failure: String },
     #[error("a run is started again after a failure: {failure}")]
     RunRetried { failure: String },
-    #[error("a run was evicted {}; it is queued again and starts over", .0.text())]
+    #[error("a run was evicted {}; it is queued again", .0.text())]
     RunEvicted(state::EvictionCause),
     /// `missing` is the number of instances that wait, if others have started.
     #[error("{} to be started: {wait}", waiting_text(*.missing))]
@@ -176,6 +176,8 @@ pub enum ProblemReason {
          lost agents, or deploy the same files and push the same images again"
     )]
     UploadsUnavailable(usize),
+    #[error("in run {0}, {1}")]
+    FilesNotSaved(base::ids::RunId, std::sync::Arc<state::SaveFailure>),
     #[error(
         "{target} could not connect to it within the last hour, so the leader relayed its files, images or volumes, which is \
          slower; to do: open TCP port {} of {} to the other agents", .address.port(), .address.ip()

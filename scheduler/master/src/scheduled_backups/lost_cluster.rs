@@ -94,6 +94,7 @@ async fn restore_uploads(
         .store
         .trees
         .keys()
+        .filter(|key| state.store.trees[*key].saved.is_none())
         .filter(|key| state.tree_health(&state.store.trees[*key], wanted) == TreeHealth::Unavailable)
         .collect();
     let body = serde_json::to_vec(&lost).map_err(refused)?;

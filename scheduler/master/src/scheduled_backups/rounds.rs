@@ -169,7 +169,9 @@ async fn prepare(
 async fn cluster_body(repository: &RemoteRepository, state: Arc<State>) -> TransferResult<Vec<u8>> {
     let keys = postcard::to_stdvec(&cluster_keys(&repository.cluster)?).map_err(refused)?;
     let sealed_keys = repository.secrets.password_key.seal(KEYS_PURPOSE, &keys);
-    let parts = ClusterParts { sealed_keys, uploads: state.store.trees.keys().cloned().collect() };
+    // Results and checkpoints are replaced while a backup reads them.
+    let uploads = state.store.trees.iter().filter(|(_, record)| record.saved.is_none());
+    let parts = ClusterParts { sealed_keys, uploads: uploads.map(|(key, _)| key.clone()).collect() };
     let header = BackupHeader::of(&state, repository.cluster.current_leadership().term, clock::now());
     let encoding = tokio::task::spawn_blocking(move || {
         let mut body = format!("{}\n", serde_json::json!(parts)).into_bytes();

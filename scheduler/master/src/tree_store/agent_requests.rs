@@ -2,13 +2,17 @@
 
 use base::ids::{AgentId, TreeKey};
 use base::time::Timestamp;
-use state::{Command, State, StoreCommand};
+use state::{Command, SaveFailure, State, StoreCommand};
 use transfer::{
     AgentCall, StoreCall, StoreRequest, TransferBody, TransferError, TransferResult, TreeSources,
 };
 
 use super::delivery::deliver;
+use super::saved_files;
 use crate::context::{CommandError, MasterContext};
+
+/// The reason of a failure stays in the replicated state.
+const REASON_CHARS_MAX: usize = 500;
 
 /// Answers a request of `agent`.
 pub(crate) async fn answer(
@@ -50,6 +54,19 @@ pub(crate) async fn answer(
                 cluster.propose(Command::Store(StoreCommand::Doubt { key })).await.map_err(unavailable)?;
             }
             Ok(TransferBody::default())
+        }
+        StoreRequest::Save(request) => saved_files::save(cluster, agent, request).await,
+        StoreRequest::SaveFailed { task, .. } if !cluster.state().tasks.contains_key(&task) => {
+            Ok(TransferBody::default())
+        }
+        StoreRequest::SaveFailed { task, is_checkpoint, reason } => {
+            let failure =
+                SaveFailure { task, is_checkpoint, reason: reason.chars().take(REASON_CHARS_MAX).collect() };
+            saved_files::commit(cluster, StoreCommand::SaveFailed(failure.into())).await
+        }
+        StoreRequest::FindCheckpoint { task } => {
+            cluster.read_barrier().await.map_err(unavailable)?;
+            Ok(TransferBody::json(&cluster.state().checkpoint_for(&task)))
         }
         StoreRequest::Held => {
             // The agent deletes what is not in the answer, so a deposed leader must not give one.

@@ -5,9 +5,11 @@ mod agent_requests;
 mod delivery;
 mod holders;
 mod lenders;
+mod saved_files;
 mod upkeep;
 mod upload;
 
 pub(crate) use agent_requests::answer;
+pub use saved_files::read_saved;
 pub use upkeep::run;
 pub use upload::{OfferedTree, TreeUpload, offer, offer_within};

@@ -279,7 +279,10 @@ fn removal_time(state: &State, entry: &JobEntry) -> Option<Timestamp> {
     let is_temporary = has_label && entry.job.active_schedule().is_none();
     let is_idle = || state.runs_of(id).next().is_none() && !state.dependents.contains_key(id);
     let last_use = || entry.ended_runs().first().map_or(entry.last_start, |run| run.ended_at);
-    (is_temporary && is_idle()).then(|| last_use().plus_millis(TEMPORARY_KEPT_MILLIS))
+    // Its results would go with it.
+    let expiries = || state.saved_of_job(id).filter_map(|(_, record, _)| state.expiry_of_saved(record));
+    (is_temporary && is_idle())
+        .then(|| expiries().fold(last_use().plus_millis(TEMPORARY_KEPT_MILLIS), Ord::max))
 }
 
 /// Starts the latest run that the schedule has planned and that may still begin. Removes a temporary job.

@@ -121,7 +121,7 @@ pub(crate) fn get_run(api: &ApiContext, request: &ApiRequest, job: &str, run: &s
     Ok(response::ok(&run))
 }
 
-fn job_id(text: &str) -> ApiResult<JobId> {
+pub(super) fn job_id(text: &str) -> ApiResult<JobId> {
     JobId::parse(text).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
@@ -386,7 +386,7 @@ pub(crate) async fn start(api: &ApiContext, request: &ApiRequest, body: &Bytes, 
     Ok(response::json(StatusCode::CREATED, &new_run(info, FieldSet::of(&request.query))))
 }
 
-fn run_id(job: &JobId, name: &str) -> ApiResult<RunId> {
+pub(super) fn run_id(job: &JobId, name: &str) -> ApiResult<RunId> {
     RunId::new(job.clone(), name).map_err(|_| ApiError::no_run(job, name))
 }
 

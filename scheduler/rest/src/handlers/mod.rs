@@ -28,6 +28,7 @@ pub(crate) mod queue;
 pub(crate) mod quotas;
 pub(crate) mod rejections;
 pub(crate) mod releases;
+pub(crate) mod results;
 pub(crate) mod rights;
 pub(crate) mod secret_values;
 pub(crate) mod shared_volumes;

@@ -4,19 +4,38 @@ use std::io;
 
 use axum::http::StatusCode;
 use base::ids::AgentId;
-use transfer::{AgentCall, TaskPath, TransferBody};
+use transfer::{AgentCall, TaskPath, TransferBody, TransferError};
 
 use crate::context::ApiContext;
-use crate::handlers::logs;
+use crate::handlers::{logs, results};
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
 
-/// Sends a file or a directory of a running task, or of the sandbox of an ended one.
+/// Sends a file or a directory of a running task, or of an ended one: from the store if it was saved, or else from its sandbox.
 pub(crate) async fn download(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult {
-    let (agent, at) = locate(api, request, task)?;
-    let call = AgentCall::ReadFiles(at);
-    let archive = api.cluster.unrestricted().call_agent(&agent, &call, TransferBody::default()).await?;
+    let is_checkpoint = request.query.flag("checkpoint", false);
+    let saved = match request.query.get("container") {
+        Some(_) => None,
+        None => results::read(api, &asked_path(api, request, task)?, is_checkpoint).await,
+    };
+    let from_sandbox = async {
+        let (agent, at) = locate(api, request, task)?;
+        ApiResult::Ok(
+            api.cluster
+                .unrestricted()
+                .call_agent(&agent, &AgentCall::ReadFiles(at), TransferBody::default())
+                .await?,
+        )
+    };
+    let archive = match saved {
+        Some(Err(error)) if !is_checkpoint && !matches!(error, TransferError::NotFound(_)) => {
+            from_sandbox.await.map_err(|_| error)?
+        }
+        Some(saved) => saved?,
+        None if is_checkpoint => return Err(ApiError::not_found("The task has no such checkpoint")),
+        None => from_sandbox.await?,
+    };
     let end = api.stream_end(request);
     let archive = archive.until(async move {
         end.await;
@@ -45,11 +64,15 @@ pub(crate) async fn keep(api: &ApiContext, request: &ApiRequest, task: &str) -> 
 }
 
 fn locate(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult<(AgentId, TaskPath)> {
+    let at = asked_path(api, request, task)?;
+    Ok((logs::agent_of(&api.cluster.state(), &at.task.of_container(0), request.query.get("agent"))?, at))
+}
+
+fn asked_path(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult<TaskPath> {
     let state = api.cluster.state();
     let task = logs::asked_container(&state, task, &request.query)?;
     let path = request.query.get("path").filter(|path| !path.is_empty() && !path.contains('\0'));
     let path =
         path.ok_or_else(|| ApiError::unprocessable("path must name a file or a directory of the task"))?;
-    let agent = logs::agent_of(&state, &task.of_container(0), request.query.get("agent"))?;
-    Ok((agent, TaskPath { task, path: path.to_owned() }))
+    Ok(TaskPath { task, path: path.to_owned() })
 }

@@ -203,6 +203,7 @@ const HELP: &[(&str, &str)] = &[
     ("gantry_snapshot_hold_seconds_max", "Longest time for which a snapshot held up the log's thread."),
     ("gantry_snapshots_total", "Snapshots that this master has begun."),
     ("gantry_store_bytes", "Size of all uploaded trees. Blocks that they share count for each of them."),
+    ("gantry_store_results_bytes", "Size of the trees with results and checkpoints."),
     ("gantry_store_trees", "Uploaded directories, files and images."),
     (
         "gantry_store_unprotected_trees",

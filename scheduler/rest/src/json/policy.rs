@@ -32,6 +32,7 @@ pub(crate) fn policy_info(policy: &Policy, limits: &GroupLimits) -> PolicyInfo {
         reachable_from,
         max_priority,
         volumes: policy.volumes.clone(),
+        max_results: policy.max_results,
         max_tasks: tasks,
         max_cpus: cpus,
         max_mem: mem,
@@ -94,6 +95,7 @@ pub(crate) fn changed(before: &GroupPolicy, effective: &Policy, change: &Value) 
             reachable_from: policy.reachable_from,
             volumes: policy.volumes,
             max_priority: policy.max_priority,
+            max_results: policy.max_results,
         },
         limits: GroupLimits {
             tasks: policy.max_tasks,

@@ -69,6 +69,7 @@ fn feature_of_0_5(document: &Value) -> Option<&'static str> {
         return Some("backupDump and backupExclude");
     }
     let fields = [
+        "checkpoint",
         "dependencyConditions",
         "failover",
         "keepChangedFiles",
@@ -76,6 +77,7 @@ fn feature_of_0_5(document: &Value) -> Option<&'static str> {
         "perInstance",
         "pinnedImages",
         "restartInPlace",
+        "results",
         "startOnAttach",
     ];
     let own = fields.into_iter().find(|key| document[key] == true || document[key].is_object());

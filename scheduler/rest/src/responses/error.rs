@@ -506,7 +506,7 @@ impl From<RefusalReason> for ApiError {
             RefusalReason::Volume(_) => Self::conflict(message),
             RefusalReason::Store(state::StoreRefusal::NoTree(_)) => Self::unprocessable(message),
             RefusalReason::Store(state::StoreRefusal::NoImage(_)) => Self::not_found(message),
-            RefusalReason::Store(state::StoreRefusal::Full(_)) => Self::conflict(message),
+            RefusalReason::Store(_) => Self::conflict(message),
             RefusalReason::Trust(TrustRefusal::NoToken(_)) => Self::not_found(message),
             RefusalReason::Alert(_) | RefusalReason::Trust(_) | RefusalReason::Network(_) => {
                 Self::conflict(message)

@@ -317,6 +317,7 @@ impl State {
     pub fn policy_of(&self, app: &AppId) -> Policy {
         Policy {
             max_priority: None,
+            max_results: None,
             route_ports: None,
             reachable_from: None,
             volumes: None,

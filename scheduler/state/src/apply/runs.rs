@@ -127,6 +127,7 @@ impl ApplyContext<'_> {
             failure: None,
             dropped: 0,
             waited_for: None,
+            save_failure: None,
             over_limit,
             evicted: 0,
             evictions: Vector::new(),

@@ -8,7 +8,8 @@ use spec::{Violation, Violations};
 
 use super::ApplyContext;
 use crate::model::{
-    ImageTag, Outcome, PushedImage, RefusalReason, StoreCommand, StoreRefusal, TREE_COPIES, TreeRecord,
+    ImageTag, Outcome, PushedImage, RefusalReason, SaveTree, StoreCommand, StoreRefusal, TREE_COPIES,
+    TreeRecord,
 };
 
 impl ApplyContext<'_> {
@@ -45,6 +46,24 @@ impl ApplyContext<'_> {
                 let tree = self.state.store.tree_with_content(&tag, &content_id).unwrap_or(tree);
                 self.tag_image(tag, tree, image_id, Some(content_id))?;
             }
+            // The answer to an earlier attempt was lost.
+            StoreCommand::Save(save) if self.state.store.trees.contains_key(&save.key) => {}
+            StoreCommand::Save(save) => self.save_tree(*save)?,
+            StoreCommand::SaveFailed(failure) => {
+                if let Some(run) = failure.task.run().and_then(|run| self.state.runs.get_mut(run)) {
+                    Arc::make_mut(run).info.save_failure = Some(failure);
+                }
+            }
+            StoreCommand::DeleteSaved { run, .. } if self.state.runs.contains_key(&run) => {
+                return Err(StoreRefusal::RunActive(run).into());
+            }
+            StoreCommand::DeleteSaved { group, run } => {
+                let trees: Vec<TreeId> =
+                    self.state.saved_of_run(&run).iter().map(|(key, ..)| key.tree).collect();
+                for tree in trees {
+                    self.state.store.trees.remove(&TreeKey { group: group.clone(), tree });
+                }
+            }
             StoreCommand::RemoveImage { tag } => {
                 if self.state.store.images.remove(&tag).is_none() {
                     return Err(StoreRefusal::NoImage(tag).into());
@@ -52,6 +71,29 @@ impl ApplyContext<'_> {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    fn save_tree(&mut self, save: SaveTree) -> Result<(), RefusalReason> {
+        let replaced =
+            self.state.check_save(&save)?.map(|(key, _, files)| (key.clone(), files.tasks.clone()));
+        let SaveTree { key, bytes, holders, mut files, .. } = save;
+        if let Some((key, tasks)) = replaced {
+            self.state.store.trees.remove(&key);
+            files.tasks.extend(tasks.into_iter().filter(|_| !files.is_checkpoint));
+        }
+        if files.is_checkpoint
+            && let Some(run) = self.state.runs.get_mut(&files.run)
+        {
+            let failure = &mut Arc::make_mut(run).info.save_failure;
+            failure.take_if(|failure| {
+                failure.is_checkpoint && failure.task.instance.uuid == files.tasks[0].instance
+            });
+        }
+        let record = TreeRecord { bytes, saved: Some(Arc::new(files)), ..TreeRecord::default() };
+        self.state.store.trees.insert(key.clone(), Arc::new(record));
+        self.set_holders(&key, holders);
+        self.use_tree(&key);
+        Ok(())
     }
 
     fn tag_image(

@@ -16,6 +16,7 @@ use crate::model::{Agent, Presence, State, TREE_COPIES, TreeRecord};
 
 /// The version of the protocol from which agents have a store.
 const STORE_SINCE: u16 = 9;
+const SAVING_SINCE: u16 = 10;
 /// Time after which holders read a tree again, so that damage is repaired while another copy is intact.
 const CHECK_SECONDS: u64 = 86_400;
 /// Number of agents that are tried for the copies of one tree.
@@ -42,6 +43,11 @@ pub struct WantedCopies {
 }
 
 impl Agent {
+    /// Whether the agent saves and sends results and checkpoints.
+    pub fn can_save_files(&self) -> bool {
+        speaks(&self.info.version, SAVING_SINCE)
+    }
+
     /// Whether the agent can hold trees.
     pub fn can_hold_trees(&self) -> bool {
         self.presence == Presence::NotLost
@@ -147,9 +153,11 @@ impl State {
     /// Returns the trees that nothing has referred to since their grace period, each with its `used_at`. This reads all kept
     /// definitions.
     pub fn unused_trees(&self, now: Timestamp) -> Vec<(TreeKey, Timestamp)> {
-        let trees = self.store.trees.iter().map(|(key, record)| (key, record.used_at));
-        let old: Vec<_> =
-            trees.filter(|(_, used_at)| used_at.plus_seconds(UNUSED_TREE_SECONDS_MAX) <= now).collect();
+        let old = self.store.trees.iter().filter(|(_, record)| match record.saved {
+            Some(_) => self.expiry_of_saved(record).is_some_and(|at| at <= now),
+            None => record.used_at.plus_seconds(UNUSED_TREE_SECONDS_MAX) <= now,
+        });
+        let old: Vec<_> = old.map(|(key, record)| (key, record.used_at)).collect();
         let in_use = if old.is_empty() { BTreeSet::new() } else { self.trees_in_use() };
         old.into_iter().filter(|(key, _)| !in_use.contains(*key)).map(|(key, at)| (key.clone(), at)).collect()
     }

@@ -166,6 +166,12 @@ impl Command {
                 FeatureLevel::LEVEL_17
             }
             Command::Access(command) if command.needs_0_5() => FeatureLevel::LEVEL_17,
+            Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. })
+            | Command::ChangeJob { change: JobCommand::Update { job, .. }, .. }
+                if job.saves_files() =>
+            {
+                FeatureLevel::LEVEL_17
+            }
             Command::AddMaster { .. } | Command::SetMaster { .. } | Command::RemoveMaster { .. } => {
                 FeatureLevel::SEVERAL_MASTERS
             }
@@ -177,7 +183,12 @@ impl Command {
             Command::Deploy(deploy) => added_in_0_3(deploy.put.iter().any(|put| put.app.0.has_extensions())),
             Command::Place(placements) => added_in_0_3(placements.iter().any(|one| !one.devices.is_empty())),
             Command::RegisterAgent { info, .. } if !info.architectures.is_empty() => FeatureLevel::LEVEL_17,
-            Command::Store(StoreCommand::TagContent { .. })
+            Command::Store(
+                StoreCommand::TagContent { .. }
+                | StoreCommand::Save(_)
+                | StoreCommand::SaveFailed(_)
+                | StoreCommand::DeleteSaved { .. },
+            )
             | Command::Certificates(CertificateCommand::Fail {
                 fault: CertificateFault::Postponed { .. },
                 ..
@@ -210,7 +221,7 @@ impl Command {
             Command::Autoscale { .. } => FeatureLevel::LEVEL_16,
             Command::Certificates(_) | Command::Store(_) | Command::Network(_) => FeatureLevel::LEVEL_16,
             Command::Access(AccessCommand::SetPolicy { policy: Some(set), .. })
-                if set.policy.volumes.is_some() =>
+                if set.policy.volumes.is_some() || set.policy.max_results.is_some() =>
             {
                 FeatureLevel::LEVEL_17
             }

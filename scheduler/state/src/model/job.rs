@@ -20,7 +20,7 @@ use spec::wire::TaskState;
 use uuid::Uuid;
 
 use super::instance_ids::{instances_between, nth_instance};
-use super::{ArrayProgress, Eviction, Gang, MissedStarts};
+use super::{ArrayProgress, Eviction, Gang, MissedStarts, Submitter};
 
 /// Maximum number of tasks that may be dropped before they are started, for each instance of a run. Agents try for some time
 /// before they drop a task, and the next task starts on another agent if it can.
@@ -42,6 +42,8 @@ pub struct JobEntry {
     pub failures: EndedRuns,
     /// The scheduled starts that did not happen.
     pub skipped: SkippedStarts,
+    /// Who has last saved it, and so submits the runs of its schedule and its dependencies.
+    pub saved_by: Submitter,
 }
 
 base::tagged_fields!(JobEntry {
@@ -51,6 +53,7 @@ base::tagged_fields!(JobEntry {
     4 successes = EndedRuns::default();
     5 failures = EndedRuns::default();
     6 skipped = SkippedStarts::default();
+    7 saved_by = Submitter::default();
 });
 
 /// The scheduled starts of a job that did not happen. Empty while a master is of 0.3.
@@ -121,6 +124,8 @@ pub struct RunInfo {
     pub planned_for: Option<Timestamp>,
     /// The run whose success was the last that the job waited for, if its dependencies have started the run.
     pub triggered_by: Option<RunId>,
+    /// The latest failure to save results, or a checkpoint that has not been saved since.
+    pub save_failure: Option<Arc<super::SaveFailure>>,
     /// The instance that all tasks of the run belong to. With roles it is the first one, and the ids of the others
     /// follow it.
     pub instance: Uuid,
@@ -141,12 +146,20 @@ pub struct RunInfo {
     pub waited_for: Option<RunId>,
     /// The group whose limit has left no room for the run when it was created. It waits until it fits.
     pub over_limit: Option<GroupId>,
-    /// Number of attempts of a run without roles that were evicted. They are no failures, and are always repeated.
+    /// Its number, if its job asks for one. The indexes of an array have the next ones.
+    pub number: Option<u64>,
+    /// The positions whose tasks a client has had ended, and whether each returns to the queue.
+    pub interrupted: imbl::OrdMap<u32, bool>,
+    /// Those of the failed positions of an array that a client has cancelled.
+    pub cancelled: super::PositionSet,
+    /// Number of attempts of a run without roles that were evicted or requeued. They are no failures, and are always repeated.
     pub evicted: u32,
     /// The latest evictions, the oldest first.
     pub evictions: Vector<Arc<Eviction>>,
     /// The indexes, if the job is an array. They take the place of ranks, by their positions.
     pub array: Option<Arc<ArrayProgress>>,
+    /// Who has submitted it.
+    pub submitter: Submitter,
 }
 
 base::tagged_fields!(RunInfo {
@@ -164,7 +177,12 @@ base::tagged_fields!(RunInfo {
     12 evicted = 0;
     13 evictions = Vector::new();
     14 array = None;
+    15 save_failure = None;
+    15 number = None;
+    16 interrupted = imbl::OrdMap::new();
+    17 cancelled = super::PositionSet::default();
     20 triggered_by = None;
+    21 submitter = Submitter::default();
 });
 
 /// A run that has not ended yet.
@@ -289,6 +307,17 @@ pub enum StopReason {
     NotStarted,
 }
 
+/// What has ended an attempt from outside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AttemptCause {
+    /// It took longer than `maxRunSeconds`.
+    TooLong,
+    /// It exceeded its memory.
+    OutOfMemory,
+    /// Its machine was lost or drained.
+    MachineLost,
+}
+
 /// An attempt that has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Attempt {
@@ -308,6 +337,8 @@ pub struct Attempt {
     pub state: TaskState,
     /// The exit code, if the agent knows it.
     pub exit_code: Option<i32>,
+    /// What has ended it, if its run has a number.
+    pub cause: Option<AttemptCause>,
     /// The agent's message.
     pub message: String,
     /// The rank of the instance; 0 without roles.
@@ -316,6 +347,8 @@ pub struct Attempt {
     pub instance: String,
     /// The container that has failed, if the job has several.
     pub container: Option<String>,
+    /// Of a batch: the number of indexes from `rank` on that succeeded before the one that `instance` names.
+    pub passed: u32,
 }
 
 base::tagged_fields!(Attempt {
@@ -331,6 +364,8 @@ base::tagged_fields!(Attempt {
     10 rank = 0;
     11 instance = String::new();
     12 container = None;
+    13 passed = 0;
+    20 cause = None;
 });
 
 base::serde_as_tagged_fields!(JobEntry, SkippedStarts, EndedRuns, RunInfo, Run, EndedRun, Attempt);
@@ -378,6 +413,12 @@ impl JobEntry {
 }
 
 impl RunInfo {
+    /// Returns its number and those of its indexes.
+    pub fn numbers(&self) -> std::ops::Range<u64> {
+        let indexes = self.array.as_ref().map_or(0, |array| array.indexes.count());
+        self.number.map_or(0..0, |first| first..first + 1 + u64::from(indexes))
+    }
+
     /// Returns the id of the task of an attempt of the instance with this rank.
     pub fn task_id(&self, rank: u32, attempt: u32) -> TaskId {
         let instance = InstanceId { owner: self.id.clone().into(), uuid: nth_instance(self.instance, rank) };
@@ -392,6 +433,11 @@ impl RunInfo {
     /// Returns the index of one of its tasks, if it is an array.
     pub fn index_of(&self, task: &TaskId) -> Option<u32> {
         Some(self.array.as_ref()?.indexes.at(self.position_of(task)))
+    }
+
+    /// Returns the positions of the indexes that a current task has after its first one.
+    pub fn followers_of(&self, task: &TaskId) -> std::ops::Range<u32> {
+        self.array.as_ref().map_or(0..0, |array| array.followers_of(self.position_of(task)))
     }
 
     /// Returns the id of the task of an attempt that has ended.
@@ -434,7 +480,14 @@ impl Run {
     /// Returns the definition of one of its tasks, if it has no roles.
     pub(crate) fn definition_of(&self, task: &TaskId) -> App {
         match self.info.index_of(task) {
-            Some(index) => self.job.index_definition(&self.info.id, index),
+            Some(index) => {
+                let mut app = self.job.index_definition(&self.info.id, index);
+                self.job
+                    .array
+                    .iter()
+                    .for_each(|array| array.add_followers(&mut app, self.info.followers_of(task)));
+                app
+            }
             None => self.job.definition(&self.info.id),
         }
     }

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use base::ids::{AgentId, GroupId, TreeId, TreeKey};
+use base::ids::{AgentId, GroupId, RunId, TreeId, TreeKey};
 use base::time::Timestamp;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::{RefusalReason, SharedLimit};
+use super::{RefusalReason, SaveFailure, SaveTree, SavedFiles, SavedSpace, SharedLimit};
 
 /// Number of agents that hold each tree, if there are so many.
 pub const TREE_COPIES: usize = 2;
@@ -35,6 +35,8 @@ pub struct TreeRecord {
     pub used_at: Timestamp,
     /// When its holders last read it; the default if they have to do so now.
     pub checked_at: Timestamp,
+    /// Set if it is no upload, but has the results or a checkpoint of a run.
+    pub saved: Option<Arc<SavedFiles>>,
 }
 
 base::tagged_fields!(TreeRecord {
@@ -43,6 +45,7 @@ base::tagged_fields!(TreeRecord {
     3 former_holders = Vec::new();
     4 used_at;
     5 checked_at = Timestamp::default();
+    6 saved = None;
 });
 
 impl TreeRecord {
@@ -156,6 +159,12 @@ pub enum StoreCommand {
     RemoveImage { tag: ImageTag },
     /// Like `TagImage`, but a tag that has this content already keeps its tree while an agent holds that.
     TagContent { tag: ImageTag, tree: TreeId, image_id: String, content_id: String },
+    /// Records results or a checkpoint, and forgets the tree that they replace.
+    Save(Box<SaveTree>),
+    /// Notes in a run that something was not saved.
+    SaveFailed(Arc<SaveFailure>),
+    /// Forgets the results and checkpoints of a run that has ended. `group` is that of their trees.
+    DeleteSaved { group: GroupId, run: RunId },
 }
 
 impl StoreCommand {
@@ -163,6 +172,8 @@ impl StoreCommand {
     pub(crate) fn group(&self) -> Option<&GroupId> {
         match self {
             Self::Add { key, .. } => Some(&key.group),
+            Self::DeleteSaved { group, .. } => Some(group),
+            Self::Save(_) | Self::SaveFailed(_) => None,
             Self::TagImage { tag, .. } | Self::RemoveImage { tag } | Self::TagContent { tag, .. } => {
                 Some(&tag.group)
             }
@@ -182,4 +193,14 @@ pub enum StoreRefusal {
         "The store has reached its limit of {0}: remove apps, jobs or pushed images that are no longer needed"
     )]
     Full(usize),
+    #[error(
+        "The group {} has no room for more results and checkpoints: they take {} of {} MiB, and {} of {} trees. Free some with \
+         `clusterctl collect RUN --delete`, or have an administrator raise --max-results in its policy",
+        .0.group, .0.bytes >> 20, .0.max_bytes >> 20, .0.trees, base::limits::RESULT_TREES_MAX
+    )]
+    OverBudget(SavedSpace),
+    #[error("The masters have given up the task")]
+    TaskGone,
+    #[error("The run {0} has not ended, so its results and checkpoints stay")]
+    RunActive(RunId),
 }

@@ -85,3 +85,18 @@ pub fn newer_info() -> AgentInfo {
 pub fn job_id(id: &str) -> JobId {
     JobId::parse(id).unwrap()
 }
+
+/// Returns what an agent saves of a task, as the tree with this number.
+pub fn saved_tree(
+    task: &base::ids::TaskId,
+    agent: base::ids::AgentId,
+    number: u8,
+    is_checkpoint: bool,
+) -> SaveTree {
+    use base::ids::{GroupId, TreeId, TreeKey};
+    let run = task.run().unwrap().clone();
+    let key = TreeKey { group: GroupId::parse(&run.job.path()).unwrap(), tree: TreeId([number; 32]) };
+    let tasks = vec![SavedTask { instance: task.instance.uuid, attempt: task.incarnation, name: None }];
+    let files = SavedFiles { run, is_checkpoint, paths: vec!["out".to_owned()], keep_seconds: 600, tasks };
+    SaveTree { key, bytes: 1, holders: vec![agent], files, extends: None }
+}

@@ -45,6 +45,9 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::certificates::use_certificates(&mut test);
         super::network::use_network(&mut test);
         super::store::use_store(&mut test);
+        if level.since_0_5() {
+            super::store::save_results(&mut test);
+        }
         super::store::use_uploads(&mut test);
         super::volume_transfers::use_transfers(&mut test);
         use_autoscaling(&mut test);

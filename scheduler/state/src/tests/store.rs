@@ -251,3 +251,32 @@ fn a_snapshot_keeps_the_store_and_a_restore_has_it_checked() {
     test.state.store.doubt_all();
     assert_eq!(due(&test), 1);
 }
+
+/// Applies the commands about results, and leaves some in the store.
+pub(super) fn save_results(test: &mut TestState) {
+    let fields = json!({"results": {"paths": ["out"]}, "checkpoint": {"path": "ckpt"}});
+    test.run_job(JobCommand::Create { job: crate::testing::fixture::job("saving", fields, json!({})) });
+    let run = test.start("saving");
+    let task = test.state.runs[&run].info.task_id(0, 1);
+    let save = crate::testing::runs::saved_tree(&task, test.agent(0), 103, false);
+    let delete = StoreCommand::DeleteSaved { group: save.key.group.clone(), run: run.clone() };
+    change(test, StoreCommand::Save(Box::new(save)));
+    change(
+        test,
+        StoreCommand::SaveFailed(SaveFailure { task, is_checkpoint: true, reason: "full".to_owned() }.into()),
+    );
+    assert_eq!(test.run(Command::Store(delete)), Outcome::Refused(StoreRefusal::RunActive(run).into()));
+}
+
+#[test]
+fn results_count_against_their_own_group_and_go_with_their_job() {
+    let mut test = with_agents(1);
+    save_results(&mut test);
+    let job = crate::testing::runs::job_id;
+    assert_eq!(["saving", "other", "lab.train"].map(|id| test.state.saved_space(&job(id)).bytes), [1, 1, 0]);
+    assert!(unused(&test).is_empty());
+    test.state.runs.clear();
+    test.state.jobs.clear();
+    test.advance(1);
+    assert_eq!(unused(&test).len(), 1);
+}

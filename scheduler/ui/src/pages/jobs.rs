@@ -296,7 +296,16 @@ fn attempts(context: &PageContext<'_>, info: &RunInfo, is_open: bool) -> Markup 
             }
         }
     };
+    let saved = views::json::results::run_results(context.state, &info.id);
     html! {
+        @if let Some(failure) = &saved.failure { p { (badge("orange", "not saved")) " " (sentence(failure)) } }
+        @if saved.bytes > 0 {
+            p {
+                "The store has the results of " (count(saved.tasks.len(), "task")) " and " (count(saved.checkpoints.len(), "checkpoint"))
+                @if let Some(at) = saved.expires_at { " until " (at) }
+                ": " code { "clusterctl collect " (info.id) @if saved.tasks.is_empty() { " --checkpoint" } }
+            }
+        }
         ul { @for attempt in listed.into_iter().take(ATTEMPTS_SHOWN) { (attempt_item(attempt)) } }
         @if !info.evictions.is_empty() { (eviction_list(info.evictions.iter(), context.now)) }
     }

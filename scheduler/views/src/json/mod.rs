@@ -1,5 +1,6 @@
 //! Builds the answers of the REST API from the state. The web UI shows some of them, too.
 
+pub mod accounting;
 pub mod agent;
 pub mod app;
 pub mod app_status;
@@ -17,6 +18,8 @@ pub mod network;
 pub mod pod;
 pub mod queue;
 pub mod releases;
+pub mod results;
+pub mod run_list;
 pub mod shares;
 pub mod task;
 pub mod timeline;

@@ -17,6 +17,7 @@ mod mirror;
 mod network;
 mod pod;
 mod route;
+mod saved_files;
 mod shared_volumes;
 mod strategies;
 mod written;
@@ -31,6 +32,7 @@ pub use mirror::{FailoverPolicy, MirrorPolicy};
 pub use network::*;
 pub use pod::*;
 pub use route::*;
+pub use saved_files::{CheckpointSpec, ResultsSpec};
 pub use shared_volumes::SharedVolume;
 pub use strategies::*;
 

@@ -70,6 +70,7 @@ app_fields! {
     /// Whether the task uses what others have reserved and leave unused. Only jobs set this.
     45 best_effort "bestEffort": omitted bool, read only_of_jobs, stored plain, extension Run;
     34 check "check": optional Check, read checks::check, stored json;
+    78 checkpoint "checkpoint": optional Box<CheckpointSpec>, read only_of_jobs, stored json, extension Run;
     /// A command for the shell.
     2 cmd "cmd": optional String, read non_empty, stored plain, shown One(Text), after "id";
     15 constraints "constraints": omitted Vec<Constraint>, read |node| node.set(texts), stored json,
@@ -179,6 +180,7 @@ app_fields! {
     /// When a task ends, all tasks of the apps in this group that have this field start again.
     49 restart_together "restartTogether": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
         after "priority", extension Rollout;
+    77 results "results": optional Box<ResultsSpec>, read only_of_jobs, stored json, extension Run;
     /// The role of the tasks: that of the masters, or the name of the top-level group.
     26 role "role": always String = "*".to_owned(), read non_empty, stored plain,
         shown One(Text), after "acceptedResourceRoles[]";

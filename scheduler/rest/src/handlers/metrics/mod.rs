@@ -241,6 +241,8 @@ fn add_store(samples: &mut Samples, state: &State) {
     samples.gauge("gantry_failing_channels", failing.count() as f64);
     samples.gauge("gantry_expiring_groups", state.expiries.len() as f64);
     samples.gauge("gantry_store_trees", trees.len() as f64);
+    let saved = trees.values().filter(|record| record.saved.is_some());
+    samples.gauge("gantry_store_results_bytes", saved.map(|record| record.bytes).sum::<u64>() as f64);
     for (name, health) in [("degraded", TreeHealth::Degraded), ("unavailable", TreeHealth::Unavailable)] {
         let count: usize =
             unprotected.iter().filter(|((_, it), _)| *it == health).map(|(_, count)| count).sum();

@@ -49,7 +49,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route::new(Apps, "/v2/apps/{appId}/restart", OF_APP, &[
         change("POST", Log, Measured, &[IfMatch], "Replaces all tasks of an app.",
             |call| Box::pin(apps::restart(call.api, call.request, call.id)))
-            .query(&[FORCE]).returns::<api::DeploymentResult>(),
+            .query(&[FORCE, Field("keepImage", Flag, "The new tasks run the same image, even if its tag has moved.")]).returns::<api::DeploymentResult>(),
         change("DELETE", Log, Measured, &[IfMatch], "Removes an app whose id ends in `/restart`, as in Marathon.",
             |call| Box::pin(async move { apps::remove(call.api, call.request, &format!("{}/restart", call.id)).await }))
             .unlisted(),
@@ -125,6 +125,13 @@ pub(super) static ROUTES: &[Route] = &[
                 Field("attach", Flag, "In place of a command: starts a task with `startOnAttach`, and connects to its program. The first message is empty output. The result is 0 at the end of the output; the app's status has the exit code."),
             ]),
     ]),
+    Route::new(Tasks, "/v1/forward/{taskId}/{port}", OF_TASK, &[
+        read(LeaderBarrier, Session,
+            "Connects to a TCP port of a task. The answer is a WebSocket like that of a command. Empty output says that the \
+             connection is open, and either side half-closes it with the bytes 255 and 0.",
+            |call| Box::pin(exec::forward(call.api, call.request, call.id, call.item)))
+            .with_status(101),
+    ]),
     Route::new(Tasks, "/v1/control/{taskId}", always(Deploy, Task), &[
         change("POST", LeaderBarrier, Measured, &[],
             "Begins to restart, stop or start the container of a task with `restartInPlace`, or signals it.",
@@ -133,10 +140,11 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     // Files may hold secrets, so reading them needs the same role as a command in the task.
     Route::new(Tasks, "/v1/files/{taskId}", always(Deploy, Task), &[
-        read(LeaderBarrier, Transfer, "Sends a file or a directory of a task as a tar archive. Of an ended task, only the sandbox is left.",
+        read(LeaderBarrier, Transfer, "Sends a file or a directory of a task as a tar archive. Of an ended task, only the sandbox and its results are left.",
             |call| Box::pin(task_files::download(call.api, call.request, call.id)))
             .sends("application/x-tar").query(&[
                 Field("path", Text, "The file or directory. A relative path is in the sandbox."),
+                Field("checkpoint", Flag, "Reads from the checkpoint that the task has saved."),
                 CONTAINER,
                 Field("agent", Text, "The id of the agent, for a task that the masters have forgotten."),
             ]),
@@ -387,6 +395,27 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(jobs::stop(call.api, call.request, call.id, call.item)))
             .query(&[EXTENSIONS]).returns::<api::RunDetails>(),
     ]).of_metronome().also_at(&["/service/metronome/v1/jobs/{jobId}/runs/{runId}/actions/stop"]),
+    Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/actions/interrupt", OF_JOB, &[
+        change("POST", Barrier, Measured, &[], "Cancels a run without notice.",
+            |call| Box::pin(jobs::interrupt(call.api, call.request, call.id, call.item)))
+            .returns::<api::RunDetails>().query(&[
+                Field("indexes", Text, "Only these indexes of an array, such as `3,10-19`."),
+                Field("requeue", Flag, "Gives the tasks their notice, and returns them to the queue."),
+                EXTENSIONS,
+            ]),
+    ]).of_metronome(),
+    Route::new(Jobs, "/v1/jobs/{jobId}/runs/{runId}/results", OF_JOB, &[
+        read(Barrier, Measured, "Lists the results and checkpoints that the store has of a run.",
+            |call| Box::pin(async move { crate::handlers::results::list(call.api, call.id, call.item) }))
+            .query(&[STALE]).returns::<api::RunResults>(),
+        change("DELETE", Barrier, Measured, &[], "Deletes them, if the run has ended.",
+            |call| Box::pin(crate::handlers::results::delete(call.api, call.id, call.item))).with_status(204),
+    ]),
+    Route::new(Jobs, "/v1/jobs/{jobId}/results", OF_JOB, &[
+        read(Barrier, Measured, "Shows the space for the results and checkpoints of a job, which need not exist.",
+            |call| Box::pin(async move { crate::handlers::results::budget(call.api, call.id) }))
+            .query(&[STALE]).returns::<api::ResultsBudget>(),
+    ]),
     Route::new(Jobs, "/v1/plan/job", VISIBLE, &[
         change("POST", Barrier, Plan, &[DryRun], "Says what a job document would change, and changes nothing.",
             |call| Box::pin(async move { jobs::plan(call.api, call.request, call.body) }))

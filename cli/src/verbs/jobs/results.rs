@@ -1,0 +1,262 @@
+//! Runs that outlive their client: the options that keep their files, `clusterctl collect` and `clusterctl attach`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+use api::{ResultsBudget, RunDetails, RunResults, SavedTaskInfo};
+use base::ids::RunId;
+use client::{MasterClient, Method, StatusCode};
+use serde_json::{Value, json};
+use spec::app::{CheckpointSpec, ResultsSpec};
+use spec::job::saved_files::sandbox_path;
+
+use super::collect::{Collection, download, shown_path};
+use super::waiting::wait_for_start;
+use super::{array, job_id, last_run, run_id, run_named, run_path};
+use crate::args::results::CollectRunArgs;
+use crate::args::{CollectArgs, LogFile, LogsArgs, Output, RunArgs};
+use crate::output::table::{in_one_unit, text};
+use crate::output::terminal;
+use crate::output::transfer_progress::TransferProgress;
+use crate::verbs::logs;
+use crate::verbs::logs::log_lines::{LineFormat, is_error, write_all};
+use crate::verbs::logs::log_tasks::{LogTask, latest_tasks, split_task_id, unended_tasks};
+
+/// Adds to a job what the options keep. What 0.4 could do works as it did, from sandboxes, until the whole cluster is upgraded.
+pub(super) async fn add_options(
+    master: &MasterClient,
+    args: &RunArgs,
+    job: &mut Value,
+) -> anyhow::Result<()> {
+    let CollectArgs { collect, keep, checkpoint, checkpoint_interval, .. } = &args.results;
+    let needs_store = keep.is_some() || checkpoint.is_some() || args.detach && !collect.is_empty();
+    let keeps_results = keep.is_some() || !collect.is_empty() || args.detach && args.file.is_none();
+    if !needs_store && !keeps_results {
+        return Ok(());
+    }
+
+    let budget = match master.get::<ResultsBudget>(&format!("/v1/jobs/{}/results", job_id(job)?)).await {
+        // Saving the job reports an id that is invalid, or not the caller's.
+        Err(error)
+            if !needs_store
+                && [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN]
+                    .into_iter()
+                    .any(|status| error.has_status(status)) =>
+        {
+            return Ok(());
+        }
+        Err(error) if error.has_status(StatusCode::NOT_FOUND) => {
+            bail!("to keep results or checkpoints, upgrade the masters to 0.5 or later")
+        }
+        budget => budget?,
+    };
+    match budget.refusal {
+        Some(refusal) if needs_store => bail!(refusal),
+        _ if !needs_store && !budget.supported => return Ok(()),
+        _ => {}
+    }
+    if keeps_results {
+        let mut results = serde_json::from_value::<Option<ResultsSpec>>(job["results"].take())
+            .context("results")?
+            .unwrap_or_default();
+        let paths: BTreeSet<String> =
+            results.paths.into_iter().chain(collect.iter().map(|path| shown_path(path))).collect();
+        results.paths = paths.into_iter().collect();
+        results.keep_seconds = keep.unwrap_or(results.keep_seconds);
+        job["results"] = json!(results);
+    }
+    if let Some(path) = checkpoint {
+        let interval_seconds = checkpoint_interval.unwrap_or(CheckpointSpec::default().interval_seconds);
+        job["checkpoint"] = json!(CheckpointSpec { path: shown_path(path), interval_seconds });
+    }
+    Ok(())
+}
+
+async fn find_run(master: &MasterClient, text: &str) -> anyhow::Result<RunId> {
+    let found = match run_id(text).or(run_named(master, text).await?) {
+        None => last_run(master, text).await?.as_deref().and_then(run_id),
+        found => found,
+    };
+    found.with_context(|| format!("there is no job or run {text}; `clusterctl jobs` lists them"))
+}
+
+/// What the masters know of a run. Results may outlast the record of their run, and that lists only some tasks of a large one.
+pub struct RunFiles {
+    id: RunId,
+    run: RunDetails,
+    saved: RunResults,
+}
+
+fn saved_task(saved: &SavedTaskInfo) -> LogTask {
+    let mut task = LogTask::new(saved.id.clone(), None);
+    task.instance.clone_from(&saved.instance);
+    task
+}
+
+impl RunFiles {
+    pub async fn of(master: &MasterClient, id: RunId) -> anyhow::Result<Self> {
+        let run: Option<RunDetails> = master.get_optional(&run_path(&id)).await?;
+        let saved: RunResults =
+            master.get_optional(&format!("{}/results", run_path(&id))).await?.unwrap_or_default();
+        ensure!(
+            run.is_some() || saved.bytes > 0,
+            "there is no run {id}; `clusterctl runs {}` lists them",
+            id.job
+        );
+        Ok(Self { id, run: run.unwrap_or_default(), saved })
+    }
+
+    /// Returns the last attempt of each instance.
+    pub fn tasks(&self) -> Vec<LogTask> {
+        let mut tasks: Vec<LogTask> =
+            self.saved.tasks.iter().map(saved_task).chain(latest_tasks(&self.run)).collect();
+        tasks.sort_by_key(|task| split_task_id(&task.id).1);
+        let latest = tasks.into_iter().map(|task| (task.instance_id().to_owned(), task.with_container(None)));
+        latest.collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    /// Whether each instance gets a directory.
+    pub fn has_several(&self) -> bool {
+        self.run.array.is_some() || self.tasks().len() > 1
+    }
+
+    /// Fetches these paths of some tasks. Returns whether all were found, in an array for each successful index.
+    pub async fn fetch(&self, collection: &mut Collection<'_>, tasks: &[LogTask], paths: &[PathBuf]) -> bool {
+        let expected = self.run.array.as_ref().map_or(0, |array| array.succeeded - array.skipped) as usize;
+        let mut is_complete = true;
+        for path in paths {
+            let found = collection.fetch_and_report(tasks, path).await;
+            if found < expected {
+                terminal::print_error(&format!(
+                    "{expected} indexes of {} have succeeded, but only {found} delivered it",
+                    self.id
+                ));
+            }
+            is_complete &= found >= expected.max(1);
+        }
+        is_complete && !collection.has_failed
+    }
+}
+
+/// `clusterctl collect`.
+pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Result<ExitCode> {
+    ensure!(args.to.is_dir() || !args.to.exists(), "--to: {} is not a directory", args.to.display());
+    let files = RunFiles::of(master, find_run(master, &args.run).await?).await?;
+    let RunFiles { id, run, saved } = &files;
+    let is_active = !run.id.is_empty() && run.completed_at.is_none();
+    ensure!(!args.delete || !is_active, "{id} has not ended, so its results cannot be deleted yet");
+    saved.failure.iter().for_each(|failure| terminal::print_error(failure));
+    let mut collection = Collection::new(master, &args.to, files.has_several());
+    let checkpoint =
+        saved.checkpoint_path.as_deref().and_then(sandbox_path).filter(|_| args.checkpoint || args.delete);
+    ensure!(checkpoint.is_some() || !args.checkpoint, "{id} has no checkpoint");
+    let mut is_complete = true;
+    if !args.checkpoint && (checkpoint.is_none() || !saved.tasks.is_empty()) {
+        ensure!(
+            !saved.tasks.is_empty() || !args.paths.is_empty(),
+            "the store has no results of {id}{}. To fetch a path from its sandboxes: clusterctl collect {id} PATH",
+            if is_active { " yet" } else { "" }
+        );
+        let unended = unended_tasks(run);
+        let mut tasks = files.tasks();
+        tasks.retain(|task| !unended.contains(&task.id));
+        let mut paths = args.paths.clone();
+        if paths.is_empty() {
+            paths.extend(saved.paths.iter().filter_map(|path| sandbox_path(path)));
+            let stored: BTreeSet<&String> = saved.tasks.iter().map(|task| &task.id).collect();
+            // A task without any output has no record.
+            let with_output: Vec<_> = tasks
+                .iter()
+                .filter(|task| saved.failure.is_some() || stored.contains(&task.id))
+                .cloned()
+                .collect();
+            for file in LogFile::ALL {
+                collection.fetch(&with_output, Path::new(file.name())).await;
+            }
+        }
+        is_complete = files.fetch(&mut collection, &tasks, &paths).await;
+    }
+    if let Some(path) = checkpoint {
+        collection.is_checkpoint = true;
+        let tasks: Vec<_> = saved.checkpoints.iter().map(saved_task).collect();
+        collection.has_failed |= collection.fetch_and_report(&tasks, &path).await < tasks.len();
+    }
+    if let Some(array) = run.array.as_ref().filter(|array| array.skipped > 0) {
+        terminal::print_error(&format!(
+            "{} indexes are in earlier runs, which `clusterctl runs {}` lists",
+            array.skipped, id.job
+        ));
+    }
+    if args.delete && !collection.has_failed {
+        master.execute(Method::DELETE, &format!("{}/results", run_path(id)), None).await?;
+        terminal::print_error("deleted from the store");
+    } else if let Some(at) = saved.expires_at {
+        terminal::print_error(&format!(
+            "the store keeps them for another {}",
+            in_one_unit(at.millis_since(master.now()))
+        ));
+    } else if is_active && !args.checkpoint {
+        bail!("{id} has not ended, so there may be more: `clusterctl attach {id}` waits for it");
+    }
+    Ok(if is_complete && !collection.has_failed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// `clusterctl attach`.
+pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow::Result<ExitCode> {
+    let files = RunFiles::of(master, find_run(master, run).await?).await?;
+    let id = &files.id;
+    ensure!(
+        !files.run.id.is_empty(),
+        "only the results of {id} are left: `clusterctl collect {id}` fetches them"
+    );
+    wait_for_start(master, false, id).await?;
+    if files.run.array.is_some() {
+        array::follow(master, output, None, id).await?;
+    } else if files.run.completed_at.is_some()
+        && !files.saved.tasks.is_empty()
+        && files.saved.failure.is_none()
+    {
+        print_saved(master, output, &files.saved).await?;
+    } else {
+        logs::run(master, output, LogsArgs { id: id.to_string(), follow: true, ..LogsArgs::default() })
+            .await?;
+    }
+    let ended = array::wait_for_end(master, id).await?;
+    if ended.status == "SUCCESS" {
+        return Ok(ExitCode::SUCCESS);
+    }
+    terminal::print_error(&format!("{id} has failed: {}", text(ended.reason.as_ref())));
+    Ok(super::run::failure_code(&ended))
+}
+
+/// Prints the output of all attempts from the store.
+async fn print_saved(master: &MasterClient, output: Output, saved: &RunResults) -> anyhow::Result<()> {
+    let mut tasks: Vec<LogTask> = saved.tasks.iter().map(saved_task).collect();
+    tasks.sort_by_key(|task| (split_task_id(&task.id).1, task.instance.clone()));
+    let dir = tempfile::tempdir()?;
+    for (number, task) in tasks.iter().enumerate() {
+        for file in LogFile::ALL {
+            let name = file.name();
+            if download(master, &task.files_path(name), dir.path(), name.into(), &TransferProgress::hidden())
+                .await?
+                .is_none()
+            {
+                continue;
+            }
+            let format = task
+                .instance
+                .iter()
+                .fold(LineFormat::new(output, task, file), |format, name| format.with_name(name, number));
+            let mut text = std::fs::read(dir.path().join(name))?;
+            if !format.is_verbatim() {
+                std::mem::take(&mut text)
+                    .split_inclusive(|byte| *byte == b'\n')
+                    .for_each(|line| format.add_part(line, true, &mut text));
+            }
+            write_all(vec![(text, is_error(output, file))]).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,204 @@
+//! The results and checkpoints of runs. They are trees of the store, in a group that has the path of their job.
+
+use std::sync::Arc;
+
+use base::ids::{AgentId, GroupId, InstanceId, JobId, RunId, TaskId, TreeId, TreeKey};
+use base::limits::{RESULT_BYTES_MAX, RESULT_TREES_MAX};
+use base::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{RefusalReason, RunOutcome, State, StoreRefusal, TreeRecord};
+
+/// What a tree has of a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SavedFiles {
+    /// The run.
+    pub run: RunId,
+    /// A checkpoint has one task and one path.
+    pub is_checkpoint: bool,
+    /// What was looked for in the sandboxes.
+    pub paths: Vec<String>,
+    /// Counted from the end of the run.
+    pub keep_seconds: u32,
+    /// Each has a directory in the tree.
+    pub tasks: Vec<SavedTask>,
+}
+
+/// A task of the run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedTask {
+    /// Its instance.
+    pub instance: Uuid,
+    /// Its incarnation.
+    pub attempt: u32,
+    /// Such as `index-7` or `worker-0`.
+    pub name: Option<String>,
+}
+
+/// A tree that these agents have on disk, and that is to be recorded.
+#[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs, reason = "the fields of commands say what they are")]
+pub struct SaveTree {
+    pub key: TreeKey,
+    pub bytes: u64,
+    pub holders: Vec<AgentId>,
+    pub files: SavedFiles,
+    /// An earlier tree of results, which this one contains.
+    pub extends: Option<TreeId>,
+}
+
+base::tagged_fields!(SavedFiles {
+    1 run;
+    2 is_checkpoint = false;
+    3 paths = Vec::new();
+    4 keep_seconds;
+    5 tasks;
+});
+base::tagged_fields!(SaveTree {
+    1 key;
+    2 bytes;
+    3 holders;
+    4 files;
+    5 extends = None;
+});
+base::serde_as_tagged_fields!(SavedFiles, SaveTree);
+
+/// Why files of a task were not saved.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{} not saved in the store: {reason}", if *.is_checkpoint { "a checkpoint was" } else { "results were" })]
+#[allow(missing_docs, reason = "the fields of commands say what they are")]
+pub struct SaveFailure {
+    pub task: TaskId,
+    pub is_checkpoint: bool,
+    pub reason: String,
+}
+
+/// The space for the results and checkpoints of a group's jobs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SavedSpace {
+    /// The group.
+    pub group: GroupId,
+    /// Their size.
+    pub bytes: u64,
+    /// Its limit.
+    pub max_bytes: u64,
+    /// The number of their trees.
+    pub trees: usize,
+}
+
+/// A tree, its record, and what that says of a run.
+pub type SavedTree<'a> = (&'a TreeKey, &'a Arc<TreeRecord>, &'a SavedFiles);
+
+impl SavedFiles {
+    /// Returns the id of one of its tasks.
+    pub fn id_of(&self, task: &SavedTask) -> TaskId {
+        TaskId {
+            instance: InstanceId { owner: self.run.clone().into(), uuid: task.instance },
+            incarnation: task.attempt,
+        }
+    }
+}
+
+impl SavedSpace {
+    /// Checks that a tree of this size fits, in place of another one if given.
+    pub fn check(&self, bytes: u64, replaced: Option<&TreeRecord>) -> Result<(), StoreRefusal> {
+        let added = bytes.saturating_sub(replaced.map_or(0, |record| record.bytes));
+        let fits = added <= self.max_bytes.saturating_sub(self.bytes)
+            && (replaced.is_some() || self.trees < RESULT_TREES_MAX);
+        if fits { Ok(()) } else { Err(StoreRefusal::OverBudget(self.clone())) }
+    }
+}
+
+impl State {
+    /// Returns the trees of a job's runs.
+    pub fn saved_of_job(&self, job: &JobId) -> impl Iterator<Item = SavedTree<'_>> + use<'_> {
+        let trees = GroupId::parse(&job.path()).into_iter().flat_map(|group| {
+            let key = |byte| TreeKey { group: group.clone(), tree: TreeId([byte; 32]) };
+            self.store.trees.range(key(0)..=key(u8::MAX))
+        });
+        trees.filter_map(|(key, record)| Some((key, record, record.saved.as_deref()?)))
+    }
+
+    /// Returns the trees of a run.
+    pub fn saved_of_run(&self, run: &RunId) -> Vec<SavedTree<'_>> {
+        self.saved_of_job(&run.job).filter(|(.., files)| files.run == *run).collect()
+    }
+
+    /// Returns when the tree of a run may be forgotten; `None` while that is active, and for other trees.
+    pub fn expiry_of_saved(&self, record: &TreeRecord) -> Option<Timestamp> {
+        let files = record.saved.as_ref().filter(|files| !self.runs.contains_key(&files.run))?;
+        let Some(job) = self.job(&files.run.job) else { return Some(record.used_at) };
+        Some(match job.ended_run(&files.run) {
+            Some(run) if files.is_checkpoint && run.outcome == RunOutcome::Succeeded => run.ended_at,
+            run => run.map_or(record.used_at, |run| run.ended_at).plus_seconds(files.keep_seconds.into()),
+        })
+    }
+
+    fn checkpoint_of(&self, run: &RunId, instance: Uuid) -> Option<SavedTree<'_>> {
+        let is_own = |files: &SavedFiles| {
+            files.is_checkpoint && files.tasks.iter().any(|task| task.instance == instance)
+        };
+        self.saved_of_run(run).into_iter().find(|(.., files)| is_own(files))
+    }
+
+    /// Returns the checkpoint from which a task continues. In data-parallel training only the first instance writes one, and all read it.
+    pub fn checkpoint_for(&self, task: &TaskId) -> Option<TreeId> {
+        let run = self.runs.get(task.run()?)?;
+        let first = || run.gang.as_ref().and_then(|_| self.checkpoint_of(&run.info.id, run.info.instance));
+        self.checkpoint_of(&run.info.id, task.instance.uuid).or_else(first).map(|(key, ..)| key.tree)
+    }
+
+    /// Returns the budget of a job: that of the nearest group whose policy sets one, or else of its top-level group.
+    pub fn saved_space(&self, job: &JobId) -> SavedSpace {
+        let owner = |path: &GroupId| {
+            let has_budget = |group: &GroupId| {
+                self.access.policies.get(group).is_some_and(|own| own.policy.max_results.is_some())
+            };
+            let mut around = std::iter::successors(Some(path.clone()), GroupId::parent);
+            around
+                .find(|group| has_budget(group) || group.is_top_level() && group != path)
+                .unwrap_or_else(GroupId::root)
+        };
+        let group = GroupId::parse(&job.path()).map_or_else(|_| GroupId::root(), |path| owner(&path));
+        let max_bytes = self
+            .access
+            .policy_in(&group)
+            .max_results
+            .map_or(RESULT_BYTES_MAX, |mib| mib.saturating_mul(1 << 20));
+        let mut space = SavedSpace { group, bytes: 0, max_bytes, trees: 0 };
+        let saved: Vec<_> = self.store.trees.iter().filter(|(_, record)| record.saved.is_some()).collect();
+        let own = saved
+            .chunk_by(|a, b| a.0.group == b.0.group)
+            .filter(|of_job| owner(&of_job[0].0.group) == space.group);
+        for (_, record) in
+            own.flatten().filter(|(_, record)| self.expiry_of_saved(record).is_none_or(|at| at > self.now))
+        {
+            space.bytes += record.bytes;
+            space.trees += 1;
+        }
+        space
+    }
+
+    /// Checks that a tree may be recorded, and returns the one that it replaces.
+    pub fn check_save(&self, save: &SaveTree) -> Result<Option<SavedTree<'_>>, RefusalReason> {
+        let files = &save.files;
+        let task = files.tasks.first().ok_or(StoreRefusal::TaskGone)?;
+        let replaced = match files.is_checkpoint {
+            true => self.checkpoint_of(&files.run, task.instance),
+            false => {
+                self.saved_of_run(&files.run).into_iter().find(|(key, ..)| Some(key.tree) == save.extends)
+            }
+        };
+        let is_stale = files.is_checkpoint && !self.tasks.contains_key(&files.id_of(task));
+        if is_stale && !mutants::is_enabled(mutants::Mutant::AcceptStaleCheckpoint) {
+            return Err(StoreRefusal::TaskGone.into());
+        }
+        let space = self.saved_space(&files.run.job);
+        space.check(save.bytes, replaced.map(|(_, record, _)| &**record))?;
+        if replaced.is_none() {
+            self.store.check_new_tree(&save.key, &space.group)?;
+        }
+        Ok(replaced)
+    }
+}
