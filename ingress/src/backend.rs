@@ -1,6 +1,7 @@
 //! One task's address: whether it answers, and the pooled connections to it.
 
 pub mod liveness;
+pub mod tls;
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -15,6 +16,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use routes::{BackendProtocol, PortTransport};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -27,6 +29,7 @@ use crate::limits::{
 };
 use crate::peer::Upload;
 use liveness::WatchedStream;
+use tls::{TlsClient, TlsPeer};
 
 /// A backend, shared by all routes and tables that name it. Only tables and traffic in flight hold strong references.
 pub struct Backend {
@@ -34,6 +37,7 @@ pub struct Backend {
     /// The value of sticky cookies, which is the same on every ingress.
     pub token: u64,
     transport: PortTransport,
+    tls: Option<TlsClient>,
     ejected: AtomicBool,
     /// When its machine last acknowledged something, on any connection.
     heard: LastSeen,
@@ -81,12 +85,17 @@ impl Backend {
             address,
             token,
             transport,
+            tls: None,
             ejected: false.into(),
             heard: LastSeen::now(),
             silent: false.into(),
             given_up: watch::Sender::new(false),
             pools,
         }
+    }
+
+    pub fn with_tls(self, peer: Option<&TlsPeer>) -> Self {
+        Self { tls: peer.map(|peer| TlsClient::new(peer, self.address.ip())), ..self }
     }
 
     /// Notes that the backend's machine acknowledged something `ago`.
@@ -174,7 +183,25 @@ impl Backend {
 
     /// Opens an HTTP connection, which runs on the caller's thread.
     pub async fn open(self: &Arc<Self>, worker: usize, protocol: BackendProtocol) -> io::Result<BackendLink> {
-        let stream = TokioIo::new(WatchedStream::new(self.connect().await?, self)?);
+        let stream = WatchedStream::new(self.connect().await?, self)?;
+        match &self.tls {
+            None => self.handshake(stream, worker, protocol).await,
+            Some(tls) => {
+                Box::pin(async {
+                    self.handshake(tls.connect(stream, protocol).await?, worker, protocol).await
+                })
+                .await
+            }
+        }
+    }
+
+    async fn handshake(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        worker: usize,
+        protocol: BackendProtocol,
+    ) -> io::Result<BackendLink> {
+        let stream = TokioIo::new(stream);
         if protocol == BackendProtocol::Http1 {
             let mut builder = http1::Builder::new();
             // One copy of a small message costs less than a vectored write.

@@ -1,6 +1,6 @@
 //! The accounting of one request, and the body of its response, which carries it to the end.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
@@ -8,7 +8,8 @@ use std::task::{Context, Poll, ready};
 use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
-use http_body_util::{Either, Full};
+use http_body_util::Either;
+use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::http::request::Parts;
 use hyper::{Method, Uri, Version};
@@ -32,6 +33,8 @@ pub struct HttpExchange {
     pub link: Option<BackendLink>,
     /// Whether the response refuses an upload and ends with its connection, which the unread upload turns into a reset.
     pub ends_with_reset: bool,
+    /// Whether the client uses HTTPS, if only up to a proxy in front.
+    pub is_https: bool,
     started: Instant,
     status: Option<u16>,
     bytes: usize,
@@ -40,6 +43,8 @@ pub struct HttpExchange {
 
 struct LoggedRequest {
     log: SyncSender<String>,
+    client: IpAddr,
+    cause: Option<&'static str>,
     method: Method,
     host: String,
     uri: Uri,
@@ -55,6 +60,7 @@ impl HttpExchange {
             backend: None,
             link: None,
             ends_with_reset: false,
+            is_https: false,
             started,
             status: None,
             bytes: 0,
@@ -63,12 +69,23 @@ impl HttpExchange {
     }
 
     /// Keeps what the access log needs of the request, if there is such a log.
-    pub fn describe(&mut self, dataplane: &Dataplane, head: &Parts, target: Option<&RequestTarget>) {
+    pub fn describe(
+        &mut self,
+        dataplane: &Dataplane,
+        head: &Parts,
+        target: Option<&RequestTarget>,
+        client: IpAddr,
+    ) {
         self.logged = dataplane.access_log.clone().map(|log| {
             let host = target.map_or("", |target| target.host_and_port().0).to_owned();
             let (method, uri) = (head.method.clone(), head.uri.clone());
-            Box::new(LoggedRequest { log, method, host, uri, version: head.version })
+            Box::new(LoggedRequest { log, client, cause: None, method, host, uri, version: head.version })
         });
+    }
+
+    /// Notes for the access log why the ingress answers by itself.
+    pub fn refused(&mut self, cause: &'static str) {
+        self.logged.iter_mut().for_each(|request| request.cause = Some(cause.trim_end()));
     }
 
     /// Counts the response as it begins, since a stream may go on for hours.
@@ -84,7 +101,7 @@ impl HttpExchange {
         // The query is left out, because it often holds secrets.
         let line = json!({
             "time": SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as f64 / 1e3,
-            "client": self.occupation.0.ip,
+            "client": request.client,
             "method": request.method.as_str(),
             "host": request.host,
             "path": request.uri.path(),
@@ -94,6 +111,7 @@ impl HttpExchange {
             "seconds": self.started.elapsed().as_micros() as f64 / 1e6,
             "app": self.settings.as_ref().map(|settings| &settings.route.app),
             "backend": backend,
+            "error": request.cause,
         });
         let _ = request.log.try_send(format!("{line}\n"));
     }
@@ -113,8 +131,10 @@ impl Drop for HttpExchange {
     }
 }
 
-/// The content of a response: that of a backend, or a text of the ingress.
-pub type ResponseContent = Either<Incoming, Full<Bytes>>;
+pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The content of a response: that of a backend as it is, or what the ingress makes.
+pub type ResponseContent = Either<Incoming, UnsyncBoxBody<Bytes, BodyError>>;
 
 /// The body of a response on its way to the client.
 pub struct ResponseStream {

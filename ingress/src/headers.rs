@@ -5,18 +5,19 @@ use hyper::header::{
     SET_COOKIE, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use hyper::http::request::Parts;
+use hyper::http::uri::{PathAndQuery, Scheme};
 use hyper::{Method, StatusCode, Uri, Version};
 use routes::{BackendProtocol, HttpRoute};
 
+use crate::front::Visitor;
 use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX};
-use crate::peer::{Downstream, Entrance};
 
-/// A response of the ingress itself: its status and its text.
+/// A response of the ingress itself: its status and its cause, which the client only learns with 4xx.
 #[derive(Clone, Copy)]
 pub struct OwnAnswer(pub StatusCode, pub &'static str);
 
 const BAD_HOST: OwnAnswer = OwnAnswer(StatusCode::BAD_REQUEST, "The request needs exactly one valid host.\n");
-const BAD_PATH: OwnAnswer = OwnAnswer(StatusCode::BAD_REQUEST, "The path of the request is invalid.\n");
+pub const BAD_PATH: OwnAnswer = OwnAnswer(StatusCode::BAD_REQUEST, "The path of the request is invalid.\n");
 
 /// What a request asks for, as the client wrote it.
 pub struct RequestTarget {
@@ -76,13 +77,18 @@ impl RequestTarget {
         authority.rsplit_once(':').filter(|_| !authority.ends_with(']')).unwrap_or((authority, ""))
     }
 
+    /// Returns the query with its `?`.
+    pub fn query(&self) -> &str {
+        self.path_and_query().find('?').map_or("", |start| &self.path_and_query()[start..])
+    }
+
     pub fn path_and_query(&self) -> &str {
         self.uri.path_and_query().map_or("/", |target| target.as_str())
     }
 }
 
 /// Returns whether a backend might resolve `path` to something outside the prefix that it seems to have.
-fn climbs(path: &str) -> bool {
+pub fn climbs(path: &str) -> bool {
     if !path.contains("..") && !path.contains('%') {
         return false;
     }
@@ -91,13 +97,17 @@ fn climbs(path: &str) -> bool {
     decoded.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
 }
 
-fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName, separator: char) -> impl Iterator<Item = &'a str> {
+pub fn tokens<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+    separator: char,
+) -> impl Iterator<Item = &'a str> {
     let values =
         headers.get_all(name).into_iter().filter_map(|value| std::str::from_utf8(value.as_bytes()).ok());
     values.flat_map(move |value| value.split(separator)).map(str::trim)
 }
 
-fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+pub fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     tokens(headers, name, ',').any(|found| found.eq_ignore_ascii_case(token))
 }
 
@@ -154,13 +164,38 @@ fn is_reserved(name: &str) -> bool {
     name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy")
 }
 
+/// Removes a header, also where it has other signs for `-`.
+pub fn remove_in_any_spelling(headers: &mut HeaderMap, name: &HeaderName) {
+    let name = name.as_str();
+    let letter = |byte: u8| byte.is_ascii_alphanumeric().then_some(byte);
+    let is_alike =
+        |other: &str| other.len() == name.len() && other.bytes().map(letter).eq(name.bytes().map(letter));
+    while let Some(found) = headers.keys().find(|other| is_alike(other.as_str())).cloned() {
+        headers.remove(found);
+    }
+}
+
+/// Returns the prefix that a route removes from a request, and the path and query that are left.
+pub fn stripped<'a>(route: &'a HttpRoute, target: &RequestTarget) -> Option<(&'a str, String)> {
+    let path = target.uri.path();
+    let own = route.path.trim_end_matches('/');
+    let (prefix, rest) = match route.strip_prefix && !own.is_empty() {
+        true => (own, route.path_after_prefix(path)?),
+        false => route
+            .strip_prefixes
+            .iter()
+            .find_map(|prefix| Some((prefix.as_str(), path.strip_prefix(prefix)?)))?,
+    };
+    Some((prefix, format!("/{}{}", rest.trim_start_matches('/'), target.query())))
+}
+
 /// Turns the head of a client's request into that for a backend of `route`.
 pub fn rewrite_request(
     head: &mut Parts,
     target: &RequestTarget,
     route: &HttpRoute,
     protocol: BackendProtocol,
-    peer: &Downstream,
+    visitor: Visitor,
 ) -> Result<(), OwnAnswer> {
     let headers = &mut head.headers;
     let wants_trailers = has_token(headers, &TE, "trailers");
@@ -170,30 +205,32 @@ pub fn rewrite_request(
     if wants_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    let scheme = if peer.entrance == Entrance::Https { "https" } else { "http" };
-    headers.insert(const { HeaderName::from_static("x-forwarded-for") }, peer.ip_header.clone());
-    headers.insert(const { HeaderName::from_static("x-real-ip") }, peer.ip_header.clone());
+    let scheme = if visitor.is_https { "https" } else { "http" };
+    headers.insert(const { HeaderName::from_static("x-forwarded-for") }, visitor.ip_header.clone());
+    headers.insert(const { HeaderName::from_static("x-real-ip") }, visitor.ip_header);
     headers.insert(const { HeaderName::from_static("x-forwarded-proto") }, HeaderValue::from_static(scheme));
     headers.insert(const { HeaderName::from_static("x-forwarded-host") }, target.authority.clone());
-    headers.insert(const { HeaderName::from_static("x-forwarded-port") }, peer.port_header.clone());
+    headers.insert(const { HeaderName::from_static("x-forwarded-port") }, visitor.port_header);
 
-    let (path, prefix) = (target.uri.path(), route.path.trim_end_matches('/'));
+    let path = target.uri.path();
     let mut uri = hyper::http::uri::Parts::default();
     uri.path_and_query = target.uri.path_and_query().cloned();
-    if let Some(rest) = route.path_after_prefix(path).filter(|_| !prefix.is_empty()) {
-        if climbs(path) || climbs(rest) {
-            return Err(BAD_PATH);
-        }
-        if route.strip_prefix {
-            let query = &target.path_and_query()[path.len()..];
-            let stripped = format!("/{}{query}", rest.trim_start_matches('/'));
-            uri.path_and_query = Some(stripped.try_into().or(Err(BAD_PATH))?);
-            headers.insert("x-forwarded-prefix", HeaderValue::from_str(prefix).or(Err(BAD_PATH))?);
-        }
+    if route.path.len() > 1 && route.path_after_prefix(path).is_some_and(|rest| climbs(path) || climbs(rest))
+    {
+        return Err(BAD_PATH);
+    }
+    if let Some((prefix, rest)) = stripped(route, target) {
+        let rest = rest.parse::<PathAndQuery>().ok().filter(|rest| !climbs(rest.path()));
+        uri.path_and_query = Some(rest.ok_or(BAD_PATH)?);
+        headers.insert("x-forwarded-prefix", HeaderValue::from_str(prefix).or(Err(BAD_PATH))?);
     }
     if protocol == BackendProtocol::H2c {
         headers.remove(HOST);
-        uri.scheme = Some(hyper::http::uri::Scheme::HTTP);
+        uri.scheme = Some(if route.rules.as_ref().is_some_and(|rules| rules.https) {
+            Scheme::HTTPS
+        } else {
+            Scheme::HTTP
+        });
         uri.authority = Some(target.authority.as_bytes().try_into().or(Err(BAD_HOST))?);
         head.version = Version::HTTP_2;
     } else {

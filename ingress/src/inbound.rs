@@ -23,6 +23,7 @@ use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
 use crate::backend::liveness::keep_alive;
+use crate::backend::tls::crypto_provider;
 use crate::escaping::TargetEscaper;
 use crate::limits::{
     BUFFER_BYTES, HALF_CLOSE_TIMEOUT, HALF_CLOSE_WINDOW, LINGER, SEND_TIMEOUT, STREAM_WINDOW_BYTES,
@@ -30,7 +31,9 @@ use crate::limits::{
 };
 use crate::peer::{Downstream, Entrance, Occupation};
 use crate::proxy;
-use crate::routing::{Dataplane, crypto_provider};
+use crate::proxy_protocol::ConnectionEnds;
+use crate::read_ahead::ReadAhead;
+use crate::routing::Dataplane;
 
 const SLOW_HEAD: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 /// How often a connection that its client has half closed looks whether the response is over.
@@ -80,16 +83,19 @@ impl HttpFrontend {
     }
 
     /// Serves a connection to its end, which includes a tunnel that it turns into.
-    pub async fn serve(&self, stream: TcpStream, entrance: Entrance, worker: usize) -> io::Result<()> {
+    pub async fn serve(
+        &self,
+        stream: TcpStream,
+        ends: ConnectionEnds,
+        entrance: Entrance,
+        worker: usize,
+    ) -> io::Result<()> {
         keep_alive(&stream)?;
         SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT))?;
-        let peer = Arc::new(Downstream::new(
-            entrance,
-            worker,
-            stream.peer_addr()?.ip(),
-            stream.local_addr()?.port(),
-        ));
+        let peer = Arc::new(Downstream::new(entrance, worker, ends.client.ip(), ends.server.port()));
         let stream: BoxedTransport = if entrance == Entrance::Https {
+            let (input, output) = stream.into_split();
+            let stream = tokio::io::join(ReadAhead::new(input), output);
             Box::new(timeout(self.dataplane.options.head_timeout, Box::pin(self.tls.accept(stream))).await??)
         } else {
             Box::new(stream)

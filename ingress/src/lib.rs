@@ -5,6 +5,7 @@
 //! | `process`, `control`, `handover` | Start and end, the control socket, and replacing a running process |
 //! | `listeners`, `inbound`, `peer`, `escaping` | Listening sockets, and the connections of HTTP clients |
 //! | `proxy`, `headers`, `exchange` | One request: routing and retries, what is rewritten, and its accounting |
+//! | `rules`, `pages` | The rules of a route, and the responses of the ingress itself |
 //! | `forwarding`, `datagrams`, `shared_port` | TCP and UDP ports |
 //! | `routing`, `balancer`, `backend` | The table in effect, the choice of a backend, and connections to it |
 //!
@@ -21,6 +22,7 @@ mod datagrams;
 mod escaping;
 mod exchange;
 mod forwarding;
+mod front;
 mod handover;
 mod headers;
 mod inbound;
@@ -28,10 +30,14 @@ pub mod limits;
 mod listeners;
 mod metrics;
 mod options;
+mod pages;
 mod peer;
 mod process;
 mod proxy;
+mod proxy_protocol;
+mod read_ahead;
 mod routing;
+mod rules;
 mod shared_port;
 #[cfg(test)]
 mod tests;

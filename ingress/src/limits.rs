@@ -77,3 +77,8 @@ pub const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 pub const ACCESS_LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Lines that wait for the access log's disk. Further ones are dropped, so that the disk cannot delay requests.
 pub const ACCESS_LOG_QUEUE_MAX: usize = 16_384;
+
+/// The clients that one rate limit tells apart, in about 4 MB. Further ones share a single allowance.
+pub const RATE_CLIENTS_MAX: usize = 65_536;
+/// How long a request may wait for its password to be hashed, or for an authentication service.
+pub const AUTH_TIMEOUT: Duration = Duration::from_secs(10);

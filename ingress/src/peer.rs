@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -159,6 +159,8 @@ pub struct UploadProgress {
     pub last_frame: LastSeen,
     pub awaits_client: AtomicBool,
     pub broken: AtomicBool,
+    /// How many more bytes the route allows; negative once the body is too large.
+    pub room: AtomicI64,
 }
 
 /// The body of a request on its way to a backend. The default is an empty one.
@@ -166,12 +168,13 @@ pub struct UploadProgress {
 pub struct Upload(Option<(Incoming, Arc<UploadProgress>, Occupation)>);
 
 impl Upload {
-    pub fn new(body: Incoming, peer: &Arc<Downstream>) -> Self {
+    pub fn new(body: Incoming, peer: &Arc<Downstream>, bytes_max: u64) -> Self {
         Self((!body.is_end_stream()).then(|| {
             let progress = UploadProgress {
                 last_frame: LastSeen::now(),
                 awaits_client: false.into(),
                 broken: false.into(),
+                room: bytes_max.try_into().unwrap_or(i64::MAX).into(),
             };
             (body, Arc::new(progress), Occupation::new(peer.clone(), peer.is_http2()))
         }))
@@ -185,12 +188,12 @@ impl Upload {
 
 impl Body for Upload {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let Some((body, progress, occupation)) = &mut self.0 else { return Poll::Ready(None) };
         let polled = Pin::new(&mut *body).poll_frame(cx);
         if matches!(polled, Poll::Ready(None)) || body.is_end_stream() {
@@ -201,8 +204,12 @@ impl Body for Upload {
             progress.broken.store(frame.is_err(), Relaxed);
             progress.last_frame.touch();
             occupation.touch();
+            let bytes = frame.as_ref().ok().and_then(Frame::data_ref).map_or(0, Bytes::len) as i64;
+            if progress.room.fetch_sub(bytes, Relaxed) < bytes {
+                return Poll::Ready(Some(Err("the body is too large".into())));
+            }
         }
-        polled
+        polled.map_err(Into::into)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -1,23 +1,23 @@
 //! Answers one request: finds its route, and tries backends until one responds.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{Either, Full};
+use http_body_util::Either;
 use hyper::body::{Body, Incoming};
 use hyper::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, STRICT_TRANSPORT_SECURITY,
-    TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, HeaderValue, RETRY_AFTER, STRICT_TRANSPORT_SECURITY, TRANSFER_ENCODING,
+    UPGRADE,
 };
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
-use routes::BackendProtocol;
+use routes::{BackendProtocol, HttpRoute, PageKind, paths};
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::time::{Instant, timeout_at};
 
@@ -25,10 +25,13 @@ use crate::backend::Backend;
 use crate::backend::liveness::WatchedStream;
 use crate::balancer::{Balancer, FailedAttempts};
 use crate::exchange::{HttpExchange, ResponseContent, ResponseStream};
+use crate::front::Visitor;
 use crate::headers::{self, OwnAnswer, RequestTarget};
 use crate::limits::REQUEST_TIMEOUT;
+use crate::pages::{self, Refusal};
 use crate::peer::{Entrance, Occupation, Upload, UploadProgress};
-use crate::routing::{Dataplane, RouteSettings};
+use crate::routing::{Dataplane, LiveRoute, RouteSettings, Routing};
+use crate::rules::compression;
 
 /// Not 404, which clients and crawlers take as final: the table may be on its way. marathon-lb answers the same.
 const NO_ROUTE: OwnAnswer =
@@ -41,7 +44,11 @@ const BACKEND_SLOW: OwnAnswer = OwnAnswer(StatusCode::GATEWAY_TIMEOUT, "The app 
 const BODY_SLOW: OwnAnswer =
     OwnAnswer(StatusCode::REQUEST_TIMEOUT, "The request's body did not arrive in time.\n");
 const BODY_BROKEN: OwnAnswer = OwnAnswer(StatusCode::BAD_REQUEST, "The request's body is malformed.\n");
+const BODY_LARGE: OwnAnswer = OwnAnswer(StatusCode::PAYLOAD_TOO_LARGE, "The request's body is too large.");
+const MAINTENANCE: OwnAnswer = OwnAnswer(StatusCode::SERVICE_UNAVAILABLE, "The app is under maintenance.");
 
+/// When clients and crawlers are to come back during maintenance.
+const MAINTENANCE_RETRY_SECONDS: u32 = 60;
 /// How often a request that can be repeated looks whether its backend has fallen silent.
 const SILENCE_CHECK: Duration = Duration::from_millis(250);
 
@@ -61,12 +68,14 @@ pub async fn answer(
     let client_upgrade = head.extensions.remove::<OnUpgrade>();
     let mut response = match route(&dataplane, &mut exchange, head, body).await {
         Ok(response) => response,
-        Err(OwnAnswer(status, text)) => own_response(status, if bodiless { "" } else { text }.into()),
+        Err(refusal) => {
+            exchange.refused(refusal.answer.1);
+            let app = exchange.settings.as_ref().map_or("", |settings| &settings.route.app);
+            refusal.page(&dataplane.routing.load().pages, app, bodiless)
+        }
     };
     exchange.answered(&dataplane, response.status().as_u16());
-    if exchange.occupation.0.entrance == Entrance::Https
-        && exchange.settings.as_ref().is_some_and(|it| it.route.hsts)
-    {
+    if exchange.is_https && exchange.settings.as_ref().is_some_and(|it| it.route.hsts) {
         // Half a year, as in marathon-lb.
         let policy = HeaderValue::from_static("max-age=15768000");
         response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert(policy);
@@ -82,11 +91,27 @@ pub async fn answer(
     Ok(response.map(|content| ResponseStream { content, exchange: Some(exchange) }))
 }
 
-fn own_response(status: StatusCode, text: Bytes) -> Response<ResponseContent> {
-    let mut response = Response::new(Either::Right(Full::new(text)));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-    response
+/// Finds the route by the normalized path. The backend gets that too, unless it makes no difference to routes and rules: some
+/// apps give `//` a meaning, or check a signature of the path.
+fn find_route<'a>(
+    routing: &'a Routing,
+    entrance: Entrance,
+    target: &mut RequestTarget,
+) -> Result<&'a LiveRoute, OwnAnswer> {
+    let host = target.host_and_port().0;
+    let path = paths::normalize(target.uri.path());
+    let live = routing.find(entrance, host, &path).ok_or(NO_ROUTE)?;
+    let RouteSettings { route, side_doors, .. } = &*live.settings;
+    if side_doors.as_ref().is_some_and(|doors| doors.is_ambiguous(route, host, &path)) {
+        return Err(headers::BAD_PATH);
+    }
+    if let Cow::Owned(path) = path {
+        let as_sent = routing.find(entrance, host, target.uri.path());
+        if side_doors.is_some() || !as_sent.is_some_and(|other| std::ptr::eq(other, live)) {
+            target.uri = (path + target.query()).try_into().or(Err(headers::BAD_PATH))?;
+        }
+    }
+    Ok(live)
 }
 
 /// The way of one request to a backend.
@@ -105,39 +130,83 @@ async fn route(
     exchange: &mut HttpExchange,
     mut head: Parts,
     body: Incoming,
-) -> Result<Response<ResponseContent>, OwnAnswer> {
-    let target = RequestTarget::of(&head);
-    exchange.describe(dataplane, &head, target.as_ref().ok());
-    let (target, peer) = (target?, &exchange.occupation.0);
-    let (settings, sticky) = {
-        let (routing, path) = (dataplane.routing.load(), target.uri.path());
-        let token = path.strip_prefix("/.well-known/acme-challenge/");
+) -> Result<Response<ResponseContent>, Refusal> {
+    let (target, visitor, settings, sticky, auth_tasks) = {
+        let routing = dataplane.routing.load();
+        let visitor = Visitor::of(&routing.front, &exchange.occupation.0, &head.headers);
+        let entrance = exchange.occupation.0.entrance;
+        let target = RequestTarget::of(&head);
+        exchange.describe(dataplane, &head, target.as_ref().ok(), visitor.ip);
+        exchange.is_https = visitor.is_https;
+        let mut target = target?;
+        let token = target.uri.path().strip_prefix("/.well-known/acme-challenge/");
         if let Some(authorization) = token.and_then(|token| routing.challenges.get(token)) {
-            return Ok(own_response(StatusCode::OK, authorization.clone().into()));
+            return Ok(pages::plain(StatusCode::OK, authorization.clone().into()));
         }
-        let live = routing.find(peer.entrance, target.host_and_port().0, path).ok_or(NO_ROUTE)?;
+        let live = find_route(&routing, entrance, &mut target)?;
         let route = &live.settings.route;
         exchange.settings = Some(live.settings.clone());
-        let https_port = dataplane.https_port.load(Relaxed);
-        if https_port != 0 && route.redirect_to_https && !route.http_only && peer.entrance == Entrance::Http {
-            return Ok(redirect(&head.method, https_location(&target, https_port)));
+        if let Some(location) =
+            redirection(route, &target, visitor.is_https, entrance, dataplane.https_port.load(Relaxed))
+        {
+            let is_temporary = route.rules.as_ref().is_some_and(|rules| rules.temporary_redirect);
+            return Ok(pages::redirect(&head.method, location, is_temporary));
         }
+        if let Some(rules) = &live.settings.rules {
+            rules.admit(visitor.ip)?;
+        }
+        if route
+            .maintenance
+            .as_ref()
+            .is_some_and(|open| !open.iter().any(|network| network.contains(&visitor.ip)))
+        {
+            let seconds = MAINTENANCE_RETRY_SECONDS.into();
+            return Err(Refusal::with_header(MAINTENANCE, PageKind::Maintenance, RETRY_AFTER, seconds));
+        }
+        let path = target.uri.path();
         // Only a page has relative links, and other clients may not follow a redirect.
         let is_for_page =
             matches!(head.method, Method::GET | Method::HEAD) && !head.headers.contains_key(UPGRADE);
         if is_for_page && route.needs_final_slash(path) {
-            return Ok(redirect(&head.method, format!("{path}/{}", &target.path_and_query()[path.len()..])));
+            return Ok(pages::redirect(&head.method, format!("{path}/{}", target.query()), false));
         }
         let sticky = route.sticky_cookie.as_ref().and_then(|name| headers::sticky_token(&head.headers, name));
         exchange.backend =
             sticky.and_then(|token| live.balancer.by_token(token)).or_else(|| live.balancer.pick(&[]));
-        (live.settings.clone(), sticky)
+        (target, visitor, live.settings.clone(), sticky, live.auth_tasks.clone())
     };
+    let peer = &exchange.occupation.0;
 
     let upgrade = headers::wanted_upgrade(&head);
     let upgrading = upgrade.is_some();
     let protocol = if upgrading { BackendProtocol::Http1 } else { settings.route.protocol };
-    headers::rewrite_request(&mut head, &target, &settings.route, protocol, peer)?;
+    headers::rewrite_request(&mut head, &target, &settings.route, protocol, visitor)?;
+    if let Some(doors) = &settings.side_doors {
+        doors.remove_identity(&mut head.headers);
+    }
+    let mut bytes_max = u64::MAX;
+    let mut takes_gzip = None;
+    if let Some(rules) = &settings.rules {
+        // A request that is refused has had no backend.
+        let backend = exchange.backend.take();
+        if let Some(passwords) =
+            rules.passwords.as_ref().filter(|passwords| !passwords.recognize(&mut head.headers))
+        {
+            Box::pin(passwords.check(&mut head.headers)).await?;
+        }
+        if let Some(service) = &rules.auth_service
+            && let Some(refusal) = Box::pin(service.ask(auth_tasks, &mut head, &target, peer.worker)).await?
+        {
+            return Ok(refusal);
+        }
+        takes_gzip = rules.written.compress.then(|| compression::is_accepted(&head.headers));
+        rules.edit_request(&mut head.headers);
+        bytes_max = rules.written.max_body_bytes.unwrap_or(bytes_max);
+        if body.size_hint().lower() > bytes_max {
+            return Err(BODY_LARGE.into());
+        }
+        exchange.backend = backend;
+    }
     if let Some(upgrade) = upgrade {
         headers::set_upgrade(&mut head.headers, upgrade);
     }
@@ -148,7 +217,7 @@ async fn route(
     {
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
-    let request = Request::from_parts(head, Upload::new(body, peer));
+    let request = Request::from_parts(head, Upload::new(body, peer, bytes_max));
     let has_body = !request.body().is_end_stream();
     let dispatch = Dispatch {
         dataplane,
@@ -173,12 +242,18 @@ async fn route(
     if let Some(upgrade) = upgrade {
         headers::set_upgrade(response.headers_mut(), upgrade?);
     }
+    if let Some(rules) = &settings.rules {
+        rules.edit_response(response.headers_mut(), exchange.is_https);
+    }
     if let (Some(name), Some(backend)) = (&settings.route.sticky_cookie, &exchange.backend)
         && sticky != Some(backend.token)
     {
         headers::set_sticky_token(response.headers_mut(), name, backend.token);
     }
-    Ok(response.map(Either::Left))
+    Ok(match takes_gzip {
+        Some(is_accepted) => compression::apply(response, is_accepted),
+        None => response.map(Either::Left),
+    })
 }
 
 fn https_location(target: &RequestTarget, https_port: u16) -> String {
@@ -189,15 +264,31 @@ fn https_location(target: &RequestTarget, https_port: u16) -> String {
     format!("https://{host}{port}{}", target.path_and_query())
 }
 
-fn redirect(method: &Method, location: String) -> Response<ResponseContent> {
-    // After 301, clients turn other methods into GET.
-    let status =
-        if method.is_safe() { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
-    let mut response = own_response(status, Bytes::new());
-    if let Ok(location) = location.try_into() {
-        response.headers_mut().insert(LOCATION, location);
+/// Returns where a route sends the client instead of serving it.
+fn redirection(
+    route: &HttpRoute,
+    target: &RequestTarget,
+    is_https: bool,
+    entrance: Entrance,
+    https_port: u16,
+) -> Option<String> {
+    if route.redirect_to_https
+        && !is_https
+        && !route.http_only
+        && https_port != 0
+        && !matches!(entrance, Entrance::Port(_))
+    {
+        return Some(https_location(target, https_port));
     }
-    response
+    let to = route.rules.as_ref()?.redirect.as_ref()?;
+    let stripped = headers::stripped(route, target).filter(|_| route.strip_prefix);
+    let rest = stripped.as_ref().map_or(target.path_and_query(), |(_, rest)| rest);
+    let scheme = if is_https { "https" } else { "http" };
+    Some(match target.host_and_port().1 {
+        _ if to.contains('/') => format!("{}{rest}", to.trim_end_matches('/')),
+        "" => format!("{scheme}://{to}{rest}"),
+        port => format!("{scheme}://{to}:{port}{rest}"),
+    })
 }
 
 impl Dispatch<'_> {
@@ -228,6 +319,9 @@ impl Dispatch<'_> {
                 let leaves = repeatable.then_some(&**backend);
                 let sent = self.in_time(pin!(link.send(request)), progress.as_deref(), leaves).await?;
                 let unsent = match sent {
+                    _ if progress.as_ref().is_some_and(|upload| upload.room.load(Relaxed) < 0) => {
+                        return Err(BODY_LARGE);
+                    }
                     Some(Ok(response)) => {
                         exchange.link = Some(link);
                         return Ok(response);
@@ -313,7 +407,12 @@ fn copy_of(request: &Request<Upload>) -> Request<Upload> {
 /// Copies bytes both ways after a switch of protocols. The exchange lasts as long as the tunnel.
 async fn tunnel(client: OnUpgrade, backend: OnUpgrade, exchange: HttpExchange) -> Option<()> {
     let mut client = TokioIo::new(client.await.ok()?);
-    let parts = backend.await.ok()?.downcast::<TokioIo<WatchedStream>>().ok()?;
+    let parts = match backend.await.ok()?.downcast::<TokioIo<WatchedStream>>() {
+        Ok(parts) => parts,
+        Err(encrypted) => {
+            return copy_bidirectional(&mut client, &mut TokioIo::new(encrypted)).await.ok().map(drop);
+        }
+    };
     let mut backend = parts.io.into_inner().into_tunnel(exchange.backend.as_ref()?).ok()?;
     client.write_all(&parts.read_buf).await.ok()?;
     client.flush().await.ok()?;

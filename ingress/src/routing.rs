@@ -9,20 +9,22 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use routes::{
-    AppTraffic, HostMap, HttpRoute, IngressProblem, PemCertificate, PortTransport, RouteIndex, RoutingTable,
-    WeightedBackend,
+    AppTraffic, AuthUrl, HostMap, HttpRoute, IngressProblem, PemCertificate, PortTransport, RouteIndex,
+    RoutingTable, WeightedBackend, paths,
 };
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_util::sync::CancellationToken;
 
 use crate::backend::Backend;
+use crate::backend::tls::{TlsPeer, Trust, crypto_provider};
 use crate::balancer::Balancer;
 use crate::metrics::TrafficCounters;
 use crate::options::IngressOptions;
 use crate::peer::Entrance;
+use crate::rules::LiveRules;
+use crate::rules::side_doors::SideDoors;
 
 /// What all connections of a process share.
 pub struct Dataplane {
@@ -42,12 +44,17 @@ pub struct Dataplane {
 pub struct RouteSettings {
     /// The route, without hosts and backends.
     pub route: HttpRoute,
+    pub rules: Option<Arc<LiveRules>>,
+    /// `None` unless some route of the app restricts access.
+    pub side_doors: Option<Arc<SideDoors>>,
     pub counters: Arc<TrafficCounters>,
 }
 
 /// An HTTP route in effect.
 pub struct LiveRoute {
     pub settings: Arc<RouteSettings>,
+    /// The tasks of the authentication service, if that is an app.
+    pub auth_tasks: Option<Arc<Balancer>>,
     pub balancer: Balancer,
 }
 
@@ -63,6 +70,8 @@ pub struct LivePort {
     pub is_loopback: bool,
     /// See [`routes::PortRoute::is_published`].
     pub is_published: bool,
+    /// See [`routes::PortRoute::proxy_protocol`].
+    pub proxy_protocol: bool,
     pub counters: Arc<TrafficCounters>,
     pub balancer: Balancer,
 }
@@ -76,6 +85,8 @@ pub struct Routing {
     pub ports: HashMap<(PortTransport, u16), LivePort>,
     pub certificates: HostMap<Arc<CertifiedKey>>,
     pub challenges: BTreeMap<String, String>,
+    pub front: routes::FrontProxies,
+    pub pages: BTreeMap<String, String>,
     /// The counters of requests without a route.
     pub unrouted: Arc<TrafficCounters>,
 }
@@ -92,7 +103,9 @@ impl Routing {
 /// Turns tables into `Routing`s that share backends, counters and parsed keys with their predecessors.
 #[derive(Default)]
 pub struct TableCompiler {
-    backends: HashMap<(PortTransport, SocketAddr), Weak<Backend>>,
+    backends: HashMap<(PortTransport, SocketAddr, Option<TlsPeer>), Weak<Backend>>,
+    /// Those of the last table, by app and address.
+    rules: BTreeMap<(String, String), Arc<LiveRules>>,
     counters: HashMap<String, Weak<TrafficCounters>>,
     keys: HashMap<PemCertificate, Arc<CertifiedKey>>,
     /// The backends of the last table.
@@ -109,10 +122,14 @@ fn revive<T>(slot: &mut Weak<T>, create: impl FnOnce() -> T) -> Arc<T> {
 }
 
 impl TableCompiler {
-    pub fn compile(&mut self, table: RoutingTable, workers: usize) -> Routing {
+    pub fn compile(&mut self, mut table: RoutingTable, workers: usize) -> Routing {
         self.listed.clear();
         self.problems.clear();
-        let alive: BTreeSet<_> = table.alive().collect();
+        let of_services = table.routes.iter().flat_map(|route| &route.auth_backends);
+        let alive: BTreeSet<_> = table.alive().chain(of_services.map(|backend| backend.address)).collect();
+        table.routes.iter_mut().for_each(|route| route.path = paths::normalize(&route.path).into_owned());
+        let side_doors = SideDoors::by_app(&table.routes);
+        let mut known_rules = std::mem::take(&mut self.rules);
         let mut routing = Routing {
             index: RouteIndex::new(&table.routes),
             routes: Vec::with_capacity(table.routes.len()),
@@ -120,31 +137,66 @@ impl TableCompiler {
             ports: HashMap::new(),
             certificates: self.certificates(table.certificates),
             challenges: table.challenges,
+            front: table.front,
+            pages: table.pages,
             unrouted: self.counters(""),
         };
         for mut route in table.routes {
+            let written = route.rules.as_deref();
+            let tls = written.filter(|rules| rules.https).map(|_| match route.backend_ca.clone() {
+                Some(roots) => TlsPeer { name: None, trust: Trust::Roots(roots) },
+                None => TlsPeer { name: route.hosts.first().cloned(), trust: Trust::Anyone },
+            });
             let LivePort { counters, balancer, .. } =
-                self.balance(&route.app, &route.backends, PortTransport::Tcp, workers);
+                self.balance(&route.app, &route.backends, PortTransport::Tcp, tls, workers);
+            let auth_url = written.and_then(|rules| AuthUrl::parse(&rules.forward_auth.as_ref()?.url));
+            let auth_tasks = auth_url.filter(AuthUrl::names_app).map(|url| {
+                let tls = url.is_https.then(|| TlsPeer { name: Some(url.host.into()), trust: Trust::Anyone });
+                self.balance(&route.app, &route.auth_backends, PortTransport::Tcp, tls, workers)
+                    .balancer
+                    .into()
+            });
+            let rules = written.map(|written| {
+                let key = (
+                    route.app.clone(),
+                    format!("{:?}", (&route.hosts, &route.path, route.path_match, route.port)),
+                );
+                let known = known_rules.remove(&key).filter(|known| known.written == *written);
+                let rules = known.unwrap_or_else(|| LiveRules::new(written, workers).into());
+                self.rules.insert(key, rules.clone());
+                rules
+            });
+            let side_doors = side_doors.get(&route.app).cloned();
             if let Some(port) = route.port {
                 routing.route_ports.entry(port).or_insert(routing.routes.len());
             }
             (route.hosts, route.backends, route.alive) = Default::default();
-            routing
-                .routes
-                .push(LiveRoute { settings: Arc::new(RouteSettings { route, counters }), balancer });
+            let settings = Arc::new(RouteSettings { route, rules, side_doors, counters });
+            routing.routes.push(LiveRoute { settings, auth_tasks, balancer });
         }
         for port in table.ports {
             let live = || LivePort {
                 is_loopback: port.is_loopback,
                 is_published: port.is_published,
-                ..self.balance(&port.app, &port.backends, port.transport, workers)
+                proxy_protocol: port.proxy_protocol,
+                ..self.balance(&port.app, &port.backends, port.transport, None, workers)
             };
             routing.ports.entry((port.transport, port.port)).or_insert_with(live);
         }
         for backend in self.backends.values().filter_map(Weak::upgrade) {
             backend.set_given_up(!alive.contains(&backend.address));
         }
+        self.review_rules();
         routing
+    }
+
+    fn review_rules(&mut self) {
+        self.problems.retain(|problem| !matches!(problem, IngressProblem::Rule { .. }));
+        for ((app, _), rules) in &self.rules {
+            self.problems
+                .extend(rules.problem().map(|error| IngressProblem::Rule { app: app.clone(), error }));
+        }
+        self.problems.dedup();
     }
 
     fn counters(&mut self, app: &str) -> Arc<TrafficCounters> {
@@ -156,19 +208,21 @@ impl TableCompiler {
         app: &str,
         backends: &[WeightedBackend],
         transport: PortTransport,
+        tls: Option<TlsPeer>,
         workers: usize,
     ) -> LivePort {
         let counters = self.counters(app);
         let backends = backends.iter().map(|&WeightedBackend { address, weight }| {
             self.listed.insert(address);
-            let slot = self.backends.entry((transport, address)).or_default();
-            (weight.into(), revive(slot, || Backend::new(address, transport, workers)))
+            let slot = self.backends.entry((transport, address, tls.clone())).or_default();
+            (weight.into(), revive(slot, || Backend::new(address, transport, workers).with_tls(tls.as_ref())))
         });
         LivePort {
             balancer: Balancer::new(backends.collect(), counters.total()),
             counters,
             is_loopback: false,
             is_published: false,
+            proxy_protocol: false,
         }
     }
 
@@ -192,7 +246,7 @@ impl TableCompiler {
     /// Returns the backends that have left the table and still carry traffic.
     pub fn draining(&self) -> BTreeSet<SocketAddr> {
         let used = self.backends.iter().filter(|(_, backend)| backend.strong_count() > 0);
-        used.map(|((_, address), _)| *address).filter(|address| !self.listed.contains(address)).collect()
+        used.map(|((_, address, _), _)| *address).filter(|address| !self.listed.contains(address)).collect()
     }
 
     pub fn ejected(&self) -> BTreeSet<SocketAddr> {
@@ -209,16 +263,10 @@ impl TableCompiler {
 
     /// Forgets what is no longer used, and closes idle connections.
     pub fn sweep(&mut self) {
+        self.review_rules();
         self.counters.retain(|_, counters| counters.strong_count() > 0);
         self.backends.retain(|_, backend| backend.upgrade().inspect(|backend| backend.sweep()).is_some());
     }
-}
-
-/// Returns the cryptography of TLS. X25519 comes first, because P-384, which `ring` prefers, costs 2 ms a handshake.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, but static programs can link it")]
-pub fn crypto_provider() -> Arc<CryptoProvider> {
-    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
-    Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
 fn parse(pem: &PemCertificate) -> Result<Arc<CertifiedKey>, Box<dyn Error>> {

@@ -69,6 +69,38 @@ async function useGrpc(ca, signal) {
   }
 }
 
+/** Answers Chromium's prompt for a password, first wrongly, and closes the site for maintenance on the page of its app. */
+async function useRules() {
+  const profile = await openProfile({ bypassCSP: true, ignoreHTTPSErrors: true });
+  const visitor = await profile.newPage();
+  const devtools = await profile.newCDPSession(visitor);
+  const realms = [];
+  // A request may end with its page before it is continued.
+  devtools.on('Fetch.requestPaused', ({ requestId }) => devtools.send('Fetch.continueRequest', { requestId }).catch(() => {}));
+  devtools.on('Fetch.authRequired', ({ requestId, authChallenge }) => {
+    const password = realms.push(authChallenge.realm) === 1 ? 'wrong' : 'open sesame';
+    const authChallengeResponse = { response: 'ProvideCredentials', username: 'ann', password };
+    return devtools.send('Fetch.continueWithAuth', { requestId, authChallengeResponse });
+  });
+  await devtools.send('Fetch.enable', { handleAuthRequests: true });
+  const gets = (status) => until(`the status ${status}`, async () => {
+    return (await visitor.goto(`https://${HOST}:${options.ingress.split(':')[1]}/staff`)).status() === status;
+  });
+  await gets(200);
+  assert.deepEqual(realms, ['Staff', 'Staff']);
+
+  const page = await profile.newPage();
+  await page.goto('/ui/app/site');
+  await page.getByRole('row', { name: /staff.*basicAuth/ }).waitFor();
+  for (const [name, status] of [['Maintenance', 503], ['End maintenance', 200]]) {
+    await page.locator('summary').getByText(name, { exact: true }).click();
+    await page.getByRole('button', { name, exact: true }).click();
+    await gets(status);
+    if (status === 503) assert.deepEqual(await accessibilityFindings(visitor), []);
+  }
+  await profile.close();
+}
+
 /** Deploys an app with routes, uses it with each client, and removes it. */
 export async function useRoutes() {
   await rest('POST', '/v2/apps', {
@@ -78,7 +110,11 @@ export async function useRoutes() {
     mem: 256,
     portDefinitions: [{ port: 0 }, { port: 0, name: 'grpc' }],
     healthChecks: [{ protocol: 'MESOS_HTTP', path: '/', delaySeconds: 0, intervalSeconds: 2, timeoutSeconds: 1, maxConsecutiveFailures: 60 }],
-    routes: [{ host: HOST }, { host: HOST, path: '/echo.Echo', port: 'grpc', http2: true }],
+    routes: [
+      { host: HOST },
+      { host: HOST, path: '/echo.Echo', port: 'grpc', http2: true },
+      { host: HOST, path: '/staff', basicAuth: { realm: 'Staff', users: 'ann:$apr1$abcdefgh$T64oOxnD8c28.dQa.2Lty1' } },
+    ],
   });
   // The ingress gets the task and the certificate some time after the API shows them, and another leader has another CA.
   for (const use of [useWebSocket, useGrpc]) {
@@ -88,5 +124,6 @@ export async function useRoutes() {
     });
   }
   await useBrowser();
+  await useRules();
   await rest('DELETE', '/v2/apps/site?force=true');
 }

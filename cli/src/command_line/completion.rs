@@ -46,6 +46,8 @@ const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("show", "app", &[App]),
     ("tasks", "app", &[App]),
     ("routes", "app", &[App]),
+    ("maintenance", "app", &[App]),
+    ("error-page", "app", &[App]),
     ("promote", "app", &[App]),
     ("queue", "retry", &[App]),
     ("scale", "app", &[App]),

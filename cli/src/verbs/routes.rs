@@ -49,7 +49,23 @@ fn list_lines(list: &RouteList, now: Timestamp) -> Vec<String> {
         ingresses.add_row([ingress.host.clone(), text(ingress.http.as_ref()), text(ingress.https.as_ref())]);
         ingress.problems.iter().for_each(|problem| ingresses.add_note(problem));
     }
-    [route_lines(&list.routes, now), vec![String::new()], ingresses.lines(&[], NO_INGRESS)].concat()
+    [route_lines(&list.routes, now), page_lines(list), vec![String::new()], ingresses.lines(&[], NO_INGRESS)]
+        .concat()
+}
+
+/// Names the apps and groups that have pages, which outlast their routes.
+pub fn page_lines(list: &RouteList) -> Vec<String> {
+    let kinds = [("under maintenance", &list.maintenance), ("with their own error page", &list.error_pages)];
+    kinds
+        .iter()
+        .filter(|(_, ids)| !ids.is_empty())
+        .map(|(kind, ids)| format!("{kind}: {}", ids.join(", ")))
+        .collect()
+}
+
+fn maintenance_note(route: &RouteInfo) -> Option<String> {
+    let id = route.maintenance.as_ref().filter(|_| route.redirect.is_none())?;
+    Some(format!("visitors get 503 until `clusterctl maintenance {id} off`"))
 }
 
 /// Formats routes as a table, with their backends and problems below each.
@@ -60,12 +76,25 @@ pub fn route_lines(routes: &[RouteInfo], now: Timestamp) -> Vec<String> {
         rows.add_row([
             route.url.clone(),
             route.app.clone(),
-            if route.backend_count == 0 { paint(RED, &count) } else { count },
+            if route.redirect.is_some() {
+                "-".to_owned()
+            } else if route.backend_count == 0 {
+                paint(RED, &count)
+            } else {
+                count
+            },
             text(route.certificate.as_ref().map(|certificate| certificate_cell(certificate, now))),
         ]);
         let shown = &route.backends[..route.backends.len().min(BACKENDS_SHOWN)];
         let more = if shown.len() < route.backend_count { " ..." } else { "" };
-        rows.add_note(&(shown.join(" ") + more));
+        rows.add_note(
+            &route
+                .redirect
+                .as_ref()
+                .map_or(shown.join(" ") + more, |target| format!("redirects to {target}")),
+        );
+        let rules = (!route.rules.is_empty()).then(|| format!("rules: {}", route.rules.join(", ")));
+        rules.into_iter().chain(maintenance_note(route)).for_each(|note| rows.add_note(&note));
         route.problem.iter().chain(certificate_problem(route)).for_each(|problem| rows.add_note(problem));
     }
     rows.lines(&[2], r#"no routes; add "routes": [{"host": "shop.example.com"}] to an app"#)
@@ -103,6 +132,7 @@ pub async fn print_urls(master: &MasterClient, apps: &[String]) {
     }
     let shown = &list.routes[..list.routes.len().min(URLS_SHOWN)];
     for route in shown {
+        maintenance_note(route).iter().for_each(|note| warn(&format!("{}: {note}", route.url)));
         route.problem.iter().for_each(|problem| warn(&format!("{}: {problem}", route.app)));
         certificate_problem(route).iter().for_each(|problem| warn(&format!("{}: {problem}", route.url)));
     }

@@ -67,9 +67,13 @@ async fn a_prefix_is_stripped_and_cannot_be_left() {
         assert_eq!(header(&response, "saw-target"), Some(seen));
         assert_eq!(header(&response, "saw-x-forwarded-prefix"), Some("/api"));
     }
-    for (path, expected) in
-        [("/api/../x", 400), ("/api/%2E%2e%2fx", 400), ("/api/..;/x", 400), ("/apiary", 503)]
-    {
+    for (path, expected) in [
+        ("/api/../x", 503),
+        ("/api/x/../y", 400),
+        ("/api/%2E%2e%2fx", 400),
+        ("/api/..;/x", 400),
+        ("/apiary", 503),
+    ] {
         assert_eq!(status(&ingress.get(path).await), expected, "{path}");
     }
 }

@@ -4,6 +4,7 @@ mod failures;
 mod http;
 mod lifecycle;
 mod ports;
+mod rules;
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -116,7 +117,7 @@ impl TestIngress {
     ) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(root.clone()).unwrap();
-        let config = ClientConfig::builder_with_provider(crate::routing::crypto_provider());
+        let config = ClientConfig::builder_with_provider(crate::backend::tls::crypto_provider());
         let mut config = config
             .with_safe_default_protocol_versions()
             .unwrap()

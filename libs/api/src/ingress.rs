@@ -10,6 +10,12 @@ described_objects! {
         /// In the order of their apps.
         pub routes: Vec<RouteInfo>,
         pub ingresses: Vec<IngressInfo>,
+        /// The apps and groups under maintenance.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub maintenance: Vec<String>,
+        /// Those with an error page of their own.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub error_pages: Vec<String>,
     }
 
     /// A host name or a port under which clients reach an app.
@@ -27,6 +33,15 @@ described_objects! {
         /// Absent if the route is not served over HTTPS.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub certificate: Option<RouteCertificateInfo>,
+        /// Where it redirects to, in which case it needs no tasks.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub redirect: Option<String>,
+        /// The names of its other rules, such as `basicAuth`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub rules: Vec<String>,
+        /// The app or group whose maintenance covers it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub maintenance: Option<String>,
         /// Why the route is not served, such as a conflict with another app.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub problem: Option<String>,

@@ -42,6 +42,12 @@ limits! {
     PORTS_MAX: usize = 1000;
     /// Entries of `routes` of an app: every ingress holds all of them. 422 beyond. Its labels can add as many again.
     ROUTES_MAX: usize = 100;
+    /// The rules of a route as JSON, and the networks that maintenance lets through: every ingress holds them. 422 beyond.
+    ROUTE_RULES_BYTES_MAX: usize = 16 * 1024;
+    /// An error page or a maintenance page, which is enough for styles and a small logo. 422 beyond.
+    INGRESS_PAGE_BYTES_MAX: usize = 64 * 1024;
+    /// Error pages, and apps and groups under maintenance: all masters and ingresses hold them. 422 beyond.
+    INGRESS_PAGES_MAX: usize = 256;
     /// Length of the path of a route. 422 beyond.
     ROUTE_PATH_BYTES_MAX: usize = 1024;
     /// `timeoutSeconds` of a route: a day. 422 beyond.

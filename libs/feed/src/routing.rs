@@ -21,6 +21,7 @@ enum Fact {
     Port(Box<PortRoute>),
     Certificate(String, Box<PemCertificate>),
     Challenge(String, String),
+    Page(String, String),
 }
 
 impl RouteRow {
@@ -45,6 +46,7 @@ impl Row for RouteRow {
             let tasks = backends.into_iter().map(Fact::Backend).chain(alive.into_iter().map(Fact::Alive));
             rows.extend(tasks.chain([route]).map(|fact| Self(source.into(), position, fact)));
         }
+        rows.extend(part.pages.into_iter().map(|(key, html)| Self(source.into(), 0, Fact::Page(key, html))));
         let certificates =
             part.certificates.into_iter().map(|(name, pem)| Fact::Certificate(name, pem.into()));
         let challenges = part.challenges.into_iter().map(|(token, answer)| Fact::Challenge(token, answer));
@@ -60,6 +62,7 @@ impl Row for RouteRow {
             match fact.clone() {
                 Fact::Backend(backend) => backends.push(backend),
                 Fact::Alive(address) => alive.push(address),
+                Fact::Page(key, html) => _ = table.pages.insert(key, html),
                 Fact::Http(route) => {
                     let alive = unless_backends(take(&mut alive), &backends);
                     table.routes.push(HttpRoute { backends: take(&mut backends), alive, ..*route });

@@ -5,14 +5,21 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod front;
+pub mod htpasswd;
 mod matching;
+mod older_ingresses;
+pub mod paths;
 mod reports;
+mod rules;
 mod table;
 
+pub use front::FrontProxies;
 pub use matching::{HostMap, RouteIndex};
 pub use reports::{
     AppTraffic, IngressProblem, IngressReport, LATENCY_BOUNDS_MICROS, ListenAddress, ListenerKind,
 };
+pub use rules::{AuthUrl, BasicAuth, ForwardAuth, PageKind, RateLimit, RouteRules, parse_network};
 pub use table::{
     BackendProtocol, HttpRoute, PathMatch, PemCertificate, PortRoute, PortTransport, RoutingTable,
     WeightedBackend,

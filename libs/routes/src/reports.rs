@@ -111,6 +111,13 @@ pub enum IngressProblem {
         /// What is wrong.
         error: String,
     },
+    /// A rule cannot be applied, so it refuses the requests that depend on it.
+    Rule {
+        /// The app with the route.
+        app: String,
+        /// What is wrong.
+        error: String,
+    },
     /// The copy of the table on disk cannot be read or written.
     Storage {
         /// The system's message.
@@ -133,6 +140,7 @@ impl fmt::Display for IngressProblem {
             Self::Certificate { name, error } => {
                 write!(formatter, "cannot use the certificate for {name}: {error}")
             }
+            Self::Rule { app, error } => write!(formatter, "refuses requests for {app}: {error}"),
             Self::Storage { error } => write!(formatter, "cannot keep the routing table on disk: {error}"),
             Self::Process { error } => {
                 write!(formatter, "cannot start or reach the ingress process: {error}")

@@ -4,20 +4,32 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+
+use crate::front::FrontProxies;
+use crate::rules::{RouteRules, is_default};
 
 /// Everything that an ingress serves. Whoever builds it has decided who owns each host and port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RoutingTable {
     /// The HTTP routes. [`crate::RouteIndex`] says which one a request takes.
+    #[serde(with = "crate::older_ingresses")]
     pub routes: Vec<HttpRoute>,
     /// The ports that are forwarded as they are. Of two with the same number and transport, the first counts.
+    #[serde(with = "crate::older_ingresses")]
     pub ports: Vec<PortRoute>,
     /// Certificates by server name, in the forms of [`crate::HostMap`]. `*` also serves clients that send no name.
     pub certificates: BTreeMap<String, PemCertificate>,
     /// The key authorizations of pending ACME HTTP-01 challenges, by token.
     pub challenges: BTreeMap<String, String>,
+    /// The proxies in front.
+    #[serde(skip_serializing_if = "is_default")]
+    pub front: FrontProxies,
+    /// The HTML that replaces the ingress's own pages, by [`crate::PageKind::key`]. That of the innermost group counts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pages: BTreeMap<String, String>,
 }
 
 impl RoutingTable {
@@ -75,9 +87,34 @@ pub struct HttpRoute {
     /// The tasks that the masters have not given up, unless these are just the backends. Connections to them outlast an outage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alive: Option<Vec<SocketAddr>>,
+    /// Prefixes of which the first that matches is removed, as `strip_prefix` removes `path`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub strip_prefixes: Vec<String>,
+    /// `None` if it has none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rules: Option<Box<RouteRules>>,
+    /// The ready tasks of the authentication service, if that is an app.
+    #[serde(skip_serializing_if = "is_default")]
+    pub auth_backends: Vec<WeightedBackend>,
+    /// During maintenance, the clients that are still served.
+    #[serde(skip_serializing_if = "is_default")]
+    pub maintenance: Option<Vec<IpNet>>,
+    /// The roots that must have certified the IP addresses of HTTPS backends, in PEM format. Without them any certificate is taken.
+    #[serde(skip_serializing_if = "is_default")]
+    pub backend_ca: Option<String>,
+    /// Only in the JSON of a table: the backends that an ingress of 0.4 must not see.
+    #[serde(skip_serializing_if = "is_default")]
+    pub withheld: Vec<WeightedBackend>,
 }
 
-/// How the path of a route is compared with that of a request. Neither is decoded.
+impl HttpRoute {
+    /// See [`RouteRules::restricts_access`].
+    pub fn restricts_access(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| rules.restricts_access())
+    }
+}
+
+/// How the path of a route is compared with that of a request, once both are [normalized](crate::paths::normalize).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PathMatch {
     /// `/api` matches `/api` and `/api/x`, but not `/apiary`.
@@ -122,6 +159,12 @@ pub struct PortRoute {
     pub is_loopback: bool,
     /// Whether agents without an ingress of their own serve it too.
     pub is_published: bool,
+    /// Whether each connection to a backend begins with a header of the PROXY protocol.
+    #[serde(skip_serializing_if = "is_default")]
+    pub proxy_protocol: bool,
+    /// See [`HttpRoute::withheld`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub withheld: Vec<WeightedBackend>,
     /// The tasks that are ready.
     pub backends: Vec<WeightedBackend>,
     /// See [`HttpRoute::alive`].

@@ -69,6 +69,21 @@ fn a_wrong_route_is_refused_with_its_path() {
         (json!([{"host": "a", "timeoutSeconds": 0}]), "/routes(0)/timeoutSeconds"),
         (json!([{"host": "a", "httpOnly": true, "certificate": "tls"}]), "/routes(0)/certificate"),
         (json!(many), "/routes"),
+        (json!([{"host": "a", "basicauth": {"secret": "a"}}]), "/routes(0)/basicauth"),
+        (json!([{"host": "a", "basicAuth": {}}]), "/routes(0)/basicAuth"),
+        (json!([{"host": "a", "basicAuth": {"users": "ann:plain"}}]), "/routes(0)/basicAuth/users"),
+        (json!([{"host": "a", "allow": ["10.0.0.0/33"]}]), "/routes(0)/allow(0)"),
+        (json!([{"host": "a", "allow": []}]), "/routes(0)/allow"),
+        (json!([{"tcpPort": 1, "allow": ["::1"]}]), "/routes(0)"),
+        (json!([{"host": "a", "proxyProtocol": true}]), "/routes(0)/proxyProtocol"),
+        (json!([{"host": "a", "redirect": "https://a/"}]), "/routes(0)/redirect"),
+        (json!([{"host": "a", "rateLimit": {"requests": 0}}]), "/routes(0)/rateLimit/requests"),
+        (json!([{"host": "a", "forwardAuth": {"url": "login:80"}}]), "/routes(0)/forwardAuth/url"),
+        (
+            json!([{"host": "a", "requestHeaders": {"Content-Length": "0"}}]),
+            "/routes(0)/requestHeaders/Content-Length",
+        ),
+        (json!([{"host": "a", "responseHeaders": {"A": "b\r\nC: d"}}]), "/routes(0)/responseHeaders/A"),
     ] {
         let refusal = with_routes(&routes).expect_err(path);
         assert_eq!(refusal.list.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), [path], "{routes}");
@@ -229,5 +244,53 @@ fn a_policy_allows_single_ports_and_ranges() {
     assert_eq!(port_range("*"), Some(1..=65_535));
     for wrong in ["", "0", "9-8", "1-", "70000", "web"] {
         assert_eq!(port_range(wrong), None, "{wrong}");
+    }
+}
+
+const USER: &str = "ann:{SHA}W8r/fyL/UzygmbNAjq2HbA67qac=";
+
+#[test]
+fn a_definition_of_redirects_needs_no_command_while_it_has_no_instances() {
+    let mut document = json!({"id": "/www", "routes": [{"host": "www.a", "redirect": "a"}]});
+    let app = app::create(&document, &Features::default()).unwrap();
+    assert!(app.only_redirects() && app.instances == 0);
+    document["instances"] = 1.into();
+    assert!(app::create(&document, &Features::default()).is_err());
+}
+
+#[test]
+fn the_restrictions_of_marathon_lb_cover_the_service_port_or_close_it() {
+    let mut labels = json!({"HAPROXY_0_GROUP": "external", "HAPROXY_0_VHOST": "a", "HAPROXY_0_AUTH": format!("staff:{USER}"),
+        "HAPROXY_0_BACKEND_NETWORK_ALLOWED_ACL": "10.0.0.0/8 ::1"});
+    let rules = json!({"allow": ["10.0.0.0/8", "::1/128"], "basicAuth": {"users": USER, "realm": "staff"}});
+    let found: Vec<_> = with_labels(&labels).routes.iter().map(|route| json!(route.options.rules)).collect();
+    assert_eq!(found, [rules.clone(), rules]);
+    labels["HAPROXY_0_MODE"] = "tcp".into();
+    assert_eq!(shown(&with_labels(&labels).routes), ["a > 0"]);
+}
+
+#[test]
+fn a_restriction_of_traefik_is_applied_or_no_router_is_served() {
+    let labels = json!({"traefik.http.routers.a.rule": "Host(`a`)", "traefik.http.routers.b.rule": "Host(`a`)",
+        "traefik.http.routers.b.middlewares": "login@docker", "traefik.http.middlewares.login.basicauth.users": USER});
+    let mut with_entry = document("labels", &labels);
+    with_entry["routes"] = json!([{"host": "a"}]);
+    let routes = AppRouting::of(&app::create(&with_entry, &Features::default()).unwrap()).routes;
+    assert!(
+        routes.len() == 2
+            && routes.iter().all(|route| json!(route.options.rules)["basicAuth"]["users"] == USER)
+    );
+    for (key, value) in [
+        ("routers.b.middlewares", "login,sso@file"),
+        ("routers.b.rule", "Host(`a`) && Path(`/admin`)"),
+        ("middlewares.login.basicauth.usersfile", "/users"),
+        ("middlewares.login.basicauth.users", ""),
+        ("middlewares.login.chain.middlewares", "login"),
+        ("middlewares.other.ipallowlist.sourcerange", "::1"),
+    ] {
+        let mut labels = labels.clone();
+        labels[format!("traefik.http.{key}")] = value.into();
+        let routing = with_labels(&labels);
+        assert_eq!((routing.routes.len(), routing.warnings.len()), (0, 1), "{key}");
     }
 }

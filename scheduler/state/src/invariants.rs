@@ -105,6 +105,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         queue_counters: _,
         group_releases: _,
         expiries: _,
+        ingress_pages: _,
         alerting: _,
         backups: _,
     } = before;
@@ -545,7 +546,7 @@ fn check_app_indexes(state: &State, found: &mut Vec<String>) {
     state.jobs.keys().for_each(|job| expected.index_job_use(job));
     for entry in state.apps.values().filter(|entry| !entry.is_removed) {
         expected.index_app(None, Some(&entry.app));
-        expected.routing.restore(&entry.app, state.routing.claimed_at(&entry.app.id));
+        expected.routing.restore(&entry.app, state.routing.claimed_at(&entry.app.id), state.feature_level());
     }
     for (is_right, index) in [
         (state.apps_by_dns_name == expected.apps_by_dns_name, "apps by DNS name"),

@@ -17,6 +17,8 @@ mod memory;
 mod messages;
 mod raft_messages;
 mod rest;
+mod route_rules;
+mod slurm_commands;
 mod stored;
 
 use std::path::Path;
@@ -41,9 +43,11 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "job", run: documents::job, examples: documents::jobs },
     FuzzTarget { name: "deploy", run: documents::deploy, examples: documents::deployments },
     FuzzTarget { name: "compose", run: compose_files::project, examples: compose_files::examples },
+    FuzzTarget { name: "slurm", run: slurm_commands::script_or_options, examples: slurm_commands::examples },
     FuzzTarget { name: "group", run: groups::group, examples: groups::examples },
     FuzzTarget { name: "rest", run: rest::requests, examples: rest::examples },
     FuzzTarget { name: "selector", run: documents::selector, examples: documents::selectors },
+    FuzzTarget { name: "route-rules", run: route_rules::read, examples: route_rules::examples },
     FuzzTarget { name: "dns-query", run: dns_messages::query, examples: dns_messages::queries },
     FuzzTarget { name: "dns-reply", run: dns_messages::reply, examples: dns_messages::replies },
     FuzzTarget { name: "agent", run: messages::of_agent, examples: messages::agent_examples },

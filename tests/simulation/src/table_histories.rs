@@ -1,4 +1,6 @@
 //! I50: no address or subnet is given twice. I51: a backend that is replaced is not killed while a connected ingress lists it.
+//! I61: an ingress that is up to date closes exactly the routes of the apps that are under maintenance.
+//! I62: no ingress gives the host of the API to an app.
 //! I52: the sum of the updates that an agent has got is the table that is derived from the whole state.
 //!
 //! The state, the control loop, the leader's feed and the agents' replicas are the product's. They run on one state, with slow
@@ -82,7 +84,16 @@ impl TableHistory {
             self.run_feed()?;
         }
         for session in self.sessions.iter_mut().filter(|_| self.rng.u8(..4) == 0) {
-            session.receive(self.scope).map_err(|text| ("I52", text))?;
+            let expected = session.expected.clone();
+            let received = session.receive(self.scope);
+            expected.map_or(Ok(()), |state| check_maintenance(&session.routes, &state))?;
+            received.map_err(|text| ("I52", text))?;
+            if let [api, others @ ..] = &session.routes.routes[..]
+                && api.app == state::API_ROUTE
+                && let Some(other) = others.iter().find(|other| other.hosts == api.hosts)
+            {
+                return Err(("I62", format!("{} has the host of the API", other.app)));
+            }
         }
         self.run_control_loop()
     }
@@ -120,6 +131,18 @@ impl TableHistory {
             37..40 => {
                 let number = self.rng.usize(..self.sessions.len());
                 self.sessions[number] = self.connect(number);
+            }
+            56..59 => {
+                let mut settings = state::IngressSettings::default();
+                settings.front.trusted.extend(routes::parse_network(&format!("10.1.0.{machine}")));
+                settings.api_host = self.rng.bool().then(|| HOSTS[0].to_owned());
+                self.apply(Command::Certificates(CertificateCommand::SetIngress(settings)));
+            }
+            70..76 => {
+                let id = GroupId::parse([app, "/a"][self.rng.usize(..2)]).expect("a path");
+                let page = state::IngressPage { html: Some(app.to_owned()), allow: Vec::new() };
+                let page = self.rng.bool().then(|| page.into());
+                self.apply(Command::SetIngressPage { id, kind: routes::PageKind::Maintenance, page });
             }
             40 => self.change_leader(),
             41 => self.apply(Command::Network(NetworkCommand::Disable)),
@@ -166,7 +189,9 @@ impl TableHistory {
         }
         let host = HOSTS[rng.usize(..HOSTS.len())];
         match rng.u8(..4) {
-            0 => document["routes"] = json!([{"host": host, "path": app}, {"tcpPort": rng.u16(7000..7009)}]),
+            0 => {
+                document["routes"] = json!([{"host": host, "path": app, "forwardAuth": {"url": "http://db/"}}, {"tcpPort": rng.u16(7000..7009)}])
+            }
             1 => document["routes"] = json!([{"tcpPort": rng.u16(7000..7009), "publish": "all"}]),
             _ => document["labels"] = json!({"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": host}),
         }
@@ -314,6 +339,14 @@ impl TableHistory {
     }
 }
 
+fn check_maintenance(table: &RoutingTable, state: &State) -> Checked {
+    let is_closed = |app: &str| state.ingress_pages.keys().any(|(id, _)| id.contains(app));
+    let wrong = table.routes.iter().find(|route| route.maintenance.is_some() != is_closed(&route.app));
+    wrong.map_or(Ok(()), |route| {
+        Err(("I61", format!("an ingress is wrong about the maintenance of {}", route.app)))
+    })
+}
+
 impl TableSession {
     fn receive(&mut self, scope: RoutingScope) -> Result<(), String> {
         while let Some(message) = self.subscriber.next_message() {
@@ -330,8 +363,13 @@ impl TableSession {
             );
         };
         let mut table = state.routing_table(scope, &|_| false);
+        let own = state.cluster_routes();
+        table.routes.splice(..0, own.routes);
+        table.front = own.front;
         if report.is_on_demand {
+            table.front = Default::default();
             table.routes.clear();
+            table.pages.clear();
             table.ports.retain(|port| port.is_published);
         }
         certify(&mut table, &state);

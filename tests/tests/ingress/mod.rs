@@ -9,5 +9,7 @@ mod masters;
 mod one_machine;
 mod packet_loss;
 mod pebble;
+mod rules;
 mod shop;
 mod three_machines;
+mod traefik;

@@ -70,6 +70,9 @@ fn group_path(id: &str) -> String {
 /// Fails if a document has what the masters are too old for. They would ignore `perAgent` and `routes`, and take a pod for an app
 /// without a command.
 pub async fn require_support(master: &MasterClient, document: &Value) -> anyhow::Result<()> {
+    if has_route_rules(document) {
+        require_0_5(master, "the rules of routes").await?;
+    }
     let Some(what) = recent_feature(document) else { return Ok(()) };
     require_0_4(master, what).await
 }
@@ -93,6 +96,20 @@ async fn require_route(master: &MasterClient, path: &str, release: &str, what: &
         }
         // The change itself reports any other error.
         _ => Ok(()),
+    }
+}
+
+/// Whether a document has a route that masters of 0.4 would serve without its rules.
+fn has_route_rules(document: &Value) -> bool {
+    let has_rules = |route: &Value| {
+        let read = serde_json::from_value::<spec::app::RouteDefinition>(route.clone());
+        // Only rules have short forms, which the stored form lacks.
+        read.map_or(true, |route| route.has_fields_after_0_4())
+    };
+    match document {
+        Value::Array(list) => list.iter().any(has_route_rules),
+        app if app["routes"].as_array().is_some_and(|routes| routes.iter().any(has_rules)) => true,
+        group => ["apps", "groups"].iter().filter_map(|key| group.get(key)).any(has_route_rules),
     }
 }
 

@@ -38,7 +38,8 @@ pub async fn send(
     let stored = deployed::secrets(master).await?.secrets;
     for app in translation.apps.values_mut() {
         app.remove_secrets(|name| stored.iter().all(|secret| secret.name != name));
-        let used = stored.iter().filter(|secret| app.secret_names().any(|name| *name == secret.name));
+        let used =
+            stored.iter().filter(|secret| app.secrets.values().any(|mounted| mounted.source == secret.name));
         if let Some(time) = used.map(|secret| secret.changed_at).max() {
             app.labels.insert(CHANGED_LABEL.to_owned(), time.to_string());
         }

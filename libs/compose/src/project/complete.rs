@@ -205,7 +205,11 @@ pub(super) fn references<'a>(service: &'a ComposeItem, section: &str) -> Vec<(&'
 pub(super) fn remove_unused(project: &mut ComposeItem) {
     for section in RESOURCES {
         let used = project.entries_of("services").values().flat_map(|service| references(service, section));
-        let used: BTreeSet<String> = used.map(|(name, _)| name.to_owned()).collect();
+        let routes = project.entries_of("services").values().filter_map(|service| service.get("x-routes"));
+        let routes =
+            routes.flat_map(|routes| routes.items().iter().chain([routes])).filter(|_| section == "secrets");
+        let passwords = routes.filter_map(|route| route.find(&["basicAuth", "secret"])?.text());
+        let used: BTreeSet<String> = used.map(|(name, _)| name).chain(passwords).map(str::to_owned).collect();
         if let Some(resources) = project.get_mut(section) {
             resources.entries_mut().retain(|name, _| used.contains(name));
         }

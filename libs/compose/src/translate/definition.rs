@@ -172,6 +172,13 @@ pub enum Route {
     Written(Value),
 }
 
+impl Route {
+    fn secret(&self) -> Option<&String> {
+        let Self::Written(route) = self else { return None };
+        if let Value::String(name) = &route["basicAuth"]["secret"] { Some(name) } else { None }
+    }
+}
+
 impl AppDefinition {
     pub fn image(&self) -> &str {
         &self.container.docker.image
@@ -179,12 +186,19 @@ impl AppDefinition {
 
     /// Returns the names of the cluster's secrets that it uses.
     pub fn secret_names(&self) -> impl Iterator<Item = &String> {
-        self.secrets.values().map(|secret| &secret.source)
+        self.secrets.values().map(|secret| &secret.source).chain(self.routes.iter().filter_map(Route::secret))
     }
 
     /// Takes out some secrets, by their names in the cluster, together with their mounts.
     pub fn remove_secrets(&mut self, is_removed: impl Fn(&str) -> bool) {
         self.secrets.retain(|_, secret| !is_removed(&secret.source));
+        for route in
+            self.routes.iter_mut().filter(|route| route.secret().is_some_and(|name| is_removed(name)))
+        {
+            if let Route::Written(route) = route {
+                route["basicAuth"].take();
+            }
+        }
         let is_kept = |name: &String| self.secrets.contains_key(name);
         self.container.volumes.retain(|mount| mount.secret.as_ref().is_none_or(is_kept));
     }

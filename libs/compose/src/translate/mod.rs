@@ -16,6 +16,7 @@ mod networks;
 mod options;
 mod placement;
 mod ports;
+mod route_rules;
 mod secrets;
 mod setting;
 mod storage;
@@ -111,7 +112,9 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
         placement::read(draft);
         ports::read(draft);
         secrets::read(project, &root, surroundings, draft, &mut translation.secrets);
+        secrets::read_passwords(project, &root, surroundings, draft, &mut translation.secrets);
     }
+    route_rules::read_labels(&mut drafts);
     builds::order(&mut translation.builds);
     networks::read(&root, &mut drafts);
     translation.storage = storage::read(project, &root, surroundings, &mut drafts);

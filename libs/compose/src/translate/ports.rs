@@ -128,13 +128,17 @@ fn publish(
     }
 }
 
-/// Reads a host name, or a route whose `port` is the number of a port of the container. The masters check the other fields.
+/// Reads a host name, or a route whose `port` is the number of a port of the container.
 fn read_route(draft: &mut AppDraft<'_>, setting: &Setting<'_>) {
     let mut route = match setting.value {
         Value::String(host) => json!({"host": host}),
         Value::Object(_) => setting.value.clone(),
         _ => return setting.reject("must be a host name, or a route such as {host: example.com, port: 80}"),
     };
+    super::route_rules::check(setting, &mut route);
+    if !route["redirect"].is_null() && route["port"].is_null() {
+        return push_unique(&mut draft.app.routes, Route::Written(route));
+    }
     let protocol = if route["udpPort"].is_null() { "tcp" } else { "udp" };
     let known = mappings(draft).iter().filter(|mapping| mapping.protocol == protocol);
     let known: Vec<String> = known.map(|mapping| mapping.name.clone()).collect();

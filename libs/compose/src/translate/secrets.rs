@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use base::limits::SECRET_BYTES_MAX;
 use spec::app::Secret;
 
-use super::definition::{ContainerMount, Files};
+use super::definition::{ContainerMount, Files, Route};
 use super::draft::{AppDraft, push_unique};
 use super::names::{group_id, of_path};
 use super::setting::Setting;
@@ -81,6 +81,34 @@ pub(super) fn read(
                 }
             }
             push_unique(&mut draft.app.files, file);
+        }
+    }
+}
+
+/// Lets `basicAuth` name a secret of the project. No container gets that.
+pub(super) fn read_passwords(
+    project: &Project,
+    root: &Setting<'_>,
+    surroundings: &Surroundings<'_>,
+    draft: &mut AppDraft<'_>,
+    secrets: &mut BTreeMap<String, SecretOrigin>,
+) {
+    for route in &mut draft.app.routes {
+        let Route::Written(route) = route else { continue };
+        let Some(serde_json::Value::String(name)) = route.pointer_mut("/basicAuth/secret") else { continue };
+        let declared = root.get("secrets").get(name);
+        let in_cluster = |name: &str| format!("{}/{}", &group_id(&project.name)[1..], of_path(name));
+        if declared.get("external").flag() {
+            *name = in_cluster(declared.get("name").text().as_ref().unwrap_or(name));
+        } else if !surroundings.stores_secrets {
+            declared.refuse(
+                "the passwords of a route need a cluster with a CA; `clusterctl ca init` creates one",
+            );
+        } else if declared.is_set() {
+            *name = in_cluster(name);
+            secrets.extend(
+                origin_of(project, surroundings, &declared).map(|(origin, _)| (name.clone(), origin)),
+            );
         }
     }
 }

@@ -336,3 +336,36 @@ fn services_with_volumes_get_the_mirror_and_the_failover_of_the_project_unless_t
         assert!(error.contains(part), "{error}");
     }
 }
+
+#[test]
+fn a_wrong_rule_is_rejected_with_its_line_and_key() {
+    let text = "services:\n  web:\n    image: x\n    x-routes:\n      - host: a.org\n        port: 80\n        allow:\n          - nobody
+    labels:\n      - traefik.http.routers.a.rule=Host(`a`)\n      - traefik.http.routers.a.middlewares=m
+      - traefik.http.middlewares.m.ratelimit.average=many\n";
+    let errors = in_cluster(text, true, &[]).err().unwrap().to_string();
+    assert!(
+        errors.contains("compose.yaml:8: services.web.x-routes.0.allow.0 must be an IP address"),
+        "{errors}"
+    );
+    assert!(
+        errors.contains("compose.yaml:12: services.web.labels.traefik.http.middlewares.m.ratelimit.average"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn rules_use_the_secrets_and_middlewares_of_the_whole_project() {
+    const KEY: &str = "traefik.http.middlewares.office.ipallowlist.sourcerange";
+    let translation = translated(&format!(
+        "secrets: {{users: {{file: password.txt}}}}\nservices:\n  other: {{image: x, labels: [{KEY}=10.0.0.1]}}
+  web: {{image: x, labels: [traefik.http.routers.a.middlewares=office@docker],
+    x-routes: [{{host: a.org, port: 80, basicAuth: {{secret: users}}}}, {{host: www.a.org, redirect: a.org}}]}}"
+    ));
+    let web = &translation.apps["web"];
+    assert!(
+        translation.secrets.len() == 1
+            && web.secret_names().eq(translation.secrets.keys())
+            && web.secrets.is_empty()
+    );
+    assert!(web.labels.contains_key(KEY) && !translation.apps["other"].labels.contains_key(KEY));
+}

@@ -172,6 +172,14 @@ pub fn misleading_fields<'a>(document: &Value, current: impl FnOnce() -> Option<
     found
 }
 
+/// Returns what is wrong with an entry of `routes`, apart from what depends on its app. The paths begin at the entry.
+pub fn route_violations(route: &Value) -> Vec<Violation> {
+    match read::route::single(route) {
+        Ok(route) => validate::routes::single(&route),
+        Err(violations) => violations.list,
+    }
+}
+
 /// Returns the parts of the definition of an app that do something else than they seem to, with what to write instead.
 pub fn misleading_parts(app: &App) -> Vec<Violation> {
     if app.is_pod() {
@@ -210,6 +218,9 @@ fn complete_app(
 ) -> Result<App, Violations> {
     if current.is_some_and(|app| app.is_pod() != raw.pod.is_some()) {
         return Err(invalid("/", SHARED_ID_MESSAGE));
+    }
+    if validate::routes::only_redirects(&raw) {
+        raw.instances.get_or_insert(0);
     }
     // The masters keep this number, and the same document must not change it back.
     if raw.per_agent == Some(true) {

@@ -20,6 +20,7 @@ mod tests;
 
 pub use text::decode;
 pub use tree::{Scalar, SourceEntry, SourceNode, SourceValue};
+pub(crate) use units::parse_seconds;
 pub use units::{parse_flag, parse_mebibytes};
 pub use values::to_json;
 

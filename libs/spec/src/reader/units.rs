@@ -24,7 +24,7 @@ pub fn parse_mebibytes(text: &str) -> Option<f64> {
 }
 
 /// Parses a duration such as `90`, `90s` or `1.5m`, in seconds.
-pub(super) fn parse_seconds(text: &str) -> Option<f64> {
+pub(crate) fn parse_seconds(text: &str) -> Option<f64> {
     let (number, unit) = split_unit(text)?;
     let factor = match unit {
         "" | "s" => 1.0,

@@ -94,6 +94,18 @@ pub fn of_certificate_secret(state: &State, name: &str) -> Option<String> {
     ))
 }
 
+/// Returns the warning about the removal of a secret that routes have their passwords from.
+pub fn of_password_secret(state: &State, name: &str) -> Option<String> {
+    let users = state.route_rules().filter(|(app, rules)| {
+        rules.secret().is_some_and(|secret| secret.trim_start_matches('/') == name)
+            && state.secret_for(app.as_str(), name).is_some()
+    });
+    let apps = listed(&users.map(|(app, _)| app.to_string()).collect())?;
+    Some(format!(
+        "the secret {name} had the passwords of {apps}: nobody gets in until `clusterctl secret put {name}` restores it"
+    ))
+}
+
 /// Returns the warnings about a change of the policy of a group: one for each thing that is in use and was allowed before.
 pub fn of_policy(before: &State, after: &State, group: &GroupId) -> Vec<String> {
     let mut users_by_message: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();

@@ -115,7 +115,10 @@ fn next_round(
         subscribers,
         scope: cluster.options.routing_scope,
         is_network_on_demand: cluster.options.is_network_on_demand,
-        certify: &|table| route_certificates::add_to_table(table, cluster, &state),
+        certify: &|table| {
+            route_certificates::add_to_table(table, cluster, &state);
+            add_passwords(table, cluster, &state);
+        },
         has_key: cluster.tls.cluster_key().is_some(),
     })
 }
@@ -125,4 +128,16 @@ fn publish(cluster: &MasterContext, round: &mut FeedRound) {
     cluster.ingress_backends.store(Arc::new(std::mem::take(&mut round.backends)));
     cluster.ingresses.store(Arc::new(std::mem::take(&mut round.ingresses)));
     cluster.ingress_index.send_replace(round.ingress_index);
+}
+
+/// Fills in the users of basic authentication from secrets. If one cannot be read there are none, so nobody gets in.
+fn add_passwords(table: &mut routes::RoutingTable, cluster: &MasterContext, state: &state::State) {
+    for route in &mut table.routes {
+        let Some(auth) = route.rules.as_mut().and_then(|rules| rules.basic_auth.as_mut()) else { continue };
+        let Some(name) = &auth.secret else { continue };
+        let purpose = state::secret_purpose(name.trim_start_matches('/'));
+        let secret = state.secret_for(&route.app, name);
+        let text = secret.and_then(|secret| cluster.tls.cluster_key()?.open(&purpose, &secret.sealed));
+        auth.users = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
+    }
 }

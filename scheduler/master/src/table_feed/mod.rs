@@ -164,6 +164,9 @@ impl TableFeed {
         }
         let machines = state.network_machines().map(|table| with_unready(table, &self.network_reports));
         self.network.set(CLUSTER_SOURCE, machines);
+        if self.state.ingress_pages != state.ingress_pages {
+            self.routes.publisher.set("pages", state.page_table());
+        }
         self.network.publish();
         self.routes.publish(state.index);
         self.ports.publish(state.index);

@@ -1,5 +1,6 @@
 //! The handlers of the routes. They read the published state and turn requests into commands.
 
+pub(crate) mod accounting;
 pub(crate) mod agents;
 pub(crate) mod alerts;
 pub(crate) mod apply_set;
@@ -14,6 +15,8 @@ pub(crate) mod groups;
 pub(crate) mod image_lookups;
 pub(crate) mod images;
 pub(crate) mod ingress;
+pub(crate) mod ingress_pages;
+pub(crate) mod ingress_settings;
 pub(crate) mod jobs;
 pub(crate) mod log_search;
 pub(crate) mod log_shipping;

@@ -61,7 +61,11 @@ pub(crate) async fn execute(api: &ApiContext, command: AccessCommand) -> ApiResu
     let warnings = match &command {
         AccessCommand::RemoveSecret { name } => {
             let of_routes = removal_warnings::of_certificate_secret(&before, name);
-            removal_warnings::of_secret(&before, name).into_iter().chain(of_routes).collect()
+            removal_warnings::of_secret(&before, name)
+                .into_iter()
+                .chain(of_routes)
+                .chain(removal_warnings::of_password_secret(&before, name))
+                .collect()
         }
         AccessCommand::SetPolicy { group, .. } => {
             removal_warnings::of_policy(&before, &api.cluster.unrestricted().state(), group)

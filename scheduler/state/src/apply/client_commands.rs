@@ -107,6 +107,7 @@ impl ApplyContext<'_> {
             {
                 self.check_path(subject)
             }
+            Command::SetIngressPage { id, .. } => self.check_path(id.as_str()),
             Command::Job(command) => self.check_job_command(command),
             Command::ChangeJob { expected, change } => {
                 self.check_path(&expected.id.path())?;
@@ -337,7 +338,7 @@ impl State {
         let policy = self.whole_policy_of(&definition.id);
         let judged = self.feature_level().since_0_5().then(|| spec::policy::without_harmless(definition));
         let definition = judged.as_deref().unwrap_or(definition);
-        let mut found = policy.violations(definition);
+        let mut found = if definition.only_redirects() { Vec::new() } else { policy.violations(definition) };
         for (n, route) in definition.routes.iter().enumerate() {
             let address = route.address();
             if let Some(port) = address.port().filter(|port| !policy.allows_route_port(*port)) {
@@ -370,6 +371,7 @@ impl State {
         }
         // A task without `disk` may fill the disk of its machine, so it would exceed any limit.
         if definition.template().containers().any(|it| it.definition().resources().disk_mib == 0)
+            && !definition.only_redirects()
             && let Some(group) = self.group_that_limits_disk(path)
         {
             let message = format!(
@@ -388,10 +390,14 @@ impl State {
         let secrets =
             definition.secrets.iter().map(|(name, it)| (format!("/secrets/{name}/source"), &it.source));
         let routes = definition.routes.iter().enumerate();
+        let passwords = (routes.clone())
+            .filter_map(|(n, route)| Some((format!("/routes({n})/basicAuth/secret"), route.rules.secret()?)));
         let certificates = routes
             .filter_map(|(n, it)| Some((format!("/routes({n})/certificate"), it.certificate.as_ref()?)));
-        for (at, source) in
-            secrets.chain(certificates).filter(|(_, source)| self.secret_for(path, source).is_none())
+        for (at, source) in secrets
+            .chain(certificates)
+            .chain(passwords)
+            .filter(|(_, source)| self.secret_for(path, source).is_none())
         {
             let message = match secret_group(source) {
                 Some(group) if !group.contains(path) => {

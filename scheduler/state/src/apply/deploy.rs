@@ -480,7 +480,7 @@ fn changed_apps(
     // Against the state before the change, so that a host which moves to another app of its group keeps its age.
     let claimed_at = state.feature_level().since_0_4().then_some(version);
     for changed in &mut changed {
-        changed.routed = state.routing.prepare(&changed.app, claimed_at);
+        changed.routed = state.routing.prepare(&changed.app, claimed_at, state.feature_level());
     }
     if state.feature_level().since_0_3() {
         for changed in &mut changed {

@@ -78,6 +78,9 @@ impl State {
             // Earlier releases also deleted copies that nobody had named.
             self.withdraw_deletions();
         }
+        if was_before_0_5 == self.feature_level().since_0_5() {
+            self.reread_routes();
+        }
         // Readers keep the events for a while, and refused changes have caused none.
         events.shrink_to_fit();
         (outcomes, AppliedEntry { index, previous_index, at: self.now, events })
@@ -142,6 +145,7 @@ impl ApplyContext<'_> {
             Command::ExpireLeases { tasks } => Ok(self.expire_leases(&tasks)),
             Command::Autoscale { id, app, decision } => self.autoscale(id, &app, decision),
             Command::SetTimeBack { to } => Ok(self.set_time_back(to)),
+            Command::SetIngressPage { id, kind, page } => self.state.set_ingress_page((id, kind), page),
             Command::Alert(command) => self.state.alerting.apply(command, self.state.now),
             Command::Backup(command) => Ok(self.apply_backup_command(command)),
             Command::Network(command) => self.apply_network_command(command),

@@ -140,7 +140,7 @@ impl<'a> TimeVisitor<'a> {
         {
             let mut claimed_at = state.routing.claimed_at(&app.id);
             self.times(claimed_at.values_mut());
-            state.routing.restore(app, claimed_at);
+            state.routing.restore(app, claimed_at, state.feature_level());
         }
         change_all(&mut state.store.trees, |tree| self.times([&mut tree.used_at, &mut tree.checked_at]));
         change_all(&mut state.store.images, |image| self.times([&mut image.pushed_at]));

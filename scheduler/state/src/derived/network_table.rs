@@ -95,7 +95,9 @@ impl State {
         }
         let mut routes = self.routes_of(&app.id, RoutingScope::Declared);
         routes.retain(|status| {
-            status.obstacle.is_none() && status.route.options.publish == Some(Publication::All)
+            status.obstacle.is_none()
+                && !status.route.options.proxy_protocol
+                && status.route.options.publish == Some(Publication::All)
         });
         let ports = routes.iter().map(|status| &status.route).filter_map(|route| {
             let backends = self.backends(&app.id, route).into_iter().map(|backend| backend.address);

@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 
 use base::ids::{AppId, GroupId};
 use routes::{
-    BackendProtocol, HttpRoute, PathMatch, PortRoute, PortTransport, RoutingTable, WeightedBackend,
+    AuthUrl, BackendProtocol, HttpRoute, PathMatch, PortRoute, PortTransport, RoutingTable, WeightedBackend,
 };
 use spec::app::routing::{AppRoute, RouteAddress, RouteOptions, RouteOrigin};
 use spec::app::{App, PortSelector, Protocol, Publication};
 use spec::dns::names::unique_name;
 use spec::task::task_ports::task_ports;
 
+use crate::model::route_owners::top_level_group;
 use crate::model::{Goal, MasterInfo, RouteObstacle, State, Task};
 
 /// Which routes exist.
@@ -172,6 +173,37 @@ impl State {
         Some(SocketAddr::new(ip, port.published))
     }
 
+    /// Returns the tasks of the authentication service of a route, if its URL names an app.
+    pub fn auth_backends(&self, app: &AppId, route: &AppRoute) -> Option<Vec<WeightedBackend>> {
+        let auth = route.options.rules.as_ref()?.forward_auth.as_ref()?;
+        let url = AuthUrl::parse(&auth.url).filter(AuthUrl::names_app)?;
+        let name = url.host.to_ascii_lowercase();
+        let named = (self.definitions()).filter(|other| {
+            top_level_group(&other.id) == top_level_group(app) && other.short_names().contains(&name)
+        });
+        let nearest = named.min_by_key(|other| GroupId::of_app(&other.id) != GroupId::of_app(app));
+        let tasks = nearest.into_iter().flat_map(|service| self.serving_tasks(&service.id));
+        let addresses = tasks.filter_map(|task| {
+            let number = url.port_or_default();
+            let ports = task.app.ports();
+            let declared =
+                ports.iter().position(|port| port.container_port.unwrap_or(port.service_port) == number);
+            match declared.or((url.port.is_none() && !ports.is_empty()).then_some(0)) {
+                Some(index) => self
+                    .address_of(task, &AppRoute { port: PortSelector::Index(index as u16), ..route.clone() }),
+                None => Some(SocketAddr::new(*task.addresses.first()?, number)),
+            }
+        });
+        Some(addresses.map(|address| WeightedBackend { address, weight: 1 }).collect())
+    }
+
+    /// Returns the part of the ingresses' table with the pages that replace their own.
+    pub fn page_table(&self) -> RoutingTable {
+        let pages = self.ingress_pages.iter();
+        let pages = pages.filter_map(|((id, kind), page)| Some((kind.key(id.as_str()), page.html.clone()?)));
+        RoutingTable { pages: pages.collect(), ..RoutingTable::default() }
+    }
+
     /// Returns the value of [`HttpRoute::alive`]: the tasks that have started, on agents that are not lost.
     fn alive(&self, app: &AppId, route: &AppRoute, backends: &[RouteBackend<'_>]) -> Option<Vec<SocketAddr>> {
         let tasks = || self.tasks_of(app).filter(|task| task.started_at.is_some() && !task.is_unreachable());
@@ -182,7 +214,10 @@ impl State {
     /// Returns the routes and ports that the ingresses serve, without certificates and challenges. An entry of `routes` redirects
     /// to HTTPS once its host `is_trusted`, that is, has a certificate that clients accept.
     pub fn routing_table(&self, scope: RoutingScope, is_trusted: &dyn Fn(&str) -> bool) -> RoutingTable {
-        self.routing_table_of(self.routes(scope), is_trusted)
+        RoutingTable {
+            pages: self.page_table().pages,
+            ..self.routing_table_of(self.routes(scope), is_trusted)
+        }
     }
 
     /// Returns the part of [`Self::routing_table`] with these routes.
@@ -202,14 +237,30 @@ impl State {
                 RouteAddress::Tcp(port) => (port, PortTransport::Tcp),
                 RouteAddress::Udp(port) => (port, PortTransport::Udp),
                 RouteAddress::Host { .. } | RouteAddress::HttpPort(_) => {
-                    table.routes.push(HttpRoute { backends, alive, ..http_route(&app, &route, is_trusted) });
+                    table.routes.push(HttpRoute {
+                        backends,
+                        alive,
+                        auth_backends: self.auth_backends(&app, &route).unwrap_or_default(),
+                        maintenance: self.maintenance_of(&app).map(|(_, page)| page.allow.clone()),
+                        ..http_route(&app, &route, is_trusted)
+                    });
                     continue;
                 }
             };
             let publish = route.options.publish;
             let (is_published, is_loopback) = (publish.is_some(), publish == Some(Publication::Loopback));
             let app = app.to_string();
-            table.ports.push(PortRoute { app, port, transport, is_loopback, is_published, backends, alive });
+            table.ports.push(PortRoute {
+                app,
+                port,
+                transport,
+                is_loopback,
+                is_published,
+                backends,
+                alive,
+                proxy_protocol: route.options.proxy_protocol,
+                withheld: Vec::new(),
+            });
         }
         table
     }
@@ -247,7 +298,8 @@ fn http_route(app: &AppId, route: &AppRoute, is_trusted: &dyn Fn(&str) -> bool) 
         sticky_cookie: options.sticky.then(cookie),
         timeout_millis: options.timeout_seconds.map(|seconds| seconds.saturating_mul(1000)),
         protocol: if options.http2 { BackendProtocol::H2c } else { BackendProtocol::Http1 },
-        backends: Vec::new(),
-        alive: None,
+        strip_prefixes: options.strip_prefixes.clone(),
+        rules: options.rules.clone(),
+        ..HttpRoute::default()
     }
 }

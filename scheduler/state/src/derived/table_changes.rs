@@ -11,6 +11,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use mutants::Mutant;
 
+use crate::model::route_owners::top_level_group;
 use crate::{AddressName, Agent, RoutingScope, State};
 
 /// What has to be derived again.
@@ -76,6 +77,24 @@ impl State {
                 if served.any(|host| hosts.contains(host)) || routes != before.routes_of(app, scope) {
                     owners.insert(Owner::App(app.clone()));
                 }
+            }
+        }
+        if before.ingress_pages != self.ingress_pages && !mutants::is_enabled(Mutant::StaleMaintenance) {
+            let apps = self.routed_apps(scope).into_iter();
+            let changed = apps.filter(|app| before.maintenance_of(app) != self.maintenance_of(app));
+            owners.extend(changed.cloned().map(Owner::App));
+        }
+        // Rules read secrets, and the tasks of an authentication service in their top-level group.
+        let secrets: BTreeSet<&str> =
+            changed_keys(&before.access.secrets, &self.access.secrets).map(|name| &**name).collect();
+        let apps =
+            owners.iter().filter_map(|owner| if let Owner::App(app) = owner { Some(app) } else { None });
+        let groups: BTreeSet<String> = apps.map(|app| top_level_group(app).to_owned()).collect();
+        for (app, rules) in self.route_rules() {
+            if rules.secret().is_some_and(|name| secrets.contains(name.trim_start_matches('/')))
+                || rules.forward_auth.is_some() && groups.contains(top_level_group(app))
+            {
+                owners.insert(Owner::App(app.clone()));
             }
         }
         TableChanges { owners, concerns_addresses }

@@ -131,6 +131,12 @@ pub enum Command {
     Backup(super::BackupCommand),
     /// Changes notification channels or silences, or records what was sent.
     Alert(super::AlertCommand),
+    /// Sets or removes the error page or the maintenance of an app or a group.
+    SetIngressPage {
+        id: base::ids::GroupId,
+        kind: routes::PageKind,
+        page: Option<std::sync::Arc<super::IngressPage>>,
+    },
 }
 
 impl Command {

@@ -217,6 +217,7 @@ impl Command {
             }
             Command::SetTimeBack { .. } => FeatureLevel::LEVEL_17,
             Command::Alert(_) => FeatureLevel::LEVEL_17,
+            Command::SetIngressPage { .. } => FeatureLevel::LEVEL_17,
             Command::Backup(_) => FeatureLevel::LEVEL_17,
             Command::Autoscale { .. } => FeatureLevel::LEVEL_16,
             Command::Certificates(_) | Command::Store(_) | Command::Network(_) => FeatureLevel::LEVEL_16,
@@ -258,6 +259,7 @@ impl Command {
 
 fn sets_field_of_0_5(deploy: &Deploy) -> bool {
     deploy.put.iter().any(|put| put.app.0.has_fields_after_0_4())
+        || deploy.put.iter().flat_map(|put| &put.app.0.routes).any(|route| route.has_fields_after_0_4())
 }
 
 /// Whether one of the apps has `imageHealthCheck` or a newer field, which masters of 0.3 would lose.

@@ -31,6 +31,7 @@ pub(crate) mod group;
 pub(crate) mod group_command;
 pub(crate) mod group_releases;
 pub(crate) mod group_use;
+mod ingress_pages;
 pub(crate) mod instance_ids;
 pub(crate) mod job;
 pub(crate) mod job_command;
@@ -87,6 +88,7 @@ pub use group::*;
 pub use group_command::*;
 pub use group_releases::{GroupRelease, ReleaseNote, ReleaseRequest};
 pub use group_use::GroupUse;
+pub use ingress_pages::IngressPage;
 pub use job::*;
 pub use job_command::*;
 pub use master::*;
@@ -150,6 +152,8 @@ pub struct State {
     pub group_releases: OrdMap<GroupId, Arc<[Arc<GroupRelease>]>>,
     /// The top-level groups that expire, also those of which only data is left.
     pub expiries: OrdMap<GroupId, GroupExpiry>,
+    /// The error pages of apps and groups, and those that are under maintenance.
+    pub ingress_pages: OrdMap<(GroupId, routes::PageKind), Arc<IngressPage>>,
     /// The apps and groups that `clusterctl apply` has made, each with the name of its apply set.
     pub apply_sets: OrdMap<Arc<str>, Arc<str>>,
     /// Every task that may exist on an agent. A task is removed by the log entry that reports its end.

@@ -13,7 +13,7 @@ use imbl::{OrdMap, OrdSet};
 use spec::app::App;
 use spec::app::routing::{AppRoute, AppRouting, RouteOrigin};
 
-use super::Access;
+use super::{Access, FeatureLevel, State};
 
 /// Since when the group of an app has asked for each of its hosts and ports. Those from before 0.4 are missing, and count as the
 /// oldest.
@@ -94,11 +94,36 @@ impl RoutedApp {
     }
 }
 
+impl State {
+    /// Returns the rules of all routes that have some, also of the apps that a client does not see.
+    pub fn route_rules(&self) -> impl Iterator<Item = (&AppId, &routes::RouteRules)> {
+        self.routing.apps.iter().flat_map(|(app, routed)| {
+            routed.routes.iter().filter_map(move |route| Some((app, route.options.rules.as_deref()?)))
+        })
+    }
+
+    /// Derives the routes again, after a change of the feature level has changed what labels mean.
+    pub(crate) fn reread_routes(&mut self) {
+        let level = self.feature_level();
+        for entry in self.apps.values().filter(|entry| !entry.is_removed) {
+            let routed = self.routing.prepare(&entry.app, level.since_0_4().then_some(self.now), level);
+            if routed.iter().flat_map(|routed| &routed.routes).ne(self.routing.routes_of(&entry.app.id)) {
+                self.routing.set(&entry.app.id, routed);
+            }
+        }
+    }
+}
+
 impl RouteOwners {
     /// Returns the routes of a definition that is about to be stored. What its group has not claimed yet, it claims `now`; `None`
     /// while masters cannot store that time.
-    pub(crate) fn prepare(&self, app: &App, now: Option<Timestamp>) -> Option<Arc<RoutedApp>> {
-        let routes = AppRouting::of(app).routes;
+    pub(crate) fn prepare(
+        &self,
+        app: &App,
+        now: Option<Timestamp>,
+        level: FeatureLevel,
+    ) -> Option<Arc<RoutedApp>> {
+        let routes = AppRouting::read(app, level.since_0_5()).routes;
         let group = top_level_group(&app.id);
         let claimed_at = routes.iter().filter_map(|route| {
             let (name, now) = (route.address.claim(), now?);
@@ -110,8 +135,8 @@ impl RouteOwners {
     }
 
     /// Adds a stored definition.
-    pub(crate) fn restore(&mut self, app: &App, claimed_at: ClaimTimes) {
-        let routes = AppRouting::of(app).routes;
+    pub(crate) fn restore(&mut self, app: &App, claimed_at: ClaimTimes, level: FeatureLevel) {
+        let routes = AppRouting::read(app, level.since_0_5()).routes;
         self.set(&app.id, (!routes.is_empty()).then(|| Arc::new(RoutedApp { routes, claimed_at })));
     }
 

@@ -107,6 +107,12 @@ impl State {
                 group,
             ),
             routing: self.routing.clone(),
+            ingress_pages: filtered(
+                visible.ingress_pages,
+                &earlier.ingress_pages,
+                &self.ingress_pages,
+                |(id, _)| is_usable(id),
+            ),
             per_agent: filtered(visible.per_agent, &earlier.per_agent, &self.per_agent, of_app),
             group_use: OrdMap::new(),
             job_use: OrdMap::new(),

@@ -123,7 +123,7 @@ pub fn add_app(state: &mut State, app: App) -> Arc<App> {
     let app = Arc::new(app);
     let before = state.app(&app.id).map(|entry| entry.app.clone());
     state.index_app(before.as_deref(), Some(&app));
-    state.routing.set(&app.id, state.routing.prepare(&app, Some(app.version)));
+    state.routing.set(&app.id, state.routing.prepare(&app, Some(app.version), state.feature_level()));
     let entry = AppEntry::new(app.clone());
     state.apps.insert(app.id.clone(), Arc::new(entry));
     state.index_agents_of(&app);

@@ -33,6 +33,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         test.advance(3_600_000);
         test.deploy(vec![app("/ahead", json!({}))]);
         super::alerts::use_alerts(&mut test);
+        super::routing::use_rules(&mut test);
         test.run(Command::SetTimeBack { to });
         test.at = to.millis();
     }

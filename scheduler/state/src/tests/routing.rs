@@ -43,6 +43,30 @@ pub(super) fn use_routes(test: &mut TestState) {
     test.deploy(vec![labelled("/late/web", &[])]);
 }
 
+/// Stores rules and a maintenance.
+pub(super) fn use_rules(test: &mut TestState) {
+    let route =
+        json!({"host": "ruled.test", "allow": ["::1"], "rateLimit": {"requests": 5}, "maxBodyBytes": 9});
+    test.deploy(vec![routed("/ruled/web", json!([route]))]);
+    let page = IngressPage { html: Some("soon".into()), allow: vec!["10.0.0.0/8".parse().unwrap()] };
+    let id = GroupId::parse("/ruled").unwrap();
+    test.run(Command::SetIngressPage { id, kind: routes::PageKind::Maintenance, page: Some(page.into()) });
+}
+
+#[test]
+fn restricting_labels_give_routes_only_while_no_master_is_of_0_4() {
+    let mut test = TestState::new(0);
+    test.add_master(Some(&MasterInfo::own_version()));
+    test.deploy(vec![labelled("/web", &[("HAPROXY_0_BACKEND_NETWORK_ALLOWED_ACL", "::1")])]);
+    let master = *test.state.masters.keys().next().unwrap();
+    for (version, expected) in [("0.4.0+level.16", None), ("0.5.0+level.17", Some("/web"))] {
+        let info = MasterInfo { version: version.to_owned(), ..master_fixture::info("m1") };
+        test.run(Command::SetMaster { id: master, info });
+        assert_eq!(target(&test.state, "/").as_deref(), expected);
+        assert_eq!(State::restore(test.state.snapshot()).as_ref(), Ok(&test.state));
+    }
+}
+
 fn table(state: &State) -> RoutingTable {
     state.routing_table(RoutingScope::Declared, &|_| false)
 }

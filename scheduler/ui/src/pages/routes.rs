@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use views::json::ingress::{route_list, routes_of_app};
 
 use crate::context::PageContext;
+use crate::parts::action::{Action, ActionField, FieldInput, FieldTarget, actions, buttons};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableRow, badge, empty, list_page, sentence, table, until};
 use crate::parts::heading::Masthead;
@@ -20,7 +21,13 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let list = route_list(context.state, &GroupId::root(), context.measured, context.now);
     let shown = list_page(&list.routes, "/ui/routes", context.query);
     let content = html! {
-        (Masthead::named("Routes"))
+        (Masthead::named("Routes").with_tools(buttons(context.principal, &[begin_maintenance("")])))
+        @for id in &list.maintenance {
+            section data-key={ "maintenance " (id) } {
+                p { (badge("orange", "maintenance")) " " (id) }
+                (actions(context.principal, &[end_maintenance(id)]))
+            }
+        }
         section data-key="routes" {
             @if list.routes.is_empty() {
                 (empty("No routes yet", html! {
@@ -54,9 +61,39 @@ pub(super) fn of_app(context: &PageContext<'_>, app: &AppId) -> Markup {
             section data-key="routes" aria-labelledby="routes" {
                 h2 #routes { "Routes" }
                 (route_table(context, &routes))
+                (actions(context.principal, &[match context.state.maintenance_of(app) {
+                    Some((id, _)) => end_maintenance(id.as_str()),
+                    None => begin_maintenance(app.as_str()),
+                }]))
             }
         }
     }
+}
+
+fn begin_maintenance(id: &str) -> Action {
+    let field =
+        |example, name, label| ActionField::new(FieldTarget::Query, FieldInput::Line(example), name, label);
+    let effect = "Visitors get a page with the status 503. Tasks keep running.";
+    Action::new(
+        "Maintenance",
+        effect,
+        "PUT",
+        "/v1/maintenance".to_owned(),
+        "clusterctl maintenance {id} on".to_owned(),
+    )
+    .with(field("/shop", "id", "App or group").with_value(id))
+    .with(field("203.0.113.7,10.0.0.0/8", "allow", "Let through").optional("--allow"))
+}
+
+fn end_maintenance(id: &str) -> Action {
+    let url = format!("/v1/maintenance?id={id}");
+    Action::new(
+        "End maintenance",
+        format!("Serves {id} again."),
+        "DELETE",
+        url,
+        format!("clusterctl maintenance {id} off"),
+    )
 }
 
 fn route_table(context: &PageContext<'_>, routes: &[RouteInfo]) -> Markup {
@@ -71,9 +108,14 @@ pub(super) fn is_link(route: &RouteInfo) -> bool {
 
 fn route_row(context: &PageContext<'_>, route: &RouteInfo) -> TableRow {
     let url = html! { @if is_link(route) { a href=(route.url) { (route.url) } } @else { (route.url) } };
+    let url = html! { (url) @for rule in &route.rules { " " code { (rule) } } };
     let backends = html! {
         @if let Some(problem) = &route.problem {
             (badge("red", "not served")) " " (sentence(problem))
+        } @else if let Some(target) = &route.redirect {
+            "redirects to " (target)
+        } @else if route.maintenance.is_some() {
+            (badge("orange", "maintenance"))
         } @else if route.backend_count == 0 {
             (badge("red", "none ready"))
         } @else {

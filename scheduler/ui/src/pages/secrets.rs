@@ -76,6 +76,9 @@ fn users(state: &State) -> BTreeMap<String, SecretUsers> {
             add(&secret.source, &job.id.path(), (format!("job {}", job.id), job_url(&job.id)));
         }
     }
+    for (app, rules) in state.route_rules().filter(|(app, _)| state.app(app).is_some()) {
+        rules.secret().into_iter().for_each(|name| add(name, app.as_str(), (app.to_string(), app_url(app))));
+    }
     for need in state.certificate_needs(RoutingScope::Declared) {
         if let Some(name) = &need.secret {
             add(name, need.app.as_str(), (need.app.to_string(), app_url(&need.app)));

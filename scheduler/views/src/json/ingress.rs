@@ -8,6 +8,7 @@ use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::measured::ingresses::IngressSummary;
 use diagnosis::problems::certificate_reason;
+use routes::PageKind;
 use spec::app::routing::{AppRoute, RouteAddress};
 use state::{
     Agent, CertificateNeed, CertificateSource, HostCertificateStatus, RouteStatus, RoutingScope, State,
@@ -33,7 +34,16 @@ pub fn route_list(state: &State, within: &GroupId, measured: &MeasuredAgents, no
             problems: ingress.problems.clone(),
         }
     });
-    RouteList { routes: route_infos(state, routes.collect(), measured, now), ingresses: ingresses.collect() }
+    let with_page = |wanted: PageKind| {
+        let ids = state.ingress_pages.keys().filter(|(_, kind)| *kind == wanted).map(|(id, _)| id);
+        texts(ids.filter(|id| within.contains(id.as_str()) || id.contains(within.as_str())))
+    };
+    RouteList {
+        maintenance: with_page(PageKind::Maintenance),
+        error_pages: with_page(PageKind::Error),
+        routes: route_infos(state, routes.collect(), measured, now),
+        ingresses: ingresses.collect(),
+    }
 }
 
 /// Returns the routes of one app.
@@ -100,7 +110,13 @@ fn route_infos(
         let host = route.address.host().filter(|_| is_served && !route.options.http_only);
         let certificate =
             host.and_then(|host| needs.get(host)).map(|need| state.certificate_status(need, now));
+        let rules = serde_json::json!(route.options.rules);
+        let names = rules.as_object().into_iter().flat_map(|rules| rules.keys());
+        let is_http = matches!(route.address, RouteAddress::Host { .. } | RouteAddress::HttpPort(_));
         RouteInfo {
+            redirect: route.options.rules.as_ref().and_then(|rules| rules.redirect.clone()),
+            rules: texts(names.filter(|name| !["redirect", "temporaryRedirect"].contains(&name.as_str()))),
+            maintenance: state.maintenance_of(&status.app).filter(|_| is_http).map(|(id, _)| id.to_string()),
             app: status.app.to_string(),
             url: url(
                 route,
@@ -115,10 +131,28 @@ fn route_infos(
                 expires_at: status.expires_at,
                 problem: certificate_reason(&status).map(|reason| reason.to_string()),
             }),
-            problem: status.warning().or_else(|| unbound_port(state, measured, &route.address)),
+            problem: status
+                .warning()
+                .or_else(|| unbound_port(state, measured, &route.address))
+                .or_else(|| closed_rule(state, status)),
         }
     };
     routes.iter().map(info).collect()
+}
+
+/// Says so if a rule lacks what it needs, and therefore lets nobody in.
+fn closed_rule(state: &State, RouteStatus { app, route, .. }: &RouteStatus) -> Option<String> {
+    let reason = match route.options.rules.as_ref()?.secret() {
+        Some(name) if state.secret_for(app.as_str(), name).is_none() => {
+            format!("its passwords are missing. `clusterctl secret put {name}` stores them")
+        }
+        _ if state.auth_backends(app, route)?.is_empty() => {
+            "no ready task of its top-level group has the name and the port of its authentication service"
+                .to_owned()
+        }
+        _ => return None,
+    };
+    Some(format!("the route {} is not served: {reason}", route.address))
 }
 
 /// Says so if no machine can listen on the port of a route.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use routes::RouteRules;
 use serde::{Deserialize, Serialize};
 
 use super::{DeclaredPort, is_default};
@@ -35,6 +36,17 @@ pub struct RouteDefinition {
     pub timeout_seconds: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
     pub certificate: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub proxy_protocol: bool,
+    #[serde(flatten)]
+    pub rules: RouteRules,
+}
+
+impl RouteDefinition {
+    /// Whether it sets a field that masters of 0.4 would lose.
+    pub fn has_fields_after_0_4(&self) -> bool {
+        !is_default(&self.proxy_protocol) || !is_default(&self.rules)
+    }
 }
 
 /// The addresses on which every agent listens for a forwarded port.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base::limits::ROUTES_MAX;
 
-use super::{AppRoute, AppRouting};
+use super::{AppRoute, AppRouting, BrokenRule};
 use crate::app::model::App;
 use crate::validation::violation::{Violation, shortened};
 
@@ -13,8 +13,7 @@ const WARNINGS_MAX: usize = 8;
 pub(super) const MARATHON_LB: &str = "HAPROXY_";
 pub(super) const TRAEFIK: &str = "traefik.";
 /// Serving such a port would expose what the label protects.
-pub(super) const RESTRICTS_ACCESS: &str =
-    "restricts access, which the built-in load balancer cannot do, so it ignores the labels for this port";
+pub(super) const RESTRICTS_ACCESS: &str = "restricts access in a way that the built-in load balancer cannot, so it ignores the labels for this port";
 
 /// Whether a label is meant for marathon-lb or Traefik.
 pub(in crate::app) fn is_routing_label(key: &str) -> bool {
@@ -33,15 +32,17 @@ pub(super) struct LabelReader<'a> {
     /// The labels that nothing has asked for yet. Traefik ignores case, so its keys are in lower case here.
     unread: BTreeMap<String, RoutingLabel<'a>>,
     found: AppRouting,
+    /// Whether labels become rules. Masters of 0.4 make none, and all masters must agree on the routes.
+    pub(super) has_rules: bool,
 }
 
 impl<'a> LabelReader<'a> {
-    pub(super) fn new(app: &'a App) -> Self {
+    pub(super) fn new(app: &'a App, has_rules: bool) -> Self {
         let unread = app.labels.iter().filter(|(key, _)| is_routing_label(key)).map(|(key, value)| {
             let name = if key.starts_with(MARATHON_LB) { key.clone() } else { key.to_ascii_lowercase() };
             (name, RoutingLabel { key, value: value.trim() })
         });
-        Self { unread: unread.collect(), found: AppRouting::default() }
+        Self { unread: unread.collect(), found: AppRouting::default(), has_rules }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -83,15 +84,36 @@ impl<'a> LabelReader<'a> {
         self.push_warning(Violation::new(format!("/labels/{}", shortened(label.key)), message));
     }
 
+    /// Notes a rule that cannot be applied, and without which no route may be served.
+    pub(super) fn refuse<T>(&mut self, label: RoutingLabel<'_>, message: &str) -> Option<T> {
+        let message = format!("keeps the routes of the labels from being served: it {message}");
+        self.found.warnings.truncate(WARNINGS_MAX - 1);
+        self.warn(label, &message);
+        self.found.broken_rules.push(BrokenRule { key: label.key.to_owned(), message, is_invalid: false });
+        None
+    }
+
+    /// Notes that the value of a rule's label is invalid.
+    pub(super) fn note_invalid(&mut self, label: RoutingLabel<'_>, message: &str) {
+        let rule = BrokenRule { key: label.key.to_owned(), message: message.to_owned(), is_invalid: true };
+        self.found.broken_rules.extend((self.found.broken_rules.len() < WARNINGS_MAX).then_some(rule));
+    }
+
     fn push_warning(&mut self, warning: Violation) {
         if self.found.warnings.len() < WARNINGS_MAX && !self.found.warnings.contains(&warning) {
             self.found.warnings.push(warning);
         }
     }
 
+    /// Returns how many more routes fit.
+    pub(super) fn room(&self) -> usize {
+        ROUTES_MAX - self.found.routes.len()
+    }
+
     /// Adds routes, as long as there is room for them.
     pub(super) fn add(&mut self, routes: impl IntoIterator<Item = AppRoute>) {
-        let (mut routes, room) = (routes.into_iter(), ROUTES_MAX - self.found.routes.len());
+        let mut routes = routes.into_iter();
+        let room = self.room();
         self.found.routes.extend(routes.by_ref().take(room));
         if routes.next().is_some() {
             let message = format!("describe more than {ROUTES_MAX} routes, and only the first are served");

@@ -1,7 +1,9 @@
 //! Reads the labels of marathon-lb, as a balancer that serves the group `external` would.
 
+use routes::{BasicAuth, RouteRules, parse_network};
+
 use super::labels::{LabelReader, MARATHON_LB, RESTRICTS_ACCESS, RoutingLabel};
-use super::{AppRoute, RouteAddress, RouteOptions, RouteOrigin, is_host, is_path};
+use super::{AppRoute, RouteAddress, RouteOptions, RouteOrigin, is_host, is_path, rule_checks};
 use crate::app::model::{App, DeclaredPort, HealthProtocol, PortSelector, Protocol};
 
 /// An ingress faces the public, so the usual other group, `internal`, must not appear there.
@@ -16,8 +18,10 @@ pub(super) fn read<'a>(app: &'a App, reader: &mut LabelReader<'a>) {
     }
     for (index, port) in (0..=u16::MAX).zip(&ports) {
         let mut labels = PortLabels { prefix: format!("{MARATHON_LB}{index}_"), index, reader: &mut *reader };
-        if labels.is_published(of_app) {
-            labels.add_routes(app, port);
+        if labels.is_published(of_app)
+            && let Some(rules) = labels.rules()
+        {
+            labels.add_routes(app, port, rules);
         } else {
             labels.reader.skip(&labels.prefix);
         }
@@ -63,7 +67,8 @@ impl<'a> PortLabels<'_, 'a> {
                 Some((first, "has no effect without the label HAPROXY_GROUP=external"))
             }
             Some(group) if group.value.split(',').any(|name| name == SERVED_GROUP) => {
-                ACCESS_LABELS.iter().find_map(|name| self.take(name)).map(|label| (label, RESTRICTS_ACCESS))
+                let unsupported = if self.reader.has_rules { &["BIND_ADDR"][..] } else { &ACCESS_LABELS };
+                unsupported.iter().find_map(|name| self.take(name)).map(|label| (label, RESTRICTS_ACCESS))
             }
             Some(group) => {
                 Some((group, "has no effect: the built-in load balancer only serves the group external"))
@@ -75,7 +80,37 @@ impl<'a> PortLabels<'_, 'a> {
         obstacle.is_none()
     }
 
-    fn add_routes(&mut self, app: &App, port: &DeclaredPort<'_>) {
+    /// Returns the rules of the port with one of their labels, or `None` if they cannot be applied.
+    fn rules(&mut self) -> Option<(RouteRules, Option<RoutingLabel<'a>>)> {
+        let mut rules = RouteRules::default();
+        let acl = self.take("BACKEND_NETWORK_ALLOWED_ACL");
+        if let Some(label) = acl {
+            let networks: Option<_> = label.value.split_whitespace().map(parse_network).collect();
+            rules.allow = Some(
+                networks.or_else(|| self.reader.refuse(label, "must be networks, separated by spaces"))?,
+            );
+        }
+        let auth = self.take("AUTH");
+        if let Some(label) = auth {
+            let (realm, user) = label
+                .value
+                .split_once(':')
+                .or_else(|| self.reader.refuse(label, "must be REALM:NAME:HASH"))?;
+            rules.basic_auth =
+                Some(BasicAuth { realm: Some(realm.into()), users: user.into(), ..BasicAuth::default() });
+        }
+        match auth.or(acl).zip(rule_checks::violations(&rules).pop()) {
+            Some((label, violation)) => self.reader.refuse(label, &violation.message),
+            None => Some((rules, auth.or(acl))),
+        }
+    }
+
+    fn add_routes(
+        &mut self,
+        app: &App,
+        port: &DeclaredPort<'_>,
+        (rules, restriction): (RouteRules, Option<RoutingLabel<'a>>),
+    ) {
         let hosts =
             self.parsed("VHOST", "a list of host names, separated by commas", hosts).unwrap_or_default();
         let is_checked = app.health_checks.iter().any(|check| {
@@ -84,7 +119,11 @@ impl<'a> PortLabels<'_, 'a> {
         });
         let mode = self.parsed("MODE", "http or tcp", |mode| ["http", "tcp"].contains(&mode).then_some(mode));
         let is_http = mode.map_or(is_checked || !hosts.is_empty(), |mode| mode == "http");
-        let options = RouteOptions { sticky: self.flag("STICKY") == Some(true), ..RouteOptions::default() };
+        let options = RouteOptions {
+            sticky: self.flag("STICKY") == Some(true),
+            rules: rules.boxed(),
+            ..RouteOptions::default()
+        };
         if !hosts.is_empty() && port.protocol != Protocol::Udp {
             self.add_hosts(&hosts, options.clone());
         }
@@ -92,6 +131,9 @@ impl<'a> PortLabels<'_, 'a> {
         // Pods have no service ports, and that of an app is 0 until it is assigned.
         let number = number.unwrap_or(if app.is_pod() { 0 } else { port.service_port });
         let stream = if is_http { RouteAddress::HttpPort(number) } else { RouteAddress::Tcp(number) };
+        if let Some(label) = restriction.filter(|_| !is_http || port.protocol != Protocol::Tcp) {
+            return self.reader.warn(label, "only works for HTTP, so the service port is not served");
+        }
         let addresses = match port.protocol {
             _ if number == 0 => vec![],
             Protocol::Tcp => vec![stream],

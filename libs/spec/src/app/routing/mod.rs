@@ -3,11 +3,14 @@
 
 mod labels;
 mod marathon_lb;
+mod middlewares;
+pub(super) mod rule_checks;
 mod traefik;
 
 use std::fmt;
 
 use base::limits::ROUTE_PATH_BYTES_MAX;
+use routes::RouteRules;
 
 use self::labels::LabelReader;
 pub(super) use self::labels::is_routing_label;
@@ -21,6 +24,19 @@ pub struct AppRouting {
     pub routes: Vec<AppRoute>,
     /// The labels that have no effect.
     pub warnings: Vec<Violation>,
+    /// The labels of rules that cannot be applied. They are among the warnings.
+    pub broken_rules: Vec<BrokenRule>,
+}
+
+/// A label whose rule cannot be applied.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BrokenRule {
+    /// The key of the label.
+    pub key: String,
+    /// What is wrong with it.
+    pub message: String,
+    /// Whether its value is invalid. Otherwise it may be right for the proxy that it was written for.
+    pub is_invalid: bool,
 }
 
 /// One address that leads to one port of an app.
@@ -92,22 +108,67 @@ pub struct RouteOptions {
     pub certificate: Option<String>,
     /// Where all agents listen for a forwarded port; without it only those with an ingress do.
     pub publish: Option<Publication>,
+    /// Whether tasks get the PROXY protocol.
+    pub proxy_protocol: bool,
+    /// Prefixes of which the first that matches is removed from requests.
+    pub strip_prefixes: Vec<String>,
+    /// `None` if there are none.
+    pub rules: Option<Box<RouteRules>>,
+}
+
+impl RouteOptions {
+    fn restricts_access(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| rules.restricts_access())
+    }
+}
+
+impl App {
+    /// Whether the definition has nothing to run, and only holds redirects.
+    pub fn only_redirects(&self) -> bool {
+        let has_tasks =
+            self.cmd.is_some() || !self.args.is_empty() || self.container.is_some() || self.is_pod();
+        !has_tasks && !self.routes.is_empty()
+    }
 }
 
 impl AppRouting {
     /// Returns the routes of a definition.
     pub fn of(app: &App) -> Self {
+        Self::read(app, true)
+    }
+
+    /// Without `has_rules`, labels give the routes that masters of 0.4 derive from them.
+    pub fn read(app: &App, has_rules: bool) -> Self {
         let mut routes: Vec<AppRoute> = app.routes.iter().enumerate().map(|(n, it)| it.route(n)).collect();
-        let mut reader = LabelReader::new(app);
+        let mut reader = LabelReader::new(app, has_rules);
         if reader.is_empty() {
-            return Self { routes, warnings: Vec::new() };
+            return Self { routes, ..Self::default() };
         }
         marathon_lb::read(app, &mut reader);
         traefik::read(app, &mut reader);
         let labelled = reader.finish();
+        // An entry takes the place of labels with its address, for example to name a certificate. That must not open the route.
+        for AppRoute { address, options, .. } in
+            routes.iter_mut().filter(|route| !route.options.restricts_access())
+        {
+            let same = labelled
+                .routes
+                .iter()
+                .find(|other| other.address == *address && other.options.restricts_access());
+            if let Some(guards) = same.and_then(|other| other.options.rules.clone()) {
+                let RouteRules { allow, basic_auth, forward_auth, .. } = *guards;
+                let own = options.rules.take().unwrap_or_default();
+                options.rules = RouteRules { allow, basic_auth, forward_auth, ..*own }.boxed();
+            }
+        }
         routes.extend(labelled.routes);
         Self { routes, ..labelled }
     }
+}
+
+/// Returns [`AppRouting::broken_rules`] for an app with these labels of Traefik.
+pub fn broken_label_rules(labels: &std::collections::BTreeMap<String, String>) -> Vec<BrokenRule> {
+    AppRouting::of(&App { labels: labels.clone(), ..super::table::USUAL.clone() }).broken_rules
 }
 
 impl RouteDefinition {
@@ -131,6 +192,8 @@ impl RouteDefinition {
             timeout_seconds,
             publish,
             certificate: self.certificate.clone(),
+            proxy_protocol: self.proxy_protocol,
+            rules: self.rules.boxed(),
             ..RouteOptions::default()
         };
         AppRoute {

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use base::limits::ROUTES_MAX;
 
 use super::labels::{LabelReader, RESTRICTS_ACCESS, RoutingLabel, TRAEFIK};
-use super::{AppRoute, RouteAddress, RouteOptions, RouteOrigin, is_host, is_path};
+use super::middlewares::{MIDDLEWARES, Middlewares, RouterEffects};
+use super::{AppRoute, RouteAddress, RouteOrigin, is_host, is_path};
 use crate::app::model::{App, DeclaredPort, HostPort, PortSelector, Protocol};
 
 const ROUTERS: &str = "traefik.http.routers.";
 const SERVICES: &str = "traefik.http.services.";
 const SERVICE_PORT: &str = ".loadbalancer.server.port";
+const SERVICE_SCHEME: &str = ".loadbalancer.server.scheme";
 /// Parts of the keys of middlewares, and of the same features in Traefik 1.
 const ACCESS_LABELS: [&str; 7] = [
     ".basicauth.",
@@ -30,13 +32,59 @@ pub(super) fn read<'a>(app: &'a App, reader: &mut LabelReader<'a>) {
     if reader.take("traefik.enable").is_some_and(|label| label.value.eq_ignore_ascii_case("false")) {
         return reader.skip(TRAEFIK);
     }
-    let keys = reader.keys(TRAEFIK);
-    let restriction = keys.iter().find(|key| ACCESS_LABELS.iter().any(|part| key.contains(part)));
-    if let Some(label) = restriction.and_then(|key| reader.take(key)) {
-        reader.warn(label, RESTRICTS_ACCESS);
-        return reader.skip(TRAEFIK);
+    match routes(app, reader).filter(|_| !has_unread_restriction(reader)) {
+        Some(routes) if reader.has_rules => reader.add(merged(routes)),
+        Some(routes) => reader.add(routes),
+        None => reader.skip(TRAEFIK),
     }
+}
+
+/// A middleware that no router names may be meant for an entry point. Only an authentication service usually defines one for others.
+fn has_unread_restriction(reader: &mut LabelReader<'_>) -> bool {
+    let mut keys = reader.keys(TRAEFIK);
+    keys.retain(|key| ACCESS_LABELS.iter().any(|part| key.contains(part)));
+    keys.retain(|key| !(reader.has_rules && key.contains(".forwardauth.")));
+    let Some(label) = keys.first().and_then(|key| reader.take(key)) else { return false };
+    let unnamed = "restricts access, but no router names it, so the routes of the labels are not served";
+    reader.warn(label, if keys[0].starts_with(MIDDLEWARES) { unnamed } else { RESTRICTS_ACCESS });
+    true
+}
+
+/// Makes one route of those with the same address, which Traefik tells apart by their entry points. Usually one redirects to
+/// HTTPS, and the other has the rules.
+fn merged(routes: Vec<AppRoute>) -> Vec<AppRoute> {
+    let rank = |AppRoute { options, .. }: &AppRoute| {
+        let guards = options.rules.iter().flat_map(|rules| {
+            [rules.allow.is_some(), rules.basic_auth.is_some(), rules.forward_auth.is_some()]
+        });
+        let has_middlewares = options.rules.is_some() || !options.strip_prefixes.is_empty();
+        (guards.filter(|is_set| *is_set).count(), !options.redirect_to_https, has_middlewares)
+    };
+    let mut kept: Vec<AppRoute> = Vec::new();
+    for mut route in routes {
+        let Some(same) = kept.iter_mut().find(|other| other.address == route.address) else {
+            kept.push(route);
+            continue;
+        };
+        if rank(&route) > rank(same) {
+            std::mem::swap(same, &mut route);
+        }
+        same.options.redirect_to_https |= route.options.redirect_to_https;
+        if route.options.redirect_to_https
+            && route.options.rules.is_some_and(|rules| rules.temporary_redirect)
+        {
+            let rules = same.options.rules.get_or_insert_default();
+            rules.temporary_redirect |= rules.redirect.is_none();
+        }
+    }
+    kept
+}
+
+/// Returns `None` if a restriction cannot be applied. Then no router is served, since another one may match the same requests.
+fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute>> {
+    let keys = reader.keys(TRAEFIK);
     let ports = app.ports();
+    let mut found = Vec::new();
     if let Some(rule) = reader.take("traefik.frontend.rule") {
         let port = match reader.take("traefik.portindex") {
             Some(label) => reader.parsed(label, PORT, |index| port_index(&ports, &format!("index:{index}"))),
@@ -46,15 +94,24 @@ pub(super) fn read<'a>(app: &'a App, reader: &mut LabelReader<'a>) {
             }
         };
         let addresses = reader.parsed(rule, RULE, |text| addresses(&in_new_syntax(text)?));
-        add(reader, addresses, port);
+        found.extend(routes_at(reader, addresses, port, &RouterEffects::default()));
     }
     let routers: Vec<&str> = keys.iter().filter_map(|key| name_in(key, ROUTERS, ".rule")).collect();
     let services = keys.iter().filter(|_| !routers.is_empty());
     let services: BTreeMap<&str, RoutingLabel<'a>> =
         services.filter_map(|key| Some((name_in(key, SERVICES, SERVICE_PORT)?, reader.take(key)?))).collect();
-    for router in routers {
+    let has_rules = reader.has_rules;
+    let schemes = keys.iter().filter(|_| has_rules && !routers.is_empty());
+    let schemes: BTreeMap<&str, RoutingLabel<'a>> = schemes
+        .filter_map(|key| Some((name_in(key, SERVICES, SERVICE_SCHEME)?, reader.take(key)?)))
+        .collect();
+    let mut middlewares = Middlewares::default();
+    let mut restriction = None;
+    let mut is_complete = true;
+    for (count, router) in routers.into_iter().enumerate() {
         let Some(rule) = reader.take(&format!("{ROUTERS}{router}.rule")) else { continue };
-        let port = match reader.take(&format!("{ROUTERS}{router}.service")) {
+        let service = reader.take(&format!("{ROUTERS}{router}.service"));
+        let port = match service {
             Some(label) if !services.is_empty() => {
                 let find = |name: &str| services.get(name.to_ascii_lowercase().as_str()).copied();
                 let service = reader.parsed(label, "the name of a service with a port", find);
@@ -67,7 +124,35 @@ pub(super) fn read<'a>(app: &'a App, reader: &mut LabelReader<'a>) {
             _ => port_of(reader, &ports, rule, services.values().next().copied()),
         };
         let addresses = reader.parsed(rule, RULE, addresses);
-        add(reader, addresses, port);
+        let names = has_rules.then(|| reader.take(&format!("{ROUTERS}{router}.middlewares"))).flatten();
+        let mut effects = match names {
+            Some(names) if count >= ROUTES_MAX => {
+                return reader.refuse(names, "is on one of too many routers");
+            }
+            Some(names) => middlewares.effects(reader, names)?,
+            None => RouterEffects::default(),
+        };
+        if effects.rules.restricts_access() {
+            addresses.as_ref().or_else(|| reader.refuse(rule, &format!("must be {RULE}")))?;
+            restriction = Some(rule);
+            is_complete &= port.is_some();
+        }
+        let of_service = |name: &str| service.is_none_or(|label| label.value.eq_ignore_ascii_case(name));
+        let scheme = schemes.iter().find(|(name, _)| of_service(name)).and_then(|(_, label)| {
+            reader.parsed(*label, "http, https or h2c", |text| {
+                ["http", "https", "h2c"].contains(&text).then_some(text)
+            })
+        });
+        effects.rules.https = scheme == Some("https");
+        if found.len() <= ROUTES_MAX {
+            let mut routes = routes_at(reader, addresses, port, &effects);
+            routes.iter_mut().for_each(|route| route.options.http2 = scheme == Some("h2c"));
+            found.extend(routes);
+        }
+    }
+    match restriction {
+        Some(rule) if found.len() > reader.room() => reader.refuse(rule, "is one of too many routes"),
+        _ => is_complete.then_some(found),
     }
 }
 
@@ -75,14 +160,23 @@ fn name_in<'k>(key: &'k str, prefix: &str, suffix: &str) -> Option<&'k str> {
     key.strip_prefix(prefix)?.strip_suffix(suffix)
 }
 
-fn add(reader: &mut LabelReader<'_>, addresses: Option<Vec<RouteAddress>>, port: Option<u16>) {
-    let (Some(addresses), Some(index)) = (addresses, port) else { return };
-    reader.add(addresses.into_iter().map(|address| AppRoute {
+fn routes_at<'a>(
+    reader: &mut LabelReader<'a>,
+    addresses: Option<Vec<RouteAddress>>,
+    port: Option<u16>,
+    effects: &RouterEffects<'a>,
+) -> Vec<AppRoute> {
+    let Some((mut addresses, index)) = addresses.zip(port) else { return Vec::new() };
+    // One more than fit, which causes the warning.
+    addresses.truncate(ROUTES_MAX + 1);
+    let options = effects.options(reader, &addresses);
+    let routes = addresses.into_iter().zip(options).map(|(address, options)| AppRoute {
         address,
         port: PortSelector::Index(index),
         origin: RouteOrigin::Traefik,
-        options: RouteOptions::default(),
-    }));
+        options,
+    });
+    routes.collect()
 }
 
 /// Returns the index of the port that `label` names for a rule, or else of the first one.

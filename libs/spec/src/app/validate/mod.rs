@@ -10,7 +10,7 @@ mod network;
 mod placement;
 mod pod;
 mod resources;
-mod routes;
+pub(super) mod routes;
 mod secrets;
 mod shared_volumes;
 mod strategies;
@@ -192,7 +192,8 @@ fn command(subject: ValidationInput<'_>, found: &mut Findings) {
     let app = subject.app;
     let (cmd, args) = (app.cmd.is_some(), app.args.as_ref().is_some_and(|args| !args.is_empty()));
     let image = app.container.as_ref().is_some_and(|container| container.docker.is_some());
-    found.require((cmd != args) || (!cmd && !args && image), "/", NO_COMMAND_MESSAGE);
+    let is_idle = routes::only_redirects(app) && app.instances == Some(0);
+    found.require((cmd != args) || (!cmd && !args && image) || is_idle, "/", NO_COMMAND_MESSAGE);
     // Marathon requires more than one character.
     let long = app.cmd.as_ref().is_none_or(|cmd| cmd.chars().nth(1).is_some());
     found.require(long, "/", "must not be an empty string");

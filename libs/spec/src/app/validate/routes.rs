@@ -6,7 +6,34 @@ use base::limits::{ROUTE_PATH_BYTES_MAX, ROUTES_MAX};
 
 use super::{Findings, ValidationInput};
 use crate::app::model::{PortSelector, Protocol, RouteDefinition};
-use crate::app::routing::{is_host, is_path};
+use crate::app::raw::RawApp;
+use crate::app::routing::{is_host, is_path, rule_checks};
+use crate::validation::violation::Violation;
+
+/// Whether a definition has nothing to run, and needs nothing since all its routes are redirects.
+pub(in crate::app) fn only_redirects(app: &RawApp) -> bool {
+    let routes = app.routes.as_deref().unwrap_or_default();
+    let has_command = app.cmd.is_some() || app.args.as_ref().is_some_and(|args| !args.is_empty());
+    let has_tasks =
+        has_command || app.container.is_some() || app.pod.is_some() || app.per_agent == Some(true);
+    !has_tasks && !routes.is_empty() && routes.iter().all(|route| route.rules.redirect.is_some())
+}
+
+/// Checks an entry without its app.
+pub(in crate::app) fn single(route: &RouteDefinition) -> Vec<Violation> {
+    let mut found = Findings::default();
+    if has_one_address("", route, &mut found) {
+        http_options("", route, &mut found);
+    }
+    found.0
+}
+
+fn has_one_address(at: &str, route: &RouteDefinition, found: &mut Findings) -> bool {
+    let kinds = [route.host.is_some(), route.tcp_port.is_some(), route.udp_port.is_some()];
+    let has_one = kinds.into_iter().filter(|is_given| *is_given).count() == 1;
+    found.require(has_one, at, "must have exactly one of host, tcpPort and udpPort");
+    has_one
+}
 
 pub(super) fn routes(subject: ValidationInput<'_>, found: &mut Findings) {
     let routes = subject.app.routes.as_deref().unwrap_or_default();
@@ -16,26 +43,35 @@ pub(super) fn routes(subject: ValidationInput<'_>, found: &mut Findings) {
     let mut addresses = BTreeSet::new();
     for (n, route) in routes.iter().enumerate() {
         let at = &format!("/routes({n})");
-        let kinds = [route.host.is_some(), route.tcp_port.is_some(), route.udp_port.is_some()];
-        if kinds.into_iter().filter(|is_given| *is_given).count() != 1 {
-            found.require(false, at, "must have exactly one of host, tcpPort and udpPort");
+        if !has_one_address(at, route, found) {
             continue;
         }
         found.require(addresses.insert(route.address()), at, "has the same address as an earlier route");
         http_options(at, route, found);
-        port(subject, &format!("{at}/port"), route, found);
+        if route.rules.redirect.is_none() {
+            port(subject, &format!("{at}/port"), route, found);
+        }
     }
 }
 
 fn http_options(at: &str, route: &RouteDefinition, found: &mut Findings) {
+    let is_misplaced = route.proxy_protocol && route.tcp_port.is_none();
+    found.require(!is_misplaced, format!("{at}/proxyProtocol"), "is only for tcpPort");
     let Some(host) = &route.host else {
-        let RouteDefinition { tcp_port, udp_port, port, publish, .. } = route.clone();
-        let is_plain =
-            *route == RouteDefinition { tcp_port, udp_port, port, publish, ..RouteDefinition::default() };
+        let RouteDefinition { tcp_port, udp_port, port, publish, proxy_protocol, .. } = route.clone();
+        let is_plain = *route
+            == RouteDefinition {
+                tcp_port,
+                udp_port,
+                port,
+                publish,
+                proxy_protocol,
+                ..RouteDefinition::default()
+            };
         return found.require(
             is_plain,
             at,
-            "forwards TCP or UDP, so its only other fields are port and publish",
+            "forwards TCP or UDP, so its only other fields are port, publish and proxyProtocol",
         );
     };
     found.require(route.publish.is_none(), format!("{at}/publish"), "is only for tcpPort and udpPort");
@@ -49,6 +85,16 @@ fn http_options(at: &str, route: &RouteDefinition, found: &mut Findings) {
     found.require(route.path.as_deref().is_none_or(is_path), format!("{at}/path"), message);
     let is_unused = route.http_only && route.certificate.is_some();
     found.require(!is_unused, format!("{at}/certificate"), "cannot be combined with httpOnly");
+    for Violation { path, message, .. } in rule_checks::violations(&route.rules) {
+        found.require(false, format!("{at}{path}"), message);
+    }
+    if let Some(target) = &route.rules.redirect {
+        let target = format!("{}/", target.rsplit("://").next().unwrap_or_default().trim_end_matches('/'));
+        let address = route.address();
+        let kept = if route.strip_prefix { "" } else { address.path().trim_start_matches('/') };
+        let loops = format!("{target}{kept}/").starts_with(&format!("{address}/"));
+        found.require(!loops, format!("{at}/redirect"), "leads back to this route");
+    }
 }
 
 fn port(subject: ValidationInput<'_>, at: &str, route: &RouteDefinition, found: &mut Findings) {

@@ -5,6 +5,7 @@ mod archived_logs;
 mod backups;
 mod cluster;
 mod data;
+mod maintenance;
 mod notifications;
 mod web;
 mod workloads;
@@ -72,6 +73,7 @@ pub(crate) fn all_routes() -> impl Iterator<Item = &'static Route> {
         archived_logs::ROUTES,
         cluster::ROUTES,
         notifications::ROUTES,
+        maintenance::ROUTES,
         data::ROUTES,
         backups::ROUTES,
         administration::ROUTES,

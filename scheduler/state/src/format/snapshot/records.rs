@@ -72,6 +72,10 @@ pub(super) enum SnapshotRecord {
     Backups(Arc<crate::model::Backups>),
     /// Written after those for notifications.
     Alerting(super::alerts::AlertRecord),
+    /// Written after the expiries for each error page and each maintenance.
+    IngressPage(((GroupId, routes::PageKind), Arc<crate::model::IngressPage>)),
+    /// Written before the releases for each account.
+    Usage(crate::model::Account, Arc<crate::model::DailyTime>),
 }
 
 /// A record that no release has written, and that cannot be read.
@@ -162,6 +166,7 @@ pub(super) struct GroupsRecord {
     /// Number of records of root changes.
     pub(super) root_changes: u64,
     pub(super) queue_counters: QueueCounters,
+    pub(super) last_run_number: u64,
 }
 
 base::tagged_fields!(GroupsRecord {
@@ -169,6 +174,7 @@ base::tagged_fields!(GroupsRecord {
     2 apply_sets = Vec::new();
     3 root_changes = 0;
     4 queue_counters = QueueCounters::default();
+    5 last_run_number = 0;
 });
 
 pub(super) struct RootChangeRecord {
@@ -570,7 +576,10 @@ pub(super) fn snapshot_records(
     let releases =
         state.group_releases.clone().into_iter().map(|(id, all)| SnapshotRecord::Releases(id, all));
     let expiries = state.expiries.clone().into_iter().map(|(id, expiry)| SnapshotRecord::Expiry(id, expiry));
+    let usage = format.since_0_5().then(|| state.usage.clone()).into_iter().flatten();
+    let headers = headers.chain(usage.map(|(account, days)| SnapshotRecord::Usage(account, days)));
     let headers = headers.chain(releases).chain(expiries);
+    let headers = headers.chain(state.ingress_pages.clone().into_iter().map(SnapshotRecord::IngressPage));
     let headers = headers.chain(super::alerts::records(state.alerting.clone()).map(SnapshotRecord::Alerting));
     let headers = headers.chain(job_header.map(SnapshotRecord::JobHeader)).chain(groups);
     let headers = headers.chain(volumes_records(state).map(SnapshotRecord::Volumes));
@@ -627,6 +636,7 @@ impl GroupsRecord {
             apply_sets: state.apply_sets.iter().map(|(path, name)| (path.clone(), name.clone())).collect(),
             root_changes: state.root_changes.len() as u64,
             queue_counters: state.queue_counters,
+            last_run_number: state.last_run_number,
         }
     }
 }

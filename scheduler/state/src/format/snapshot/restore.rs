@@ -175,6 +175,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
             let entry = |(id, ticket, info)| (id, Arc::new(MasterEntry { id, ticket, info }));
             state.masters = masters.into_iter().map(entry).collect();
         }
+        SnapshotRecord::IngressPage((key, page)) => drop(state.ingress_pages.insert(key, page)),
         SnapshotRecord::Trust(trust) => state.trust = trust,
         SnapshotRecord::Alerting(record) => super::alerts::restore(&mut state.alerting, record),
         SnapshotRecord::Releases(group, releases) => drop(state.group_releases.insert(group, releases)),
@@ -193,7 +194,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
             state.apps.insert(app.id.clone(), Arc::new(entry));
             if !is_removed {
                 state.index_app(None, Some(&app));
-                state.routing.restore(&app, claimed_at);
+                state.routing.restore(&app, claimed_at, state.feature_level());
                 state.index_agents_of(&app);
             }
         }

@@ -1,0 +1,81 @@
+//! Checks the rules of routes where their lines are known: in `x-routes`, and in the labels of Traefik.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+use spec::app::routing::{BrokenRule, broken_label_rules};
+
+use super::draft::AppDraft;
+use super::setting::Setting;
+
+/// Rejects what is wrong with an entry of `x-routes`. YAML makes a number of a header's value, which becomes text again.
+pub(super) fn check(setting: &Setting<'_>, route: &mut Value) {
+    for key in ["requestHeaders", "responseHeaders"] {
+        let values =
+            route.get_mut(key).and_then(Value::as_object_mut).into_iter().flat_map(|map| map.values_mut());
+        values
+            .filter(|value| value.is_number() || value.is_boolean())
+            .for_each(|value| *value = value.to_string().into());
+    }
+    for violation in spec::app::route_violations(route) {
+        let keys = violation.path.split(['/', '(', ')']).filter(|key| !key.is_empty());
+        let place = keys.fold(setting.clone(), |outer, key| {
+            let item = key.parse().ok().and_then(|index: usize| outer.items().get(index).cloned());
+            item.unwrap_or_else(|| outer.get(key))
+        });
+        let path = format!("/routes(0){}", violation.path);
+        let words = spec::explain::error_words::in_words(&path, &violation.message);
+        place.reject(words.trim_start_matches(&format!("{path}: ")));
+    }
+}
+
+/// Returns the name of the middleware that a label defines.
+fn defined_by(key: &str) -> Option<String> {
+    Some(key.to_ascii_lowercase().strip_prefix("traefik.http.middlewares.")?.split('.').next()?.to_owned())
+}
+
+/// Returns the middlewares that a router or a chain names.
+fn named_by((key, value): (&String, &String)) -> Vec<String> {
+    let names = value.split(',').filter(|_| key.to_ascii_lowercase().ends_with(".middlewares"));
+    names.filter_map(|name| Some(name.trim().split('@').next()?.to_ascii_lowercase())).collect()
+}
+
+/// Traefik shares middlewares among all containers, and masters read each app by itself. So each middleware moves to its users.
+pub(super) fn read_labels(drafts: &mut [AppDraft<'_>]) {
+    let mut shared: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
+    for (key, value) in drafts.iter().flat_map(|draft| &draft.app.labels) {
+        defined_by(key)
+            .into_iter()
+            .for_each(|name| _ = shared.entry(name).or_default().insert(key.clone(), value.clone()));
+    }
+    let used: Vec<_> = drafts.iter_mut().map(|draft| adopt(&mut draft.app.labels, &shared)).collect();
+    let written: Vec<_> =
+        drafts.iter().map(|draft| ["labels", "deploy.labels"].map(|key| draft.service.at(key))).collect();
+    for ((draft, own), own_labels) in drafts.iter_mut().zip(&used).zip(&written) {
+        let has_moved = |name: String| !own.contains(&name) && used.iter().any(|names| names.contains(&name));
+        draft.app.labels.retain(|key, _| !defined_by(key).is_some_and(has_moved));
+        for BrokenRule { key, message, is_invalid } in broken_label_rules(&draft.app.labels) {
+            let mut places = own_labels.iter().chain(written.iter().flatten()).map(|labels| labels.get(&key));
+            let place = places.find(Setting::is_set).unwrap_or_else(|| own_labels[0].get(&key));
+            if is_invalid { place.reject(message) } else { place.warn(message) }
+        }
+    }
+}
+
+/// Adds the middlewares that the routers of a service name and it lacks, and returns the names of all that they use.
+fn adopt(
+    labels: &mut BTreeMap<String, String>,
+    shared: &BTreeMap<String, BTreeMap<String, String>>,
+) -> BTreeSet<String> {
+    let own: BTreeSet<_> = labels.keys().filter_map(|key| defined_by(key)).collect();
+    let mut pending: Vec<_> =
+        labels.iter().filter(|(key, _)| defined_by(key).is_none()).flat_map(named_by).collect();
+    let mut used = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        if let Some(definition) = shared.get(&name).filter(|_| used.insert(name.clone())) {
+            pending.extend(definition.iter().flat_map(named_by));
+            labels.extend(definition.clone().into_iter().filter(|_| !own.contains(&name)));
+        }
+    }
+    used
+}
