@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use crate::args::{ClientArgs, DEFAULT_MASTER, INSTALLED_SOCKET, YELLOW};
+use crate::contexts::{self, settings_file};
 use crate::output::table::paint;
 use crate::output::terminal::{self, INDENT};
 
@@ -59,6 +60,19 @@ pub fn master_client(args: &ClientArgs) -> anyhow::Result<MasterClient> {
 }
 
 fn addresses(args: &ClientArgs) -> anyhow::Result<Vec<MasterAddress>> {
+    let given = std::env::var(TOKEN_VARIABLE).ok();
+    // `$(cat FILE)` keeps the byte order mark and the carriage return of a file from Windows.
+    let given = given
+        .map(|token| token.trim_start_matches('\u{feff}').trim().to_owned())
+        .filter(|token| !token.is_empty());
+    if let Some(mut context) = contexts::selected(args)? {
+        contexts::ACTIVE.get_or_init(|| context.clone());
+        context.token = given.or(context.token);
+        return context.addresses();
+    }
+    if let Some(ssh) = args.master.iter().find(|name| name.starts_with("ssh://")) {
+        bail!("SSH needs a context: clusterctl context add NAME {ssh}");
+    }
     let installed = Path::new(INSTALLED_SOCKET);
     let mut addresses = if args.master == [DEFAULT_MASTER] && access(installed, Access::WRITE_OK).is_ok() {
         vec![MasterAddress::socket(installed)]
@@ -79,11 +93,6 @@ fn addresses(args: &ClientArgs) -> anyhow::Result<Vec<MasterAddress>> {
         false => Some(Arc::new(anonymous_client_config(trusted_masters(args.ca.as_deref())?)?)),
     };
     let saved = saved_tokens()?;
-    let given = std::env::var(TOKEN_VARIABLE).ok();
-    // `$(cat FILE)` keeps the byte order mark and the carriage return of a file from Windows.
-    let given = given
-        .map(|token| token.trim_start_matches('\u{feff}').trim().to_owned())
-        .filter(|token| !token.is_empty());
     for address in &mut addresses {
         address.token = given.clone().or_else(|| saved.get(&address.name).cloned());
         address.tls = tls.clone();
@@ -151,13 +160,6 @@ fn trusted_masters(given: Option<&Path>) -> anyhow::Result<TrustedMasters> {
     Ok(TrustedMasters { roots, ..TrustedMasters::default() })
 }
 
-/// Returns the path of a file with settings of the user.
-pub fn settings_file(file: &str) -> Option<PathBuf> {
-    let directory = |name: &str| std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let settings = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
-    Some(settings.join("gantry").join(file))
-}
-
 /// Fetches the certificate of the CA with this fingerprint from a master, and trusts it from now on.
 pub async fn trust(url: &str, fingerprint: KeyId) -> anyhow::Result<()> {
     let address = url.trim().trim_end_matches('/');
@@ -187,7 +189,7 @@ pub async fn trust(url: &str, fingerprint: KeyId) -> anyhow::Result<()> {
     terminal::print(&format!("{}: clusterctl trusts the masters of {fingerprint} now", file.display()));
     if before.iter().any(|root| root[..] != authority[..]) {
         terminal::print(
-            "the CA that was in this file is no longer trusted; for several clusters, keep a copy of each and use --ca",
+            "the CA that was in this file is no longer trusted; for several clusters, keep a copy of each and use --ca, or contexts",
         );
     }
     Ok(())

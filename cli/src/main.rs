@@ -13,6 +13,7 @@ mod args;
 mod backup_target;
 mod command_line;
 mod connection;
+mod contexts;
 #[cfg(feature = "servers")]
 mod daemon;
 mod host;
@@ -72,7 +73,8 @@ fn parse() -> anyhow::Result<(Cli, ArgMatches)> {
         foreign_verbs::add_tip(&mut error, &args, &Cli::command());
         exit_with(&error)
     });
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| exit_with(&error));
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| exit_with(&error));
+    contexts::apply_precedence(&mut cli.client, &matches)?;
     Ok((cli, matches))
 }
 
@@ -169,9 +171,11 @@ fn run_server(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
 /// Whether a verb has work to do that must not end because the reader of its output is gone. It prints with
 /// [`terminal::announce`].
 fn works_unread(verb: &Verb) -> bool {
+    use args::remote::RemoteVerb::{Forward, Reboot, Ui};
     matches!(
         verb,
         Verb::Standby
+            | Verb::Remote(Forward { .. } | Reboot(_) | Ui { .. })
             | Verb::ServeIngress { .. }
             | Verb::WireguardTunnel { .. }
             | Verb::Dev(_)

@@ -8,6 +8,7 @@ mod bad_input;
 mod certificates;
 mod compose;
 mod conformance;
+mod contexts;
 mod copying;
 mod diagnosis;
 mod direct_transfers;

@@ -7,6 +7,7 @@ mod checkpoints;
 mod disk_limits;
 mod effects;
 mod exec;
+mod forward;
 mod hollow_agents;
 mod logged_cause;
 mod logs;

@@ -592,6 +592,12 @@ pub trait Runtime: Send + Sync + std::fmt::Debug {
     /// Starts a command of a client inside the task's container or environment, with the rights of the task.
     async fn open_exec(&self, request: &OpenExec) -> Result<ExecSession, RuntimeError>;
 
+    /// Returns a process in the network namespace of a running task, and the task's addresses; `None` if it uses the machine's
+    /// network.
+    async fn own_network(&self, _task: &TaskId) -> Result<Option<(i64, Vec<IpAddr>)>, RuntimeError> {
+        Err(RuntimeError::Unsupported("a simulated task has no ports".to_owned()))
+    }
+
     /// Returns a tar archive of a file or a directory, read with the rights of the task; `None` if the task does not run.
     async fn read_files(&self, _at: &TaskPath) -> TransferResult<Option<TransferBody>> {
         Err(TransferError::Refused(NO_FILES.to_owned()))

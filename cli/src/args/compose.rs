@@ -11,7 +11,7 @@ use super::{
     ServiceLogsArgs, StartArgs, StopArgs,
 };
 
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct ProjectArgs {
     /// Compose file; may be repeated, and later files override earlier ones [default: compose.yaml and compose.override.yaml, here or
     /// in a directory above].

@@ -57,6 +57,7 @@ const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("rollback", "to_version", &[Version]),
     ("remove", "ids", &[App]),
     ("exec", "id", &[App, Task]),
+    ("forward", "id", &[App, Task]),
     ("logs", "id", &[App, Task, Job]),
     ("exec", "container", &[Container]),
     ("logs", "container", &[Container]),

@@ -153,7 +153,12 @@ async fn announce_when_up(args: &DevArgs, data_dir: &DevDataDir, masters: &[Mast
     let (socket, domain) = (socket.as_deref(), &args.names.dns_domain);
     let is_root = rustix::process::geteuid().is_root();
     let addresses = banner::DevAddresses { masters: &masters, socket, domain, ingress: &ingress };
-    let text = banner::text(&addresses, args.agents, &runtimes, data_dir, is_root);
+    let mut text = banner::text(&addresses, args.agents, &runtimes, data_dir, is_root);
+    if let Some(name) = crate::contexts::Saved::load().ok().and_then(|saved| saved.current) {
+        text += &format!(
+            "\nCommands go to the context {name}, not here, until you run `clusterctl context use local`."
+        );
+    }
     terminal::announce(&text);
     super::show_all_events();
     std::future::pending().await

@@ -5,5 +5,6 @@ pub mod ended_by_signal;
 pub mod git;
 pub mod hidden_tokens;
 pub mod local_docker;
+pub mod local_port;
 pub mod name_lookup;
 pub mod text_file;

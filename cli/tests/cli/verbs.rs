@@ -466,7 +466,7 @@ fn an_agent_is_drained_and_resumed() {
     let busy = ["still has tasks or a session", "If its machine is dead"];
     cluster.run(&["agents", "remove", id], "").expect_exit(1, &[], &busy);
     cluster.run(&["agents", "off", id], "").expect_exit(1, &[], &["its machine is not off"]);
-    let resumed = ["gets new tasks again", "`clusterctl restart APP`"];
+    let resumed = ["gets new tasks again", "`clusterctl rebalance`"];
     cluster.run(&["agents", "resume", id], "").expect_exit(0, &resumed, &[]);
     // Who reads this must not switch the machine off yet.
     cluster.run(&["agents", "drain", id, "--detach"], "").expect_exit(0, &["is being drained"], &[]);

@@ -12,6 +12,14 @@ described_objects! {
         pub agents: Vec<AgentDetails>,
     }
 
+    /// The next step in spreading tasks over the agents.
+    pub struct RebalanceStep {
+        /// The first app that a restart would spread better, without downtime; `null` if there is none.
+        pub restart: Option<String>,
+        /// The apps before it that a restart would spread better, each with the reason why requests might fail.
+        pub skipped: BTreeMap<String, String>,
+    }
+
     /// One agent.
     pub struct OneAgent {
         pub agent: AgentDetails,

@@ -9,4 +9,5 @@ pub mod control;
 pub mod placement;
 pub mod preemption;
 pub mod queue;
+pub mod rebalance;
 pub mod reclamation;

@@ -5,6 +5,7 @@ mod compare;
 mod containers;
 mod dns;
 mod files;
+mod forward;
 mod jobs;
 mod masters;
 mod measurements;
@@ -86,6 +87,8 @@ pub enum BenchCommand {
     Backlog(million::backlog::BacklogArgs),
     /// Upload of a directory to two agents, compared with `tar` through TLS, and again after one file has changed.
     Transfer(transfer::TransferBenchArgs),
+    /// A dump of PostgreSQL through `clusterctl forward`, compared with `ssh -L`.
+    Forward(forward::ForwardBenchArgs),
     /// First backup of a volume to an S3 server, compared with `restic backup`.
     Backup(backup::BackupBenchArgs),
     /// The pause and the lost transactions of a PostgreSQL with a mirror, on ext4 and XFS.
@@ -132,6 +135,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
         BenchCommand::Spread(options) => measure(spread::run(options)),
         BenchCommand::Files(options) => files::run(options).map(Termination::report),
         BenchCommand::Backup(options) => backup::run(options),
+        BenchCommand::Forward(options) => forward::run(options).map(Termination::report),
         BenchCommand::Transfer(options) => measure(transfer::run(options)),
         BenchCommand::Network(options) => network::run(options),
         BenchCommand::Mirror(options) => measure(mirror::run(options)),

@@ -681,6 +681,20 @@ impl Runtime for DockerRuntime {
         exec::open(&self.api, &self.exec_transport, &container_name(&request.task), request).await
     }
 
+    async fn own_network(&self, task: &TaskId) -> Result<Option<(i64, Vec<std::net::IpAddr>)>, RuntimeError> {
+        let found = self
+            .exec_transport
+            .version
+            .inspect(&container_name(task))
+            .await
+            .map_err(errors::container_error)?;
+        let pid =
+            found.state.and_then(|state| state.pid).filter(|pid| *pid > 0).ok_or(RuntimeError::NotFound)?;
+        let mode = found.host_config.and_then(|config| config.network_mode);
+        let addresses = network::addresses(found.network_settings.and_then(|settings| settings.networks));
+        Ok((mode.as_deref() != Some("host")).then_some((pid, addresses)))
+    }
+
     async fn read_files(&self, at: &TaskPath) -> TransferResult<Option<TransferBody>> {
         copy::read(&self.exec_transport.version, at).await
     }

@@ -352,6 +352,11 @@ impl Runtime for ProcessRuntime {
         self.run_command(request, KillScope::Session).await
     }
 
+    async fn own_network(&self, task: &TaskId) -> Result<Option<(i64, Vec<std::net::IpAddr>)>, RuntimeError> {
+        let task_dir = self.task_dir(task);
+        blocking(move || task_dir.running()?.1.map(|_| None).ok_or(RuntimeError::NotFound)).await
+    }
+
     async fn read_files(&self, at: &TaskPath) -> TransferResult<Option<TransferBody>> {
         let Some(view) = self.view(&at.task).await? else { return Ok(None) };
         view.read(at.path.clone()).await.map(Some)

@@ -9,7 +9,8 @@ use identity::AccessToken;
 use system::files::write_atomic;
 
 use crate::args::LoginArgs;
-use crate::connection::{TOKEN_VARIABLE, TOKENS, saved_tokens, settings_file};
+use crate::connection::{TOKEN_VARIABLE, TOKENS, saved_tokens};
+use crate::contexts::{settings_file, update_active};
 use crate::output::terminal;
 
 /// Asks for a token, tries it, and saves it.
@@ -20,6 +21,9 @@ pub async fn run(master: &MasterClient, args: &LoginArgs) -> anyhow::Result<()> 
     }
     let mut saved = saved_tokens()?;
     if args.forget {
+        if update_active(|context| context.token = None)? {
+            return Ok(());
+        }
         let forgotten: Vec<String> = masters.iter().filter_map(|name| saved.remove(name)).collect();
         saved.retain(|_, token| !forgotten.contains(token));
         return save(&saved);
@@ -27,12 +31,14 @@ pub async fn run(master: &MasterClient, args: &LoginArgs) -> anyhow::Result<()> 
     let given = terminal::read_hidden("access token: ").context("cannot read the access token")?;
     let token: AccessToken = spec::reader::decode(&given)?.parse()?;
     master.set_token(&token.to_string());
-    let CallerInfo { name, role, group } = master.get("/v1/whoami").await?;
-    // The token is good for all masters of the cluster.
-    master.discover_masters().await;
-    masters.extend(master.remote_masters());
-    saved.extend(masters.into_iter().map(|name| (name, token.to_string())));
-    save(&saved)?;
+    let CallerInfo { name, role, group, .. } = master.get("/v1/whoami").await?;
+    if !update_active(|context| context.token = Some(token.to_string()))? {
+        // The token is good for all masters of the cluster.
+        master.discover_masters().await;
+        masters.extend(master.remote_masters());
+        saved.extend(masters.into_iter().map(|name| (name, token.to_string())));
+        save(&saved)?;
+    }
 
     terminal::print(&format!("{}: you are {name}, with the role {role} for {group}", master.base_url()));
     if std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty()) {

@@ -1,7 +1,9 @@
 //! `clusterctl policy`, `secret` and `audit`: what apps and jobs may use, what they get, and who has changed what.
 
+pub mod context;
 pub mod login;
 pub mod tokens;
+pub mod ui;
 
 use std::time::Duration;
 

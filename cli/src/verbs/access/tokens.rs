@@ -53,7 +53,8 @@ fn name_of(given: String) -> anyhow::Result<String> {
     Ok(given.parse::<JoinToken>().map_or(given, |token| token.id))
 }
 
-async fn create(master: &MasterClient, output: Output, args: &CreateTokenArgs) -> anyhow::Result<()> {
+/// Creates a token, and returns the master's answer.
+pub(super) async fn request(master: &MasterClient, args: &CreateTokenArgs) -> anyhow::Result<Value> {
     let CreateTokenArgs { role, name, group, reusable, ttl } = args;
     ensure!(
         !reusable || *role == TokenRole::Master,
@@ -78,11 +79,15 @@ async fn create(master: &MasterClient, output: Output, args: &CreateTokenArgs) -
         }
         "/v1/tokens"
     };
-    let created = master.call(Method::POST, &format!("{path}?{}", query.finish()), None).await?;
+    Ok(master.call(Method::POST, &format!("{path}?{}", query.finish()), None).await?)
+}
+
+async fn create(master: &MasterClient, output: Output, args: &CreateTokenArgs) -> anyhow::Result<()> {
+    let created = request(master, args).await?;
     if output == Output::Json {
         return print_json(&created);
     }
-    terminal::print(&match role.is_for_machines() {
+    terminal::print(&match args.role.is_for_machines() {
         true => parse::<NewJoinToken>(&created)?.token,
         false => parse::<NewAccessToken>(&created)?.token,
     });

@@ -229,7 +229,8 @@ pub async fn confirm(question: &str) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
-    terminal::print_error(question);
+    let context = crate::contexts::ACTIVE.get().map(|context| format!("context {}: ", context.name));
+    terminal::print_error(&format!("{}{question}", context.unwrap_or_default()));
     let (sender, answer) = tokio::sync::oneshot::channel();
     // A thread of its own: the runtime waits for its threads, also after Ctrl-C.
     std::thread::spawn(move || {

@@ -32,7 +32,7 @@ pub async fn run(master: &MasterClient, output: Output, verb: AgentsVerb) -> any
         }
         AgentsVerb::Resume(agent) => {
             let result = "gets new tasks again. Tasks that have left do not come back by themselves: \
-                          `clusterctl restart APP` spreads the tasks of an app over all agents";
+                          `clusterctl rebalance` spreads them over all agents";
             schedule(master, output, &agent.agent, "resume", result).await
         }
         AgentsVerb::Drain { agent, deadline, move_volumes, detach } => {

@@ -31,6 +31,10 @@ pub async fn ca(master: &MasterClient, output: Output, verb: CaVerb) -> anyhow::
     let mut authority = master.call(method.clone(), path, None).await?;
     if matches!(verb, CaVerb::Rotate) {
         authority = finish_rotation(master, authority).await;
+        // A master that has not switched yet could not prove the new CA.
+        if let AuthorityInfo { fingerprint, previous_certificate: None, .. } = parse(&authority)? {
+            crate::contexts::update_active(|context| context.fingerprint = Some(fingerprint))?;
+        }
     }
     if output == Output::Json {
         return print_json(&authority);

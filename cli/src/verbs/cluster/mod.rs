@@ -9,5 +9,7 @@ pub mod masters;
 pub mod network;
 pub mod notify;
 pub mod quotas;
+pub mod rebalance;
+pub mod reboot;
 mod volume_copies;
 pub mod volumes;

@@ -10,7 +10,8 @@ use compose::translate::definition::{AppDefinition, Files};
 use compose::translate::{LocalPath, Surroundings, Translation, Untranslatable};
 use compose::{Options, Project};
 
-use crate::args::{ConfigLists, ProjectArgs, RED, YELLOW};
+use crate::args::{ComposeVerb, ConfigLists, ProjectArgs, RED, Verb, YELLOW};
+use crate::contexts;
 use crate::output::table::paint;
 use crate::output::terminal;
 use crate::verbs::uploads::files::LocalFiles;
@@ -33,6 +34,38 @@ pub fn options(args: ProjectArgs) -> anyhow::Result<Options> {
         environment: variables.collect(),
         ..Options::default()
     })
+}
+
+/// Names a file, and the override file beside it.
+pub fn project_of_file(file: &Path) -> ProjectArgs {
+    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+    let overrides = ["yml", "yaml"].map(|ending| file.with_file_name(format!("{stem}.override.{ending}")));
+    let overriding = overrides.into_iter().find(|file| file.is_file());
+    ProjectArgs { files: [file.to_owned()].into_iter().chain(overriding).collect(), ..ProjectArgs::default() }
+}
+
+/// Returns the context that the Compose file of a verb names.
+pub fn pinned_context(verb: &Verb) -> anyhow::Result<Option<String>> {
+    let project = match verb {
+        Verb::Compose {
+            verb: ComposeVerb::Config { .. } | ComposeVerb::Convert | ComposeVerb::Version { .. },
+            ..
+        } => return Ok(None),
+        Verb::Compose { project, .. } => project.clone(),
+        Verb::Deploy(args) if compose::is_compose_file(args.file.as_ref()) => {
+            project_of_file(args.file.as_ref())
+        }
+        _ => return Ok(None),
+    };
+    let mut saved = contexts::Saved::load()?;
+    match compose::pinned_context(&options(project)?) {
+        Ok(Some(name)) if name != contexts::LOCAL => {
+            Ok(Some(saved.get(&name).context("x-context in the Compose file")?.name.clone()))
+        }
+        // With `-p` a verb may not need the file, and without contexts there is no other cluster to mistake.
+        Err(_) if saved.contexts.is_empty() => Ok(None),
+        pinned => Ok(pinned?),
+    }
 }
 
 /// Reads a project, and prints its warnings.

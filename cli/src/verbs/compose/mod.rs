@@ -25,6 +25,7 @@ use client::MasterClient;
 use serde_json::json;
 use spec::wire::TaskControl;
 
+pub use self::local::pinned_context;
 pub use self::up::deploy_file;
 use super::changes::releases::{list as list_releases, roll_back};
 use super::listing::show;

@@ -17,7 +17,7 @@ use spec::wire::TaskControl;
 use super::deployed::{DeployedProject, id_of, service_of};
 use super::progress::{self, ServiceLines};
 use super::{check, control, down, images, local, network, releases, secrets, services, volumes};
-use crate::args::{ChangeArgs, Output, ProjectArgs, UpArgs, WaitArgs};
+use crate::args::{ChangeArgs, Output, UpArgs, WaitArgs};
 use crate::output::table::print_json;
 use crate::output::terminal;
 use crate::verbs::changes::deploy::require_0_5;
@@ -44,11 +44,7 @@ pub async fn deploy_file(
         !change.wipe,
         "--wipe is not for Compose files: `clusterctl compose down --volumes` deletes their data"
     );
-    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-    let overrides = ["yml", "yaml"].map(|ending| file.with_file_name(format!("{stem}.override.{ending}")));
-    let overriding = overrides.into_iter().find(|file| file.is_file());
-    let files = [file.to_owned()].into_iter().chain(overriding).collect();
-    let project = local::load(&local::options(ProjectArgs { files, ..ProjectArgs::default() })?)?;
+    let project = local::load(&local::options(local::project_of_file(file))?)?;
     let ChangeArgs { wait, max_failures, plan, push, release, .. } = change;
     let (no_wait, wait_timeout) = (wait.detach, wait.timeout);
     run(

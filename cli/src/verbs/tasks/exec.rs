@@ -34,7 +34,7 @@ const INPUT_BYTES: usize = 16 * 1024;
 const WAITING_MAX: usize = 4;
 /// Interval at which the master is told that this program is still there, also while this program does not read, because nothing
 /// reads its own output.
-const PING_INTERVAL: Duration = Duration::from_secs(20);
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Time without any message of the master after which the connection counts as broken. Masters ping as well.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// What an error says if the connection has ended before the command.
@@ -82,7 +82,7 @@ impl Session {
         streams: Streams,
         options: &ExecOptions,
     ) -> anyhow::Result<Self> {
-        let ExecOptions { user, workdir, env, detach, attach, processes } = options;
+        let ExecOptions { user, workdir, env, detach, attach, processes, port: _ } = options;
         if *options != ExecOptions::default() {
             // Older masters would ignore the options.
             crate::verbs::changes::deploy::require_0_5(master, "these options").await?;
@@ -121,9 +121,9 @@ impl Session {
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Disconnected(&'static str);
+pub(super) struct Disconnected(&'static str);
 
-async fn next_message<E>(
+pub(super) async fn next_message<E>(
     source: &mut (impl Stream<Item = Result<Message, E>> + Unpin),
 ) -> Result<ExecMessage, Disconnected> {
     loop {
@@ -140,15 +140,29 @@ async fn next_message<E>(
     }
 }
 
-/// Returns the task with this id, or a running task of the app or run with this id. The masters go on showing the tasks of an agent that
-/// does not answer as running, so such a task is taken only if there is no other. If a `container` is named, that has to run.
+/// Returns the first of [`running_tasks`], and says so if there are several.
 pub(super) async fn find_task(
     master: &MasterClient,
     id: &str,
     container: Option<&str>,
 ) -> anyhow::Result<String> {
+    let running = running_tasks(master, id, container).await?;
+    if running.len() > 1 {
+        terminal::print_error(&format!("{} is one of {} tasks of {id}", running[0], running.len()));
+    }
+    Ok(running[0].clone())
+}
+
+/// Returns the task with this id, or the running tasks of the app or run with this id: at least one, and the healthy ones first.
+/// The masters go on showing the tasks of an agent that does not answer as running, so those come last. If a `container` is named,
+/// that has to run.
+pub(super) async fn running_tasks(
+    master: &MasterClient,
+    id: &str,
+    container: Option<&str>,
+) -> anyhow::Result<Vec<String>> {
     if id.parse::<TaskId>().is_ok() {
-        return Ok(id.to_owned());
+        return Ok(vec![id.to_owned()]);
     }
     let (running, kind, listing): (Vec<String>, _, _) = match run_id(id) {
         Some(run) => {
@@ -160,21 +174,21 @@ pub(super) async fn find_task(
         }
         None => {
             let TaskList { mut tasks } = get_of_app(master, id, &format!("{}/tasks", app_path(id))).await?;
-            tasks.sort_by_key(|task| task.agent_silent_seconds.is_some());
+            tasks.sort_by_key(|task| {
+                let passed = task.health_check_results.iter().filter(|result| result.alive).count();
+                (task.agent_silent_seconds.is_some(), std::cmp::Reverse(passed))
+            });
             let running = tasks
                 .into_iter()
                 .filter(|task| state_of(&task.state, &task.containers, container) == "TASK_RUNNING");
             (running.map(|task| task.id).collect(), "app", format!("`clusterctl tasks {id}`"))
         }
     };
-    let Some(task) = running.first() else {
+    if running.is_empty() {
         let what = container.map_or_else(|| "task".to_owned(), |name| format!("container {name}"));
         bail!("{kind} {id} has no running {what}; {listing} lists its tasks");
-    };
-    if running.len() > 1 {
-        terminal::print_error(&format!("{task} is one of {} tasks of {id}", running.len()));
     }
-    Ok(task.to_owned())
+    Ok(running)
 }
 
 fn path(task: &str, command: &[String], terminal: Option<TerminalSize>, has_input: bool) -> String {

@@ -2,6 +2,7 @@
 
 pub mod copy;
 pub mod exec;
+pub mod forward;
 pub mod top;
 
 use std::collections::BTreeSet;

@@ -36,6 +36,7 @@ use crate::errors::{ClientError, ErrorResponse, error_text, foreign_answer, lock
 use crate::transport::address::MasterAddress;
 use crate::transport::connection::{BodyStream, JSON, RequestError, RestConnection, RestRequest};
 use crate::transport::problem::ConnectionProblem;
+use crate::transport::ssh::LOGIN_TIMEOUT;
 
 /// Maximum time to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -264,6 +265,13 @@ impl MasterClient {
         Ok(WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Client, None).await)
     }
 
+    /// Opens a connection to a master that answers, for requests that need no failover.
+    pub async fn connect(&self) -> Result<RestConnection, ClientError> {
+        self.send(&ClientRequest::get("/ping", "*/*"), whole_body).await?;
+        let opened = RestConnection::open_within(&self.address(), Some(CONNECT_TIMEOUT)).await;
+        opened.map_err(|error| ClientError::Unavailable(format!("{}: {error}", self.base_url())))
+    }
+
     /// Returns whether another master of the cluster answers at `host:port`, or why it does not.
     pub async fn ping_other(&self, host_and_port: &str) -> Result<(), &'static str> {
         let ping = async {
@@ -449,7 +457,10 @@ impl MasterClient {
             let message = format!("the master at {} accepted the request and did not answer", address.name);
             FailedRequest { failure: Some(failure), error: ClientError::Unavailable(message) }
         };
-        let deadline = tokio::time::Instant::now() + request.timeout(others);
+        let mut deadline = tokio::time::Instant::now() + request.timeout(others);
+        if address.ssh.is_some() && self.responsive.get() != Some(master) {
+            deadline += LOGIN_TIMEOUT;
+        }
         let sent = tokio::select! {
             sent = timeout_at(deadline, self.follow_redirects(address.clone(), target, request)) => sent,
             _ = transfers::gone(address.clone()), if request.kind == ExpectedResponse::Transfer => {
@@ -458,7 +469,10 @@ impl MasterClient {
         };
         let (answer, connection) = match sent {
             Ok(Ok(answer)) => answer,
-            Ok(Err(RequestError::NotConnected(problem, _))) => {
+            Ok(Err(RequestError::NotConnected(problem, cause))) => {
+                if problem == ConnectionProblem::Ssh && !self.any_answered.get() {
+                    self.warn(format!("{}: {cause}", address.name));
+                }
                 return Err(no_answer(RequestFailure::NoConnection(problem)));
             }
             Ok(Err(error @ RequestError::Invalid(_))) => {

@@ -2,6 +2,7 @@
 //! master on this machine.
 
 use std::error::Error;
+use std::ffi::OsString;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -42,6 +43,8 @@ pub struct MasterAddress {
     /// What paths are appended to.
     url: Url,
     socket: Option<PathBuf>,
+    /// The arguments of `ssh` that name the machine from which the master is reached, if it is not this one. It needs `tls`.
+    pub ssh: Option<Arc<[OsString]>>,
 }
 
 /// A connection over any transport.
@@ -66,13 +69,20 @@ impl MasterAddress {
         let name = name.trim().trim_end_matches('/');
         let name = if name.contains("://") { name.to_owned() } else { format!("http://{name}") };
         let url = Url::parse(&name).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
-        Some(Self { name, token: None, tls: None, url, socket: None })
+        Some(Self { name, token: None, tls: None, url, socket: None, ssh: None })
     }
 
     /// Returns the address of a Unix socket.
     pub fn socket(path: &Path) -> Self {
         let (name, socket) = (format!("{SOCKET}{}", path.display()), Some(path.to_owned()));
-        Self { name, token: None, tls: None, url: Url::parse("http://localhost").expect("a URL"), socket }
+        Self {
+            name,
+            token: None,
+            tls: None,
+            url: Url::parse("http://localhost").expect("a URL"),
+            socket,
+            ssh: None,
+        }
     }
 
     /// Returns whether this is the socket of a master, whose user needs no token.
@@ -90,7 +100,7 @@ impl MasterAddress {
     /// Returns the address of another master, without a token. From a socket it is reached without TLS.
     pub(crate) fn anonymous(&self, host_and_port: &str) -> Option<Self> {
         let other = Self::parse(&format!("{}://{host_and_port}", self.url.scheme()))?;
-        Some(Self { tls: self.tls.clone(), ..other })
+        Some(Self { tls: self.tls.clone(), ssh: self.ssh.clone(), ..other })
     }
 
     /// Returns the path and the query of a request, percent-encoded and below the path of this address.
@@ -131,6 +141,14 @@ impl MasterAddress {
     ) -> Result<Box<dyn ByteStream>, RequestError> {
         if let Some(path) = &self.socket {
             return Ok(Box::new(UnixStream::connect(path).await.map_err(not_connected)?));
+        }
+        if let Some((ssh, tls)) = self.ssh.as_ref().zip(self.tls.clone()) {
+            let target = format!(
+                "{}:{}",
+                self.url.host_str().unwrap_or_default(),
+                self.url.port_or_known_default().unwrap_or_default()
+            );
+            return super::ssh::connect(ssh, &target, tls).await;
         }
         let tcp = self.connect_tcp(timeout).await?;
         if self.url.scheme() == "http" {

@@ -84,6 +84,7 @@ impl RestConnection {
         address: &MasterAddress,
         timeout: Option<Duration>,
     ) -> Result<Self, RequestError> {
+        let timeout = if address.ssh.is_some() { Some(super::ssh::LOGIN_TIMEOUT) } else { timeout };
         let stream = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), address.connect(timeout)).await;
         let stream = stream.map_err(|elapsed| not_connected(elapsed.into()))??;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
@@ -126,6 +127,27 @@ impl RestConnection {
             Some(_) => RequestError::Closed,
             None => error.into_error().into(),
         })
+    }
+
+    /// Waits until another request can be sent. Returns `false` if the connection is closed.
+    pub async fn is_ready(&mut self) -> bool {
+        self.sender.ready().await.is_ok()
+    }
+
+    /// Passes on another client's request, with this connection's host name and token.
+    pub async fn relay(
+        &mut self,
+        mut request: Request<Incoming>,
+    ) -> Result<Response<Incoming>, RequestError> {
+        for (name, value) in
+            [(header::HOST, Some(&self.host)), (header::AUTHORIZATION, self.authorization.as_ref())]
+        {
+            if let Some(value) = value {
+                request.headers_mut().insert(name, value.parse().map_err(hyper::http::Error::from)?);
+            }
+        }
+        self.sender.ready().await.map_err(|_| RequestError::Closed)?;
+        Ok(self.sender.send_request(request.map(TransferBody::new)).await?)
     }
 
     /// Sends a request with a JSON body, which may be empty. Returns the status and the whole body of the response.

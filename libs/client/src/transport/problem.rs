@@ -22,6 +22,8 @@ pub enum ConnectionProblem {
     Forbidden,
     /// The server has no certificate of a CA that the user trusts. It may be a master of another cluster.
     Untrusted,
+    /// `ssh` could not log in, or could not reach the master from its machine.
+    Ssh,
 }
 
 impl ConnectionProblem {
@@ -48,6 +50,7 @@ impl ConnectionProblem {
             Some(Self::WithoutTls) => "it does not speak TLS",
             Some(Self::NoSocket) => "there is no such socket",
             Some(Self::Forbidden) => "permission denied",
+            Some(Self::Ssh) => "not reachable over SSH",
             Some(Self::Untrusted) => "not a master of a cluster that you trust",
         }
     }
@@ -65,6 +68,9 @@ impl ConnectionProblem {
             }
             Some(Self::UnknownName) => {
                 "correct the name in --master or CLUSTERCTL_MASTER, or write its IP address"
+            }
+            Some(Self::Ssh) => {
+                "check that `ssh` logs in to its machine, that sshd has AllowTcpForwarding on, and that the master runs"
             }
             Some(Self::WithoutTls) => "write http:// in place of https://",
             Some(Self::Forbidden) => {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Mutex, PoisonError};
 
 use serde_json::{Map, Value};
 
@@ -119,6 +119,19 @@ pub fn project_name(options: &Options) -> Result<String, ComposeError> {
     reader.name(&documents)
 }
 
+/// The top-level `x-context` of the last file that has one. It needs no valid project.
+pub fn pinned_context(options: &Options) -> Result<Option<String>, ComposeError> {
+    let options = with_absolute_directory(options)?;
+    let mut reader = ProjectReader::new(&options, &read_file, EXPANDED_BYTES_MAX);
+    let files = reader.discover()?;
+    let documents = reader.documents(&files, 0, None)?;
+    let Some(written) = documents.iter().rev().find_map(|document| document.get("x-context")) else {
+        return Ok(None);
+    };
+    let text = written.text().ok_or_else(|| written.expected("the name of a context"))?;
+    Ok(Some(reader.tally.interpolate(text, &[&reader.scopes[0].variables], &written.at)?))
+}
+
 /// Whether a file is Compose's rather than a definition: it has the key `services` or `include`. If it cannot be parsed,
 /// its lines and its name decide, so that the right reader reports the mistake.
 pub fn is_compose_file(path: &Path) -> bool {
@@ -149,19 +162,23 @@ fn with_absolute_directory(options: &Options) -> ComposeResult<Options> {
 
 /// Reads at most one byte more than a file may have.
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    /// A command may read its project twice.
-    static STANDARD_INPUT: OnceLock<Result<Vec<u8>, io::ErrorKind>> = OnceLock::new();
+    /// A command may read its project twice, and a pipe gives its content once.
+    static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
     fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         source.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
-    if path == Path::new("-") {
-        return Ok(STANDARD_INPUT
-            .get_or_init(|| bounded(io::stdin()).map_err(|error| error.kind()))
-            .clone()?);
+    let is_input = path == Path::new("-");
+    if !is_input && path.is_file() {
+        return bounded(std::fs::File::open(path)?);
     }
-    bounded(std::fs::File::open(path)?)
+    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    if !pipes.contains_key(path) {
+        let bytes = if is_input { bounded(io::stdin()) } else { bounded(std::fs::File::open(path)?) };
+        pipes.insert(path.to_owned(), bytes?);
+    }
+    Ok(pipes[path].clone())
 }
 
 fn documents(reader: &mut ProjectReader<'_>, files: &[PathBuf]) -> ComposeResult<Vec<ComposeItem>> {

@@ -19,7 +19,7 @@ const CLOSE: u8 = 255;
 pub enum ExecMessage {
     /// Input for the command.
     Input(Vec<u8>),
-    /// The end of the input.
+    /// The end of the input. On a forwarded connection the agent sends it too, at the end of the output.
     InputEnd,
     /// The new size of the client's terminal.
     Resize(TerminalSize),
@@ -29,7 +29,7 @@ pub enum ExecMessage {
     Result(ExecResult),
 }
 
-/// What only a session in a container can ask for.
+/// What a session can ask for besides a plain command. All but `port` need a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecOptions {
     /// The user of the command, in place of the container's.
@@ -44,6 +44,8 @@ pub struct ExecOptions {
     pub attach: bool,
     /// There is no command: the output lists the container's processes.
     pub processes: bool,
+    /// There is no command: the session is a TCP connection to this port of the task. Empty output says that it is open.
+    pub port: Option<u16>,
 }
 
 /// The size of a terminal in characters.

@@ -37,6 +37,7 @@
 
 mod agent_info;
 mod assignments;
+mod byte_string;
 mod encoding;
 pub mod exec;
 mod fence;
@@ -45,6 +46,7 @@ mod reports;
 mod requests;
 mod restarts;
 mod rights;
+pub mod spoken;
 pub mod volume_copies;
 
 use std::net::SocketAddr;
@@ -107,6 +109,7 @@ pub enum AgentMessage {
         stream: u64,
         /// Bytes as the task wrote them, or an encoded [`ExecMessage`](crate::wire::exec::ExecMessage) or
         /// [`TaskUsageHistory`](crate::streams::usage_history::TaskUsageHistory).
+        #[serde(with = "byte_string")]
         data: Vec<u8>,
     },
     /// The end of a task stream.
@@ -257,6 +260,7 @@ pub enum MasterMessage<D = JsonApp> {
         /// Number of the task stream.
         stream: u64,
         /// An encoded [`ExecMessage`](crate::wire::exec::ExecMessage).
+        #[serde(with = "byte_string")]
         data: Vec<u8>,
     },
     /// Persistent volumes to delete. Repeated until the agent answers. Since version 8.

@@ -68,6 +68,7 @@ pub(crate) fn adds_to_state(command: &Command, state: &State) -> bool {
             let changes_groups = match &change.request {
                 GroupRequest::Create(_) | GroupRequest::Put(_) | GroupRequest::Apply { .. } => true,
                 GroupRequest::Apps
+                | GroupRequest::KeepImages
                 | GroupRequest::Scale { .. }
                 | GroupRequest::RollBack { .. }
                 | GroupRequest::Remove { .. } => false,

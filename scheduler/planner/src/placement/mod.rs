@@ -33,3 +33,4 @@ pub(crate) use plan::Planner;
 pub use plan::{FailedAgent, PlacementPlan, PlanOptions, place, place_all};
 pub use reason::{AgentLack, AmountLack, DeclinedAgents, OverMaximum, PlacementReason, PortLack};
 pub use score::PlacementPolicy;
+pub(crate) use score::TASK_CPUS_MILLI;

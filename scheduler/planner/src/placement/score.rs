@@ -46,7 +46,7 @@ const FAILURES_MAX: u32 = 2;
 /// Thousandths of a core that each task counts in addition to its request. Without them all tasks that
 /// request nothing would go to the least used agent. Kubernetes counts 100 for a container that requests
 /// nothing.
-pub(super) const TASK_CPUS_MILLI: u64 = 10;
+pub(crate) const TASK_CPUS_MILLI: u64 = 10;
 /// Weight of one GPU: more than everything else together; siblings count up to half of it.
 const GPU_WEIGHT: u64 = 4 * IMBALANCE_WEIGHT_MAX * FULL_SHARE;
 /// Above this number, GPUs left on an agent make no difference.

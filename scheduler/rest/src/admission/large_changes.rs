@@ -113,7 +113,10 @@ fn changes_many_apps(state: &State, command: &Command) -> bool {
                 | GroupRequest::RollBack { group, .. }
                 | GroupRequest::Remove { group } => Some(group),
                 GroupRequest::Put(groups) => groups.first().map(|group| &group.id),
-                GroupRequest::Apps | GroupRequest::Create(_) | GroupRequest::Apply { .. } => None,
+                GroupRequest::Apps
+                | GroupRequest::KeepImages
+                | GroupRequest::Create(_)
+                | GroupRequest::Apply { .. } => None,
             };
             group.is_some_and(|group| state.apps_below(group.as_str()).nth(MANY_APPS - 1).is_some())
         }

@@ -1,10 +1,12 @@
 //! Handlers of Gantry's own `/v2/agents`: list agents with their resources, cordon, drain and resume them, give
 //! up the tasks of one whose machine is off, and forget one that does not come back.
 
-use api::{AgentDetails, OneAgent};
+use api::{AgentDetails, OneAgent, RebalanceStep};
 use axum::http::StatusCode;
 use base::ids::{AgentId, TaskId};
 use diagnosis::changes::removal_warnings::{self, AgentWithdrawal};
+use planner::placement::AgentIndex;
+use planner::rebalance::{restart_risk, would_spread};
 use state::{Agent, Command, Presence, RefusalReason, SchedulingChange, State, Task};
 use system::clock::now;
 use views::json::agent::{agent_details, agent_tasks};
@@ -68,6 +70,27 @@ pub(crate) async fn drain(api: &ApiContext, request: &ApiRequest, id: &str) -> A
         false => Vec::new(),
     };
     Ok(response::with_warnings(schedule(api, request, id, change).await?, &staying))
+}
+
+/// `GET /v1/rebalance`. It names one app at a time, because each restart changes where the next app fits best.
+pub(crate) fn rebalance_step(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let state = api.cluster.state();
+    let conditions = api.cluster.unrestricted().agent_conditions().borrow().clone();
+    let options = changes::plan_options(api, &conditions);
+    let after = request.query.get("after").unwrap_or_default();
+    let mut apps: Vec<_> =
+        state.apps.values().map(|entry| &entry.app).filter(|app| app.id.as_str() > after).collect();
+    apps.sort_by_key(|app| app.id.as_str());
+    let mut index = AgentIndex::default();
+    let mut step = RebalanceStep::default();
+    for app in apps.into_iter().filter(|app| would_spread(&mut index, &state, app, options)) {
+        let Some(risk) = restart_risk(&state, app) else {
+            step.restart = Some(app.id.to_string());
+            break;
+        };
+        step.skipped.insert(app.id.to_string(), risk.to_string());
+    }
+    Ok(response::ok(&step))
 }
 
 fn drain_timeout(request: &ApiRequest) -> ApiResult<Option<u64>> {

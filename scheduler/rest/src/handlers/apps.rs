@@ -371,6 +371,10 @@ pub(crate) async fn restart(api: &ApiContext, request: &ApiRequest, path: &str) 
     let (accepted, ()) = changes::deploy(api, request.query.flag("force", false), |state| {
         let id = id_to_change(api, state, path)?;
         let if_match = etag::expected_version(request, state, id.as_str())?;
+        if request.query.flag("keepImage", false) {
+            let groups = Some((base::ids::GroupId::of_app(&id), state::GroupRequest::KeepImages));
+            return Ok((AppChanges { restart: vec![id], groups, if_match, ..AppChanges::default() }, ()));
+        }
         // A restart takes the image that a tag means now. If that was pushed, it is a part of the definition.
         if let Some(app) = state.app(&id).map(|entry| &entry.app) {
             let pushed_images = app.find_pushed_images(|name| state.pushed_image(id.as_str(), name));

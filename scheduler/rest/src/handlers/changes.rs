@@ -281,6 +281,23 @@ fn in_time<T>(deadline: Instant, done: Option<ApiResult<T>>) -> ApiResult<T> {
     })
 }
 
+/// Returns the options for a trial placement.
+pub(super) fn plan_options<'a>(
+    api: &ApiContext,
+    conditions: &'a state::agent_condition::AgentConditions,
+) -> PlanOptions<'a> {
+    let control = &api.cluster.options().control;
+    PlanOptions {
+        policy: control.placement,
+        tasks_per_agent: control.tasks_per_agent,
+        conditions,
+        failed: &[],
+        pre_pulled: &[],
+        now: now(),
+        seed: 0,
+    }
+}
+
 /// Answers what a change would do, without proposing it. That may take long, also for a small document: it may ask for thousands
 /// of tasks, each of which needs an agent.
 pub(crate) fn plan(
@@ -292,15 +309,7 @@ pub(crate) fn plan(
     // A change may need resources that tasks of other groups use.
     let master = api.cluster.unrestricted();
     let conditions = master.agent_conditions().borrow().clone();
-    let options = PlanOptions {
-        policy: master.options.control.placement,
-        tasks_per_agent: master.options.control.tasks_per_agent,
-        conditions: &conditions,
-        failed: &[],
-        pre_pulled: &[],
-        now: now(),
-        seed: 0,
-    };
+    let options = plan_options(api, &conditions);
     let ComputedCommand { command, is_scaling, state, .. } =
         computed_command(api, force, |visible| Ok((change(visible)?, ())))?;
     let group = api.cluster.token_group();

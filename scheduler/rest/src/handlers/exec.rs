@@ -22,7 +22,7 @@ use master::context::{Leadership, StreamPart, StreamSource};
 use spec::wire::OpenExec;
 use spec::wire::exec::{ExecMessage, ExecOptions, ExecResult, TerminalSize};
 use state::{Presence, State};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, copy_buf, split};
 use tokio::sync::mpsc;
 use tokio::time::{interval, sleep, timeout};
 use views::request::query_params::QueryParams;
@@ -39,14 +39,36 @@ const PING_INTERVAL: Duration = Duration::from_secs(20);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Time for the client to read the last messages and to close the connection, if this master ends the session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes that a follower copies at once: a whole message of a forwarded port.
+const COPY_BYTES: usize = 64 << 10;
 
 /// Starts a command on the agent of a task and connects it with the client.
 pub(crate) async fn open(api: &ApiContext, request: &ApiRequest, task: &str) -> ApiResult {
+    open_session(api, request, task, |id| exec_request(id, &request.query)).await
+}
+
+/// Connects the client with a port of a task. The port is in the path, so that the audit log has it.
+pub(crate) async fn forward(api: &ApiContext, request: &ApiRequest, task: &str, port: &str) -> ApiResult {
+    let port = port.parse().ok().filter(|port| *port != 0);
+    let port = port.ok_or_else(|| ApiError::unprocessable("the port must be a number from 1 to 65535"))?;
+    let options = Some(ExecOptions { port: Some(port), ..ExecOptions::default() }.into());
+    let connection = |task| {
+        Ok(OpenExec { stream: 0, task, command: Vec::new(), terminal: None, has_input: true, options })
+    };
+    open_session(api, request, task, connection).await
+}
+
+async fn open_session(
+    api: &ApiContext,
+    request: &ApiRequest,
+    task: &str,
+    command: impl FnOnce(TaskId) -> ApiResult<OpenExec>,
+) -> ApiResult {
     let state = api.cluster.state();
     let id = logs::asked_container(&state, task, &request.query)?;
     let running = state.tasks.get(&id.of_container(0)).ok_or_else(|| ApiError::no_task(task))?;
     let agent = agent_unless_lost(&state, &running.agent, &running.id)?;
-    let command = exec_request(id, &request.query)?;
+    let command = command(id)?;
     if command.attaches() && (!running.app.start_on_attach || running.started_at.is_some()) {
         return Err(ApiError::unprocessable("attach is for a task with startOnAttach that has not started"));
     }
@@ -94,6 +116,7 @@ fn exec_request(task: TaskId, query: &QueryParams) -> ApiResult<OpenExec> {
         detach: query.flag("detach", false),
         attach: query.flag("attach", false),
         processes: query.flag("processes", false),
+        port: None,
     };
     if !options.attach && !options.processes && command.first().is_none_or(String::is_empty) {
         return Err(ApiError::unprocessable("command must name a program; repeat it for each argument"));
@@ -254,11 +277,11 @@ async fn copy_until_closed(client: impl AsyncRead + AsyncWrite, leader: impl Asy
     let (mut from_leader, mut to_leader) = split(leader);
     // An error is the end of a connection, too.
     let input = async {
-        let _ = copy(&mut from_client, &mut to_leader).await;
+        let _ = copy_buf(&mut BufReader::with_capacity(COPY_BYTES, &mut from_client), &mut to_leader).await;
         let _ = to_leader.shutdown().await;
     };
     let output = async {
-        let _ = copy(&mut from_leader, &mut to_client).await;
+        let _ = copy_buf(&mut BufReader::with_capacity(COPY_BYTES, &mut from_leader), &mut to_client).await;
         let _ = to_client.shutdown().await;
     };
     let mut input = pin!(input);

@@ -39,6 +39,7 @@ const PATH_PARAMETERS: &[PathParameter] = &[
     PathParameter("instanceId", One, "The id of an instance.", "shop_web.instance-0f4a3c5e-8d5c-11f0-a3d4-0242ac110002"),
     PathParameter("group", Absolute(0), "The path of a group. Slashes may stand as they are.", "shop"),
     PathParameter("taskId", One, "The id of a task.", "shop_web.instance-0f4a3c5e-8d5c-11f0-a3d4-0242ac110002._app.1"),
+    PathParameter("port", One, "A TCP port, as the task sees it.", "5432"),
     PathParameter("copyId", One, "The id of a copy of volumes.", "copy-0f4a3c5e8d"),
     PathParameter("shortId", One, "The beginning of an instance's UUID.", "0f4a3c5e"),
     PathParameter("version", One, "The version of an app, a pod or a group.", "2020-01-01T00:00:00.000Z"),

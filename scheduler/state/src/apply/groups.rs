@@ -69,7 +69,12 @@ impl ApplyContext<'_> {
                     return self.deploy_release(*change, request);
                 }
                 let token_group = self.token_group();
-                self.deploy(change.deploy.id, |state| resolve(state, *change, &token_group))
+                let keeping =
+                    change.deploy.restart.iter().filter(|_| change.request == GroupRequest::KeepImages);
+                let before: Vec<_> = keeping.filter_map(|id| self.state.app(id).cloned()).collect();
+                let outcome = self.deploy(change.deploy.id, |state| resolve(state, *change, &token_group))?;
+                before.iter().for_each(|entry| self.state.keep_image_of(entry));
+                Ok(outcome)
             }
             GroupCommand::EnforceRole { group, enforce_role } => self.enforce_role(&group, enforce_role),
         }
@@ -124,11 +129,11 @@ pub(super) fn resolve(
         return Err(GroupRefusal::Modified(path).into());
     }
     let mut change = ResolvedDeploy::from(deploy);
-    if request != GroupRequest::Apps {
+    if !matches!(request, GroupRequest::Apps | GroupRequest::KeepImages) {
         change.event_group = address.parent().unwrap_or_else(GroupId::root);
     }
     match request {
-        GroupRequest::Apps => {}
+        GroupRequest::Apps | GroupRequest::KeepImages => {}
         GroupRequest::Create(groups) => {
             groups.first().map_or(Ok(()), |group| check_absent(state, &group.id))?;
             change.define(state, groups);

@@ -162,7 +162,9 @@ impl Command {
             Command::Group(GroupCommand::CountDown { .. } | GroupCommand::SetLifetime { .. }) => {
                 FeatureLevel::LEVEL_17
             }
-            Command::Group(GroupCommand::Deploy(change)) if change.release.is_some() => {
+            Command::Group(GroupCommand::Deploy(change))
+                if change.release.is_some() || change.request == super::GroupRequest::KeepImages =>
+            {
                 FeatureLevel::LEVEL_17
             }
             Command::Access(command) if command.needs_0_5() => FeatureLevel::LEVEL_17,

@@ -70,6 +70,8 @@ pub enum GroupRequest {
     RollBack { group: GroupId, version: Timestamp },
     /// Remove the group with everything in it. The root stays, and is empty.
     Remove { group: GroupId },
+    /// As `Apps`, and restarted apps keep their images even if the tags have moved.
+    KeepImages,
 }
 
 /// Why a change of groups was refused, in Marathon's words where it has them.

@@ -105,6 +105,19 @@ impl AppEntry {
 }
 
 impl State {
+    /// Gives an app that was just restarted the image that it had `before`.
+    pub(crate) fn keep_image_of(&mut self, before: &AppEntry) {
+        if let Some(inputs) = before.inputs_of(before.app.config_version())
+            && let Some(entry) = self.apps.get_mut(&before.app.id).map(std::sync::Arc::make_mut)
+        {
+            entry.put_inputs(TaskInputs {
+                config: entry.app.config_version(),
+                finished: entry.finished(),
+                ..inputs.clone()
+            });
+        }
+    }
+
     /// Returns the pushed image that a name stands for now in the app or job at `path`.
     pub fn pushed_image(&self, path: &str, name: &str) -> Option<TreeId> {
         if self.store.images.is_empty() {

@@ -35,7 +35,10 @@ impl Checks {
             GroupRequest::Remove { group } => {
                 self.expected.retain(|app, _| !app.is_below(group.as_str()));
             }
-            GroupRequest::Apps | GroupRequest::Create(_) | GroupRequest::Apply { .. } => {}
+            GroupRequest::Apps
+            | GroupRequest::KeepImages
+            | GroupRequest::Create(_)
+            | GroupRequest::Apply { .. } => {}
         }
         for put in &change.deploy.put {
             let app = &put.app.0;

@@ -138,6 +138,20 @@ fn command_for(state: &State, request: &SimRequest, id: DeploymentId) -> Option<
             let app = App { instances: *instances, ..App::clone(&entry.app) };
             deploy.put.push(PutApp::replacing_current(state, app));
         }
+        ClientAction::Restart(app)
+            if state.feature_level().since_0_5() && id.0.as_u128().is_multiple_of(2) =>
+        {
+            deploy.restart.push(app.clone());
+            let address = GroupId::of_app(app);
+            let change = GroupDeploy {
+                deploy,
+                request: GroupRequest::KeepImages,
+                address,
+                if_match: None,
+                release: None,
+            };
+            return Some(Command::Group(GroupCommand::Deploy(Box::new(change))));
+        }
         ClientAction::Restart(app) => deploy.restart.push(app.clone()),
         ClientAction::Remove(app) => deploy.remove.push(state.app(app)?.app.id.clone()),
         ClientAction::Group(group, action) => return plan_group(state, group, action, deploy),

@@ -78,6 +78,11 @@ pub(super) static ROUTES: &[Route] = &[
         read(Local, Constant, "Lists the addresses of the API.",
             |_| Box::pin(async move { Ok(masters::help()) })).sends("text/plain"),
     ]),
+    Route::new(Agents, "/v1/rebalance", always(Operate, Cluster), &[
+        read(LeaderBarrier, Long, "Names the next app that a restart would spread better, and changes nothing.",
+            |call| Box::pin(async move { agents::rebalance_step(call.api, call.request) }))
+            .query(&[Field("after", Text, "Considers only the apps with a greater id.")]).returns::<api::RebalanceStep>(),
+    ]),
     Route::new(Agents, "/v2/agents", OF_MACHINES, &[
         read(Barrier, Measured, "Lists agents.", |call| Box::pin(async move { agents::list(call.api, call.request) }))
             .query(&[EMBED_TASKS, LIMIT, CURSOR, STALE]).returns::<api::AgentList>(),

@@ -1,0 +1,273 @@
+//! `clusterctl reboot`: drains and reboots one machine after the other.
+//!
+//! There is no lock that could expire or be left behind. A machine goes down only while every other one answers and none is
+//! drained, so a machine that has not returned also stops the next run.
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use api::{AgentDetails, AgentList, MasterDetails, MasterList, OneAgent};
+use base::ids::TaskId;
+use client::{MasterClient, Method};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{agents, rebalance};
+use crate::args::Output;
+use crate::args::remote::RebootArgs;
+use crate::contexts::{self, Machine, parse_ssh};
+use crate::output::terminal;
+use crate::verbs::changes::apply::confirm;
+use crate::verbs::changes::deploy::require_0_5;
+use crate::verbs::listing::{parse, take_field};
+
+const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time between logins to a machine that boots. ufw's rate limit blocks six in 30 s.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(7);
+
+/// What a reboot has to know of an app.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct AppHealth {
+    id: String,
+    instances: usize,
+    tasks_running: usize,
+    tasks_healthy: usize,
+    health_checks: Vec<Value>,
+    per_agent: bool,
+    residency: Option<Value>,
+    shared_volumes: Vec<Value>,
+    constraints: Vec<Value>,
+}
+
+impl AppHealth {
+    fn serving(&self) -> usize {
+        if self.health_checks.is_empty() { self.tasks_running } else { self.tasks_healthy }
+    }
+
+    fn is_tied_to_machines(&self) -> bool {
+        self.residency.is_some() || !self.shared_volumes.is_empty() || !self.constraints.is_empty()
+    }
+}
+
+/// Reboots the machines, the leader's last.
+pub async fn run(master: &MasterClient, output: Output, args: &RebootArgs) -> anyhow::Result<ExitCode> {
+    let known =
+        contexts::ACTIVE.get().map(|context| &context.machines).filter(|machines| !machines.is_empty());
+    let known =
+        known.context("reboot needs a context with SSH addresses: clusterctl context add NAME ssh://HOST")?;
+    require_0_5(master, "reboots").await?;
+    let (agents, masters) = whole_cluster(master, None).await.context("nothing was rebooted")?;
+    let mut machines = choose(known, &agents, &args.machines)?;
+    machines.sort_by_key(|machine| leads(&masters, machine));
+    for machine in &machines {
+        remote(machine, BOOT_ID).await.context("nothing was rebooted")?;
+    }
+    let names: Vec<_> = machines.iter().map(|machine| machine.ssh.as_str()).collect();
+    let question = format!(
+        "Reboot {}? Tasks that cannot move, such as those with volumes, stop meanwhile. [y/N]",
+        names.join(", ")
+    );
+    ensure!(args.yes || confirm(&question).await?, "nothing was rebooted");
+    for (done, machine) in machines.iter().enumerate() {
+        let rebooted = reboot(master, machine, args).await;
+        rebooted.with_context(|| {
+            format!("halted at {} (not finished: {})", machine.ssh, names[done..].join(" "))
+        })?;
+    }
+    rebalance::run(master, output, args.timeout).await
+}
+
+fn choose<'a>(
+    known: &'a [Machine],
+    agents: &[AgentDetails],
+    names: &[String],
+) -> anyhow::Result<Vec<&'a Machine>> {
+    let has_name = |machine: &Machine, name: &String| {
+        machine.ssh == *name
+            || parse_ssh(&machine.ssh).is_ok_and(|ssh| ssh.host() == name)
+            || agents
+                .iter()
+                .any(|agent| is_on(agent, machine) && [&agent.hostname, &agent.ip].contains(&name))
+    };
+    let all = agents.iter().map(|agent| &agent.hostname).filter(|_| names.is_empty());
+    if let Some(name) =
+        names.iter().chain(all).find(|name| !known.iter().any(|machine| has_name(machine, name)))
+    {
+        bail!("the context has no machine {name}; `clusterctl context add NAME ssh://HOST` adds one");
+    }
+    Ok(known
+        .iter()
+        .filter(|machine| names.is_empty() || names.iter().any(|name| has_name(machine, name)))
+        .collect())
+}
+
+fn is_on(agent: &AgentDetails, machine: &Machine) -> bool {
+    agent.ip.parse() == Ok(machine.ip)
+}
+
+fn has_master(master: &MasterDetails, machine: &Machine) -> bool {
+    master
+        .http
+        .iter()
+        .chain(&master.rpc)
+        .any(|text| text.parse().is_ok_and(|at: SocketAddr| at.ip() == machine.ip))
+}
+
+fn leads(masters: &[MasterDetails], machine: &Machine) -> bool {
+    masters.iter().any(|master| master.leader && has_master(master, machine))
+}
+
+/// Returns the agents and masters if all of them answer, and no agent is drained but that of `own`.
+async fn whole_cluster(
+    master: &MasterClient,
+    own: Option<&Machine>,
+) -> anyhow::Result<(Vec<AgentDetails>, Vec<MasterDetails>)> {
+    let AgentList { agents } = master.get("/v2/agents").await?;
+    for agent in &agents {
+        let host = &agent.hostname;
+        ensure!(agents::connection(agent) == "connected", "the agent on {host} does not answer");
+        ensure!(
+            !matches!(&*agent.scheduling.state, "draining" | "drained")
+                || own.is_some_and(|own| is_on(agent, own)),
+            "{host} is drained, perhaps by another reboot; if none runs, use `clusterctl agents resume {host}` or cordon it"
+        );
+    }
+    let MasterList { masters, .. } = master.get("/v2/masters").await?;
+    if let Some(away) = masters.iter().find(|master| master.reachable != Some(true)) {
+        bail!("the master {} does not answer", away.name.as_deref().unwrap_or_default());
+    }
+    Ok((agents, masters))
+}
+
+async fn reboot(master: &MasterClient, machine: &Machine, args: &RebootArgs) -> anyhow::Result<()> {
+    let say = |step: &str| terminal::print_error(&format!("{}: {step}", machine.ssh));
+    let (agents, masters) = whole_cluster(master, None).await?;
+    let agent = agents.iter().find(|agent| is_on(agent, machine));
+    ensure!(
+        agent.is_some() || masters.iter().any(|master| has_master(master, machine)),
+        "it is not in this cluster"
+    );
+    let schedule = async |verb: &str| match agent {
+        Some(agent) => master.execute(Method::POST, &format!("/v2/agents/{}/{verb}", agent.id), None).await,
+        None => Ok(()),
+    };
+    let restore =
+        if agent.is_some_and(|agent| agent.scheduling.state == "cordoned") { "cordon" } else { "resume" };
+    let before = apps(master).await?;
+    let boot_id = remote(machine, BOOT_ID).await?;
+
+    let prepare = async {
+        if let Some(agent) = agent {
+            say("draining");
+            schedule("drain").await?;
+            let read = async || master.get::<OneAgent>(&format!("/v2/agents/{}?embed=tasks", agent.id)).await;
+            let moved = async || {
+                check_moved(&read().await?.agent, &apps(master).await?, agents.len() == 1, args.force)
+            };
+            wait(args.timeout, POLL_INTERVAL, moved).await?;
+            whole_cluster(master, Some(machine)).await?;
+            schedule("drain?deadline=0").await?;
+            let stopped = async || {
+                (read().await?.agent.task_count == 0).then_some(()).context("its tasks have not stopped")
+            };
+            wait(args.timeout, POLL_INTERVAL, stopped).await?;
+        }
+        let (_, masters) = whole_cluster(master, Some(machine)).await?;
+        if masters.len() > 1 && leads(&masters, machine) {
+            master.execute(Method::DELETE, "/v2/leader", None).await?;
+        }
+        anyhow::Ok(())
+    };
+    if let Err(error) = prepare.await {
+        schedule(restore).await?;
+        return Err(error.context("it was not rebooted"));
+    }
+
+    say("rebooting");
+    // The connection may end before the command does, so only the boot id tells.
+    let failure = remote(machine, "systemctl reboot").await.err().map(|error| format!(" ({error})"));
+    let booted = async || {
+        ensure!(
+            remote(machine, BOOT_ID).await? != boot_id,
+            "its boot id is unchanged{}",
+            failure.as_deref().unwrap_or_default()
+        );
+        Ok(())
+    };
+    let returned = async {
+        wait(args.timeout, LOGIN_INTERVAL, booted).await?;
+        wait(args.timeout, POLL_INTERVAL, async || whole_cluster(master, Some(machine)).await.map(drop)).await
+    };
+    returned.await.context("it has not returned, and stays drained")?;
+
+    // A cordon would keep out the tasks that were stopped, so it returns after them.
+    schedule("resume").await?;
+    let recovered =
+        wait(args.timeout, POLL_INTERVAL, async || check_recovered(&before, &apps(master).await?)).await;
+    schedule(restore).await?;
+    recovered.map(|()| say("back in service"))
+}
+
+/// Succeeds when the tasks that are left on a drained agent may be stopped: their apps are tied to it, or are served elsewhere.
+fn check_moved(agent: &AgentDetails, apps: &[AppHealth], is_alone: bool, force: bool) -> anyhow::Result<()> {
+    let tasks = || agent.tasks.iter().flatten();
+    for task in tasks() {
+        let is_run = task.id.parse::<TaskId>().is_ok_and(|id| id.run().is_some());
+        let app = apps.iter().find(|app| !is_run && app.id == task.app_id);
+        if app.is_some_and(|app| app.per_agent) {
+            continue;
+        }
+        let reason =
+            task.stays_because.as_ref().with_context(|| format!("{} is still moving", task.app_id))?;
+        let here = tasks().filter(|other| other.app_id == task.app_id).count();
+        let may_stop = app.is_some_and(|app| is_alone || app.is_tied_to_machines() || app.serving() > here);
+        ensure!(may_stop || force, "{} stays, and only --force stops it: {reason}", task.app_id);
+    }
+    Ok(())
+}
+
+fn check_recovered(before: &[AppHealth], now: &[AppHealth]) -> anyhow::Result<()> {
+    for app in now {
+        let wanted =
+            before.iter().find(|old| old.id == app.id).map_or(0, AppHealth::serving).min(app.instances);
+        ensure!(
+            app.serving() >= wanted,
+            "{0} has fewer healthy tasks than before; see `clusterctl status {0}`",
+            app.id
+        );
+    }
+    Ok(())
+}
+
+async fn apps(master: &MasterClient) -> anyhow::Result<Vec<AppHealth>> {
+    Ok(parse(&take_field(master.get("/v2/apps?embed=apps.counts").await?, "apps"))?)
+}
+
+async fn remote(machine: &Machine, script: &'static str) -> anyhow::Result<String> {
+    let ssh = parse_ssh(&machine.ssh)?;
+    tokio::task::spawn_blocking(move || ssh.run(script, &[])).await?
+}
+
+/// Repeats a check until it succeeds, and now and then says why it does not.
+async fn wait(
+    timeout: Duration,
+    interval: Duration,
+    check: impl AsyncFn() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let started = Instant::now();
+    let mut next_report = Duration::from_secs(15);
+    while let Err(error) = check().await {
+        let left = timeout.checked_sub(started.elapsed());
+        let left = left.with_context(|| format!("after {} s, {error:#}", timeout.as_secs()))?;
+        if started.elapsed() > next_report {
+            terminal::print_error(&format!("waiting: {error:#}"));
+            next_report *= 2;
+        }
+        tokio::time::sleep(interval.min(left)).await;
+    }
+    Ok(())
+}

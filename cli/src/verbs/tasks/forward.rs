@@ -1,0 +1,103 @@
+//! `clusterctl forward`: passes each connection to a local port on to a task, in an exec session of its own.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use api::CallerInfo;
+use base::limits::EXEC_MESSAGE_BYTES_MAX;
+use client::{MasterClient, RestSocket};
+use futures_util::future::try_join_all;
+use futures_util::{SinkExt, StreamExt};
+use rustix::net::sockopt::set_socket_linger;
+use spec::wire::exec::{ExecMessage, ExecResult};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_tungstenite::tungstenite::Message;
+
+use super::exec::{PING_INTERVAL, next_message, running_tasks};
+use crate::host::local_port;
+use crate::output::terminal;
+use crate::verbs::changes::deploy::require_0_5;
+use crate::verbs::ids::find_logged;
+
+/// Tasks that are tried for one connection. During a deployment some don't listen yet, or no longer.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Forwards each local port to its remote one, until the program is ended.
+pub async fn run(master: &MasterClient, id: &str, ports: &[(u16, u16)]) -> anyhow::Result<()> {
+    let id = &find_logged(master, id).await?;
+    running_tasks(master, id, None).await?;
+    require_0_5(master, "port forwarding").await?;
+    let caller: CallerInfo = master.get("/v1/whoami").await?;
+    ensure!(caller.role != "view", "forwarding a port needs the role deploy, and {} has view", caller.name);
+    master.discover_masters().await;
+    let listeners = try_join_all(ports.iter().map(|(local, _)| local_port::listen(*local))).await?;
+    let servers = listeners.iter().zip(ports).map(async |(listener, &(_, port))| {
+        terminal::announce(&format!("{} forwards to port {port} of {id}", listener.local_addr()?));
+        local_port::serve(listener, async |local| {
+            if let Err(error) = relay(local, open(master, id, port)).await {
+                terminal::print_error(&format!("port {port} of {id}: {error}"));
+            }
+        })
+        .await
+    });
+    try_join_all(servers).await.map(drop)
+}
+
+async fn open(master: &MasterClient, id: &str, port: u16) -> anyhow::Result<RestSocket> {
+    let mut reason = None;
+    for task in running_tasks(master, id, None).await?.iter().take(ATTEMPTS_MAX) {
+        let mut socket = master.open_socket(&format!("/v1/forward/{task}/{port}")).await?;
+        match next_message(&mut socket).await? {
+            ExecMessage::Result(result) => reason = result.error,
+            _ => return Ok(socket),
+        }
+    }
+    bail!(reason.unwrap_or_default())
+}
+
+async fn relay(
+    mut local: TcpStream,
+    opening: impl Future<Output = anyhow::Result<RestSocket>>,
+) -> anyhow::Result<()> {
+    // Until the task's output is complete, any end is a reset, so that a part of a dump is not taken for the whole.
+    set_socket_linger(&local, Some(Duration::ZERO))?;
+    let (mut sink, mut source) = opening.await?.split();
+    let (mut reader, mut writer) = local.split();
+    let output = async {
+        loop {
+            match next_message(&mut source).await? {
+                ExecMessage::Output(_, data) => writer.write_all(&data).await?,
+                ExecMessage::InputEnd => {
+                    set_socket_linger(writer.as_ref(), None)?;
+                    let _closed_already = writer.shutdown().await;
+                }
+                ExecMessage::Result(ExecResult { error: Some(error), .. }) => bail!(error),
+                _ => return Ok(()),
+            }
+        }
+    };
+    let input = async {
+        let mut pings = tokio::time::interval(PING_INTERVAL);
+        let mut is_open = true;
+        loop {
+            // One byte is for the channel.
+            let mut data = Vec::with_capacity(EXEC_MESSAGE_BYTES_MAX - 1);
+            let message = tokio::select! {
+                read = reader.read_buf(&mut data), if is_open => {
+                    is_open = read? > 0;
+                    Message::binary(if is_open { ExecMessage::Input(data) } else { ExecMessage::InputEnd }.encode())
+                }
+                _ = pings.tick() => Message::Ping(Vec::new().into()),
+            };
+            if sink.send(message).await.is_err() {
+                // The rest of the output says why.
+                return std::future::pending().await;
+            }
+        }
+    };
+    tokio::select! {
+        ended = output => ended,
+        failed = input => failed,
+    }
+}
