@@ -43,6 +43,7 @@ mod security;
 mod shared_services;
 mod snapshots;
 mod store;
+mod submitters;
 mod test_setup;
 mod volume_copies;
 mod volumes;

@@ -258,7 +258,7 @@ fn a_task_that_an_earlier_release_has_started_has_no_disk_limit() {
 /// Rights contain secrets, so they are not on disk. Without them the task could do more than it may.
 #[test]
 fn a_launch_with_rights_is_not_repeated_by_a_restarted_agent() {
-    let rights = TaskRights { policy: Policy::strict(), secrets: Vec::new() };
+    let rights = TaskRights { policy: Policy::strict(), ..Default::default() };
     for (rights, state) in [(Some(Box::new(rights)), TaskState::Dropped), (None, TaskState::Staging)] {
         let mut before = core();
         let mut message = wants(fence(1, 1), false, app_of(json!({})), &[1], &[]);

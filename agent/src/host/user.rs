@@ -93,6 +93,14 @@ impl Accounts {
         may_become_root(user, &self.passwd, &self.group)
     }
 
+    /// Returns a user without the supplementary groups that lead to the rights of root.
+    pub(crate) fn without_root_groups(&self, mut user: UnixUser) -> UnixUser {
+        let leads_to_root =
+            |line: &&str| line.split(':').next().is_some_and(|name| ROOT_GROUPS.contains(&name));
+        user.groups.retain(|gid| !self.group.lines().filter(leads_to_root).any(|line| has_entry(line, *gid)));
+        user
+    }
+
     /// Whether the primary group of a user is one of this machine, and its account is not in that group.
     pub fn has_foreign_group(&self, user: &UnixUser) -> bool {
         has_foreign_group(user, &self.passwd, &self.group)
@@ -248,6 +256,15 @@ fn parse_user(name: &str, passwd: &str, group: &str) -> Option<UnixUser> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bound_user_keeps_only_the_groups_that_do_not_lead_to_root() {
+        let accounts = Accounts {
+            passwd: "ann:x:1000:1000::/:/bin/sh".into(),
+            group: "docker:x:120:ann\nlab:x:500:ann".into(),
+        };
+        assert_eq!(accounts.without_root_groups(accounts.find("ann").unwrap()).groups, [1000, 500]);
+    }
 
     #[test]
     fn people_and_members_of_some_groups_may_become_root() {

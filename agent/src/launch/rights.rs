@@ -67,6 +67,10 @@ pub(crate) fn apply(
         return Ok(LaunchSecrets::default());
     }
     check_links(&rights.policy, &request.app)?;
+    if request.app.bound_user.is_some() && request.app.user.is_none() && !has_image(&request.app) {
+        let app = Arc::make_mut(&mut request.app);
+        app.user.clone_from(&app.bound_user);
+    }
     if is_root && rights.policy.allow_root == Some(false) {
         check_ephemeral_volumes(request)?;
         let (app, has_image) = (&request.app, has_image(&request.app));
@@ -79,7 +83,7 @@ pub(crate) fn apply(
                     .map_or(Ok(()), |found| check_unprivileged(user, &found, app, &accounts))?;
             }
             None if !has_image => {
-                let user = own_user(request, disk)?;
+                let user = own_user(request, rights.user_group.as_ref(), disk)?;
                 Arc::make_mut(&mut request.app).user = Some(user.to_string());
             }
             _ => {}
@@ -179,9 +183,13 @@ fn check_ephemeral_volumes(request: &LaunchRequest) -> Result<(), RuntimeError> 
     }
 }
 
-/// Returns the user of a command whose app names none: no other app has it.
-fn own_user(request: &LaunchRequest, disk: &DataDir) -> Result<u32, RuntimeError> {
-    let number = disk.users().number(&request.task.instance.owner.path());
+/// Returns the user of a command whose app names none: no other app has it. A job shares it with those of `group`.
+fn own_user(request: &LaunchRequest, group: Option<&GroupId>, disk: &DataDir) -> Result<u32, RuntimeError> {
+    let path = request.task.instance.owner.path();
+    let number = match group {
+        Some(group) => disk.users().number_of_job(&path, group),
+        None => disk.users().number(&path),
+    };
     let number = number
         .map_err(|error| RuntimeError::of_io(&error, format!("the task gets no user of its own: {error}")))?;
     Ok(number.unwrap_or(SHARED_USER))
@@ -216,20 +224,27 @@ fn check_unprivileged(
     app: &App,
     accounts: &Accounts,
 ) -> Result<(), RuntimeError> {
+    let is_bound = app.bound_user.as_deref() == Some(name);
+    let confined = accounts.without_root_groups(found.clone());
+    let found = if is_bound { &confined } else { found };
     let mut numbers = found.groups.iter().chain([&found.uid]);
-    let reason = if found.uid == 0 || found.groups.contains(&0) {
-        "has rights of root on this machine"
-    } else if SERVICE_USERS.contains(&found.uid) || NAMESPACE_OWNERS.contains(&found.uid) {
-        "belongs to a service of this machine"
-    } else if numbers.any(|number| NUMBERS.contains(number)) {
-        "belongs to one app, which does not name it"
-    } else if accounts.may_become_root(found) {
-        "can log in to this machine, or is in a group that leads to the rights of root"
-    } else if accounts.has_foreign_group(found) {
-        "would get a group of this machine that it is not in"
-    } else {
-        return Ok(());
-    };
+    let reason =
+        if found.uid == 0 || found.groups.contains(&0) || is_bound && !found.groups.contains(&found.gid) {
+            "has rights of root on this machine"
+        } else if SERVICE_USERS.contains(&found.uid) || NAMESPACE_OWNERS.contains(&found.uid) {
+            "belongs to a service of this machine"
+        } else if numbers.any(|number| NUMBERS.contains(number)) {
+            "belongs to one app, which does not name it"
+        } else if is_bound {
+            // An administrator has vouched that this is the submitter's own account.
+            return Ok(());
+        } else if accounts.may_become_root(found) {
+            "can log in to this machine, or is in a group that leads to the rights of root"
+        } else if accounts.has_foreign_group(found) {
+            "would get a group of this machine that it is not in"
+        } else {
+            return Ok(());
+        };
     let group = GroupId::of_app(&app.id);
     Err(RuntimeError::Unsupported(format!(
         "the user `{name}` {reason}. Name another one, or none; or an administrator allows it with `clusterctl policy \
@@ -347,7 +362,7 @@ mod tests {
             name: (*name).to_owned(),
             value: value.map(|value| value.as_bytes().to_vec()),
         });
-        let rights = TaskRights { policy, secrets: secrets.collect() };
+        let rights = TaskRights { policy, secrets: secrets.collect(), user_group: None };
         LaunchRequest {
             task: task(1),
             runtime: RuntimeKind::Process,

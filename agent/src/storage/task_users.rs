@@ -1,8 +1,9 @@
-//! The users of commands that may not run as root: a number for each app and each job, so that their tasks cannot read the
-//! files, variables and secrets of others on the machine, nor end them.
+//! The users of commands that may not run as root: a number for each app and for the jobs of each group, so that their tasks
+//! cannot read the files, variables and secrets of others on the machine, nor end them.
 //!
 //! A number follows from the path of the app and the id of the agent's data directory, so a path that gets the number of
 //! another app cannot be computed. `users.json` has those that were given away: two paths may lead to the same number.
+//! That of a group follows from its path alone, so that its files on a shared file system have one owner on all machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,6 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use base::ids::GroupId;
 use ring::digest;
 use system::files;
 use uuid::Uuid;
@@ -23,6 +25,8 @@ use crate::storage::volumes;
 const KNOWN_MAX: usize = 1_000;
 /// The file in the agent's data directory.
 const FILE: &str = "users.json";
+/// What precedes the path of a group in that file. An app may have the same path.
+const OF_GROUP: &str = "jobs:";
 
 /// The users of the tasks of one agent.
 #[derive(Debug)]
@@ -50,9 +54,19 @@ impl TaskUsers {
     /// Returns the user and group of the app or job with this path. `None` where the agent itself runs in a user namespace
     /// without these numbers.
     pub fn number(&self, path: &str) -> io::Result<Option<u32>> {
+        self.known_or_new(path, path)
+    }
+
+    /// The same for a job that shares the user of a group. One that got a number of its own before 0.5 keeps it: it may own files
+    /// anywhere on this machine.
+    pub fn number_of_job(&self, path: &str, group: &GroupId) -> io::Result<Option<u32>> {
+        self.known_or_new(path, &format!("{OF_GROUP}{group}"))
+    }
+
+    fn known_or_new(&self, preferred: &str, path: &str) -> io::Result<Option<u32>> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let known = known.get_or_insert_with(|| self.read());
-        if let Some(number) = known.get(path) {
+        if let Some(number) = known.get(preferred).or_else(|| known.get(path)) {
             return Ok(Some(*number));
         }
         if !["uid_map", "gid_map"].iter().all(|map| has_numbers(&read_map(map))) {
@@ -74,7 +88,8 @@ impl TaskUsers {
     }
 
     fn candidate(&self, path: &str, attempt: u32) -> u32 {
-        let hash = digest::digest(&digest::SHA256, format!("{}{attempt}{path}", self.id).as_bytes());
+        let salt = if path.starts_with(OF_GROUP) { Uuid::nil() } else { self.id };
+        let hash = digest::digest(&digest::SHA256, format!("{salt}{attempt}{path}").as_bytes());
         let number = hash.as_ref().iter().take(4).fold(0, |number, byte| (number << 8) | u32::from(*byte));
         NUMBERS.start + number % (NUMBERS.end - NUMBERS.start)
     }
@@ -116,6 +131,15 @@ mod tests {
     fn with_known(dir: &Path, known: &BTreeMap<String, u32>) -> TaskUsers {
         fs::write(dir.join(FILE), serde_json::to_vec(known).unwrap()).unwrap();
         TaskUsers::new(dir, Uuid::nil())
+    }
+
+    #[test]
+    fn a_job_with_a_user_from_an_earlier_release_keeps_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let users = with_known(dir.path(), &[("/lab/old".to_owned(), NUMBERS.start)].into());
+        let of_job = |path| users.number_of_job(path, &GroupId::parse("/lab").unwrap()).unwrap();
+        assert_eq!(of_job("/lab/old"), Some(NUMBERS.start));
+        assert_eq!(of_job("/lab/new"), Some(2_021_495_967), "files on shared file systems have this number");
     }
 
     #[test]

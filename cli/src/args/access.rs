@@ -54,6 +54,9 @@ pub struct CreateTokenArgs {
     /// Group that the token is restricted to, or a pattern of top-level groups such as '/shop-pr-*'. [default: /]
     #[arg(long)]
     pub group: Option<String>,
+    /// Run the commands of its jobs as this user of the agents' machines: a name or `UID[:GID]`.
+    #[arg(long, value_name = "USER")]
+    pub unix_user: Option<String>,
     /// Let any number of machines join with a master token, each as a master and an agent, as `clusterctl join` needs.
     #[arg(long)]
     pub reusable: bool,

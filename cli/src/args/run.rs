@@ -52,7 +52,7 @@ pub struct RunArgs {
     /// Start the command again after a failure, up to this many times.
     #[arg(long, conflicts_with_all = DEFINED, value_name = "N")]
     pub retries: Option<u32>,
-    /// Stop the run, which then fails, this long after its start: 90s, 30m or 12h. Time in the queue does not count.
+    /// Stop the run, which then fails, this long after its start: 90s, 30m, 12h or 1-12:00:00. Time in the queue does not count.
     #[arg(long, conflicts_with_all = DEFINED, value_parser = time_limit, value_name = "DURATION")]
     pub time: Option<u32>,
     /// Image to run the command in. Without an image the command runs as a process.
@@ -94,8 +94,10 @@ pub struct RunArgs {
     #[command(flatten)]
     pub gang: super::framework::FrameworkArgs,
     #[command(flatten)]
+    pub task: super::run_task::TaskArgs,
+    #[command(flatten)]
     pub results: super::CollectArgs,
-    /// Command and arguments. Without --image, a single argument is a command for the shell. The command has no standard input.
+    /// Command and arguments. Without --image, a single argument is a command for the shell. It has standard input only with --tty.
     #[arg(last = true)]
     pub command: Vec<String>,
 }
@@ -116,10 +118,17 @@ fn variable(text: &str) -> Result<(String, String), String> {
 
 /// Parses a time limit into seconds. It needs a unit, since a bare number means minutes to users of Slurm and seconds elsewhere.
 fn time_limit(text: &str) -> Result<u32, String> {
+    if let Some(seconds) =
+        slurm::values::seconds(text).filter(|seconds| *seconds > 0 && text.contains([':', '-']))
+    {
+        return Ok(seconds);
+    }
     let has_unit = text.ends_with(|last: char| last.is_ascii_alphabetic());
     let limit = super::duration(text).ok().filter(|limit| has_unit && limit.subsec_nanos() == 0);
     let seconds = limit.and_then(|limit| u32::try_from(limit.as_secs()).ok()).filter(|seconds| *seconds > 0);
-    seconds.ok_or_else(|| "write at least a second, with its unit: 90s, 30m or 12h".to_owned())
+    seconds.ok_or_else(|| {
+        "write at least a second, with its unit (90s, 30m or 12h) or as [DAYS-]HH:MM:SS".to_owned()
+    })
 }
 
 /// Parses a size in MiB, or with a unit.

@@ -83,6 +83,7 @@ const NAMED: &[(&str, &str, &[NamedThing])] = &[
     ("token", "group", &[Group]),
     ("policy", "group", &[Group, Policy]),
     ("quota", "group", &[Group]),
+    ("usage", "group", &[Group]),
     ("secret", "name", &[Secret]),
 ];
 /// What the arguments of `remove --group` can name.

@@ -41,6 +41,7 @@ const VERBS: [&str; 46] = [
     "run",
     "jobs",
     "runs",
+    "usage",
     "stop",
     "logs",
     "exec",

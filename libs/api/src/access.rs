@@ -62,6 +62,9 @@ described_objects! {
         pub role: Keyword,
         /// The group that its holder sees and changes.
         pub group: String,
+        /// The Unix user of the commands that it submits, if it is bound to one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub unix_user: Option<String>,
     }
 
     /// All access tokens, without their secrets.

@@ -149,6 +149,12 @@ described_objects! {
         /// Extension: the run of a dependency whose success has started it, as `JOB/RUN`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub triggered_by: Option<String>,
+        /// Extension: the name of the token that has started it, or has saved the job if that started by itself.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub submitter: Option<String>,
+        /// Extension: the Unix user that this token is bound to.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub unix_user: Option<String>,
         /// With `dependents=true`: the jobs that depend on its job, directly or not, each after its dependencies.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub dependents: Option<Vec<DependentRun>>,

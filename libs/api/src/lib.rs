@@ -31,6 +31,7 @@ macro_rules! described_objects {
 }
 
 mod access;
+mod accounting;
 mod agents;
 mod alerts;
 mod apps;
@@ -57,6 +58,7 @@ mod trees;
 mod volumes;
 
 pub use access::*;
+pub use accounting::*;
 pub use agents::*;
 pub use alerts::*;
 pub use apps::*;

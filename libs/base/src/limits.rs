@@ -231,6 +231,10 @@ limits! {
     GROUP_POLICIES_MAX: usize = 1000;
     /// Groups with a quota. Each pass of the queue may read all. 409 beyond.
     QUOTAS_MAX: usize = 10_000;
+    /// Days that a report of CPU and GPU hours covers: a quarter, and a week to ask for it. 422 beyond.
+    USAGE_DAYS_MAX: u32 = 100;
+    /// Pairs of a group and a person with CPU and GPU hours, of a few KiB each. Further ones are added up as `(others)`.
+    USAGE_ACCOUNTS_MAX: usize = 5_000;
     /// Each amount of a quota, in cores, MiB or GPUs: more than any cluster has, and little enough to be added up.
     QUOTA_AMOUNT_MAX: u64 = 1_000_000_000_000;
     /// Secrets. 409 beyond.

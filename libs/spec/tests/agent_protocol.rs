@@ -435,7 +435,7 @@ fn version_8_has_pre_pulls() {
     let MasterMessage::Assignments(wanted) = master_v1().swap_remove(2) else {
         panic!("it is an assignment")
     };
-    let strict = TaskRights { policy: Policy::strict(), secrets: Vec::new() };
+    let strict = TaskRights { policy: Policy::strict(), ..Default::default() };
     for rights in [None, Some(Box::new(strict))] {
         let request = PrePull { stream: 7, app: wanted.apps[0].clone(), rights };
         let message: MasterMessage = MasterMessage::PrePull(request);

@@ -56,12 +56,12 @@ fn texts_that_are_too_long_are_refused() {
 
 #[test]
 fn features_that_are_off_are_named() {
-    let off = create(&app(json!({"gpus": 1})), &Features::default()).unwrap_err();
-    let message = "Feature gpu_resources is not enabled. Enable with --enable_features gpu_resources)";
-    assert_eq!(off.list[0].message, message);
+    assert!(create(&app(json!({"gpus": 1})), &Features::default()).is_ok(), "GPUs need no feature");
     let secret = app(json!({"env": {"A": {"secret": "s"}}, "secrets": {"s": {"source": "x"}}}));
     let off = create(&secret, &Features::default()).unwrap_err();
     assert!(off.list.iter().any(|violation| violation.path == "/env"), "{off}");
+    let message = "Feature secrets is not enabled. Enable with --enable_features secrets)";
+    assert!(off.list.iter().any(|violation| violation.message == message), "{off}");
 }
 
 #[test]

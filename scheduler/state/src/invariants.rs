@@ -103,6 +103,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         condition_counts,
         holdings,
         queue_counters: _,
+        usage: _,
         group_releases: _,
         expiries: _,
         ingress_pages: _,
@@ -344,7 +345,7 @@ fn check_conditions(state: &State, found: &mut Vec<String>) {
 
 /// Compares the sums of groups and the capacity with those of a state to which the same tasks and agents were just added.
 fn check_holdings(state: &State, found: &mut Vec<String>) {
-    let mut expected = State { access: state.access.clone(), ..State::default() };
+    let mut expected = State { access: state.access.clone(), runs: state.runs.clone(), ..State::default() };
     state.tasks.values().for_each(|task| expected.count_holding(task, true));
     state.agents.values().for_each(|agent| expected.count_capacity(agent, true));
     require(found, state.holdings == expected.holdings, || {

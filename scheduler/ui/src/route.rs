@@ -32,6 +32,8 @@ pub enum PageRoute {
     Backups,
     Secrets,
     Quotas,
+    /// The active runs, and CPU and GPU hours.
+    Accounting,
     Tokens,
     Agents,
     Agent(String),
@@ -70,6 +72,7 @@ impl PageRoute {
             ["volumes"] => Self::Volumes,
             ["secrets"] => Self::Secrets,
             ["quotas"] => Self::Quotas,
+            ["accounting"] => Self::Accounting,
             ["alerts"] => Self::Alerts,
             ["timeline", ref path @ ..] => Self::Timeline(app(path)),
             ["tokens"] => Self::Tokens,

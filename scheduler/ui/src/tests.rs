@@ -153,6 +153,7 @@ fn job_entry(job: &Job) -> JobEntry {
         successes: EndedRuns::default(),
         failures: EndedRuns::default(),
         skipped: Default::default(),
+        saved_by: Default::default(),
     }
 }
 

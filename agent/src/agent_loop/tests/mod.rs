@@ -208,7 +208,7 @@ async fn a_task_has_raw_sockets_unless_its_policy_forbids_capabilities() {
     let MasterMessage::Assignments(mut wanted) = wants(3, false, &[2], &[]) else {
         panic!("it is an assignment")
     };
-    wanted.to_run[0].rights = Some(Box::new(TaskRights { policy: Policy::strict(), secrets: Vec::new() }));
+    wanted.to_run[0].rights = Some(Box::new(TaskRights { policy: Policy::strict(), ..Default::default() }));
     test.peer.send(MasterMessage::Assignments(wanted)).await;
     test.peer.until(&task(2), TaskState::Running).await;
     let launch = fake.last().unwrap();
@@ -246,7 +246,7 @@ async fn a_task_gets_no_volumes_of_the_other_runtime_if_its_policy_forbids_root(
     volumes.create(&volumes.path(&key), &crate::launch::environment::tests::app(document), None).unwrap();
     volumes.record_runtime(&volumes.path(&key), RuntimeKind::Docker, false).unwrap();
     wanted.to_run[0].volumes = Some(key);
-    wanted.to_run[0].rights = Some(Box::new(TaskRights { policy: Policy::strict(), secrets: Vec::new() }));
+    wanted.to_run[0].rights = Some(Box::new(TaskRights { policy: Policy::strict(), ..Default::default() }));
     test.peer.send(MasterMessage::Assignments(wanted)).await;
     test.peer
         .report(|report| report.message.contains("the runtime docker has had its persistent volumes"))

@@ -22,11 +22,18 @@ impl LocalTask {
             return self.lost("It ended when the Docker Engine was stopped", cx);
         }
         if matches!(self.phase, Phase::Running | Phase::Stopping | Phase::Killing | Phase::Unknown) {
-            let (state, message) = match self.limit_exceeded.take() {
+            let (state, mut message) = match self.limit_exceeded.take() {
                 _ if self.is_isolated => (TaskState::Killed, ISOLATED_MESSAGE.to_owned()),
                 Some(message) if !self.is_kill_requested() => (TaskState::Failed, message.to_string()),
                 _ => exit_outcome(exit, self.is_kill_requested().then_some(&*self.kill_reason)),
             };
+            // The status of an app has advice of its own.
+            if exit.out_of_memory
+                && self.report.task.run().is_some()
+                && let Some(mib) = self.app.as_ref().and_then(|app| app.memory_limit())
+            {
+                message += &format!(" ({mib} MiB): raise --mem, or `mem` in the definition");
+            }
             self.report.fault = exit.fault.filter(|_| state == TaskState::Failed);
             self.report.exit = Some(TaskExit { code: exit.code, out_of_memory: exit.out_of_memory });
             self.end(state, &message, exit.at.unwrap_or(cx.now), cx);

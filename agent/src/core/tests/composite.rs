@@ -334,7 +334,7 @@ fn a_restart_at_any_step_starts_each_container_once_and_with_its_rights() {
     for (document, brief, expected) in [(pod(), &[1, 2][..], &pod_calls[..]), (job(), &[1], &job_calls)] {
         for steps in 0.. {
             let mut machine = PodMachine::new(document.clone(), brief);
-            let rights = TaskRights { policy: Policy::strict(), secrets: Vec::new() };
+            let rights = TaskRights { policy: Policy::strict(), ..Default::default() };
             machine.assignments.to_run[0].rights = Some(Box::new(rights));
             machine.effects =
                 machine.core.apply_assignments(machine.assignments.clone(), at(0)).unwrap().into();

@@ -88,7 +88,13 @@ pub(super) fn plan(
         let (source, target) = (directory.join(RESOLV_CONF_FILE), PathBuf::from("/etc/resolv.conf"));
         mounts.push(BindMount { source, target, read_only: true, is_untrusted: false });
     }
-    let (user, mut env) = (user_of(app, is_root)?, launch.env.clone());
+    let mut user = user_of(app, is_root)?;
+    let mut env = launch.env.clone();
+    if app.bound_user.is_some() && launch.no_new_privs {
+        let accounts =
+            crate::host::user::Accounts::read().map_err(|error| failed("looking up users failed", &error))?;
+        user = user.map(|user| accounts.without_root_groups(user));
+    }
     let account =
         user.as_ref().filter(|user| !user.is_current()).and_then(|user| user.own_account(&launch.sandbox));
     if let Some(account) = &account {

@@ -30,8 +30,12 @@ pub async fn run(master: &MasterClient, output: Output, verb: TokenVerb) -> anyh
             })?;
             let role = if known.role == "master" { TokenRole::Master } else { TokenRole::Agent };
             let reusable = role == TokenRole::Master && !known.single_use;
-            create(master, output, &CreateTokenArgs { role, name: None, group: None, reusable, ttl: None })
-                .await?;
+            create(
+                master,
+                output,
+                &CreateTokenArgs { role, name: None, group: None, unix_user: None, reusable, ttl: None },
+            )
+            .await?;
             remove(master, &id).await
         }
         TokenVerb::Require { off } => {
@@ -55,7 +59,11 @@ fn name_of(given: String) -> anyhow::Result<String> {
 
 /// Creates a token, and returns the master's answer.
 pub(super) async fn request(master: &MasterClient, args: &CreateTokenArgs) -> anyhow::Result<Value> {
-    let CreateTokenArgs { role, name, group, reusable, ttl } = args;
+    let CreateTokenArgs { role, name, group, unix_user, reusable, ttl } = args;
+    if unix_user.is_some() {
+        ensure!(!role.is_for_machines(), "tokens of machines have no --unix-user");
+        crate::verbs::changes::deploy::require_0_5(master, "--unix-user").await?;
+    }
     ensure!(
         !reusable || *role == TokenRole::Master,
         "--reusable is for master tokens: all others are reusable anyway"
@@ -72,7 +80,7 @@ pub(super) async fn request(master: &MasterClient, args: &CreateTokenArgs) -> an
         }
         "/v1/join-tokens"
     } else {
-        for (key, given) in [("name", name), ("group", group)] {
+        for (key, given) in [("name", name), ("group", group), ("unixUser", unix_user)] {
             if let Some(given) = given {
                 query.append_pair(key, given);
             }
@@ -117,6 +125,7 @@ async fn list(master: &MasterClient, output: Output) -> anyhow::Result<()> {
     let mut rows = table(&["TOKEN", "ROLE", "GROUP", "USED", "ENDS"]);
     for AccessTokenInfo { holder, expires_at, .. } in access.tokens {
         rows.add_row([holder.name, holder.role.into(), holder.group, "-".to_owned(), text(expires_at)]);
+        rows.add_note(&holder.unix_user.map(|user| format!("runs as {user}")).unwrap_or_default());
     }
     for token in join.tokens {
         let used = match (token.single_use, token.used) {

@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 use spec::job::{Framework, TEMPORARY_LABEL};
 use uuid::Uuid;
 
+use super::interactive::{HOLDER, with_place};
 use crate::args::RunArgs;
+use crate::args::run_task::TaskArgs;
 use crate::output::shell::quote;
 
 /// The role of the instances that `run --instances` starts.
@@ -62,7 +64,26 @@ pub fn job_of(args: &RunArgs, group: &str) -> Value {
         run.remove("docker");
         run.insert("ucr".to_owned(), json!({"image": {"id": image}}));
     }
+    add_task_options(&mut job["run"], &args.task);
     job
+}
+
+fn add_task_options(run: &mut Value, args: &TaskArgs) {
+    run["placement"] = json!({"constraints": args.constraint});
+    run["volumes"] = json!(args.volume);
+    if let Some(notice) = args.notice {
+        run["notice"] = json!(notice);
+    }
+    if let Some(user) = &args.user {
+        match run.get_mut("docker") {
+            Some(docker) => docker["parameters"] = json!([{"key": "user", "value": user}]),
+            None => run["user"] = json!(user),
+        }
+    }
+    if let Some(run) = run.as_object_mut().filter(|_| args.tty) {
+        run.remove("args");
+        run.insert("cmd".to_owned(), with_place(HOLDER).into());
+    }
 }
 
 /// Returns the roles that a framework needs. Only workers get GPUs, and the scheduler of ps-lite has next to nothing to do.
@@ -80,7 +101,7 @@ fn framework_roles(framework: Framework, args: &RunArgs) -> Value {
 }
 
 /// Returns arguments as a command for the shell; a single one is such a command already.
-fn shell_command(arguments: &[String]) -> String {
+pub(super) fn shell_command(arguments: &[String]) -> String {
     match arguments {
         [command] => command.clone(),
         arguments => arguments.iter().map(|argument| quote(argument)).collect::<Vec<_>>().join(" "),
@@ -124,6 +145,27 @@ mod tests {
         };
         let all = run("--gpus 2 --retries 3 --time 90m").unwrap();
         assert_eq!((all.gpus, all.restart.restarts_max(), all.max_run_seconds), (2, 3, Some(5400)));
+        assert_eq!(run("--time 1-00:10:00").unwrap().max_run_seconds, Some(87_000));
+        let placed =
+            json!(run("--constraint hostname!=a.b --volume /data:in:ro --notice usr1@2m --user ann"));
+        assert_eq!(
+            placed["placement"]["constraints"],
+            json!([{"attribute": "hostname", "operator": "UNLIKE", "value": r"a\.b"}])
+        );
+        assert_eq!(placed["volumes"], json!([{"containerPath": "in", "hostPath": "/data", "mode": "RO"}]));
+        assert_eq!(placed["notice"], json!({"signal": "SIGUSR1", "seconds": 120}));
+        assert_eq!(placed["user"], "ann");
+        for wrong in [
+            "--time 0:00",
+            "--constraint a",
+            "--constraint =b",
+            "--volume a:b",
+            "--volume /a:ro",
+            "--notice KILL",
+            "--tty --detach",
+        ] {
+            assert!(run(wrong).is_none(), "{wrong}");
+        }
         assert_eq!(run("--retries 0").unwrap().restart, spec::job::RestartSpec::default());
         assert_eq!(run("--gpus 1 --image cuda").unwrap().ucr.unwrap().image.id, "cuda");
         assert_eq!(run("--gpus 1 --image cuda --instances 2").unwrap().docker.unwrap().image, "cuda");

@@ -336,6 +336,9 @@ async fn follow(
     run: &RunId,
 ) -> anyhow::Result<FollowedRun> {
     wait_for_start(master, !args.command.is_empty(), run).await?;
+    if args.task.tty {
+        super::interactive::attend(master, run, &args.command).await;
+    }
     if job["array"].is_object() {
         return array::follow(master, output, Some(args), run).await;
     }

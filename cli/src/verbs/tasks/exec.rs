@@ -141,11 +141,7 @@ pub(super) async fn next_message<E>(
 }
 
 /// Returns the first of [`running_tasks`], and says so if there are several.
-pub(super) async fn find_task(
-    master: &MasterClient,
-    id: &str,
-    container: Option<&str>,
-) -> anyhow::Result<String> {
+pub async fn find_task(master: &MasterClient, id: &str, container: Option<&str>) -> anyhow::Result<String> {
     let running = running_tasks(master, id, container).await?;
     if running.len() > 1 {
         terminal::print_error(&format!("{} is one of {} tasks of {id}", running[0], running.len()));

@@ -88,7 +88,7 @@ fn task_lines(tasks: &[TaskInfo], waiting: &[QueuedApp], now: Timestamp) -> Vec<
         rows.add_row([app, dash(), state, dash(), dash(), dash(), since]);
         rows.add_note(item.reason.as_deref().unwrap_or_default());
     }
-    rows.lines(&[6], "no tasks")
+    rows.lines(&[6], "no tasks of apps; `clusterctl runs` lists what jobs run")
 }
 
 /// Formats the state of a task, with what is unusual about it.

@@ -128,6 +128,9 @@ pub struct RunSpec {
     /// The trees of the images that were pushed, by their names. Only in the job of a run: see [`Job::with_pushed_images`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pushed_images: BTreeMap<String, TreeId>,
+    /// The Unix user that the submitter's token is bound to. Only in the job of a run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bound_user: Option<String>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

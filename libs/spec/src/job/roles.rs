@@ -214,6 +214,7 @@ impl RoleSpec {
             sidecars: own.sidecars.unwrap_or_else(|| run.sidecars.clone()),
             files: own.files.unwrap_or_else(|| run.files.clone()),
             pushed_images: run.pushed_images.clone(),
+            bound_user: run.bound_user.clone(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use base::ids::GroupId;
 use base::tagged::{self, Error, Record, UnknownFields};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
@@ -14,17 +15,31 @@ pub struct TaskRights {
     pub policy: Policy,
     /// The secrets that the definition refers to; none if the cluster has none.
     pub secrets: Vec<TaskSecret>,
+    /// The group whose user id the task of a run has, if it may not be root and names no user. Since version 10.
+    pub user_group: Option<GroupId>,
 }
 
-/// The policy comes last, since it may get fields that an older agent does not know.
+/// The fields that follow those of the policy, so their tags are higher than any that it can get.
+struct AfterPolicy {
+    user_group: Option<GroupId>,
+}
+
+base::tagged_fields!(AfterPolicy { 128 user_group = None; });
+
+/// The policy follows the secrets, since it may get fields that an older agent does not know.
 impl Record for TaskRights {
     fn put_fields(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         tagged::put(&self.secrets, out)?;
-        self.policy.put_fields(out)
+        self.policy.put_fields(out)?;
+        AfterPolicy { user_group: self.user_group.clone() }.put_fields(out)
     }
 
     fn take_fields(rest: &mut &[u8]) -> Result<Self, Error> {
-        Ok(Self { secrets: tagged::take(rest)?, policy: Policy::take_fields(rest)? })
+        Ok(Self {
+            secrets: tagged::take(rest)?,
+            policy: Policy::take_fields(rest)?,
+            user_group: AfterPolicy::take_fields(rest)?.user_group,
+        })
     }
 }
 
@@ -67,7 +82,8 @@ mod tests {
     fn an_agent_reads_rights_with_rules_that_it_does_not_know() {
         let secret = TaskSecret { name: "db".to_owned(), value: Some(b"hunter2".to_vec()) };
         assert!(!format!("{secret:?}").contains("104"), "{secret:?}");
-        let rights = TaskRights { policy: Policy::strict(), secrets: vec![secret] };
+        let rights =
+            TaskRights { policy: Policy::strict(), secrets: vec![secret], user_group: Some(GroupId::root()) };
         let mut fields = Vec::new();
         rights.put_fields(&mut fields).unwrap();
         let written = postcard::to_allocvec(&rights).unwrap();

@@ -34,7 +34,7 @@ pub fn add(state: &State, assignments: &mut Assignments) -> bool {
 
 /// Returns what tasks of an app may do by its policy, if anything is forbidden; no secrets.
 pub fn policy_rights(state: &State, app: &AppId) -> Option<Box<TaskRights>> {
-    let rights = TaskRights { policy: state.policy_of(app), secrets: Vec::new() };
+    let rights = TaskRights { policy: state.policy_of(app), ..TaskRights::default() };
     (rights != TaskRights::default()).then(|| Box::new(rights))
 }
 
@@ -48,7 +48,12 @@ fn rights(state: &State, task: &Task) -> TaskRights {
         let value = state.secret_for(&path, name).map(|secret| secret.sealed.clone());
         TaskSecret { name: name.clone(), value }
     });
-    TaskRights { policy, secrets: secrets.collect() }
+    let needs_user = task.id.run().is_some() && policy.allow_root == Some(false);
+    TaskRights {
+        policy,
+        secrets: secrets.collect(),
+        user_group: needs_user.then(|| state.user_group_of(task)),
+    }
 }
 
 /// Decrypts the secrets in a message that is about to be sent. A secret that cannot be decrypted is left out, for example after

@@ -174,6 +174,7 @@ pub(super) fn explain_failure(
             positions(not_lost).for_each(|position| failure.describe(eligible, index, counts, position));
         }
     }
+    failure.prefer_agent_with_gpus(eligible, index, counts);
     // The first agent with a reason is the example that people read. They can do most where only the task of another app is in
     // the way.
     Arc::make_mut(&mut failure.sample).sort_by_key(|unfit| !unfit.detail.names_holder());
@@ -210,6 +211,26 @@ fn common_reason(eligible: &EligibleAgents<'_>, block: &AgentBlock) -> Option<Re
 }
 
 impl PlacementFailure {
+    /// Begins the sample with an agent that has enough GPUs in all, if tasks need any. They do not wait for the others.
+    fn prefer_agent_with_gpus(
+        &mut self,
+        eligible: &EligibleAgents<'_>,
+        index: &AgentIndex,
+        counts: &PlanCounts,
+    ) {
+        let needed = eligible.requirements.amounts.resources.gpus;
+        let mut positions = (0..index.blocks_count()).take_while(|_| needed > 0).flat_map(|number| {
+            set_bits(eligible.eligible_in_block(index, number)).map(move |bit| number * BLOCK_AGENTS + bit)
+        });
+        let Some(position) = positions.find(|at| index.agent(*at).info.capacity.gpus >= needed) else {
+            return;
+        };
+        let mut alone = Self::default();
+        alone.describe(eligible, index, counts, position);
+        let others = self.sample.iter().filter(|unfit| unfit.agent != index.agent(position).id);
+        self.sample = Arc::new(alone.sample.iter().chain(others).cloned().collect());
+    }
+
     /// Counts the given agents of a block as declined for `reason`.
     fn decline(&mut self, reason: Reason, agents: u64) {
         self.rejects.declined[reason as usize] += u64::from(agents.count_ones());

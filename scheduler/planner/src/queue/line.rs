@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base::ids::{GroupId, Owner};
 use base::time::Timestamp;
 use spec::primitives::resources::Resources;
-use state::State;
+use state::{Account, State};
 
 use crate::placement::{PlacementReason, Priority};
 
@@ -19,6 +19,8 @@ pub(super) struct LineClass {
     pub(super) priority: Priority,
     /// The share group.
     pub(super) group: GroupId,
+    /// `None` for apps, and for runs without one.
+    pub(super) submitter: Option<Arc<str>>,
 }
 
 /// Who may wait in a line.
@@ -74,19 +76,42 @@ pub(super) struct ClassRank {
     has_guaranteed_share: bool,
     /// The bits of a number that is not negative, which have the same order.
     share: u64,
+    /// The same for the submitter.
+    own_share: u64,
+    last_turn: u64,
     since: Timestamp,
 }
 
+/// What a submitter has got that the state does not show.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Served {
+    /// What the current pass has placed.
+    pub(super) added: Resources,
+    /// Turns that lead to a place are numbered. Where only one run fits, nobody holds anything when the next is chosen.
+    pub(super) last_turn: u64,
+}
+
 impl LineClass {
+    pub(super) fn account(&self) -> Option<Account> {
+        self.submitter.clone().map(|name| (self.group.clone(), name))
+    }
+
     /// Whether apps wait in these lines, and not runs.
     pub(super) fn is_of_apps(&self) -> bool {
         [Priority::SERVICE, Priority::GROWING_SERVICE].contains(&self.priority.at(0))
     }
 
     /// Returns the rank of the class once its group has got `added`. Its oldest member waits `since` then.
-    pub(super) fn rank(&self, state: &State, added: &Resources, since: Timestamp) -> ClassRank {
+    pub(super) fn rank(
+        &self,
+        state: &State,
+        added: &Resources,
+        served: Served,
+        since: Timestamp,
+    ) -> ClassRank {
+        let own = self.account().and_then(|account| state.shares_of_submitters().get(&account).copied());
         let (held, guarantee) = (state.share_of(&self.group).plus(added), state.guarantee_of(&self.group));
-        let (capacity, below) = (state.capacity(), part_of_guarantee(state, &self.group, added));
+        let (capacity, below) = (state.capacity(), part_of_guarantee(state, &self.group, &held));
         // A group without a guarantee weighs as much as if the cluster were divided evenly.
         let weight = largest_part(&guarantee, &capacity);
         let weight = if weight > 0.0 { weight } else { 1.0 / state.shares().len().max(1) as f64 };
@@ -96,15 +121,17 @@ impl LineClass {
             priority: Reverse(self.priority),
             has_guaranteed_share: below.is_none(),
             share: share.to_bits(),
+            own_share: largest_part(&own.unwrap_or_default().plus(&served.added), &capacity).to_bits(),
+            last_turn: served.last_turn,
             since,
         }
     }
 }
 
-/// Returns the fraction of its guarantee that a group holds once it has got `added`; `None` unless it is below a guarantee.
-pub(super) fn part_of_guarantee(state: &State, group: &GroupId, added: &Resources) -> Option<f64> {
+/// Returns the fraction of its guarantee that a group has with `held`; `None` unless that is below a guarantee.
+pub(super) fn part_of_guarantee(state: &State, group: &GroupId, held: &Resources) -> Option<f64> {
     let guarantee = Some(state.guarantee_of(group)).filter(|guarantee| *guarantee != Resources::default())?;
-    Some(largest_part(&state.share_of(group).plus(added), &guarantee)).filter(|part| *part < 1.0)
+    Some(largest_part(held, &guarantee)).filter(|part| *part < 1.0)
 }
 
 /// Returns the largest fraction that `part` has of any resource in `whole`.

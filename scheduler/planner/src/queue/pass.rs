@@ -11,7 +11,7 @@ use base::time::Timestamp;
 use spec::app::App;
 use spec::primitives::resources::Resources;
 use state::feasibility::exceeds_agents;
-use state::{Command, Placement, State};
+use state::{Account, Command, Placement, State};
 
 use super::hold::QueueHold;
 use super::line::{ClassRank, LineClass, LineKey, part_of_guarantee};
@@ -92,6 +92,7 @@ pub(crate) struct QueuePass<'a> {
     /// What these add to each share group, and to each group with a quota.
     pub(super) added_shares: BTreeMap<GroupId, Resources>,
     pub(super) added_in_quotas: BTreeMap<GroupId, Resources>,
+    added_of_submitters: BTreeMap<Account, Resources>,
     pub(super) quotas: QuotaTurns,
     /// The classes with lines that are due. A rank may have become worse since it was computed.
     order: BinaryHeap<Reverse<(ClassRank, LineClass)>>,
@@ -144,6 +145,7 @@ impl<'a> QueuePass<'a> {
             placed: Vec::new(),
             added_shares: BTreeMap::new(),
             added_in_quotas: BTreeMap::new(),
+            added_of_submitters: BTreeMap::new(),
             quotas: QuotaTurns::default(),
             order: BinaryHeap::new(),
             postponed: Vec::new(),
@@ -166,7 +168,12 @@ impl<'a> QueuePass<'a> {
     fn rank(&self, class: &LineClass) -> Option<ClassRank> {
         let (since, _) = self.queue.due.get(class)?.first()?;
         let added = self.added_shares.get(&class.group).copied().unwrap_or_default();
-        Some(class.rank(self.state, &added, *since))
+        Some(class.rank(
+            self.state,
+            &added,
+            self.queue.view.turns.served(class, &self.added_of_submitters),
+            *since,
+        ))
     }
 
     /// Returns the next turn. Its line is not due any more, unless [`Self::advance`] or [`Self::postpone`] is called.
@@ -326,7 +333,7 @@ impl<'a> QueuePass<'a> {
     /// Whether a group has less than its guarantee of each resource that this names, with the places of this pass.
     pub(super) fn is_below_guarantee(&self, group: &GroupId) -> bool {
         let added = self.added_shares.get(group).copied().unwrap_or_default();
-        part_of_guarantee(self.state, group, &added).is_some()
+        part_of_guarantee(self.state, group, &self.state.share_of(group).plus(&added)).is_some()
     }
 
     /// Counts new places towards shares, quotas and the hold of the line.
@@ -347,6 +354,7 @@ impl<'a> QueuePass<'a> {
             let total = sums.entry(group.clone()).or_default();
             *total = total.plus(&sum);
         };
+        self.queue.view.turns.record(&turn.key.class, &sum, &mut self.added_of_submitters);
         if !turn.key.class.is_best_effort {
             add(&mut self.added_shares, &turn.key.class.group);
         }

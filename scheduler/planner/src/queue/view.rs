@@ -12,7 +12,8 @@ use spec::primitives::resources::Resources;
 use state::State;
 
 use super::hold::QueueHold;
-use super::line::{LineClass, LineKey, QueueMember};
+use super::line::{LineClass, LineKey, QueueMember, Served, part_of_guarantee};
+use super::turns::LastTurns;
 
 /// Maximum number of apps and runs that are named as being in the way.
 const HOLDERS_NAMED_MAX: usize = 5;
@@ -27,6 +28,7 @@ pub struct QueueView {
     pub(super) holds: OrdMap<Arc<LineKey>, Arc<QueueHold>>,
     /// The lines that are over a maximum, or that no agent could ever take.
     pub(super) out_of_line: OrdSet<Arc<LineKey>>,
+    pub(super) turns: LastTurns,
     /// How long apps have waited for places, in the term of this leader.
     pub service_waits: WaitTimes,
 }
@@ -67,7 +69,7 @@ pub struct QueueStanding {
     pub missing: Resources,
     /// Whose tasks have to end, with their number, the most first. `None` stands for all that the reader may not see.
     pub holders: Vec<(Option<Owner>, u32)>,
-    /// The time by which these tasks end, if they all have a limit.
+    /// The time by which these tasks end, if they all have a limit and nothing that waits may take their room first.
     pub estimated_start: Option<Timestamp>,
     /// Whether room is held for it.
     pub has_hold: bool,
@@ -86,7 +88,13 @@ impl QueueView {
         if !self.entries.keys().any(is_shown) {
             return BTreeMap::new();
         }
-        let in_line = self.in_order(state).into_iter().zip((1..).map(Some));
+        let ordered = self.in_order(state);
+        let classes =
+            ordered.iter().map(|(_, entry)| &entry.line.class).filter(|class| !class.is_best_effort);
+        let classes: BTreeSet<&LineClass> = classes.collect();
+        // Whether all runs so far have room held for them, and so take no other.
+        let mut is_clear_ahead = true;
+        let in_line = ordered.into_iter().zip((1..).map(Some));
         let others = self.entries.iter().filter(|(_, entry)| self.out_of_line.contains(&entry.line));
         // A hold is for the first members of its line.
         let mut covered = BTreeMap::<&LineKey, u32>::new();
@@ -107,10 +115,21 @@ impl QueueView {
                         .map(|hold| missing(state, hold).zip(&entry.needs, u64::min))
                         .unwrap_or_default(),
                     holders: hold.map(|hold| holders(state, hold, reader)).unwrap_or_default(),
-                    estimated_start: hold.and_then(|hold| hold.starts_at),
+                    estimated_start: hold
+                        .filter(|hold| {
+                            hold.has_victims
+                                || is_clear_ahead
+                                    && !may_be_overtaken(state, hold, &entry.line.class, &classes)
+                        })
+                        .and_then(|hold| hold.starts_at),
                     has_hold: hold.is_some(),
                 };
                 standings.insert(owner.clone(), standing);
+            }
+            if let Owner::Run(run) = owner {
+                let array = || state.runs.get(&**run)?.info.array.as_ref();
+                is_clear_ahead &=
+                    hold.is_some_and(|hold| array().is_none_or(|array| array.pending() <= hold.count));
             }
         }
         standings
@@ -137,16 +156,22 @@ impl QueueView {
         let mut next = BinaryHeap::new();
         for (class, members) in &mut classes {
             members.sort_by_key(|(owner, entry)| Reverse((entry.since, *owner)));
-            next.push(Reverse((class.rank(state, &Resources::default(), Timestamp::default()), *class)));
+            next.push(Reverse((
+                class.rank(state, &Resources::default(), Served::default(), Timestamp::default()),
+                *class,
+            )));
         }
         let (mut added, mut ordered) = (BTreeMap::<&GroupId, Resources>::new(), Vec::new());
+        let mut turns = self.turns.clone();
+        let mut of_submitters = BTreeMap::new();
         while let Some(Reverse((known, class))) = next.pop() {
             let Some(members) = classes.get_mut(class) else { continue };
             let Some(&(owner, entry)) = members.last() else { continue };
             let added = added.entry(&class.group).or_default();
-            let rank = class.rank(state, added, entry.since);
+            let rank = class.rank(state, added, turns.served(class, &of_submitters), entry.since);
             if rank == known {
                 *added = added.plus(&entry.needs);
+                turns.record(class, &entry.needs, &mut of_submitters);
                 ordered.push((owner, entry));
                 members.pop();
             }
@@ -160,6 +185,26 @@ impl QueueView {
         });
         ordered
     }
+}
+
+/// Whether another of the `waiting` classes may take the room of a hold. Ranks change as tasks end, and even a firm hold gives way
+/// to a group that falls below its guarantee.
+fn may_be_overtaken(
+    state: &State,
+    hold: &QueueHold,
+    own: &LineClass,
+    waiting: &BTreeSet<&LineClass>,
+) -> bool {
+    let is_below_by_then = |group: &GroupId| {
+        let awaited = hold.awaited.iter().filter(|task| state.share_group_of(&task.instance.owner) == *group);
+        let tasks = awaited.filter_map(|task| state.tasks.get(task));
+        let left =
+            tasks.fold(state.share_of(group), |left, task| left.minus(&task.app.resources_with_volumes()));
+        part_of_guarantee(state, group, &left).is_some()
+    };
+    let mut rivals =
+        waiting.iter().filter(|other| **other != own && other.priority.level() == own.priority.level());
+    rivals.any(|other| !hold.is_firm || is_below_by_then(&other.group) && !is_below_by_then(&own.group))
 }
 
 fn missing(state: &State, hold: &QueueHold) -> Resources {

@@ -93,7 +93,12 @@ impl PlacementQueue {
     pub(crate) fn join(&mut self, state: &State, arrival: QueueArrival) {
         let QueueArrival { owner, shape, rank, is_best_effort, since, count, needs } = arrival;
         let priority = rank.at(state.priority_of_owner(&owner));
-        let class = LineClass { is_best_effort, priority, group: state.share_group_of(&owner) };
+        let class = LineClass {
+            is_best_effort,
+            priority,
+            group: state.share_group_of(&owner),
+            submitter: state.submitter_of(&owner).cloned(),
+        };
         let key = LineKey { class, shape };
         let key =
             self.lines.get_key_value(&key).map(|(known, _)| known.clone()).unwrap_or_else(|| key.into());
@@ -189,7 +194,7 @@ impl PlacementQueue {
             Owner::App(app) => state.apps.contains_key(app),
             Owner::Run(run) => state.runs.contains_key(&**run),
         };
-        let LineClass { is_best_effort, priority: rank, ref group } = line.class;
+        let LineClass { is_best_effort, priority: rank, ref group, .. } = line.class;
         if !exists {
             self.leave(&owner);
         } else if rank.level() != state.priority_of_owner(&owner) || *group != state.share_group_of(&owner) {

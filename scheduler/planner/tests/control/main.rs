@@ -23,6 +23,7 @@ mod runs;
 mod settled;
 mod shared_volumes;
 mod single;
+mod submitters;
 mod unreachable;
 mod volumes;
 mod waiting;

@@ -85,6 +85,7 @@ mod tests {
             group: GroupId::parse("/shop").unwrap(),
             created_at: Timestamp::default(),
             expires_at: Some(NOW.plus_millis(1)),
+            unix_user: None,
         };
         let mut state = State::default();
         state.access.requires_tokens = requires_tokens;

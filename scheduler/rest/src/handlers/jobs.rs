@@ -339,6 +339,7 @@ fn removed_job(api: &ApiContext, request: &ApiRequest, id: &JobId) -> Option<Res
         successes: EndedRuns::default(),
         failures: EndedRuns::default(),
         skipped: SkippedStarts::default(),
+        saved_by: run.info.submitter.clone(),
     };
     let embed = JobEmbed::none(FieldSet::of(&request.query));
     Some(response::ok(&job_info(&state, &removed, embed, now())))

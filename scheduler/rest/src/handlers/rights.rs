@@ -92,7 +92,7 @@ pub(super) fn group_id(path: &str) -> ApiResult<GroupId> {
 pub(crate) fn tokens(api: &ApiContext) -> Response {
     let state = api.cluster.state();
     let tokens = state.access.tokens.iter().map(|(name, token)| AccessTokenInfo {
-        holder: caller(name, token.role, &token.group),
+        holder: caller(name, token.role, &token.group, token.unix_user.as_deref()),
         created_at: token.created_at,
         expires_at: token.expires_at,
     });
@@ -100,8 +100,22 @@ pub(crate) fn tokens(api: &ApiContext) -> Response {
     response::ok(&AccessTokenList { required, tokens: tokens.collect() })
 }
 
-fn caller(name: &str, role: AccessRole, group: &GroupId) -> CallerInfo {
-    CallerInfo { name: name.to_owned(), role: role.name().into(), group: group.to_string() }
+fn caller(name: &str, role: AccessRole, group: &GroupId, unix_user: Option<&str>) -> CallerInfo {
+    let unix_user = unix_user.map(str::to_owned);
+    CallerInfo { name: name.to_owned(), role: role.name().into(), group: group.to_string(), unix_user }
+}
+
+/// Checks the user that a token is to be bound to. Only agents know whether it exists.
+fn check_unix_user(text: &str) -> ApiResult<()> {
+    let (user, gid) = text.split_once(':').map_or((text, None), |(user, gid)| (user, Some(gid)));
+    let is_name =
+        !user.is_empty() && user.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
+    let is_root = user == "root" || user.parse() == Ok(0_u32);
+    let is_group = gid.is_none_or(|gid| gid.parse::<u32>().is_ok_and(|gid| gid > 0));
+    if is_name && !is_root && is_group && text.len() <= NAME_BYTES_MAX {
+        return Ok(());
+    }
+    Err(ApiError::unprocessable("The Unix user must be a name or UID[:GID], and not root"))
 }
 
 /// Creates an access token. `role` is one of [`AccessRole`], `group` the group that it is for, and `name` what others know it
@@ -122,13 +136,25 @@ pub(crate) async fn create_token(api: &ApiContext, request: &ApiRequest) -> ApiR
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_valid) {
         return Err(ApiError::unprocessable("name: give up to 64 letters, digits and the characters -_.@"));
     }
+    let unix_user = request.query.get("unixUser");
+    unix_user.map(check_unix_user).transpose()?;
     let now = now();
     let expires_at = seconds.transpose()?.map(|seconds| now.plus_seconds(seconds));
-    let record =
-        AccessTokenRecord { hash: token.hash(), role, group: group.clone(), created_at: now, expires_at };
+    let record = AccessTokenRecord {
+        hash: token.hash(),
+        role,
+        group: group.clone(),
+        created_at: now,
+        expires_at,
+        unix_user: unix_user.map(Into::into),
+    };
     let command = AccessCommand::AddToken { name: name.as_str().into(), token: record };
     changes::execute(api, Command::Access(command)).await?;
-    let body = NewAccessToken { holder: caller(&name, role, &group), expires_at, token: token.to_string() };
+    let body = NewAccessToken {
+        holder: caller(&name, role, &group, unix_user),
+        expires_at,
+        token: token.to_string(),
+    };
     Ok(response::json(StatusCode::CREATED, &body))
 }
 
@@ -152,9 +178,11 @@ pub(crate) fn secrets(api: &ApiContext) -> Response {
     response::ok(&SecretList { secrets: secrets.collect() })
 }
 
-pub(crate) fn principal(request: &ApiRequest) -> Response {
+pub(crate) fn principal(api: &ApiContext, request: &ApiRequest) -> Response {
     let client = request.principal.as_ref().ok();
-    response::ok(&client.map(|client| caller(&client.name, client.role, &client.token_group)))
+    let state = api.cluster.unrestricted().state();
+    let unix_user = client.and_then(|client| state.access.tokens.get(client.token()?)?.unix_user.as_deref());
+    response::ok(&client.map(|client| caller(&client.name, client.role, &client.token_group, unix_user)))
 }
 
 /// Returns entries of the audit log: those after the number `after`, or the last `tail`.

@@ -381,6 +381,7 @@ async fn pages_show_only_the_group_of_the_token_and_why_a_change_is_refused() {
             "/ui/measured/queue",
             "/ui/secrets",
             "/ui/quotas",
+            "/ui/accounting",
             "/ui/network",
         ]) {
             let page = get(path).await;

@@ -130,6 +130,7 @@ async fn each_link_and_each_action_of_a_page_has_a_route() {
         "/ui/volumes",
         "/ui/secrets",
         "/ui/quotas",
+        "/ui/accounting",
         "/ui/tokens",
         "/ui/alerts",
         "/ui/timeline",

@@ -90,6 +90,7 @@ impl ApplyContext<'_> {
             successes: EndedRuns::default(),
             failures: EndedRuns::default(),
             skipped: SkippedStarts::default(),
+            saved_by: self.state.submitter_for(self.requester.as_ref()),
         });
         Ok(())
     }
@@ -102,7 +103,8 @@ impl ApplyContext<'_> {
         self.check_name(&job)?;
         self.check_dependencies_exist(&job)?;
         self.check_no_new_cycle(&job, &entry.job)?;
-        self.replace_job(&entry, job);
+        let saved_by = self.state.submitter_for(self.requester.as_ref());
+        self.replace_job(&JobEntry { saved_by, ..JobEntry::clone(&entry) }, job);
         Ok(())
     }
 

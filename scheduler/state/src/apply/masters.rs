@@ -64,6 +64,9 @@ impl ApplyContext<'_> {
             (self.state.trust, self.state.access) = (Arc::default(), Access::default());
             self.state.recount_holdings();
         }
+        if !self.state.feature_level().since_0_5() {
+            self.state.forget_submitters();
+        }
         if !self.state.feature_level().since_0_4() {
             // Any run adds to them, and a master that went back to 0.3 could not read them in a snapshot.
             self.state.queue_counters = QueueCounters::default();

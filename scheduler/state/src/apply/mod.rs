@@ -63,7 +63,9 @@ impl State {
     /// Applies one log entry. Returns one outcome for each command, in order, and the events.
     pub fn apply(&mut self, index: u64, entry: CommandEntry) -> (Vec<Outcome>, AppliedEntry) {
         let previous_index = std::mem::replace(&mut self.index, index);
-        self.now = self.now.max(entry.at.min(LATEST_TIME));
+        let before = self.now;
+        self.now = before.max(entry.at.min(LATEST_TIME));
+        self.expire_usage(before);
         if mutants::is_enabled(Mutant::OwnClock) {
             self.now = self.now.plus_millis(mutants::noise());
         }

@@ -108,6 +108,11 @@ impl ApplyContext<'_> {
         };
         // No client reads the output of all indexes, and their tasks would wait for one.
         let id = self.new_run_id(job, instance, if array.is_some() { "" } else { suffix });
+        let number = self.take_run_number(job, array.as_ref());
+        let submitter = match planned_for.is_some() || triggered_by.is_some() {
+            true => self.state.job(job)?.saved_by.clone(),
+            false => self.state.submitter_for(self.requester.as_ref()),
+        };
         let entry = self.state.jobs.get_mut(job).map(Arc::make_mut)?;
         let instances = array.as_ref().map_or(entry.job.instances(), |array| array.indexes.count());
         self.ids.skip(instances.saturating_sub(1));
@@ -129,13 +134,24 @@ impl ApplyContext<'_> {
             waited_for: None,
             save_failure: None,
             over_limit,
+            number,
+            interrupted: Default::default(),
+            cancelled: Default::default(),
             evicted: 0,
             evictions: Vector::new(),
             array: array.map(Arc::new),
+            submitter,
         };
         let (gang, mut saved) = (Gang::of(&entry.job), entry.job.clone());
         if !request.env.is_empty() {
             Arc::make_mut(&mut saved).set_parameters(&request.env);
+        }
+        if let Some(number) = number {
+            Arc::make_mut(&mut saved)
+                .set_parameters(&[(spec::job::NUMBER_VARIABLE.to_owned(), number.to_string())].into());
+        }
+        if let Some(user) = &info.submitter.unix_user {
+            Arc::make_mut(&mut saved).run.bound_user = Some(user.to_string());
         }
         let pushed = saved.with_pushed_images(|name| self.state.pushed_image(&job.path(), name));
         let run = Arc::new(Run {
@@ -150,6 +166,17 @@ impl ApplyContext<'_> {
         self.state.index_job_use(job);
         self.emit(Event::RunChanged { run });
         Some(id)
+    }
+
+    /// Takes a number for a new run, and one for each of its indexes, if its job asks for that.
+    fn take_run_number(&mut self, job: &JobId, array: Option<&ArrayProgress>) -> Option<u64> {
+        let label = self.state.job(job)?.job.labels.get(spec::job::NUMBERED_LABEL)?;
+        (label == "true" && self.state.feature_level().since_0_5()).then(|| {
+            let number = self.state.last_run_number + 1;
+            let array = array.filter(|_| !mutants::is_enabled(mutants::Mutant::ReuseRunNumber));
+            self.state.last_run_number = number + array.map_or(0, |array| u64::from(array.indexes.count()));
+            number
+        })
     }
 
     /// Returns a new id: the time to the second, and characters that follow from the id of the instance.
@@ -317,8 +344,10 @@ impl ApplyContext<'_> {
             ended_at: ending.at,
             state: ending.state,
             exit_code: ending.exit.and_then(|exit| exit.code),
+            cause: self.recorded_cause(task, ending),
             message: Self::ending_message(task, ending),
             rank: identity.map_or(0, |identity| identity.rank),
+            passed: 0,
             instance: identity.map(InstanceIdentity::name).unwrap_or_default(),
             container: task.failed_container().filter(|_| has_failed).map(str::to_owned),
         })
@@ -341,10 +370,12 @@ impl ApplyContext<'_> {
         let run = self.change_run(id, |run| {
             run.info.add_attempt(attempt);
             let is_over = run.stop.is_some() || ending.state == TaskState::Finished;
-            if task.evicted.is_some() && !is_over {
+            if let Some(at) = run.take_requeue(task, ending, now) {
+                // If it was stopped, then by the time limit, which begins again.
+                run.stop = None;
                 run.info.evicted += 1;
                 run.restart_clock();
-                run.retry_at = Some(now);
+                run.retry_at = Some(at);
                 return;
             }
             if is_no_failure {
@@ -384,6 +415,7 @@ impl ApplyContext<'_> {
             };
             runs.add(ended);
         }
+        self.state.index_job_use(job);
         self.state.update_dependents(job, last_success);
         self.start_dependents(&run.info.id);
     }

@@ -213,6 +213,7 @@ impl ApplyContext<'_> {
         let Some(task) = self.state.remove_task(id) else {
             return;
         };
+        self.state.charge(&task);
         let fate = self.count_exit(&task, &ending);
         if fate == InstanceFate::GoesOn {
             self.queue_restart(&task);
@@ -267,6 +268,7 @@ impl ApplyContext<'_> {
             };
             self.queue_restart(&task);
             self.record_service(&task, self.state.now);
+            self.state.charge(&task);
             self.note_stray_writer(&task);
             self.leave_volumes(&task, false);
             self.emit(Event::TaskExpunged { task: task.clone() });

@@ -33,6 +33,7 @@ impl ApplyContext<'_> {
         set_back_credentials(state, to);
         TimeVisitor::new(&mut |time| *time = moved.get(time).copied().unwrap_or(*time)).state(state);
         state.now = to;
+        state.forget_future_usage();
         self.emit(Event::TimeSetBack);
         Outcome::Done
     }

@@ -111,6 +111,8 @@ pub struct AccessTokenRecord {
     pub created_at: Timestamp,
     /// `None` if the token does not expire.
     pub expires_at: Option<Timestamp>,
+    /// The user as whom the commands of its runs are executed: a name or `UID[:GID]`.
+    pub unix_user: Option<Arc<str>>,
 }
 
 base::tagged_fields!(AccessTokenRecord {
@@ -119,6 +121,7 @@ base::tagged_fields!(AccessTokenRecord {
     3 group = GroupId::root();
     4 created_at;
     5 expires_at = None;
+    6 unix_user = None;
 });
 
 impl AccessTokenRecord {

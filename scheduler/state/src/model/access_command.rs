@@ -37,10 +37,10 @@ pub enum AccessCommand {
 }
 
 impl AccessCommand {
-    /// Whether it has a pattern of groups, or the history of a secret.
+    /// Whether it has a pattern of groups, a Unix user, or the history of a secret.
     pub(super) fn needs_0_5(&self) -> bool {
         match self {
-            Self::AddToken { token, .. } => token.group.is_pattern(),
+            Self::AddToken { token, .. } => token.group.is_pattern() || token.unix_user.is_some(),
             Self::SetPolicy { group, .. } => group.is_pattern(),
             Self::PutSecret { secret, .. } => secret.put_at.is_some() || !secret.earlier.is_empty(),
             _ => false,

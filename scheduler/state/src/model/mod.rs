@@ -7,6 +7,7 @@
 
 pub(crate) mod access;
 pub(crate) mod access_command;
+mod accounting;
 pub(crate) mod agent;
 mod alerts;
 pub(crate) mod app;
@@ -46,6 +47,7 @@ pub(crate) mod route_owners;
 pub(crate) mod saved_files;
 pub(crate) mod share;
 pub(crate) mod store;
+mod submitters;
 pub(crate) mod task;
 pub(crate) mod task_inputs;
 pub(crate) mod trust;
@@ -65,6 +67,7 @@ use uuid::Uuid;
 
 pub use access::*;
 pub use access_command::*;
+pub use accounting::{Account, DailyTime, ReservedTime};
 pub use agent::*;
 pub use alerts::*;
 pub use app::*;
@@ -102,6 +105,7 @@ pub use route_owners::{RouteObstacle, RouteOwners};
 pub use saved_files::*;
 pub use share::*;
 pub use store::*;
+pub use submitters::Submitter;
 pub use task::*;
 pub use task_inputs::{TaskInputs, Unrestored};
 pub use trust::*;
@@ -203,4 +207,6 @@ pub struct State {
     pub holdings: Holdings,
     /// Evictions and waiting times, for metrics.
     pub queue_counters: QueueCounters,
+    /// What the tasks that have ended had reserved.
+    pub usage: OrdMap<Account, Arc<DailyTime>>,
 }

@@ -15,7 +15,7 @@ use spec::primitives::resources::Resources;
 use spec::quota::Quota;
 
 use super::group::below;
-use super::{Agent, Presence, State, Task, groups_around};
+use super::{Account, Agent, Presence, State, Task, groups_around};
 
 /// The room of a task that no maximum applies to.
 pub const NO_MAXIMUM: Resources =
@@ -26,6 +26,8 @@ pub const NO_MAXIMUM: Resources =
 pub struct Holdings {
     /// By share group, without best-effort tasks, which reserve nothing.
     pub(crate) shares: OrdMap<GroupId, Resources>,
+    /// By share group and submitter: the tasks of runs.
+    pub(crate) of_submitters: OrdMap<Account, Resources>,
     /// By group with a quota: all tasks in it, at any depth.
     pub(crate) in_quotas: OrdMap<GroupId, Resources>,
     /// What the agents have that are not lost.
@@ -97,6 +99,11 @@ impl State {
         self.holdings.shares.get(group).copied().unwrap_or_default()
     }
 
+    /// Returns what the runs of each submitter hold in each share group, if they hold anything.
+    pub fn shares_of_submitters(&self) -> &OrdMap<Account, Resources> {
+        &self.holdings.of_submitters
+    }
+
     /// Returns the guarantee of a share group, with 0 for what is not guaranteed.
     pub fn guarantee_of(&self, group: &GroupId) -> Resources {
         self.quotas().get(group).map(Quota::guaranteed).unwrap_or_default()
@@ -163,6 +170,12 @@ impl State {
         }
         for (group, _) in self.quotas_around(&path) {
             change_sum(&mut holdings.in_quotas, group.as_str(), &amount, is_there);
+        }
+        if let Some(name) = self.submitter_of(&task.id.instance.owner) {
+            let account = (self.share_group_at(&path), name.clone());
+            let sum =
+                changed(&holdings.of_submitters.remove(&account).unwrap_or_default(), &amount, is_there);
+            holdings.of_submitters.extend((sum != Resources::default()).then_some((account, sum)));
         }
         self.holdings = holdings;
     }

@@ -127,6 +127,9 @@ impl State {
             }),
             holdings: self.holdings.visible_after(&earlier.holdings, visible.holdings, group),
             queue_counters: self.queue_counters,
+            usage: filtered(visible.usage, &earlier.usage, &self.usage, |(of, _)| {
+                group.contains(of.as_str())
+            }),
             tasks,
         }
     }
@@ -301,6 +304,12 @@ impl Holdings {
         Self {
             shares: filtered(visible.shares, &earlier.shares, &self.shares, concerns),
             in_quotas: filtered(visible.in_quotas, &earlier.in_quotas, &self.in_quotas, concerns),
+            of_submitters: filtered(
+                visible.of_submitters,
+                &earlier.of_submitters,
+                &self.of_submitters,
+                |(of, _)| group.contains(of.as_str()),
+            ),
             capacity: self.capacity,
         }
     }

@@ -26,6 +26,7 @@ fn token(role: AccessRole, path: &str, expires_at: u64) -> AccessTokenRecord {
         group: group(path),
         created_at: Timestamp::default(),
         expires_at: Some(Timestamp::from_millis(expires_at)),
+        unix_user: None,
     }
 }
 
@@ -69,6 +70,7 @@ pub(super) fn every_access_command() -> (Vec<Command>, State) {
         group: group("/shop"),
         created_at: Timestamp::from_millis(1),
         expires_at: Some(at),
+        unix_user: None,
     };
     let limits =
         GroupLimits { tasks: Some(9), cpus: Some(1.5), mem: Some(2.0), disk: Some(3.0), gpus: Some(4) };

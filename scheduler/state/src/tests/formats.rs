@@ -185,7 +185,11 @@ pub(super) fn check_format_15(name: &str, commands: Vec<Command>, state: &State)
 /// Checks that the fixture with this name is read as this state, and that it is written in the same way.
 fn check_snapshot_15(name: &str, state: &State) {
     // The state was made at the newest level, and level 15 counts no waits.
-    let state = &State { queue_counters: crate::QueueCounters::default(), ..state.clone() };
+    let state = &State {
+        queue_counters: crate::QueueCounters::default(),
+        usage: Default::default(),
+        ..state.clone()
+    };
     let snapshot = || state.snapshot_in(FeatureLevel::LEVEL_15).next().expect("it is not empty");
     let chunk = fixture(&format!("state-v15-{name}.snapshot"), snapshot);
     assert_eq!(State::restore([&chunk]).as_ref(), Ok(state));

@@ -36,6 +36,7 @@ mod reverts;
 mod routing;
 mod snapshots;
 mod store;
+mod submitters;
 mod task_inputs;
 mod time_repair;
 mod trust;

@@ -63,7 +63,14 @@ fn tokens_keep_their_lifetime_and_local_certificates_from_the_future_are_issued_
         let now = Timestamp::from_millis(test.at);
         let (expires_at, chain) = (now.plus_millis(500 * DAY), "chain".to_owned());
         let (hash, role, group) = (AccessToken::generate().hash(), AccessRole::View, GroupId::root());
-        let token = AccessTokenRecord { hash, role, group, created_at: now, expires_at: Some(expires_at) };
+        let token = AccessTokenRecord {
+            hash,
+            role,
+            group,
+            created_at: now,
+            expires_at: Some(expires_at),
+            unix_user: None,
+        };
         test.run(Command::Access(AccessCommand::AddToken { name: name.into(), token }));
         let source = CertificateSource::Local;
         let certificate =

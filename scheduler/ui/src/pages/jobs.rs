@@ -93,6 +93,10 @@ fn next_run(job: &Job, now: Timestamp) -> Markup {
     }
 }
 
+fn submitter(info: &RunInfo) -> Markup {
+    html! { @if !info.submitter.name.is_empty() { " (" (info.submitter.name) ")" } }
+}
+
 fn outcome(run: &EndedRun) -> Markup {
     match run.outcome {
         RunOutcome::Succeeded => badge("green", "succeeded"),
@@ -147,7 +151,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
             ul {
                 @for (number, run) in entry.ended_runs().into_iter().enumerate() {
                     li data-key=(run.info.id) {
-                        (outcome(run)) " " (age(run.ended_at, context.now)) " ago, run " (run.info.id.name())
+                        (outcome(run)) " " (age(run.ended_at, context.now)) " ago, run " (run.info.id.name()) (submitter(&run.info))
                         @if !is_explained_by_attempt(run) && !run.reason().is_empty() {
                             ": " (sentence(&run.reason()))
                         }
@@ -230,7 +234,7 @@ fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_ope
         format!("clusterctl stop {id}"),
     );
     html! {
-        "Run " (id.name()) ", created " (age(run.info.created_at, context.now)) " ago "
+        "Run " (id.name()) (submitter(&run.info)) ", created " (age(run.info.created_at, context.now)) " ago "
         @if let Some(result) = context.state.result_of(run) {
             (outcome(&result)) " "
         } @else if tasks.is_empty() {

@@ -1,5 +1,6 @@
 //! One module for each page, and which of them an address leads to.
 
+mod accounting;
 mod agents;
 mod alerts;
 mod app;
@@ -70,6 +71,7 @@ pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
         PageRoute::Backups => backups::page(context),
         PageRoute::Secrets => secrets::page(context),
         PageRoute::Quotas => shares::page(context),
+        PageRoute::Accounting => accounting::page(context),
         PageRoute::Alerts => alerts::page(context),
         PageRoute::Timeline(path) => timeline::page(context, path),
         PageRoute::Tokens => tokens::page(context),

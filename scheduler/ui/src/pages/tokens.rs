@@ -64,6 +64,10 @@ fn creation() -> Action {
     .with(field(FieldInput::Line("ann"), "name", "Name"))
     .with(field(FieldInput::Choice(&ROLES), "role", "Role").with_value("view"))
     .with(field(FieldInput::Line("all groups"), "group", "Only for the group").optional("--group"))
+    .with(
+        field(FieldInput::Line("that of the group"), "unixUser", "Unix user of its jobs")
+            .optional("--unix-user"),
+    )
     .with(field(FieldInput::Choice(&LIFETIMES), "seconds", "Expires").optional("--ttl"))
     .main()
 }
@@ -78,7 +82,7 @@ fn row(context: &PageContext<'_>, name: &str, token: &AccessTokenRecord) -> Tabl
     let revocation = Action::removal("Revoke", effect, url, "clusterctl token revoke", name, false);
     let cells = vec![
         html! { (name) @if is_own { " " (badge("blue", "yours")) } },
-        html! { (token.role.name()) },
+        html! { (token.role.name()) @if let Some(user) = &token.unix_user { ", runs as " (user) } },
         html! { @if token.group.is_root() { "all" } @else { (token.group) } },
         html! { (age(token.created_at, context.now)) " ago" },
         match token.expires_at {

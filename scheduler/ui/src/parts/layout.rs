@@ -29,6 +29,7 @@ const NAVIGATION: [(&str, &[NavigationLink]); 4] = [
         ("/ui/backups", "Backups", "M2 3h12v3H2zM3 6v7h10V6M6 9h4"),
         ("/ui/secrets", "Secrets", "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2"),
         ("/ui/quotas", "Quotas", "M2 8a6 6 0 1 0 12 0A6 6 0 1 0 2 8M8 2v6h6"),
+        ("/ui/accounting", "Usage", "M2 14h12M4 11V7M8 11V2M12 11V5"),
     ]),
     ("Cluster", &[
         ("/ui/agents", "Agents", "M2 2h12v5H2zM2 9h12v5H2z"),

@@ -38,6 +38,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         evicted: 0,
         evictions: Default::default(),
         array: None,
+        submitter: Default::default(),
     };
     Arc::new(EndedRun { info, ended_at, outcome: RunOutcome::Failed })
 }

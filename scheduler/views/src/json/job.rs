@@ -99,6 +99,8 @@ pub fn new_run(info: &RunInfo, fields: FieldSet) -> RunDetails {
         attempts: fields.extension(|| info.attempts_count),
         array: fields.extension(|| info.array.as_deref().map(array_info)).flatten(),
         planned_for: fields.extension(|| info.planned_for.map(JobTime)),
+        submitter: fields.extension(|| info.submitter.name.to_string()).filter(|name| !name.is_empty()),
+        unix_user: fields.extension(|| info.submitter.unix_user.as_deref().map(str::to_owned)).flatten(),
         triggered_by: fields.extension(|| info.triggered_by.as_ref().map(RunId::to_string)).flatten(),
         ..RunDetails::default()
     }

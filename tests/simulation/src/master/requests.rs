@@ -293,7 +293,8 @@ fn access_command(client: usize, nth: usize) -> AccessCommand {
         0 | 1 => {
             let (role, hash, created_at) =
                 (AccessRole::Deploy, TokenHash([nth as u8; 32]), Timestamp::default());
-            let token = AccessTokenRecord { hash, role, group, created_at, expires_at: None };
+            let token =
+                AccessTokenRecord { hash, role, group, created_at, expires_at: None, unix_user: None };
             AccessCommand::AddToken { name, token }
         }
         2 => AccessCommand::RemoveToken { name },

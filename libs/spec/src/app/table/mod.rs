@@ -41,7 +41,7 @@ use crate::validation::field::FieldKind::{Choice, Flag, Integer, Number, Text};
 use crate::validation::violation::Violation;
 
 /// Handles a key that the document of an app does not have.
-fn only_of_jobs(node: JsonNode<'_>) -> Option<bool> {
+fn only_of_jobs<T>(node: JsonNode<'_>) -> Option<T> {
     node.unknown();
     None
 }
@@ -69,6 +69,8 @@ app_fields! {
         extension Rollout;
     /// Whether the task uses what others have reserved and leave unused. Only jobs set this.
     45 best_effort "bestEffort": omitted bool, read only_of_jobs, stored plain, extension Run;
+    /// The Unix user that the submitter's token is bound to. Only the masters set this, for runs.
+    80 bound_user "boundUser": optional String, read only_of_jobs, stored plain, extension Run;
     34 check "check": optional Check, read checks::check, stored json;
     78 checkpoint "checkpoint": optional Box<CheckpointSpec>, read only_of_jobs, stored json, extension Run;
     /// A command for the shell.

@@ -10,7 +10,6 @@ pub(super) fn resources(subject: ValidationInput<'_>, found: &mut Findings) {
     let app = subject.app;
     if app.gpus.unwrap_or(0) > 0 {
         found.require(!app.is_docker(), "/", "GPU resources only work with the Mesos containerizer");
-        subject.require_feature("gpu_resources", "/", found);
     }
     if let Some(devices) = &app.devices
         && found.at_most(DEVICE_KINDS_MAX, devices.len(), "/devices", "kinds of devices")

@@ -89,6 +89,17 @@ impl ShareMetrics {
                 }
             }
         }
+        let submitters = state.shares_of_submitters().iter().take(METRICS_APPS_MAX);
+        let submitters = Vec::from_iter(
+            submitters
+                .map(|((group, name), held)| ([("group", group.as_str()), ("submitter", &**name)], held)),
+        );
+        for (labels, held) in &submitters {
+            samples.gauge_with("gantry_submitter_cpus", labels, held.cpus_milli as f64 / 1000.0);
+        }
+        for (labels, held) in &submitters {
+            samples.gauge_with("gantry_submitter_gpus", labels, held.gpus as f64);
+        }
         for (group, count, _) in &self.queues {
             samples.gauge_with("gantry_group_queue_length", &[("group", group.as_str())], *count as f64);
         }

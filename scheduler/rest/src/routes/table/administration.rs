@@ -80,7 +80,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     Route::new(Rights, "/v1/whoami", always(View, Visible), &[
         read(Barrier, Measured, "Shows what the access token of this request is for.",
-            |call| Box::pin(async move { Ok(rights::principal(call.request)) })).returns::<api::CallerInfo>(),
+            |call| Box::pin(async move { Ok(rights::principal(call.api, call.request)) })).returns::<api::CallerInfo>(),
     ]),
     Route::new(Rights, "/v1/tokens", ADMINISTRATORS, &[
         read(Barrier, Measured, "Lists the access tokens of people and programs, without their secrets.",
@@ -91,6 +91,7 @@ pub(super) static ROUTES: &[Route] = &[
                 Field("role", Choice(api::ACCESS_ROLES), "What its holder may do. Must be given."),
                 Field("name", Text, "The name of its holder; the role and some digits without it."),
                 Field("group", Text, "The group that its holder sees and changes; `/` without it."),
+                Field("unixUser", Text, "The user of the commands that its holder submits as jobs: a name or `UID[:GID]`."),
                 Field("seconds", Integer, "The time for which it is valid; for ever without it."),
             ]),
     ]),

@@ -1,5 +1,6 @@
 //! The table of all routes and their operations.
 
+mod accounting;
 mod administration;
 mod archived_logs;
 mod backups;
@@ -70,6 +71,7 @@ pub(crate) static UNKNOWN: Route = Route::new(Other, "/{rest}", VISIBLE, &[
 pub(crate) fn all_routes() -> impl Iterator<Item = &'static Route> {
     [
         workloads::ROUTES,
+        accounting::ROUTES,
         archived_logs::ROUTES,
         cluster::ROUTES,
         notifications::ROUTES,

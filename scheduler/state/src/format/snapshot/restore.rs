@@ -180,6 +180,7 @@ fn restore_record(state: &mut State, record: SnapshotRecord) -> Result<(), Snaps
         SnapshotRecord::Alerting(record) => super::alerts::restore(&mut state.alerting, record),
         SnapshotRecord::Releases(group, releases) => drop(state.group_releases.insert(group, releases)),
         SnapshotRecord::Expiry(group, expiry) => drop(state.expiries.insert(group, expiry)),
+        SnapshotRecord::Usage(account, days) => drop(state.usage.insert(account, days)),
         SnapshotRecord::Backups(backups) => state.backups = Some(backups),
         SnapshotRecord::Network(network) => state.network = Some(network),
         SnapshotRecord::Agent(record) => {

@@ -1,0 +1,26 @@
+//! The routes that show who uses the cluster.
+
+use super::*;
+use crate::handlers::accounting;
+
+#[rustfmt::skip]
+pub(super) static ROUTES: &[Route] = &[
+    Route::new(Jobs, "/v1/runs", VISIBLE, &[
+        read(Barrier, Measured, "Lists the active runs of all jobs, the oldest first.",
+            |call| Box::pin(async move { Ok(accounting::runs(call.api, call.request)) }))
+            .returns::<Vec<api::RunSummary>>().query(&[
+                Field("ended", Flag, "Also those that have ended and are kept."),
+                Field("submitter", Text, "Only those of the token with this name."),
+                STALE,
+            ]),
+    ]),
+    Route::new(Jobs, "/v1/accounting", VISIBLE, &[
+        read(Barrier, Measured, "Shows the reserved CPU and GPU hours, by group and submitter.",
+            |call| Box::pin(async move { accounting::usage(call.api, call.request) }))
+            .returns::<api::UsageReport>().query(&[
+                Field("days", Integer, "The number of days in UTC, today included; 30 without it."),
+                Field("group", Text, "Only this group and those in it."),
+                STALE,
+            ]),
+    ]),
+];
