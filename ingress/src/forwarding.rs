@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use routes::PortTransport;
-use tokio::io::{Interest, copy_bidirectional};
+use tokio::io::{AsyncWriteExt, Interest, copy_bidirectional};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -20,6 +20,7 @@ use crate::balancer::FailedAttempts;
 use crate::clock::LastSeen;
 use crate::datagrams::{self, UdpCaller};
 use crate::limits::{REQUEST_TIMEOUT, UDP_FLOWS_EVICTED, UDP_FLOWS_MAX, UDP_IDLE_TIMEOUT};
+use crate::proxy_protocol::ConnectionEnds;
 use crate::routing::{Dataplane, LivePort};
 
 /// The largest datagram that UDP can carry.
@@ -28,12 +29,18 @@ const DATAGRAM_BYTES_MAX: usize = 65_535;
 const REPLY_GRACE: Duration = Duration::from_secs(1);
 
 /// Connects a client of `port` with a backend, until both have closed.
-pub async fn forward_tcp(dataplane: &Dataplane, client: TcpStream, port: u16) -> io::Result<()> {
+pub async fn forward_tcp(
+    dataplane: &Dataplane,
+    client: TcpStream,
+    ends: ConnectionEnds,
+    port: u16,
+) -> io::Result<()> {
     let (mut failed, mut may_try) = (FailedAttempts::default(), true);
     loop {
-        let backend = {
+        let (backend, proxy_protocol) = {
             let routing = dataplane.routing.load();
-            let Some(LivePort { counters, balancer, .. }) = routing.ports.get(&(PortTransport::Tcp, port))
+            let Some(LivePort { counters, balancer, proxy_protocol, .. }) =
+                routing.ports.get(&(PortTransport::Tcp, port))
             else {
                 return Ok(());
             };
@@ -43,10 +50,15 @@ pub async fn forward_tcp(dataplane: &Dataplane, client: TcpStream, port: u16) ->
                 return Ok(());
             };
             counters.retries.add((!failed.backends.is_empty()).into());
-            backend
+            (backend, *proxy_protocol)
         };
         match backend.connect().await {
-            Ok(server) => return relay(client, server, &backend).await,
+            Ok(mut server) => {
+                if proxy_protocol {
+                    server.write_all(&ends.header()?).await?;
+                }
+                return relay(client, server, &backend).await;
+            }
             Err(error) => {
                 may_try = failed.allow_another(&backend, backend.may_be_busy(&error), REQUEST_TIMEOUT)
             }

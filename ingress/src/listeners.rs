@@ -23,6 +23,7 @@ use crate::forwarding::{forward_tcp, forward_udp};
 use crate::inbound::HttpFrontend;
 use crate::limits::CONNECTIONS_MAX;
 use crate::peer::Entrance;
+use crate::proxy_protocol::ConnectionEnds;
 use crate::routing::Dataplane;
 use crate::shared_port;
 
@@ -99,21 +100,35 @@ impl IngressWorkers {
         listener: ListenAddress,
         worker: usize,
     ) -> io::Result<()> {
-        let (stream, port, dataplane) =
-            (TcpStream::from_std(stream)?, listener.address.port(), &self.frontend.dataplane);
+        let mut stream = TcpStream::from_std(stream)?;
+        let port = listener.address.port();
+        let dataplane = &self.frontend.dataplane;
+        let mut ends = ConnectionEnds::of(&stream)?;
+        if expects_proxy_header(dataplane, listener, ends.client.ip()) {
+            ends = tokio::time::timeout(dataplane.options.head_timeout, ConnectionEnds::read(&mut stream))
+                .await??;
+        }
         let entrance = match listener.kind {
             ListenerKind::Http | ListenerKind::Https
                 if shared_port::is_for_app(dataplane, &stream, port).await =>
             {
-                return forward_tcp(dataplane, stream, port).await;
+                return forward_tcp(dataplane, stream, ends, port).await;
             }
             ListenerKind::Http => Entrance::Http,
             ListenerKind::Https => Entrance::Https,
             _ if dataplane.routing.load().route_ports.contains_key(&port) => Entrance::Port(port),
-            _ => return forward_tcp(dataplane, stream, port).await,
+            _ => return forward_tcp(dataplane, stream, ends, port).await,
         };
-        self.frontend.serve(stream, entrance, worker).await
+        self.frontend.serve(stream, ends, entrance, worker).await
     }
+}
+
+/// A published port takes none, since it is the same on agents without an ingress.
+fn expects_proxy_header(dataplane: &Dataplane, listener: ListenAddress, peer: IpAddr) -> bool {
+    let routing = dataplane.routing.load();
+    let port = || routing.ports.get(&(PortTransport::Tcp, listener.address.port()));
+    routing.front.expects_header_from(peer)
+        && !(listener.kind == ListenerKind::Tcp && port().is_some_and(|port| port.is_published))
 }
 
 /// The sockets of a process, by the addresses that were asked for.

@@ -1,13 +1,16 @@
 //! `clusterctl routes` and `acme`: where the load balancer serves apps, and with which certificates.
 
 use anyhow::Context;
-use api::{AcmeChange, AcmeInfo, LocalAuthorityInfo, RouteCertificateInfo, RouteInfo, RouteList};
+use api::{
+    AcmeChange, AcmeInfo, IngressSettingsInfo, LocalAuthorityInfo, RouteCertificateInfo, RouteInfo, RouteList,
+};
 use base::time::Timestamp;
 use client::{MasterClient, Method};
 use serde_json::{Value, json};
 
 use super::ids::url_segment;
 use super::listing::{Listing, read_known, show};
+use crate::args::routes::IngressVerb;
 use crate::args::{AcmeVerb, Output, RED, RoutesArgs, YELLOW};
 use crate::host::text_file;
 use crate::output::table::{paint, table, text, time_until};
@@ -144,18 +147,69 @@ pub async fn print_urls(master: &MasterClient, apps: &[String]) {
     }
 }
 
+/// Runs a verb below `ingress`.
+pub async fn ingress(master: &MasterClient, output: Output, verb: IngressVerb) -> anyhow::Result<()> {
+    let path = "/v1/ingress";
+    let mut settings: Value = master
+        .get_optional(path)
+        .await?
+        .context("these masters have no such settings; upgrade them to 0.5 or later")?;
+    if let IngressVerb::Set { trusted_proxies, proxy_protocol, public_addresses, api_host } = verb {
+        // Providers publish their networks one to a line.
+        let words = |list: Vec<String>| list.join(" ").split_whitespace().map(str::to_owned).collect();
+        let change = IngressSettingsInfo {
+            trusted_proxies: trusted_proxies.map(words),
+            proxy_protocol: proxy_protocol.map(words),
+            public_addresses: public_addresses.map(words),
+            api_host,
+        };
+        settings = master.call(Method::PATCH, path, Some(&json!(change))).await?;
+    }
+    let cell =
+        |list: Option<Vec<String>>| text(list.map(|list| list.join(",")).filter(|joined| !joined.is_empty()));
+    let lines = |settings: IngressSettingsInfo| {
+        vec![
+            format!("trusted proxies:   {}", cell(settings.trusted_proxies)),
+            format!("PROXY protocol:    {}", cell(settings.proxy_protocol)),
+            format!("public addresses:  {}", cell(settings.public_addresses)),
+            format!("API host:          {}", text(settings.api_host.filter(|host| !host.is_empty()))),
+        ]
+    };
+    Listing::of(output, settings, lines)?.print()
+}
+
 /// Runs a verb below `acme`.
 pub async fn acme(master: &MasterClient, output: Output, verb: AcmeVerb) -> anyhow::Result<()> {
     let before: Value = master.get_optional(ACME_PATH).await?.context(TOO_OLD)?;
     let settings = match verb {
         AcmeVerb::Show => before,
-        AcmeVerb::Enable { email, directory, directory_ca } => {
-            let change = AcmeChange { email, directory, ca: directory_ca.map(text_file::read).transpose()? };
+        AcmeVerb::Enable { email, directory, directory_ca, dns_job, dns_zone, eab_key_id, eab_key_file } => {
+            let change = AcmeChange {
+                email,
+                directory,
+                ca: directory_ca.map(text_file::read).transpose()?,
+                dns_job,
+                dns_zones: dns_zone,
+                eab_key_id,
+                eab_hmac_key: eab_key_file.map(text_file::read).transpose()?,
+            };
             master.call(Method::PUT, ACME_PATH, Some(&json!(change))).await?
         }
         AcmeVerb::Disable => master.call(Method::DELETE, ACME_PATH, None).await?,
     };
-    Listing::of(output, settings, |settings| vec![acme_line(settings)])?.print()
+    Listing::of(output, settings, acme_lines)?.print()
+}
+
+fn acme_lines(settings: AcmeInfo) -> Vec<String> {
+    let zones = if settings.dns_zones.is_empty() {
+        "all public names".to_owned()
+    } else {
+        settings.dns_zones.join(", ")
+    };
+    let dns =
+        settings.dns_job.as_ref().map(|job| format!("the job {job} answers DNS-01 challenges for {zones}"));
+    let binding = settings.eab_key_id.as_ref().map(|id| format!("the account is bound with the key {id}"));
+    [acme_line(settings)].into_iter().chain(dns).chain(binding).collect()
 }
 
 fn acme_line(settings: AcmeInfo) -> String {

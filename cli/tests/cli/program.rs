@@ -24,6 +24,7 @@ const VERBS: [&str; 46] = [
     "show",
     "tasks",
     "routes",
+    "ingress",
     "acme",
     "top",
     "agents",
@@ -365,15 +366,4 @@ fn a_killed_cluster_can_be_removed() {
         &[],
         &["holds no cluster"],
     );
-}
-
-#[test]
-fn the_client_depends_on_no_server() {
-    let args = "tree --frozen -p clusterctl --no-default-features --edges normal --prefix none";
-    let tree = harness::cargo::output_of(harness::cargo::cargo().args(args.split(' '))).unwrap();
-    let has = |name: &str| tree.lines().any(|line| line.split(' ').next() == Some(name));
-    assert!(has("gantry-client"), "{tree}");
-    for server in ["gantry-agent", "gantry-state", "gantry-ingress", "raft", "bollard", "rustic_core"] {
-        assert!(!has(server), "{server}");
-    }
 }

@@ -1,6 +1,7 @@
 //! Tests of a whole ingress on loopback sockets, and their fixtures.
 
 mod failures;
+mod front;
 mod http;
 mod lifecycle;
 mod ports;

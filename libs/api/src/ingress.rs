@@ -93,13 +93,41 @@ described_objects! {
         /// The URL of the authority's directory.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub directory: Option<String>,
+        /// The job that answers DNS-01 challenges. Only tokens for the whole cluster see this and the next two.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub dns_job: Option<String>,
+        /// The domains for which it does.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub dns_zones: Vec<String>,
+        /// The key id of the external account binding.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub eab_key_id: Option<String>,
     }
+}
+
+/// The settings of all ingresses. A change leaves out the keys that stay as they are.
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "IngressSettings")]
+pub struct IngressSettingsInfo {
+    /// The networks of proxies whose forwarded headers are believed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trusted_proxies: Option<Vec<String>>,
+    /// The networks of proxies that send the PROXY protocol.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_protocol: Option<Vec<String>>,
+    /// Addresses that lead to an ingress besides those of its agent, such as a floating IP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_addresses: Option<Vec<String>>,
+    /// The host name under which the ingresses serve the web UI and the API; empty for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_host: Option<String>,
 }
 
 /// Turns ACME on, and accepts the authority's terms of service.
 // Strict, because a misspelt `directory` would send orders to the wrong authority.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AcmeChange {
     /// The contact address of the account.
     pub email: String,
@@ -109,4 +137,16 @@ pub struct AcmeChange {
     /// The root certificate of a private authority's HTTPS server, in PEM format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
+    /// The job that adds and removes the TXT records of DNS-01 challenges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_job: Option<String>,
+    /// The domains whose hosts use that job; all public names by default.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dns_zones: Vec<String>,
+    /// The key id of an external account binding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eab_key_id: Option<String>,
+    /// Its HMAC key in base64url. It is stored encrypted, and never shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eab_hmac_key: Option<String>,
 }

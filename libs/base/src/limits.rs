@@ -245,6 +245,10 @@ limits! {
     CERTIFICATE_CHAIN_BYTES_MAX: usize = 16 << 10;
     /// Bytes of the email address, of a URL or of an error message of an ACME authority.
     ACME_TEXT_BYTES_MAX: usize = 1024;
+    /// Entries of a list of networks in the settings of the ingresses, or of DNS zones for ACME. CloudFront has about 200 networks.
+    INGRESS_LIST_MAX: usize = 512;
+    /// Time for a run of the job that answers a DNS-01 challenge. Slow providers take several minutes to publish a record.
+    DNS_JOB_SECONDS_MAX: u64 = 900;
     /// Bytes of the log files that the Docker parameter `log-opt` lets a container keep: ten of 10 MB, as Nomad keeps by
     /// default. They are outside of its sandbox, so its `disk` does not count them. 422 beyond, unless the policy of the
     /// group lists the parameter.

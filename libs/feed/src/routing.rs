@@ -3,7 +3,7 @@
 use std::mem::take;
 use std::net::SocketAddr;
 
-use routes::{HttpRoute, PemCertificate, PortRoute, RoutingTable, WeightedBackend};
+use routes::{FrontProxies, HttpRoute, PemCertificate, PortRoute, RoutingTable, WeightedBackend};
 use serde::{Deserialize, Serialize};
 
 use crate::table::Row;
@@ -21,6 +21,7 @@ enum Fact {
     Port(Box<PortRoute>),
     Certificate(String, Box<PemCertificate>),
     Challenge(String, String),
+    Front(FrontProxies),
     Page(String, String),
 }
 
@@ -50,7 +51,8 @@ impl Row for RouteRow {
         let certificates =
             part.certificates.into_iter().map(|(name, pem)| Fact::Certificate(name, pem.into()));
         let challenges = part.challenges.into_iter().map(|(token, answer)| Fact::Challenge(token, answer));
-        rows.extend(certificates.chain(challenges).map(|fact| Self(source.into(), 0, fact)));
+        let front = (!part.front.is_empty()).then_some(Fact::Front(part.front));
+        rows.extend(certificates.chain(challenges).chain(front).map(|fact| Self(source.into(), 0, fact)));
         rows
     }
 
@@ -71,6 +73,7 @@ impl Row for RouteRow {
                     let alive = unless_backends(take(&mut alive), &backends);
                     table.ports.push(PortRoute { backends: take(&mut backends), alive, ..*route });
                 }
+                Fact::Front(front) => table.front = front,
                 Fact::Certificate(name, pem) => _ = table.certificates.entry(name).or_insert(*pem),
                 Fact::Challenge(token, answer) => _ = table.challenges.insert(token, answer),
             }

@@ -25,7 +25,7 @@ const VALIDITY_SECONDS: u64 = 45;
 pub struct PebbleServer {
     _programs: [Daemon; 2],
     /// The body of `PUT /v1/acme`.
-    settings: Value,
+    pub settings: Value,
     log: PathBuf,
     /// The CA of the certificates that it issues.
     pub root: String,
@@ -35,7 +35,7 @@ impl PebbleServer {
     /// Starts a Pebble that looks for challenges at `ingress`.
     pub fn start(dir: &Path, ingress: SocketAddr) -> anyhow::Result<Self> {
         packages::ensure_programs(&ACME_PROGRAMS)?;
-        let (acme, management) = (free_address()?, free_address()?);
+
         let (dns, dns_management) = (free_address()?, free_address()?);
 
         let mut command = Command::new("pebble-challtestsrv");
@@ -47,13 +47,22 @@ impl PebbleServer {
         names.wait_until("Pebble's DNS server", || {
             http::tcp(dns_management, "POST", "/add-a", &record)?.success()
         })?;
+        let config = json!({"httpPort": ingress.port(), "certificateValidityPeriod": VALIDITY_SECONDS});
+        Self::with_dns(dir, names, dns, config)
+    }
 
+    /// Starts a Pebble with these keys of its configuration, which asks the server `names` at `dns`.
+    pub fn with_dns(dir: &Path, names: Daemon, dns: SocketAddr, mut config: Value) -> anyhow::Result<Self> {
+        let acme = free_address()?;
+        let management = free_address()?;
         let (authority, key) =
             (CertificateAuthority::generate(&ClusterKey::generate())?, NodeKey::generate());
         let certificate = authority.issue_for_host(&key, "127.0.0.1", system::clock::now())?;
-        let config = json!({"pebble": {"listenAddress": acme, "managementListenAddress": management,
-            "certificate": "pebble.pem", "privateKey": "pebble.key", "httpPort": ingress.port(),
-            "certificateValidityPeriod": VALIDITY_SECONDS}});
+        config["listenAddress"] = json!(acme);
+        config["managementListenAddress"] = json!(management);
+        config["certificate"] = json!("pebble.pem");
+        config["privateKey"] = json!("pebble.key");
+        let config = json!({"pebble": config});
         std::fs::write(dir.join("pebble.pem"), to_pem("CERTIFICATE", &certificate))?;
         std::fs::write(dir.join("pebble.key"), to_pem("PRIVATE KEY", &key.to_pkcs8()))?;
         std::fs::write(dir.join("pebble.json"), config.to_string())?;

@@ -1,6 +1,7 @@
 //! What masters measure and do not replicate.
 
 pub mod blocked_transfer;
+pub mod host_addresses;
 pub mod ingresses;
 pub mod load;
 pub mod load_history;

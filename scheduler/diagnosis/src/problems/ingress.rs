@@ -4,6 +4,7 @@ use spec::app::routing::RouteOrigin;
 use state::{CertificateWarning, HostCertificateStatus, RoutingScope};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
+use crate::measured::host_addresses;
 use crate::measured::ingresses::IngressSummaries;
 use crate::reasons::ProblemReason;
 
@@ -16,7 +17,10 @@ pub(super) fn problems(view: ClusterView<'_>) -> Vec<Problem> {
         Some(ingresses) if ingresses.values().all(|ingress| ingress.is_on_demand) => {
             [Vec::from_iter(no_ingress(view)), of_ingresses(view, ingresses), of_routes(view)].concat()
         }
-        Some(ingresses) => [of_ingresses(view, ingresses), of_routes(view), of_certificates(view)].concat(),
+        Some(ingresses) => {
+            [of_ingresses(view, ingresses), of_routes(view), of_certificates(view), of_hosts(view, ingresses)]
+                .concat()
+        }
     }
 }
 
@@ -53,6 +57,31 @@ fn of_routes(view: ClusterView<'_>) -> Vec<Problem> {
     let problems = unserved.into_iter().map(|route| {
         let (name, reason) = (route.app.to_string(), ProblemReason::RouteNotServed(route.into()));
         Problem::new(Severity::Warning, ProblemKind::Route, name, ProblemCause::RouteNotServed, reason)
+    });
+    problems.collect()
+}
+
+/// An unknown address may lead to an ingress through NAT, so only that of another agent is a warning.
+fn of_hosts(view: ClusterView<'_>, ingresses: &IngressSummaries) -> Vec<Problem> {
+    let state = view.state;
+    let mut live = host_addresses::of_ingresses(state, ingresses);
+    let public = &state.certificates.ingress.public_addresses;
+    let Some(&ingress) = public.first().or(live.last()) else { return Vec::new() };
+    live.extend(public);
+    live.extend(
+        state.agents.values().filter(|agent| view.agents.is_awaited(&agent.id)).map(|agent| agent.info.ip),
+    );
+    let problems = host_addresses::checked_hosts(state, ingresses).into_iter().filter_map(|host| {
+        let addresses = view.host_addresses.get(&host)?;
+        let mut strays = addresses.difference(&live).copied();
+        let dead = strays.clone().find(|ip| state.agents.values().any(|agent| agent.info.ip == *ip));
+        let reason = match dead.or(strays.next()) {
+            Some(found) => ProblemReason::HostMisdirected { found, ingress },
+            None if addresses.is_empty() => ProblemReason::HostUnresolved { ingress },
+            None => return None,
+        };
+        let severity = if dead.is_some() { Severity::Warning } else { Severity::Notice };
+        Some(Problem::new(severity, ProblemKind::Route, host, ProblemCause::HostMisdirected, reason))
     });
     problems.collect()
 }

@@ -60,6 +60,8 @@ pub struct ClusterView<'a> {
     pub agents: &'a ObservedConditions,
     /// The ingresses; `None` if they are not known.
     pub ingresses: Option<&'a IngressSummaries>,
+    /// What the hosts of routes resolve to.
+    pub host_addresses: &'a crate::measured::host_addresses::HostAddresses,
     /// The copies of volumes that are set aside, in the order of their owners.
     pub set_aside: &'a [SetAsideCopy],
     /// The agents that others could not connect to.

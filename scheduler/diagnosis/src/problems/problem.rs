@@ -111,6 +111,8 @@ pub enum ProblemCause {
     Ingress,
     /// Another app has the host or port of a route, or the policy forbids its port.
     RouteNotServed,
+    /// The host of a route does not resolve to a connected ingress.
+    HostMisdirected,
     /// The certificate of a host cannot be obtained, or expires.
     Certificate,
     /// Other agents cannot connect to an agent.
@@ -174,6 +176,7 @@ impl ProblemCause {
             Self::Channel => "notifications are not delivered",
             Self::NoIngress => "no agent serves routes",
             Self::Ingress => "ingress has a problem",
+            Self::HostMisdirected => "host does not resolve to an ingress",
             Self::RouteNotServed => "route is not served",
             Self::Certificate => "certificate of a route has a problem",
             Self::TransfersRelayed => "transfers pass through the leader",

@@ -163,6 +163,13 @@ pub enum ProblemReason {
     Ingress(Vec<String>),
     #[error("{}", .0.warning().unwrap_or_default())]
     RouteNotServed(Box<RouteStatus>),
+    #[error("the leader cannot resolve this name; to do: add a DNS record for an ingress, such as {ingress}")]
+    HostUnresolved { ingress: std::net::IpAddr },
+    #[error(
+        "it resolves to {found}, where no ingress is connected; to do: point it at one, such as {ingress}. If the address does \
+         lead there, declare it with `clusterctl ingress set --public-addresses {found}`"
+    )]
+    HostMisdirected { found: std::net::IpAddr, ingress: std::net::IpAddr },
     #[error("{}", certificate_text(.0))]
     Certificate(Box<HostCertificateStatus>),
 

@@ -287,6 +287,8 @@ pub struct MasterContext {
     pub network_reports: ArcSwap<BTreeMap<AgentId, Arc<spec::wire::network::NetworkReport>>>,
     /// The last report of each connected agent that runs an ingress; maintained by the agent server of the leader.
     pub ingresses: ArcSwap<BTreeMap<AgentId, Arc<IngressReport>>>,
+    /// What the hosts of routes resolve to on the leader.
+    pub host_addresses: ArcSwap<diagnosis::measured::host_addresses::HostAddresses>,
     /// The backends that they use, for the control loop.
     pub(crate) ingress_backends: ArcSwap<IngressBackends>,
     /// The last log index whose table all of them have; `None` while there is no ingress.
@@ -370,6 +372,7 @@ impl MasterContext {
             usage: RwLock::default(),
             loads: AppLoads::default(),
             ingresses: ArcSwap::default(),
+            host_addresses: ArcSwap::default(),
             network_reports: ArcSwap::default(),
             ingress_backends: ArcSwap::default(),
             ingress_index: watch::Sender::default(),

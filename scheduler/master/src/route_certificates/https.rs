@@ -9,12 +9,13 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use base::time::Timestamp;
 use bytes::Bytes;
-use hyper::header::RETRY_AFTER;
+use hyper::header::{RETRY_AFTER, USER_AGENT};
 use hyper::{Request, StatusCode, Uri};
 use identity::http_client;
 use identity::proxy::ProxySettings;
-use identity::public_tls::RootCertStore;
+use identity::public_tls::{RootCertStore, roots_from_pem};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
+use state::AcmeSettings;
 use system::clock;
 use tokio::time::timeout;
 
@@ -53,6 +54,22 @@ pub(super) fn has_type(problem: &Problem, name: &str) -> bool {
 }
 
 impl AuthorityClient {
+    pub(super) fn new(settings: &AcmeSettings) -> Self {
+        let roots = settings.ca.as_deref().and_then(roots_from_pem);
+        Self { roots, proxies: Arc::new(ProxySettings::from_env()), retry_after: Arc::default() }
+    }
+
+    /// Reads a document that needs no account.
+    pub(super) async fn get(&self, url: &str) -> Option<serde_json::Value> {
+        let request = Request::get(url).header(USER_AGENT, "gantry").body(BodyWrapper::default()).ok()?;
+        let mut response = self
+            .request(request)
+            .await
+            .inspect_err(|error| tracing::warn!(%error, "no answer from the certificate authority"))
+            .ok()?;
+        serde_json::from_slice(&response.body.into_bytes().await.ok()?).ok()
+    }
+
     /// Returns the time before which the last response has asked for no further request.
     pub(super) fn asked_time(&self) -> Option<Timestamp> {
         self.retry_after.load_full().as_deref().copied()

@@ -1,23 +1,32 @@
 //! The certificates of routes. The leader carries out what [`State::certificate_work`] decides: it issues certificates with the
 //! local CA, takes them from secrets, and orders them through ACME.
 
+mod dns_job;
+mod host_lookups;
 mod https;
 mod order;
+mod renewal_info;
 mod service;
 mod stored;
 #[cfg(test)]
 mod tests;
 
-use base::limits::{ACME_TEXT_BYTES_MAX, CERTIFICATE_CHAIN_BYTES_MAX};
+use base::limits::{ACME_TEXT_BYTES_MAX, CERTIFICATE_CHAIN_BYTES_MAX, INGRESS_LIST_MAX};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::Uri;
 use identity::key_file::to_pem;
 use identity::public_tls::roots_from_pem;
-use state::{AcmeSettings, State};
+use spec::app::routing::is_host;
+use state::{AccountBinding, AcmeSettings, State};
 
 pub use service::run;
 pub(crate) use stored::add_to_table;
 
 use crate::context::MasterContext;
+
+const NO_KEY: &str = "The keys of certificates are encrypted with the key of the cluster, which this master does not have: \
+    `clusterctl ca init` creates one for a cluster without it";
 
 /// Returns the certificate of the local CA in PEM format; `None` until an ingress has had a route with HTTPS.
 pub fn local_ca_pem(state: &State) -> Option<String> {
@@ -26,7 +35,19 @@ pub fn local_ca_pem(state: &State) -> Option<String> {
 
 /// Checks that ACME can be turned on with these settings, without contacting the authority. An error is a sentence for people.
 pub fn check_settings(cluster: &MasterContext, settings: &AcmeSettings) -> Result<(), String> {
-    let AcmeSettings { email, directory, ca } = settings;
+    let AcmeSettings { email, directory, ca, dns_job, dns_zones, binding: _ } = settings;
+    match dns_job {
+        Some(job) if cluster.state().job(job).is_none() => {
+            return Err(format!("There is no job '{job}': save it first"));
+        }
+        None if !dns_zones.is_empty() => return Err("DNS zones need a DNS job".to_owned()),
+        _ => {}
+    }
+    if dns_zones.len() > INGRESS_LIST_MAX
+        || dns_zones.iter().any(|zone| !is_host(zone) || zone.starts_with('*'))
+    {
+        return Err(format!("The DNS zones must be at most {INGRESS_LIST_MAX} domains, such as example.com"));
+    }
     let is_part = |part: &str| {
         !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_graphic() && !b"@,?:".contains(&byte))
     };
@@ -48,10 +69,21 @@ pub fn check_settings(cluster: &MasterContext, settings: &AcmeSettings) -> Resul
             "The CA must be certificates in PEM format, of at most {CERTIFICATE_CHAIN_BYTES_MAX} bytes and without a key"
         ));
     }
-    if cluster.tls.cluster_key().is_none() {
-        return Err("The keys of certificates are encrypted with the key of the cluster, which this master does not have: \
-             `clusterctl ca init` creates one for a cluster without it"
-            .to_owned());
-    }
+    cluster.tls.cluster_key().ok_or(NO_KEY)?;
     Ok(())
+}
+
+/// Checks an external account binding, and encrypts its key. Authorities print that in either alphabet of base64.
+pub fn seal_binding(
+    cluster: &MasterContext,
+    key_id: String,
+    hmac_key: &str,
+) -> Result<AccountBinding, String> {
+    let text = hmac_key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    let key = URL_SAFE_NO_PAD.decode(text).unwrap_or_default();
+    if [key.len(), key_id.len()].iter().any(|length| !(1..=ACME_TEXT_BYTES_MAX).contains(length)) {
+        return Err("An external account binding needs a key id, and an HMAC key in base64".to_owned());
+    }
+    let sealed_key = cluster.tls.cluster_key().ok_or(NO_KEY)?.seal(order::BINDING_PURPOSE, &key);
+    Ok(AccountBinding { key_id, sealed_key })
 }

@@ -7,27 +7,30 @@ use std::time::Duration;
 use base::limits::ACME_TEXT_BYTES_MAX;
 use base::time::Timestamp;
 use identity::key_file::{from_pem, to_pem};
-use identity::proxy::ProxySettings;
-use identity::public_tls::roots_from_pem;
 use identity::{ClusterKey, NodeKey};
 use instant_acme::{
-    Account, AccountCredentials, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier,
-    NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
+    Account, AccountCredentials, AuthorizationStatus, ChallengeStatus, ChallengeType, Error,
+    ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
 };
 use state::{
-    AcmeClient, CertificateCommand, CertificateFault, CertificateSource, FeatureLevel, HttpChallenge,
-    PendingOrder, ServerCertificate,
+    AcmeClient, CertificateCommand, CertificateFault, CertificateSource, FeatureLevel, HostRecord,
+    HttpChallenge, PendingOrder, ServerCertificate,
 };
 use system::clock;
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::dns_job::ChallengeRecord;
 use super::https::{AuthorityClient, has_type};
+use super::renewal_info::identifier;
 use super::stored::{KEY_LABEL, commit, key_purpose, seal};
 use crate::context::MasterContext;
 
 /// What the credentials of the account are encrypted for.
 const ACCOUNT_PURPOSE: &str = "acme-account";
+/// The same for the key of an external account binding.
+pub(super) const BINDING_PURPOSE: &str = "acme-binding";
 /// Time for all ingresses to confirm a challenge.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the authority to validate a host or to issue a certificate. After that the order is continued later.
@@ -102,6 +105,7 @@ pub(super) struct OrderTask {
     acme: AcmeClient,
     host: Arc<str>,
     http: AuthorityClient,
+    dns_turn: Arc<Mutex<()>>,
 }
 
 impl OrderTask {
@@ -110,16 +114,9 @@ impl OrderTask {
         key: ClusterKey,
         acme: AcmeClient,
         host: Arc<str>,
+        dns_turn: Arc<Mutex<()>>,
     ) -> Self {
-        let roots = acme.settings.ca.as_deref().and_then(roots_from_pem);
-        let proxies = Arc::new(ProxySettings::from_env());
-        Self {
-            cluster,
-            key,
-            acme,
-            host,
-            http: AuthorityClient { roots, proxies, retry_after: Arc::default() },
-        }
+        Self { http: AuthorityClient::new(&acme.settings), cluster, key, acme, host, dns_turn }
     }
 
     /// Continues the `pending` order or begins one, and records the result.
@@ -139,7 +136,28 @@ impl OrderTask {
                 CertificateCommand::Fail { host, source: self.source(), fault }
             }
         };
+        // Before the result, which drops the order and so the record's value.
+        if !matches!(&command, CertificateCommand::Fail { fault, .. } if !fault.is_refusal())
+            && let Some(value) = self.stored().order.as_ref().and_then(|order| order.dns_value.as_ref())
+            && let Some(record) = self.dns_record(value)
+            && let Err(error) = record.clean_up().await
+        {
+            warn!(host = &*self.host, error, "the TXT record of a challenge is left behind");
+        }
         commit(&self.cluster, command).await;
+    }
+
+    fn stored(&self) -> Arc<HostRecord> {
+        self.cluster.state().certificates.hosts.get(&self.host).cloned().unwrap_or_default()
+    }
+
+    fn uses_dns(&self) -> bool {
+        self.acme.settings.dns_job_for(&self.host).is_some()
+    }
+
+    fn dns_record<'a>(&'a self, value: &'a str) -> Option<ChallengeRecord<'a>> {
+        let job = self.acme.settings.dns_job_for(&self.host)?;
+        Some(ChallengeRecord { cluster: &self.cluster, turn: &self.dns_turn, job, host: &self.host, value })
     }
 
     fn directory(&self) -> String {
@@ -162,7 +180,7 @@ impl OrderTask {
             self.answer_challenge(&mut order, pending).await?;
         }
         if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
-            timeout(STEP_TIMEOUT, wait_for_validation(&mut order, &self.http))
+            timeout(STEP_TIMEOUT, wait_for_validation(&mut order, &self.http, self.uses_dns()))
                 .await
                 .or(Err(Error::Timeout(None)))??;
             order.poll_ready(&POLLING).await?;
@@ -193,7 +211,11 @@ impl OrderTask {
         let contact = [email.as_str()];
         let new =
             NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-        let (account, credentials) = builder.create(&new, self.directory(), None).await?;
+        let binding = self.acme.settings.binding.as_ref().and_then(|binding| {
+            let key = self.key.open(BINDING_PURPOSE, &binding.sealed_key)?;
+            Some(ExternalAccountKey::new(binding.key_id.clone(), &key))
+        });
+        let (account, credentials) = builder.create(&new, self.directory(), binding.as_ref()).await?;
         check_length(account.id())?;
         let credentials = serde_json::to_vec(&credentials).map_err(Error::Json)?;
         self.store_account(Some(self.key.seal(ACCOUNT_PURPOSE, &credentials))).await;
@@ -211,16 +233,30 @@ impl OrderTask {
 
     async fn begin(&self, account: &Account) -> Result<(Order, PendingOrder), OrderError> {
         let names = [Identifier::Dns(self.host.to_string())];
-        let order = account.new_order(&NewOrder::new(&names)).await?;
+        let stored = self.stored();
+        let replaced = stored
+            .certificate
+            .as_ref()
+            .filter(|old| stored.renew_at.is_some() && old.source == self.source());
+        // Naming it exempts the order from rate limits. The authority refuses that if an earlier order has named it already.
+        let renewal = match replaced.and_then(|old| identifier(&old.chain)) {
+            Some(id) => Some(account.new_order(&NewOrder::new(&names).replaces(id)).await),
+            None => None,
+        };
+        let order = match renewal.filter(|result| result.is_ok() || self.http.asked_time().is_some()) {
+            Some(result) => result?,
+            None => account.new_order(&NewOrder::new(&names)).await?,
+        };
         check_length(order.url())?;
         let private_key = to_pem(KEY_LABEL, &NodeKey::generate().to_pkcs8());
         let sealed_key = self.key.seal(&key_purpose(&self.host), private_key.as_bytes());
-        let pending = PendingOrder { url: order.url().to_owned(), sealed_key, challenge: None };
+        let pending =
+            PendingOrder { url: order.url().to_owned(), sealed_key, challenge: None, dns_value: None };
         self.store_order(pending.clone()).await;
         Ok((order, pending))
     }
 
-    /// Gives the challenge to the ingresses, and asks the authority to validate it once all of them have it.
+    /// Gives the challenge to the ingresses or the DNS job, and then asks the authority to validate it.
     async fn answer_challenge(&self, order: &mut Order, pending: PendingOrder) -> Result<(), OrderError> {
         let mut authorizations = order.authorizations();
         let Some(authorization) = authorizations.next().await else { return Ok(()) };
@@ -228,11 +264,24 @@ impl OrderTask {
         if authorization.status != AuthorizationStatus::Pending {
             return Ok(());
         }
-        let mut challenge = authorization
-            .challenge(ChallengeType::Http01)
-            .ok_or(Error::Unsupported("the HTTP-01 challenge"))?;
+        let mut challenge = match self.uses_dns() {
+            true => authorization
+                .challenge(ChallengeType::Dns01)
+                .ok_or(Error::Unsupported("the DNS-01 challenge"))?,
+            false => authorization
+                .challenge(ChallengeType::Http01)
+                .ok_or(Error::Unsupported("the HTTP-01 challenge"))?,
+        };
         if challenge.status != ChallengeStatus::Pending {
             return Ok(());
+        }
+        let value = challenge.key_authorization().dns_value();
+        if let Some(record) = self.dns_record(&value) {
+            self.store_order(PendingOrder { dns_value: Some(value.clone()), ..pending }).await;
+            let fault =
+                |error: String| OrderError::Fault(CertificateFault::DnsJob { detail: shortened(&error) });
+            record.present().await.map_err(fault)?;
+            return Ok(challenge.set_ready().await?);
         }
         let token = challenge.token.clone();
         check_length(&token)?;
@@ -267,7 +316,11 @@ pub(super) async fn wait_as_asked(http: &AuthorityClient, pause: Duration) -> Re
 }
 
 /// Waits until the authority has validated the host. The reason of a failure is in the challenge, and not always in the order.
-async fn wait_for_validation(order: &mut Order, http: &AuthorityClient) -> Result<(), OrderError> {
+async fn wait_for_validation(
+    order: &mut Order,
+    http: &AuthorityClient,
+    uses_dns: bool,
+) -> Result<(), OrderError> {
     let mut authorizations = order.authorizations();
     let Some(authorization) = authorizations.next().await else { return Ok(()) };
     let mut authorization = authorization?;
@@ -280,5 +333,8 @@ async fn wait_for_validation(order: &mut Order, http: &AuthorityClient) -> Resul
     }
     let problem = authorization.challenges.iter().find_map(|challenge| challenge.error.as_ref());
     let detail = problem.map_or_else(|| "the authorization is no longer valid".to_owned(), detail_of);
-    Err(OrderError::Fault(CertificateFault::Unvalidated { detail }))
+    Err(OrderError::Fault(match uses_dns {
+        true => CertificateFault::NoDnsRecord { detail },
+        false => CertificateFault::Unvalidated { detail },
+    }))
 }

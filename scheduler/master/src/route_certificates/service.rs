@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::order::OrderTask;
 use super::stored::{self, commit};
+use super::{host_lookups, renewal_info};
 use crate::context::MasterContext;
 
 /// Longest time between two rounds, in which renewals and retries become due.
@@ -33,7 +34,11 @@ const RECONNECT_TIME: Duration = Duration::from_secs(3);
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<MasterContext>, shutdown: CancellationToken) {
-    cluster.in_each_led_term(&shutdown, |_| run_term(&cluster)).await;
+    cluster
+        .in_each_led_term(&shutdown, |_| async {
+            tokio::join!(run_term(&cluster), renewal_info::follow(&cluster), host_lookups::follow(&cluster));
+        })
+        .await;
 }
 
 async fn run_term(cluster: &Arc<MasterContext>) {
@@ -60,7 +65,10 @@ async fn run_term(cluster: &Arc<MasterContext>) {
         last_error = error;
         let has_http = cluster.ingresses.load().values().any(|report| report.serves_http());
         if !has_http || elected_at.elapsed() < RECONNECT_TIME {
-            due.retain(|host| orders.by_host.contains_key(host));
+            let uses_dns = |host: &str| {
+                state.certificates.acme.iter().any(|acme| acme.settings.dns_job_for(host).is_some())
+            };
+            due.retain(|host| orders.by_host.contains_key(host) || uses_dns(host));
         }
         orders.follow(cluster, &state, &due);
         drop(state);
@@ -127,6 +135,8 @@ struct RunningOrders {
     /// The settings with which they were started.
     settings: Option<AcmeSettings>,
     by_host: BTreeMap<Arc<str>, AbortOnDropHandle<()>>,
+    /// Held by the order that runs the DNS job.
+    dns_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl RunningOrders {
@@ -145,7 +155,13 @@ impl RunningOrders {
         for host in due {
             if self.by_host.len() < orders_max && !self.by_host.contains_key(host) {
                 let pending = state.certificates.hosts.get(host).and_then(|record| record.order.clone());
-                let task = OrderTask::new(cluster.clone(), key.clone(), acme.clone(), host.clone());
+                let task = OrderTask::new(
+                    cluster.clone(),
+                    key.clone(),
+                    acme.clone(),
+                    host.clone(),
+                    self.dns_turn.clone(),
+                );
                 self.by_host.insert(host.clone(), AbortOnDropHandle::new(tokio::spawn(task.run(pending))));
             }
         }

@@ -62,7 +62,12 @@ fn settle(cluster: &MasterContext, test: &mut TestState) -> RoutingTable {
 }
 
 fn settings(email: &str, directory: &str, ca: Option<&str>) -> AcmeSettings {
-    AcmeSettings { email: email.to_owned(), directory: directory.to_owned(), ca: ca.map(str::to_owned) }
+    AcmeSettings {
+        email: email.to_owned(),
+        directory: directory.to_owned(),
+        ca: ca.map(str::to_owned),
+        ..AcmeSettings::default()
+    }
 }
 
 #[test]

@@ -162,6 +162,12 @@ impl TableFeed {
             self.ports.publisher.set(&source, RoutingTable { ports, ..RoutingTable::default() });
             self.routes.publisher.set(&source, table);
         }
+        let mut own = state.cluster_routes();
+        if let (Some(api), Some(authority)) = (own.routes.first_mut(), &state.trust.authority) {
+            api.backend_ca = Some(identity::key_file::to_pem("CERTIFICATE", &authority.certificate));
+        }
+        (input.certify)(&mut own);
+        self.routes.publisher.set(CLUSTER_SOURCE, own);
         let machines = state.network_machines().map(|table| with_unready(table, &self.network_reports));
         self.network.set(CLUSTER_SOURCE, machines);
         if self.state.ingress_pages != state.ingress_pages {

@@ -52,12 +52,18 @@ impl AllowedHosts {
 /// Returns whether `host` (`name` or `name:port`) is an IP address or a name of this cluster.
 fn is_allowed(host: &str, cluster: &MasterContext) -> bool {
     let options = &cluster.options;
-    if options.allowed_hosts.iter().any(|allowed| allowed == "*") || is_address(host) {
+    if is_address(host) {
         return true;
     }
-    let Some(name) = host_name(host) else { return false };
+    let allows_all = options.allowed_hosts.iter().any(|allowed| allowed == "*");
+    let Some(name) = host_name(host) else { return allows_all };
+    // Anybody reaches this host, also after a restart with other options.
+    if cluster.state().is_api_host(&name) {
+        return cluster.requires_tokens();
+    }
     let is_name = |address: &str| host_name(address).as_ref() == Some(&name);
-    name == "localhost"
+    allows_all
+        || name == "localhost"
         || name == *MACHINE_NAME
         || is_dns_name_of_master(&name, &options.zone.domain)
         || options.allowed_hosts.iter().any(|allowed| is_name(allowed))

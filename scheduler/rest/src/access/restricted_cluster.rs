@@ -266,6 +266,7 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         standings: Arc::default(),
         volumes: Default::default(),
         set_aside: cluster.volumes.set_aside.load_full(),
+        host_addresses: cluster.host_addresses.load_full(),
         blocked_transfers: cluster.transfers.blocked(),
         peaks: cluster.loads.peaks.load_full(),
         autoscaling: cluster.loads.findings.load_full(),

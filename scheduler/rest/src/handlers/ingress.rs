@@ -3,7 +3,7 @@
 use api::{AcmeChange, LocalAuthorityInfo};
 use axum::response::Response;
 use bytes::Bytes;
-use master::route_certificates::{check_settings, local_ca_pem};
+use master::route_certificates::{check_settings, local_ca_pem, seal_binding};
 use state::{AcmeSettings, CertificateCommand, Command, LETS_ENCRYPT};
 use system::clock::now;
 use views::json::ingress::{acme_info, route_list};
@@ -33,16 +33,34 @@ pub(crate) fn local_authority(api: &ApiContext) -> ApiResult {
 
 /// `GET /v1/acme`.
 pub(crate) fn acme(api: &ApiContext) -> Response {
-    response::ok(&acme_info(&api.cluster.state()))
+    let mut info = acme_info(&api.cluster.state());
+    if !api.cluster.token_group().is_root() {
+        info = api::AcmeInfo { dns_job: None, dns_zones: Vec::new(), eab_key_id: None, ..info };
+    }
+    response::ok(&info)
 }
 
 /// `PUT /v1/acme`.
 pub(crate) async fn enable_acme(api: &ApiContext, request: &ApiRequest, body: &Bytes) -> ApiResult {
-    let AcmeChange { email, directory, ca } =
+    let AcmeChange { email, directory, ca, dns_job, dns_zones, eab_key_id, eab_hmac_key } =
         serde_json::from_value(request::parse_json(&request.headers, body)?)
             .map_err(|error| ApiError::unprocessable(format!("The ACME settings are not valid: {error}")))?;
-    let settings =
-        AcmeSettings { email, directory: directory.unwrap_or_else(|| LETS_ENCRYPT.to_owned()), ca };
+    let binding = (eab_key_id.is_some() || eab_hmac_key.is_some()).then(|| {
+        seal_binding(
+            api.cluster.unrestricted(),
+            eab_key_id.unwrap_or_default(),
+            &eab_hmac_key.unwrap_or_default(),
+        )
+    });
+    let dns_job = dns_job.as_deref().map(base::ids::JobId::parse).transpose();
+    let settings = AcmeSettings {
+        email,
+        directory: directory.unwrap_or_else(|| LETS_ENCRYPT.to_owned()),
+        ca,
+        dns_job: dns_job.map_err(|error| ApiError::unprocessable(error.to_string()))?,
+        dns_zones: dns_zones.iter().map(|zone| zone.trim_end_matches('.').to_ascii_lowercase()).collect(),
+        binding: binding.transpose().map_err(ApiError::unprocessable)?,
+    };
     check_settings(api.cluster.unrestricted(), &settings).map_err(ApiError::unprocessable)?;
     set_acme(api, Some(settings)).await
 }

@@ -244,3 +244,30 @@ async fn metrics_have_the_traffic_of_each_app_and_the_days_of_each_certificate()
         );
     }
 }
+
+#[tokio::test]
+async fn a_host_that_leads_to_no_ingress_is_reported_unless_a_proxy_is_trusted() {
+    let mut master = TestMaster::new(2).await;
+    master.app("/wiki", json!({"routes": [{"host": "wiki.internal"}]})).await;
+    let listeners = vec![ListenAddress { kind: ListenerKind::Http, address: ([192, 0, 2, 1], 80).into() }];
+    let report = Arc::new(IngressReport { listeners, ..IngressReport::default() });
+    master.cluster.ingresses.store(Arc::new([(master.agent(1), report)].into()));
+    let with = async |addresses: &[&str]| {
+        let addresses = addresses.iter().map(|text| text.parse().unwrap()).collect();
+        master.cluster.host_addresses.store(Arc::new([("wiki.internal".to_owned(), addresses)].into()));
+        problems(&master).await
+    };
+    assert_eq!(with(&["192.0.2.1"]).await, "");
+    assert_has(&with(&[]).await, &["notice wiki.internal", "cannot resolve", "192.0.2.1"]);
+    assert_has(&with(&["192.0.2.1", "192.0.2.2"]).await, &["notice", "resolves to 192.0.2.2"]);
+    let other_agent = master.cluster.state().agents[&master.agent(2)].info.ip.to_string();
+    assert_has(&with(&[&other_agent]).await, &["warning wiki.internal"]);
+
+    let mut settings =
+        state::IngressSettings { public_addresses: vec![[192, 0, 2, 2].into()], ..Default::default() };
+    master.propose(Command::Certificates(CertificateCommand::SetIngress(settings.clone()))).await;
+    assert_eq!(with(&["192.0.2.2"]).await, "");
+    settings.front.trusted.extend(routes::parse_network("10.0.0.0/8"));
+    master.propose(Command::Certificates(CertificateCommand::SetIngress(settings))).await;
+    assert_eq!(with(&["192.0.2.3"]).await, "");
+}

@@ -17,6 +17,13 @@ impl ApplyContext<'_> {
         let store = Arc::make_mut(&mut self.state.certificates);
         match command {
             CertificateCommand::SetAcme(settings) => set_acme(store, settings, now),
+            CertificateCommand::SetIngress(settings) => store.ingress = settings,
+            CertificateCommand::PlanRenewal { host, obtained_at, at } => {
+                let certificate = store.hosts.get(&host).and_then(|record| record.certificate.as_ref());
+                if certificate.is_some_and(|certificate| certificate.obtained_at == obtained_at) {
+                    change(store, host, |record| record.renew_at = Some(at));
+                }
+            }
             CertificateCommand::Reset { local_ca } => {
                 store.local_ca = Some(local_ca);
                 store.hosts.clear();
@@ -44,6 +51,7 @@ impl ApplyContext<'_> {
                     *record = HostRecord::default();
                 }
                 record.certificate = Some(certificate);
+                record.renew_at = None;
             }),
             CertificateCommand::Fail { host, source, fault } => change(store, host, |record| {
                 if fault.is_refusal() {
@@ -64,7 +72,10 @@ fn set_acme(store: &mut CertificateStore, settings: Option<AcmeSettings>, now: T
     let before = store.acme.take();
     store.acme = settings.map(|settings| {
         let is_same_account = |it: &AcmeClient| {
-            it.settings.directory == settings.directory && it.settings.email == settings.email
+            let bound_to = it.settings.binding.as_ref().map(|binding| &binding.key_id);
+            it.settings.directory == settings.directory
+                && it.settings.email == settings.email
+                && settings.binding.as_ref().is_none_or(|binding| bound_to == Some(&binding.key_id))
         };
         match before.filter(is_same_account) {
             Some(client) => AcmeClient { settings, ..client },

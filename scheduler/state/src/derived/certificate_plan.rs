@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base::ids::AppId;
+use base::ids::{AppId, JobId};
 use base::limits::CERTIFICATES_MAX;
 use base::time::Timestamp;
 
 use crate::model::route_owners::top_level_group;
 use crate::{
-    AcmeClient, CertificateFailure, CertificateFault, CertificateSource, HostRecord, RoutingScope,
-    ServerCertificate, State,
+    AcmeClient, AcmeSettings, CertificateFailure, CertificateFault, CertificateSource, HostRecord,
+    RoutingScope, ServerCertificate, State, wildcard_of,
 };
 
 const HOUR_SECONDS: u64 = 3600;
@@ -103,7 +103,9 @@ pub enum CertificateWarning {
     #[error("browsers do not trust the local CA: `clusterctl acme enable` gets a public certificate")]
     AcmeOff,
     /// HTTP-01 cannot prove a wildcard.
-    #[error("a wildcard gets no certificate through ACME: name a secret with your own in the route")]
+    #[error(
+        "a wildcard needs a DNS job for ACME (`--dns-job`), or a secret with your own certificate in the route"
+    )]
     Wildcard,
     /// The cluster has as many certificates as it can have.
     #[error("there is no certificate, because the cluster has {CERTIFICATES_MAX} already")]
@@ -116,7 +118,33 @@ fn can_be_public(host: &str) -> bool {
     host.parse::<IpAddr>().is_err() && top.is_some_and(|top| !PRIVATE_DOMAINS.contains(&top))
 }
 
+/// Returns whether a host is `zone` or below it.
+pub fn is_in_zone(host: &str, zone: &str) -> bool {
+    host.strip_suffix(zone).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+impl AcmeSettings {
+    /// Returns the job for the challenges of a host, unless it uses HTTP-01.
+    pub fn dns_job_for(&self, host: &str) -> Option<&JobId> {
+        let is_listed = self.dns_zones.iter().any(|zone| is_in_zone(host, zone));
+        self.dns_job.as_ref().filter(|_| is_listed || self.dns_zones.is_empty() && can_be_public(host))
+    }
+
+    fn can_order(&self, host: &str) -> bool {
+        self.dns_job_for(host).is_some() || can_be_public(host) && !host.starts_with('*')
+    }
+}
+
 impl ServerCertificate {
+    /// Returns the time to renew it within a window that the authority suggests. It is spread like a random one, but the same
+    /// for every leader. A wrong window can neither let the certificate expire nor have it ordered over and over.
+    pub fn renewal_time(&self, start: Timestamp, end: Timestamp) -> Option<Timestamp> {
+        let offset =
+            u64::from(crc32fast::hash(self.chain.as_bytes())).checked_rem(end.millis_since(start))?;
+        let earliest = self.obtained_at.plus_millis(self.expires_at.millis_since(self.obtained_at) / 1000);
+        Some(start.plus_millis(offset).max(earliest).min(self.last_part_at(5)))
+    }
+
     /// Returns the time at which a `part`th of its lifetime is left.
     fn last_part_at(&self, part: u64) -> Timestamp {
         let lifetime = self.expires_at.millis_since(self.obtained_at);
@@ -145,8 +173,11 @@ impl ServerCertificate {
 
 impl CertificateFault {
     /// Whether the authority has counted the attempt, and the order is over.
-    pub(crate) fn is_refusal(&self) -> bool {
-        !matches!(self, Self::NoIngress | Self::Unreachable { .. } | Self::Postponed { .. })
+    pub fn is_refusal(&self) -> bool {
+        !matches!(
+            self,
+            Self::NoIngress | Self::Unreachable { .. } | Self::Postponed { .. } | Self::DnsJob { .. }
+        )
     }
 }
 
@@ -207,7 +238,9 @@ impl HostRecord {
     /// Whether the host needs a certificate from `wanted`, and does not have to wait after a failure.
     fn is_due(&self, wanted: &CertificateSource, now: Timestamp) -> bool {
         let is_renewed = !matches!(wanted, CertificateSource::Secret { .. });
-        let is_current = |it: &ServerCertificate| it.source == *wanted && !(is_renewed && it.is_due(now));
+        let is_current = |it: &ServerCertificate| {
+            it.source == *wanted && !(is_renewed && self.renew_at.map_or(it.is_due(now), |at| now >= at))
+        };
         !self.certificate.as_ref().is_some_and(is_current)
             && self.failure_of(wanted).is_none_or(|failure| failure.retry_at.is_some_and(|at| at <= now))
     }
@@ -258,27 +291,37 @@ impl State {
                 );
             }
         }
-        needs
-            .values()
-            .map(|need| self.with_wildcard_secret(need, &needs).unwrap_or_else(|| need.clone()))
-            .collect()
+        let of_apps = needs.values().filter_map(|need| match self.covering_wildcard(need, &needs) {
+            Some(wildcard) if wildcard.secret.is_some() => {
+                Some(CertificateNeed { host: need.host.clone(), ..wildcard.clone() })
+            }
+            // Ingresses fall back on the wildcard's certificate, so previews use up no rate limit.
+            Some(wildcard) if self.wanted_source(wildcard) != CertificateSource::Local => None,
+            _ => Some(need.clone()),
+        });
+        // Its app matters only for a secret.
+        let of_api = self.certificates.ingress.api_host.clone().zip(AppId::parse("/api").ok());
+        let mut all: Vec<_> =
+            of_apps.chain(of_api.map(|(host, app)| CertificateNeed { host, app, secret: None })).collect();
+        all.sort_by(|one, other| one.host.cmp(&other.host));
+        all
     }
 
-    /// Gives a host the secret of its group's wildcard, which served it before it had a route. One that has a certificate from
-    /// ACME keeps to that.
-    fn with_wildcard_secret(
+    /// Returns the wildcard of a host's group, which served it before it had a route. A host that has a certificate from ACME
+    /// keeps to that.
+    fn covering_wildcard<'a>(
         &self,
         need: &CertificateNeed,
-        needs: &BTreeMap<String, CertificateNeed>,
-    ) -> Option<CertificateNeed> {
-        let wildcard = needs.get(&format!("*.{}", need.host.split_once('.')?.1))?;
+        needs: &'a BTreeMap<String, CertificateNeed>,
+    ) -> Option<&'a CertificateNeed> {
+        let wildcard = needs.get(&wildcard_of(&need.host))?;
         let own =
             self.certificates.hosts.get(need.host.as_str()).and_then(|record| record.certificate.as_ref());
         let applies = need.secret.is_none()
-            && wildcard.secret.is_some()
+            && wildcard.host != need.host
             && top_level_group(&wildcard.app) == top_level_group(&need.app)
             && !own.is_some_and(|own| matches!(own.source, CertificateSource::Acme { .. }));
-        applies.then(|| CertificateNeed { host: need.host.clone(), ..wildcard.clone() })
+        applies.then_some(wildcard)
     }
 
     /// Returns where the certificate of a host should come from.
@@ -288,7 +331,7 @@ impl State {
                 name: name.trim_start_matches('/').to_owned(),
                 changed_at: self.secret_for(need.app.as_str(), name).map(|secret| secret.changed_at),
             },
-            (None, Some(acme)) if can_be_public(&need.host) && !need.host.starts_with('*') => {
+            (None, Some(acme)) if acme.settings.can_order(&need.host) => {
                 CertificateSource::Acme { directory: acme.settings.directory.clone() }
             }
             (None, _) => CertificateSource::Local,

@@ -2,12 +2,14 @@
 
 mod backup_plan;
 pub(crate) mod certificate_plan;
+mod cluster_routes;
 pub(crate) mod network_table;
 pub(crate) mod routing_table;
 pub(crate) mod store_plan;
 mod table_changes;
 
 pub use certificate_plan::*;
+pub use cluster_routes::API_ROUTE;
 pub use routing_table::{RouteBackend, RouteStatus, RoutingScope};
 pub use store_plan::{TreeHealth, WantedCopies};
 pub use table_changes::TableChanges;

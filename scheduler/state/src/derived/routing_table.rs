@@ -59,6 +59,9 @@ impl RouteObstacle {
             Self::OtherGroup => format!("{} belongs to another top-level group", address.claim()),
             Self::OtherApp(Some(other)) => format!("{other} already has the route {address}"),
             Self::OtherApp(None) => format!("an app of another group already has the route {address}"),
+            Self::MasterPort if address.host().is_some() => {
+                format!("{} is the host of the web UI and the API", address.claim())
+            }
             Self::MasterPort => {
                 let port = address.port().unwrap_or_default();
                 format!(
@@ -120,9 +123,11 @@ impl State {
         Some(RouteObstacle::OtherApp(self.app(first).map(|_| first.clone())))
     }
 
-    /// Whether a route would listen on a port of a master.
+    /// Whether a route would take a port or the host of the masters.
     pub(crate) fn has_master_at(&self, address: &RouteAddress) -> bool {
-        let Some(port) = address.port() else { return false };
+        let Some(port) = address.port() else {
+            return address.host().is_some_and(|host| self.is_api_host(host));
+        };
         let is_tcp = !matches!(address, RouteAddress::Udp(_));
         self.masters.values().map(|master| &master.info).any(|MasterInfo { http, rpc, dns, .. }| {
             dns.port() == port || is_tcp && (rpc.port() == port || http.ends_with(&format!(":{port}")))

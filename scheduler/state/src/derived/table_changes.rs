@@ -70,11 +70,18 @@ impl State {
         // One app's route can take the place of another's.
         let hosts: BTreeSet<&str> =
             changed_keys(&before.certificates.hosts, &self.certificates.hosts).map(|host| &**host).collect();
-        if !hosts.is_empty() || !before.routing.ptr_eq(&self.routing) || before.masters != self.masters {
+        if !hosts.is_empty()
+            || !before.routing.ptr_eq(&self.routing)
+            || before.masters != self.masters
+            || before.certificates.ingress != self.certificates.ingress
+        {
             for app in self.routed_apps(scope) {
                 let routes = self.routes_of(app, scope);
                 let mut served = routes.iter().filter_map(|status| status.route.address.host());
-                if served.any(|host| hosts.contains(host)) || routes != before.routes_of(app, scope) {
+                if served.any(|host| {
+                    hosts.contains(host) || hosts.contains(crate::model::wildcard_of(host).as_str())
+                }) || routes != before.routes_of(app, scope)
+                {
                     owners.insert(Owner::App(app.clone()));
                 }
             }

@@ -1,13 +1,16 @@
-//! The certificates of routes, the ACME account that orders them, and the commands that change both. Private keys are encrypted
-//! like secrets.
+//! The certificates of routes, the ACME account that orders them, the settings of the ingresses that serve them, and the commands
+//! that change these. Private keys are encrypted like secrets.
 
 #![allow(missing_docs, reason = "the fields of commands say what they are")]
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::ids::JobId;
 use base::time::Timestamp;
 use imbl::OrdMap;
 use keys::AuthorityRecord;
+use routes::FrontProxies;
 use serde::{Deserialize, Serialize};
 
 /// The directory of Let's Encrypt, which is the default authority.
@@ -23,18 +26,41 @@ pub struct CertificateStore {
     pub local_ca: Option<AuthorityRecord>,
     /// By host name, in lower case.
     pub hosts: OrdMap<Arc<str>, Arc<HostRecord>>,
+    pub ingress: IngressSettings,
+}
+
+/// What the operator has set for all ingresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IngressSettings {
+    pub front: FrontProxies,
+    /// Addresses that lead to an ingress besides those of its agent.
+    pub public_addresses: Vec<IpAddr>,
+    /// The host under which the web UI and the API are served.
+    pub api_host: Option<String>,
+}
+
+base::tagged_fields!(IngressSettings {
+    1 front = FrontProxies::default();
+    2 public_addresses = Vec::new();
+    3 api_host = None;
+});
+
+/// Returns the wildcard that covers a host.
+pub fn wildcard_of(host: &str) -> String {
+    format!("*.{}", host.split_once('.').map_or("", |(_, parent)| parent))
 }
 
 impl CertificateStore {
     /// Whether a host has a certificate that clients accept without the local CA.
     pub fn is_trusted(&self, host: &str) -> bool {
-        let certificate = self.hosts.get(host).and_then(|record| record.certificate.as_ref());
+        let record = self.hosts.get(host).or_else(|| self.hosts.get(wildcard_of(host).as_str()));
+        let certificate = record.and_then(|record| record.certificate.as_ref());
         certificate.is_some_and(|certificate| certificate.source != CertificateSource::Local)
     }
 }
 
 /// What the operator has chosen when turning ACME on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AcmeSettings {
     /// The contact of the account.
     pub email: String,
@@ -42,12 +68,28 @@ pub struct AcmeSettings {
     pub directory: String,
     /// The CAs of the directory's server in PEM, in place of those that the leader's machine trusts.
     pub ca: Option<String>,
+    /// The job that answers DNS-01 challenges.
+    pub dns_job: Option<JobId>,
+    /// The domains for which it does; if empty, all public names.
+    pub dns_zones: Vec<String>,
+    pub binding: Option<AccountBinding>,
+}
+
+/// An external account binding (RFC 8555, section 7.3.4).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountBinding {
+    pub key_id: String,
+    /// The HMAC key, encrypted.
+    pub sealed_key: Vec<u8>,
 }
 
 base::tagged_fields!(AcmeSettings {
     1 email;
     2 directory;
     3 ca = None;
+    4 dns_job = None;
+    5 dns_zones = Vec::new();
+    6 binding = None;
 });
 
 /// The cluster as a client of an ACME authority.
@@ -72,12 +114,15 @@ pub struct HostRecord {
     pub certificate: Option<ServerCertificate>,
     pub order: Option<PendingOrder>,
     pub failure: Option<CertificateFailure>,
+    /// When the authority wants the certificate to be renewed (RFC 9773).
+    pub renew_at: Option<Timestamp>,
 }
 
 base::tagged_fields!(HostRecord {
     1 certificate = None;
     2 order = None;
     3 failure = None;
+    4 renew_at = None;
 });
 
 /// A certificate with its encrypted key.
@@ -120,12 +165,15 @@ pub struct PendingOrder {
     pub sealed_key: Vec<u8>,
     /// What ingresses answer to prove that they serve the host.
     pub challenge: Option<HttpChallenge>,
+    /// The TXT record of a DNS-01 challenge, which has to be removed afterwards.
+    pub dns_value: Option<String>,
 }
 
 base::tagged_fields!(PendingOrder {
     1 url;
     2 sealed_key;
     3 challenge = None;
+    4 dns_value = None;
 });
 
 /// An HTTP-01 challenge (RFC 8555, section 8.3).
@@ -184,9 +232,16 @@ pub enum CertificateFault {
     /// With `holds_all` the authority as a whole is busy, and no other order begins either.
     #[error("the certificate authority asks to come back later: {detail}")]
     Postponed { detail: String, until: Timestamp, holds_all: bool },
+    #[error("the DNS job, which `clusterctl acme show` names, has not added the TXT record: {detail}")]
+    DnsJob { detail: String },
+    #[error(
+        "the certificate authority did not find the TXT record: {detail}. The DNS job must not end before all name servers have it"
+    )]
+    NoDnsRecord { detail: String },
 }
 
 base::serde_as_tagged_fields!(
+    IngressSettings,
     AcmeSettings,
     AcmeClient,
     HostRecord,
@@ -212,4 +267,23 @@ pub enum CertificateCommand {
     Fail { host: Arc<str>, source: CertificateSource, fault: CertificateFault },
     /// Drops the challenge, order and failure of a host that no longer needs them, and with `certificate` that too.
     Forget { host: Arc<str>, certificate: bool },
+    /// Sets when to renew the certificate of a host, if that is still the one that was obtained at this time.
+    PlanRenewal { host: Arc<str>, obtained_at: Timestamp, at: Timestamp },
+    /// Replaces the settings of the ingresses.
+    SetIngress(IngressSettings),
+}
+
+impl CertificateCommand {
+    /// Whether masters of 0.4 cannot read it.
+    pub(crate) fn is_since_0_5(&self) -> bool {
+        use CertificateFault::{DnsJob, NoDnsRecord, Postponed};
+        match self {
+            Self::SetAcme(Some(settings)) => settings.dns_job.is_some() || settings.binding.is_some(),
+            Self::SetOrder { order, .. } => order.dns_value.is_some(),
+            Self::Fail { fault, .. } => {
+                matches!(fault, Postponed { .. } | DnsJob { .. } | NoDnsRecord { .. })
+            }
+            _ => matches!(self, Self::PlanRenewal { .. } | Self::SetIngress(_)),
+        }
+    }
 }

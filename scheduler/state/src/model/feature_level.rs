@@ -11,8 +11,8 @@ use std::fmt;
 use mutants::Mutant;
 
 use super::{
-    AccessCommand, CertificateCommand, CertificateFault, Command, Deploy, GroupCommand, JobCommand,
-    KillReason, MasterInfo, RefusalReason, State, StoreCommand, VolumeCommand, VolumeStep,
+    AccessCommand, Command, Deploy, GroupCommand, JobCommand, KillReason, MasterInfo, RefusalReason, State,
+    StoreCommand, VolumeCommand, VolumeStep,
 };
 
 /// A format of log entries and snapshots. A master that reads one reads those of all earlier releases.
@@ -190,11 +190,8 @@ impl Command {
                 | StoreCommand::Save(_)
                 | StoreCommand::SaveFailed(_)
                 | StoreCommand::DeleteSaved { .. },
-            )
-            | Command::Certificates(CertificateCommand::Fail {
-                fault: CertificateFault::Postponed { .. },
-                ..
-            }) => FeatureLevel::LEVEL_17,
+            ) => FeatureLevel::LEVEL_17,
+            Command::Certificates(command) if command.is_since_0_5() => FeatureLevel::LEVEL_17,
             Command::RegisterAgent { info, .. } => added_in_0_3(
                 !info.role.is_empty()
                     || info.key.is_some()

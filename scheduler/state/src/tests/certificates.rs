@@ -33,7 +33,12 @@ fn enable(test: &mut TestState, directory: &str) {
     let (email, ca) = ("ops@example.com".to_owned(), Some("roots".to_owned()));
     change(
         test,
-        CertificateCommand::SetAcme(Some(AcmeSettings { email, directory: directory.to_owned(), ca })),
+        CertificateCommand::SetAcme(Some(AcmeSettings {
+            email,
+            directory: directory.to_owned(),
+            ca,
+            ..AcmeSettings::default()
+        })),
     );
 }
 
@@ -47,7 +52,12 @@ fn store(test: &mut TestState, host: &str, source: CertificateSource) {
 
 fn order(test: &mut TestState, host: &str) {
     let challenge = Some(HttpChallenge { token: "token".to_owned(), key_authorization: "answer".to_owned() });
-    let order = PendingOrder { url: format!("https://acme.test/{host}"), sealed_key: vec![2], challenge };
+    let order = PendingOrder {
+        url: format!("https://acme.test/{host}"),
+        sealed_key: vec![2],
+        challenge,
+        dns_value: None,
+    };
     change(
         test,
         CertificateCommand::SetOrder { directory: LETS_ENCRYPT.to_owned(), host: host.into(), order },
@@ -234,4 +244,74 @@ fn a_bad_value_of_a_secret_leaves_the_last_certificate_in_use_and_its_removal_do
     test.run(Command::Access(AccessCommand::RemoveSecret { name: name.into() }));
     fail(&mut test, source(None), CertificateFault::NoSecret { name: name.to_owned() });
     assert_eq!(work(&test, &needs), [CertificateWork::Issue]);
+}
+
+/// Gives the fields of 0.5 a value.
+pub(super) fn use_dns_job_and_proxies(test: &mut TestState) {
+    let settings = AcmeSettings {
+        dns_job: base::ids::JobId::parse("acme.dns").ok(),
+        dns_zones: vec!["corp.internal".to_owned()],
+        binding: Some(crate::AccountBinding { key_id: "team".to_owned(), sealed_key: vec![7] }),
+        ..test.state.certificates.acme.clone().unwrap().settings
+    };
+    change(test, CertificateCommand::SetAcme(Some(settings)));
+    change(
+        test,
+        CertificateCommand::SetAccount { directory: LETS_ENCRYPT.to_owned(), sealed: Some(vec![6]) },
+    );
+    order(test, HOST);
+    let record = test.state.certificates.hosts[HOST].clone();
+    let order = PendingOrder { dns_value: Some("value".to_owned()), ..record.order.clone().unwrap() };
+    change(
+        test,
+        CertificateCommand::SetOrder { directory: LETS_ENCRYPT.to_owned(), host: HOST.into(), order },
+    );
+    let obtained_at = record.certificate.as_ref().unwrap().obtained_at;
+    change(
+        test,
+        CertificateCommand::PlanRenewal { host: HOST.into(), obtained_at, at: obtained_at.plus_millis(DAY) },
+    );
+    let networks = vec!["10.0.0.0/8".parse().unwrap()];
+    let settings = crate::IngressSettings {
+        front: routes::FrontProxies { trusted: networks.clone(), proxy_protocol: networks },
+        public_addresses: vec![[192, 0, 2, 1].into()],
+        api_host: Some("gantry.example.com".to_owned()),
+    };
+    change(test, CertificateCommand::SetIngress(settings));
+}
+
+#[test]
+fn a_dns_job_gets_wildcards_and_private_names_only_in_its_zones() {
+    let (mut test, _) = ordering();
+    use_dns_job_and_proxies(&mut test);
+    for (host, is_ordered) in [
+        ("*.corp.internal", true),
+        ("corp.internal", true),
+        ("acorp.internal", false),
+        ("*.example.com", false),
+    ] {
+        store(&mut test, host, CertificateSource::Local);
+        assert_eq!(work(&test, &[need(host, None)]).contains(&CertificateWork::Order), is_ordered, "{host}");
+    }
+}
+
+#[test]
+fn a_suggested_window_moves_the_renewal_but_not_to_the_expiry() {
+    for (suggested_day, day) in [(10, 10), (65, 65), (400, 71)] {
+        let (mut test, needs) = ordering();
+        store(&mut test, HOST, acme());
+        let certificate = test.state.certificates.hosts[HOST].certificate.clone().unwrap();
+        let obtained_at = certificate.obtained_at;
+        let start = obtained_at.plus_millis(suggested_day * DAY);
+        assert_eq!(certificate.renewal_time(start, obtained_at), None);
+        let at = certificate.renewal_time(start, start.plus_millis(DAY)).unwrap();
+        change(&mut test, CertificateCommand::PlanRenewal { host: HOST.into(), obtained_at, at });
+        test.advance(day * DAY - 1);
+        assert_eq!(work(&test, &needs), []);
+        test.advance(DAY + 1);
+        assert_eq!(work(&test, &needs), [CertificateWork::Order]);
+        store(&mut test, HOST, acme());
+        change(&mut test, CertificateCommand::PlanRenewal { host: HOST.into(), obtained_at, at });
+        assert_eq!(work(&test, &needs), []);
+    }
 }

@@ -60,6 +60,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         super::volume_transfers::use_set_aside(&mut test);
         super::store::use_content_ids(&mut test);
         super::group_releases::use_releases(&mut test);
+        super::certificates::use_dns_job_and_proxies(&mut test);
         super::certificates::use_postponement(&mut test);
         use_restart_in_place(&mut test);
         use_volume_of_other_group(&mut test);

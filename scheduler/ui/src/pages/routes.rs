@@ -48,6 +48,13 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                 (table(&[Text("Host"), Text("HTTP"), Text("HTTPS"), Text("State")], list.ingresses.iter().map(ingress_row)))
             }
         }
+        section data-key="settings" {
+            @let settings = views::json::ingress::ingress_settings(context.state);
+            @for (name, values) in [("Trusted proxies", settings.trusted_proxies), ("PROXY protocol from", settings.proxy_protocol)] {
+                @if let Some(values) = values.filter(|values| !values.is_empty()) { p { (name) ": " (values.join(", ")) } }
+            }
+            @if let Some(host) = &context.state.certificates.ingress.api_host { p { "Web UI and API: " (host) } }
+        }
         p.command data-key="command" { code { "clusterctl routes" } }
     };
     Page::new("Routes", "app: agent:", content)

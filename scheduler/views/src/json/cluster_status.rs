@@ -63,6 +63,7 @@ pub fn cluster_status(
         agents: &measured.conditions,
         ingresses: measured.ingresses.as_ref(),
         set_aside: &measured.set_aside,
+        host_addresses: &measured.host_addresses,
         blocked_transfers: &measured.blocked_transfers,
         masters: masters.unwrap_or_default(),
         is_public: exposure.is_public,

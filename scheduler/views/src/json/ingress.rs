@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use api::{AcmeInfo, IngressInfo, RouteCertificateInfo, RouteInfo, RouteList};
+use api::{AcmeInfo, IngressInfo, IngressSettingsInfo, RouteCertificateInfo, RouteInfo, RouteList};
 use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::measured::ingresses::IngressSummary;
@@ -63,6 +63,20 @@ pub fn acme_info(state: &State) -> AcmeInfo {
         enabled: settings.is_some(),
         email: settings.map(|it| it.email.clone()),
         directory: settings.map(|it| it.directory.clone()),
+        dns_job: settings.and_then(|settings| Some(settings.dns_job.as_ref()?.to_string())),
+        dns_zones: settings.map(|settings| settings.dns_zones.clone()).unwrap_or_default(),
+        eab_key_id: settings.and_then(|settings| Some(settings.binding.as_ref()?.key_id.clone())),
+    }
+}
+
+/// Returns the settings of the ingresses, with every key.
+pub fn ingress_settings(state: &State) -> IngressSettingsInfo {
+    let settings = &state.certificates.ingress;
+    IngressSettingsInfo {
+        trusted_proxies: Some(texts(settings.front.trusted.iter())),
+        proxy_protocol: Some(texts(settings.front.proxy_protocol.iter())),
+        public_addresses: Some(texts(settings.public_addresses.iter())),
+        api_host: Some(settings.api_host.clone().unwrap_or_default()),
     }
 }
 
@@ -108,8 +122,9 @@ fn route_infos(
         let (route, is_served) = (&status.route, status.obstacle.is_none());
         let backends = if is_served { state.backends(&status.app, route) } else { Vec::new() };
         let host = route.address.host().filter(|_| is_served && !route.options.http_only);
-        let certificate =
-            host.and_then(|host| needs.get(host)).map(|need| state.certificate_status(need, now));
+        let certificate = host
+            .and_then(|host| needs.get(host).or_else(|| needs.get(state::wildcard_of(host).as_str())))
+            .map(|need| state.certificate_status(need, now));
         let rules = serde_json::json!(route.options.rules);
         let names = rules.as_object().into_iter().flat_map(|rules| rules.keys());
         let is_http = matches!(route.address, RouteAddress::Host { .. } | RouteAddress::HttpPort(_));

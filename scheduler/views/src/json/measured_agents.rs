@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api::{SchedulingInfo, UsageInfo};
 use base::ids::{AgentId, AppId, KeyId, TaskId};
 use base::time::Timestamp;
+use diagnosis::measured::host_addresses::{self, HostAddresses};
 use diagnosis::measured::ingresses::IngressSummaries;
 use diagnosis::measured::load_history::UsePeaks;
 use diagnosis::measured::usage::UsageReport;
@@ -49,6 +50,9 @@ pub struct MeasuredAgents {
     /// Whether they also serve every app at `APP.localhost`.
     #[serde(default)]
     pub serves_localhost: bool,
+    /// What the hosts of routes resolve to.
+    #[serde(default)]
+    pub host_addresses: Arc<HostAddresses>,
     /// What is known of persistent volumes, by their keys; only for the page that shows them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, VolumeMeasurement>,
@@ -104,6 +108,7 @@ impl MeasuredAgents {
             problem_times: Arc::new(self.problem_times.without_apps()),
             ingresses: self.ingresses.clone(),
             serves_localhost: self.serves_localhost,
+            host_addresses: Arc::new(host_addresses::visible(&self.host_addresses, state)),
             volumes: self.volumes.clone(),
             set_aside: self.set_aside.clone(),
             blocked_transfers: self.blocked_transfers.clone(),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use harness::stop;
 
+use super::rules::AUTHORIZATION;
 use super::servers::{HOST, RunningProxy};
 use crate::servers::server_group::cpu_time;
 
@@ -55,6 +56,9 @@ pub(super) fn wrk(
     std::fs::write(&script, REPORT)?;
     let mut command = Command::new("wrk");
     command.args(["-t1", &format!("-c{connections}"), &format!("-d{seconds}"), "-s"]).arg(script);
+    if proxy.has_rules() {
+        command.args(["-H", AUTHORIZATION]);
+    }
     let before = cpu_time(proxy.pid());
     let text = output(&mut command, &proxy.url(scheme))?;
     let result: WrkResult = serde_json::from_str(text.lines().last().unwrap_or_default())
@@ -93,6 +97,25 @@ pub(super) fn upload(proxy: &RunningProxy, scheme: &str, dir: &Path) -> anyhow::
         proxy.kind
     );
     Ok(time)
+}
+
+/// Checks that the rules are in effect, which also has the proxy cache the password.
+pub(super) fn check_rules(proxy: &RunningProxy) -> anyhow::Result<()> {
+    let other_client = ["-H", AUTHORIZATION, "--interface", "127.0.0.2"];
+    for (args, expected) in
+        [(&[][..], " 401 "), (&other_client[..], " 403 "), (&other_client[..2], "x-frame-options: deny")]
+    {
+        let answer = output(
+            Command::new("curl").args(["-q", "-sSi", "--noproxy", "*"]).args(args),
+            &proxy.url("http"),
+        )?;
+        ensure!(
+            answer.to_lowercase().contains(expected),
+            "{:?} does not follow its rules: {answer}",
+            proxy.kind
+        );
+    }
+    Ok(())
 }
 
 /// Runs a client against the measured route, and returns what it prints.

@@ -4,9 +4,10 @@
 //! so that it does not depend on how a proxy searches its routes. Changes and memory are measured with a thousand.
 
 mod clients;
+mod rules;
 mod servers;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use harness::{cargo, packages, stop};
 
 use crate::median;
 use crate::servers::pinning::processors;
+use crate::servers::server_group::cpu_time;
 use clients::{SCHEMES, UPLOAD_BYTES, WrkResult};
 use servers::{ProxyKind, ProxySetup, RunningProxy};
 
@@ -27,9 +29,15 @@ const CHANGES: usize = 5;
 /// The pause before a change, in which a proxy finishes the work of the last one.
 const CHANGE_PAUSE: Duration = Duration::from_millis(500);
 
-/// The goals for Gantry's requests per CPU second, as multiples of those of others.
-const RATIOS_MIN: [(ProxyKind, f64); 3] =
-    [(ProxyKind::HAProxy, 0.8), (ProxyKind::Caddy, 2.0), (ProxyKind::Traefik, 2.0)];
+/// The goals for Gantry's requests per CPU second, as multiples of those of others. That for the baseline allows for noise.
+const RATIOS_MIN: [(ProxyKind, f64); 4] = [
+    (ProxyKind::Baseline, 0.95),
+    (ProxyKind::HAProxy, 0.8),
+    (ProxyKind::Caddy, 2.0),
+    (ProxyKind::Traefik, 2.0),
+];
+/// The goal for an upload over HTTPS, as a multiple of HAProxy's speed.
+const UPLOAD_RATIO_MIN: f64 = 0.8;
 const RESIDENT_MB_MAX: f64 = 30.0;
 const CHANGE_MILLIS_MAX: f64 = 50.0;
 /// Memory counts as constant if it grows by less than a hundredth of the upload.
@@ -44,9 +52,27 @@ pub struct ProxyBenchArgs {
     /// Number of these measurements for each proxy and scheme; the table has the medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// Measures Gantry alone.
+    /// Leaves out HAProxy, Caddy and Traefik.
     #[arg(long)]
     no_peers: bool,
+    /// The `clusterctl` of an earlier release, to compare with.
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
+    /// The tables to measure.
+    #[arg(long, value_delimiter = ',', default_value = "plain,rules,upload,changes")]
+    only: Vec<ProxyMeasurement>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
+enum ProxyMeasurement {
+    /// Small requests on a route without rules.
+    Plain,
+    /// The same with an allow list, headers and a password.
+    Rules,
+    /// A large upload over HTTPS.
+    Upload,
+    /// Changes and memory with many routes.
+    Changes,
 }
 
 /// Runs the benchmark. Fails if a goal was missed.
@@ -58,31 +84,91 @@ pub fn run(options: &ProxyBenchArgs) -> anyhow::Result<ExitCode> {
     // The backends and the clients inherit this.
     let pin = ["-p", "-c", &others, &std::process::id().to_string()];
     cargo::run_command(Command::new("taskset").args(pin).stdout(Stdio::null()))?;
-    let setup = ProxySetup::new(&dir, own)?;
-    let peers = RATIOS_MIN.into_iter().map(|(kind, _)| kind);
-    let kinds =
-        [ProxyKind::Gantry].into_iter().chain(peers.filter(|it| !options.no_peers && it.is_installed()));
-    let proxies = kinds.map(|kind| RunningProxy::start(kind, &setup)).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut setup = ProxySetup::new(&dir, own, options.baseline.clone())?;
+    let mut missed = Vec::new();
+    for &measurement in &options.only {
+        println!("\n{measurement:?}\n");
+        setup.has_rules = measurement == ProxyMeasurement::Rules;
+        let peers = RATIOS_MIN.into_iter().map(|(kind, _)| kind).filter(|kind| match (measurement, kind) {
+            (ProxyMeasurement::Rules, ProxyKind::Baseline | ProxyKind::HAProxy)
+            | (ProxyMeasurement::Upload, ProxyKind::Caddy | ProxyKind::Traefik) => false,
+            (_, ProxyKind::Baseline) => options.baseline.is_some(),
+            _ => !options.no_peers && kind.is_installed(&setup),
+        });
+        let kinds = [ProxyKind::Gantry].into_iter().chain(peers);
+        let proxies =
+            kinds.map(|kind| RunningProxy::start(kind, &setup)).collect::<anyhow::Result<Vec<_>>>()?;
+        missed.extend(match measurement {
+            ProxyMeasurement::Plain | ProxyMeasurement::Rules => compare_requests(options, &proxies, &dir)?,
+            ProxyMeasurement::Upload => compare_uploads(options, &proxies, &dir)?,
+            ProxyMeasurement::Changes => compare_changes(options, proxies, &dir)?,
+        });
+    }
+    missed.iter().for_each(|goal| println!("missed: {goal}"));
+    Ok(if missed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
 
+fn compare_uploads(
+    options: &ProxyBenchArgs,
+    proxies: &[RunningProxy],
+    dir: &Path,
+) -> anyhow::Result<Vec<String>> {
+    let mut rounds = vec![[Vec::new(), Vec::new()]; proxies.len()];
+    let speed = |time: Duration| UPLOAD_BYTES as f64 / 1e6 / time.as_secs_f64();
+    for _ in 0..options.rounds {
+        for (proxy, [by_clock, by_cpu]) in proxies.iter().zip(&mut rounds) {
+            let before = cpu_time(proxy.pid());
+            by_clock.push(speed(clients::upload(proxy, "https", dir)?));
+            by_cpu.push(speed(cpu_time(proxy.pid()).saturating_sub(before)));
+        }
+    }
+    println!("| proxy | MB/s | Gantry's ratio | MB per CPU second | Gantry's ratio |\n|---|---|---|---|---|");
+    let medians: Vec<_> = rounds.into_iter().map(|speeds| speeds.map(median)).collect();
+    let mut missed = Vec::new();
+    for (proxy, [by_clock, by_cpu]) in proxies.iter().zip(&medians) {
+        let ratio = medians[0][0] / by_clock;
+        let cpu_ratio = medians[0][1] / by_cpu;
+        println!("| {:?} | {by_clock:.0} | {ratio:.2} | {by_cpu:.0} | {cpu_ratio:.2} |", proxy.kind);
+        if proxy.kind == ProxyKind::HAProxy && ratio.min(cpu_ratio) < UPLOAD_RATIO_MIN {
+            missed.push(format!("an upload has less than {UPLOAD_RATIO_MIN} of HAProxy's speed"));
+        }
+    }
+    Ok(missed)
+}
+
+fn compare_requests(
+    options: &ProxyBenchArgs,
+    proxies: &[RunningProxy],
+    dir: &Path,
+) -> anyhow::Result<Vec<String>> {
+    proxies.iter().filter(|proxy| proxy.has_rules()).try_for_each(clients::check_rules)?;
     let mut missed = Vec::new();
     println!(
         "| scheme | proxy | requests per CPU second | Gantry's ratio | requests per second | p50, ms | p99, ms | \
          p50 of one connection, ms | failures |\n|---|---|---|---|---|---|---|---|---|"
     );
     for scheme in SCHEMES {
-        missed.extend(compare_speed(options, &proxies, scheme, &dir)?);
+        missed.extend(compare_speed(options, proxies, scheme, dir)?);
     }
+    Ok(missed)
+}
+
+fn compare_changes(
+    options: &ProxyBenchArgs,
+    proxies: Vec<RunningProxy>,
+    dir: &Path,
+) -> anyhow::Result<Vec<String>> {
+    let mut missed = Vec::new();
     println!(
-        "\n| proxy | change in effect, ms | slowest change, ms | resident with {ROUTES} routes, MB | \
+        "| proxy | change in effect, ms | slowest change, ms | resident with {ROUTES} routes, MB | \
          of that anonymous, MB | HTTP upload, MB/s | growth, MB | HTTPS upload, MB/s | growth, MB |\n\
          |---|---|---|---|---|---|---|---|---|"
     );
     // Each proxy ends after its turn, so that its garbage collector cannot delay the next.
     for mut proxy in proxies {
-        missed.extend(measure_with_many_routes(&mut proxy, options.seconds, &dir)?);
+        missed.extend(measure_with_many_routes(&mut proxy, options.seconds, dir)?);
     }
-    missed.iter().for_each(|goal| println!("missed: {goal}"));
-    Ok(if missed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(missed)
 }
 
 /// Prints a row for each proxy, of which Gantry is the first. Returns the goals that were missed.

@@ -21,6 +21,7 @@ use ingress::{IngressClient, IngressOptions};
 use routes::{HttpRoute, PemCertificate, RoutingTable, WeightedBackend};
 use serde_json::{Map, Value, json};
 
+use super::rules;
 use crate::servers::pinning::pinned;
 use crate::{measured_programs, single_threaded};
 
@@ -34,22 +35,29 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProxyKind {
     Gantry,
+    /// An earlier release of Gantry.
+    Baseline,
     HAProxy,
     Caddy,
     Traefik,
 }
 
 impl ProxyKind {
-    fn program(self) -> Option<PathBuf> {
+    fn is_gantry(self) -> bool {
+        matches!(self, Self::Gantry | Self::Baseline)
+    }
+
+    fn program(self, setup: &ProxySetup) -> Option<PathBuf> {
         match self {
+            Self::Baseline => setup.baseline.clone(),
             Self::Gantry => Some(measured_programs().join("clusterctl")),
             _ => which(&format!("{self:?}").to_lowercase()),
         }
     }
 
     /// Returns whether the program is installed, and says so if it is not.
-    pub(super) fn is_installed(self) -> bool {
-        let is_installed = self.program().is_some();
+    pub(super) fn is_installed(self, setup: &ProxySetup) -> bool {
+        let is_installed = self.program(setup).is_some();
         if !is_installed {
             println!("{self:?} is left out, because it is not in PATH.");
         }
@@ -61,6 +69,8 @@ impl ProxyKind {
 pub(super) struct ProxySetup {
     dir: PathBuf,
     processors: String,
+    baseline: Option<PathBuf>,
+    pub(super) has_rules: bool,
     /// A file with a self-signed certificate and its key.
     pem: PathBuf,
     backends: [SocketAddr; 2],
@@ -68,14 +78,21 @@ pub(super) struct ProxySetup {
 
 impl ProxySetup {
     /// Creates the certificate, and starts the backends.
-    pub(super) fn new(dir: &Path, processors: String) -> anyhow::Result<Self> {
+    pub(super) fn new(dir: &Path, processors: String, baseline: Option<PathBuf>) -> anyhow::Result<Self> {
         let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - \
                        -subj /CN=localhost -addext subjectAltName=DNS:localhost";
         let output = Command::new("openssl").args(request.split(' ')).output()?;
         ensure!(output.status.success(), "openssl: {}", String::from_utf8_lossy(&output.stderr));
         let pem = dir.join("localhost.pem");
         std::fs::write(&pem, output.stdout)?;
-        Ok(Self { dir: dir.to_owned(), processors, pem, backends: [start_backend(0)?, start_backend(1)?] })
+        Ok(Self {
+            dir: dir.to_owned(),
+            processors,
+            baseline,
+            has_rules: false,
+            pem,
+            backends: [start_backend(0)?, start_backend(1)?],
+        })
     }
 }
 
@@ -121,11 +138,17 @@ pub(super) struct RunningProxy<'a> {
 impl<'a> RunningProxy<'a> {
     /// Starts a proxy with one route, and waits until that works.
     pub(super) fn start(kind: ProxyKind, setup: &'a ProxySetup) -> anyhow::Result<Self> {
-        let (dir, http, https) = (setup.dir.join(format!("{kind:?}")), free_address()?, free_address()?);
+        let http = free_address()?;
+        let https = free_address()?;
+        let dir = setup.dir.join(format!("{kind:?}-{}", http.port()));
         std::fs::create_dir_all(&dir)?;
         let mut proxy = Self { kind, setup, dir, http, https, processes: Vec::new(), backend: 1 };
         proxy.switch_backend(1)?;
         Ok(proxy)
+    }
+
+    pub(super) fn has_rules(&self) -> bool {
+        self.setup.has_rules
     }
 
     pub(super) fn pid(&self) -> u32 {
@@ -142,8 +165,11 @@ impl<'a> RunningProxy<'a> {
         self.backend = 1 - self.backend;
         let configuration = self.configuration(count)?;
         let (address, expected, started) = (self.http, format!("{} 0", self.backend), Instant::now());
+        let has_rules = self.has_rules();
         let probe = move || {
-            while !http::tcp(address, "GET", "/", &[]).is_ok_and(|response| response.body == expected) {
+            while !http::tcp(address, "GET", "/", &[])
+                .is_ok_and(|response| response.body == expected || has_rules && response.status == 401)
+            {
                 ensure!(!stop::requested(), "interrupted");
                 ensure!(started.elapsed() < CHANGE_TIMEOUT, "its route does not work");
                 std::thread::sleep(PROBE_PAUSE);
@@ -162,7 +188,7 @@ impl<'a> RunningProxy<'a> {
     fn load(&mut self, configuration: &str) -> anyhow::Result<()> {
         // Traefik goes by the file's ending, and reads JSON as YAML.
         let file = self.dir.join(if self.kind == ProxyKind::Traefik { "routes.yml" } else { "routes" });
-        if self.kind != ProxyKind::Gantry {
+        if !self.kind.is_gantry() {
             // Traefik watches its directory, and must not see half a file.
             let next = self.setup.dir.join("next");
             std::fs::write(&next, configuration)?;
@@ -174,7 +200,7 @@ impl<'a> RunningProxy<'a> {
             // This needs Caddy 2.11.
             self.processes[0].signal(libc::SIGUSR1);
         }
-        if self.kind == ProxyKind::Gantry {
+        if self.kind.is_gantry() {
             let (client, table) = (IngressClient::new(&self.dir), serde_json::from_str(configuration)?);
             let apply = || single_threaded(async { Ok(client.apply(&table).await?) });
             let problems = self.processes[0].wait_until("the ingress", apply)?.problems;
@@ -186,9 +212,9 @@ impl<'a> RunningProxy<'a> {
     fn spawn(&mut self, file: &Path) -> anyhow::Result<()> {
         let (dir, http, https) = (self.dir.clone(), self.http, self.https);
         let mut command =
-            pinned(&self.setup.processors, &self.kind.program().context("it is not installed")?);
+            pinned(&self.setup.processors, &self.kind.program(self.setup).context("it is not installed")?);
         match self.kind {
-            ProxyKind::Gantry => {
+            ProxyKind::Gantry | ProxyKind::Baseline => {
                 let options =
                     IngressOptions { dir, http: Some(http), https: Some(https), ..Default::default() };
                 command.arg("serve-ingress").arg(serde_json::to_string(&options)?)
@@ -227,10 +253,11 @@ impl<'a> RunningProxy<'a> {
         });
         let routes = [(HOST.to_owned(), backends[self.backend])].into_iter().chain(unused);
         Ok(match self.kind {
-            ProxyKind::Gantry => {
+            ProxyKind::Gantry | ProxyKind::Baseline => {
                 let routes = routes.map(|(host, address)| HttpRoute {
                     app: format!("/{host}"),
                     hosts: vec![host],
+                    rules: self.has_rules().then(rules::gantry),
                     backends: vec![WeightedBackend { address, weight: 1 }],
                     ..Default::default()
                 });
@@ -262,6 +289,7 @@ impl<'a> RunningProxy<'a> {
                     json!({"match": [{"host": [host]}], "terminal": true,
                         "handle": [{"handler": "reverse_proxy", "upstreams": [{"dial": address}], "transport": transport}]})
                 });
+                let routes = rules::caddy().into_iter().filter(|_| self.has_rules()).chain(routes);
                 let server = json!({
                     "listen": [http, https], "protocols": ["h1", "h2"], "automatic_https": {"disable": true},
                     "tls_connection_policies": [{"default_sni": HOST, "fallback_sni": HOST}],
@@ -277,12 +305,15 @@ impl<'a> RunningProxy<'a> {
                 let (mut routers, mut services) = (Map::new(), Map::new());
                 for (host, address) in routes {
                     routers.insert(host.clone(), json!({"rule": format!("Host(`{host}`)"), "service": host}));
+                    if self.has_rules() {
+                        routers[&host]["middlewares"] = json!(["rules"]);
+                    }
                     services.insert(
                         host,
                         json!({"loadBalancer": {"servers": [{"url": format!("http://{address}")}]}}),
                     );
                 }
-                json!({"http": {"routers": routers, "services": services},
+                json!({"http": {"routers": routers, "services": services, "middlewares": rules::traefik()},
                     "tls": {"stores": {"default": {"defaultCertificate": {"certFile": pem, "keyFile": pem}}}}})
                 .to_string()
             }

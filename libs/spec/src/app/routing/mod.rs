@@ -247,7 +247,7 @@ impl fmt::Display for RouteAddress {
 }
 
 /// Whether a text is a host name (RFC 1035, section 2.3.4), possibly with `*` as its first label.
-pub(super) fn is_host(text: &str) -> bool {
+pub fn is_host(text: &str) -> bool {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))

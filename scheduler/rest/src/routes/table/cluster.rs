@@ -1,6 +1,7 @@
 //! The routes of the ingress, the network, the status and agents.
 
 use super::*;
+use crate::handlers::ingress_settings;
 
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
@@ -30,6 +31,13 @@ pub(super) static ROUTES: &[Route] = &[
     Route::new(Network, "/v1/network/check", always(Operate, Cluster), &[
         change("POST", Barrier, Waiting, &[], "Tests the tunnel between every pair of machines.",
             |call| Box::pin(network::check(call.api))).returns::<api::NetworkCheck>(),
+    ]),
+    Route::new(Routes, "/v1/ingress", OF_SETTINGS, &[
+        read(Barrier, Measured, "Shows the trusted proxies and the host of the API.",
+            |call| Box::pin(ingress_settings::show(call.api))).query(&[STALE]).returns::<api::IngressSettingsInfo>(),
+        change("PATCH", Barrier, Measured, &[], "Changes them on every ingress.",
+            |call| Box::pin(ingress_settings::change(call.api, call.request, call.body)))
+            .takes::<api::IngressSettingsInfo>().returns::<api::IngressSettingsInfo>(),
     ]),
     Route::new(Routes, "/v1/acme", OF_SETTINGS, &[
         read(Barrier, Measured, "Shows whether certificates are ordered, and from which authority.",

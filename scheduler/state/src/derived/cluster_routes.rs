@@ -1,0 +1,43 @@
+//! The part of the routing table that belongs to no app: the proxies in front, and the route to the masters.
+
+use std::net::SocketAddr;
+
+use mutants::Mutant;
+use routes::{HttpRoute, RouteRules, RoutingTable, WeightedBackend};
+
+use crate::model::{MasterInfo, State};
+
+/// What stands for the app in the route of the web UI and the API. It is no valid id.
+pub const API_ROUTE: &str = "(api)";
+/// The masters have limits of their own, and some requests wait for minutes.
+const API_TIMEOUT_MILLIS: u32 = 3_600_000;
+
+impl State {
+    /// Returns this part, without certificates.
+    pub fn cluster_routes(&self) -> RoutingTable {
+        let settings = &self.certificates.ingress;
+        let route = |host: &String| HttpRoute {
+            app: API_ROUTE.to_owned(),
+            hosts: vec![host.clone()],
+            redirect_to_https: true,
+            timeout_millis: Some(API_TIMEOUT_MILLIS),
+            rules: Some(Box::new(RouteRules { https: true, ..RouteRules::default() })),
+            backends: self.masters.values().filter_map(|master| api_backend(&master.info)).collect(),
+            ..HttpRoute::default()
+        };
+        let routes = settings.api_host.iter().map(route).collect();
+        RoutingTable { routes, front: settings.front.clone(), ..RoutingTable::default() }
+    }
+
+    /// Whether the API has this host. An app with a path of it would get the cookies of the web UI.
+    pub fn is_api_host(&self, host: &str) -> bool {
+        self.certificates.ingress.api_host.as_deref() == Some(host)
+            && !mutants::is_enabled(Mutant::SharedApiHost)
+    }
+}
+
+fn api_backend(master: &MasterInfo) -> Option<WeightedBackend> {
+    let port = master.http.rsplit_once(':')?.1.parse().ok()?;
+    let address = master.http.parse().unwrap_or(SocketAddr::new(master.rpc.ip(), port));
+    Some(WeightedBackend { address, weight: 1 })
+}
