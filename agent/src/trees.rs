@@ -62,7 +62,9 @@ impl TreeCache {
     /// Returns the trees in a data directory. The share `headroom` of its disk is to stay free.
     pub(crate) fn new(data_dir: &Path, headroom: f64, leader: LeaderClient) -> Self {
         Self {
-            store: Arc::new(BlockStore::new(data_dir.join("store"), headroom)),
+            store: Arc::new(
+                BlockStore::new(data_dir.join("store"), headroom).compact(crate::held_level::since_0_5()),
+            ),
             leader,
             fetching: Arc::default(),
         }

@@ -18,6 +18,7 @@ mod contexts;
 mod daemon;
 mod host;
 mod output;
+mod provision;
 mod verbs;
 
 use std::process::ExitCode;
@@ -101,6 +102,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             print!("{}", reference::page(Cli::command()));
             Ok(ExitCode::SUCCESS)
         }
+        verb if provision::handles(&verb) => provision::run(&cli.client, verb),
         #[cfg(feature = "servers")]
         ref verb if needs_servers(verb) => run_server(cli, matches),
         #[cfg(not(feature = "servers"))]
@@ -181,6 +183,8 @@ fn works_unread(verb: &Verb) -> bool {
             | Verb::Dev(_)
             | Verb::Master(_)
             | Verb::Agent(_)
+            | Verb::Upgrade(_)
+            | Verb::Uninstall(_)
             | Verb::Init(_)
             | Verb::Join(_)
             | Verb::Install { .. }

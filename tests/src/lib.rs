@@ -3,6 +3,7 @@
 
 pub mod in_process;
 pub mod machines;
+pub mod ssh_machines;
 pub mod system_resolver;
 
 use std::collections::BTreeSet;

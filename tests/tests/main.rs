@@ -31,6 +31,7 @@ mod network;
 mod no_refused_connection;
 mod notifications;
 mod operator;
+mod over_ssh;
 mod parameter_server;
 mod pods;
 mod priorities;

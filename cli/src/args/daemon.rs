@@ -12,6 +12,7 @@ use planner::control;
 use planner::placement::PlacementPolicy;
 
 use super::names::{ForwardArgs, MesosDnsArgs, SearchArgs, ZoneArgs};
+use super::run::mebibytes;
 use super::tls::TlsArgs;
 use super::{duration, duration_text};
 
@@ -218,6 +219,9 @@ pub struct MasterArgs {
     /// MiB per second that the leader relays in all between agents that cannot connect to each other; 0 for no limit.
     #[arg(long, default_value_t = master::context::options::RELAY_LIMIT, value_parser = mebibytes::<u32>, value_name = "MiB")]
     pub relay_limit: u32,
+    /// Keep the cluster at this feature level, for `clusterctl upgrade`.
+    #[arg(long, hide = true, value_parser = clap::value_parser!(u8).range(16..))]
+    pub hold_level: Option<u8>,
     /// How long an agent may be disconnected before its tasks are marked unreachable. The session of an unresponsive machine
     /// times out after 10 s.
     #[arg(long, default_value = AGENT_TIMEOUT.as_str(), value_parser = duration, value_name = "TIME")]
@@ -281,6 +285,12 @@ pub struct AgentArgs {
     /// MiB per second that this agent sends to other agents in all; 0 for no limit.
     #[arg(long, default_value_t = 0, value_parser = mebibytes::<u32>, value_name = "MiB")]
     pub transfer_limit: u32,
+    /// Store only what agents of this feature level read, for `clusterctl upgrade`.
+    #[arg(long, hide = true, value_parser = clap::value_parser!(u8).range(16..))]
+    pub hold_level: Option<u8>,
+    /// Remove all tasks, the ingress and the network, and exit, for `clusterctl uninstall`.
+    #[arg(long, hide = true)]
+    pub remove_tasks: bool,
     /// CPU cores for tasks; all cores of the machine by default.
     #[arg(long)]
     pub cpus: Option<f64>,
@@ -355,14 +365,6 @@ pub struct AgentArgs {
 fn host_and_port(text: &str) -> Result<String, String> {
     let parts = text.rsplit_once(':').filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     parts.map(|_| text.to_owned()).ok_or_else(|| "write HOST:PORT, such as 10.0.0.1:5050".to_owned())
-}
-
-/// Parses a size in MiB, or with a unit.
-pub(super) fn mebibytes<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-    let size =
-        spec::reader::parse_mebibytes(text).filter(|size| (0.0..1e15).contains(size) && size.fract() == 0.0);
-    let size = size.and_then(|size| T::try_from(size as u64).ok());
-    size.ok_or_else(|| "write a whole number of MiB, or a size with a unit such as 2G".to_owned())
 }
 
 /// Parses a share, 0 to 1.

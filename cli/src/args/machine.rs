@@ -1,18 +1,36 @@
-//! Options of `init` and `join`.
+//! Options of `init`, `join`, `upgrade` and `uninstall`.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, value_parser};
 use identity::JoinToken;
+
+use crate::host::ssh::SshAddress;
 
 /// The default port for cluster traffic.
 pub const RPC_PORT: u16 = 5050;
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  clusterctl init ssh://root@a ssh://root@b ssh://root@c
+  clusterctl init --ip 10.0.0.1
+
+Needs systemd, and root or sudo without a password. Over SSH it turns on the cluster network and the
+load balancer, and saves a context, which --context names. Repeat it after an interruption.
+On this machine it prints the command with which others join. For more options, edit the files in
+/etc/gantry afterwards, or use `clusterctl install`.")]
 pub struct InitArgs {
-    /// Address at which the other machines reach this one.
-    #[arg(long, value_name = "IP")]
-    pub ip: IpAddr,
+    /// Machines to install, as `ssh://[USER@]HOST[:PORT]`. The first three get a master. [default: this machine]
+    #[arg(value_name = "ssh://HOST", conflicts_with_all = ["restore", "name"])]
+    pub machines: Vec<SshAddress>,
+    /// Address at which the other machines reach this one. Over SSH, any machine's address selects the network.
+    #[arg(long, value_name = "IP", required_unless_present = "machines")]
+    pub ip: Option<IpAddr>,
+    #[command(flatten)]
+    pub ssh: SshInstallArgs,
     /// Bring back a lost cluster from the target of `clusterctl backups enable`, with the same password and variables.
     #[arg(long, value_name = "TARGET")]
     pub restore: Option<String>,
@@ -27,14 +45,24 @@ pub struct InitArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  clusterctl join ssh://root@d
+  clusterctl join 10.0.0.1 --token TOKEN
+
+Needs systemd, and root or sudo without a password. Three or five masters are enough: add further
+machines as agents. Over SSH, a machine gets a master only while the cluster has fewer than three.")]
 pub struct JoinArgs {
-    /// Address of any master in the cluster, with its --rpc-port if that is not 5050.
-    #[arg(value_name = "IP[:PORT]", value_parser = master_address)]
-    pub address: SocketAddr,
+    /// Machines to add to the context's cluster. Or, to add this machine, the address of any master, with its --rpc-port if that is
+    /// not 5050.
+    #[arg(required = true, value_name = "ssh://HOST|IP[:PORT]", value_parser = join_target)]
+    pub targets: Vec<JoinTarget>,
+    #[command(flatten)]
+    pub ssh: SshInstallArgs,
     /// Join token from `clusterctl init` or `clusterctl token create master --reusable`. With a token from
     /// `clusterctl token create agent`, only an agent is installed.
     #[arg(long, value_name = "TOKEN")]
-    pub token: JoinToken,
+    pub token: Option<JoinToken>,
     /// Install an agent, but no master.
     #[arg(long, conflicts_with_all = ["name", "http_port", "rpc_port", "dns_port"])]
     pub agent_only: bool,
@@ -48,15 +76,95 @@ pub struct JoinArgs {
     pub master: MachineMasterArgs,
 }
 
+#[derive(Debug, Clone)]
+pub enum JoinTarget {
+    Machine(SshAddress),
+    Master(SocketAddr),
+}
+
+impl JoinArgs {
+    pub fn machines(&self) -> Vec<SshAddress> {
+        let machines = self.targets.iter().filter_map(|target| match target {
+            JoinTarget::Machine(address) => Some(address.clone()),
+            JoinTarget::Master(_) => None,
+        });
+        machines.collect()
+    }
+}
+
+#[derive(Debug, Args, Default, PartialEq)]
+pub struct SshInstallArgs {
+    /// Over SSH: the Linux binary to upload. [default: this one, or else a download from GANTRY_RELEASES]
+    #[arg(long, value_name = "FILE")]
+    pub binary: Option<PathBuf>,
+    /// Over SSH: install Docker and nftables from the distribution where they are missing, without asking.
+    #[arg(long)]
+    pub install_docker: bool,
+    /// Over SSH: don't run the load balancer, and leave ports 80 and 443 free.
+    #[arg(long, conflicts_with = "ingress")]
+    pub no_ingress: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  clusterctl upgrade
+  clusterctl upgrade ssh://root@a ssh://root@b ssh://root@c --hold
+
+Takes a backup, then restarts followers, the leader and agents in turn, while tasks keep running. It
+stops at the first failure, and continues when you repeat it. The last step turns on the new storage
+formats; until then, --rollback returns to the old binary without a restore.")]
+pub struct UpgradeArgs {
+    /// The cluster's machines. [default: those of the context]
+    #[arg(value_name = "ssh://HOST")]
+    pub machines: Vec<SshAddress>,
+    /// The Linux binary to upload. [default: this one, or else a download from GANTRY_RELEASES]
+    #[arg(long, value_name = "FILE")]
+    pub binary: Option<PathBuf>,
+    /// The release to download. [default: that of this program]
+    #[arg(long, value_name = "VERSION", conflicts_with = "binary")]
+    pub to: Option<String>,
+    /// Stop before the last step, to try the new release.
+    #[arg(long)]
+    pub hold: bool,
+    /// Undo an upgrade that was held, was interrupted or has failed.
+    #[arg(long, conflicts_with = "hold")]
+    pub rollback: bool,
+    /// How long each service may take to become healthy.
+    #[arg(long, default_value = "2m", value_parser = super::duration, value_name = "TIME")]
+    pub timeout: Duration,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  clusterctl uninstall ssh://root@d
+
+If the context's cluster goes on, each machine is first drained and taken out of it. Docker stays.")]
+pub struct UninstallArgs {
+    /// The machines, as the context lists them.
+    #[arg(required = true, value_name = "ssh://HOST")]
+    pub machines: Vec<SshAddress>,
+    /// Also delete their volumes, and the backups that upgrades have left.
+    #[arg(long)]
+    pub wipe: bool,
+    /// Don't drain them or tell the cluster, which then counts them as down.
+    #[arg(long)]
+    pub force: bool,
+    /// Don't ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
 /// Options of the master that `init` and `join` install.
 #[derive(Debug, Args)]
 pub struct MachineMasterArgs {
     /// Name of the master. [default: its IP address]
     #[arg(long)]
     pub name: Option<String>,
-    /// Port of the REST API and the web UI.
-    #[arg(long, default_value_t = 8080, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
-    pub http_port: u16,
+    /// Port of the REST API and the web UI. [default: 8080; over SSH 5051]
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
+    pub http_port: Option<u16>,
     /// Port for connections from agents and other masters.
     #[arg(long, default_value_t = RPC_PORT, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     pub rpc_port: u16,
@@ -65,9 +173,16 @@ pub struct MachineMasterArgs {
     pub dns_port: u16,
 }
 
+fn join_target(text: &str) -> Result<JoinTarget, String> {
+    match text.starts_with("ssh:") {
+        true => text.parse().map(JoinTarget::Machine),
+        false => master_address(text).map(JoinTarget::Master),
+    }
+}
+
 fn master_address(text: &str) -> Result<SocketAddr, String> {
     let address = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, RPC_PORT)));
-    address.map_err(|_| "use an IP address, such as 10.0.0.1 or 10.0.0.1:5050".to_owned())
+    address.map_err(|_| "use an IP address, such as 10.0.0.1 or 10.0.0.1:5050, or ssh://HOST".to_owned())
 }
 
 #[cfg(test)]

@@ -33,6 +33,11 @@ pub fn default_log_filter(args: &AgentArgs) -> &'static str {
 
 /// Runs an agent until a stop signal arrives. Its tasks keep running.
 pub async fn run(args: AgentArgs) -> anyhow::Result<ExitCode> {
+    if args.remove_tasks {
+        agent::agent_loop::remove_everything(options(args, Vec::new())?).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    args.hold_level.into_iter().for_each(agent::held_level::hold);
     let count = args.hollow.count;
     ensure!(count.is_none() || args.runtime == RuntimeArg::Hollow, "--hollow needs --runtime hollow");
     if let Some(count) = count {

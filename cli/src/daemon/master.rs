@@ -59,6 +59,7 @@ pub async fn run(args: MasterArgs) -> anyhow::Result<ExitCode> {
             routing_scope: state::RoutingScope::Declared,
             is_network_on_demand: false,
             relay_limit: args.relay_limit,
+            held_level: args.hold_level,
         },
         data_dir: args.data_dir,
         start: start(args.bootstrap, args.join),

@@ -1,5 +1,6 @@
 //! What the program needs of its process and machine: memory, signals, name lookups and files.
 
+#[cfg(feature = "servers")]
 pub mod allocator;
 pub mod ended_by_signal;
 pub mod git;
@@ -7,4 +8,6 @@ pub mod hidden_tokens;
 pub mod local_docker;
 pub mod local_port;
 pub mod name_lookup;
+pub mod release;
+pub mod ssh;
 pub mod text_file;

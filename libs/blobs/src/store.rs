@@ -32,6 +32,7 @@ pub struct BlockStore {
     root: PathBuf,
     /// The share of the disk that is to stay free.
     headroom: f64,
+    is_compact: bool,
     /// Keeps trees from being added or opened while blocks are removed.
     collecting: RwLock<()>,
     /// By their directories.
@@ -56,7 +57,12 @@ pub struct LocalTree {
 impl BlockStore {
     /// Returns the store in a directory, which is created when it is first needed.
     pub fn new(root: PathBuf, headroom: f64) -> Self {
-        Self { root, headroom, collecting: RwLock::default(), groups: Mutex::default() }
+        Self { root, headroom, is_compact: true, collecting: RwLock::default(), groups: Mutex::default() }
+    }
+
+    /// Sets whether packs and unpacked copies may take the place of a file for each block, which is all that 0.4 reads.
+    pub fn compact(self, is_compact: bool) -> Self {
+        Self { is_compact, ..self }
     }
 
     /// Whether it has no trees.
@@ -170,7 +176,7 @@ impl BlockStore {
         let mut pack = Vec::new();
         let added = blocks.try_for_each(|block| {
             let (hash, data) = block?;
-            if data.len() >= SMALL_BLOCK_BYTES {
+            if data.len() >= SMALL_BLOCK_BYTES || !self.is_compact && !data.is_empty() {
                 // The lock keeps a collection from removing the unfinished file.
                 let files = group.lock();
                 self.put(&files.own_file(hash), &data)?;

@@ -125,7 +125,11 @@ impl DockerRuntime {
         let info = api.info().await.map_err(errors::runtime_error)?;
         let engine = EngineTraits::of(&info, &version);
         let has_systemd_cgroups = info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD);
-        if info.cgroup_driver.is_some() && !engine.is_podman && !engine.is_rootless {
+        if info.cgroup_driver.is_some()
+            && !engine.is_podman
+            && !engine.is_rootless
+            && crate::held_level::since_0_5()
+        {
             join_containers(has_systemd_cgroups);
         }
         Ok(Self {

@@ -25,16 +25,21 @@ use super::{
     AGENT, AGENT_DATA, Installation, MASTER, MASTER_DATA, START_TIMEOUT, Service, ensure_root, poll,
     systemctl, with_defaults,
 };
+use crate::args::machine::{JoinTarget, SshInstallArgs};
 use crate::args::{Cli, INSTALLED_SOCKET, InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT, Verb};
 use crate::output::terminal;
 
 /// How long a service may take to become part of the cluster. A new master first copies the whole state.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const ROOT: &str = "/";
+const HTTP_PORT: u16 = 8080;
+const ONLY_OVER_SSH: &str = "--binary, --install-docker and --no-ingress are for ssh:// machines";
 
 /// Starts a new cluster on this machine.
 pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
-    let InitArgs { ip, ingress, master: options, restore, at } = args;
+    let InitArgs { ip, ingress, master: options, restore, at, .. } = args;
+    ensure!(args.ssh == SshInstallArgs::default(), ONLY_OVER_SSH);
+    let ip = ip.as_ref().context("--ip is missing")?;
     check_address(*ip)?;
     let first = master(*ip, options, restore.is_none().then(|| "--bootstrap".to_owned()).as_slice())?;
     // With `bootstrap` left in its settings, a master that lost its disk would start a second, empty cluster.
@@ -66,8 +71,9 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let rpc = SocketAddr::new(*ip, options.rpc_port);
     start(&agent(*ip, rpc, &token, *ingress)?)?;
     wait_for_agent()?;
-    let http = SocketAddr::new(*ip, options.http_port);
-    let MachineMasterArgs { http_port, rpc_port, dns_port, .. } = options;
+    let http_port = options.http_port.unwrap_or(HTTP_PORT);
+    let http = SocketAddr::new(*ip, http_port);
+    let MachineMasterArgs { rpc_port, dns_port, .. } = options;
     let transfer_port = agent::options::TRANSFER_PORT;
     let contact = if rpc.port() == RPC_PORT { ip.to_string() } else { rpc.to_string() };
     terminal::announce(&format!(
@@ -84,7 +90,12 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
 
 /// Adds this machine to a cluster.
 pub fn join(args: &JoinArgs) -> anyhow::Result<ExitCode> {
-    let JoinArgs { address, token, .. } = args;
+    ensure!(args.ssh == SshInstallArgs::default(), ONLY_OVER_SSH);
+    let [JoinTarget::Master(address)] = &args.targets[..] else { bail!("name only one master") };
+    let token = args
+        .token
+        .as_ref()
+        .context("--token is missing: `clusterctl token create master --reusable` prints one")?;
     let ip = args.ip.or_else(|| dns::address_towards(address.ip()));
     let ip = ip.with_context(|| format!("this machine has no route to {}", address.ip()))?;
     check_address(ip)?;
@@ -122,7 +133,7 @@ fn master(ip: IpAddr, args: &MachineMasterArgs, start: &[String]) -> anyhow::Res
     let name = args.name.clone().unwrap_or_else(|| ip.to_string());
     let options = [
         format!("--name={name}"),
-        format!("--http={}", at(args.http_port)),
+        format!("--http={}", at(args.http_port.unwrap_or(HTTP_PORT))),
         format!("--rpc={}", at(args.rpc_port)),
         format!("--dns={}", at(args.dns_port)),
         "--tls=require".to_owned(),
@@ -211,11 +222,14 @@ fn check_ports(ip: IpAddr, args: &MachineMasterArgs) -> anyhow::Result<()> {
         format!("cannot listen on {} (choose another port with {option})", SocketAddr::new(ip, port))
     };
     // All stay open to the end, so that one port given twice is found too.
-    let _listeners =
-        [("--http-port", args.http_port), ("--rpc-port", args.rpc_port), ("--dns-port", args.dns_port)]
-            .into_iter()
-            .map(|(option, port)| TcpListener::bind((ip, port)).with_context(|| taken(option, port)))
-            .collect::<anyhow::Result<Vec<_>>>()?;
+    let _listeners = [
+        ("--http-port", args.http_port.unwrap_or(HTTP_PORT)),
+        ("--rpc-port", args.rpc_port),
+        ("--dns-port", args.dns_port),
+    ]
+    .into_iter()
+    .map(|(option, port)| TcpListener::bind((ip, port)).with_context(|| taken(option, port)))
+    .collect::<anyhow::Result<Vec<_>>>()?;
     UdpSocket::bind((ip, args.dns_port)).map(drop).with_context(|| taken("--dns-port", args.dns_port))
 }
 
@@ -274,6 +288,7 @@ mod tests {
     #[test]
     fn one_address_is_enough_for_the_settings_of_both_services() {
         let InitArgs { ip, master: options, .. } = init_args("--ip 10.0.0.1");
+        let ip = ip.unwrap();
         let expected = "name = 10.0.0.1\ndata-dir = /var/lib/gantry\nhttp = 10.0.0.1:8080\nrpc = 10.0.0.1:5050\n\
                         dns = 10.0.0.1:53\ntls = require\nsocket = /run/gantry/rest.sock\n";
         assert_eq!(master(ip, &options, &[]).unwrap().settings, expected);
@@ -286,7 +301,7 @@ mod tests {
         assert!(with_ingress.settings.contains("\ningress = true\n"));
 
         let InitArgs { ip, master: options, .. } = init_args("--ip fd00::1 --name m1 --http-port 80");
-        let settings = master(ip, &options, &["--bootstrap".to_owned()]).unwrap().settings;
+        let settings = master(ip.unwrap(), &options, &["--bootstrap".to_owned()]).unwrap().settings;
         for line in ["name = m1", "http = [fd00::1]:80", "bootstrap = true"] {
             assert!(settings.lines().any(|written| written == line), "{line}: {settings}");
         }
@@ -297,7 +312,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let args = init_args(&format!("--ip 127.0.0.1 --http-port {port}"));
-        let error = check_ports(args.ip, &args.master).unwrap_err().to_string();
+        let error = check_ports(args.ip.unwrap(), &args.master).unwrap_err().to_string();
         assert!(error.contains(&format!("127.0.0.1:{port}")) && error.contains("--http-port"), "{error}");
     }
 

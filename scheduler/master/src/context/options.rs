@@ -86,6 +86,8 @@ pub struct MasterOptions {
     pub is_network_on_demand: bool,
     /// MiB per second that are relayed between agents; 0 for no limit.
     pub relay_limit: u32,
+    /// A lower feature level that this master announces, which keeps the cluster from rising above it.
+    pub held_level: Option<u8>,
 }
 
 impl MasterOptions {
@@ -113,6 +115,7 @@ impl MasterOptions {
             routing_scope: RoutingScope::Declared,
             is_network_on_demand: false,
             relay_limit: RELAY_LIMIT,
+            held_level: None,
         }
     }
 
@@ -151,7 +154,7 @@ impl MasterOptions {
             http: self.advertised_http.clone(),
             rpc: reachable(self.rpc),
             dns: reachable(self.dns),
-            version: MasterInfo::own_version(),
+            version: self.held_level.map_or_else(MasterInfo::own_version, MasterInfo::held_version),
         }
     }
 }

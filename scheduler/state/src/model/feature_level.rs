@@ -108,7 +108,12 @@ impl fmt::Display for FeatureLevel {
 impl MasterInfo {
     /// Returns the version that masters of this program announce, with the level that they read.
     pub fn own_version() -> String {
-        format!("{}{ANNOUNCED}{}", env!("CARGO_PKG_VERSION"), FeatureLevel::NEWEST)
+        Self::held_version(u8::MAX)
+    }
+
+    /// Returns the version of a master that announces at most this level, so that its upgrade can be undone.
+    pub fn held_version(level: u8) -> String {
+        format!("{}{ANNOUNCED}{}", env!("CARGO_PKG_VERSION"), level.min(FeatureLevel::NEWEST.0))
     }
 
     /// Returns the level that this master reads.

@@ -98,6 +98,18 @@ impl VirtualMachine {
         command
     }
 
+    /// Returns an SSH configuration in which this is the host `machine`.
+    pub fn ssh_config(&self) -> String {
+        let address = self.forwarded[&SSH_PORT];
+        format!(
+            "Host machine\nHostName {}\nPort {}\nUser root\nIdentityFile \"{}\"\nIdentitiesOnly yes\nBatchMode yes\n\
+             StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\n",
+            address.ip(),
+            address.port(),
+            self.key.display()
+        )
+    }
+
     /// Runs a shell script in `/root`, and returns its standard output. It ends at the first command that fails.
     pub fn run(&self, script: &str) -> anyhow::Result<String> {
         self.run_with_input(script, Stdio::null())

@@ -1,5 +1,6 @@
 //! `cargo xtask machine`: uses Gantry as it is installed, from the package, under systemd and with cgroup v2.
 
+mod laptop;
 mod limits;
 mod notes;
 
@@ -34,6 +35,9 @@ pub struct MachineArgs {
     /// Keep the machine running at the end, until Ctrl-C, and print how to log in.
     #[arg(long)]
     keep: bool,
+    /// Run only the steps over SSH: `init`, `reboot` and `uninstall`.
+    #[arg(long)]
+    only_ssh: bool,
 }
 
 /// Runs the test.
@@ -51,7 +55,10 @@ pub(super) fn check(options: &MachineArgs) -> anyhow::Result<()> {
     };
     stop::catch_signals();
     let mut machine = step("boot", || VirtualMachine::boot(&MACHINE, &scratch))?;
-    let result = run_steps(&mut machine, &package, &scratch);
+    let mut result = laptop::check(&machine, &package);
+    if !options.only_ssh {
+        result = result.and_then(|()| run_steps(&mut machine, &package, &scratch));
+    }
     if let Ok(journal) = machine.run("journalctl --no-pager") {
         fs::write(scratch.join("journal.log"), journal)?;
     }

@@ -1,0 +1,31 @@
+//! Tests of SSH addresses and of quoting.
+
+use super::*;
+
+#[test]
+fn an_address_is_printed_as_it_was_written() {
+    for text in
+        ["ssh://a", "ssh://ann@web-1.test:2222", "ssh://ann@corp@b", "ssh://[fd00::1]", "ssh://[::1]:22"]
+    {
+        assert_eq!(text.parse::<SshAddress>().unwrap().to_string(), text);
+    }
+}
+
+#[test]
+fn a_name_that_could_be_an_option_or_shell_code_is_rejected() {
+    for rest in [
+        "", "-V", "-l@a", "@a", "a b", "a;b", "$(b)", "`b`@a", "a/b", "a:", "a:0", "a:65536", "::1", "[a]",
+        "a\n",
+    ] {
+        assert!(format!("ssh://{rest}").parse::<SshAddress>().is_err(), "{rest}");
+    }
+}
+
+#[test]
+fn arguments_pass_the_login_shell_as_text() {
+    let args = ["a b", "it's", "$(echo x)", "`echo x`", "*", "", "-n", "x\ny", "\\\"; echo"];
+    // Shows what the login shell would start, so the test needs no root.
+    let line = format!("printf '%s|' {}", remote_line("true", &args));
+    let printed = String::from_utf8(Command::new("sh").args(["-c", &line]).output().unwrap().stdout).unwrap();
+    assert!(printed.ends_with(&format!("true|sh|{}|", args.join("|"))), "{printed}");
+}

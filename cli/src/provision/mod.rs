@@ -1,0 +1,58 @@
+//! Installs, upgrades and removes Gantry on other machines, over SSH.
+//!
+//! The client keeps no record of its progress. Each run reads the machines ([`machine`]) and decides what is left ([`layout`],
+//! [`upgrade_plan`]), and every step can be repeated, so the same command continues after an interruption.
+
+mod binary;
+mod install;
+mod layout;
+mod machine;
+#[cfg(test)]
+mod tests;
+mod uninstall;
+mod upgrade;
+mod upgrade_plan;
+
+use std::io::{self, IsTerminal};
+use std::process::ExitCode;
+
+use anyhow::{bail, ensure};
+
+use crate::args::{ClientArgs, Verb};
+use crate::contexts::Context;
+use crate::host::ssh::SshAddress;
+use crate::output::terminal;
+
+/// Whether a verb is one for [`run`].
+pub fn handles(verb: &Verb) -> bool {
+    match verb {
+        Verb::Init(args) => !args.machines.is_empty(),
+        Verb::Join(args) => !args.machines().is_empty(),
+        _ => matches!(verb, Verb::Upgrade(_) | Verb::Uninstall(_)),
+    }
+}
+
+pub fn run(client: &ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
+    match verb {
+        Verb::Init(args) => install::init(client, &args)?,
+        Verb::Join(args) => install::join(client, &args)?,
+        Verb::Upgrade(args) => upgrade::run(client, &args)?,
+        Verb::Uninstall(args) => uninstall::run(client, &args)?,
+        _ => bail!("this verb changes no machine"),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn addresses_in(context: &Context) -> Vec<SshAddress> {
+    context.machines.iter().filter_map(|machine| machine.ssh.parse().ok()).collect()
+}
+
+/// Fails unless a person agrees. Scripts agree with `flag`.
+fn require_consent(question: &str, flag: &str) -> anyhow::Result<()> {
+    ensure!(io::stdin().is_terminal(), "{question} Add {flag} to agree. Nothing was changed");
+    terminal::print_error(&format!("{question} [y/N]"));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "nothing was changed");
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! Tests of the decisions of `init`, `join` and `upgrade`.
+
+use serde_json::json;
+
+use super::layout::{Facts, address_choices};
+use super::upgrade_plan::Service::{Agent, Master};
+use super::upgrade_plan::{ClusterView, is_downgrade};
+
+fn facts(lines: &str) -> Facts {
+    Facts::parse(&lines.replace(", ", "\n"), 1000)
+}
+
+#[test]
+fn a_private_network_of_all_machines_is_tried_first() {
+    let choices = |first, second| format!("{:?}", address_choices(&[&facts(first), &facts(second)]));
+    let both = "address 203.0.113.1, address 10.0.0.1";
+    assert_eq!(
+        choices(both, "address 192.168.0.2, address 10.0.0.2, address 198.51.100.2"),
+        "[[10.0.0.1, 10.0.0.2], [203.0.113.1, 198.51.100.2]]"
+    );
+    assert!(choices(both, "address 198.51.100.2").starts_with("[[203.0.113.1, 198.51.100.2]"));
+    let behind_nat =
+        choices("address 10.0.2.15, address 192.168.56.1", "address 10.0.2.15, address 192.168.56.2");
+    assert_eq!(behind_nat, "[[192.168.56.1, 192.168.56.2]]");
+    assert_eq!(choices("address 10.0.0.9, agent 203.0.113.9", both), "[[203.0.113.9, 203.0.113.1]]");
+    assert_eq!(choices(both, "address fd00::2"), "[]");
+}
+
+#[test]
+fn a_listener_takes_a_port_only_at_its_address() {
+    let machine = facts("listener 127.0.0.53%lo:53, listener *:80, listener [::]:81, listener 10.0.0.1:82");
+    let taken = [53, 80, 81, 82, 83].map(|port| machine.is_port_taken("10.0.0.1".parse().ok(), port));
+    assert_eq!(taken, [false, true, true, true, false]);
+    assert!(machine.is_port_taken(None, 53));
+}
+
+#[test]
+fn clocks_are_compared_between_machines_and_not_with_the_client() {
+    let first = facts("hostname a, time 5000");
+    assert!(facts("time 5060, lacks docker, docker-stopped").problems(&first).is_empty());
+    assert!(facts("time 4939").problems(&first)[0].contains("by 61 s"));
+    let unfit = facts("time 5000, hostname localhost, lacks systemd, docker-stopped, old-data /d");
+    assert_eq!(unfit.problems(&first).len(), 4);
+}
+
+/// `a` leads.
+fn view(down: &str) -> ClusterView {
+    let master = |(name, level): (&str, u8)| {
+        let fields = json!({"id": 1, "name": name, "role": "voter", "leader": name == "a", "reachable": name != down,
+            "version": format!("0.5.0+level.{level}")});
+        serde_json::from_value(fields).unwrap()
+    };
+    ClusterView { masters: [("a", 17), ("b", 16), ("c", 17)].map(master).into(), agents: Vec::new() }
+}
+
+#[test]
+fn no_agent_is_ever_newer_than_a_master_and_the_leader_restarts_last() {
+    let machines = [
+        "master a, agent 10.0.0.1, switched master, switched agent",
+        "master b, switched master",
+        "master c",
+    ]
+    .map(facts);
+    let machines = machines.each_ref();
+    assert_eq!(view("").upgrade_order(&machines), [(1, Master), (2, Master), (0, Master), (0, Agent)]);
+    assert_eq!(view("").rollback_order(&machines), [(0, Agent), (1, Master), (0, Master)]);
+    assert_eq!(view("c").upgrade_order(&machines)[0], (2, Master));
+    assert_eq!(machines.map(|machine| view("c").can_spare(machine)), [false, false, true]);
+    assert_eq!(view("").other_masters(&machines[1..]), ["a"]);
+    assert_eq!(view("").feature_level(), Some(16));
+}
+
+#[test]
+fn versions_are_compared_by_number() {
+    assert!(is_downgrade("0.10.0", "0.9.9"));
+    assert!(!is_downgrade("0.9.9", "0.10.0") && !is_downgrade("0.5.0-rc1", "0.5.0"));
+}

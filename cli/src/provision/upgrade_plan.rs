@@ -1,0 +1,141 @@
+//! Decides whether services are healthy, and in which order they restart. Pure.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+use anyhow::ensure;
+use api::{AgentDetails, MasterDetails};
+
+use super::layout::Facts;
+
+/// A master that lacks no more log entries has caught up, as for the promotion of a learner.
+const MAX_BEHIND: u64 = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    Master,
+    Agent,
+}
+
+impl Service {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Master => "master",
+            Self::Agent => "agent",
+        }
+    }
+
+    /// Whether it may be running the binary of an unfinished upgrade.
+    pub fn is_switched(self, machine: &Facts) -> bool {
+        machine.switched.iter().any(|name| name == self.name())
+    }
+}
+
+/// The masters and agents, as the leader lists them.
+#[derive(Debug, Default)]
+pub struct ClusterView {
+    pub masters: Vec<MasterDetails>,
+    pub agents: Vec<AgentDetails>,
+}
+
+impl ClusterView {
+    pub fn master_of(&self, machine: &Facts) -> Option<&MasterDetails> {
+        // Another cluster may use the same names.
+        let rpc = machine.master_rpc.filter(|rpc| !rpc.ip().is_unspecified()).map(|rpc| rpc.to_string());
+        let named =
+            self.masters.iter().filter(|master| master.name.is_some() && master.name == machine.master);
+        named.filter(|master| rpc.is_none() || master.rpc == rpc).max_by_key(|master| master.id)
+    }
+
+    /// A machine that was reinstalled may also have a lost agent.
+    pub fn agent_of(&self, machine: &Facts) -> Option<&AgentDetails> {
+        let ip = machine.agent?.to_string();
+        self.agents.iter().filter(|agent| agent.ip == ip).max_by_key(|agent| is_connected(agent))
+    }
+
+    pub fn has_name(&self, name: &str) -> bool {
+        self.masters
+            .iter()
+            .any(|master| master.name.as_deref() == Some(name) && master.reachable == Some(true))
+            || self.agents.iter().any(|agent| agent.hostname == name && is_connected(agent))
+    }
+
+    /// Returns the release that a service has last reported, if the cluster knows the service.
+    pub fn version_of(&self, machine: &Facts, service: Service) -> Option<&str> {
+        let version = match service {
+            Service::Master => self.master_of(machine)?.version.as_ref()?,
+            Service::Agent => &self.agent_of(machine)?.version,
+        };
+        version.split('+').next()
+    }
+
+    /// Returns the cluster's feature level. Masters before 0.3 announce none.
+    pub fn feature_level(&self) -> Option<u8> {
+        self.masters
+            .iter()
+            .map(|master| master.version.as_ref()?.split_once("+level.")?.1.parse().ok())
+            .min()?
+    }
+
+    pub fn check_ready(&self, machine: &Facts, service: Service) -> anyhow::Result<()> {
+        let is_ready = match service {
+            Service::Master => self.master_of(machine).is_some_and(is_in_sync),
+            Service::Agent => self.agent_of(machine).is_some_and(is_connected),
+        };
+        ensure!(is_ready, "the {} on {} is not ready", service.name(), machine.hostname);
+        Ok(())
+    }
+
+    /// Whether the master of this machine can stop without costing a majority that the cluster has.
+    pub fn can_spare(&self, machine: &Facts) -> bool {
+        self.masters.iter().filter(|master| master.name != machine.master).all(is_in_sync)
+    }
+
+    /// Returns the names of the masters that are on none of these machines.
+    pub fn other_masters(&self, machines: &[&Facts]) -> Vec<&str> {
+        let names = self.masters.iter().filter_map(|master| master.name.as_deref());
+        names.filter(|name| !machines.iter().any(|machine| machine.master.as_deref() == Some(name))).collect()
+    }
+
+    /// Returns the services with the indexes of their machines: followers, the leader, then agents, because a leader refuses
+    /// agents that are newer than itself.
+    pub fn upgrade_order(&self, machines: &[&Facts]) -> Vec<(usize, Service)> {
+        let mut steps = Vec::new();
+        for (index, machine) in machines.iter().enumerate() {
+            steps.extend(machine.master.is_some().then_some((index, Service::Master)));
+            steps.extend(machine.agent.is_some().then_some((index, Service::Agent)));
+        }
+        steps.sort_by_key(|(index, service)| {
+            // One that an interrupted run has left stopped comes first, since no other can be spared.
+            let master = self.master_of(machines[*index]);
+            (
+                *service == Service::Agent,
+                master.is_some_and(is_in_sync),
+                master.is_some_and(|master| master.leader),
+            )
+        });
+        steps
+    }
+
+    /// Returns the switched services, agents first.
+    pub fn rollback_order(&self, machines: &[&Facts]) -> Vec<(usize, Service)> {
+        let mut steps = self.upgrade_order(machines);
+        steps.retain(|(index, service)| service.is_switched(machines[*index]));
+        steps.sort_by_key(|(_, service)| *service == Service::Master);
+        steps
+    }
+}
+
+fn is_in_sync(master: &MasterDetails) -> bool {
+    master.role == "voter" && master.reachable == Some(true) && master.behind.unwrap_or(0) <= MAX_BEHIND
+}
+
+fn is_connected(agent: &AgentDetails) -> bool {
+    agent.presence == "connected" && agent.silent_seconds.is_none()
+}
+
+pub fn is_downgrade(from: &str, to: &str) -> bool {
+    let numbers = |version: &str| -> Vec<u64> {
+        version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
+    };
+    numbers(to) < numbers(from)
+}
