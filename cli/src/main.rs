@@ -60,7 +60,7 @@ fn main() -> ExitCode {
 
 /// Parses the command line with the options of its settings file. Ends the process if an option is not valid.
 fn parse() -> anyhow::Result<(Cli, ArgMatches)> {
-    let args = std::env::args_os().collect();
+    let args = args::slurm::of_link(std::env::args_os().collect());
     #[cfg(target_os = "linux")]
     if let Err(error) = hidden_tokens::hide() {
         terminal::print_error(&format!(
@@ -97,6 +97,9 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             print!("{}", completion::script(shell));
             Ok(ExitCode::SUCCESS)
         }
+        Verb::Slurm(verb) => verbs::slurm::run(&cli.client, verb).inspect_err(|error| {
+            error.downcast_ref().into_iter().for_each(|error| exit_with(error));
+        }),
         Verb::Complete { words } => Ok(completion::complete(words)),
         Verb::Reference => {
             print!("{}", reference::page(Cli::command()));

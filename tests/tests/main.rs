@@ -42,6 +42,7 @@ mod restarts;
 mod results;
 mod security;
 mod shared_services;
+mod slurm;
 mod snapshots;
 mod store;
 mod submitters;

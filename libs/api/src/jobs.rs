@@ -117,6 +117,12 @@ described_objects! {
         pub created_at: JobTime,
         pub completed_at: Option<JobTime>,
         pub tasks: Vec<RunTaskInfo>,
+        /// Extension: its number, if its job has the label `GANTRY_NUMBERED`. The indexes of an array have the next ones.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub number: Option<u64>,
+        /// Extension: the indexes of a numbered array that neither run nor have succeeded.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub index_ranges: Vec<IndexRangeInfo>,
         /// Extension: how often its tasks were started.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub attempts: Option<u32>,
@@ -219,6 +225,9 @@ described_objects! {
         /// Extension: the container that has failed, if the job has sidecars or init containers.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub failed_container: Option<String>,
+        /// Extension, in a numbered run: `TIMEOUT`, `OUT_OF_MEMORY` or `MACHINE_LOST`, if that has ended it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub cause: Option<Keyword>,
         /// Extension: what has displaced it. That costs no attempt.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub eviction: Option<EvictionInfo>,
@@ -240,6 +249,15 @@ described_objects! {
         pub skipped: u32,
         /// The lowest 1,000 indexes that have failed.
         pub failed_indexes: Vec<u32>,
+    }
+
+    /// The indexes of an array from `first` to `last`.
+    #[schemars(inline)]
+    pub struct IndexRangeInfo {
+        pub first: u32,
+        pub last: u32,
+        /// `PENDING`, `FAILED` or `CANCELLED`.
+        pub status: Keyword,
     }
 
     /// Numbers of the instances of a run.

@@ -69,6 +69,7 @@ fn shares_entities(before: &State, state: &State) -> bool {
         cluster_id: _,
         root_version,
         next_agent: _,
+        last_run_number: _,
         last_master: _,
         masters,
         trust: _,

@@ -47,6 +47,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     if let Some(file) = args.results.collect_to.as_ref().filter(|path| path.exists() && !path.is_dir()) {
         return Err(anyhow!("--collect-to: {} is not a directory", file.display()));
     }
+    refuse_directives(args)?;
     let env = parameters_of(args).env;
     if let Err(wrong) = spec::job::check_parameters(&env) {
         return Err(anyhow!("--env: {}", text(wrong.list.first().map(|violation| &violation.message))));
@@ -142,6 +143,22 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
         }
     }
     ended
+}
+
+/// Fails if the command is a local script with `#SBATCH` lines, which would run without what they ask for.
+fn refuse_directives(args: &RunArgs) -> anyhow::Result<()> {
+    let words = args.command.iter().flat_map(|argument| argument.split_whitespace());
+    let program = words.take(2).find(|word| !matches!(word.rsplit('/').next(), Some("sh" | "bash")));
+    let Some(name) = args.file.as_deref().or(program) else { return Ok(()) };
+    let path = args.workdir.clone().filter(|_| args.file.is_none()).unwrap_or_default().join(name);
+    // Reading a pipe would use it up.
+    let script =
+        path.is_file().then(|| crate::host::text_file::read(&path).ok()).flatten().unwrap_or_default();
+    ensure!(
+        slurm::options::directives(&script).next().is_none(),
+        "{name} has #SBATCH lines, which only sbatch reads: `clusterctl slurm link DIRECTORY` creates that command"
+    );
+    Ok(())
 }
 
 /// Returns what the run has besides the definition of its job. The variables of a command are a part of that definition.

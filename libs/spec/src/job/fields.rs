@@ -104,6 +104,14 @@ const MEANINGS: &[(&str, &str)] = &[
         "stopAfterSeconds",
         "Time without a leader after which their agent ends the tasks, so that they have ended when others take their places; 0 is never. 300 without it in a job with `roles` whose policy is `ON_FAILURE` (15 with a `framework`), else never. Metronome does not have this field.",
     ),
+    (
+        "requeueExitCode",
+        "A task that exits with this code returns to the queue with a new time limit, and uses no attempt. Metronome does not have this field.",
+    ),
+    (
+        "requeueInterrupted",
+        "Whether a task does so after an eviction, a drain or the loss of its machine. Without it, only after an eviction. Metronome does not have this field.",
+    ),
     ("taskKillGracePeriodSeconds", "Time from SIGTERM to SIGKILL."),
     ("maxRunSeconds", "A run that takes longer is stopped. Metronome does not have this field."),
     (

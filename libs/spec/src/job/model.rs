@@ -24,6 +24,12 @@ use crate::app::{DockerParameter, EnvValue, Network, PodContainer, Secret, TaskF
 /// The label of a job that is removed some time after its last run. Its value is `true`.
 pub const TEMPORARY_LABEL: &str = "GANTRY_TEMPORARY";
 
+/// The label of a job whose runs get numbers that the cluster never gives again. Its value is `true`.
+pub const NUMBERED_LABEL: &str = "GANTRY_NUMBERED";
+
+/// The variable in which the tasks of such a run find its number.
+pub const NUMBER_VARIABLE: &str = "GANTRY_RUN_NUMBER";
+
 /// A job as it is stored, run and shown.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, remote = "Self")]
@@ -241,6 +247,13 @@ pub struct RestartSpec {
     /// their places; 0 if they never do. A field of ours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_after_seconds: Option<u32>,
+    /// A task that exits with this code returns to the queue. A field of ours.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requeue_exit_code: Option<u32>,
+    /// Whether a task returns to the queue after an eviction, a drain or the loss of its machine; by default only after an
+    /// eviction. A field of ours.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requeue_interrupted: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -289,6 +302,11 @@ pub enum ConcurrencyPolicy {
 const RESTARTS_DEFAULT: u32 = 10;
 
 impl RestartSpec {
+    /// Whether it says when tasks return to the queue, which masters before 0.5 cannot store.
+    pub fn has_requeue_rules(&self) -> bool {
+        self.requeue_exit_code.is_some() || self.requeue_interrupted.is_some()
+    }
+
     /// Whether the failure of an instance restarts only that one.
     pub fn is_alone(&self) -> bool {
         self.scope == Some(RestartScope::Instance)

@@ -292,6 +292,8 @@ const RESTART: &[SchemaField] = &[
     Optional("attempts", Schema::Integer(0)),
     Optional("scope", Schema::Choice(&["JOB", "INSTANCE"])),
     Optional("stopAfterSeconds", Schema::Integer(0)),
+    Optional("requeueExitCode", Schema::Integer(1)),
+    Optional("requeueInterrupted", Schema::Flag),
 ];
 
 const ROLE_RESTART: &[SchemaField] = &[

@@ -13,6 +13,13 @@ const INDEXES_SKIPPED: u64 = 1 << 32;
 /// other agent may have by then.
 const AGENTS_SKIPPED: u64 = 1 << 20;
 
+/// Skips the numbers that runs may have got after the old state: files are named after them.
+fn skip_run_numbers(state: &mut State) {
+    if state.last_run_number > 0 {
+        state.last_run_number += 10_000_000;
+    }
+}
+
 /// Returns the state as backups have it: without the key of the CA, encrypted as it is.
 pub fn without_keys(state: &State) -> State {
     let mut state = state.clone();
@@ -29,6 +36,7 @@ pub fn without_keys(state: &State) -> State {
 pub fn restored_state(mut state: State) -> State {
     state.index = state.index.saturating_add(INDEXES_SKIPPED);
     state.next_agent = state.next_agent.saturating_add(AGENTS_SKIPPED);
+    skip_run_numbers(&mut state);
     // The founder has id 1, even before its record is in the state.
     state.last_master = state.last_master.max(1).saturating_add(1);
     state.masters = MasterTable::default();
@@ -45,6 +53,7 @@ pub fn restored_state(mut state: State) -> State {
 /// Returns the state of a cluster that continues with only one of its masters, `name`. Its log continues
 /// where it ended.
 pub fn recovered_state(mut state: State, name: &str) -> State {
+    skip_run_numbers(&mut state);
     state.next_agent = state.next_agent.saturating_add(AGENTS_SKIPPED);
     state.doubt_volumes();
     state.pause_expiries();

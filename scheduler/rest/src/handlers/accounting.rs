@@ -14,6 +14,10 @@ use crate::responses::{json_stream, response};
 pub(crate) fn runs(api: &ApiContext, request: &ApiRequest) -> Response {
     let state = api.cluster.state();
     let mut runs = all_runs(&state, request.query.flag("ended", false));
+    if let Some(numbers) = request.query.get("numbers") {
+        let numbers: std::collections::BTreeSet<u64> = numbers.split(',').flat_map(str::parse).collect();
+        runs.retain(|run| numbers.range(run.info().numbers()).next().is_some());
+    }
     if let Some(name) = request.query.get("submitter") {
         runs.retain(|run| *run.info().submitter.name == *name);
     }

@@ -410,6 +410,16 @@ pub(crate) async fn stop(api: &ApiContext, request: &ApiRequest, job: &str, run:
     Ok(response::ok(&run_details(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
 }
 
+/// Cancels or requeues a run or some of its indexes, and responds without waiting for their tasks.
+pub(crate) async fn interrupt(api: &ApiContext, request: &ApiRequest, job: &str, run: &str) -> ApiResult {
+    let id = run_id(&job_id(job)?, run)?;
+    let indexes = request.query.get("indexes").map(str::parse).transpose();
+    let indexes = indexes.map_err(|error| ApiError::bad_request(format!("indexes: {error}")))?;
+    let requeues = request.query.flag("requeue", false);
+    execute(api, JobCommand::Interrupt { run: id.clone(), indexes, requeues }).await?;
+    Ok(response::ok(&run_details(&api.cluster.state(), &id, FieldSet::of(&request.query))?))
+}
+
 /// Returns the runs that wait for an agent, by job. With our own fields these are also runs that have started and wait for
 /// one that is lost or does not answer.
 pub(crate) fn queue(api: &ApiContext, request: &ApiRequest) -> Response {

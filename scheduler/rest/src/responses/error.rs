@@ -563,6 +563,8 @@ impl From<JobRefusal> for ApiError {
             | JobRefusal::Cycle
             | JobRefusal::TooManyDependencies(_)
             | JobRefusal::OverLimit(_)
+            | JobRefusal::Indivisible
+            | JobRefusal::NoIndex(_)
             | JobRefusal::NameTaken { .. } => Self::unprocessable(message),
             JobRefusal::JobExists
             | JobRefusal::ScheduleExists(_)

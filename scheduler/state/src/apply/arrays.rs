@@ -53,18 +53,27 @@ impl ApplyContext<'_> {
     pub(super) fn end_index(&mut self, id: &RunId, task: &Task, ending: &Ending, is_dropped: bool) {
         let (now, mut attempt) = (self.state.now, Attempt::clone(&self.attempt_of(task, ending)));
         let run = self.change_run(id, |run| {
-            let Some(array) = &run.info.array else { return };
-            let position = run.info.position_of(&task.id);
+            attempt.rank = run.info.position_of(&task.id);
+            // Any index of the batch may be the cause, so none fails for it. The first one is repeated by itself.
+            let is_cause_unknown = ending.passed.is_none() && !run.info.followers_of(&task.id).is_empty();
+            let Some(array) = run.info.array.as_mut().map(Arc::make_mut) else { return };
+            let position = array.end_batch(attempt.rank, ending.passed.unwrap_or(0).into());
             let attempts = array.running.get(&position).copied().unwrap_or_default();
-            (attempt.rank, attempt.instance) = (position, index_name(array.indexes.at(position)));
+            attempt.passed = position - attempt.rank;
+            attempt.instance = index_name(array.indexes.at(position));
+            let interruption = run.take_interruption(task, ending, attempts, now);
             let end = match ending.state {
+                _ if let Some(end) = interruption => end,
                 TaskState::Finished => IndexEnd::Succeeded,
+                _ if is_cause_unknown && run.stop.is_none() => {
+                    IndexEnd::Retried(now, IndexAttempts { is_too_long: false, ..attempts })
+                }
                 _ if attempts.is_too_long => {
                     attempt.message = "It took longer than maxRunSeconds".to_owned();
                     IndexEnd::Failed
                 }
                 _ if run.stop.is_some() => IndexEnd::Stopped,
-                _ if task.evicted.is_some() => IndexEnd::Retried(now, attempts),
+
                 _ => after_failure(run, attempts, is_dropped, now),
             };
             let attempt = Arc::new(attempt);

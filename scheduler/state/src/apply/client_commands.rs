@@ -132,7 +132,9 @@ impl ApplyContext<'_> {
             | JobCommand::RemoveSchedule { job, .. }
             | JobCommand::Start { job, .. } => self.check_path(&job.path()),
             JobCommand::StartWith(request) => self.check_path(&request.job.path()),
-            JobCommand::Stop { run, .. } => self.check_path(&run.job.path()),
+            JobCommand::Stop { run, .. } | JobCommand::Interrupt { run, .. } => {
+                self.check_path(&run.job.path())
+            }
             _ => self.check_path("/"),
         }
     }
@@ -514,7 +516,12 @@ impl State {
     /// Returns what a job uses: its active runs and the `next` one, but not less than one run of its definition, so that it can
     /// always start one. Runs that wait for a limit do not count.
     pub(crate) fn use_of_job(&self, job: &Job, next: Option<&Job>) -> Use {
-        let one_run = use_of_run(job);
+        // Workflow tools leave thousands of such jobs, which are kept only to be listed.
+        let is_spent = job.labels.contains_key(spec::job::TEMPORARY_LABEL)
+            && self
+                .job(&job.id)
+                .is_some_and(|entry| entry.ended_runs().iter().any(|run| run.info.number.is_some()));
+        let one_run = if is_spent { Use::default() } else { use_of_run(job) };
         let active = self.runs_of(&job.id).filter(|run| run.is_limited()).map(|run| &*run.job);
         // Runs with roles have tasks one after the other.
         let (gangs, others): (Vec<&Job>, Vec<&Job>) =

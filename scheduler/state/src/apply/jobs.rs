@@ -54,6 +54,9 @@ impl ApplyContext<'_> {
                 return Ok(self.start_planned_run(&job, planned_for));
             }
             JobCommand::Stop { run, reason } => self.stop_run(&run, reason)?,
+            JobCommand::Interrupt { run, indexes, requeues } => {
+                self.interrupt_run(&run, indexes.as_ref(), requeues)?
+            }
             JobCommand::Place(placements) => self.place_runs(&placements),
             JobCommand::PlaceGang(placement) => self.place_gang(&placement),
             JobCommand::ContinueGang { run } => self.continue_gang(&run),

@@ -28,6 +28,7 @@ mod network;
 mod placements;
 mod releases;
 mod reports;
+mod requeue;
 mod resident;
 mod restart_together;
 mod route_claims;

@@ -31,7 +31,7 @@ impl PositionSet {
         })
     }
 
-    fn insert(&mut self, position: u32) {
+    pub(crate) fn insert(&mut self, position: u32) {
         let (word, bit) =
             (self.words.entry(position / u64::BITS).or_insert(0), 1_u64 << (position % u64::BITS));
         self.count += u32::from(*word & bit == 0);

@@ -298,13 +298,15 @@ pub enum KillReason {
     VolumesHeld,
     /// The task restarts in place, and has crashed while a release watched it.
     Crashed,
+    /// A user has cancelled its work, so there is nothing to save.
+    Cancelled,
 }
 
 impl KillReason {
     /// Returns the reason as it follows "the task is to end" or "killed".
     pub fn text(self) -> &'static str {
         match self {
-            Self::Requested => "on request",
+            Self::Requested | Self::Cancelled => "on request",
             Self::Surplus => "since its app needs fewer tasks",
             Self::Outdated => "since its app was changed or restarted",
             Self::Removed => "since its app was removed",

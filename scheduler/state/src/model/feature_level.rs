@@ -186,6 +186,13 @@ impl Command {
             Command::Group(GroupCommand::Deploy(change)) if sets_field_of_0_5(&change.deploy) => {
                 FeatureLevel::LEVEL_17
             }
+            Command::Job(JobCommand::Interrupt { .. }) => FeatureLevel::LEVEL_17,
+            Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. })
+            | Command::ChangeJob { change: JobCommand::Update { job, .. }, .. }
+                if job.run.restart.has_requeue_rules() =>
+            {
+                FeatureLevel::LEVEL_17
+            }
             Command::Deploy(deploy) if sets_new_field(deploy) => FeatureLevel::LEVEL_16,
             Command::Deploy(deploy) => added_in_0_3(deploy.put.iter().any(|put| put.app.0.has_extensions())),
             Command::Place(placements) => added_in_0_3(placements.iter().any(|one| !one.devices.is_empty())),

@@ -47,6 +47,8 @@ pub enum JobCommand {
     Miss { job: JobId, starts: MissedStarts },
     /// Ends tasks of an array that have run for longer than `maxRunSeconds`.
     TimeOut { tasks: Vec<TaskId> },
+    /// Cancels a run without roles, or some of its indexes, without notice. With `requeues` their tasks return to the queue.
+    Interrupt { run: RunId, indexes: Option<spec::job::ArrayIndexes>, requeues: bool },
 }
 
 /// A request for a run.
@@ -191,6 +193,10 @@ pub enum JobRefusal {
     NoFailedIndexes,
     #[error("The job has other indexes than its last run: start a whole run, or change them back")]
     OtherIndexes,
+    #[error("A run with roles or batches can only be stopped as a whole")]
+    Indivisible,
+    #[error("The run has no index {0}")]
+    NoIndex(u32),
     #[error("The job has {0} active runs already")]
     TooManyRuns(usize),
     #[error("The run does not fit: {0}, or start the run again when others have ended")]

@@ -128,6 +128,8 @@ pub struct State {
     pub root_version: Timestamp,
     /// Number of the next agent to register.
     pub next_agent: u64,
+    /// Highest number that a run or an index was given; numbers are never reused.
+    pub last_run_number: u64,
     /// Highest number that a master was given; numbers are never reused.
     pub last_master: u64,
     /// Every master that was added and not removed.

@@ -62,6 +62,7 @@ impl State {
             cluster_id: self.cluster_id,
             root_version: self.root_version,
             next_agent: self.next_agent,
+            last_run_number: self.last_run_number,
             last_master: self.last_master,
             masters: self.masters.clone(),
             trust: self.trust.clone(),

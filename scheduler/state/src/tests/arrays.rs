@@ -79,3 +79,28 @@ fn a_rerun_has_the_indexes_that_failed_or_were_stopped() {
     assert_eq!(test.outcomes("sweep"), [RunOutcome::Succeeded, RunOutcome::Stopped(StopReason::Requested)]);
     assert_eq!(test.rerun("sweep"), Outcome::Refused(RefusalReason::Job(JobRefusal::NoFailedIndexes)));
 }
+
+/// Leaves a numbered array with an index that was lost, one that is being requeued, and one that is cancelled.
+pub(super) fn use_interrupts(test: &mut TestState) -> RunId {
+    let fields = json!({"array": {"indexes": "0-2"}, "labels": {"GANTRY_NUMBERED": "true", "GANTRY_TEMPORARY": "true"}});
+    let run = json!({"cpus": 0.01, "restart": {"policy": "NEVER", "requeueExitCode": 75, "requeueInterrupted": false}});
+    test.run_job(JobCommand::Create { job: job("numbered", fields, run) });
+    let run = test.start("numbered");
+    test.run_index(&run, TaskState::Gone);
+    test.place_run(&run);
+    for (index, requeues) in [("1", true), ("2", false)] {
+        test.run_job(JobCommand::Interrupt { run: run.clone(), indexes: index.parse().ok(), requeues });
+    }
+    run
+}
+
+#[test]
+fn a_cancellation_overrides_a_requeue_and_the_ended_job_counts_against_no_limit() {
+    let mut test = TestState::with_jobs([]);
+    let run = use_interrupts(&mut test);
+    let info = test.state.runs[&run].info.clone();
+    assert_eq!((info.numbers(), info.attempts[0].cause), (1..5, Some(crate::AttemptCause::MachineLost)));
+    test.run_job(JobCommand::Interrupt { run, indexes: None, requeues: false });
+    test.report_state(&info.task_id(1, 1), TaskState::Killed);
+    assert!(test.state.runs.is_empty() && test.state.group_use.is_empty());
+}

@@ -59,6 +59,7 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
     if level >= FeatureLevel::LEVEL_17 {
         super::volume_transfers::use_set_aside(&mut test);
         super::store::use_content_ids(&mut test);
+        super::arrays::use_interrupts(&mut test);
         super::group_releases::use_releases(&mut test);
         super::certificates::use_dns_job_and_proxies(&mut test);
         super::certificates::use_postponement(&mut test);

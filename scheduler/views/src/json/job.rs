@@ -94,6 +94,8 @@ pub fn new_run(info: &RunInfo, fields: FieldSet) -> RunDetails {
         id: info.id.name().to_owned(),
         job_id: info.id.job.to_string(),
         status: "INITIAL".into(),
+        number: info.number.filter(|_| fields.is_extended()),
+        index_ranges: fields.extension(|| index_ranges(info)).unwrap_or_default(),
         created_at: JobTime(info.created_at),
         tasks: evicted.map(|it| evicted_task(it)).chain(attempts).collect(),
         attempts: fields.extension(|| info.attempts_count),
@@ -104,6 +106,24 @@ pub fn new_run(info: &RunInfo, fields: FieldSet) -> RunDetails {
         triggered_by: fields.extension(|| info.triggered_by.as_ref().map(RunId::to_string)).flatten(),
         ..RunDetails::default()
     }
+}
+
+fn index_ranges(info: &RunInfo) -> Vec<api::IndexRangeInfo> {
+    let Some(array) = info.array.as_ref().filter(|_| info.number.is_some()) else { return Vec::new() };
+    let pending = array.queued.iter().chain(array.delayed.keys().map(|(_, position)| *position));
+    let mut statuses: std::collections::BTreeMap<_, _> =
+        pending.map(|position| (position, "PENDING")).collect();
+    statuses.extend(array.failed.iter().map(|position| (position, "FAILED")));
+    statuses.extend(info.cancelled.iter().map(|position| (position, "CANCELLED")));
+    let range = |first, last, status: &'static str| api::IndexRangeInfo {
+        first: array.indexes.at(first),
+        last: array.indexes.at(last),
+        status: status.into(),
+    };
+    let statuses = Vec::from_iter(statuses);
+    let ranges = statuses.chunk_by(|a, b| a.0 + 1 == b.0 && a.1 == b.1);
+    let rest = (array.next < array.indexes.count()).then(|| range(array.next, u32::MAX, "PENDING"));
+    ranges.map(|same| range(same[0].0, same[same.len() - 1].0, same[0].1)).chain(rest).collect()
 }
 
 fn array_info(array: &ArrayProgress) -> ArrayInfo {
@@ -216,6 +236,11 @@ fn ended_task(info: &RunInfo, attempt: &Attempt, fields: FieldSet) -> RunTaskInf
         agent_id: fields.extension(|| attempt.agent.to_string()),
         log: fields.extension(|| log_path(&id)),
         progress: None,
+        cause: attempt.cause.filter(|_| fields.is_extended()).map(|cause| match cause {
+            state::AttemptCause::TooLong => "TIMEOUT".into(),
+            state::AttemptCause::OutOfMemory => "OUT_OF_MEMORY".into(),
+            state::AttemptCause::MachineLost => "MACHINE_LOST".into(),
+        }),
         instance: fields.extension(|| attempt.instance.clone()).filter(|name| !name.is_empty()),
         containers: Vec::new(),
         failed_container: fields.extension(|| attempt.container.clone()).flatten(),

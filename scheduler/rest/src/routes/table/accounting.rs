@@ -10,6 +10,7 @@ pub(super) static ROUTES: &[Route] = &[
             |call| Box::pin(async move { Ok(accounting::runs(call.api, call.request)) }))
             .returns::<Vec<api::RunSummary>>().query(&[
                 Field("ended", Flag, "Also those that have ended and are kept."),
+                Field("numbers", Text, "Only those that have one of these numbers, such as `7,12`, or an index with it."),
                 Field("submitter", Text, "Only those of the token with this name."),
                 STALE,
             ]),

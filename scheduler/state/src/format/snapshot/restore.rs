@@ -67,7 +67,14 @@ impl StateRestorer {
             SnapshotRecord::Store(record) => {
                 self.stored = store::restore(&mut self.state.store, record).unwrap_or(self.stored);
             }
-            SnapshotRecord::Groups(GroupsRecord { groups, apply_sets, root_changes, queue_counters }) => {
+            SnapshotRecord::Groups(GroupsRecord {
+                groups,
+                apply_sets,
+                root_changes,
+                queue_counters,
+                last_run_number,
+            }) => {
+                self.state.last_run_number = last_run_number;
                 self.state.queue_counters = queue_counters;
                 self.root_changes = Some(root_changes);
                 let entry = |group: Group| (group.id.clone(), Arc::new(group));

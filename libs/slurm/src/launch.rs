@@ -1,0 +1,125 @@
+//! What the task of a job starts: its script, variables and output files.
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+use spec::job::{ArrayIndexes, NUMBER_VARIABLE};
+
+use crate::Variables;
+use crate::values::WarningSignal;
+
+/// The variable with the JSON of a [`ScriptLaunch`]. Like any variable, it is hidden from those who may only view the job.
+pub const LAUNCH_VARIABLE: &str = "GANTRY_SLURM_LAUNCH";
+/// The exit code with which a task asks to be requeued.
+pub const REQUEUE_CODE: u8 = 213;
+/// Time from SIGTERM to SIGKILL.
+pub const GRACE_SECONDS: u32 = 10;
+
+/// A submission, as its task gets it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[allow(missing_docs, reason = "the fields are options of sbatch")]
+pub struct ScriptLaunch {
+    /// Without a script, the first argument is a program.
+    pub script: Option<String>,
+    pub arguments: Vec<String>,
+    pub directory: String,
+    pub variables: Variables,
+    pub files: OutputFiles,
+    pub indexes: Option<ArrayIndexes>,
+    pub limit_seconds: Option<u32>,
+    pub warning: Option<WarningSignal>,
+}
+
+/// The patterns of `--output` and `--error`, and `--open-mode`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the fields are options of sbatch")]
+pub struct OutputFiles {
+    pub output: Option<String>,
+    pub error: Option<String>,
+    pub appends: Option<bool>,
+}
+
+impl From<&crate::options::SubmitOptions> for OutputFiles {
+    fn from(options: &crate::options::SubmitOptions) -> Self {
+        let appends = options.open_mode.as_ref().map(|mode| mode == "append");
+        Self { output: options.output.clone(), error: options.error.clone(), appends }
+    }
+}
+
+/// Whether a variable describes the job in which it is set, and so must not pass to another one.
+pub fn is_of_job(name: &str) -> bool {
+    ["SLURM_", "SLURMD_", "GANTRY_", "MESOS_", "MARATHON_"].iter().any(|prefix| name.starts_with(prefix))
+        || ["HOST", "HOSTNAME", "CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES"].contains(&name)
+}
+
+impl ScriptLaunch {
+    /// Returns the variables of the script, given those of its task.
+    pub fn variables_in(&self, task: &Variables) -> anyhow::Result<Variables> {
+        let number = |name: &str| {
+            task.get(name)
+                .and_then(|text| text.parse::<u64>().ok())
+                .with_context(|| format!("{name} is not set"))
+        };
+        let mut all = task.clone();
+        all.remove(LAUNCH_VARIABLE);
+        all.extend(self.variables.clone());
+        let mut set = |name: &str, value: u64| all.insert(format!("SLURM_{name}"), value.to_string());
+        let mut id = number(NUMBER_VARIABLE)?;
+        if let Some(indexes) = &self.indexes {
+            let index = number("GANTRY_INDEX")?;
+            set("ARRAY_JOB_ID", id);
+            set("ARRAY_TASK_ID", index);
+            set("ARRAY_TASK_COUNT", indexes.count().into());
+            set("ARRAY_TASK_MIN", indexes.at(0).into());
+            set("ARRAY_TASK_MAX", indexes.at(u32::MAX).into());
+            set("ARRAY_TASK_STEP", (indexes.at(1) - indexes.at(0)).max(1).into());
+            id +=
+                1 + u64::from(indexes.position_of(index.try_into()?).context("the array lacks this index")?);
+        }
+        if let attempt @ 2.. = number("GANTRY_ATTEMPT")? {
+            set("RESTART_COUNT", attempt - 1);
+        }
+        for (names, value) in [
+            ("JOB_ID JOBID", id),
+            ("NTASKS NPROCS JOB_NUM_NODES NNODES TASKS_PER_NODE", 1),
+            ("NODEID PROCID LOCALID", 0),
+        ] {
+            names.split(' ').for_each(|name| _ = set(name, value));
+        }
+        let host = task.get("HOST").cloned().unwrap_or_default();
+        all.extend(
+            ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "SLURMD_NODENAME"]
+                .map(|name| (name.to_owned(), host.clone())),
+        );
+        Ok(all)
+    }
+}
+
+/// Fills in the pattern of an output file.
+pub fn file_name(pattern: &str, job: &Variables) -> anyhow::Result<String> {
+    let get = |name: &str| job.get(&format!("SLURM_{name}")).map(String::as_str);
+    let mut name = String::new();
+    let mut rest = pattern;
+    while let Some((before, after)) = rest.split_once('%') {
+        let (digits, after) = after.split_at(after.find(|c: char| !c.is_ascii_digit()).unwrap_or(0));
+        let mut letters = after.chars();
+        let padded = |number: Option<&str>| {
+            format!("{:0>1$}", number.unwrap_or_default(), digits.parse().unwrap_or(0).min(10))
+        };
+        name += before;
+        name += &match letters.next() {
+            Some('j' | 'J') => padded(get("JOB_ID")),
+            Some('A') => padded(get("ARRAY_JOB_ID").or(get("JOB_ID"))),
+            // Slurm's number for no index.
+            Some('a') => padded(get("ARRAY_TASK_ID").or(Some("4294967294"))),
+            Some('n' | 't') => padded(Some("0")),
+            Some('x') => get("JOB_NAME").unwrap_or_default().to_owned(),
+            Some('u') => get("JOB_USER").unwrap_or_default().to_owned(),
+            Some('N') => get("NODELIST").unwrap_or_default().to_owned(),
+            Some('%') => "%".to_owned(),
+            _ => anyhow::bail!("{pattern}: only %j, %J, %A, %a, %n, %t, %x, %u, %N and %% are supported"),
+        };
+        rest = letters.as_str();
+    }
+    Ok(name + rest)
+}

@@ -1,0 +1,180 @@
+//! Runs as Slurm's jobs: one row for each run or index, with its state.
+
+use std::collections::BTreeMap;
+
+use api::{RunSummary, RunTaskInfo};
+use base::time::Timestamp;
+use clap::{Args, ValueEnum};
+use spec::job::{ArrayIndexes, index_name};
+
+use crate::values::SlurmId;
+
+/// The state of a job. The alias is its short form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[value(rename_all = "SCREAMING_SNAKE_CASE")]
+#[allow(missing_docs, reason = "they are Slurm's")]
+pub enum SlurmState {
+    #[value(alias = "PD")]
+    Pending,
+    #[value(alias = "R")]
+    Running,
+    #[value(alias = "CD")]
+    Completed,
+    #[value(alias = "F")]
+    Failed,
+    #[value(alias = "CA")]
+    Cancelled,
+    #[value(alias = "TO")]
+    Timeout,
+    #[value(alias = "OOM")]
+    OutOfMemory,
+    #[value(alias = "NF")]
+    NodeFail,
+    #[value(alias = "PR")]
+    Preempted,
+    // Filters may name these, but no job has them.
+    #[value(aliases = ["CG", "CF", "CONFIGURING", "S", "SUSPENDED", "RQ", "REQUEUED"], hide = true)]
+    Completing,
+    All,
+}
+
+impl SlurmState {
+    /// Whether the job has not ended.
+    pub fn is_active(self) -> bool {
+        self <= Self::Running
+    }
+
+    pub(crate) fn name(self, is_short: bool) -> String {
+        let names = self.to_possible_value().unwrap_or_default();
+        names.get_name_and_aliases().nth(is_short.into()).unwrap_or_default().to_owned()
+    }
+
+    /// Returns the state of a run or an index with this status of the API, whose latest task is `task`.
+    fn of(status: &str, task: Option<&RunTaskInfo>) -> Self {
+        match (status, task.and_then(|task| task.cause.as_deref())) {
+            ("SUCCESS", _) => Self::Completed,
+            ("ACTIVE", _) => Self::Running,
+            ("STOPPED" | "FAILED", Some("TIMEOUT")) => Self::Timeout,
+            ("STOPPED" | "CANCELLED", _) => Self::Cancelled,
+            ("FAILED", Some("OUT_OF_MEMORY")) => Self::OutOfMemory,
+            ("FAILED", Some("MACHINE_LOST")) => Self::NodeFail,
+            ("FAILED", _) if task.is_some_and(|task| task.eviction.is_some()) => Self::Preempted,
+            ("FAILED", _) => Self::Failed,
+            _ => Self::Pending,
+        }
+    }
+}
+
+/// A run, or indexes of one.
+#[derive(Clone, Debug)]
+pub struct SlurmRow<'a> {
+    /// The run.
+    pub summary: &'a RunSummary,
+    /// The number of the run or of the index.
+    pub number: u64,
+    /// Several only if they wait.
+    pub indexes: Vec<u32>,
+    /// Its state.
+    pub state: SlurmState,
+    /// Its latest task, unless it waits or that is forgotten.
+    pub task: Option<&'a RunTaskInfo>,
+}
+
+/// Returns the rows of a run; none if it has no number.
+pub fn rows_of(summary: &RunSummary) -> Vec<SlurmRow<'_>> {
+    let run = &summary.run;
+    let Some(number) = run.number else { return Vec::new() };
+    let row = |number, indexes, status, task| {
+        let state = SlurmState::of(status, task);
+        SlurmRow { summary, number, indexes, state, task: task.filter(|_| state != SlurmState::Pending) }
+    };
+    let Some(indexes) = run.array.as_ref().and_then(|array| array.indexes.parse::<ArrayIndexes>().ok())
+    else {
+        return vec![row(number, Vec::new(), &*run.status, run.tasks.last())];
+    };
+    let tasks: BTreeMap<_, _> =
+        run.tasks.iter().filter_map(|task| Some((task.instance.as_deref()?, task))).collect();
+    let of_position = |position| {
+        let index = indexes.at(position);
+        let task = tasks.get(&*index_name(index)).copied();
+        let range = run.index_ranges.get(run.index_ranges.partition_point(|range| range.last < index));
+        let status = match range.filter(|range| range.first <= index).map(|range| &*range.status) {
+            None if task.is_none_or(|task| task.completed_at.is_some()) => "SUCCESS",
+            None | Some("PENDING") if run.completed_at.is_some() => "CANCELLED",
+            status => status.unwrap_or("ACTIVE"),
+        };
+        row(number + 1 + u64::from(position), vec![index], status, task)
+    };
+    (0..indexes.count()).map(of_position).collect()
+}
+
+/// Writes ascending indexes as ranges.
+pub fn index_ranges(indexes: &[u32]) -> Vec<String> {
+    let ranges = indexes.chunk_by(|a, b| a + 1 == *b).map(|range| match range {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => range[0].to_string(),
+    });
+    ranges.collect()
+}
+
+impl SlurmRow<'_> {
+    pub(crate) fn fact(&self, name: &str) -> String {
+        self.summary.labels.get(&format!("SLURM_{name}")).cloned().unwrap_or_default()
+    }
+
+    /// Whether an id stands for it.
+    pub fn has_id(&self, id: &SlurmId) -> bool {
+        let is_of_run = self.summary.run.number == Some(id.number);
+        match &id.indexes {
+            Some(named) => is_of_run && self.indexes.iter().any(|index| named.position_of(*index).is_some()),
+            None => is_of_run || self.number == id.number,
+        }
+    }
+
+    /// Returns its exit code. That of a failure is never 0.
+    pub fn exit_code(&self) -> i32 {
+        self.task.and_then(|task| task.exit_code?).unwrap_or((self.state == SlurmState::Failed).into())
+    }
+
+    pub(crate) fn end(&self) -> Option<Timestamp> {
+        self.task.and_then(|task| task.completed_at).or(self.summary.run.completed_at).map(|at| at.0)
+    }
+}
+
+/// The filters of `squeue`, `sacct` and `scancel`.
+#[derive(Debug, Default, PartialEq, Args)]
+pub struct RowFilter {
+    /// Only these ids.
+    #[arg(short, long, alias = "job", value_delimiter = ',')]
+    pub jobs: Vec<SlurmId>,
+    /// Only jobs of these users.
+    #[arg(short, long, value_delimiter = ',')]
+    pub user: Vec<String>,
+    /// Only your jobs.
+    #[arg(long)]
+    pub me: bool,
+    /// Only jobs with these names.
+    #[arg(short, long, alias = "jobname", value_delimiter = ',')]
+    name: Vec<String>,
+    /// Only jobs of these groups.
+    #[arg(short, long, value_delimiter = ',')]
+    partition: Vec<String>,
+    /// Only jobs in these states.
+    #[arg(short = 't', long, alias = "state", value_delimiter = ',', ignore_case = true)]
+    pub states: Vec<SlurmState>,
+}
+
+impl RowFilter {
+    /// Returns the rows that pass.
+    pub fn select<'a>(&self, runs: &'a [RunSummary]) -> Vec<SlurmRow<'a>> {
+        let passes = |row: &SlurmRow| {
+            let facts =
+                [(&self.user, "JOB_USER"), (&self.name, "JOB_NAME"), (&self.partition, "JOB_PARTITION")];
+            facts.iter().all(|(wanted, name)| wanted.is_empty() || wanted.contains(&row.fact(name)))
+                && (self.jobs.is_empty() || self.jobs.iter().any(|id| row.has_id(id)))
+                && (self.states.is_empty()
+                    || self.states.iter().any(|state| [row.state, SlurmState::All].contains(state)))
+        };
+        runs.iter().flat_map(rows_of).filter(passes).collect()
+    }
+}

@@ -1,0 +1,116 @@
+//! Slurm's notations for times, sizes, signals and job ids.
+
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use spec::job::{ArrayIndexes, JobArray, NoticeSignal};
+
+/// Lists have a row for each index.
+const INDEXES_MAX: u32 = 100_000;
+
+/// Reads `M`, `M:S`, `H:M:S`, `D-H`, `D-H:M` or `D-H:M:S` as seconds.
+pub fn seconds(text: &str) -> Option<u32> {
+    let (days, clock) = text.split_once('-').map_or((None, text), |(days, clock)| (Some(days), clock));
+    let units: &[u32] = match (days, clock.split(':').count()) {
+        (None, 1 | 2) => &[60, 1],
+        (_, 1..=3) => &[3600, 60, 1],
+        _ => return None,
+    };
+    let mut parts = clock.split(':').zip(units).chain(days.map(|days| (days, &86_400)));
+    parts.try_fold(0_u32, |sum, (part, unit)| sum.checked_add(part.parse::<u32>().ok()?.checked_mul(*unit)?))
+}
+
+/// Reads a time limit as seconds, rounded up to a minute as in Slurm. 0 is no limit.
+pub(crate) fn time_limit(text: &str) -> Result<u32, &'static str> {
+    let is_unlimited = ["unlimited", "infinite"].contains(&&*text.to_lowercase());
+    let limit = if is_unlimited { Some(0) } else { seconds(text) };
+    limit
+        .and_then(|limit| limit.checked_next_multiple_of(60))
+        .ok_or("write MINUTES, HH:MM:SS or DAYS-HH:MM:SS")
+}
+
+pub(crate) fn mebibytes(text: &str) -> Result<u32, &'static str> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let shift = match &*unit.to_uppercase() {
+        "K" | "KB" => 0,
+        "" | "M" | "MB" => 10,
+        "G" | "GB" => 20,
+        "T" | "TB" => 30,
+        _ => return Err("write a whole number with K, M, G or T"),
+    };
+    let size = number
+        .parse::<u32>()
+        .ok()
+        .and_then(|number| (u64::from(number) << shift).div_ceil(1024).try_into().ok());
+    size.filter(|size| *size > 0).ok_or("write the size that the job needs, such as 4G")
+}
+
+pub(crate) fn one(text: &str) -> Result<u32, &'static str> {
+    matches!(text, "1" | "1-1")
+        .then_some(1)
+        .ok_or("a job has one task on one node; for more, see --instances in `clusterctl run --help`")
+}
+
+pub(crate) fn gres(text: &str) -> Result<u32, &'static str> {
+    let count = if text == "gpu" { Some("1") } else { text.strip_prefix("gpu:") };
+    count.and_then(|count| count.parse().ok()).ok_or("only gpu:COUNT is supported")
+}
+
+pub(crate) fn array(text: &str) -> anyhow::Result<JobArray> {
+    let (indexes, parallel) = text.split_once('%').unwrap_or((text, "0"));
+    let indexes: ArrayIndexes = indexes.parse()?;
+    anyhow::ensure!(indexes.count() <= INDEXES_MAX, "at most {INDEXES_MAX} indexes are supported");
+    let max_parallel = Some(parallel.parse()?).filter(|count| *count > 0);
+    Ok(JobArray { indexes: Some(indexes), max_parallel, ..JobArray::default() })
+}
+
+/// The value of `--signal`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WarningSignal {
+    /// What is sent.
+    pub signal: NoticeSignal,
+    /// How long before the end.
+    pub seconds: u32,
+    /// Whether it goes to the script, instead of the commands of `srun`.
+    pub is_for_shell: bool,
+}
+
+impl FromStr for WarningSignal {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let (name, seconds) = text.split_once('@').unwrap_or((text, "60"));
+        let name = name.to_uppercase();
+        let signal = match name.trim_start_matches("B:").trim_start_matches("SIG") {
+            "HUP" | "1" => NoticeSignal::Sighup,
+            "INT" | "2" => NoticeSignal::Sigint,
+            "QUIT" | "3" => NoticeSignal::Sigquit,
+            "USR1" | "10" => NoticeSignal::Sigusr1,
+            "USR2" | "12" => NoticeSignal::Sigusr2,
+            "TERM" | "15" => NoticeSignal::Sigterm,
+            _ => anyhow::bail!("write [B:]SIGNAL[@SECONDS] with one of {}", NoticeSignal::NAMES.join(", ")),
+        };
+        Ok(Self { signal, seconds: seconds.parse()?, is_for_shell: name.starts_with("B:") })
+    }
+}
+
+/// `12`, `12_3` or `12_[3-9]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlurmId {
+    /// The number of a run, or of one of its indexes.
+    pub number: u64,
+    /// Some indexes of that run.
+    pub indexes: Option<ArrayIndexes>,
+}
+
+impl FromStr for SlurmId {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let (number, indexes) = match text.split_once('_') {
+            Some((number, indexes)) => (number, array(indexes.trim_matches(['[', ']']))?.indexes),
+            None => (text, None),
+        };
+        Ok(Self { number: number.parse()?, indexes })
+    }
+}

@@ -1,0 +1,52 @@
+#!/bin/bash
+# debian_slurm.sh ROOT COMMAND...: runs a command beside a one-node Slurm with accounting, from packages that are unpacked in ROOT.
+# Start it in an empty directory, and in PID, network and UTS namespaces of its own, with which the daemons end.
+set -eu
+root=$1; shift
+plugins=$(echo "$root"/usr/lib/*/slurm-wlm)
+export PATH=$root/usr/bin:$root/usr/sbin:$PATH LD_LIBRARY_PATH=$plugins:${plugins%/*} SLURM_CONF=$PWD/slurm.conf
+hostname localhost
+ip link set lo up
+# Without an address besides 127.0.0.1, Slurm resolves no name.
+ip address add 127.0.0.2/8 dev lo
+mkdir db state spool
+# The daemons go by their names.
+for name in slurmctld slurmd slurmstepd; do ln -sf $name-wlm "$root/usr/sbin/$name"; done
+retry() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.2; done; tail ./*.log >&2; exit 1; }
+listens() { (exec 3<>"/dev/tcp/127.0.0.1/$1"); }
+
+mungekey -c -k key
+munged -F -f --key-file key --socket "$PWD/munge" --pid-file munge.pid --seed-file seed >munge.log 2>&1 &
+mariadb-install-db --no-defaults --force --basedir="$root/usr" --datadir="$PWD/db" --innodb-log-file-size=8M >install.log 2>&1
+mariadbd --no-defaults --user=root --basedir="$root/usr" --datadir="$PWD/db" --socket="$PWD/db/s" --skip-grant-tables \
+    --innodb-log-file-size=8M --innodb-flush-log-at-trx-commit=0 >db.log 2>&1 &
+printf '%s\n' "AuthInfo=socket=$PWD/munge" "PluginDir=$plugins" SlurmUser=root | tee slurm.conf >slurmdbd.conf
+printf '%s\n' DbdHost=localhost "PidFile=$PWD/dbd.pid" StorageType=accounting_storage/mysql StorageHost=127.0.0.1 >>slurmdbd.conf
+chmod 600 slurmdbd.conf
+cat >>slurm.conf <<END
+ClusterName=test
+AccountingStoragePass=$PWD/munge
+SlurmctldHost=localhost
+StateSaveLocation=$PWD/state
+SlurmdSpoolDir=$PWD/spool
+SlurmctldPidFile=$PWD/ctld.pid
+SlurmdPidFile=$PWD/d.pid
+ProctrackType=proctrack/linuxproc
+MpiDefault=none
+SelectType=select/cons_tres
+SelectTypeParameters=CR_CPU
+SlurmdParameters=config_overrides
+SchedulerParameters=batch_sched_delay=0,sched_interval=1
+AccountingStorageType=accounting_storage/slurmdbd
+NodeName=localhost CPUs=8 RealMemory=8000
+PartitionName=lab Nodes=localhost Default=YES
+END
+echo CgroupPlugin=cgroup/v1 >cgroup.conf
+retry listens 3306
+slurmdbd -D >dbd.log 2>&1 &
+retry sacctmgr -i add cluster test
+slurmctld -D >ctld.log 2>&1 &
+retry listens 6817
+slurmd -D -d "$root/usr/sbin/slurmstepd" >d.log 2>&1 &
+retry sh -c 'sinfo -h -o %t | grep -x idle'
+"$@"

@@ -1,0 +1,41 @@
+#!/bin/bash
+# Warnings, requeues and refusals.
+set -eEu
+trap 'echo "line $LINENO: $BASH_COMMAND"; sacct; tail ./*.out' ERR
+export SBATCH_MEM_PER_NODE=128
+eventually() { for _ in $(seq 600); do "$@" && return; sleep 0.1; done; false; }
+is() { [ "$(sacct -nP -o State -j "$1" | xargs)" = "$2" ]; }
+refused() { if said=$("${@:2}" 2>&1); then false; else grep -qe "$1" <<<"$said"; fi; }
+
+# Only the step is warned: the signal would end the script. If the step starts too late for it, the next attempt gets another.
+cat >train.sbatch <<'END'
+#!/bin/bash
+#SBATCH --time 10 --signal USR1@597 --array 7 -o train.out
+grep -qx saved train.out && exec echo resumed
+srun sh -c 'trap "echo saved; exit" USR1; sleep 5 & wait'
+scontrol requeue $SLURM_JOB_ID
+sleep 600
+END
+refused 'only sbatch' clusterctl run ./train.sbatch
+refused 'only sbatch' clusterctl run --workdir . -- bash train.sbatch
+refused --dependency sbatch --dependency afterok:1 train.sbatch
+refused 'one task' srun -N 2 true
+[ -z "$(sacct -n)" ]
+train=$(sbatch --parsable train.sbatch)
+
+again=$(sbatch --parsable -o again.out --wrap 'echo "start $SLURM_RESTART_COUNT"; sleep 600')
+eventually grep -qs start again.out
+scontrol requeue "$again"
+eventually grep -q 'start 1' again.out
+scancel --name wrap
+eventually is "$again" CANCELLED
+refused 'submit it again' scontrol requeue "$again"
+
+module() { echo "function $*"; }
+export -f module
+code=0
+printf '#!/bin/bash\nmodule load; exit 5' | sbatch --wait -o wait.out || code=$?
+[ "$code $(cat wait.out)" = '5 function load' ]
+
+eventually is "$train" COMPLETED
+[ "$(tail -n 2 train.out | xargs)" = 'saved resumed' ]

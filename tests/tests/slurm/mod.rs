@@ -1,0 +1,182 @@
+//! Slurm's commands: their output beside that of Debian's Slurm, and the workflow tools that call them.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use gantry_tests::in_namespace;
+use gantry_tests::machines::SeparateMachines;
+use harness::cargo::{self, output_of, run_command};
+use harness::python::{PythonEnv, interpreter_of};
+use harness::{ProcessCluster, RestClient, packages, programs_dir, wait_until};
+use serde_json::Value;
+
+const CALLS: &str = include_str!("calls.sh");
+/// What Debian's Slurm prints for them.
+const TRANSCRIPT: &str = include_str!("calls.txt");
+const DEBIAN_PACKAGES: &str = "slurm-client slurmctld slurmd slurmdbd slurm-wlm-basic-plugins slurm-wlm-mysql-plugin munge libmunge2 \
+    mariadb-server-core mariadb-client-core libmariadb3 liburing2 libpmem1 libnuma1 libndctl6 libdaxctl1 libhwloc15";
+const TOOLS: PythonEnv = PythonEnv {
+    name: "slurm",
+    packages: &[
+        "submitit==1.5.4",
+        "dask-jobqueue==0.9.0",
+        "snakemake==9.27.2",
+        "snakemake-executor-plugin-cluster-generic==1.0.9",
+    ],
+    probe: "import submitit, dask_jobqueue, snakemake_executor_plugin_cluster_generic",
+};
+
+/// Runs a script against a cluster of one machine, and returns its output.
+fn on_gantry(script: &str) -> anyhow::Result<String> {
+    let cluster = ProcessCluster::new()?;
+    let _programs = cluster.start("process")?;
+    run_command(cluster.clusterctl(&["slurm", "link"])?.arg(cluster.path("bin")))?;
+    let path = format!("{}:{}:/usr/bin:/bin", cluster.path("bin").display(), programs_dir()?.display());
+    let mut bash = Command::new("bash");
+    bash.args(["-c", script]).current_dir(cluster.dir.path()).env_clear().env("PATH", path);
+    let output = bash.env("CLUSTERCTL_MASTER", format!("http://{}", cluster.http())).output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.success(), "{text}");
+    Ok(text)
+}
+
+fn assert_transcript(text: &str) {
+    text.lines().zip(TRANSCRIPT.lines()).for_each(|(line, expected)| assert_eq!(line, expected, "{text}"));
+    assert_eq!(text, TRANSCRIPT);
+}
+
+#[test]
+fn gantry_prints_the_transcript() -> anyhow::Result<()> {
+    assert_transcript(&on_gantry(CALLS)?.replace("agent-1", "localhost"));
+    Ok(())
+}
+
+#[test]
+fn debians_slurm_prints_the_transcript() -> anyhow::Result<()> {
+    // Unpacked and not installed, so that no daemon starts and no other test finds its `sbatch`.
+    let root = cargo::root().join("target/xtask/debian-slurm");
+    for package in DEBIAN_PACKAGES.split_whitespace() {
+        packages::ensure_unpacked(package, &root, &root.join(format!("usr/share/doc/{package}/copyright")))?;
+    }
+    let scratch = tempfile::tempdir()?;
+    let mut command = Command::new("unshare");
+    command.args([
+        "--pid",
+        "--net",
+        "--uts",
+        "--kill-child",
+        "--mount-proc",
+        "bash",
+        "-c",
+        include_str!("debian_slurm.sh"),
+        "bash",
+    ]);
+    let output =
+        command.arg(root).args(["bash", "-c", CALLS]).env("LC_ALL", "C").current_dir(&scratch).output()?;
+    assert_transcript(&String::from_utf8([output.stdout, output.stderr].concat())?);
+    Ok(())
+}
+
+#[test]
+fn a_job_is_warned_and_requeued_and_unsupported_options_submit_nothing() -> anyhow::Result<()> {
+    on_gantry(include_str!("lifecycle.sh")).map(drop)
+}
+
+/// Runs a command on the socket of the first master, until it succeeds.
+fn administer(cluster: &SeparateMachines, line: &str) -> anyhow::Result<String> {
+    wait_until(line, || {
+        let mut command = cluster.machines[0].command(programs_dir()?.join("clusterctl"));
+        command.args(line.split(' ')).env("CLUSTERCTL_MASTER", "unix:/run/disk/master/rest.sock");
+        Ok(output_of(&mut command)?.trim().to_owned())
+    })
+}
+
+fn ask(cluster: &SeparateMachines, line: &str, key: &str) -> anyhow::Result<String> {
+    let answer: Value = serde_json::from_str(&administer(cluster, &format!("-o json {line}"))?)?;
+    Ok(answer[key].as_str().with_context(|| answer.to_string())?.to_owned())
+}
+
+fn start_with_tls(scratch: &Path) -> anyhow::Result<SeparateMachines> {
+    let mut cluster = SeparateMachines::new(scratch)?;
+    cluster.master_args = vec!["--tls=require".to_owned()];
+    for index in 0..3 {
+        if index > 0 {
+            cluster.master_args = vec![format!("--token={}", ask(&cluster, "token create master", "token")?)];
+        }
+        cluster.start_master(index)?;
+        cluster.agent_args = vec![format!("--token={}", ask(&cluster, "token create agent", "token")?)];
+        cluster.start_agent(index)?;
+    }
+    cluster.master_args = vec!["--tls=require".to_owned()];
+    Ok(cluster)
+}
+
+/// Waits for three voters, and returns the machine of their leader.
+fn leader(cluster: &SeparateMachines) -> anyhow::Result<usize> {
+    wait_until("three voters", || {
+        let answer: Value = serde_json::from_str(&administer(cluster, "-o json masters")?)?;
+        let masters = answer["masters"].as_array().context("no masters")?;
+        ensure!(masters.iter().filter(|master| master["role"] == "voter").count() == 3, "{answer}");
+        let leader =
+            masters.iter().find(|master| master["leader"] == true).with_context(|| answer.to_string())?;
+        cluster.machines.iter().position(|machine| leader["name"] == machine.name).context("no machine")
+    })
+}
+
+#[test]
+fn workflow_tools_finish_despite_a_failure_a_cancellation_and_a_change_of_leader() -> anyhow::Result<()> {
+    let libraries = interpreter_of(&TOOLS)?.with_file_name("../lib/python3.11/site-packages");
+    in_namespace(|scratch| {
+        // The shared file system. It has the programs too, since the user may not enter the checkout.
+        let mounts = "mount -t tmpfs shared /mnt; cd /mnt; mkdir bin lib; touch bin/clusterctl; mount --bind \"$0\" bin/clusterctl
+            mount --bind \"$1\" lib; bin/clusterctl slurm link bin; install -d -m 700 -o nobody home";
+        run_command(
+            Command::new("sh").args(["-ec", mounts]).arg(programs_dir()?.join("clusterctl")).arg(&libraries),
+        )?;
+        fs::write("/mnt/workflows.py", include_str!("workflows.py"))?;
+        let mut cluster = start_with_tls(scratch)?;
+        leader(&cluster)?;
+        administer(&cluster, "policy set / --strict")?;
+        // Fewer than the workflows submit in all.
+        administer(&cluster, "policy set /lab --max-tasks 10")?;
+        let token = ask(&cluster, "token create deploy --name ann --group /lab --unix-user nobody", "token")?;
+        let masters: Vec<_> =
+            cluster.machines.iter().map(|machine| format!("https://{}", machine.addresses().http)).collect();
+        let script = format!(
+            "cd; clusterctl ca trust {} --fingerprint {}; python3 /mnt/workflows.py {} || {{ tail -n 20 *.out */*.err; exit 1; }}",
+            masters[0],
+            ask(&cluster, "ca show", "fingerprint")?,
+            cluster.client.ip
+        );
+        let mut user = cluster.client.command("setpriv");
+        user.args(["--reuid=nobody", "--regid=nogroup", "--clear-groups", "sh", "-ec", &script]).env_clear();
+        user.envs([
+            ("HOME", "/mnt/home"),
+            ("TMPDIR", "/mnt/home"),
+            ("PATH", "/mnt/bin:/usr/bin:/bin"),
+            ("PYTHONPATH", "/mnt/lib"),
+        ]);
+        let mut workflows =
+            user.env("CLUSTERCTL_MASTER", masters.join(",")).env("CLUSTERCTL_TOKEN", token).spawn()?;
+        let request = Path::new("/mnt/home/kill-leader");
+        while workflows.try_wait()?.is_none() {
+            if request.exists() {
+                let killed = leader(&cluster)?;
+                cluster.machines[killed].master = None;
+                fs::remove_file(request)?;
+                // Only a leader answers this.
+                wait_until("another leader", || {
+                    let mut command = cluster.machines[(killed + 1) % 3].command("/mnt/bin/squeue");
+                    output_of(command.env("CLUSTERCTL_MASTER", "unix:/run/disk/master/rest.sock"))
+                })?;
+                cluster.start_master(killed)?;
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        ensure!(workflows.wait()?.success(), "a workflow has failed");
+        Ok(())
+    })
+}
