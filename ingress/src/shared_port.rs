@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_host_is_found_only_once_it_is_complete() {
-        let config = ClientConfig::builder_with_provider(crate::routing::crypto_provider());
+        let config = ClientConfig::builder_with_provider(crate::backend::tls::crypto_provider());
         let config = config.with_safe_default_protocol_versions().unwrap();
         let config = config.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
         let mut hello = Vec::new();

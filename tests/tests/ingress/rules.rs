@@ -67,7 +67,10 @@ fn passwords_maintenance_and_pages_change_without_a_restart() -> anyhow::Result<
     run("deploy input.yaml", moved)?;
     let refusal =
         run("deploy input.yaml", &format!("{moved}    alow: [10.0.0.1]\n")).err().context("it is taken")?;
-    ensure!(["input.yaml:5", "alow"].iter().all(|part| refusal.to_string().contains(part)), "{refusal}");
+    ensure!(
+        ["input.yaml: line 5", "alow"].iter().all(|part| refusal.to_string().contains(part)),
+        "{refusal}"
+    );
     expect(http, "http://old.test/a?b", &[], 301, "location: http://new.test/a?b")?;
 
     // The strict policy would run the task as a user who may not reach the program.

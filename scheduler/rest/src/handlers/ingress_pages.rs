@@ -27,6 +27,8 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, kind: PageKind, 
     if !id.is_root() && !state.has_group(id.as_str()) && state.app_by_path(id.as_str()).is_none() {
         return Err(ApiError::not_found(format!("There is no app or group {id}")));
     }
+    // That is how the UI and other JSON clients send nothing.
+    let body = if body == b"{}" { &[] } else { body };
     let fits = body.len() <= INGRESS_PAGE_BYTES_MAX && (kind == PageKind::Maintenance || !body.is_empty());
     let html = str::from_utf8(body).ok().filter(|_| fits).ok_or_else(|| {
         ApiError::unprocessable(format!(
