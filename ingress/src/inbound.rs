@@ -32,7 +32,6 @@ use crate::limits::{
 use crate::peer::{Downstream, Entrance, Occupation};
 use crate::proxy;
 use crate::proxy_protocol::ConnectionEnds;
-use crate::read_ahead::ReadAhead;
 use crate::routing::Dataplane;
 
 const SLOW_HEAD: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
@@ -94,8 +93,6 @@ impl HttpFrontend {
         SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT))?;
         let peer = Arc::new(Downstream::new(entrance, worker, ends.client.ip(), ends.server.port()));
         let stream: BoxedTransport = if entrance == Entrance::Https {
-            let (input, output) = stream.into_split();
-            let stream = tokio::io::join(ReadAhead::new(input), output);
             Box::new(timeout(self.dataplane.options.head_timeout, Box::pin(self.tls.accept(stream))).await??)
         } else {
             Box::new(stream)

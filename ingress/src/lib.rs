@@ -35,7 +35,6 @@ mod peer;
 mod process;
 mod proxy;
 mod proxy_protocol;
-mod read_ahead;
 mod routing;
 mod rules;
 mod shared_port;

@@ -1,7 +1,6 @@
-//! Clients behind another proxy, and reading ahead of TLS.
+//! Clients behind another proxy.
 
 use super::*;
-use crate::read_ahead::ReadAhead;
 
 #[tokio::test]
 async fn the_client_is_the_last_forwarded_address_that_is_not_trusted() {
@@ -44,18 +43,5 @@ async fn a_listed_peer_is_served_only_after_a_whole_proxy_header() {
     }
     for preface in ["", "PROXY TCP4 a b 1 2\r\n", &"PROXY ".repeat(30)] {
         assert!(ingress.send(&(preface.to_owned() + &get("/"))).await.read_u8().await.is_err());
-    }
-}
-
-#[tokio::test]
-async fn reading_ahead_keeps_every_byte_across_pauses() {
-    let sent: Vec<u8> = (0..100_000u32).flat_map(u32::to_le_bytes).collect();
-    for burst in [1000, 8192, 100_001] {
-        let (mut near, far) = tokio::io::duplex(burst);
-        let copy = sent.clone();
-        tokio::spawn(async move { near.write_all(&copy).await });
-        let mut received = Vec::new();
-        tokio::io::copy(&mut ReadAhead::new(far), &mut received).await.unwrap();
-        assert!(received == sent, "{burst}");
     }
 }
