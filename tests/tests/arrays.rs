@@ -11,13 +11,13 @@ use harness::{
 use serde_json::{Value, json};
 
 /// Runs `clusterctl` in the cluster's directory. Returns its exit code, and its standard output followed by its standard error.
-fn clusterctl(cluster: &ProcessCluster, args: &[&str]) -> anyhow::Result<(Option<i32>, String)> {
+pub(crate) fn clusterctl(cluster: &ProcessCluster, args: &[&str]) -> anyhow::Result<(Option<i32>, String)> {
     let output = cluster.clusterctl(args)?.current_dir(cluster.dir.path()).output()?;
     Ok((output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
 }
 
 /// Returns the numbers in a file, in ascending order.
-fn numbers(cluster: &ProcessCluster, file: &str) -> anyhow::Result<Vec<u32>> {
+pub(crate) fn numbers(cluster: &ProcessCluster, file: &str) -> anyhow::Result<Vec<u32>> {
     let mut all =
         fs::read_to_string(cluster.path(file))?.lines().map(str::parse).collect::<Result<Vec<u32>, _>>()?;
     all.sort_unstable();

@@ -2,6 +2,7 @@
 
 mod agent_sessions;
 mod app_documents;
+mod array_batches;
 mod arrays;
 mod backups;
 mod bad_input;
@@ -26,10 +27,12 @@ mod log_archive;
 mod masters_disk;
 mod masters_faults;
 mod membership;
+mod moosefs;
 mod mounted_files;
 mod network;
 mod no_refused_connection;
 mod notifications;
+mod open_mpi;
 mod operator;
 mod over_ssh;
 mod parameter_server;

@@ -11,7 +11,7 @@ use spec::job::InstanceIdentity;
 use spec::wire::GangPeers;
 
 /// The script that runs `$GANTRY_COMMAND` as a program of MPI.
-const MPI_SCRIPT: &str = include_str!("mpi.sh");
+const MPI_SCRIPT: &str = concat!(include_str!("open_mpi.sh"), include_str!("mpi.sh"));
 
 /// An instance of a run with roles, on this machine.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +69,8 @@ impl GangMember<'_> {
             // An instance sees only its own GPUs.
             ("LOCAL_RANK", "0".to_owned()),
             ("LOCAL_WORLD_SIZE", "1".to_owned()),
+            // Without it, Lightning takes every instance for the first one.
+            ("NODE_RANK", rank.clone()),
             ("MASTER_ADDR", host.clone()),
             ("MASTER_PORT", port.clone()),
             ("PET_NODE_RANK", rank),
@@ -92,6 +94,11 @@ impl GangMember<'_> {
         });
         let mut variables =
             vec![("GANTRY_COMMAND", command), ("MPIR_CVAR_CH3_INTERFACE_HOSTNAME", self.ip.to_string())];
+        variables.extend(self.interface_as(&[
+            "OMPI_MCA_btl_tcp_if_include",
+            "OMPI_MCA_oob_tcp_if_include",
+            "PRTE_MCA_prte_if_include",
+        ]));
         variables.extend(self.interface_as(&["UCX_NET_DEVICES", "FI_TCP_IFACE", "FI_SOCKETS_IFACE"]));
         variables
     }
@@ -117,7 +124,7 @@ impl GangMember<'_> {
 }
 
 /// Quotes an argument for the shell. Plain words stay as they are, since the script looks for `mpirun`.
-fn quoted(argument: &str) -> String {
+pub(super) fn quoted(argument: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"./-_".contains(&byte);
     match !argument.is_empty() && argument.bytes().all(is_plain) {
         true => argument.to_owned(),
@@ -161,6 +168,7 @@ mod tests {
     fn a_framework_gets_its_variables_unless_the_definition_sets_them() {
         for (framework, name, value) in [
             (Framework::Pytorch, "RANK", "3"),
+            (Framework::Pytorch, "NODE_RANK", "3"),
             (Framework::Pytorch, "MASTER_PORT", "own"),
             (Framework::Pytorch, "PET_MASTER_PORT", "31000"),
             (Framework::Pytorch, "GLOO_SOCKET_IFNAME", "eth1"),

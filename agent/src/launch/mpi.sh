@@ -1,10 +1,37 @@
-# Runs $GANTRY_COMMAND under Hydra, MPICH's process manager, without ssh. Every instance starts a proxy, which connects to the
-# mpiexec of the first instance and starts the processes of its machine.
+# Runs $GANTRY_COMMAND under Open MPI or under Hydra, MPICH's process manager, without ssh. Every instance starts a proxy, which
+# connects to the mpiexec of the first instance and starts the processes of its machine.
 
-if ! hydra=$(command -v mpiexec.hydra); then
-    echo "the framework mpi needs MPICH: mpiexec.hydra is not in PATH" >&2
+missing() {
+    echo "the framework mpi needs $1" >&2
     exit 127
-fi
+}
+
+is_open_mpi() { mpirun --version 2>/dev/null | grep -q 'Open MPI\|OpenRTE'; }
+
+# Prints the MPI with which a program in the command is linked, or else the one that comes first in PATH.
+choose_mpi() (
+    set -f
+    for word in $GANTRY_COMMAND; do
+        case $word in '$'[A-Za-z_]* | '"$'[A-Za-z_]*) word=$(printenv "$(echo "$word" | tr -d '"$')") ;; esac
+        program=$(command -v -- "$word") && case $(ldd "$program" 2>/dev/null) in
+        *libmpich.so* | *libmpi.so.12*) exec echo mpich ;;
+        *libmpi.so.40*) exec echo openmpi ;;
+        esac
+    done
+    if is_open_mpi; then echo openmpi; else echo mpich; fi
+)
+
+mpich_prepare() {
+    hydra=$(command -v mpiexec.hydra) || missing "Open MPI or MPICH: mpiexec.hydra is not in PATH"
+    # Programs of Open MPI, and of an MPICH that speaks only PMIx, now fail. Otherwise each process would be a world of its own.
+    export OMPI_MCA_pml=started_by_mpich PMIX_MCA_gds=started_by_mpich
+}
+
+mpi=${GANTRY_MPI:-$(choose_mpi)}
+case $mpi in
+mpich | openmpi) "${mpi}_prepare" ;;
+*) missing "GANTRY_MPI to be mpich or openmpi" ;;
+esac
 
 # The options of the proxy depend on the version, so the installed mpiexec prints them. It then waits, and ignores SIGTERM.
 proxy_command() {
@@ -18,7 +45,7 @@ proxy_command() {
 }
 
 # Waits ten minutes for the first instance, which may still pull its image.
-run_proxy() {
+mpich_join() {
     proxy=$(proxy_command 2>/dev/null)
     tries=3000
     until errors=$(${proxy:?mpiexec.hydra does not support -launcher manual} 2>&1); do
@@ -32,7 +59,7 @@ run_proxy() {
 
 # Hosts are named by rank, since Hydra would merge instances that share a machine. Each process keeps the directory and the
 # variables of its own instance. The commands that mpiexec prints first are left out of the output.
-mpiexec() {
+mpich_exec() {
     { status=$({ {
         MPIEXEC_PORT_RANGE=$GANTRY_MAIN_PORT:$GANTRY_MAIN_PORT HYDRA_ENV=none "$hydra" -launcher manual \
             -localhost "$GANTRY_MAIN_HOST" -hosts "$(seq -s, 0 $((GANTRY_SIZE - 1)))" -disable-hostname-propagation \
@@ -44,6 +71,8 @@ mpiexec() {
     } >&4; } 3>&1); } 4>&1
     return "$status"
 }
+
+mpiexec() { "${mpi}_exec" "$@"; }
 mpirun() { mpiexec "$@"; }
 
 # Runs a command without mpirun, on every instance. An mpirun in a script would repeat the whole computation there, so one that
@@ -69,7 +98,7 @@ END
 )
 
 if [ "$GANTRY_RANK" != 0 ]; then
-    run_proxy
+    "${mpi}_join"
     exit
 fi
 case " $GANTRY_COMMAND" in
@@ -78,7 +107,7 @@ case " $GANTRY_COMMAND" in
     exit 2
     ;;
 esac
-run_proxy &
+"${mpi}_join" &
 case " $GANTRY_COMMAND" in
 *[[:space:]\;\&\(]mpirun\ * | *[[:space:]\;\&\(]mpiexec\ *) eval "$GANTRY_COMMAND" ;;
 *) mpiexec /bin/sh -c "$guarded_command" ;;

@@ -229,6 +229,8 @@ pub struct Exit {
     pub out_of_memory: bool,
     /// The Docker Engine was being stopped, which ends its containers, and the exit code is one that they have then.
     pub engine_stopped: bool,
+    /// See [`TaskReport::passed`](spec::wire::TaskReport::passed).
+    pub passed: Option<u16>,
     /// What the other fields do not say, for users. Usually empty: `core::task::exit_outcome` describes those.
     pub message: String,
     /// Why it has failed, if its log says so.

@@ -114,6 +114,7 @@ async fn nothing_is_mounted_through_a_link() {
     for (source, target) in [(root, sandbox.join("way")), (sandbox.join("way"), machine.path().to_owned())] {
         let directory = tempfile::tempdir().unwrap();
         let spec = ProcessSpec {
+            propagates_mounts: false,
             task: launch.task.clone(),
             command: vec!["true".to_owned()],
             env: launch.env.clone(),

@@ -1,5 +1,6 @@
 //! The options of `clusterctl run` for job arrays.
 
+use base::limits::ARRAY_BATCH_MAX;
 use clap::{ArgGroup, Args};
 use spec::job::ArrayIndexes;
 
@@ -7,6 +8,7 @@ use super::run::DEFINED;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("named").args(["job", "name", "file"]).multiple(true)))]
+#[command(group(ArgGroup::new("indexes").args(["array", "each_line"]).multiple(true)))]
 pub struct ArrayArgs {
     /// Run the command once for each index, which it finds in GANTRY_INDEX: 0-299, 1,4,7 or 0-90:10. With %8 at the end, at most 8
     /// run at once. --retries and --time apply to each index, and `clusterctl logs --index` prints the output.
@@ -16,6 +18,10 @@ pub struct ArrayArgs {
     /// Add --array %8 to run at most 8 at once.
     #[arg(long, value_name = "FILE", conflicts_with_all = DEFINED, conflicts_with = "instances")]
     pub each_line: Option<String>,
+    /// For short commands: let each task run up to N indexes in turn, in one sandbox and with one log. After a crash, the indexes of
+    /// a batch may run again. An image needs a shell, and its ENTRYPOINT is not used.
+    #[arg(long, value_name = "N", requires = "indexes", value_parser = clap::value_parser!(u32).range(1..=i64::from(ARRAY_BATCH_MAX)))]
+    pub batch: Option<u32>,
     /// Run only the indexes that failed or did not finish in the last run of the job, which --job, --name or the file names.
     /// Repeat any --env that applied to that run only.
     #[arg(long, requires = "named")]

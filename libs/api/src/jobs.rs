@@ -219,6 +219,9 @@ described_objects! {
         /// Extension: the name of the instance, if the job has roles; in an array, a name such as `index-7`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub instance: Option<String>,
+        /// Extension: its first and its last index, if it is a batch of an array.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub batch: Vec<u32>,
         /// Extension: its containers until it has ended, if the job has sidecars or init containers.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub containers: Vec<crate::ContainerState>,

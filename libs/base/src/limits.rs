@@ -117,6 +117,10 @@ limits! {
     ARRAY_RANGES_MAX: usize = 1_000;
     /// Indexes of a run that have a task or wait for a retry. The leader reads its tasks whenever one ends. Others wait.
     ARRAY_PARALLEL_MAX: u32 = 10_000;
+    /// Indexes that one task runs. The start of a task is then about a hundredth of the cost of theirs. 422 beyond.
+    ARRAY_BATCH_MAX: u32 = 1_000;
+    /// Time after which such a task starts no further index, so that other work gets its turn. Other tasks take the rest.
+    ARRAY_BATCH_SECONDS_MAX: u32 = 10;
     /// Bytes of a line of an array, which becomes a variable. Linux allows 128 KiB for one. 422 beyond.
     ARRAY_LINE_BYTES_MAX: usize = 32 << 10;
     /// Instances of a gang that are told all addresses (`GANTRY_HOSTS`). Each gets the list, so the cost grows with the square.

@@ -81,6 +81,7 @@ fn report(state: TaskState) -> TaskReport {
         fault: None,
         containers: Box::default(),
         restarts: None,
+        passed: None,
     }
 }
 

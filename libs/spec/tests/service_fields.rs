@@ -68,6 +68,7 @@ fn a_setting_that_cannot_work_is_rejected_at_its_field() {
         (json!({"autoscale": autoscale(), "cpus": 0}), "/autoscale/cpuPercent"),
         (json!({"autoscale": autoscale(), "perAgent": true}), "/autoscale"),
         (json!({"mirror": {}}), "/mirror"),
+        (json!({"propagateMounts": true}), "/propagateMounts"),
         (
             json!({"sharedVolumes": mount(json!({})), "failover": {"leaseSeconds": 1}}),
             "/failover/leaseSeconds",

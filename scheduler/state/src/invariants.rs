@@ -635,7 +635,11 @@ fn check_run(state: &State, id: &RunId, run: &Run, found: &mut Vec<String>) {
         });
         let open = array.running.keys().chain(array.delayed.keys().map(|(_, position)| position)).copied();
         let mut seen = BTreeSet::new();
-        let mut known = open.chain(array.queued.iter()).chain(array.failed.iter());
+        let followers = || array.running.keys().flat_map(|position| array.followers_of(*position));
+        require(found, followers().count() == array.followers as usize, || {
+            format!("array {id} miscounts the indexes of its batches")
+        });
+        let mut known = open.chain(followers()).chain(array.queued.iter()).chain(array.failed.iter());
         require(found, known.all(|position| position < array.next && seen.insert(position)), || {
             format!("an index of array {id} is in two states")
         });

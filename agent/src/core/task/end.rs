@@ -35,6 +35,7 @@ impl LocalTask {
                 message += &format!(" ({mib} MiB): raise --mem, or `mem` in the definition");
             }
             self.report.fault = exit.fault.filter(|_| state == TaskState::Failed);
+            self.report.passed = exit.passed;
             self.report.exit = Some(TaskExit { code: exit.code, out_of_memory: exit.out_of_memory });
             self.end(state, &message, exit.at.unwrap_or(cx.now), cx);
         }

@@ -58,6 +58,10 @@ fn build(
     let docker = image_of(app).map_err(|error| error.to_string())?;
     let mut body = base(launch, docker, data_dir_id);
     apply_resources(app, host(&mut body));
+    if launch.task.run().is_some() {
+        // Data loaders, NCCL and MPI need more than Docker's 64 MiB. The pages count as the task's memory.
+        host(&mut body).shm_size = app.memory_limit().map(|mib| bytes(mib.max(64.0)));
+    }
     network::apply(launch, &mut body)?;
     volumes::apply(launch, host(&mut body))?;
     if is_docker_type(app) {

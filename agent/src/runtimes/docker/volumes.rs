@@ -23,7 +23,12 @@ pub(super) fn apply(launch: &LaunchSpec, host: &mut HostConfig) -> Result<(), St
         match volume {
             Volume::Host { container_path, host_path, mode } => {
                 let source = on_host(launch, host_path);
-                binds.push(bind(text(&source)?, &inside(container_path), *mode)?);
+                let is_shared =
+                    launch.app.propagate_mounts && *mode == VolumeMode::Rw && host_path.starts_with('/');
+                binds.push(
+                    bind(text(&source)?, &inside(container_path), *mode)?
+                        + if is_shared { ",rshared" } else { "" },
+                );
             }
             Volume::External { container_path, mode, external } => {
                 mounts.push(external_mount(container_path, *mode, external)?);

@@ -117,6 +117,7 @@ pub(super) fn plan(
         has_own_account: account.is_some(),
         has_spool: launch.has_spool(),
         is_best_effort: app.best_effort,
+        propagates_mounts: app.propagate_mounts,
     };
     let search_domains = launch.resolvers.search.clone();
     let (host_ports, reserved_ports) = (launch.host_ports.clone(), launch.reserved_ports.clone());
@@ -255,6 +256,16 @@ fn prepare(directory: &Path, plan: &LaunchPlan) -> io::Result<()> {
         if let Ok(target) = mount.target.strip_prefix(&plan.spec.sandbox) {
             ConfinedDir::open(&plan.spec.sandbox)?.create_directories(target)?;
         }
+    }
+    // As Docker does, so that a new machine needs no preparation for its file system.
+    for mount in plan
+        .spec
+        .mounts
+        .iter()
+        .filter(|mount| shim::is_propagated(&plan.spec, mount) && !mount.source.exists())
+    {
+        fs::create_dir_all(&mount.source)?;
+        fs::set_permissions(&mount.source, fs::Permissions::from_mode(0o755))?;
     }
     for (volume, link) in &plan.links {
         let sandbox = ConfinedDir::open(&plan.spec.sandbox)?;

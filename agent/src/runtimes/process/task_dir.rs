@@ -80,6 +80,9 @@ pub struct ProcessSpec {
     /// Whether it gets CPU time last, and is the first that the kernel kills for memory.
     #[serde(default)]
     pub is_best_effort: bool,
+    /// Whether what it mounts in writable directories of the machine also appears there.
+    #[serde(default)]
+    pub propagates_mounts: bool,
 }
 
 impl ProcessSpec {

@@ -17,7 +17,7 @@ use rustix::thread::{UnshareFlags, set_no_new_privs, unshare_unsafe};
 use system::clock::now;
 use system::open_files;
 
-use super::{Isolation, own_files};
+use super::{Isolation, own_files, propagation};
 use crate::runtimes::BEST_EFFORT_OOM_SCORE;
 use crate::runtimes::cgroup::Cgroup;
 use crate::runtimes::process::proc::{self, ProcessRef, boot_id};
@@ -104,14 +104,22 @@ fn mount(directory: &Path, spec: &ProcessSpec) -> io::Result<()> {
     if !spec.has_own_mounts() {
         return Ok(());
     }
+    let peer = |mount| propagation::is_propagated(spec, mount).then(|| propagation::peer_of(&mount.source));
+    let peers: Vec<_> = mounts.iter().map(peer).collect();
     match enter_mount_namespace() {
         // An agent without this right still runs tasks that need no mounts.
         Err(_) if mounts.is_empty() => return Ok(()),
         entered => entered.map_err(|error| during("creating a mount namespace failed", error))?,
     }
-    for mount in mounts {
+    for (mount, peer) in mounts.iter().zip(peers) {
         let what = format!("mounting {} on {} failed", mount.source.display(), mount.target.display());
-        bind(sandbox, mount).map_err(|error| during(&what, error))?;
+        let mounted = match peer {
+            Some(peer) => peer.and_then(|peer| {
+                propagation::attach(&peer, MountPoint::find(sandbox, &mount.target)?.path())
+            }),
+            None => bind(sandbox, mount),
+        };
+        mounted.map_err(|error| during(&what, error))?;
     }
     for mount in own_files::account_mounts(directory, spec) {
         // Most programs run without an account.

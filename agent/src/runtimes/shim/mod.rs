@@ -11,6 +11,7 @@ mod confine;
 mod isolation;
 mod output;
 mod own_files;
+mod propagation;
 mod relay;
 mod supervise;
 pub(crate) mod watchdog;
@@ -23,6 +24,7 @@ use std::process::ExitCode;
 
 pub(crate) use confine::{can_mount, restore_signals};
 pub(crate) use isolation::{Isolation, spawn_in_task};
+pub(crate) use propagation::is_propagated;
 pub(crate) use relay::RelaySpec;
 
 use crate::host::{machine, reserve_files};

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use api::{ArrayInfo, RunDetails, RunTaskInfo};
 use base::ids::RunId;
+use base::limits::BODY_BYTES_MAX;
 use client::{MasterClient, StatusCode};
 use futures_util::{StreamExt, stream};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -48,7 +49,16 @@ pub fn add_array(job: &mut Value, args: &ArrayArgs) -> anyhow::Result<()> {
         ensure!(!lines.is_empty(), "{} has no lines", text_file::shown_name(file));
     }
     ensure!(indexes.is_some() || !lines.is_empty(), "--array needs indexes, as in 0-299%8, or --each-line");
-    job["array"] = json!(JobArray { indexes, lines, max_parallel });
+    job["array"] = json!(JobArray { indexes, lines, max_parallel, batch: args.batch });
+    if let Some(file) = &args.each_line {
+        ensure!(
+            job.to_string().len() <= BODY_BYTES_MAX,
+            "{} is too large: --each-line takes at most {} MiB, with three bytes more for each line. Split the file, or send it with \
+             --workdir and let each index of --array read its own line",
+            text_file::shown_name(file),
+            BODY_BYTES_MAX >> 20
+        );
+    }
     Ok(())
 }
 

@@ -24,7 +24,10 @@ pub fn job_of(args: &RunArgs, group: &str) -> Value {
     match &args.image {
         Some(image) => {
             job["run"]["docker"] = json!({"image": image});
-            job["run"]["args"] = json!(args.command);
+            match args.array.batch {
+                Some(_) => job["run"]["cmd"] = shell_command(&args.command).into(),
+                None => job["run"]["args"] = json!(args.command),
+            }
         }
         None => job["run"]["cmd"] = shell_command(&args.command).into(),
     }

@@ -242,8 +242,7 @@ pub async fn task_of_index(master: &MasterClient, id: &str, index: u32) -> anyho
     let indexes = &array.indexes;
     let has_index = indexes.parse::<ArrayIndexes>()?.position_of(index).is_some();
     anyhow::ensure!(has_index, "{id} has no index {index}, only {indexes}");
-    let name = Some(index_name(index));
-    let mut task = latest_tasks(&run).into_iter().find(|task| task.instance == name).map(|task| task.id);
+    let mut task = run.tasks.iter().rfind(|task| runs_index(task, index)).map(|task| task.id.clone());
     if task.is_none() && array.skipped > 0 {
         task = earlier_success(master, &own, index).await?;
     }
@@ -254,12 +253,20 @@ pub async fn task_of_index(master: &MasterClient, id: &str, index: u32) -> anyho
     })
 }
 
+fn runs_index(task: &api::RunTaskInfo, index: u32) -> bool {
+    match task.batch[..] {
+        [first, last] => (first..=last).contains(&index),
+        _ => task.instance == Some(index_name(index)),
+    }
+}
+
 /// Returns the id of the task with which an index has succeeded in the runs that a run with `--failed` continues.
 async fn earlier_success(master: &MasterClient, rerun: &RunId, index: u32) -> anyhow::Result<Option<String>> {
-    let name = Some(index_name(index));
     for id in runs_before(master, rerun).await? {
         let Some(run) = master.get_optional::<RunDetails>(&run_path(&id)).await? else { break };
-        let success = run.tasks.iter().find(|task| task.instance == name && task.status == "TASK_FINISHED");
+        let success = run.tasks.iter().find(|task| {
+            runs_index(task, index) && (task.batch.last() > Some(&index) || task.status == "TASK_FINISHED")
+        });
         if success.is_some() || run.array.as_ref().is_none_or(|array| array.skipped == 0) {
             return Ok(success.map(|task| task.id.clone()));
         }

@@ -7,7 +7,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use base::ids::RunId;
-use base::limits::{ARRAY_INDEXES_MAX, ARRAY_LINE_BYTES_MAX, ARRAY_PARALLEL_MAX, ARRAY_RANGES_MAX};
+use base::limits::{
+    ARRAY_BATCH_MAX, ARRAY_INDEXES_MAX, ARRAY_LINE_BYTES_MAX, ARRAY_PARALLEL_MAX, ARRAY_RANGES_MAX,
+};
 use serde::{Deserialize, Serialize};
 
 use super::model::Job;
@@ -15,7 +17,7 @@ use crate::app::{App, EnvValue};
 use crate::validation::violation::Violation;
 
 /// The field `array` of a job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JobArray {
     /// The indexes; by default one for each line.
@@ -27,6 +29,9 @@ pub struct JobArray {
     /// Maximum number of tasks at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_parallel: Option<u32>,
+    /// Maximum number of indexes that one task runs, one after the other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<u32>,
 }
 
 /// A set of indexes that is not empty, written as `0-99,200-298:2,500`.
@@ -199,6 +204,13 @@ pub(super) fn array_rules(job: &Job) -> Option<Violation> {
         ("/array/lines", format!("a line may have at most {ARRAY_LINE_BYTES_MAX} bytes"))
     } else if array.max_parallel.is_some_and(|count| count > ARRAY_PARALLEL_MAX) {
         ("/array/maxParallel", format!("must be at most {ARRAY_PARALLEL_MAX}"))
+    } else if array.batch.is_some_and(|count| count > ARRAY_BATCH_MAX) {
+        ("/array/batch", format!("must be at most {ARRAY_BATCH_MAX}"))
+    } else if array.batch.is_some() && (job.run.cmd.is_none() || job.run.pod().is_some()) {
+        ("/array/batch", "needs run.cmd, and cannot be combined with sidecars or init containers".to_owned())
+    } else if array.batch.is_some() && job.results.as_ref().is_some_and(|results| !results.paths.is_empty()) {
+        let reason = "indexes that share a sandbox would overwrite each other's. Print the results instead";
+        ("/array/batch", format!("cannot be combined with collected files: {reason}"))
     } else {
         return None;
     };

@@ -146,6 +146,10 @@ const MEANINGS: &[(&str, &str)] = &[
         "Numbers and ranges with an optional step, such as `0-299` or `1,4,10-90:10`. By default one for each line.",
     ),
     ("array.lines", "The value of `GANTRY_LINE` for each index, from 0."),
+    (
+        "array.batch",
+        "Maximum number of indexes that one task runs in turn. After a crash, they may run again.",
+    ),
     ("array.maxParallel", "Maximum number of tasks at once. By default as many as fit."),
     (
         "framework",

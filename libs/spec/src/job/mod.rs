@@ -6,6 +6,7 @@
 //! a gang are.
 
 mod array;
+pub mod batch;
 pub mod cron;
 mod definition;
 pub mod fields;

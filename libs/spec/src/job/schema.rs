@@ -147,6 +147,7 @@ const CHECKPOINT: &[SchemaField] =
 const ARRAY: &[SchemaField] = &[
     Optional("indexes", Schema::Text(1)),
     Optional("lines", Schema::List(&Schema::Text(0))),
+    Optional("batch", Schema::Integer(1)),
     Optional("maxParallel", Schema::Integer(1)),
 ];
 

@@ -233,6 +233,9 @@ impl Policy {
                 found.list[first..].iter_mut().for_each(|it| it.path = path_in_container(&at, &it.path));
             }
         }
+        if app.propagate_mounts {
+            self.check_permission("/propagateMounts", Permission::Privileged, "propagateMounts", &mut found);
+        }
         if let Some(allowed) = &self.networks {
             check_networks(app, allowed, &mut found);
         }

@@ -51,6 +51,9 @@ pub struct TaskReport {
     /// Of a task that restarts in place, once its container has exited or was asked to. Since version 10.
     #[serde(skip)]
     pub restarts: Option<Box<super::TaskRestarts>>,
+    /// Of a batch that has ended: how many indexes succeeded before the one with which it ended, if that is known. Since version 10.
+    #[serde(skip)]
+    pub passed: Option<u16>,
 }
 
 /// The state of one container of a task that has several.
@@ -85,6 +88,7 @@ impl TaskReport {
             fault: None,
             containers: Box::default(),
             restarts: None,
+            passed: None,
         }
     }
 }
@@ -105,6 +109,7 @@ tagged_fields!(TaskReport {
     13 fault = None;
     14 containers = Box::default();
     20 restarts = None;
+    21 passed = None;
 });
 
 /// How the main process of a task exited.

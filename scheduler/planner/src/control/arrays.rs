@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::limits::ARRAY_BATCH_SECONDS_MAX;
 use base::time::Timestamp;
 use state::{Goal, JobCommand, Run, State, Task};
 
@@ -25,7 +26,10 @@ pub(super) fn examine(
     let Some(seconds) = run.job.run.max_run_seconds else { return };
     let deadline = |task: &Arc<Task>| {
         let started_at = task.started_at.filter(|_| task.goal == Goal::Running)?;
-        Some(clock_jumps.on_current_clock(started_at).plus_seconds(seconds.into()))
+        let last_start = if run.info.followers_of(&task.id).is_empty() { 0 } else { ARRAY_BATCH_SECONDS_MAX };
+        Some(
+            clock_jumps.on_current_clock(started_at).plus_seconds(u64::from(seconds) + u64::from(last_start)),
+        )
     };
     let tasks = || state.tasks_of_run(&run.info.id);
     let overdue = tasks().filter(|task| deadline(task).is_some_and(|at| at <= now));

@@ -252,6 +252,17 @@ impl<'a> Planner<'a> {
             self.place_one(template, requirements, splitmix64(seed, salt), &mut counts);
             left -= 1;
         }
+        if demand.app.per_agent && state.claims_volumes(&demand.app) {
+            let with_data = state.agents_with_claims(template.id());
+            for agent in state
+                .vacant_agents(&demand.app)
+                .filter(|agent| !with_data.contains(&agent.id))
+                .take(left as usize)
+            {
+                self.place_one(template, requirements.clone().only_on(&agent.id), seed, &mut counts);
+            }
+            return;
+        }
         let pre_pulled = self.options.pre_pulled;
         for agent in pre_pulled.iter().filter(|(id, _)| id == template.id()).flat_map(|(_, agents)| agents) {
             if left == 0 {

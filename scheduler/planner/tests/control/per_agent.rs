@@ -185,3 +185,24 @@ fn an_app_whose_constraints_match_no_agent_has_a_warning() {
         assert!(warnings.iter().all(|warning| warning.contains("meets its constraints")), "{warnings:?}");
     }
 }
+
+#[test]
+fn each_agent_keeps_its_volume_through_an_update_and_a_drain() {
+    // Most of an agent's memory, so the next task fits only into what the claim has reserved.
+    let with_volume = |cmd| App {
+        id: app_id("/node"),
+        ..volumes::resident(json!({"cmd": cmd, "mem": 900, "perAgent": true}))
+    };
+    let (mut cluster, _) = running(2, with_volume("one"));
+    let first: Vec<_> = cluster.state.volumes.keys().cloned().collect();
+    cluster.deploy(vec![with_volume("two")]);
+    cluster.run(60_000);
+    schedule(&mut cluster, 0, SchedulingChange::Drain { timeout_millis: None });
+    cluster.apply(vec![Command::RegisterAgent { id: None, info: info("a2", "rack=main") }]);
+    cluster.run(60_000);
+    assert_eq!(commands(&cluster), ["", "two", "two"]);
+    schedule(&mut cluster, 0, SchedulingChange::Resume);
+    assert_eq!(commands(&cluster), ["two"; 3]);
+    assert_eq!(cluster.state.volumes.len(), 3);
+    assert!(first.iter().all(|key| cluster.state.volumes.contains_key(key)));
+}

@@ -65,6 +65,9 @@ fn feature_of_0_5(document: &Value) -> Option<&'static str> {
     if spec::app::pod::is_pod_document(document) && document["sidecars"].get(0).is_some() {
         return Some("sidecars in pods");
     }
+    if document["array"]["batch"].is_number() {
+        return Some("batches in arrays");
+    }
     if document["backupDump"].is_string() || document["backupExclude"].get(0).is_some() {
         return Some("backupDump and backupExclude");
     }
@@ -76,6 +79,7 @@ fn feature_of_0_5(document: &Value) -> Option<&'static str> {
         "mirror",
         "perInstance",
         "pinnedImages",
+        "propagateMounts",
         "restartInPlace",
         "results",
         "startOnAttach",

@@ -176,6 +176,8 @@ pub(super) struct Ending {
     /// Whether the agent killed the task because of a failed health check. Agents of this version never say
     /// so, because the leader decides on such kills.
     pub(super) unhealthy: bool,
+    /// See [`TaskReport::passed`](spec::wire::TaskReport::passed).
+    pub(super) passed: Option<u16>,
     /// How the task exited, if it was started and its agent knows.
     pub(super) exit: Option<TaskExit>,
     /// Why it has failed, if its agent knows.
@@ -192,6 +194,7 @@ impl Ending {
             message: message.to_owned(),
             at,
             unhealthy: false,
+            passed: None,
             exit: None,
             fault: None,
             memory_kills: 0,

@@ -110,6 +110,16 @@ impl ApplyContext<'_> {
             }
             VolumeTransferKind::Move | VolumeTransferKind::Restore => {
                 let agent = to.unwrap_or_else(|| claim.agent.clone());
+                let has_own = |app| {
+                    self.state.per_agent.contains_key(app)
+                        && self.state.agents_with_claims(app).contains(&agent)
+                };
+                if kind == VolumeTransferKind::Move
+                    && self.state.feature_level().since_0_5()
+                    && claim.task.app().is_some_and(has_own)
+                {
+                    return Err(VolumeRefusal::OnePerAgent);
+                }
                 let mirror = self
                     .state
                     .mirror_for_move(&claim)

@@ -1,6 +1,8 @@
 //! How far the run of a job array has come. Indexes are known by their positions ([`ArrayIndexes::at`]), and start in that order.
 //! One that has not started or has succeeded takes no space, so the record of a million indexes is as small as that of ten.
 
+use std::ops::Range;
+
 use base::limits::ARRAY_PARALLEL_MAX;
 use base::time::Timestamp;
 use imbl::OrdMap;
@@ -38,6 +40,10 @@ impl PositionSet {
         *word |= bit;
     }
 
+    fn first(&self) -> Option<u32> {
+        self.words.get_min().map(|(number, word)| number * u64::BITS + word.trailing_zeros())
+    }
+
     fn pop_first(&mut self) -> Option<u32> {
         let &(number, word) = self.words.get_min()?;
         match word & (word - 1) {
@@ -60,6 +66,8 @@ pub struct IndexAttempts {
     pub dropped: u32,
     /// Whether its task is being ended because of `maxRunSeconds`.
     pub is_too_long: bool,
+    /// Number of positions right after this one that its task also has, as a batch. They count as pending.
+    pub followers: u32,
 }
 
 base::tagged_fields!(IndexAttempts {
@@ -67,6 +75,7 @@ base::tagged_fields!(IndexAttempts {
     2 failures = 0;
     3 dropped = 0;
     4 is_too_long = false;
+    5 followers = 0;
 });
 
 /// The indexes of a run. One before `next` that is in none of the collections has succeeded.
@@ -88,6 +97,10 @@ pub struct ArrayProgress {
     pub failed: PositionSet,
     /// Number of indexes that had succeeded in earlier runs, and are not repeated.
     pub skipped: u32,
+    /// See [`JobArray::followers_max`].
+    pub followers_max: u32,
+    /// The followers of all running positions.
+    pub followers: u32,
 }
 
 base::tagged_fields!(ArrayProgress {
@@ -99,6 +112,8 @@ base::tagged_fields!(ArrayProgress {
     6 delayed = OrdMap::new();
     7 failed = PositionSet::default();
     8 skipped = 0;
+    9 followers_max = 0;
+    10 followers = 0;
 });
 base::serde_as_tagged_fields!(PositionSet, IndexAttempts, ArrayProgress);
 
@@ -114,6 +129,8 @@ impl ArrayProgress {
             delayed: OrdMap::new(),
             failed: PositionSet::default(),
             skipped: 0,
+            followers_max: array.followers_max(),
+            followers: 0,
         }
     }
 
@@ -130,7 +147,7 @@ impl ArrayProgress {
 
     /// Returns the number of indexes that wait for a task.
     pub fn pending(&self) -> u32 {
-        self.unstarted() + self.delayed.len() as u32
+        self.unstarted() + self.delayed.len() as u32 + self.followers
     }
 
     /// Returns the number of indexes that have succeeded, also in earlier runs.
@@ -150,7 +167,7 @@ impl ArrayProgress {
         // Otherwise a command that always fails would leave a record for every index.
         let records_left =
             ARRAY_PARALLEL_MAX.saturating_sub((self.running.len() + self.delayed.len()) as u32);
-        room.min(due + self.unstarted().min(records_left))
+        room.min(due + self.unstarted().div_ceil(self.followers_max + 1).min(records_left))
     }
 
     /// Returns the time after `now` at which the next retry is due.
@@ -167,15 +184,48 @@ impl ArrayProgress {
                 (key.1, attempts)
             }
             None => {
-                let queued = self.queued.pop_first();
-                let position = queued.unwrap_or(self.next);
-                self.next += u32::from(queued.is_none());
-                (position, IndexAttempts::default())
+                let position = self.take_unstarted();
+                // Batches shrink near the end, so that all places stay busy.
+                let wanted = self.followers_max.min(self.unstarted() / (self.running.len() as u32 + 2));
+                let mut followers = 0;
+                while followers < wanted
+                    && self.queued.first().unwrap_or(self.next) == position + followers + 1
+                {
+                    self.take_unstarted();
+                    followers += 1;
+                }
+                self.followers += followers;
+                (position, IndexAttempts { followers, ..IndexAttempts::default() })
             }
         };
         attempts.tasks += 1;
         self.running.insert(position, attempts);
         (position, attempts.tasks)
+    }
+
+    fn take_unstarted(&mut self) -> u32 {
+        self.queued.pop_first().unwrap_or_else(|| {
+            self.next += 1;
+            self.next - 1
+        })
+    }
+
+    /// Returns the further positions of the task at this one.
+    pub fn followers_of(&self, position: u32) -> Range<u32> {
+        position + 1..position + 1 + self.running.get(&position).map_or(0, |attempts| attempts.followers)
+    }
+
+    /// Reduces the task at `first` to the position with which it has ended, and returns that. The `passed` ones before it have
+    /// succeeded, and those after it wait again.
+    pub(crate) fn end_batch(&mut self, first: u32, passed: u32) -> u32 {
+        let Some(attempts) = self.running.remove(&first) else { return first };
+        let last = first + passed.min(attempts.followers);
+        if !mutants::is_enabled(mutants::Mutant::DropRestOfBatch) {
+            (last + 1..=first + attempts.followers).for_each(|position| self.queued.insert(position));
+        }
+        self.followers -= attempts.followers;
+        self.running.insert(last, IndexAttempts { followers: 0, ..attempts });
+        last
     }
 
     /// Records that the task at a position has ended.

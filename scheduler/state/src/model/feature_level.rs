@@ -182,6 +182,12 @@ impl Command {
             Command::AddMaster { .. } | Command::SetMaster { .. } | Command::RemoveMaster { .. } => {
                 FeatureLevel::SEVERAL_MASTERS
             }
+            Command::Job(JobCommand::Create { job } | JobCommand::Update { job, .. })
+            | Command::ChangeJob { change: JobCommand::Update { job, .. }, .. }
+                if job.array.as_ref().is_some_and(|array| array.batch.is_some()) =>
+            {
+                FeatureLevel::LEVEL_17
+            }
             Command::Deploy(deploy) if sets_field_of_0_5(deploy) => FeatureLevel::LEVEL_17,
             Command::Group(GroupCommand::Deploy(change)) if sets_field_of_0_5(&change.deploy) => {
                 FeatureLevel::LEVEL_17

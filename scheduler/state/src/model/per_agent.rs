@@ -1,6 +1,7 @@
 //! Apps and pods that run once on every agent (`perAgent`). The state keeps the agents that should have a task, and their number as
 //! `instances` of the current definition. Both are derived: the stored versions, from which tasks are started, never change.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::ids::{AgentId, AppId};
@@ -81,9 +82,15 @@ impl State {
     /// has there.
     pub fn misfits<'s>(&'s self, app: &'s App) -> impl Fn(&Agent) -> Option<Reason> + 's {
         let (required, counts) = (self.requirements_of(app), self.task_counts_of(app));
+        let claimed: BTreeMap<_, _> =
+            self.volume_claims(&app.id).map(|claim| (&claim.agent, claim.reserved)).collect();
         move |agent| {
             let mut without = agent.clone();
-            self.tasks_of_on(&app.id, agent).for_each(|task| without.release(task, &task.app.resources()));
+            self.tasks_of_on(&app.id, agent)
+                .for_each(|task| without.release(task, &self.own_resources(task)));
+            if let Some(reserved) = claimed.get(&agent.id) {
+                without.reserved = without.reserved.minus(reserved);
+            }
             required.check(without.view(), &counts, Allocated::Any).err()
         }
     }

@@ -213,6 +213,8 @@ pub enum VolumeRefusal {
         "Only shared volumes are deleted by themselves. Those of an instance go with `clusterctl kill --wipe`, or with their app"
     )]
     NotShared,
+    #[error("The app runs on every agent, and has a volume on that one already")]
+    OnePerAgent,
     #[error("{0} mounts the volume: remove that app or its mount first")]
     Mounted(AppId),
     #[error(

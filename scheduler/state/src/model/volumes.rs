@@ -161,7 +161,17 @@ impl State {
     fn usable_claims<'a>(&'a self, app: &'a AppId) -> impl Iterator<Item = &'a Arc<VolumeClaim>> {
         // Without numbers all claims have the index 0.
         let instances = self.app(app).map_or(1, |entry| entry.app.instances.max(1));
-        self.volume_claims(app).filter(move |claim| !claim.is_released && claim.index < instances)
+        // With `perAgent`, no instance waits for the volumes on an agent that should have no task.
+        let agents = self.per_agent.get(app).filter(|_| self.feature_level().since_0_5());
+        self.volume_claims(app).filter(move |claim| {
+            !claim.is_released
+                && agents.map_or(claim.index < instances, |agents| agents.contains(&claim.agent))
+        })
+    }
+
+    /// Returns the agents that have volumes of an app.
+    pub fn agents_with_claims<'a>(&'a self, app: &'a AppId) -> BTreeSet<&'a AgentId> {
+        self.volume_claims(app).filter(|claim| !claim.is_released).map(|claim| &claim.agent).collect()
     }
 
     /// Returns the claims of an app whose instance has no task: the one with the lowest index first, or the one that was
@@ -170,13 +180,24 @@ impl State {
         let idle = self.usable_claims(app).filter(|claim| !self.tasks.contains_key(&claim.task));
         let mut idle: Vec<_> = idle.collect();
         idle.sort_by_key(|claim| (claim.index, Reverse(claim.used_at)));
+        if let Some(entry) =
+            self.app(app).filter(|entry| entry.app.per_agent && self.claims_volumes(&entry.app))
+        {
+            // An agent may have several, after a restore or from the time before `perAgent`.
+            let mut vacant: BTreeSet<_> = self.vacant_agents(&entry.app).map(|agent| &agent.id).collect();
+            idle.retain(|claim| vacant.remove(&claim.agent));
+        }
         idle
     }
 
     /// Returns how many further instances of an app may get volumes. All other instances have volumes already, or wait for
     /// theirs.
     pub(crate) fn new_claims_max(&self, entry: &AppEntry) -> u32 {
-        let claims = self.usable_claims(&entry.app.id).count();
+        let claims = self.usable_claims(&entry.app.id);
+        let claims = match entry.app.per_agent && self.claims_volumes(&entry.app) {
+            true => claims.map(|claim| &claim.agent).collect::<BTreeSet<_>>().len(),
+            false => claims.count(),
+        };
         entry.app.instances.saturating_sub(u32::try_from(claims).unwrap_or(u32::MAX))
     }
 

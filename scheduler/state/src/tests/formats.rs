@@ -98,6 +98,7 @@ fn every_report(task: &TaskId, at: Timestamp) -> Vec<TaskReport> {
         fault: None,
         containers: Box::default(),
         restarts: None,
+        passed: None,
     };
     [Staging, Starting, Running, Killing, Finished, Failed, Killed, Error, Gone, Dropped].map(report).to_vec()
 }

@@ -41,7 +41,8 @@ fn cells(array: &ArrayProgress, width: u32) -> Vec<CellState> {
     };
     let delayed = array.delayed.keys().map(|(_, position)| *position);
     array.queued.iter().chain(delayed).for_each(|position| mark(position, CellState::Pending));
-    array.running.keys().for_each(|position| mark(*position, CellState::Running));
+    let running = array.running.keys().flat_map(|first| *first..array.followers_of(*first).end);
+    running.for_each(|position| mark(position, CellState::Running));
     array.failed.iter().for_each(|position| mark(position, CellState::Failed));
     cells
 }
@@ -55,7 +56,11 @@ pub(super) fn array_grid(info: &RunInfo, with_cells: bool) -> Markup {
     let link = |position: u32| match array.running.get(&position) {
         Some(attempts) => Some(task_url(&info.task_id(position, attempts.tasks), None)),
         None => {
-            let attempt = info.attempts.iter().rev().find(|attempt| attempt.rank == position)?;
+            let attempt = info
+                .attempts
+                .iter()
+                .rev()
+                .find(|attempt| (attempt.rank..=attempt.rank + attempt.passed).contains(&position))?;
             Some(task_url(&info.task_of(attempt), Some(&attempt.agent)))
         }
     };
@@ -93,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_cell_has_succeeded_only_when_all_its_indexes_have() {
-        let array = JobArray { indexes: "0-6".parse().ok(), lines: Vec::new(), max_parallel: None };
+        let array = JobArray { indexes: "0-6".parse().ok(), ..JobArray::default() };
         let mut array = ArrayProgress { next: 5, ..ArrayProgress::of(&array) };
         array.running.insert(3, Default::default());
         assert_eq!(cells(&array, 2), [Succeeded, Running, Pending, Pending]);

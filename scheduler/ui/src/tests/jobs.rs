@@ -20,6 +20,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         cause: None,
         message: "Command exited with status 4".to_owned(),
         rank: 0,
+        passed: 0,
         instance: String::new(),
         container: None,
     };

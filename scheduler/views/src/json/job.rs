@@ -214,12 +214,24 @@ fn log_path(task: &TaskId) -> String {
     format!("/v1/logs/{task}")
 }
 
+/// Returns the first and the last index of a task that has several.
+fn batch_bounds(info: &RunInfo, first: u32, followers: u32, fields: FieldSet) -> Vec<u32> {
+    let array = info.array.iter().filter(|_| followers > 0 && fields.is_extended());
+    array.flat_map(|array| [array.indexes.at(first), array.indexes.at(first + followers)]).collect()
+}
+
 fn ended_task(info: &RunInfo, attempt: &Attempt, fields: FieldSet) -> RunTaskInfo {
     let (id, is_finished) = (info.task_of(attempt), attempt.state == TaskState::Finished);
     let status = match attempt.state {
         TaskState::Finished => "TASK_FINISHED",
         TaskState::Killed => "TASK_KILLED",
         _ => "TASK_FAILED",
+    };
+    let batch = batch_bounds(info, attempt.rank, attempt.passed, fields);
+    // Clients make a directory for each name, and a retry of the last index has that of the index.
+    let name = match batch[..] {
+        [first, last] => format!("{}-{last}", index_name(first)),
+        _ => attempt.instance.clone(),
     };
     let eviction = info.evictions.iter().find(|it| it.task == id);
     let eviction = eviction.filter(|_| fields.is_extended() && !is_finished).map(|it| eviction_info(it));
@@ -241,7 +253,8 @@ fn ended_task(info: &RunInfo, attempt: &Attempt, fields: FieldSet) -> RunTaskInf
             state::AttemptCause::OutOfMemory => "OUT_OF_MEMORY".into(),
             state::AttemptCause::MachineLost => "MACHINE_LOST".into(),
         }),
-        instance: fields.extension(|| attempt.instance.clone()).filter(|name| !name.is_empty()),
+        instance: fields.extension(|| name).filter(|name| !name.is_empty()),
+        batch,
         containers: Vec::new(),
         failed_container: fields.extension(|| attempt.container.clone()).flatten(),
         eviction,
@@ -284,6 +297,12 @@ fn current_task(state: &State, info: &RunInfo, task: &Task, fields: FieldSet) ->
                 task.identity.as_ref().map(|it| it.name()).or_else(|| info.index_of(&task.id).map(index_name))
             })
             .flatten(),
+        batch: batch_bounds(
+            info,
+            info.position_of(&task.id),
+            info.followers_of(&task.id).len() as u32,
+            fields,
+        ),
         containers: fields.extension(|| super::task::container_states(task)).unwrap_or_default(),
         ..RunTaskInfo::default()
     }

@@ -1,4 +1,4 @@
-//! `cargo xtask bench array`: an array of `true` as real processes on one agent, beside `xargs -P` on the same machine.
+//! `cargo xtask bench array`: an array of `true` as real processes on one agent, beside `xargs -P` and HyperQueue.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use api::RunDetails;
+use harness::python::{PythonEnv, interpreter_of};
 use harness::{Daemon, RestClient, cargo};
 use serde_json::{Value, json};
 
@@ -15,19 +16,27 @@ use crate::measured_programs;
 use crate::servers::gantry::GantryServers;
 use crate::servers::server_group::{ServerGroup, ServerKind};
 
-/// Tasks a second that Slurm's High Throughput Computing Administration Guide reports.
-const RATE_WANTED: f64 = 500.0;
+/// With its path, since a shell would run its own `true` without starting a program.
+const PROGRAM: &str = "/bin/true";
+const HYPERQUEUE: PythonEnv =
+    PythonEnv { name: "hyperqueue", packages: &["hyperqueue==0.27.0"], probe: "import hyperqueue" };
 /// Time after which the array is stopped, and its rate so far is reported.
-const TIME_MAX: Duration = Duration::from_secs(40);
+const TIME_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Options of `cargo xtask bench array`.
 #[derive(clap::Args)]
 pub struct ArrayBenchArgs {
     /// Number of indexes.
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     tasks: u32,
-    /// Tasks at once, for both.
+    /// Number of tasks for xargs and HyperQueue, if it is to differ.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    baseline_tasks: Option<u32>,
+    /// Indexes in a batch; with 1, each has a task of its own.
+    #[arg(long, default_value_t = 1_000)]
+    batch: u32,
+    /// Tasks at once, for all three.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     parallel: u32,
 }
@@ -35,7 +44,10 @@ pub struct ArrayBenchArgs {
 /// Runs the benchmark.
 pub async fn run(options: &ArrayBenchArgs) -> anyhow::Result<()> {
     let (dir, programs) = (cargo::scratch_dir("bench-array")?, measured_programs());
-    let of_xargs = xargs_rate(options)?;
+    let baseline_tasks = options.baseline_tasks.unwrap_or(options.tasks);
+    let of_hyperqueue = hyperqueue_rate(&dir, baseline_tasks, options.parallel)?;
+    println!("HyperQueue, without a journal or output: {of_hyperqueue:.0} tasks a second");
+    let of_xargs = xargs_rate(baseline_tasks, options.parallel)?;
     println!("xargs -P {}: {of_xargs:.0} tasks a second", options.parallel);
     let masters = GantryServers::new(&programs, &dir, 1)?;
     let rpc = masters.rpc();
@@ -49,8 +61,9 @@ pub async fn run(options: &ArrayBenchArgs) -> anyhow::Result<()> {
     let _agent = Daemon::start(&mut command, &dir.join("agent.log"))?;
     leader.wait_for_agents(1)?;
 
-    let array = json!({"indexes": format!("1-{}", options.tasks), "maxParallel": options.parallel});
-    let job = json!({"id": "sweep", "array": array, "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "true"}});
+    let array = json!({"indexes": format!("1-{}", options.tasks), "maxParallel": options.parallel, "batch": options.batch});
+    let job =
+        json!({"id": "sweep", "array": array, "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": PROGRAM}});
     leader.request_ok("POST", "/v1/jobs", &job)?;
     let began = Instant::now();
     let started = leader.request_ok("POST", "/v1/jobs/sweep/runs", &Value::Null)?;
@@ -66,8 +79,8 @@ pub async fn run(options: &ArrayBenchArgs) -> anyhow::Result<()> {
         leader.request_ok("POST", &format!("{path}/actions/stop"), &Value::Null)?;
     }
     let array = run.array.context("the run is not an array")?;
-    let (rate, wanted) =
-        (f64::from(array.succeeded) / elapsed.as_secs_f64(), RATE_WANTED.min(of_xargs / 2.0));
+    let rate = f64::from(array.succeeded) / elapsed.as_secs_f64();
+    let wanted = of_xargs / 2.0;
     println!("array: {rate:.0} tasks a second, {} of {} in {elapsed:.1?}", array.succeeded, array.total);
     ensure!(array.failed == 0, "{} indexes have failed", array.failed);
     ensure!(rate >= wanted, "the array is slower than {wanted:.0} tasks a second");
@@ -75,12 +88,20 @@ pub async fn run(options: &ArrayBenchArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn xargs_rate(options: &ArrayBenchArgs) -> anyhow::Result<f64> {
+fn hyperqueue_rate(dir: &std::path::Path, tasks: u32, parallel: u32) -> anyhow::Result<f64> {
+    let mut command = Command::new(interpreter_of(&HYPERQUEUE)?);
+    command.args(["-c", include_str!("hyperqueue.py")]).arg(dir.join("hq")).arg(PROGRAM);
+    let output = command.args([tasks.to_string(), parallel.to_string()]).current_dir(dir).output()?;
+    ensure!(output.status.success(), "HyperQueue has failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?.lines().last().context("HyperQueue has printed no rate")?.parse()?)
+}
+
+fn xargs_rate(tasks: u32, parallel: u32) -> anyhow::Result<f64> {
     let began = Instant::now();
     let mut command = Command::new("xargs");
-    command.args(["-n", "1", "-P", &options.parallel.to_string(), "true"]).stdin(Stdio::piped());
+    command.args(["-n", "1", "-P", &parallel.to_string(), PROGRAM]).stdin(Stdio::piped());
     let mut xargs = command.spawn().context("cannot start xargs")?;
-    xargs.stdin.take().context("no pipe")?.write_all("x\n".repeat(options.tasks as usize).as_bytes())?;
+    xargs.stdin.take().context("no pipe")?.write_all("x\n".repeat(tasks as usize).as_bytes())?;
     ensure!(xargs.wait()?.success(), "xargs has failed");
-    Ok(f64::from(options.tasks) / began.elapsed().as_secs_f64())
+    Ok(f64::from(tasks) / began.elapsed().as_secs_f64())
 }

@@ -150,6 +150,7 @@ impl App {
         const LAST_TAG_OF_0_4: u8 = 55;
         self.stored_bytes_after(LAST_TAG_OF_0_4) > 0
             || self.has_pod_sidecars()
+            || self.per_agent && self.has_persistent_volumes()
             || self.shared_volumes.iter().any(|mount| mount.per_instance)
     }
 

@@ -162,6 +162,9 @@ app_fields! {
     /// Work of higher priority is placed first, and evicts work of lower priority if there is no room; 0 without it.
     44 priority "priority": omitted i32, read JsonNode::priority, stored plain, shown One(Integer), after "perAgent",
         extension Rollout;
+    /// What a task mounts in its writable host volumes also appears on the machine. The policy must allow privileged containers.
+    86 propagate_mounts "propagateMounts": omitted bool, read JsonNode::flag, stored plain, shown One(Flag),
+        after "perAgent", extension Run;
     /// The trees of those images that were pushed, by their names in the definition. The masters set this, whatever a document says.
     48 pushed_images "pushedImages": omitted BTreeMap<String, TreeId>, read |_| None, stored plain, extension Run;
     33 readiness_checks "readinessChecks": omitted Vec<ReadinessCheck>,

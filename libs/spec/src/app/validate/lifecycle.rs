@@ -1,7 +1,7 @@
 //! Rules about `autoscale`, `restart`, `runToCompletion`, `mirror` and `failover`.
 
 use super::{Findings, ValidationInput};
-use crate::app::model::{Autoscale, RestartPolicy};
+use crate::app::model::{Autoscale, RestartPolicy, Volume, VolumeMode};
 
 pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     let app = subject.app;
@@ -16,6 +16,11 @@ pub(super) fn lifecycle(subject: ValidationInput<'_>, found: &mut Findings) {
     let can_stay = has_image && app.restart_together != Some(true) && app.start_on_attach != Some(true);
     let message = "needs an image, and cannot be combined with restartTogether or startOnAttach";
     found.require(app.restart_in_place != Some(true) || can_stay, "/restartInPlace", message);
+    let has_host_path = app.container.iter().flat_map(|container| &container.volumes).any(
+        |volume| matches!(volume, Volume::Host { host_path, mode: VolumeMode::Rw, .. } if host_path.starts_with('/')),
+    );
+    let message = "needs a volume with an absolute hostPath and the mode RW";
+    found.require(app.propagate_mounts != Some(true) || has_host_path, "/propagateMounts", message);
     if let Some(conditions) = &app.dependency_conditions {
         let ids = app.dependencies.as_deref().unwrap_or_default();
         let is_same = ids.len() == conditions.len() && ids.iter().all(|id| conditions.contains_key(id));

@@ -42,9 +42,8 @@ fn per_agent(subject: ValidationInput<'_>, found: &mut Findings) {
     }
     let message = "cannot be combined with perAgent: instances come and go with their agents";
     found.require(app.indexed != Some(true), "/indexed", message);
-    let mut volumes = app.container.iter().flat_map(|container| &container.volumes);
-    let message = "cannot be combined with persistent volumes: keep the data of each agent in a host volume";
-    found.require(!volumes.any(|it| matches!(it, Volume::Persistent { .. })), "/perAgent", message);
+    let message = "cannot be combined with mirror or failover: every other agent has a volume of its own";
+    found.require(app.mirror.is_none() && app.failover.is_none(), "/perAgent", message);
     let message = "cannot be combined with perAgent: a canary would be a second instance on its agent";
     found.require(app.release.canary.unwrap_or(0) == 0, "/upgradeStrategy/canary", message);
     let is_exclusive =
