@@ -78,9 +78,12 @@ fn add_task_options(run: &mut Value, args: &TaskArgs) {
         run["notice"] = json!(notice);
     }
     if let Some(user) = &args.user {
-        match run.get_mut("docker") {
-            Some(docker) => docker["parameters"] = json!([{"key": "user", "value": user}]),
-            None => run["user"] = json!(user),
+        if let Some(docker) = run.get_mut("docker") {
+            docker["parameters"] = json!([{"key": "user", "value": user}]);
+        }
+        // It owns the sandbox. Only the image knows the names of its users.
+        if run.get("docker").is_none() || user.split(':').all(|id| id.parse::<u32>().is_ok()) {
+            run["user"] = json!(user);
         }
     }
     if let Some(run) = run.as_object_mut().filter(|_| args.tty) {

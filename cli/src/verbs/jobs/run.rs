@@ -118,7 +118,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
         files.add_workdir(&mut job, directory).await?;
     }
     if args.push || !files.is_empty() {
-        try_out(master, &job, from_file.as_ref()).await?;
+        try_out(master, &job, from_file.as_ref()).await.map_err(|error| with_lasting_group(error, &job))?;
     }
     files.upload(master).await?;
     LocalImages::of(args.push, false).handle(master, &job).await?;
@@ -159,6 +159,17 @@ fn refuse_directives(args: &RunArgs) -> anyhow::Result<()> {
         "{name} has #SBATCH lines, which only sbatch reads: `clusterctl slurm link DIRECTORY` creates that command"
     );
     Ok(())
+}
+
+/// Names the group of a temporary job where a refusal names its own path. A policy for that path would not help the next run.
+fn with_lasting_group(error: anyhow::Error, job: &Value) -> anyhow::Error {
+    let path = format!("/{}", text(job["id"].as_str()).replace('.', "/"));
+    let group = &path[..path.rfind('/').unwrap_or(0).max(1)];
+    let message = error.to_string();
+    match job["labels"].get(spec::job::TEMPORARY_LABEL).is_some() && message.contains(&path) {
+        true => anyhow!(message.replace(&path, group)),
+        false => error,
+    }
 }
 
 /// Returns what the run has besides the definition of its job. The variables of a command are a part of that definition.
@@ -212,7 +223,7 @@ async fn run_to_end(
     ensure!(!args.array.failed || job["array"].is_object(), "--failed needs a job array, and {id} is none");
     if args.job.is_none() {
         tokio::select! {
-            saved = put_job(master, job, false) => drop(saved?),
+            saved = put_job(master, job, false) => drop(saved.map_err(|error| with_lasting_group(error, job))?),
             signal = interrupts.received() => {
                 terminal::print_error("interrupted; no run was started");
                 return Err(signal.into());
