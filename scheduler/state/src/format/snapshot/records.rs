@@ -167,6 +167,8 @@ pub(super) struct GroupsRecord {
     pub(super) root_changes: u64,
     pub(super) queue_counters: QueueCounters,
     pub(super) last_run_number: u64,
+    /// Number of records of usage, which come before this one.
+    pub(super) accounts: usize,
 }
 
 base::tagged_fields!(GroupsRecord {
@@ -175,6 +177,7 @@ base::tagged_fields!(GroupsRecord {
     3 root_changes = 0;
     4 queue_counters = QueueCounters::default();
     5 last_run_number = 0;
+    6 accounts = 0;
 });
 
 pub(super) struct RootChangeRecord {
@@ -547,7 +550,7 @@ pub(super) fn snapshot_records(
         .into_iter()
         .map(move |(id, entry)| SnapshotRecord::App(AppRecord::of(&entry, routing.claimed_at(&id), format)));
     let since_0_3 = format.since_0_3();
-    let groups = since_0_3.then(|| SnapshotRecord::Groups(GroupsRecord::of(state)));
+    let groups = since_0_3.then(|| SnapshotRecord::Groups(GroupsRecord::of(state, format)));
     let root_changes = root_changes.into_iter().filter(move |_| since_0_3);
     let root_changes = root_changes
         .map(move |one| SnapshotRecord::RootChange(RootChangeRecord::of(&one, &kept_too, format)));
@@ -630,13 +633,14 @@ impl MastersRecord {
 }
 
 impl GroupsRecord {
-    fn of(state: &State) -> Self {
+    fn of(state: &State, format: FeatureLevel) -> Self {
         Self {
             groups: state.groups.values().map(|group| Group::clone(group)).collect(),
             apply_sets: state.apply_sets.iter().map(|(path, name)| (path.clone(), name.clone())).collect(),
             root_changes: state.root_changes.len() as u64,
             queue_counters: state.queue_counters,
             last_run_number: state.last_run_number,
+            accounts: if format.since_0_5() { state.usage.len() } else { 0 },
         }
     }
 }

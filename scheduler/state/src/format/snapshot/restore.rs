@@ -73,7 +73,11 @@ impl StateRestorer {
                 root_changes,
                 queue_counters,
                 last_run_number,
+                accounts,
             }) => {
+                if accounts != self.state.usage.len() {
+                    return Err(SnapshotError::Truncated);
+                }
                 self.state.last_run_number = last_run_number;
                 self.state.queue_counters = queue_counters;
                 self.root_changes = Some(root_changes);
