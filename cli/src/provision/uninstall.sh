@@ -22,7 +22,9 @@ empty $data volumes
 empty /var/lib/gantry ''
 empty /var/lib/private/gantry ''
 [ ! -L /var/lib/gantry ] || rm /var/lib/gantry
-find /sys/fs/cgroup/gantry /sys/fs/cgroup/*/gantry -depth -type d -delete 2>/dev/null || true
+for groups in /sys/fs/cgroup /sys/fs/cgroup/*/; do
+    find "$groups/gantry" "$groups/system.slice/gantry-agent.service" -depth -type d -delete 2>/dev/null || true
+done
 rm -rf /etc/gantry "$upgrade" /run/gantry-parts /run/gantry-agents /etc/systemd/system/gantry-master.service* /etc/systemd/system/gantry-agent.service*
 if dpkg -s gantry >/dev/null 2>&1; then dpkg --purge gantry >/dev/null; fi
 if rpm -q gantry >/dev/null 2>&1; then rpm -e gantry; fi
