@@ -22,7 +22,9 @@ use crate::trees::saved::StagedFiles;
 
 /// Shortest time between two listings.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Pauses are this many times as long as the listing or the copy before them, so that these take little from the task.
+/// What each file adds to that. A measured time would grow on a busy machine, until no pause of the program is noticed.
+const POLL_INTERVAL_PER_FILE: Duration = Duration::from_micros(100);
+/// Copies are this many times their duration apart, up to the interval, so that they take little from the task.
 const PAUSE_FACTOR: u32 = 10;
 /// Time in which a runtime reports an exit. The files of a task that was killed are closed and unchanged too.
 const EXIT_DELAY: Duration = Duration::from_secs(1);
@@ -117,7 +119,7 @@ impl TaskSaver {
             }
             let listed =
                 self.list(paths).await.map_err(|error| publish(Err(error.into()))).unwrap_or_default();
-            pause = POLL_INTERVAL.max(now.elapsed() * PAUSE_FACTOR);
+            pause = POLL_INTERVAL + POLL_INTERVAL_PER_FILE * listed.len() as u32;
             if listed != seen {
                 seen = listed;
                 uncopied_since = uncopied_since.or(Some(now)).filter(|_| seen.is_newer_than(&inputs));
@@ -136,7 +138,7 @@ impl TaskSaver {
                     .map_err(|error| publish(Err(error)))
                     .unwrap_or_default();
                 uncopied_since.take_if(|_| unconfirmed.is_some());
-                next_copy = now + now.elapsed() * PAUSE_FACTOR;
+                next_copy = now + interval.min(now.elapsed() * PAUSE_FACTOR);
             }
             if uncopied_since.is_some_and(|since| now - since > interval.max(UNSETTLED_MAX))
                 && latest.borrow().failure.is_none()
@@ -154,9 +156,11 @@ impl TaskSaver {
         }
         let is_complete =
             exit.as_ref().is_some_and(|exit| has_finished_writing(exit, was_interrupted == Some(true)));
+        let works_elsewhere =
+            self.app.image().is_some() && !self.app.files.iter().any(|files| files.is_workdir());
         match self.list(paths).await {
             Ok(left) if is_complete && left.is_newer_than(&inputs) => publish(self.stage(paths, &left).await),
-            Ok(left) if left.is_empty() && was_interrupted.is_some() => {
+            Ok(left) if left.is_empty() && works_elsewhere && was_interrupted.is_some() => {
                 refuse("had no files in the sandbox ($MESOS_SANDBOX) when the task was stopped")
             }
             Ok(_) => {}

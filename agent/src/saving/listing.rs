@@ -84,6 +84,10 @@ impl FileListing {
         self.0.retain(|path, _| !Path::new(path).starts_with(&directory));
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
