@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 use spec::job::batch::NEXT_INDEXES;
 use spec::wire::{TaskReport, TaskState};
-use state::testing::cluster::TestState;
+use state::testing::cluster::{TestState, info_with_disk};
 use state::testing::fixture::job;
 use state::{Command, JobCommand, Outcome, RunPlacement, RunRequest};
 
@@ -18,7 +18,8 @@ const STEPS_MAX: usize = 1_000;
 /// Runs the history of a seed.
 pub(crate) fn run(seed: u64) -> Result<(), String> {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let mut cluster = TestState::new(1);
+    let mut cluster = TestState::new(0);
+    cluster.run(Command::RegisterAgent { id: None, info: info_with_disk() });
     let array = json!({"indexes": format!("0-{}", INDEXES - 1), "maxParallel": 3, "batch": rng.u32(2..12)});
     let job = job(
         "sweep",
