@@ -36,6 +36,7 @@ fn failed_run(job: &Job, name: &str, ended_at: Timestamp) -> Arc<EndedRun> {
         failure: None,
         dropped: 0,
         waited_for: None,
+        save_failure: None,
         over_limit: None,
         number: None,
         interrupted: Default::default(),
