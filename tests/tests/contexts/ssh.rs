@@ -51,10 +51,11 @@ fn use_as_guest(machines: &SshMachines) -> anyhow::Result<()> {
         clusterctl exec /shop/db -- /busybox cat <data | cmp - data
         clusterctl cp data /shop/db:/data/file
         clusterctl volumes backup /shop/db db.tar
-        clusterctl exec /shop/db -- /busybox rm /data/file
-        clusterctl volumes restore /shop/db db.tar
         clusterctl logs /shop/web",
     )?;
+    // The backup restarts the task.
+    wait_until("the task", || machines.shell("clusterctl exec /shop/db -- /busybox rm -f /data/file"))?;
+    machines.shell("CLUSTERCTL_CONTEXT=$(cat shared) clusterctl volumes restore /shop/db db.tar")?;
     wait_until("the task", || {
         machines.shell("clusterctl exec /shop/db -- /busybox wget --spider 127.0.0.1:8000/file")
     })?;
