@@ -214,10 +214,8 @@ fn the_definition_of_a_run_is_that_of_metronome() {
 #[test]
 fn results_and_checkpoints_must_be_in_the_sandbox() {
     let is_valid = |field: &str, value: Value| {
-        job::create(
-            &json!({"id": "a", field: value, "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "true"}}),
-        )
-        .is_ok()
+        create(&json!({"id": "a", field: value, "run": {"cpus": 1, "mem": 32, "disk": 0, "cmd": "true"}}))
+            .is_ok()
     };
     for (path, as_result, as_checkpoint) in [
         ("./a/b/", true, true),
