@@ -177,12 +177,13 @@ base::tagged_fields!(RunInfo {
     12 evicted = 0;
     13 evictions = Vector::new();
     14 array = None;
-    15 save_failure = None;
+
     15 number = None;
     16 interrupted = imbl::OrdMap::new();
     17 cancelled = super::PositionSet::default();
     20 triggered_by = None;
     21 submitter = Submitter::default();
+    25 save_failure = None;
 });
 
 /// A run that has not ended yet.
