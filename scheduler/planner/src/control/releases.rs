@@ -163,6 +163,12 @@ pub(super) fn run_canaries(view: &AppView<'_>, app: &App, actions: &mut AppActio
     end_surplus_old(view, app, kept.unwrap_or(app.instances), actions);
     actions.to_place = view.max_placements();
     if let Some(entry) = view.entry {
+        // A release that replaced a half-done one has more new tasks than its canaries, and they take room too.
+        let most = max_capacity(app).max(entry.stable_definition().map_or(0, |stable| max_capacity(stable)));
+        let summary = entry.task_summary;
+        if !view.state.effective_definition(entry).per_agent {
+            actions.to_place = actions.to_place.min(most.saturating_sub(summary.total - summary.surplus));
+        }
         // A surplus canary takes room until it has ended.
         let is_surplus = |task: &Task| task.goal == Goal::Decommissioned && !task.is_outdated(app);
         if view.unsettled.iter().any(|task| is_surplus(task) && task.condition == Condition::Killing) {

@@ -500,6 +500,26 @@ fn a_canary_that_returns_with_its_machine_does_not_stay_beside_its_replacement()
 }
 
 #[test]
+fn canaries_of_a_release_that_was_half_done_leave_no_room_for_more_old_tasks() {
+    let (mut cluster, id) = settled(json!({"upgradeStrategy": strategy(1.0, 0.25)}));
+    let second = release("v2", json!({"canary": 1, "maximumOverCapacity": 0.25}));
+    cluster.deploy(vec![second.clone()]);
+    cluster.run(MINUTE);
+    cluster.apply(vec![Command::PromoteCanaries { app: id.clone() }]);
+    let is_half_done = (0..1000).any(|_| {
+        cluster.run(100);
+        commands(&cluster, &id).iter().filter(|command| *command == "v2").count() == 3
+    });
+    assert!(is_half_done);
+    cluster.change(vec![App { instances: 3, ..second }], |deploy| deploy.force = true);
+    assert!(cluster.state.deployment_of(&id).unwrap().has_canaries(&id));
+    cluster.run(MINUTE);
+    assert_eq!(cluster.count(&id), (5, 5), "three new tasks, and only two old ones");
+    assert_eq!(cluster.apply(vec![Command::PromoteCanaries { app: id.clone() }]), [Outcome::Done]);
+    cluster.assert_settles_within(MINUTE, &id, 3);
+}
+
+#[test]
 fn a_surplus_canary_takes_room_until_it_has_ended() {
     let (mut cluster, id) = (TestCluster::new(8, 1), app_id("/web"));
     cluster.deploy(vec![web(json!({}))]);
