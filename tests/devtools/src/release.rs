@@ -1,7 +1,8 @@
 //! `cargo xtask release`: builds what users install. The program is one static file; the package adds the services of
-//! systemd. Beside them are a list of everything that was built in, and the checksums.
+//! systemd. Beside them are the archives that `install.sh` downloads, a list of everything that was built in, and the checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::env::consts::ARCH;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -34,39 +35,73 @@ pub struct ReleaseArgs {
     /// Directory for the files; `target/dist` by default.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// Pack programs that were built elsewhere: DIR/PLATFORM/clusterctl, with platforms such as linux-aarch64 or darwin-aarch64.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
 }
 
 /// Builds the program, the package, the list of components and the checksums.
 pub fn run(args: &ReleaseArgs) -> anyhow::Result<ExitCode> {
-    build(&args.out.clone().unwrap_or_else(|| cargo::root().join("target/dist"))).map(|_| ExitCode::SUCCESS)
+    let out = args.out.clone().unwrap_or_else(|| cargo::root().join("target/dist"));
+    let Some(dir) = &args.programs else { return build(&out).map(|_| ExitCode::SUCCESS) };
+    let mut programs = BTreeMap::new();
+    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
+        let entry = entry?;
+        programs.insert(entry.file_name().to_string_lossy().into_owned(), entry.path().join(PROGRAM));
+    }
+    pack(&programs, &out).map(|_| ExitCode::SUCCESS)
 }
 
-/// Writes the files of a release to `out`. Returns the path of the package.
+/// Writes the files of a release for this machine to `out`. Returns the path of the package.
 pub(crate) fn build(out: &Path) -> anyhow::Result<PathBuf> {
+    let program = cargo::build(&[PROGRAM], Profile::Release)?.join(PROGRAM);
+    pack(&BTreeMap::from([(format!("linux-{ARCH}"), program)]), out)?.pop().context("no package")
+}
+
+/// Writes the files of a release with a program for each platform. Returns the paths of the packages.
+fn pack(programs: &BTreeMap<String, PathBuf>, out: &Path) -> anyhow::Result<Vec<PathBuf>> {
     packages::ensure_programs(&PROGRAMS)?;
     fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
-    let program = cargo::build(&[PROGRAM], Profile::Release)?.join(PROGRAM);
-    let built = fs::read(&program).with_context(|| format!("cannot read {}", program.display()))?;
-    ensure!(
-        is_static(&built),
-        "{PROGRAM} needs libraries of its machine: RUSTFLAGS replaces the flags of .cargo/config.toml"
-    );
+    let out = &out.canonicalize()?;
     let metadata = metadata()?;
     let version = version(&metadata)?;
-    let machine = std::env::consts::ARCH;
-    let standalone = out.join(format!("{PROGRAM}-{version}-linux-{machine}"));
-    fs::copy(&program, &standalone).with_context(|| format!("cannot write {}", standalone.display()))?;
     let list = out.join(format!("gantry-{version}.cdx.json"));
     fs::write(&list, serde_json::to_string_pretty(&components(&metadata, &version))?)?;
-    let package = build_package(&program, out, &version)?;
-    let files = [&standalone, &list, &package];
-    let names = files.iter().filter_map(|file| file.file_name());
+    let script = out.join("install.sh");
+    copy(&cargo::root().join("install.sh"), &script, 0o755)?;
+    let mut files = vec![list, script];
+    let mut packages = Vec::new();
+    for (platform, program) in programs {
+        files.push(build_archive(program, out, platform)?);
+        let Some(machine) = platform.strip_prefix("linux-") else { continue };
+        ensure!(
+            is_static(&fs::read(program)?),
+            "{PROGRAM} needs libraries of its machine: RUSTFLAGS replaces the flags of .cargo/config.toml"
+        );
+        let standalone = out.join(format!("{PROGRAM}-{version}-{platform}"));
+        copy(program, &standalone, 0o755)?;
+        packages.push(build_package(&standalone, out, &version, machine)?);
+        files.push(standalone);
+    }
+    let names = files.iter().chain(&packages).filter_map(|file| file.file_name());
     let sums =
         Command::new("sha256sum").current_dir(out).args(names).output().context("cannot run sha256sum")?;
     ensure!(sums.status.success(), "sha256sum: {}", String::from_utf8_lossy(&sums.stderr).trim());
     fs::write(out.join("SHA256SUMS"), &sums.stdout)?;
     println!("the release is in {}:\n{}", out.display(), String::from_utf8_lossy(&sums.stdout).trim_end());
-    Ok(package)
+    Ok(packages)
+}
+
+/// Builds an archive. Its name has no version, so that the address of the latest one stays the same.
+fn build_archive(program: &Path, out: &Path, platform: &str) -> anyhow::Result<PathBuf> {
+    let tree = cargo::scratch_dir("archive")?;
+    copy(program, &tree.join(PROGRAM), 0o755)?;
+    copy(&cargo::root().join("LICENSE"), &tree.join("LICENSE"), 0o644)?;
+    let archive = out.join(format!("{PROGRAM}-{platform}.tar.gz"));
+    let mut tar = Command::new("tar");
+    tar.current_dir(tree).args(["--owner=0", "--group=0", "-czf"]);
+    run_command(tar.arg(&archive).args([PROGRAM, "LICENSE"]))?;
+    Ok(archive)
 }
 
 /// Returns whether a program (64-bit ELF) runs without libraries of its machine: no segment names a dynamic linker.
@@ -81,7 +116,7 @@ fn is_static(elf: &[u8]) -> bool {
 
 fn metadata() -> anyhow::Result<Value> {
     // Without the crates that only other systems need.
-    let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    let platform = format!("{ARCH}-unknown-linux-gnu");
     let options = ["metadata", "--format-version", "1", "--locked", "--filter-platform", &platform];
     let output = cargo::cargo().args(options).output()?;
     ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr).trim());
@@ -157,11 +192,11 @@ fn dependencies(metadata: &Value) -> BTreeSet<&str> {
 /// Writes a package with a program that is already built to `out`. Returns its path.
 pub(crate) fn package_program(program: &Path, out: &Path) -> anyhow::Result<PathBuf> {
     packages::ensure_programs(&PROGRAMS)?;
-    build_package(program, out, env!("CARGO_PKG_VERSION"))
+    build_package(program, out, env!("CARGO_PKG_VERSION"), ARCH)
 }
 
 /// Builds the package for Debian and Ubuntu.
-fn build_package(program: &Path, out: &Path, version: &str) -> anyhow::Result<PathBuf> {
+fn build_package(program: &Path, out: &Path, version: &str, machine: &str) -> anyhow::Result<PathBuf> {
     let tree = cargo::scratch_dir("package")?;
     copy(program, &tree.join(&INSTALLED[1..]), 0o755)?;
     for (name, unit) in services(INSTALLED)? {
@@ -183,7 +218,7 @@ fn build_package(program: &Path, out: &Path, version: &str) -> anyhow::Result<Pa
     // What Prometheus and Grafana load.
     let monitoring = cargo::root().join("contrib");
     run_command(Command::new("cp").arg("-rT").arg(monitoring).arg(tree.join("usr/share/gantry")))?;
-    let machine = match std::env::consts::ARCH {
+    let machine = match machine {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
@@ -260,6 +295,43 @@ mod tests {
         *unit = unit.replace("\nRestartSec=", "\nRestartSeconds=");
         let refused = check_services(&services).unwrap_err().to_string();
         assert!(refused.contains("RestartSeconds"), "{refused}");
+    }
+
+    #[test]
+    fn the_script_installs_a_program_only_if_its_checksum_is_right() {
+        let dir = cargo::scratch_dir("install script").unwrap();
+        let platforms = ["darwin-aarch64", "linux-aarch64", "linux-x86_64"];
+        let programs = platforms.map(|platform| {
+            fs::write(dir.join(platform), platform).unwrap();
+            (platform.to_owned(), dir.join(platform))
+        });
+        let releases = cargo::scratch_dir("releases").unwrap();
+        let out = releases.join("download/v1.2.3");
+        let packages = pack(&programs.into(), &out).unwrap();
+        assert!(packages.len() == 2 && packages[0].to_string_lossy().ends_with("_arm64.deb"), "{packages:?}");
+        let install = |platform: &str, version: &str| {
+            let output = Command::new("sh")
+                .arg(out.join("install.sh"))
+                .env("GANTRY_RELEASES", format!("file://{}/", releases.display()))
+                .envs([("GANTRY_PLATFORM", platform), ("GANTRY_VERSION", version)])
+                .env("GANTRY_INSTALL_DIR", dir.join("bin"))
+                .output()
+                .unwrap();
+            assert_eq!(output.status.success(), output.stderr.is_empty(), "{output:?}");
+            String::from_utf8(output.stderr).unwrap()
+        };
+        let installed = || fs::read_to_string(dir.join("bin/clusterctl")).unwrap();
+        assert_eq!(install("", "v1.2.3"), "");
+        assert_eq!(installed(), format!("linux-{ARCH}"));
+        assert_eq!(install("darwin-aarch64", "1.2.3"), "");
+
+        fs::copy(out.join("clusterctl-linux-x86_64.tar.gz"), out.join("clusterctl-linux-aarch64.tar.gz"))
+            .unwrap();
+        assert!(install("linux-aarch64", "1.2.3").contains("wrong checksum"));
+        assert!(install("linux-riscv64", "1.2.3").contains("no program for linux-riscv64"));
+        assert!(install("linux-x86_64", "").contains("latest/download"));
+        assert_eq!(installed(), "darwin-aarch64");
+        assert_eq!(fs::read_dir(dir.join("bin")).unwrap().count(), 1);
     }
 
     #[test]
