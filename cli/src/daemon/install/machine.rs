@@ -82,9 +82,14 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
          clusterctl join {contact} --token {token}\n\n\
          Keep the token secret: it gives full control of the cluster.\n\
          Between the machines, open the TCP ports {http_port}, {rpc_port} and {transfer_port}, and {dns_port} for DNS.\n\
-         The web UI is at https://{http}/ui, and takes a token from `clusterctl token create admin --name NAME`.\n\
-         `clusterctl backups enable TARGET` saves all data and keys. To save only the keys: `clusterctl ca export-key FILE --data-dir {MASTER_DATA}`"
+         The web UI is at https://{http}/ui, and takes a token from `clusterctl token create admin --name NAME`."
     ));
+    if restore.is_none() {
+        terminal::announce(&format!(
+            "`clusterctl backups enable TARGET` saves all data and keys. To save only the keys: `clusterctl ca export-key FILE \
+             --data-dir {MASTER_DATA}`"
+        ));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -93,7 +93,8 @@ fn disk_problems(master: &MasterStatus) -> impl Iterator<Item = Problem> {
 /// Returns the masters that have proved no key although the cluster has a CA. They were there before it.
 fn without_keys(state: &State) -> impl Iterator<Item = Problem> {
     let trust = &state.trust;
-    let masters = state.masters.values().filter(move |_| trust.authority.is_some());
+    // After a restore, the leader has yet to record even its own key.
+    let masters = state.masters.values().filter(move |_| !trust.master_keys.is_empty());
     masters.filter(move |master| !trust.master_keys.contains_key(&master.id)).map(|master| {
         let name = master.info.name.clone();
         problem(Severity::Warning, name, ProblemCause::MasterWithoutKeys, ProblemReason::MasterWithoutKeys)
