@@ -98,7 +98,9 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Verb::Slurm(verb) => verbs::slurm::run(&cli.client, verb).inspect_err(|error| {
-            error.downcast_ref().into_iter().for_each(|error| exit_with(error));
+            if let Some(error) = error.downcast_ref() {
+                exit_with(error)
+            }
         }),
         Verb::Complete { words } => Ok(completion::complete(words)),
         Verb::Reference => {

@@ -11,7 +11,7 @@ use crate::scripted_master::{ScriptedMaster, response};
 use crate::test_cluster::{CliCluster, CommandResult, clusterctl, entries};
 
 /// Verbs whose help must contain an example.
-const VERBS: [&str; 46] = [
+const VERBS: [&str; 48] = [
     "dev",
     "init",
     "join",
@@ -366,4 +366,15 @@ fn a_killed_cluster_can_be_removed() {
         &[],
         &["holds no cluster"],
     );
+}
+
+#[test]
+fn the_client_depends_on_no_server() {
+    let args = "tree --frozen -p clusterctl --no-default-features --edges normal --prefix none";
+    let tree = harness::cargo::output_of(harness::cargo::cargo().args(args.split(' '))).unwrap();
+    let has = |name: &str| tree.lines().any(|line| line.split(' ').next() == Some(name));
+    assert!(has("gantry-client"), "{tree}");
+    for server in ["gantry-agent", "gantry-state", "gantry-ingress", "raft", "bollard", "rustic_core"] {
+        assert!(!has(server), "{server}");
+    }
 }

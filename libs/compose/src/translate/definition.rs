@@ -167,7 +167,7 @@ impl Serialize for MemoryLimit {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 pub enum Route {
-    Derived(RouteDefinition),
+    Derived(Box<RouteDefinition>),
     /// An entry of `x-routes`, which the masters check.
     Written(Value),
 }

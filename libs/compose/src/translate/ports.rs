@@ -117,7 +117,7 @@ fn publish(
                 publish: Some(scope),
                 ..RouteDefinition::default()
             };
-            push_unique(&mut draft.app.routes, Route::Derived(route));
+            push_unique(&mut draft.app.routes, Route::Derived(route.into()));
         }
         Err(_) if !port.is_empty() => at.reject(format!("must publish {PORT}")),
         _ if scope == Publication::Loopback => at.refuse("on 127.0.0.1 a published port needs a number"),
@@ -174,5 +174,5 @@ fn read_uncloud_port(draft: &mut AppDraft<'_>, setting: &Setting<'_>) {
         http_only: protocol == "http",
         ..RouteDefinition::default()
     };
-    push_unique(&mut draft.app.routes, Route::Derived(route));
+    push_unique(&mut draft.app.routes, Route::Derived(route.into()));
 }

@@ -247,7 +247,7 @@ async fn metrics_have_the_traffic_of_each_app_and_the_days_of_each_certificate()
 
 #[tokio::test]
 async fn a_host_that_leads_to_no_ingress_is_reported_unless_a_proxy_is_trusted() {
-    let mut master = TestMaster::new(2).await;
+    let master = TestMaster::new(2).await;
     master.app("/wiki", json!({"routes": [{"host": "wiki.internal"}]})).await;
     let listeners = vec![ListenAddress { kind: ListenerKind::Http, address: ([192, 0, 2, 1], 80).into() }];
     let report = Arc::new(IngressReport { listeners, ..IngressReport::default() });

@@ -46,7 +46,7 @@ pub(super) fn use_routes(test: &mut TestState) {
 /// Stores rules and a maintenance.
 pub(super) fn use_rules(test: &mut TestState) {
     let route =
-        json!({"host": "ruled.test", "allow": ["::1"], "rateLimit": {"requests": 5}, "maxBodyBytes": 9});
+        json!({"host": "ruled.test", "allow": ["::1/128"], "rateLimit": {"requests": 5}, "maxBodyBytes": 9});
     test.deploy(vec![routed("/ruled/web", json!([route]))]);
     let page = IngressPage { html: Some("soon".into()), allow: vec!["10.0.0.0/8".parse().unwrap()] };
     let id = GroupId::parse("/ruled").unwrap();
