@@ -263,7 +263,7 @@ mod tests {
             ("backup", "/docs/backup#create-a-backup"),
             ("how do I restore a cluster", "/docs/backup#restore-a-backup"),
             ("rolling upgrade", "/docs/upgrades#rolling-upgrade"),
-            ("docker compose", "/docs/from-compose#migrate-from-docker-compose"),
+            ("docker compose", "/docs/from-compose#deploy-a-docker-compose-project"),
             ("OOM", "/docs/apps#out-of-memory"),
             ("Memory limit exceeded", "/docs/apps#out-of-memory"),
             ("clusterctl exec", "/docs/commands#clusterctl-exec"),
@@ -283,6 +283,12 @@ mod tests {
             ("backup", "/docs/backup#"),
             ("service discovery", "/docs/service-discovery#"),
             ("permissions", "/docs/access-control#"),
+            ("alert", "/docs/alerts#"),
+            ("CI", "/docs/ci#"),
+            ("redirect", "/docs/route-rules#"),
+            ("password", "/docs/route-rules#"),
+            ("database", "/docs/databases#"),
+            ("sbatch", "/docs/from-slurm#"),
         ] {
             let sections = found(&INDEX, text);
             assert!(sections.first().is_some_and(|first| first.starts_with(page)), "{text}: {sections:?}");
