@@ -429,8 +429,9 @@ impl Operations {
             return;
         }
         self.freezer.interrupt(&task);
-        if !matches!(signal, Signal::Notice(_)) {
-            self.savers.end(&task);
+        match signal {
+            Signal::Notice(_) => self.savers.give_notice(&task),
+            _ => self.savers.end(&task),
         }
         if signal == Signal::Kill && self.kills.get(&task).is_some_and(|kill| !kill.is_finished()) {
             return;

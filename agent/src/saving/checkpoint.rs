@@ -108,7 +108,7 @@ impl TaskSaver {
         let exit = loop {
             let exited = timeout(pause, &mut exiting).await;
             let now = Instant::now();
-            if self.termination.is_cancelled() {
+            if self.signals.termination.is_cancelled() {
                 was_interrupted.get_or_insert(uncopied_since.is_some() || !pauses.is_idle(now - started));
             }
             if let Ok(exit) = exited {
@@ -154,12 +154,17 @@ impl TaskSaver {
         {
             publish(Ok(copy.files));
         }
-        let is_complete =
-            exit.as_ref().is_some_and(|exit| has_finished_writing(exit, was_interrupted == Some(true)));
+        let is_complete = exit.as_ref().is_some_and(|exit| {
+            has_finished_writing(exit, self.signals.notice.is_cancelled(), was_interrupted)
+        });
         let works_elsewhere =
             self.app.image().is_some() && !self.app.files.iter().any(|files| files.is_workdir());
+        let has_nothing = matches!(*latest.borrow(), LatestCopy { files: None, failure: None });
         match self.list(paths).await {
             Ok(left) if is_complete && left.is_newer_than(&inputs) => publish(self.stage(paths, &left).await),
+            Ok(left) if has_nothing && left.is_newer_than(&inputs) => {
+                refuse("may be incomplete, since the task failed during or right after a write")
+            }
             Ok(left) if left.is_empty() && works_elsewhere && was_interrupted.is_some() => {
                 refuse("had no files in the sandbox ($MESOS_SANDBOX) when the task was stopped")
             }

@@ -36,7 +36,7 @@ const WAIT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// What the savers of one agent's tasks share with it, and with each other.
 #[derive(Default)]
 pub(crate) struct TaskSavers {
-    terminations: HashMap<TaskId, CancellationToken>,
+    signals: HashMap<TaskId, SentSignals>,
     bundles: HashMap<RunId, Arc<ResultBundle>>,
 }
 
@@ -48,7 +48,13 @@ pub(crate) struct TaskSaver {
     disk: Arc<DataDir>,
     trees: TreeCache,
     bundle: Arc<ResultBundle>,
-    /// Cancelled before the task gets SIGTERM.
+    signals: SentSignals,
+}
+
+/// Each is cancelled before the task gets that signal.
+#[derive(Clone, Default)]
+struct SentSignals {
+    notice: CancellationToken,
     termination: CancellationToken,
 }
 
@@ -73,13 +79,18 @@ impl TaskSavers {
             disk: disk.clone(),
             trees: trees.clone(),
             bundle: self.bundles.entry(run.clone()).or_default().clone(),
-            termination: self.terminations.entry(task.clone()).or_default().clone(),
+            signals: self.signals.entry(task.clone()).or_default().clone(),
         }))
+    }
+
+    /// Notes that a task is about to get its notice.
+    pub(crate) fn give_notice(&self, task: &TaskId) {
+        self.signals.get(task).inspect(|signals| signals.notice.cancel());
     }
 
     /// Notes that a task is about to be terminated, or is gone.
     pub(crate) fn end(&mut self, task: &TaskId) {
-        self.terminations.remove(task).inspect(|termination| termination.cancel());
+        self.signals.remove(task).inspect(|signals| signals.termination.cancel());
     }
 }
 

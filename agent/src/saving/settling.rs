@@ -40,10 +40,12 @@ impl WritePauses {
     }
 }
 
-/// Whether what a task has left is complete. `was_interrupted`: it got SIGTERM when it was not idle. A launcher then kills its
-/// workers, and exits with an ordinary code.
-pub(super) fn has_finished_writing(exit: &Exit, was_interrupted: bool) -> bool {
+/// Whether what a task has left is complete. A failure may be a crash in mid-write, unless it answers a notice or SIGTERM.
+/// `was_interrupted`: whether SIGTERM, if it came, found the task writing. A launcher then kills its workers, and exits with an
+/// ordinary code.
+pub(super) fn has_finished_writing(exit: &Exit, had_notice: bool, was_interrupted: Option<bool>) -> bool {
+    let was_asked = was_interrupted.map_or(had_notice, |was_writing| !was_writing);
     !exit.out_of_memory
         && !exit.engine_stopped
-        && exit.code.is_some_and(|code| code == 0 || code < 128 && !was_interrupted)
+        && exit.code.is_some_and(|code| code == 0 || code < 128 && was_asked)
 }

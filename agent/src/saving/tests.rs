@@ -28,15 +28,17 @@ fn a_directory_settles_between_checkpoints_and_never_within_one() {
 }
 
 #[test]
-fn what_a_killed_task_leaves_is_not_trusted() {
+fn what_a_killed_or_crashed_task_leaves_is_not_trusted() {
     let exit = |code| Exit { code, ..Exit::default() };
-    let trusted = |was_interrupted| {
+    let trusted = |had_notice, was_interrupted| {
         [Some(0), Some(1), Some(137), Some(143), None]
-            .map(|code| has_finished_writing(&exit(code), was_interrupted))
+            .map(|code| has_finished_writing(&exit(code), had_notice, was_interrupted))
     };
-    assert_eq!(trusted(false), [true, true, false, false, false]);
-    assert_eq!(trusted(true), [true, false, false, false, false]);
-    assert!(!has_finished_writing(&Exit { out_of_memory: true, ..exit(Some(1)) }, false));
+    assert_eq!(trusted(false, None), [true, false, false, false, false]);
+    assert_eq!(trusted(true, None), [true, true, false, false, false]);
+    assert_eq!(trusted(false, Some(false)), [true, true, false, false, false]);
+    assert_eq!(trusted(true, Some(true)), [true, false, false, false, false]);
+    assert!(!has_finished_writing(&Exit { out_of_memory: true, ..exit(Some(1)) }, true, None));
 }
 
 #[test]

@@ -225,4 +225,6 @@ fn every_printed_id_of_a_run_is_accepted_with_a_token_for_its_group() {
         remote(&["stop", id]).expect_exit(0, &[&run], &[]);
     }
     remote(&["logs", "other.backup"]).expect_exit(1, &[], &["is for the group /shop"]);
+    remote(&["attach", "backup"]).expect_exit(1, &[], &["shop.backup"]);
+    remote(&["run", "--name", "sweep", "--", "true"]).expect_exit(1, &[], &["shop.sweep"]);
 }

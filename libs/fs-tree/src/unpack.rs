@@ -197,6 +197,10 @@ fn create_entry(entry: &mut Entry<'_, impl Read>, destination: &mut Destination<
             let mut file = into.replace(&path, mode)?;
             io::copy(entry, &mut file)?;
             let modified = entry.header().mtime()?.min(u32::MAX.into());
+            // The store keeps no times, and `make` or a purge of old files would take 1970 for a real one.
+            if is_copy && modified == 0 {
+                return Ok(());
+            }
             file.set_modified(UNIX_EPOCH + Duration::from_secs(modified))
         }
         (EntryType::GNUSparse, _) => Err(other(&path, "is sparse: pack it without --sparse")),

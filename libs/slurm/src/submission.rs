@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use api::AgentDetails;
 use base::ids::{GroupId, JobId};
 use base::limits::NOTICE_SECONDS_MAX;
 use spec::app::EnvValue;
@@ -118,6 +119,33 @@ pub fn job_of(options: &SubmitOptions, script: Option<String>, origin: &SubmitOr
         run.placement.constraints.push(JobConstraint { attribute: "hostname".to_owned(), operator, value });
     }
     Ok(job)
+}
+
+/// Fails if the options name an unknown machine, or if the job would wait even in an idle cluster.
+pub fn check_machines(options: &SubmitOptions, job: &Job, agents: &[AgentDetails]) -> anyhow::Result<()> {
+    let excluded: Vec<&str> = options.exclude.iter().flat_map(|hosts| hosts.split(',')).collect();
+    for host in excluded.iter().copied().chain(options.nodelist.as_deref()) {
+        ensure!(
+            agents.iter().any(|agent| agent.hostname == host),
+            "there is no machine {host}: `clusterctl agents` lists their names"
+        );
+    }
+    let run = &job.run;
+    let fits = |AgentDetails { hostname, capacity, .. }: &AgentDetails| {
+        !excluded.contains(&hostname.as_str())
+            && options.nodelist.as_ref().is_none_or(|host| host == hostname)
+            && capacity.cpus >= run.cpus
+            && capacity.mem as f64 >= run.mem
+            && capacity.gpus >= u64::from(run.gpus)
+    };
+    ensure!(
+        agents.iter().any(fits),
+        "no machine that the job may use has {} CPUs, {} MiB and {} GPUs: `clusterctl agents` lists their sizes",
+        run.cpus,
+        run.mem,
+        run.gpus
+    );
+    Ok(())
 }
 
 fn launch_of(

@@ -43,9 +43,25 @@ fn a_detached_array_is_collected_without_its_machine_and_within_its_budget() -> 
     run(0, &format!("{start} other.one -- ! echo said; exit 7"))?;
     ensure!(run(7, "attach other.one")?.contains("said"));
 
+    ensure!(run(1, "run --collect *.csv -- true")?.contains("no patterns"));
+    for (code, rest) in
+        [(1, "-- ! echo first > out; exit $GANTRY_INDEX"), (0, "--failed -- ! echo second > out")]
+    {
+        run(0, &format!("{start} other.twice --array 0-1 {rest}"))?;
+        run(code, "attach other.twice")?;
+    }
+    ensure!(run(0, "collect other.twice --to both")?.contains("the latest run is other.twice/"));
+    assert_eq!([read("both/index-0/out")?, read("both/index-1/out")?], ["first\n", "second\n"]);
+    ensure!(fs::metadata(cluster.path("both/index-0/out"))?.modified()? > std::time::UNIX_EPOCH);
+    let crash = "test ! -e c || exit 9; mkdir c; exec 3> c/half; exit 1";
+    let said = run(1, &format!("run --cpus 0.1 --retries 1 --checkpoint c -- ! {crash}"))?;
+    ensure!(said.contains("a checkpoint was not saved"), "{said}");
+
     run(0, "policy set /lab --max-results 1")?;
     run(0, &format!("{start} lab.large -- ! yes | head -c 2000000 > out"))?;
-    run(0, "attach lab.large")?;
+    for line in ["attach lab.large", "runs lab.large"] {
+        ensure!(run(0, line)?.contains("results were not saved"), "{line}");
+    }
     wait_for("a problem", || Ok(cluster.get("/v1/status")?.to_string().contains("/lab has no room")))?;
     ensure!(run(0, "collect lab.large out")?.contains("results were not saved"));
     assert_eq!(read("out")?.len(), 2_000_000);
@@ -72,8 +88,8 @@ const TRAINER: &str = r#"
 found=$(cat ckpt/*)
 await() { until [ -e $1 ]; do sleep 0.1; done; }
 case $found in
-uploaded) rm ckpt/*; printf 1 > ckpt/a; printf 1 > ckpt/b; await go; exec 3> ckpt/b; printf 2 > ckpt/a; trap 'kill -9 0; exit 143' TERM; echo torn;;
-11) trap 'printf 3 > ckpt/a; printf 3 > ckpt/b; exit 0' TERM; echo resumed;;
+uploaded) rm ckpt/*; printf 1 > ckpt/a; printf 1 > ckpt/b; await go; exec 3> ckpt/b; printf 2 > ckpt/a; trap 'kill -9 0; exit 143' USR1; echo torn;;
+11) trap 'printf 3 > ckpt/a; printf 3 > ckpt/b; exit 1' USR1; echo resumed;;
 *) echo "last: $found"; await go; exit;;
 esac
 await never
@@ -93,7 +109,7 @@ fn an_evicted_container_continues_from_its_last_complete_checkpoint() -> anyhow:
     fs::write(cluster.path("code/ckpt/old"), "uploaded")?;
     fs::write(cluster.path("go"), "")?;
     run(&format!(
-        "run --detach --name train --workdir code --checkpoint ckpt --checkpoint-interval 1s --collect ckpt --image {} -- sh -c ! {TRAINER}",
+        "run --detach --name train --notice usr1@1m --workdir code --checkpoint ckpt --checkpoint-interval 1s --collect ckpt --image {} -- sh -c ! {TRAINER}",
         image.0
     ))?;
     wait_until("a checkpoint", || {

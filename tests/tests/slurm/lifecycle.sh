@@ -19,6 +19,12 @@ END
 refused 'only sbatch' clusterctl run ./train.sbatch
 refused 'only sbatch' clusterctl run --workdir . -- bash train.sbatch
 refused --dependency sbatch --dependency afterok:1 train.sbatch
+refused 'sbatch --wait' sbatch -d afterok:1 train.sbatch
+refused 'run --tty' srun --pty bash
+refused 'no machine other' sbatch -x other train.sbatch
+refused 'no machine other' srun -w other true
+refused 'no machine that' sbatch -x agent-1 train.sbatch
+refused '9999 CPUs' sbatch -c 9999 train.sbatch
 refused 'one task' srun -N 2 true
 [ -z "$(sacct -n)" ]
 train=$(sbatch --parsable train.sbatch)
@@ -36,6 +42,11 @@ export -f module
 code=0
 printf '#!/bin/bash\nmodule load; exit 5' | sbatch --wait -o wait.out || code=$?
 [ "$code $(cat wait.out)" = '5 function load' ]
+echo 'own=read' >startup
+printf '#!/bin/bash -l\nexec srun echo $own' | BASH_ENV=$PWD/startup sbatch --wait -o login.out
+grep -qx read login.out
+[ "$(umask 077; srun sh -c umask)" = 0077 ]
+refused 'clusterctl logs' sbatch --wait -D missing --wrap true
 
 eventually is "$train" COMPLETED
 [ "$(tail -n 2 train.out | xargs)" = 'saved resumed' ]

@@ -12,8 +12,8 @@ pub mod run_output;
 pub mod waiting;
 
 use anyhow::{Context, ensure};
-use api::{JobInfo, RunDetails, RunTaskInfo, ScheduleInfo};
-use base::ids::{JobId, RunId, TaskId};
+use api::{CallerInfo, JobInfo, RunDetails, RunTaskInfo, ScheduleInfo};
+use base::ids::{GroupId, JobId, RunId, TaskId};
 use base::time::Timestamp;
 use client::{MasterClient, Method, StatusCode};
 use serde_json::{Value, json};
@@ -31,6 +31,8 @@ use crate::output::terminal;
 
 /// Number of digits at the beginning of a run's name: the time to the second.
 const TIME_DIGITS: usize = 14;
+/// Number of runs in a list that say what they have not saved. Each takes a request.
+const SAVE_FAILURES_MAX: usize = 20;
 
 /// Returns the id of a run, if this is one. The id of an app may look similar, but has no time in the place where the id of a run
 /// has one.
@@ -64,6 +66,19 @@ async fn find_run(master: &MasterClient, id: &str) -> anyhow::Result<Option<RunI
     }
     let task: Option<TaskId> = find_app_or_task(master, id).await?.parse().ok();
     Ok(task.and_then(|task| task.run().cloned()))
+}
+
+/// Fails if the id of a job lacks the group that the token needs. The masters would advise another token.
+async fn require_own_group(master: &MasterClient, job: &str) -> anyhow::Result<()> {
+    let CallerInfo { group, .. } = master.get_optional::<CallerInfo>("/v1/whoami").await?.unwrap_or_default();
+    let is_outside =
+        GroupId::parse_pattern(&group).is_ok_and(|own| !own.is_root() && !own.contains(&format!("/{job}")));
+    ensure!(
+        !is_outside || job.contains(['.', '/']),
+        "your token is for the group {group}, so call the job {}.{job}",
+        group.trim_matches('/').replace('/', ".")
+    );
+    Ok(())
 }
 
 /// Returns the REST path of a run.
@@ -110,11 +125,12 @@ fn ended_runs(job: &JobInfo) -> Vec<RunDetails> {
     ended
 }
 
-/// Returns the id of the active run of a job, or else of the last one. `None` if there is no job with this id. Fails if the job has
+/// Returns the id of the active run of a job, or else of the newest. `None` if there is no job with this id. Fails if the job has
 /// not run yet.
 pub async fn last_run(master: &MasterClient, job: &str) -> anyhow::Result<Option<String>> {
     let Some(answer) = find_job(master, job).await? else { return Ok(None) };
-    let last = || ended_runs(&answer).first().map(|run| format!("{job}/{}", run.id));
+    let latest = ended_runs(&answer).into_iter().rev().max_by_key(|run| run.created_at.0);
+    let last = || latest.map(|run| format!("{job}/{}", run.id));
     let run = active_run(job, &answer)?.or_else(last);
     ensure!(run.is_some(), not_run_text(&answer, master.now()));
     Ok(run)
@@ -278,9 +294,11 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
         }
         let now = master.now();
         let wait = waiting_runs(master).await?.get(&run.to_string()).map(|run| wait_text(run, now));
+        let failure = results::save_failure(master, &run).await;
         let run: RunDetails = parse(&answer)?;
         let mut lines = task_lines(&run.tasks, wait.as_deref(), now);
         lines.extend(run.array.as_ref().map(array::summary));
+        lines.extend(failure);
         return Ok(Listing::Lines(lines));
     }
     let answer = master.get_optional(&format!("/v1/jobs/{job}?embed=activeRuns,history")).await?;
@@ -296,9 +314,10 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
     }
     let (now, waits) = (master.now(), waiting_runs(master).await?);
     let mut rows = table(&["RUN", "STATUS", "CREATED", "ENDED", "TASKS"]);
-    for run in runs {
+    for (position, run) in runs.into_iter().enumerate() {
         let id = format!("{job}/{}", run.id);
         let wait = waits.get(&id).map(|run| wait_text(run, now));
+        let saving = run_id(&id).filter(|_| position < SAVE_FAILURES_MAX && results::saves_files(&answer));
         rows.add_row([
             id,
             painted_status(&run.status),
@@ -311,6 +330,9 @@ pub async fn runs(master: &MasterClient, output: Output, job: &str) -> anyhow::R
             rows.add_note(&array::summary(indexes));
         }
         rows.add_note(&wait.or(run.reason).unwrap_or_default());
+        if let Some(id) = saving {
+            rows.add_note(&results::save_failure(master, &id).await.unwrap_or_default());
+        }
         if let Some(eviction) = run.tasks.iter().filter_map(|task| task.eviction.as_ref()).next_back() {
             rows.add_note(&eviction.to_string());
         }

@@ -14,7 +14,7 @@ use spec::job::saved_files::sandbox_path;
 
 use super::collect::{Collection, download, shown_path};
 use super::waiting::wait_for_start;
-use super::{array, job_id, last_run, run_id, run_named, run_path};
+use super::{array, job_id, last_run, require_own_group, run_id, run_named, run_path, runs_before};
 use crate::args::results::CollectRunArgs;
 use crate::args::{CollectArgs, LogFile, LogsArgs, Output, RunArgs};
 use crate::output::table::{in_one_unit, text};
@@ -76,10 +76,25 @@ pub(super) async fn add_options(
 
 async fn find_run(master: &MasterClient, text: &str) -> anyhow::Result<RunId> {
     let found = match run_id(text).or(run_named(master, text).await?) {
-        None => last_run(master, text).await?.as_deref().and_then(run_id),
+        None => {
+            require_own_group(master, text).await?;
+            let last = last_run(master, text).await?.as_deref().and_then(run_id);
+            // A colleague may use the same name.
+            last.inspect(|id| terminal::print_error(&format!("the latest run is {id}")))
+        }
         found => found,
     };
     found.with_context(|| format!("there is no job or run {text}; `clusterctl jobs` lists them"))
+}
+
+/// Returns why results or a checkpoint of a run are not in the store. It is only a note, so it fails no command.
+pub(super) async fn save_failure(master: &MasterClient, id: &RunId) -> Option<String> {
+    master.get::<RunResults>(&format!("{}/results", run_path(id))).await.ok()?.failure
+}
+
+/// Whether a job keeps results or checkpoints.
+pub(super) fn saves_files(job: &Value) -> bool {
+    job["checkpoint"].is_object() || job["results"].is_object()
 }
 
 /// What the masters know of a run. Results may outlast the record of their run, and that lists only some tasks of a large one.
@@ -96,7 +111,34 @@ fn saved_task(saved: &SavedTaskInfo) -> LogTask {
 }
 
 impl RunFiles {
+    /// After `--failed`, each index comes from the latest run that has it.
     pub async fn of(master: &MasterClient, id: RunId) -> anyhow::Result<Self> {
+        let mut files = Self::of_one(master, id).await?;
+        let before = if files.is_rerun() { runs_before(master, &files.id).await? } else { Vec::new() };
+        for id in before {
+            let earlier = Self::of_one(master, id).await?;
+            let is_first = !earlier.is_rerun();
+            let Self { run, saved, .. } = earlier;
+            let known: BTreeSet<_> = files.tasks().into_iter().map(|task| task.instance).collect();
+            files.run.tasks.extend(run.tasks.into_iter().filter(|task| !known.contains(&task.instance)));
+            files.saved.tasks.extend(saved.tasks.into_iter().filter(|task| !known.contains(&task.instance)));
+            files.saved.failure = files.saved.failure.take().or(saved.failure);
+            files.saved.expires_at = files.saved.expires_at.map(|at| at.min(saved.expires_at.unwrap_or(at)));
+            if files.saved.paths.is_empty() {
+                files.saved.paths = saved.paths;
+            }
+            if is_first {
+                break;
+            }
+        }
+        Ok(files)
+    }
+
+    fn is_rerun(&self) -> bool {
+        self.run.array.as_ref().is_some_and(|array| array.skipped > 0)
+    }
+
+    async fn of_one(master: &MasterClient, id: RunId) -> anyhow::Result<Self> {
         let run: Option<RunDetails> = master.get_optional(&run_path(&id)).await?;
         let saved: RunResults =
             master.get_optional(&format!("{}/results", run_path(&id))).await?.unwrap_or_default();
@@ -124,7 +166,7 @@ impl RunFiles {
 
     /// Fetches these paths of some tasks. Returns whether all were found, in an array for each successful index.
     pub async fn fetch(&self, collection: &mut Collection<'_>, tasks: &[LogTask], paths: &[PathBuf]) -> bool {
-        let expected = self.run.array.as_ref().map_or(0, |array| array.succeeded - array.skipped) as usize;
+        let expected = self.run.array.as_ref().map_or(0, |array| array.succeeded) as usize;
         let mut is_complete = true;
         for path in paths {
             let found = collection.fetch_and_report(tasks, path).await;
@@ -183,18 +225,13 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
         let tasks: Vec<_> = saved.checkpoints.iter().map(saved_task).collect();
         collection.has_failed |= collection.fetch_and_report(&tasks, &path).await < tasks.len();
     }
-    if let Some(array) = run.array.as_ref().filter(|array| array.skipped > 0) {
-        terminal::print_error(&format!(
-            "{} indexes are in earlier runs, which `clusterctl runs {}` lists",
-            array.skipped, id.job
-        ));
-    }
     if args.delete && !collection.has_failed {
         master.execute(Method::DELETE, &format!("{}/results", run_path(id)), None).await?;
-        terminal::print_error("deleted from the store");
+        let rest = if files.is_rerun() { ", except what earlier runs have saved" } else { "" };
+        terminal::print_error(&format!("deleted from the store{rest}"));
     } else if let Some(at) = saved.expires_at {
         terminal::print_error(&format!(
-            "the store keeps them for another {}",
+            "the store keeps what was saved for another {}",
             in_one_unit(at.millis_since(master.now()))
         ));
     } else if is_active && !args.checkpoint {
@@ -205,7 +242,7 @@ pub async fn collect(master: &MasterClient, args: &CollectRunArgs) -> anyhow::Re
 
 /// `clusterctl attach`.
 pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow::Result<ExitCode> {
-    let files = RunFiles::of(master, find_run(master, run).await?).await?;
+    let files = RunFiles::of_one(master, find_run(master, run).await?).await?;
     let id = &files.id;
     ensure!(
         !files.run.id.is_empty(),
@@ -224,6 +261,7 @@ pub async fn attach(master: &MasterClient, output: Output, run: &str) -> anyhow:
             .await?;
     }
     let ended = array::wait_for_end(master, id).await?;
+    save_failure(master, id).await.inspect(|failure| terminal::print_error(failure));
     if ended.status == "SUCCESS" {
         return Ok(ExitCode::SUCCESS);
     }

@@ -17,11 +17,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use super::command_job::job_of;
+use super::results::{save_failure, saves_files};
 use super::run_output::{self, FollowedRun};
 use super::waiting::wait_for_start;
-use super::{array, collect, dependents, job_id, print_answer, put_job, read_job, run_path};
+use super::{
+    array, collect, dependents, job_id, print_answer, put_job, read_job, require_own_group, run_path,
+};
 use crate::args::{Output, RunArgs};
-use crate::connection::refusal;
+use crate::connection::{has_status, refusal};
 use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
 use crate::output::shell::quote;
 use crate::output::table::text;
@@ -41,12 +44,26 @@ const INTERRUPT_DELAY_MAX: Duration = Duration::from_millis(100);
 /// Starts a run, prints its output, and returns its exit code. Ctrl-C, SIGTERM and the end of the terminal stop the run, and
 /// then end this program. When only the reader of the output has gone, the run of a job that is kept goes on.
 pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyhow::Result<ExitCode> {
+    let ended = save_and_run(master, output, args).await;
+    if let (Err(error), Some(name)) = (&ended, args.name.as_ref().or(args.job.as_ref()))
+        && has_status(error, StatusCode::FORBIDDEN)
+    {
+        require_own_group(master, name).await?;
+    }
+    ended
+}
+
+async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> anyhow::Result<ExitCode> {
     // Caught, so that a write to a closed connection or pipe fails, and does not end this program before it has tried again or
     // has stopped the run.
     let _broken = signal(SignalKind::pipe())?;
     if let Some(file) = args.results.collect_to.as_ref().filter(|path| path.exists() && !path.is_dir()) {
         return Err(anyhow!("--collect-to: {} is not a directory", file.display()));
     }
+    ensure!(
+        !args.results.collect.iter().any(|path| path.to_string_lossy().contains(['*', '?'])),
+        "--collect takes no patterns: name each file, or a directory that has them"
+    );
     refuse_directives(args)?;
     let env = parameters_of(args).env;
     if let Err(wrong) = spec::job::check_parameters(&env) {
@@ -132,8 +149,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
     };
     let is_over = ended.as_ref().err().is_none_or(ends_run);
     // Removing the job would delete a checkpoint, or results that may not have arrived.
-    let has_files = job["checkpoint"].is_object() || job["results"].is_object();
-    let keeps_files = has_files && !matches!(ended, Ok(code) if code == ExitCode::SUCCESS);
+    let keeps_files = saves_files(&job) && !matches!(ended, Ok(code) if code == ExitCode::SUCCESS);
     if is_temporary(args) && is_over && !keeps_files {
         let removal = format!("/v1/jobs/{}?stopCurrentJobRuns=true", text(job["id"].as_str()));
         let removed = master.execute(Method::DELETE, &removal, None).await;
@@ -240,7 +256,14 @@ async fn run_to_end(
         print_answer(output, &answer, &run.to_string())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut following = pin!(follow(master, output, args, job, &run).fuse());
+    let following = async {
+        let ended = follow(master, output, args, job, &run).await?;
+        if saves_files(job) {
+            save_failure(master, &run).await.inspect(|failure| terminal::print_error(failure));
+        }
+        anyhow::Ok(ended)
+    };
+    let mut following = pin!(following.fuse());
     let signal = match signal {
         Some(signal) => signal,
         None => {

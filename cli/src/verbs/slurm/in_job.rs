@@ -23,6 +23,7 @@ use spec::job::NoticeSignal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::slurm::SLURM_COMMANDS;
+use crate::output::shell::quote;
 
 const DIRECTORY_VARIABLE: &str = "GANTRY_SLURM_DIR";
 /// Exists once the job has asked to be requeued. The other files with numbers as names are the process ids of steps.
@@ -148,6 +149,11 @@ fn start(launch: &ScriptLaunch) -> anyhow::Result<(OwnJob, tokio::process::Child
     link(&directory)?;
     variables.insert(DIRECTORY_VARIABLE.to_owned(), directory.display().to_string());
     variables.entry("PATH".to_owned()).or_default().insert_str(0, &format!("{}:", directory.display()));
+    // The profile of `bash -l` resets PATH. Bash reads this file afterwards, which then gives way to the user's own.
+    let startup = directory.join("bash_env");
+    let own = variables.insert("BASH_ENV".to_owned(), startup.display().to_string()).unwrap_or_default();
+    let rest = r#"[ ! -r "$BASH_ENV" ] || . "$BASH_ENV""#;
+    fs::write(startup, format!("PATH=${DIRECTORY_VARIABLE}:$PATH BASH_ENV={}\n{rest}\n", quote(&own)))?;
     let mut words = launch.arguments.clone();
     if let Some(script) = &launch.script {
         let path = directory.join("slurm_script");

@@ -7,14 +7,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use api::{CallerInfo, JobInfo, RunDetails, RunSummary};
+use api::{AgentList, CallerInfo, JobInfo, RunDetails, RunSummary};
 use base::ids::JobId;
 use clap::Parser;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use client::{ClientError, MasterClient, Method, StatusCode};
 use slurm::options::SubmitOptions;
 use slurm::reports::LocalClock;
 use slurm::rows::{RowFilter, SlurmState, index_ranges, rows_of};
-use slurm::submission::{NO_REQUEUE, SubmitOrigin, job_of};
+use slurm::submission::{NO_REQUEUE, SubmitOrigin, check_machines, job_of};
 
 use super::changes::deploy::require_0_5;
 use super::jobs;
@@ -36,7 +37,7 @@ pub fn run(client: &ClientArgs, verb: SlurmVerb) -> anyhow::Result<ExitCode> {
         SlurmVerb::Supervise => return runtime.block_on(in_job::supervise()),
         SlurmVerb::Call { line } => line,
     };
-    let ended = match (SlurmCommand::try_parse_from(&line)?, in_job::OwnJob::find()) {
+    let ended = match (SlurmCommand::try_parse_from(&line).map_err(with_tip)?, in_job::OwnJob::find()) {
         (SlurmCommand::Srun(options), Some(job)) => job.run_step(&options),
         (SlurmCommand::Scontrol { ids, .. }, Some(job)) if ids.iter().all(|id| job.has_id(id)) => {
             job.requeue()
@@ -47,6 +48,22 @@ pub fn run(client: &ClientArgs, verb: SlurmVerb) -> anyhow::Result<ExitCode> {
     };
     runtime.shutdown_timeout(super::THREADS_END_MAX);
     ended
+}
+
+/// Replaces clap's advice to write an unknown option after `--`, which would make it the command.
+fn with_tip(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    let mut error: anyhow::Error = error.into();
+    if let Some(error) =
+        error.downcast_mut::<clap::Error>().filter(|error| error.kind() == ErrorKind::UnknownArgument)
+    {
+        let tip = match error.get(ContextKind::InvalidArg).map(ToString::to_string).as_deref() {
+            Some("--pty") => "for a terminal: `clusterctl run --tty -- bash`",
+            Some("-d" | "--dependency") => "to wait for the earlier job, submit it with `sbatch --wait`",
+            _ => "Gantry supports only the options that --help lists",
+        };
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 async fn call(
@@ -103,7 +120,7 @@ async fn sbatch(
         Some(command) => format!("#!/bin/sh\n{command}\n"),
         None => text_file::read(given.command.first().map_or("-", String::as_str))?,
     };
-    let options = SubmitOptions::of_script(&script, &in_job::variables(), arguments)?;
+    let options = SubmitOptions::of_script(&script, &in_job::variables(), arguments).map_err(with_tip)?;
     let job = create(master, &options, Some(script)).await?;
     let run = start(master, &job).await?;
     let number = run.number.context("the run has no number")?;
@@ -115,6 +132,11 @@ async fn sbatch(
         let run = master.get(&format!("/v1/jobs/{job}/runs/{}", run.id)).await?;
         let summary = RunSummary { run, ..RunSummary::default() };
         if summary.run.completed_at.is_some() {
+            if summary.run.status != "SUCCESS" {
+                terminal::print_error(&format!(
+                    "job {number} has failed. If it left no output file: clusterctl logs {job}"
+                ));
+            }
             let failed = rows_of(&summary).into_iter().filter(|row| row.state != SlurmState::Completed);
             return Ok(failed.map(|row| row.exit_code().clamp(1, 255) as u8).max().unwrap_or(0).into());
         }
@@ -148,7 +170,12 @@ async fn create(
         variables: in_job::variables(),
         nonce: uuid::Uuid::new_v4().as_u64_pair().0,
     };
-    let job = job_of(options, script, &origin)?;
+    let mut job = job_of(options, script, &origin)?;
+    // Slurm passes the umask on. Only setting it reads it.
+    let mask = rustix::process::umask(rustix::fs::Mode::RWXO);
+    rustix::process::umask(mask);
+    job.run.cmd = job.run.cmd.take().map(|command| format!("umask {:03o}; {command}", mask.bits()));
+    check_machines(options, &job, &master.get::<AgentList>("/v2/agents").await?.agents)?;
     let document = serde_json::to_value(&job)?;
     match resending(async |_| master.execute(Method::POST, "/v1/jobs", Some(&document)).await).await {
         Err(error) if master.get::<JobInfo>(&format!("/v1/jobs/{}", job.id)).await.is_err() => {
