@@ -45,7 +45,7 @@ const INTERRUPT_DELAY_MAX: Duration = Duration::from_millis(100);
 /// then end this program. When only the reader of the output has gone, the run of a job that is kept goes on.
 pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyhow::Result<ExitCode> {
     let ended = save_and_run(master, output, args).await;
-    if let (Err(error), Some(name)) = (&ended, args.name.as_ref().or(args.job.as_ref()))
+    if let (Err(error), Some(name)) = (&ended, &args.name)
         && has_status(error, StatusCode::FORBIDDEN)
     {
         require_own_group(master, name).await?;
