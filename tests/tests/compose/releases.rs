@@ -90,6 +90,8 @@ fn a_rollback_restores_images_and_files_but_neither_data_nor_secrets() -> anyhow
         tag("shop-pr-1-web", "first")?;
         ci.cluster.exchange("PUT", "/v1/secrets/shop-pr-1/key", b"fresh")?;
         let larger = format!("{SHOP}  worker: {{<<: *web, x-routes: []}}");
+        ci.write(&[("compose.yaml", &SHOP.replace("port: 80}", "port: 80, basicAuth: {secret: key}}"))])?;
+        ci.refuse("compose -p shop-pr-1 up", "your passwords in shop-pr-1/key may be outdated")?;
         ci.write(&[("code", "code2 "), ("conf", "conf2 "), ("key", "leaked"), ("compose.yaml", &larger)])?;
         let said = ci.run("compose -p shop-pr-1 up --build")?;
         assert!(said.contains("shop-pr-1/key keeps its value"), "{said}");

@@ -1,6 +1,8 @@
 //! Stores the secrets of a project in the cluster, unless that has newer values.
 
-use anyhow::Context;
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
 use api::SecretOutcome;
 use base::time::Timestamp;
 use client::{MasterClient, Method};
@@ -8,7 +10,7 @@ use compose::translate::{SecretOrigin, Translation};
 use serde_json::Value;
 
 use super::{deployed, local};
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::terminal;
 use crate::verbs::apps::below;
 use crate::verbs::ids::url_segment;
@@ -29,15 +31,35 @@ pub async fn send(
         Some((group, _)) => master.get_optional(&below(group)).await?.unwrap_or_default(),
         None => Value::Null,
     };
-    for ((name, origin), value) in translation.secrets.iter().zip(values) {
+    let path = |name: &str, origin: &SecretOrigin, is_dry: bool| {
         let age = age_millis(origin).map(|age| format!("&ageMillis={age}")).unwrap_or_default();
         let seen = last_seen(&apps["*"], name).unwrap_or_default();
-        let path = format!("/v1/secrets/{}?dryRun={only_plans}&seen={seen}{age}", url_segment(name));
+        format!("/v1/secrets/{}?dryRun={is_dry}&seen={seen}{age}", url_segment(name))
+    };
+    let routes = translation.apps.values().flat_map(|app| &app.routes);
+    let passwords: BTreeSet<String> = routes.filter_map(|route| route.secret().cloned()).collect();
+    // Removing the newest user makes the file an earlier value, and to keep the cluster's would leave them in.
+    for ((name, origin), value) in translation.secrets.iter().zip(&values) {
+        if passwords.contains(name) {
+            let outcome: SecretOutcome =
+                master.call_with_bytes(Method::POST, &path(name, origin, true), value.clone()).await?;
+            ensure!(
+                !outcome.outdated,
+                "your passwords in {name} may be outdated, so nothing was deployed. If they are right, as after removing a user, first \
+                 run: {}",
+                put_command(name, origin)
+            );
+        }
+    }
+    for ((name, origin), value) in translation.secrets.iter().zip(values) {
+        let path = path(name, origin, only_plans);
         report(name, origin, &master.call_with_bytes(Method::POST, &path, value).await?, only_plans);
     }
     let stored = deployed::secrets(master).await?.secrets;
     for app in translation.apps.values_mut() {
-        app.remove_secrets(|name| stored.iter().all(|secret| secret.name != name));
+        app.remove_secrets(|name| {
+            (only_plans || !passwords.contains(name)) && stored.iter().all(|secret| secret.name != name)
+        });
         let used =
             stored.iter().filter(|secret| app.secrets.values().any(|mounted| mounted.source == secret.name));
         if let Some(time) = used.map(|secret| secret.changed_at).max() {
@@ -74,14 +96,19 @@ fn last_seen(apps: &Value, name: &str) -> Option<Timestamp> {
         .max()
 }
 
+fn put_command(name: &str, origin: &SecretOrigin) -> String {
+    let input = match origin {
+        SecretOrigin::File(path) => format!(" < {}", quote(&path.to_string_lossy())),
+        SecretOrigin::Text(_) => String::new(),
+    };
+    format!("clusterctl secret put {name}{input}")
+}
+
 fn report(name: &str, origin: &SecretOrigin, outcome: &SecretOutcome, only_plans: bool) {
     if outcome.outdated {
-        let input = match origin {
-            SecretOrigin::File(path) => format!(" < {}", quote(&path.to_string_lossy())),
-            SecretOrigin::Text(_) => String::new(),
-        };
         local::warn(&format!(
-            "the secret {name} keeps its value, which is newer than yours. To replace it anyway: clusterctl secret put {name}{input}"
+            "the secret {name} keeps its value, which is newer than yours. To replace it anyway: {}",
+            put_command(name, origin)
         ));
     } else if outcome.created || outcome.changed {
         let verb = if only_plans { "would be" } else { "is" };

@@ -173,7 +173,8 @@ pub enum Route {
 }
 
 impl Route {
-    fn secret(&self) -> Option<&String> {
+    /// Returns the secret with its passwords.
+    pub fn secret(&self) -> Option<&String> {
         let Self::Written(route) = self else { return None };
         if let Value::String(name) = &route["basicAuth"]["secret"] { Some(name) } else { None }
     }

@@ -35,7 +35,7 @@ fn defined_by(key: &str) -> Option<String> {
 }
 
 /// Returns the middlewares that a router or a chain names.
-fn named_by((key, value): (&String, &String)) -> Vec<String> {
+fn named_by(key: &str, value: &str) -> Vec<String> {
     let names = value.split(',').filter(|_| key.to_ascii_lowercase().ends_with(".middlewares"));
     names.filter_map(|name| Some(name.trim().split('@').next()?.to_ascii_lowercase())).collect()
 }
@@ -57,7 +57,18 @@ pub(super) fn read_labels(drafts: &mut [AppDraft<'_>]) {
         for BrokenRule { key, message, is_invalid } in broken_label_rules(&draft.app.labels) {
             let mut places = own_labels.iter().chain(written.iter().flatten()).map(|labels| labels.get(&key));
             let place = places.find(Setting::is_set).unwrap_or_else(|| own_labels[0].get(&key));
-            if is_invalid { place.reject(message) } else { place.warn(message) }
+            // A name with a provider is defined outside the project on purpose. Any other is a typo, which would close the site.
+            let names =
+                draft.app.labels.get(&key).filter(|_| key.to_ascii_lowercase().ends_with(".middlewares"));
+            let typo = names.into_iter().flat_map(|names| names.split(',')).map(str::trim).find(|name| {
+                !name.is_empty() && !name.contains('@') && !shared.contains_key(&name.to_ascii_lowercase())
+            });
+            match typo {
+                Some(name) => place
+                    .reject(format!("names the middleware `{name}`, which no label of the project defines")),
+                None if is_invalid => place.reject(message),
+                None => place.warn(message),
+            }
         }
     }
 }
@@ -68,12 +79,15 @@ fn adopt(
     shared: &BTreeMap<String, BTreeMap<String, String>>,
 ) -> BTreeSet<String> {
     let own: BTreeSet<_> = labels.keys().filter_map(|key| defined_by(key)).collect();
-    let mut pending: Vec<_> =
-        labels.iter().filter(|(key, _)| defined_by(key).is_none()).flat_map(named_by).collect();
+    let mut pending: Vec<_> = labels
+        .iter()
+        .filter(|(key, _)| defined_by(key).is_none())
+        .flat_map(|(key, value)| named_by(key, value))
+        .collect();
     let mut used = BTreeSet::new();
     while let Some(name) = pending.pop() {
         if let Some(definition) = shared.get(&name).filter(|_| used.insert(name.clone())) {
-            pending.extend(definition.iter().flat_map(named_by));
+            pending.extend(definition.iter().flat_map(|(key, value)| named_by(key, value)));
             labels.extend(definition.clone().into_iter().filter(|_| !own.contains(&name)));
         }
     }

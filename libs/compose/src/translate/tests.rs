@@ -354,6 +354,14 @@ fn a_wrong_rule_is_rejected_with_its_line_and_key() {
 }
 
 #[test]
+fn a_misspelt_middleware_is_rejected() {
+    let text = "services:\n  web:\n    image: x\n    expose: [80]\n    labels:\n      traefik.http.routers.a.rule: Host(`a.org`)
+      traefik.http.routers.a.middlewares: auht\n";
+    let errors = in_cluster(text, true, &[]).err().unwrap().to_string();
+    assert!(errors.contains("compose.yaml:7") && errors.contains("`auht`"), "{errors}");
+}
+
+#[test]
 fn rules_use_the_secrets_and_middlewares_of_the_whole_project() {
     const KEY: &str = "traefik.http.middlewares.office.ipallowlist.sourcerange";
     let translation = translated(&format!(

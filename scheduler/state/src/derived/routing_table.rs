@@ -282,7 +282,10 @@ fn may_still_serve(task: &Task) -> bool {
 
 fn http_route(app: &AppId, route: &AppRoute, is_trusted: &dyn Fn(&str) -> bool) -> HttpRoute {
     let AppRoute { address, port, origin, options } = route;
-    let prefers_https = matches!(origin, RouteOrigin::Field(_)) && !options.http_only;
+    // Labels name entry points that mean nothing here, and a login must not go in the clear because of that.
+    let has_login =
+        options.rules.iter().any(|rules| rules.basic_auth.is_some() || rules.forward_auth.is_some());
+    let prefers_https = (matches!(origin, RouteOrigin::Field(_)) || has_login) && !options.http_only;
     let cookie = || format!("gantry_{:08x}", crc32fast::hash(format!("{app} {port}").as_bytes()));
     HttpRoute {
         app: app.to_string(),

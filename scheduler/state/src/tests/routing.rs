@@ -45,8 +45,7 @@ pub(super) fn use_routes(test: &mut TestState) {
 
 /// Stores rules and a maintenance.
 pub(super) fn use_rules(test: &mut TestState) {
-    let route =
-        json!({"host": "ruled.test", "allow": ["::1/128"], "rateLimit": {"requests": 5}, "maxBodyBytes": 9});
+    let route = json!({"host": "ruled.test", "allow": ["::1/128"], "rateLimit": {"requests": 5, "seconds": 1, "burst": 5}, "maxBodyBytes": 9});
     test.deploy(vec![routed("/ruled/web", json!([route]))]);
     let page = IngressPage { html: Some("soon".into()), allow: vec!["10.0.0.0/8".parse().unwrap()] };
     let id = GroupId::parse("/ruled").unwrap();
@@ -325,6 +324,22 @@ fn the_table_has_the_options_of_a_route_and_redirects_only_to_a_trusted_certific
     let plain = routes.iter().find(|route| route.app == "/routed/web").unwrap();
     assert!(plain.strip_prefix && plain.http_only && plain.sticky_cookie.is_some());
     assert_eq!((plain.timeout_millis, plain.protocol), (Some(5_000), BackendProtocol::H2c));
+}
+
+#[test]
+fn labels_with_a_password_redirect_to_a_trusted_certificate() {
+    let mut test = TestState::new(0);
+    test.add_master(Some(&MasterInfo::own_version()));
+    let labels = json!({
+        "traefik.http.routers.a.rule": "Host(`a.test`)",
+        "traefik.http.routers.a.middlewares": "login",
+        "traefik.http.middlewares.login.basicauth.users": "ann:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=",
+    });
+    test.deploy(vec![app("/web", json!({"labels": labels}))]);
+    for is_trusted in [false, true] {
+        let routes = test.state.routing_table(RoutingScope::Declared, &|_| is_trusted).routes;
+        assert_eq!(routes[0].redirect_to_https, is_trusted);
+    }
 }
 
 #[test]
