@@ -160,7 +160,15 @@ macro_rules! tagged_fields {
             }
 
             fn take_fields(rest: &mut &[u8]) -> Result<Self, $crate::tagged::Error> {
-                const LAST: u8 = { let tags = [$($tag),*]; tags[tags.len() - 1] };
+                const LAST: u8 = {
+                    let tags: &[u8] = &[$($tag),*];
+                    let mut at = 1;
+                    while at < tags.len() {
+                        assert!(tags[at - 1] < tags[at], "tags must ascend");
+                        at += 1;
+                    }
+                    tags[tags.len() - 1]
+                };
                 let missing = || $crate::tagged::Error::DeserializeUnexpectedEnd;
                 let record = Self {
                     $($field: $crate::tagged::take_field(rest, $tag)?
