@@ -130,7 +130,9 @@ impl Core {
             task.set_extras(checkpoint.image, checkpoint.peers, checkpoint.shared_volumes);
             (task.identity, task.term_at) = (checkpoint.identity, checkpoint.term_at);
             (task.devices, task.volumes) = (checkpoint.devices.into(), checkpoint.volumes.map(Box::new));
-            (task.staged_at, task.kill_reason) = (checkpoint.staged_at, checkpoint.kill_reason.into());
+            task.staged_at = checkpoint.staged_at;
+            task.kill_reason =
+                (!checkpoint.kill_reason.is_empty()).then(|| checkpoint.kill_reason.into_owned().into());
             (task.report.health, task.report.readiness) = (checkpoint.health, checkpoint.readiness);
             self.insert_task(task, now, |task, cx| restore_task(task, checkpoint.stage, cx));
         }

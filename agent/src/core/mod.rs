@@ -184,8 +184,8 @@ impl Core {
         if self.tasks.contains_key(id) {
             self.update_task(id, now, |task, cx| {
                 // A new leader repeats the order, and does not know the reason.
-                if task.kill_reason.is_empty() {
-                    task.kill_reason = reason.clone().into();
+                if task.kill_reason.is_none() && !reason.is_empty() {
+                    task.kill_reason = Some(reason.to_string().into());
                 }
                 task.kill(*grace_millis, *notice, cx);
             });

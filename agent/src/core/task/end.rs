@@ -25,7 +25,11 @@ impl LocalTask {
             let (state, mut message) = match self.limit_exceeded.take() {
                 _ if self.is_isolated => (TaskState::Killed, ISOLATED_MESSAGE.to_owned()),
                 Some(message) if !self.is_kill_requested() => (TaskState::Failed, message.to_string()),
-                _ => exit_outcome(exit, self.is_kill_requested().then_some(&*self.kill_reason)),
+                _ => exit_outcome(
+                    exit,
+                    self.is_kill_requested()
+                        .then_some(self.kill_reason.as_deref().map_or("", String::as_str)),
+                ),
             };
             // The status of an app has advice of its own.
             if exit.out_of_memory

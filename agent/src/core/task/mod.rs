@@ -136,7 +136,7 @@ pub(super) struct LocalTask {
     /// Time from SIGTERM to SIGKILL; `None` until the kill of the task is requested.
     pub(super) kill_grace_millis: Option<u64>,
     /// See [`KillTask::reason`](spec::wire::KillTask::reason).
-    pub(super) kill_reason: Box<str>,
+    pub(super) kill_reason: Option<Arc<String>>,
     /// Time at which SIGTERM follows, while the task is killed and has only got notice.
     pub(super) term_at: Option<Timestamp>,
     pub(super) started_at: Option<Timestamp>,
@@ -192,7 +192,7 @@ impl LocalTask {
             awaits_rights: false,
             identity: None,
             kill_grace_millis: None,
-            kill_reason: Box::default(),
+            kill_reason: None,
             term_at: None,
             started_at: None,
             timer: None,
@@ -437,7 +437,7 @@ impl LocalTask {
             volumes: self.volumes.as_deref().cloned(),
             shared_volumes: self.shared_volumes().to_vec(),
             staged_at: self.staged_at,
-            kill_reason: self.kill_reason.to_string().into(),
+            kill_reason: self.kill_reason.as_deref().cloned().unwrap_or_default().into(),
             health: self.report.health.clone(),
             readiness: self.report.readiness.clone(),
             restarts: self.report.restarts.clone(),
