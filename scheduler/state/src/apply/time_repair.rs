@@ -55,6 +55,7 @@ fn set_back_credentials(state: &mut State, to: Timestamp) {
         host.certificate.take_if(|one| one.source == CertificateSource::Local && one.obtained_at > to);
         // Good certificates may have seemed expired.
         host.failure = None;
+        host.renew_at = None;
     });
 }
 
