@@ -8,15 +8,14 @@ use std::task::{Context, Poll, ready};
 use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
-use http_body_util::Either;
-use http_body_util::combinators::UnsyncBoxBody;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 use hyper::http::request::Parts;
 use hyper::{Method, Uri, Version};
 use serde_json::json;
 
 use crate::backend::{Backend, BackendLink};
 use crate::headers::RequestTarget;
+use crate::pages::ResponseContent;
 use crate::peer::Occupation;
 use crate::routing::{Dataplane, RouteSettings};
 
@@ -130,11 +129,6 @@ impl Drop for HttpExchange {
         }
     }
 }
-
-pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
-
-/// The content of a response: that of a backend as it is, or what the ingress makes.
-pub type ResponseContent = Either<Incoming, UnsyncBoxBody<Bytes, BodyError>>;
 
 /// The body of a response on its way to the client.
 pub struct ResponseStream {

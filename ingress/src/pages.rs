@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Full};
+use hyper::body::Incoming;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
 use hyper::{Method, Response, StatusCode};
 use routes::PageKind;
 
-use crate::exchange::ResponseContent;
 use crate::headers::OwnAnswer;
 
 const PAGE: &str = "<!doctype html>
@@ -17,6 +18,11 @@ const PAGE: &str = "<!doctype html>
 <style>html{color-scheme:light dark;font:18px/1.5 system-ui,sans-serif}main{max-width:30em;margin:25vh auto 0;padding:0 1em}</style>
 <main><h1>{{title}}</h1><p>{{text}}</p><small>Status {{status}}</small></main></html>
 ";
+
+pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The content of a response: that of a backend as it is, or what the ingress makes.
+pub type ResponseContent = Either<Incoming, UnsyncBoxBody<Bytes, BodyError>>;
 
 /// Why a request gets a page instead of a backend's response.
 pub struct Refusal {

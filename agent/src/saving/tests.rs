@@ -28,7 +28,7 @@ fn a_directory_settles_between_checkpoints_and_never_within_one() {
 }
 
 #[test]
-fn what_a_killed_or_crashed_task_leaves_is_not_trusted() {
+fn the_files_of_a_killed_or_crashed_task_are_not_trusted() {
     let exit = |code| Exit { code, ..Exit::default() };
     let trusted = |had_notice, was_interrupted| {
         [Some(0), Some(1), Some(137), Some(143), None]

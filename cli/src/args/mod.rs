@@ -151,6 +151,7 @@ pub enum Output {
 }
 
 #[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub enum Verb {
     /// Run a whole cluster in one process, for development.
     #[command(after_help = "Example:\n  clusterctl dev --data-dir ~/cluster --agents 2")]

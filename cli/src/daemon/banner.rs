@@ -9,7 +9,7 @@ use routes::{ListenAddress, ListenerKind};
 use spec::task::runtime::Runtimes;
 
 use super::data_dir::DevDataDir;
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::terminal;
 
 /// The address that the other verbs use by default.

@@ -27,7 +27,7 @@ use super::{banner, check_exposure, docs_file, ingress_flags, start_error, tls};
 use crate::args::DevArgs;
 use crate::host::allocator;
 use crate::host::ended_by_signal::StopSignals;
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::terminal;
 
 /// Time after which an agent is declared lost. Agents in the same process reconnect at once or never.

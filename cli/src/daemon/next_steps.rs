@@ -9,7 +9,7 @@ use identity::TlsMode;
 use state::MasterInfo;
 
 use super::install;
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::terminal;
 
 /// Ports of a master by default: REST, agents and masters, DNS.

@@ -10,7 +10,7 @@ use system::clock;
 
 use super::next_steps::NextSteps;
 use crate::args::{Output, RED, RecoverArgs, YELLOW};
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::terminal;
 
 /// Recovers the master if `--yes` is given, and prints the next steps. Otherwise prints what would be lost.

@@ -11,7 +11,7 @@ use master::context::{CommandError, MasterContext};
 use state::{RefusalReason, TrustRefusal};
 
 use crate::args::{INSTALLED_SOCKET, MasterArgs};
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::terminal;
 
 /// Pause before a token is asked for again, while the cluster has no CA yet.

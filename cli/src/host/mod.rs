@@ -9,5 +9,6 @@ pub mod local_docker;
 pub mod local_port;
 pub mod name_lookup;
 pub mod release;
+pub mod shell;
 pub mod ssh;
 pub mod text_file;

@@ -1,6 +1,5 @@
-//! What the program prints: lines on a terminal, tables, and words for a shell.
+//! What the program prints: lines on a terminal, and tables.
 
-pub mod shell;
 pub mod standing;
 pub mod table;
 pub mod terminal;

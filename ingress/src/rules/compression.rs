@@ -16,8 +16,8 @@ use hyper::header::{
 };
 use hyper::{Response, StatusCode};
 
-use crate::exchange::{BodyError, ResponseContent};
 use crate::headers::{has_token, tokens};
+use crate::pages::{BodyError, ResponseContent};
 
 /// A shorter body fits a packet anyway.
 const BODY_BYTES_MIN: u64 = 1024;

@@ -18,10 +18,9 @@ use tokio::time::timeout;
 use crate::backend::Backend;
 use crate::backend::tls::{TlsPeer, Trust};
 use crate::balancer::Balancer;
-use crate::exchange::ResponseContent;
 use crate::headers::{OwnAnswer, RequestTarget, remove_hop_by_hop, remove_in_any_spelling};
 use crate::limits::{ATTEMPTS_MAX, AUTH_TIMEOUT};
-use crate::pages;
+use crate::pages::{self, ResponseContent};
 use crate::peer::Upload;
 
 const FAILED: OwnAnswer =

@@ -8,7 +8,6 @@
 mod front;
 pub mod htpasswd;
 mod matching;
-mod older_ingresses;
 pub mod paths;
 mod reports;
 mod rules;

@@ -1,5 +1,7 @@
 //! The routing table.
 
+mod older_ingresses;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,10 +17,10 @@ use crate::rules::{RouteRules, is_default};
 #[serde(default)]
 pub struct RoutingTable {
     /// The HTTP routes. [`crate::RouteIndex`] says which one a request takes.
-    #[serde(with = "crate::older_ingresses")]
+    #[serde(with = "older_ingresses")]
     pub routes: Vec<HttpRoute>,
     /// The ports that are forwarded as they are. Of two with the same number and transport, the first counts.
-    #[serde(with = "crate::older_ingresses")]
+    #[serde(with = "older_ingresses")]
     pub ports: Vec<PortRoute>,
     /// Certificates by server name, in the forms of [`crate::HostMap`]. `*` also serves clients that send no name.
     pub certificates: BTreeMap<String, PemCertificate>,

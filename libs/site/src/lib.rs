@@ -150,7 +150,7 @@ mod tests {
             |query: &str| String::from_utf8(find("search", query).unwrap().body.into_owned()).unwrap();
         let page = found("\"><b>backup");
         assert!(page.contains("value=\"&quot;>&lt;b>backup\""), "{page}");
-        assert!(page.contains("<a href=\"/docs/backup#backup-and-restore\">"), "{page}");
+        assert!(page.contains("<a href=\"/docs/backup#create-a-backup\">"), "{page}");
         assert!(!page.contains("<b>") && !page.contains("This page as Markdown"), "{page}");
         assert!(found(&"word ".repeat(10_000)).len() < 50_000);
     }

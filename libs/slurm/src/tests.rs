@@ -38,7 +38,7 @@ fn arguments_override_variables_which_override_directives() {
 }
 
 #[test]
-fn what_is_not_honoured_is_rejected() {
+fn an_option_that_is_not_honoured_is_rejected() {
     let wrong = "--exclusive|-d afterok:1|-N 2 -n 1|--mem=0|--mem 1X|--gres gpu:a100:1|-t 1:2:3:4|--signal KILL|-o %q|-o a%|-p other|\
                  -w a,b|-x n[1-2]|hetjob|--|-J 'a|-a 0-100000|-c 0";
     for directives in wrong.split('|') {

@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use anyhow::{Context, anyhow};
 
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 
 /// Precedes the output of a script. What comes before it was printed by the login shell's start-up files.
 pub const MARKER: &str = "--- gantry ---\n";

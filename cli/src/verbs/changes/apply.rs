@@ -20,7 +20,7 @@ use super::deploy::{require_support, wait_and_print_urls};
 use super::folder::{FolderContent, mentions};
 use super::plan::{self, PlannedChange};
 use crate::args::{ApplyArgs, ChangeArgs, Output, RED};
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::table::{paint, text};
 use crate::output::terminal;
 use crate::verbs::jobs;

@@ -9,8 +9,8 @@ use spec::reader::{self, SourceNode};
 
 use super::misspelt;
 use crate::args::YELLOW;
+use crate::host::shell::quote;
 use crate::host::text_file;
-use crate::output::shell::quote;
 use crate::output::table::paint;
 use crate::output::terminal;
 

@@ -16,7 +16,7 @@ use system::files::AtomicFile;
 use tokio::sync::mpsc;
 
 use crate::args::{BackupArgs, Output};
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::table::print_json;
 use crate::output::terminal;
 

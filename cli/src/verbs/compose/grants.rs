@@ -11,7 +11,8 @@ use spec::{Grant, MissingGrant};
 
 use super::local;
 use crate::args::UpArgs;
-use crate::output::{shell, terminal};
+use crate::host::shell;
+use crate::output::terminal;
 use crate::verbs::access::policy_path;
 use crate::verbs::changes::apply::confirm;
 use crate::verbs::cluster::network;

@@ -13,7 +13,7 @@ use spec::policy::ALL;
 
 use super::deployed::DeployedProject;
 use super::local;
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::terminal;
 
 /// The label of an app, before the number of a port in the files, that has the port which it publishes instead.

@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 
 use super::run_output::FollowedRun;
 use crate::args::CollectArgs;
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
 use crate::verbs::logs::log_tasks::LogTask;

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::interactive::{HOLDER, with_place};
 use crate::args::RunArgs;
 use crate::args::run_task::TaskArgs;
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 
 /// The role of the instances that `run --instances` starts.
 const INSTANCES_ROLE: &str = "worker";

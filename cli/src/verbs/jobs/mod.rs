@@ -25,7 +25,7 @@ use super::ids::{find_app_or_task, is_short, short_task};
 use super::listing::{Listing, parse, show};
 use super::uploads::files::LocalFiles;
 use crate::args::{GREEN, JobsArgs, Output, RED, RunArgs, YELLOW};
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::table::{age, number, paint, print_json, table, text, time_until};
 use crate::output::terminal;
 

@@ -26,7 +26,7 @@ use super::{
 use crate::args::{Output, RunArgs};
 use crate::connection::{has_status, refusal};
 use crate::host::ended_by_signal::{EndedBySignal, StopSignals};
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 use crate::output::table::text;
 use crate::output::terminal;
 use crate::verbs::changes::definition::SourcedDefinition;

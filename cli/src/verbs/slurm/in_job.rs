@@ -23,7 +23,7 @@ use spec::job::NoticeSignal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::slurm::SLURM_COMMANDS;
-use crate::output::shell::quote;
+use crate::host::shell::quote;
 
 const DIRECTORY_VARIABLE: &str = "GANTRY_SLURM_DIR";
 /// Exists once the job has asked to be requeued. The other files with numbers as names are the process ids of steps.

@@ -3,5 +3,6 @@
 pub mod cluster_label;
 pub mod lru;
 pub mod resources;
+pub(crate) mod units;
 
 pub use base::{hex, random, tagged, time};

@@ -11,17 +11,15 @@ mod json;
 mod locate;
 mod text;
 mod tree;
-mod units;
 mod values;
 mod yaml;
 
 #[cfg(test)]
 mod tests;
 
+pub use crate::primitives::units::{parse_flag, parse_mebibytes};
 pub use text::decode;
 pub use tree::{Scalar, SourceEntry, SourceNode, SourceValue};
-pub(crate) use units::parse_seconds;
-pub use units::{parse_flag, parse_mebibytes};
 pub use values::to_json;
 
 /// Why a text cannot be read.

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::SourceError;
 use super::tree::{Scalar, SourceEntry, SourceNode, SourceValue};
-use super::units::{parse_cpus, parse_flag, parse_mebibytes, parse_number, parse_seconds};
+use crate::primitives::units::{parse_cpus, parse_flag, parse_mebibytes, parse_number, parse_seconds};
 use crate::validation::field::schema_at;
 use crate::validation::violation::shortened;
 use crate::{app, job};

@@ -101,8 +101,6 @@ const HELP: &[(&str, &str)] = &[
         "gantry_group_memory_bytes",
         "Memory of a group: what its tasks have reserved, and the guarantee and the maximum of its quota.",
     ),
-    ("gantry_submitter_cpus", "CPUs that the runs of a submitter hold in a group."),
-    ("gantry_submitter_gpus", "GPUs that the runs of a submitter hold in a group."),
     ("gantry_group_queue_length", "Apps and runs of a group that wait for resources."),
     (
         "gantry_group_queue_oldest_seconds",
@@ -211,6 +209,8 @@ const HELP: &[(&str, &str)] = &[
         "gantry_store_unprotected_trees",
         "Uploaded trees with too few copies (`degraded`), or with none on an agent that is present.",
     ),
+    ("gantry_submitter_cpus", "CPUs that the runs of a submitter hold in a group."),
+    ("gantry_submitter_gpus", "GPUs that the runs of a submitter hold in a group."),
     ("gantry_tasks", "Tasks, by condition."),
     (
         "gantry_transfer_bytes_total",

@@ -214,7 +214,7 @@ async fn responses_have_the_fields_that_are_described() {
         ("GET", "/v1/volume-copies".to_owned(), Value::Null),
         ("GET", "/v1/routes".to_owned(), Value::Null),
         ("PUT", "/v1/acme".to_owned(), json!({"email": "ops@example.com"})),
-        ("PATCH", "/v1/ingress".to_owned(), json!({"trustedProxies": ["10.0.0.0/8"]})),
+        ("PATCH", "/v1/ingress".to_owned(), json!({"publicAddresses": ["192.0.2.1"]})),
         ("DELETE", "/v1/acme".to_owned(), Value::Null),
         ("GET", "/v1/join-tokens".to_owned(), Value::Null),
         ("POST", "/v1/tokens?role=view&seconds=60".to_owned(), Value::Null),

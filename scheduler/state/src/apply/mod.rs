@@ -148,7 +148,7 @@ impl ApplyContext<'_> {
             Command::ExpireLeases { tasks } => Ok(self.expire_leases(&tasks)),
             Command::Autoscale { id, app, decision } => self.autoscale(id, &app, decision),
             Command::SetTimeBack { to } => Ok(self.set_time_back(to)),
-            Command::SetIngressPage { id, kind, page } => self.state.set_ingress_page((id, kind), page),
+            Command::SetIngressPage { id, kind, page } => self.state.set_ingress_page(id, kind, page),
             Command::Alert(command) => self.state.alerting.apply(command, self.state.now),
             Command::Backup(command) => Ok(self.apply_backup_command(command)),
             Command::Network(command) => self.apply_network_command(command),

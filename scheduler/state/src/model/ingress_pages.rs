@@ -32,9 +32,11 @@ impl State {
 
     pub(crate) fn set_ingress_page(
         &mut self,
-        key: (GroupId, PageKind),
+        id: GroupId,
+        kind: PageKind,
         page: Option<Arc<IngressPage>>,
     ) -> Result<Outcome, RefusalReason> {
+        let key = (id, kind);
         let is_new = page.is_some() && !self.ingress_pages.contains_key(&key);
         let excess = (is_new && self.ingress_pages.len() >= INGRESS_PAGES_MAX).then(|| {
             Violation::new(

@@ -19,9 +19,9 @@ pub(super) fn read<'a>(app: &'a App, reader: &mut LabelReader<'a>) {
     for (index, port) in (0..=u16::MAX).zip(&ports) {
         let mut labels = PortLabels { prefix: format!("{MARATHON_LB}{index}_"), index, reader: &mut *reader };
         if labels.is_published(of_app)
-            && let Some(rules) = labels.rules()
+            && let Some((rules, restriction)) = labels.rules()
         {
-            labels.add_routes(app, port, rules);
+            labels.add_routes(app, port, rules, restriction);
         } else {
             labels.reader.skip(&labels.prefix);
         }
@@ -109,7 +109,8 @@ impl<'a> PortLabels<'_, 'a> {
         &mut self,
         app: &App,
         port: &DeclaredPort<'_>,
-        (rules, restriction): (RouteRules, Option<RoutingLabel<'a>>),
+        rules: RouteRules,
+        restriction: Option<RoutingLabel<'a>>,
     ) {
         let hosts =
             self.parsed("VHOST", "a list of host names, separated by commas", hosts).unwrap_or_default();

@@ -7,7 +7,7 @@ use routes::{AuthUrl, RateLimit, RouteRules, parse_network};
 
 use super::labels::{LabelReader, RoutingLabel};
 use super::{RouteAddress, RouteOptions, is_path, rule_checks};
-use crate::reader::{parse_flag, parse_seconds};
+use crate::primitives::units::{parse_flag, parse_seconds};
 
 pub(super) const MIDDLEWARES: &str = "traefik.http.middlewares.";
 /// The kinds that decide who is served. Nobody can tell what a plugin does.

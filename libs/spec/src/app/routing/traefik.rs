@@ -123,7 +123,6 @@ fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute
             }
             _ => port_of(reader, &ports, rule, services.values().next().copied()),
         };
-        let addresses = reader.parsed(rule, RULE, addresses);
         let names = has_rules.then(|| reader.take(&format!("{ROUTERS}{router}.middlewares"))).flatten();
         let mut effects = match names {
             Some(names) if count >= ROUTES_MAX => {
@@ -133,10 +132,11 @@ fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute
             None => RouterEffects::default(),
         };
         if effects.rules.restricts_access() {
-            addresses.as_ref().or_else(|| reader.refuse(rule, &format!("must be {RULE}")))?;
+            addresses(rule.value).or_else(|| reader.refuse(rule, &format!("must be {RULE}")))?;
             restriction = Some(rule);
             is_complete &= port.is_some();
         }
+        let addresses = reader.parsed(rule, RULE, addresses);
         let of_service = |name: &str| service.is_none_or(|label| label.value.eq_ignore_ascii_case(name));
         let scheme = schemes.iter().find(|(name, _)| of_service(name)).and_then(|(_, label)| {
             reader.parsed(*label, "http, https or h2c", |text| {

@@ -37,7 +37,7 @@ pub(crate) fn parse_seconds(text: &str) -> Option<f64> {
 }
 
 /// Parses a number of CPUs, or of thousandths as Kubernetes writes them: `500m`.
-pub(super) fn parse_cpus(text: &str) -> Option<f64> {
+pub(crate) fn parse_cpus(text: &str) -> Option<f64> {
     match split_unit(text)? {
         (number, "") => Some(number),
         (number, "m") => Some(number / 1000.0),
@@ -46,7 +46,7 @@ pub(super) fn parse_cpus(text: &str) -> Option<f64> {
 }
 
 /// Parses a decimal number without a unit.
-pub(super) fn parse_number(text: &str) -> Option<f64> {
+pub(crate) fn parse_number(text: &str) -> Option<f64> {
     text.trim().parse().ok().filter(|number: &f64| number.is_finite())
 }
 
