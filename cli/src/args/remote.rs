@@ -92,7 +92,7 @@ pub enum ContextVerb {
     Add {
         /// Name of the context.
         name: String,
-        /// Machines as ssh://[USER@]HOST[:PORT], or masters as https://HOST:PORT.
+        /// Machines as `ssh://[USER@]HOST[:PORT]`, or masters as `https://HOST:PORT`.
         #[arg(required = true, value_name = "ADDRESS")]
         addresses: Vec<String>,
         /// For HTTPS: fingerprint of the CA, as `clusterctl ca show` prints it.
@@ -107,7 +107,7 @@ pub enum ContextVerb {
     Share {
         #[command(flatten)]
         token: CreateTokenArgs,
-        /// How its holder connects: masters as https://HOST:PORT, or SSH accounts, which need no sudo. [default: as you do]
+        /// How its holder connects: masters as `https://HOST:PORT`, or SSH accounts, which need no sudo. [default: as you do]
         #[arg(long, value_delimiter = ',', value_name = "ADDRESS")]
         via: Vec<String>,
     },
