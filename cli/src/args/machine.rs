@@ -162,7 +162,7 @@ pub struct MachineMasterArgs {
     /// Name of the master. [default: its IP address]
     #[arg(long)]
     pub name: Option<String>,
-    /// Port of the REST API and the web UI. [default: 8080; over SSH 5051]
+    /// Port of the REST API and the web UI. Over SSH, the default is 5051. [default: 8080]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     pub http_port: Option<u16>,
     /// Port for connections from agents and other masters.
