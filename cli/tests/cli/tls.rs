@@ -226,5 +226,9 @@ fn every_printed_id_of_a_run_is_accepted_with_a_token_for_its_group() {
     }
     remote(&["logs", "other.backup"]).expect_exit(1, &[], &["is for the group /shop"]);
     remote(&["attach", "backup"]).expect_exit(1, &[], &["shop.backup"]);
-    remote(&["run", "--name", "sweep", "--", "true"]).expect_exit(1, &[], &["shop.sweep"]);
+    remote(&["run", "--master", &cluster.https, "--name", "sweep", "--", "true"]).expect_exit(
+        1,
+        &[],
+        &["shop.sweep"],
+    );
 }
