@@ -99,11 +99,19 @@ fn no_index_is_lost_with_the_leader_an_agent_or_a_machine() -> anyhow::Result<()
         });
         cluster.request_ok("POST", "/v1/jobs", &job)?;
         let started = cluster.request_ok("POST", "/v1/jobs/sweep/runs", &Value::Null)?;
+        let path =
+            format!("/v1/jobs/sweep/runs/{}?extensions=true", started["id"].as_str().context("no id")?);
         for stage in 0..3 {
             wait_for("a batch on the last machine", || Ok(dir.join(format!("m3-{stage}")).exists()))?;
             match stage {
                 0 => cluster.start_master(cluster.leader()?)?,
-                1 => cluster.machines[2].agent = None,
+                1 => {
+                    // A batch that ends without its agent runs again, which must not be blamed on the leader.
+                    wait_for("the batches before index 1001", || {
+                        Ok(cluster.get(&path)?["array"]["succeeded"].as_u64() > Some(901))
+                    })?;
+                    cluster.machines[2].agent = None;
+                }
                 _ => cluster.destroy(2)?,
             }
             fs::write(dir.join(format!("go{stage}")), "")?;
@@ -112,8 +120,6 @@ fn no_index_is_lost_with_the_leader_an_agent_or_a_machine() -> anyhow::Result<()
                 cluster.start_agent(2)?;
             }
         }
-        let path =
-            format!("/v1/jobs/sweep/runs/{}?extensions=true", started["id"].as_str().context("no id")?);
         wait_until("the run's success", || {
             let run = cluster.get(&path)?;
             ensure!(run["status"] == "SUCCESS", "{}", run["array"]);
