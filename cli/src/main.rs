@@ -88,6 +88,13 @@ fn exit_with(error: &clap::Error) -> ! {
     std::process::exit(error.exit_code())
 }
 
+/// Some mistakes in a command line are found only after parsing. They exit with 2 as well.
+fn exit_if_usage(error: &anyhow::Error) {
+    if let Some(error) = error.downcast_ref() {
+        exit_with(error)
+    }
+}
+
 fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
     if !works_unread(&cli.verb) {
         reset_sigpipe();
@@ -97,11 +104,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             print!("{}", completion::script(shell));
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Slurm(verb) => verbs::slurm::run(&cli.client, verb).inspect_err(|error| {
-            if let Some(error) = error.downcast_ref() {
-                exit_with(error)
-            }
-        }),
+        Verb::Slurm(verb) => verbs::slurm::run(&cli.client, verb).inspect_err(exit_if_usage),
         Verb::Complete { words } => Ok(completion::complete(words)),
         Verb::Reference => {
             print!("{}", reference::page(Cli::command()));
@@ -169,7 +172,7 @@ fn run_server(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
             daemon::tls::export_keys(&file, &data_dir).map(|()| ExitCode::SUCCESS)
         }
         Verb::Init(init) => install::machine::init(&init),
-        Verb::Join(join) => install::machine::join(&join),
+        Verb::Join(join) => install::machine::join(&join).inspect_err(exit_if_usage),
         Verb::Install { service } => install::run(service, matches),
         _ => anyhow::bail!("this verb belongs to the client"),
     }

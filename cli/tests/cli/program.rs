@@ -76,6 +76,7 @@ fn every_verb_teaches_by_an_example() {
     CommandResult::without_cluster(&["--help"]).expect_exit(0, &VERBS, &[]);
     CommandResult::without_cluster(&["deplyo"]).expect_exit(2, &[], &["deploy"]);
     CommandResult::without_cluster(&["ps"]).expect_exit(2, &[], &["`clusterctl tasks`"]);
+    CommandResult::without_cluster(&["join", "127.0.0.1"]).expect_exit(2, &[], &["--token is missing"]);
     // It would never print anything.
     CommandResult::without_cluster(&["events", "--type", "no"]).expect_exit(2, &[], &["deployment_success"]);
 }

@@ -97,10 +97,11 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
 pub fn join(args: &JoinArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.ssh == SshInstallArgs::default(), ONLY_OVER_SSH);
     let [JoinTarget::Master(address)] = &args.targets[..] else { bail!("name only one master") };
+    let missing = "--token is missing: `clusterctl token create master --reusable` prints one\n";
     let token = args
         .token
         .as_ref()
-        .context("--token is missing: `clusterctl token create master --reusable` prints one")?;
+        .ok_or_else(|| clap::Error::raw(clap::error::ErrorKind::MissingRequiredArgument, missing))?;
     let ip = args.ip.or_else(|| dns::address_towards(address.ip()));
     let ip = ip.with_context(|| format!("this machine has no route to {}", address.ip()))?;
     check_address(ip)?;
