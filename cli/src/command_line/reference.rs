@@ -14,7 +14,7 @@ pub fn page(mut program: Command) -> String {
     );
     add_arguments(&mut page, program.get_arguments());
     for verb in verbs(&program) {
-        add_verb(&mut page, verb, 2);
+        add_verb(&mut page, &program, verb, 2);
     }
     page
 }
@@ -24,19 +24,28 @@ fn verbs(command: &Command) -> impl Iterator<Item = &Command> {
 }
 
 /// Adds a verb, and the verbs below it, such as `agents drain`.
-fn add_verb(page: &mut String, verb: &Command, level: usize) {
+fn add_verb(page: &mut String, program: &Command, verb: &Command, level: usize) {
     let name = verb.get_bin_name().unwrap_or_default();
     let about = verb.get_long_about().or(verb.get_about()).map(ToString::to_string).unwrap_or_default();
     let usage = verb.clone().render_usage().to_string();
     let usage = usage.lines().map(|line| line.trim_start_matches("Usage:").trim()).collect::<Vec<_>>();
     let _ = write!(page, "{} {name}\n\n{}\n\n", "#".repeat(level), sentence(&about));
     let _ = write!(page, "```text\n{}\n```\n\n", usage.join("\n"));
-    add_arguments(page, verb.get_arguments().filter(|argument| !argument.is_global_set()));
+    // `install master` and `install agent` take all options of the service that they install.
+    let service = name.strip_prefix("clusterctl install ").and_then(|name| program.find_subcommand(name));
+    let listed: Vec<String> = service.into_iter().flat_map(Command::get_arguments).map(row).collect();
+    if let Some(service) = service.map(Command::get_name) {
+        let _ = write!(page, "In addition to [the options of `{service}`](#clusterctl-{service}):\n\n");
+    }
+    add_arguments(
+        page,
+        verb.get_arguments().filter(|argument| !argument.is_global_set() && !listed.contains(&row(argument))),
+    );
     if let Some(help) = verb.get_after_help() {
         let _ = write!(page, "```text\n{}\n```\n\n", help.to_string().trim());
     }
     for verb in verbs(verb) {
-        add_verb(page, verb, level + 1);
+        add_verb(page, program, verb, level + 1);
     }
 }
 
@@ -68,7 +77,13 @@ fn row(argument: &Arg) -> String {
     if let Some(variable) = argument.get_env() {
         let _ = write!(meaning, " Environment variable: `{}`.", variable.to_string_lossy());
     }
-    format!("| `{}` | {} | {} |\n", cell(&argument.to_string()), cell(&default), cell(&meaning))
+    // clap displays the short name only if there is no long one.
+    let short = argument
+        .get_long()
+        .and(argument.get_short())
+        .map(|short| format!("`-{short}`, "))
+        .unwrap_or_default();
+    format!("| {short}`{}` | {} | {} |\n", cell(&argument.to_string()), cell(&default), cell(&meaning))
 }
 
 fn takes_value(argument: &Arg) -> bool {
@@ -100,6 +115,8 @@ mod tests {
         assert!(page.contains("\n### clusterctl agents drain\n"), "{page}");
         assert!(page.contains("\n| `--timeout <TIME>` | `10m` | Maximum time"), "{page}");
         assert!(page.contains("clusterctl deploy [OPTIONS] <FILE>"), "{page}");
+        assert!(page.contains("\n| `-o`, `--output <OUTPUT>` |"), "{page}");
+        assert_eq!(page.matches("\n| `--bootstrap` |").count(), 1, "{page}");
         assert_eq!(page.matches("CLUSTERCTL_MASTER").count(), 1, "{page}");
         assert!(!page.contains("clusterctl shim") && !page.contains("clusterctl help"), "{page}");
     }

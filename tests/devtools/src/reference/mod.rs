@@ -67,11 +67,11 @@ fn with_notice(page: &str) -> String {
     page.replacen("\n\n", &format!("\n\n{NOTICE}"), 1)
 }
 
-/// Sets the numbers in the tables `| what | limit | constant | beyond it |` to those of the constants.
+/// Sets the numbers in the tables `| what <!-- CONSTANT --> | limit | beyond it |` to those of the constants.
 fn with_current_limits(page: &str) -> String {
     let current = |line: &str| {
         let mut cells: Vec<&str> = line.split(" | ").collect();
-        let name = cells.get(2).and_then(|cell| cell.strip_prefix('`')?.strip_suffix('`'));
+        let name = cells[0].split_once("<!-- ").and_then(|(_, rest)| rest.strip_suffix(" -->"));
         let value = name.and_then(limits::shown_value);
         if let (Some(value), Some(cell)) = (&value, cells.get_mut(1)) {
             *cell = value;
@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn limits_are_those_of_the_constants() {
-        let page = "# Limits\n\n| what | limit | constant | beyond it |\n|---|---|---|---|\n\
-                    | masters | 3 | `MASTERS_MAX` | refused |\n| service ports | 10,001 | - | shows 0 |\n";
+        let page = "# Limits\n\n| what | limit | beyond it |\n|---|---|---|\n\
+                    | masters <!-- MASTERS_MAX --> | 3 | refused |\n| service ports | 10,001 | shows 0 |\n";
         assert_eq!(with_current_limits(page), page.replace("| 3 |", "| 16 |"));
     }
 }
