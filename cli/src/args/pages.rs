@@ -18,7 +18,7 @@ pub enum PageVerb {
         /// Keep serving this address or network. Can be repeated.
         #[arg(long, value_name = "NETWORK")]
         allow: Vec<String>,
-        /// HTML file to show instead of the built-in page.
+        /// HTML file to show instead of the built-in page, until maintenance ends.
         #[arg(long, value_name = "FILE")]
         page: Option<PathBuf>,
     },

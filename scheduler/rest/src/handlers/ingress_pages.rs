@@ -43,7 +43,9 @@ pub(crate) async fn put(api: &ApiContext, request: &ApiRequest, kind: PageKind, 
             "'allow' must be a short list of IP addresses, or of networks such as 10.0.0.0/8",
         )
     })?;
-    let page = IngressPage { html: (!html.is_empty()).then(|| html.to_owned()), allow };
+    // A change of `allow` alone must not bring back the built-in page.
+    let kept = || state.ingress_pages.get(&(id.clone(), kind))?.html.clone();
+    let page = IngressPage { html: if html.is_empty() { kept() } else { Some(html.to_owned()) }, allow };
     changes::execute(api, Command::SetIngressPage { id, kind, page: Some(page.into()) }).await?;
     Ok(response::plain(StatusCode::NO_CONTENT, ""))
 }

@@ -10,7 +10,7 @@ const OWNER: Field = Field("id", Text, "An app or a group; `/` for all.");
 #[rustfmt::skip]
 pub(super) static ROUTES: &[Route] = &[
     Route::new(Routes, "/v1/maintenance", VISIBLE, &[
-        change("PUT", Barrier, Measured, &[], "Answers HTTP routes with 503. The body is the page, or empty.",
+        change("PUT", Barrier, Measured, &[], "Answers HTTP routes with 503. The body is the page; an empty one keeps the current page.",
             |call| Box::pin(put(call.api, call.request, PageKind::Maintenance, call.body))).takes_bytes().with_status(204)
             .query(&[OWNER, Field("allow", Text, "The addresses and networks that are still served, separated by commas.")]),
         change("DELETE", Barrier, Measured, &[], "Ends maintenance.",
