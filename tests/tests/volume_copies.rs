@@ -80,7 +80,7 @@ fn a_cluster_backup_from_the_middle_of_a_move_offers_the_newest_copy() -> anyhow
 
         restore_cluster(&mut cluster, "nightly")?;
         let [_, newest] = await_copies(&cluster, [("m1", "kept"), ("m2", "kept")])?;
-        let advice = format!("`clusterctl volumes use {newest}` goes on");
+        let advice = format!("`clusterctl volumes use {newest}` switches to it");
         wait_for("the offer", || Ok(problems(&cluster)?.contains(&advice)))?;
         assert!(cluster.run(&["volumes"])?.contains(&newest));
         for outdated in

@@ -1,5 +1,7 @@
 //! `clusterctl routes` and `acme`: where the load balancer serves apps, and with which certificates.
 
+use std::collections::BTreeMap;
+
 use anyhow::Context;
 use api::{
     AcmeChange, AcmeInfo, IngressSettingsInfo, LocalAuthorityInfo, RouteCertificateInfo, RouteInfo, RouteList,
@@ -66,14 +68,30 @@ pub fn page_lines(list: &RouteList) -> Vec<String> {
         .collect()
 }
 
-fn maintenance_note(route: &RouteInfo) -> Option<String> {
-    let id = route.maintenance.as_ref().filter(|_| route.redirect.is_none())?;
-    Some(format!("visitors get 503 until `clusterctl maintenance {id} off`"))
+/// Lists the apps and groups under maintenance. The status is worth showing without them, so errors are ignored.
+pub async fn maintenance_lines(master: &MasterClient) -> Vec<String> {
+    let line =
+        |id: &String| format!("{}: {id}; {}", paint(YELLOW, "under maintenance"), maintenance_effect(id));
+    routes_now(master, "/").await.maintenance.iter().map(line).collect()
+}
+
+/// Returns no routes unless the masters respond immediately and know routes.
+async fn routes_now(master: &MasterClient, id: &str) -> RouteList {
+    serde_json::from_str(&master.text_now(&routes_path(id)).await.unwrap_or_default()).unwrap_or_default()
+}
+
+fn maintenance_effect(id: &str) -> String {
+    format!("visitors get 503 until `clusterctl maintenance {id} off`")
+}
+
+pub fn maintenance_note(route: &RouteInfo) -> Option<String> {
+    route.maintenance.as_deref().filter(|_| route.redirect.is_none()).map(maintenance_effect)
 }
 
 /// Formats routes as a table, with their backends and problems below each.
 pub fn route_lines(routes: &[RouteInfo], now: Timestamp) -> Vec<String> {
     let mut rows = table(&["URL", "APP", "BACKENDS", "CERTIFICATE"]);
+    let mut unsaid = urls_by_note(routes);
     for route in routes {
         let count = route.backend_count.to_string();
         rows.add_row([
@@ -97,8 +115,14 @@ pub fn route_lines(routes: &[RouteInfo], now: Timestamp) -> Vec<String> {
                 .map_or(shown.join(" ") + more, |target| format!("redirects to {target}")),
         );
         let rules = (!route.rules.is_empty()).then(|| format!("rules: {}", route.rules.join(", ")));
-        rules.into_iter().chain(maintenance_note(route)).for_each(|note| rows.add_note(&note));
-        route.problem.iter().chain(certificate_problem(route)).for_each(|problem| rows.add_note(problem));
+        rules.iter().chain(&route.problem).for_each(|note| rows.add_note(note));
+        for note in shared_notes(route) {
+            match unsaid.remove(&note).as_deref() {
+                Some([_]) => rows.add_note(&note),
+                Some([_, others @ ..]) => rows.add_note(&format!("{note} (also for {})", others.join(", "))),
+                _ => {}
+            }
+        }
     }
     rows.lines(&[2], r#"no routes; add "routes": [{"host": "shop.example.com"}] to an app"#)
 }
@@ -112,16 +136,25 @@ fn certificate_cell(certificate: &RouteCertificateInfo, now: Timestamp) -> Strin
     }
 }
 
-fn certificate_problem(route: &RouteInfo) -> Option<&String> {
-    route.certificate.as_ref()?.problem.as_ref()
+/// Returns the notes that many routes tend to have in common, and that are therefore printed once.
+fn shared_notes(route: &RouteInfo) -> impl Iterator<Item = String> {
+    let certificate = route.certificate.as_ref().and_then(|certificate| certificate.problem.clone());
+    maintenance_note(route).into_iter().chain(certificate)
+}
+
+fn urls_by_note(routes: &[RouteInfo]) -> BTreeMap<String, Vec<&str>> {
+    let mut urls = BTreeMap::<_, Vec<_>>::new();
+    for route in routes {
+        shared_notes(route).for_each(|note| urls.entry(note).or_default().push(route.url.as_str()));
+    }
+    urls
 }
 
 /// Prints the URLs of apps that were deployed, after what keeps them from working. `apps` are absolute ids.
 pub async fn print_urls(master: &MasterClient, apps: &[String]) {
     let id = if let [only] = apps { only.as_str() } else { "/" };
     // The deployment has succeeded, whether or not the masters answer now or know routes.
-    let answer = master.text_now(&routes_path(id)).await.unwrap_or_default();
-    let mut list: RouteList = serde_json::from_str(&answer).unwrap_or_default();
+    let mut list = routes_now(master, id).await;
     list.routes.retain(|route| apps.contains(&route.app));
     let warn = |warning: &str| terminal::print_error(&format!("{}: {warning}", paint(YELLOW, "warning")));
     if !list.routes.is_empty() && list.ingresses.is_empty() {
@@ -135,9 +168,10 @@ pub async fn print_urls(master: &MasterClient, apps: &[String]) {
     }
     let shown = &list.routes[..list.routes.len().min(URLS_SHOWN)];
     for route in shown {
-        maintenance_note(route).iter().for_each(|note| warn(&format!("{}: {note}", route.url)));
         route.problem.iter().for_each(|problem| warn(&format!("{}: {problem}", route.app)));
-        certificate_problem(route).iter().for_each(|problem| warn(&format!("{}: {problem}", route.url)));
+    }
+    for (note, urls) in urls_by_note(shown) {
+        warn(&format!("{}: {note}", urls.join(", ")));
     }
     for route in shown.iter().filter(|route| route.problem.is_none()) {
         terminal::print(&format!("{} is at {}", route.app, route.url));

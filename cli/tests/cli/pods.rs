@@ -164,7 +164,7 @@ fn an_app_on_every_agent_is_shown_as_such_and_cannot_be_scaled() {
     let run = deploy(&cluster, &[], &app).expect_exit(0, &[], &[]);
     assert!(!run.err.contains("keeps"), "{run}");
     cluster.run(&["apps"], "").expect_exit(0, &["2/2", "one per agent"], &[]);
-    cluster.run(&["status", "/t/each"], "").expect_exit(0, &["2 of 2 tasks running, one per agent"], &[]);
+    cluster.run(&["status", "/t/each"], "").expect_exit(0, &["2/2 running, one per agent"], &[]);
     cluster.run(&["scale", "/t/each", "3"], "").expect_exit(1, &[], &["perAgent"]);
     let shown = cluster.run(&["show", "/t/each"], "").json();
     assert_eq!((&shown["perAgent"], shown.get("instances")), (&json!(true), None));

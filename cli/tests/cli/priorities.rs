@@ -102,7 +102,7 @@ fn a_plan_names_the_victim_and_its_status_names_what_displaced_it() {
     }
     let urgent = whole_agent_app(&cluster, "/urgent", 5);
     let plan = deploy(&cluster, &["--plan"], &urgent).expect_exit(0, &["evicts 1 task of /low"], &[]);
-    assert!(!plan.out.contains("/usual") && !plan.out.contains("without room"), "{plan}");
+    assert!(!plan.out.contains("/usual") && !plan.out.contains("cannot be placed"), "{plan}");
     deploy(&cluster, &[], &urgent).expect_exit(0, &["ok /urgent"], &[]);
     let status = cluster.run_until(&["status", "/low"], &["EVICTED", "/urgent"]);
     assert!(!status.out.contains("FAILED"), "{status}");
@@ -125,7 +125,7 @@ fn an_attached_run_says_that_it_was_evicted_and_goes_on() {
     deploy(&cluster, &[], &whole_agent_app(&cluster, "/urgent", 5)).expect_exit(0, &[], &[]);
     let note = err.find(|line| line.contains("queued again")).unwrap();
     assert!(note.contains("evicted") && note.contains("/urgent"), "{note}");
-    assert!(err.any(|line| line.contains(" waits: ")));
+    assert!(err.any(|line| line.contains(" waiting: ")));
     std::fs::write(end, "").unwrap();
     cluster.run(&["remove", "/urgent"], "").expect_exit(0, &[], &[]);
     assert_eq!(out.collect::<Vec<_>>(), ["started", "done"]);

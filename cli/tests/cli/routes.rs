@@ -29,6 +29,22 @@ fn deploy_ends_with_the_urls_that_routes_and_status_list() {
 }
 
 #[test]
+fn the_warning_about_the_local_ca_is_printed_once_for_all_routes() {
+    let cluster = CliCluster::new();
+    let warning = "browsers do not trust the local CA";
+    let routes = json!([{"host": "a.example.com"}, {"host": "b.example.com"}]);
+    deploy(&cluster, "/t/web", routes.clone()).expect_exit(0, &[], &[]);
+    for (verb, other) in
+        [("status", "affects route b.example.com\n"), ("routes", "(also for http://b.example.com")]
+    {
+        let run = cluster.run_until(&[verb], &[other]);
+        assert_eq!(run.out.matches(warning).count(), 1, "{run}");
+    }
+    let run = deploy(&cluster, "/t/web", routes);
+    assert_eq!(run.err.matches(warning).count(), 1, "{run}");
+}
+
+#[test]
 fn a_policy_restricts_the_ports_of_routes() {
     let cluster = CliCluster::new();
     let allow = |ports: &str| cluster.run(&["policy", "set", "/t", "--route-port", ports], "");

@@ -76,7 +76,8 @@ fn the_cause_of_a_fault_is_named_within_two_commands() {
         let args: Vec<&str> = line.split(' ').collect();
         let run = cluster.run(&args, "").expect_exit(0, &[], &[]);
         // Notes and reasons are wrapped only on a terminal.
-        let mut rows = run.out.lines().filter(|line| !line.starts_with("  ") && !line.starts_with("waits: "));
+        let mut rows =
+            run.out.lines().filter(|line| !line.starts_with("  ") && !line.starts_with("waiting: "));
         let wide = rows.find(|line| line.chars().count() > 80);
         assert_eq!(wide, None, "{line}");
     }
@@ -115,8 +116,8 @@ fn of_a_large_change_that_fails_the_app_that_has_failed_comes_first() {
     std::fs::write(&file, json!(apps).to_string()).unwrap();
     let run = CommandResult::without_cluster(&["deploy", file.to_str().unwrap(), "--master", &fake.base]);
     let run = run.expect_exit(1, &[], &["the release of /a29 is stopped", "`clusterctl status` lists"]);
-    let reasons: Vec<&str> = run.err.lines().filter(|line| line.ends_with(" waits: no room")).collect();
-    assert_eq!((reasons.len(), reasons[0]), (10, "  /a29 waits: no room"), "{run}");
+    let reasons: Vec<&str> = run.err.lines().filter(|line| line.ends_with(" waiting: no room")).collect();
+    assert_eq!((reasons.len(), reasons[0]), (10, "  /a29 waiting: no room"), "{run}");
 }
 
 /// The app waits for what the newer change needs.
@@ -131,7 +132,7 @@ fn a_deployment_that_a_newer_change_has_replaced_is_not_explained_by_what_the_ap
         _ => ok(r#"{"deploymentId": "d", "version": "2020-01-01T00:00:00.000Z"}"#),
     });
     let run = CommandResult::without_cluster(&["scale", "/a", "1", "--master", &master.base]);
-    let run = run.expect_exit(1, &[], &["a newer change has taken the place of deployment d"]);
+    let run = run.expect_exit(1, &[], &["a newer change has replaced deployment d"]);
     assert!(!run.err.contains("no room"), "{run}");
 }
 
@@ -170,7 +171,7 @@ fn a_change_replaces_a_deployment_only_if_the_master_says_that_it_may() {
     }
     let others = || json!({"replaceable": false, "otherApps": ["/b"]});
     let told = |way_out| ["locked by deployment d, which also changes /b: ", way_out, "--force"];
-    let cancel = told("`clusterctl deployments --cancel d` brings all of them back");
+    let cancel = told("`clusterctl deployments --cancel d` rolls all of them back");
     change(&deploy, others(), None).expect_exit(1, &[], &cancel);
     change(&deploy, others(), Some("c")).expect_exit(1, &[], &told("wait until it is complete"));
 }
@@ -194,7 +195,7 @@ fn a_deployment_that_follows_a_forced_change_is_named() {
     });
     let args = ["deploy", file.to_str().unwrap(), "--detach", "--master", &master.base];
     let told =
-        ["this change takes the place of deployment d", "deployment f goes on with /b after this change"];
+        ["this change takes the place of deployment d", "deployment f continues with /b after this change"];
     CommandResult::without_cluster(&args).expect_exit(0, &["accepted"], &told);
 }
 
@@ -223,7 +224,7 @@ fn a_file_without_instances_says_how_many_the_app_keeps() {
     });
     for way in ["--detach", "--plan"] {
         let args = ["deploy", file.to_str().unwrap(), way, "--master", &master.base];
-        let told = ["the file names no \"instances\", so /a keeps 2"];
+        let told = ["the file does not specify \"instances\", so /a keeps 2"];
         CommandResult::without_cluster(&args).expect_exit(0, &[], &told);
     }
 }
@@ -340,7 +341,7 @@ fn a_change_is_planned_and_taken_back() {
     deploy(&[], old);
     let plan = deploy(&["--plan"], new).out;
     for part in
-        ["cmd: \"exec sleep 1000\" -> \"exec sleep 2000\"", "1 task to replace", "1 new task with room"]
+        ["cmd: \"exec sleep 1000\" -> \"exec sleep 2000\"", "1 task to replace", "1 new task can be placed"]
     {
         assert!(plan.contains(part), "{part:?} is missing: {plan}");
     }
@@ -371,7 +372,7 @@ fn a_change_is_planned_and_taken_back() {
 fn short_ids_are_accepted_where_they_are_printed() {
     let cluster = CliCluster::new();
     deploy(&cluster, "/t/web", json!({"cmd": "echo up; exec sleep 1000"}));
-    cluster.run_until(&["status", "/t/web"], &["1 of 1 tasks running"]);
+    cluster.run_until(&["status", "/t/web"], &["1/1 running"]);
     let task = &cluster.tasks("/t/web")[0];
     let (_, uuid) = task.split_once("instance-").unwrap();
     let short = &uuid[..8];
@@ -407,7 +408,7 @@ fn deploy_says_why_a_task_is_not_healthy_within_its_grace_period() {
     let found = lines.find(|line| line.contains("1: connection refused"));
     deploy.kill().unwrap();
     deploy.wait().unwrap();
-    let expected = "/t/web: 1/1 running, 0 healthy; waits: the task is not healthy: 127.0.0.";
+    let expected = "/t/web: 1/1 running, 0 healthy; waiting: the task is not healthy: 127.0.0.";
     assert!(found.as_ref().is_some_and(|line| line.starts_with(expected)), "{found:?}");
     cluster.run(&["tasks"], "").expect_exit(0, &["not yet", "connection refused"], &[]);
 }

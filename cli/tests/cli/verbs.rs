@@ -59,7 +59,7 @@ fn deploy_exits_with_the_result_of_the_deployment() {
     assert!(!ended.err.contains("not complete after"), "{ended}");
 
     // A line of progress has said it before.
-    let why = "  /t/huge waits: not enough cpus on 2 of 2 agents";
+    let why = "  /t/huge waiting: not enough cpus on 2 of 2 agents";
     let short = ["not complete after 1 s", why, "needs 512.0 cpus"];
     deploy(&cluster, &["--timeout", "1s"], HUGE).expect_exit(1, &[], &short);
     deploy(&cluster, &["--timeout", "1s"], HUGE).expect_exit(1, &[], &["not complete after 1 s"]);
@@ -89,7 +89,7 @@ fn a_deployment_without_a_docker_agent_says_so_while_it_waits() {
     let first = lines.find(|line| line.contains("no Docker on this agent")).unwrap_or_default();
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(first.starts_with("/t/image: 0/1 running; waits: "), "it is not a progress line: {first}");
+    assert!(first.starts_with("/t/image: 0/1 running; waiting: "), "it is not a progress line: {first}");
 }
 
 /// The masters are asked for all apps at once.
@@ -133,7 +133,7 @@ fn a_release_that_dies_after_a_second_keeps_the_good_tasks() {
     deploy(&cluster, &[], &reverted).expect_exit(1, &[], &["the definitions before the change are restored"]);
     assert!(all_stay());
     // Until the old definition is restored, a failed task may be left.
-    cluster.run_until(&["deployments"], &["no deployments are running"]);
+    cluster.run_until(&["deployments"], &["no active deployments"]);
 
     let canary = web("exec sleep 2000", r#","canary":1"#);
     deploy(&cluster, &[], &canary).expect_exit(0, &["clusterctl promote /t/web"], &[]);
@@ -586,7 +586,7 @@ fn a_run_that_no_agent_can_take_says_why_it_waits() {
     let mut child = cluster.command(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
     BufReader::new(child.stderr.as_mut().unwrap()).read_line(&mut line).unwrap();
-    assert!(line.contains(" waits: ") && line.contains("512 CPUs"), "{line}");
+    assert!(line.contains(" waiting: ") && line.contains("512 CPUs"), "{line}");
     cluster.run(&["queue"], "").expect_exit(0, &["run-", "needs 512 CPUs"], &[]);
     harness::stop::send_signal(child.id(), libc::SIGINT);
     CommandResult::wait_for(&args, child).expect_exit(-libc::SIGINT, &[], &[]);

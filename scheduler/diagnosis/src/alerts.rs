@@ -70,7 +70,7 @@ impl Findings {
             let mut tasks = app.into_iter().flat_map(|entry| state.tasks_of(&entry.app.id));
             let host = tasks.find_map(|task| absent.get(&task.agent.to_string()));
             let mut alert = alert(problem);
-            alert.summary.extend(host.map(|host| format!(", and its machine {host} does not answer")));
+            alert.summary.extend(host.map(|host| format!(", and its machine {host} is not responding")));
             Arc::new(alert)
         };
         let matters =
@@ -106,7 +106,7 @@ fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> 
             .and_then(|all| all.records.get(&BackupSubject::Volume(claim.key()))?.succeeded_at);
         match set.and_then(|set| Some((set, set.snapshot().ok()?.taken_at))) {
             Some((set, _)) if set.check_automatic(now).is_ok() && set.check_leases().is_ok() => {
-                format!("{name} fails over by itself")
+                format!("{name} fails over automatically")
             }
             Some((set, at)) => format!(
                 "{name} needs `clusterctl volumes failover {}`, without the writes since {at}",

@@ -64,7 +64,7 @@ fn a_task_that_survives_a_kill_for_memory_is_not_said_to_end_by_it() -> anyhow::
     wait_for("the kill to be counted while the task runs", || {
         let status = cluster.get("/v1/status/survives")?;
         let reason = status["tasks"][0]["reason"].as_str().unwrap_or_default();
-        Ok(status["memoryKills"] == 1 && reason.contains("used up its memory"))
+        Ok(status["memoryKills"] == 1 && reason.contains("ran out of memory"))
     })?;
     // So long after the kill the task has survived it.
     std::thread::sleep(Duration::from_secs(11));

@@ -98,7 +98,12 @@ fn passwords_maintenance_and_pages_change_without_a_restart() -> anyhow::Result<
     }
     run(&format!("maintenance {APP_GROUP} on --page input.yaml"), "back at noon")?;
     expect(http, HOST, &[], 503, "back at noon")?;
+    run(&format!("maintenance {APP_GROUP} on --allow 127.0.0.3"), "")?;
+    expect(http, HOST, &[LOGIN, "--interface", "127.0.0.3"], 200, "inside")?;
+    expect(http, HOST, &[], 503, "back at noon")?;
+    ensure!(run("status", "")?.contains(&format!("under maintenance: /{APP_GROUP};")));
     run(&format!("maintenance {APP_GROUP} off"), "")?;
+    ensure!(!run("status", "")?.contains("under maintenance"));
     expect(http, HOST, &[LOGIN], 200, "inside")?;
 
     run("error-page / input.yaml", "sorry, {{status}}")?;

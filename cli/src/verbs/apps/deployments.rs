@@ -38,7 +38,7 @@ async fn cancel(master: &MasterClient, output: Output, id: &str, force: bool) ->
     match &*parse::<DeploymentResult>(&answer)?.deployment_id {
         "" => terminal::print(&format!("{id} is stopped; changes that it has made stay")),
         revert if revert == id => terminal::print(&format!(
-            "{id} rolls back already, and continues; `clusterctl deployments --cancel {id} --force` stops it where it is"
+            "{id} is already rolling back, and continues; `clusterctl deployments --cancel {id} --force` stops it where it is"
         )),
         revert => {
             let removed = match &created[..] {
@@ -74,7 +74,7 @@ async fn retry(master: &MasterClient, output: Output, id: &str) -> anyhow::Resul
     if output == Output::Json {
         return print_json(&answer);
     }
-    terminal::print(&format!("{id} goes on; `clusterctl deployments` shows it"));
+    terminal::print(&format!("{id} continues; `clusterctl deployments` shows it"));
     Ok(())
 }
 
@@ -121,7 +121,7 @@ fn deployment_lines(deployments: &[DeploymentInfo], now: Timestamp) -> Vec<Strin
             rows.add_note(&format!("{}: {}", wait.app, wait_line(wait, now)));
         }
     }
-    rows.lines(&[1, 2], "no deployments are running")
+    rows.lines(&[1, 2], "no active deployments")
 }
 
 /// Formats one cause for which a deployment or an app waits, without the name of the app, and what a person has to do if
@@ -210,7 +210,7 @@ fn queue_lines(items: &[QueuedApp], runs: &BTreeMap<String, QueuedRun>, now: Tim
         rows.add_note(reason.as_deref().unwrap_or_default());
         rows.add_note(&standing_line(standing, now));
     }
-    rows.lines(&[1, 2, 3], "no task waits to be started")
+    rows.lines(&[1, 2, 3], "no pending tasks")
 }
 
 #[cfg(test)]

@@ -116,7 +116,7 @@ fn app_lines(
             image_or_command(app),
         ]);
         rows.add_note(&kind(&app.definition));
-        reasons.iter().for_each(|reason| rows.add_note(&format!("waits: {reason}")));
+        reasons.iter().for_each(|reason| rows.add_note(&format!("waiting: {reason}")));
         rows.add_note(&other_version(app).unwrap_or_default());
         // Some waits name the failure that they follow.
         if app
@@ -127,7 +127,7 @@ fn app_lines(
             rows.add_note(&last_failure(app, now).unwrap_or_default());
         }
     }
-    rows.lines(&[1, 2, 3, 4, 5], "no apps; `clusterctl deploy FILE` makes one")
+    rows.lines(&[1, 2, 3, 4, 5], "no apps; `clusterctl compose up` or `clusterctl deploy FILE` creates one")
 }
 
 /// Says whether an app is a pod, and whether it runs on every agent; empty if neither.
@@ -191,7 +191,7 @@ fn running_count(app: &ListedApp) -> u64 {
 fn other_version(app: &ListedApp) -> Option<String> {
     let count = app.tasks_outdated.filter(|count| *count > 0)?;
     let tasks = if count == 1 { "1 task is".to_owned() } else { format!("{count} tasks are") };
-    Some(format!("{tasks} of another version: `clusterctl status {}` says why", app.definition.id))
+    Some(format!("{tasks} of another version: `clusterctl status {}` shows why", app.definition.id))
 }
 
 /// Describes the last failure, unless the app has been well since or has another definition now.
@@ -347,7 +347,7 @@ fn instances_after_rollback(status: &AppStatus, now: u64, is_named: bool) -> Str
             if !is_named && (last.changes == ["instances"] || last.changes == ["scaling.instances"]) =>
         {
             format!(
-                "; the last change was only that, from {earlier}: `clusterctl scale {app} {earlier}` takes it back"
+                "; the last change was only that, from {earlier}: `clusterctl scale {app} {earlier}` undoes it"
             )
         }
         _ => String::new(),
@@ -466,7 +466,7 @@ pub fn require_wipe(with_data: &[String], wipe: bool) -> anyhow::Result<()> {
     ensure!(
         wipe || with_data.is_empty(),
         "the data in the persistent volumes of {} would be deleted, so nothing is changed. To delete it: add --wipe. To \
-         end the tasks of an app and keep its data: clusterctl scale {app} 0",
+         stop the tasks of an app and keep its data: clusterctl scale {app} 0",
         with_data.join(", ")
     );
     Ok(())
@@ -588,13 +588,13 @@ mod tests {
         app[0]["lastFailure"]["version"] = json!(V1);
         let waiting = |reason: &str| json!([{"waits": [{"app": "/web", "reason": reason}]}]);
         let lines = plain(&app, &waiting("connection refused"));
-        let expected = "  0.5   64  no         serve old\n  waits: connection refused\n  \
+        let expected = "  0.5   64  no         serve old\n  waiting: connection refused\n  \
             1 task is of another version: `clusterctl status /web` says why";
         assert!(lines.ends_with(expected), "the failure is of an earlier version: {lines}");
         app[0]["lastFailure"]["version"] = json!(V2);
         let scaled = plain(&app, &Value::Null);
         assert!(scaled.contains("failed 42s ago on n1: no configuration"), "{scaled}");
-        let delayed = plain(&app, &waiting("the next launch is delayed after a failure: no configuration"));
+        let delayed = plain(&app, &waiting("restart back-off after a failure: no configuration"));
         assert_eq!(delayed.matches("no configuration").count(), 1, "{delayed}");
     }
 
@@ -620,7 +620,7 @@ mod tests {
         let queue = [typed!({"app": {"id": "/web"}, "reason": "not enough cpus"})];
         let now = "2020-01-02T00:00:00.000Z".parse().unwrap();
         let lines = app_lines(&apps, &[], &queue, now);
-        assert_eq!(lines[2..], ["  waits: not enough cpus", "  failed 10m ago on n1: signal 9"]);
+        assert_eq!(lines[2..], ["  waiting: not enough cpus", "  failed 10m ago on n1: signal 9"]);
     }
 
     #[test]
@@ -630,7 +630,7 @@ mod tests {
             typed!({"app": "/web", "instances": 0, "versions": versions})
         };
         let stays = "the number of its tasks stays 0";
-        let scaled = "; the last change was only that, from 3: `clusterctl scale /web 3` takes it back";
+        let scaled = "; the last change was only that, from 3: `clusterctl scale /web 3` undoes it";
         for (changed, now, is_named, expected) in [
             ("instances", 0, false, format!("{stays}{scaled}")),
             ("instances", 0, true, stays.to_owned()),

@@ -7,6 +7,7 @@ use anyhow::Context;
 use api::{
     AppOutline, AppStatus, AutoscaleDecision, AutoscaleStatus, AutoscaleTarget, CauseInfo, ClusterStatus,
     FailureInfo, ProblemInfo, RunningDeployment, Share, SizeSuggestion, VersionStatus, VolumesStatus,
+    WaitInfo,
 };
 use base::ids::TaskId;
 use base::limits::FAILURES_MAX;
@@ -26,7 +27,7 @@ use crate::verbs::ids::{find_app_or_task, short_deployment, short_task};
 use crate::verbs::listing::{Listing, parse, take_field};
 use crate::verbs::logs;
 use crate::verbs::logs::log_tasks::{LogTask, split_task_id};
-use crate::verbs::routes::route_lines;
+use crate::verbs::routes::{maintenance_lines, route_lines};
 use crate::verbs::tasks::{ports, state};
 
 /// Number of log lines that are shown of the last task that has failed.
@@ -85,7 +86,11 @@ pub async fn status(master: &MasterClient, output: Output, app: Option<&str>) ->
     let Some(app) = app.filter(|app| !app.trim_matches('/').is_empty()) else {
         let answer = master.get("/v1/status").await?;
         let (now, is_copy) = (master.now(), master.is_reading_copies());
-        return Listing::of(output, answer, |status| cluster_lines(&status, now, is_copy));
+        let maintenance =
+            if is_copy || output == Output::Json { Vec::new() } else { maintenance_lines(master).await };
+        return Listing::of(output, answer, |status| {
+            [cluster_lines(&status, now, is_copy), maintenance].concat()
+        });
     };
     let status = match app_status(master, app).await {
         Err(error) if error.is::<IsGroup>() => {
@@ -127,10 +132,10 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
     let counted = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let share = |share: Option<Share>, noun: &str, state: &str| match share {
         None if is_copy => format!("- {noun}s"),
-        None => format!("- of - {noun}s {state}"),
+        None => format!("-/- {noun}s {state}"),
         Some(Share { total, .. }) if is_copy => counted(total, noun),
-        Some(Share { up, total }) if up == total => format!("{up} of {total} {noun}s {state}"),
-        Some(Share { up, total }) => paint(YELLOW, &format!("{up} of {total} {noun}s {state}")),
+        Some(Share { up, total }) if up == total => format!("{up}/{total} {noun}s {state}"),
+        Some(Share { up, total }) => paint(YELLOW, &format!("{up}/{total} {noun}s {state}")),
     };
     let masters = share(status.masters, "master", "reachable");
     let agents = share(Some(status.agents), "agent", "connected");
@@ -157,11 +162,12 @@ fn cluster_lines(status: &ClusterStatus, now: Timestamp, is_copy: bool) -> Vec<S
         rows.add_row([paint(style, severity), place, age(problem.since, now)]);
         rows.add_note(&problem.reason);
         for ProblemInfo { kind, name, reason, .. } in affects.iter().take(EFFECTS_SHOWN) {
-            rows.add_note(&format!("affects {kind} {name}: {reason}"));
+            let detail = if *reason == problem.reason { String::new() } else { format!(": {reason}") };
+            rows.add_note(&format!("affects {kind} {name}{detail}"));
         }
         let further = affects.len().saturating_sub(EFFECTS_SHOWN) + affects_left_out;
         rows.add_note(&left_out(further, "that it affects").unwrap_or_default());
-        rows.add_note(&format!("more: {}", problem.command));
+        rows.add_note(&format!("details: {}", problem.command));
     }
     let none = match is_copy {
         true => "only a leader knows the problems".to_owned(),
@@ -234,8 +240,8 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
         others += &format!(", {count} {end}");
     }
     let tasks = match is_down {
-        true => format!("0 of {instances} tasks serve, {running} running{others}"),
-        false => format!("{running} of {instances} tasks running{others}"),
+        true => format!("0/{instances} ready, {running} running{others}"),
+        false => format!("{running}/{instances} running{others}"),
     };
     let healthy = status.tasks_healthy.map(|count| format!(", {count} healthy"));
     let has_old = *running > 0 && versions.iter().any(|version| version.current && version.tasks == 0);
@@ -254,7 +260,12 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
     lines.extend(status.address_notes.clone());
     let warnings = status.warnings.iter().chain(&status.task_warnings);
     lines.extend(warnings.map(|warning| format!("warning: {warning}")));
-    lines.extend(status.waits.iter().map(|wait| format!("waits: {}", wait_line(wait, now))));
+    lines.extend(
+        status
+            .waits
+            .iter()
+            .map(|wait| format!("waiting: {}", wait_line(&without_failure(wait, status), now))),
+    );
     lines.extend(status.deployment.iter().map(|deployment| deployment_line(deployment, now)));
     lines.extend(status.suggestion.iter().map(suggestion_line));
     let mut section = |rows: Vec<String>| {
@@ -284,6 +295,13 @@ fn app_lines(status: &AppStatus, definition: &AppOutline, log: &[String], now: T
     let list = format!("in `clusterctl versions {app}`");
     lines.extend(left_out(versions.len().saturating_sub(VERSIONS_SHOWN), &list));
     lines
+}
+
+/// Leaves the cause of a back-off to the table of failures, which shows it with the log.
+fn without_failure(wait: &WaitInfo, status: &AppStatus) -> WaitInfo {
+    let failure = status.failures.first().filter(|_| wait.cause == "launchDelay");
+    let short = failure.and_then(|failure| wait.reason.strip_suffix(&format!(": {}", failure.reason)));
+    WaitInfo { reason: short.unwrap_or(&wait.reason).to_owned(), ..wait.clone() }
 }
 
 fn deployment_line(deployment: &RunningDeployment, now: Timestamp) -> String {
@@ -344,11 +362,7 @@ fn task_lines(status: &AppStatus, now: Timestamp) -> Vec<String> {
     lines.extend(left_out(status.tasks_left_out, &others));
     // Some tasks that have failed are not started again yet, or others have taken their places.
     let restarts = Some(status.restarts).filter(|count| *count > 0);
-    lines.extend(
-        restarts.map(|count| {
-            format!("started again after failures, since the configuration last changed: {count}")
-        }),
-    );
+    lines.extend(restarts.map(|count| format!("restarts since the last configuration change: {count}")));
     lines
 }
 
@@ -445,7 +459,7 @@ fn failure_lines(status: &AppStatus, log: &[String], now: Timestamp) -> Vec<Stri
     };
     if let count @ 1.. = status.memory_kills {
         let (were, their) = if count == 1 { ("process was", "its") } else { ("processes were", "their") };
-        let text = format!("{count} {were} killed because {their} task had used up its memory (`mem`)");
+        let text = format!("{count} {were} killed because {their} task ran out of memory (`mem`)");
         lines.push(paint(YELLOW, &text));
     }
     lines
@@ -524,11 +538,11 @@ mod tests {
         let lines =
             plain(&app_lines(&status, &AppOutline::default(), &["stderr: no config".to_owned()], now));
         for part in [
-            "/web: 1 of 2 tasks running, version 2020-01-01T00:00:00.000Z\nOther tasks reach it at `web`.\nIt has an SRV record.\nwarning: \"container\" publishes no port\nwaits: the next launch is delayed (42s)",
+            "/web: 1/2 running, version 2020-01-01T00:00:00.000Z\nOther tasks reach it at `web`.\nIt has an SRV record.\nwarning: \"container\" publishes no port\nwaiting: the next launch is delayed (42s)",
             "t2    RUNNING",
             "PORTS     VERSION  CPUS  MEM  SINCE",
             "31005,80  current  0.25   64    42s",
-            "  devices: GPU-1, GPU-2\nstarted again after failures, since the configuration last changed: 4",
+            "  devices: GPU-1, GPU-2\nrestarts since the last configuration change: 4",
             "t1          data,log  100  n2    idle",
             "  exit 3\n  stderr: no config\n2 processes were killed",
             "42s    1/2  current, stable\n  changed: cmd; runs: web:2",
@@ -554,10 +568,7 @@ mod tests {
     fn instances_that_are_not_started_again_are_counted() {
         let status = typed!({"app": "/migrate", "instances": 3, "finished": {"succeeded": 2, "failed": 1}});
         let lines = plain(&app_lines(&status, &AppOutline::default(), &[], Timestamp::default()));
-        assert!(
-            lines.starts_with("/migrate: 0 of 3 tasks running, 2 completed, 1 failed, version"),
-            "{lines}"
-        );
+        assert!(lines.starts_with("/migrate: 0/3 running, 2 completed, 1 failed, version"), "{lines}");
     }
 
     #[test]
@@ -592,7 +603,7 @@ mod tests {
         };
         assert!(is_shown(json!(0), Value::Null));
         assert!(!is_shown(Value::Null, Value::Null), "it has no checks");
-        assert!(!is_shown(json!(0), json!(12)), "its agent does not answer");
+        assert!(!is_shown(json!(0), json!(12)), "its agent is not responding");
     }
 
     #[test]
@@ -628,7 +639,7 @@ mod tests {
             "downSince": "2020-01-01T00:00:00.000Z", "versions": [version]});
         let lines = plain(&app_lines(&status, &AppOutline::default(), &[], Timestamp::default()));
         assert!(
-            lines.starts_with(&format!("/web: 0 of 4 tasks serve, 4 running, 4 healthy, version {V2}")),
+            lines.starts_with(&format!("/web: 0/4 ready, 4 running, 4 healthy, version {V2}")),
             "{lines}"
         );
         assert!(lines.ends_with("4/4  current, failed"), "{lines}");
@@ -689,12 +700,12 @@ mod tests {
         let again = "started again after a failure: exit 3";
         let task = |id: &str, reason: &str| json!({"id": id, "state": "TASK_RUNNING", "reason": reason, "since": at});
         let status = typed!({"app": "/web", "instances": 4, "tasksRunning": 4, "version": at,
-            "waits": [{"reason": format!("the next launch is delayed after a failure: {pull}"), "since": at},
+            "waits": [{"cause": "launchDelay", "reason": format!("restart back-off after a failure: {pull}"), "since": at},
                 {"reason": sick, "since": at}],
             "tasks": [task("t1", sick), task("t2", sick), task("t3", again), task("t4", again)],
             "failures": [{"taskId": "t0", "reason": pull, "timestamp": at}]});
         let lines = plain(&app_lines(&status, &AppOutline::default(), &[], Timestamp::default()));
-        assert_eq!([pull, sick, again].map(|reason| lines.matches(reason).count()), [2, 1, 1], "{lines}");
+        assert_eq!([pull, sick, again].map(|reason| lines.matches(reason).count()), [1, 1, 1], "{lines}");
     }
 
     #[test]
@@ -715,7 +726,8 @@ mod tests {
         let status = typed!({"problems": vec![problem; PROBLEMS_SHOWN + 2], "problemsLeftOut": 3});
         let lines = plain(&cluster_lines(&status, now, false));
         assert!(
-            lines.contains("critical  agent n1") && lines.contains("  it is lost\n  more: clusterctl agents")
+            lines.contains("critical  agent n1")
+                && lines.contains("  it is lost\n  details: clusterctl agents")
         );
         assert_eq!(lines.matches("critical").count(), PROBLEMS_SHOWN);
         assert!(lines.contains("and 5 more problems; "), "{lines}");
@@ -724,8 +736,7 @@ mod tests {
     #[test]
     fn a_dead_machine_is_one_entry_with_what_it_affects() {
         let agent = json!({"severity": "warning", "kind": "agent", "name": "n1", "reason": "it is lost"});
-        let app =
-            json!({"severity": "critical", "kind": "app", "name": "/web", "reason": "0 of 1 tasks serve"});
+        let app = json!({"severity": "critical", "kind": "app", "name": "/web", "reason": "0/1 ready"});
         let cause = json!({"severity": "critical", "problem": agent, "affects": vec![&app; EFFECTS_SHOWN + 1],
             "affectsLeftOut": 4});
         let lines = plain(&cluster_lines(
@@ -734,8 +745,8 @@ mod tests {
             false,
         ));
         assert_eq!((lines.matches("critical").count(), lines.matches("warning").count()), (1, 0), "{lines}");
-        assert!(lines.contains("  it is lost\n  affects app /web: 0 of 1 tasks serve\n"), "{lines}");
-        assert!(lines.contains("  and 5 more that it affects\n  more: "), "{lines}");
+        assert!(lines.contains("  it is lost\n  affects app /web: 0/1 ready\n"), "{lines}");
+        assert!(lines.contains("  and 5 more that it affects\n  details: "), "{lines}");
     }
 
     #[test]
@@ -761,10 +772,10 @@ mod tests {
         let problem = json!({"severity": "critical", "unknown": true, "kind": "app", "name": "/web"});
         let status = typed!({"tasks": {"up": 0, "total": 6}, "tasksSilent": 6, "problems": [problem]});
         let lines = plain(&cluster_lines(&status, Timestamp::default(), false));
-        assert!(lines.contains("\n0 of 6 tasks running (6 unknown), "), "{lines}");
+        assert!(lines.contains("\n0/6 tasks running (6 unknown), "), "{lines}");
         assert!(lines.contains("unknown  app /web") && !lines.contains("critical"), "{lines}");
         let status = typed!({"app": "/web", "instances": 6, "tasksRunning": 0, "tasksSilent": 6});
         let lines = plain(&app_lines(&status, &AppOutline::default(), &[], Timestamp::default()));
-        assert!(lines.starts_with("/web: 0 of 6 tasks running (6 unknown), version"), "{lines}");
+        assert!(lines.starts_with("/web: 0/6 running (6 unknown), version"), "{lines}");
     }
 }

@@ -194,7 +194,7 @@ async fn name_kept_instances(master: &MasterClient, output: Output, document: &V
     let is_known = !only_plan || !is_deploying(&app);
     let kept = app.definition.instances;
     if kept != 1 && is_known && document["perAgent"] != true {
-        terminal::print_error(&format!("the file names no \"instances\", so {id} keeps {kept}"));
+        terminal::print_error(&format!("the file does not specify \"instances\", so {id} keeps {kept}"));
     }
 }
 

@@ -38,7 +38,7 @@ async fn name_followers(master: &MasterClient, deployment: &String) {
         if follower.after.contains(deployment) {
             let (id, apps) = (follower.id, named(&follower.affected_apps));
             terminal::print_error(&format!(
-                "deployment {id} goes on with {apps} after this change, and keeps the lock until it has ended"
+                "deployment {id} continues with {apps} after this change, and keeps the lock until it finishes"
             ));
         }
     }
@@ -103,12 +103,14 @@ fn lock_with_others(deployment: &DeploymentInfo, others: &[String]) -> String {
     let (id, names) = (&deployment.id, named(others));
     let removes = if created_apps(deployment).is_empty() { "" } else { ", and removes those that are new" };
     let way_out = match deployment.reverts.is_some() {
-        true => "it takes back an earlier change of all of them, so wait until it is complete".to_owned(),
-        false => format!("`clusterctl deployments --cancel {id}` brings all of them back{removes}"),
+        true => {
+            "it is rolling back an earlier change of all of them, so wait until it is complete".to_owned()
+        }
+        false => format!("`clusterctl deployments --cancel {id}` rolls all of them back{removes}"),
     };
     format!(
         "the app is locked by deployment {id}, which also changes {names}: {way_out}. --force makes this change first, and the \
-         deployment goes on with the others after it, or stays stopped if one of them has failed"
+         deployment continues with the others after it, or stays stopped if one of them has failed"
     )
 }
 
@@ -138,7 +140,7 @@ mod tests {
             lock_with_others(&typed!({"id": "d1", "steps": steps}), &["/r/web".to_owned()])
         };
         let changed = refusal("RestartApplication");
-        let expected = "d1, which also changes /r/web: `clusterctl deployments --cancel d1` brings all of them back. --force";
+        let expected = "d1, which also changes /r/web: `clusterctl deployments --cancel d1` rolls all of them back. --force";
         assert!(changed.contains(expected), "{changed}");
         let created = refusal("StartApplication");
         assert!(created.contains("back, and removes those that are new. --force"), "{created}");

@@ -136,12 +136,12 @@ pub fn lines(plan: &ShownPlan) -> Vec<String> {
         }
         if started > 0 {
             let room = match &app.no_room {
-                None => paint(GREEN, " with room"),
+                None => paint(GREEN, " can be placed"),
                 // Masters of earlier versions do not say how many.
                 Some(reason) if (1..started).contains(&without_room) => {
-                    paint(RED, &format!(", {without_room} without room: {reason}"))
+                    paint(RED, &format!(", {without_room} cannot be placed: {reason}"))
                 }
-                Some(reason) => paint(RED, &format!(" without room: {reason}")),
+                Some(reason) => paint(RED, &format!(" cannot be placed: {reason}")),
             };
             lines.push(format!("  {started} new task{}{room}", plural(started.into())));
         }
@@ -221,7 +221,7 @@ mod tests {
         let plan = typed!({"apps": [changed, same], "removed": [removed], "groups": [group, gone],
             "jobs": [job]});
         let expected = "/a changes\n  env.A: \"1\" -> (none)\n  1 task to replace: t1\n  \
-            2 new tasks without room: not enough cpus\n/b stays as it is\n/c is removed, with 3 tasks and its data\n\
+            2 new tasks cannot be placed: not enough cpus\n/b stays as it is\n/c is removed, with 3 tasks and its data\n\
             the group /g changes\n  dependencies: [] -> [\"/c\"]\nthe group /h is removed\n\
             the job report is new";
         assert_eq!(anstream::adapter::strip_str(&lines(&plan).join("\n")).to_string(), expected);
@@ -232,6 +232,6 @@ mod tests {
         let app = serde_json::json!({"app": "/a", "created": true, "started": 2, "withoutRoom": 1, "noRoom": "port 80"});
         let lines = lines(&typed!({"apps": [app]})).join("\n");
         let plain = anstream::adapter::strip_str(&lines).to_string();
-        assert_eq!(plain, "/a is new\n  2 new tasks, 1 without room: port 80");
+        assert_eq!(plain, "/a is new\n  2 new tasks, 1 cannot be placed: port 80");
     }
 }

@@ -70,7 +70,12 @@ pub fn expiry_line(expiry: &ExpiryInfo, now: Timestamp) -> String {
 pub fn origin(release: &ReleaseOrigin) -> String {
     let commit = release.short_commit().map(|commit| format!(" from {commit}")).unwrap_or_default();
     let message = release.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-    format!("release {} by {}{commit}{message}", release.number, release.author())
+    let author = match release.author().as_str() {
+        // What the masters record in a cluster without tokens.
+        "no token" => String::new(),
+        author => format!(" by {author}"),
+    };
+    format!("release {}{author}{commit}{message}", release.number)
 }
 
 /// Lists the releases of a group.

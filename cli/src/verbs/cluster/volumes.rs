@@ -409,8 +409,8 @@ async fn await_transfer(master: &MasterClient, output: Output, before: &VolumeIn
             (None, None) if volume.previous_hosts.is_empty() || !expects_task => return Ok(answer),
             (None, None) if switched_at.get_or_insert_with(Instant::now).elapsed() > HEALTHY_TIMEOUT => {
                 bail!(
-                    "the task of {name} has not become healthy on {}: `clusterctl status {}` says why. `clusterctl volumes \
-                 revert {}` goes back to the earlier copy",
+                    "the task of {name} has not become healthy on {}: `clusterctl status {}` shows why. `clusterctl volumes \
+                 revert {}` reverts to the earlier copy",
                     volume.host,
                     volume.shared_by.iter().flatten().next().unwrap_or(&volume.owner),
                     short_task(&volume.task_id)

@@ -106,7 +106,7 @@ async fn apply_to(
         let finished = app.finished.clone().unwrap_or_default();
         ensure!(
             !awaits_readiness || finished.failed == 0,
-            "it has failed; `clusterctl status {id}` says why"
+            "it has failed; `clusterctl status {id}` shows why"
         );
         let has_all = tasks.len() as u32 + finished.succeeded + finished.failed >= *instances;
         if pending.is_empty() && (!starts || has_all) {
@@ -118,7 +118,7 @@ async fn apply_to(
                 bail!(wait.reason);
             }
         }
-        ensure!(Instant::now() < deadline, "the time to wait is over; `clusterctl status {id}` says why");
+        ensure!(Instant::now() < deadline, "timed out; `clusterctl status {id}` shows why");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -15,6 +15,7 @@ use crate::verbs::apps::below;
 use crate::verbs::apps::status::app_status;
 use crate::verbs::ids::url_segment;
 use crate::verbs::listing::{Listing, parse, take_field};
+use crate::verbs::routes::maintenance_note;
 use crate::verbs::wait::reason_and_advice;
 
 /// How a removal waits: it does not queue behind a deployment, which may never end.
@@ -94,8 +95,8 @@ pub async fn list(
     let mut rows = table(&["SERVICE", "APP", "IMAGE", "STATE"]);
     for app in &deployed.services {
         let image = text(app["container"]["docker"]["image"].as_str());
-        rows.add_row([service_of(app).to_owned(), id_of(app).to_owned(), image, state(app)]);
         let own = || routes.iter().filter(|route| route.app == id_of(app));
+        rows.add_row([service_of(app).to_owned(), id_of(app).to_owned(), image, state(app, own())]);
         let urls = own().filter(|route| route.problem.is_none()).map(|route| route.url.as_str());
         rows.add_note(&urls.collect::<Vec<_>>().join(" "));
         own().flat_map(|route| &route.problem).for_each(|problem| rows.add_note(problem));
@@ -106,7 +107,7 @@ pub async fn list(
     Ok(Listing::Lines(rows.lines(&[], &format!("no such service is deployed in {}", deployed.group))))
 }
 
-fn state(app: &Value) -> String {
+fn state<'r>(app: &Value, mut routes: impl Iterator<Item = &'r RouteInfo>) -> String {
     let count = |value: &Value| value.as_u64().unwrap_or(0);
     let (wanted, running) = (count(&app["instances"]), count(&app["tasksRunning"]));
     let (succeeded, failed) = (count(&app["finished"]["succeeded"]), count(&app["finished"]["failed"]));
@@ -126,5 +127,22 @@ fn state(app: &Value) -> String {
     let running = (!has_ended).then(|| paint(style, &format!("{running}/{wanted} running")));
     let others = others.into_iter().filter(|(count, ..)| *count > 0);
     let others = others.map(|(count, word, style)| paint(style, &format!("{count} {word}")));
-    running.into_iter().chain(others).collect::<Vec<_>>().join(", ")
+    let maintenance = routes.find_map(maintenance_note).map(|_| paint(YELLOW, "under maintenance"));
+    running.into_iter().chain(others).chain(maintenance).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_state_of_a_service_shows_the_maintenance_of_its_routes() {
+        let app = json!({"instances": 1, "tasksRunning": 1});
+        let shown = |route: RouteInfo| anstream::adapter::strip_str(&state(&app, [route].iter())).to_string();
+        assert_eq!(shown(RouteInfo::default()), "1/1 running");
+        let closed = RouteInfo { maintenance: Some("/shop".to_owned()), ..RouteInfo::default() };
+        assert_eq!(shown(closed), "1/1 running, under maintenance");
+    }
 }

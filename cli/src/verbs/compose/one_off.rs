@@ -241,7 +241,7 @@ async fn end_of(
             None => {
                 let end = status.failures.into_iter().chain(status.ended).find(|end| end.task_id == task);
                 let unknown =
-                    FailureInfo { reason: "its task was ended".to_owned(), ..FailureInfo::default() };
+                    FailureInfo { reason: "its task was stopped".to_owned(), ..FailureInfo::default() };
                 return Ok(end.or(Some(unknown)));
             }
         }

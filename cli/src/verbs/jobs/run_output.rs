@@ -444,7 +444,7 @@ impl RunPrinter<'_> {
             let opened = tokio::select! {
                 biased;
                 opened = self.master.stream(&path, "*/*") => opened,
-                () = self.wait_for_replacement(task) => return Err(anyhow!("its agent does not answer")),
+                () = self.wait_for_replacement(task) => return Err(anyhow!("its agent is not responding")),
             };
             let error = match opened {
                 Ok(response) => {

@@ -49,7 +49,7 @@ impl WaitNotes {
         let id = run.to_string();
         let Some(queued) = waiting_runs(master).await?.remove(&id) else { return Ok(None) };
         let reason = queued.reason.as_deref().unwrap_or_default();
-        let reason = format!("{id} waits: {reason}{}", room_hint(self.is_command, &queued));
+        let reason = format!("{id} waiting: {reason}{}", room_hint(self.is_command, &queued));
         let note = with_standing(&reason, queued.standing.as_ref(), master.now());
         Ok(self.is_due(&reason, queued.standing, Instant::now()).then_some(note))
     }

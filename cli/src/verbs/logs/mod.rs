@@ -339,7 +339,7 @@ impl<'a> LogPrinter<'a> {
             }
             ensure!(
                 *follow || !tasks.is_empty(),
-                "{id} has not started yet: `clusterctl runs {id}` says why"
+                "{id} has not started yet: `clusterctl runs {id}` shows why"
             );
             self.known.borrow_mut().extend(tasks.iter().map(|task| task.id.clone()));
             *self.unended.borrow_mut() = if *follow { unended_tasks(&run) } else { BTreeSet::new() };
@@ -402,7 +402,7 @@ impl<'a> LogPrinter<'a> {
             if let Some(unstarted) = unstarted_text(self.master, &apps).await {
                 bail!("{unstarted}; `clusterctl logs --follow {id}` waits for their output");
             }
-            bail!("{id} has no tasks, and none is known that has ended; `clusterctl status {id}` says why");
+            bail!("{id} has no tasks, and none is known that has ended; `clusterctl status {id}` shows why");
         }
         if tasks.is_empty() {
             let unstarted = unstarted_text(self.master, &apps).await;

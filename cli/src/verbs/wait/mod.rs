@@ -265,7 +265,8 @@ impl DeploymentWatch {
     /// Returns what Ctrl-C leaves behind.
     fn interrupt_text(&self) -> String {
         if self.known_failures.is_some() {
-            return "interrupted; the deployment is over, and its apps keep their new definitions".to_owned();
+            return "interrupted; the deployment has finished, and its apps keep their new definitions"
+                .to_owned();
         }
         format!(
             "interrupted; changes that a master has accepted continue. To cancel this one{}: clusterctl deployments \
@@ -729,18 +730,18 @@ impl DeploymentReport {
         match &self.end {
             WaitResult::Complete => format!("deployment {id} is complete, {:.1} s", self.took.as_secs_f64()),
             WaitResult::Unwatched => format!(
-                "deployment {id} is complete, {:.1} s. The masters are of an earlier version, which does not say \
-                 whether the tasks have run well for `minHealthySeconds`; to look: clusterctl status {app}",
+                "deployment {id} is complete, {:.1} s. The masters are of an earlier version, which does not report \
+                 whether the tasks stayed up for `minHealthySeconds`; to check: clusterctl status {app}",
                 self.took.as_secs_f64()
             ),
             WaitResult::Followed => format!(
-                "deployment {id} is complete, {:.1} s. A newer change has followed; to see what the app is now: \
+                "deployment {id} is complete, {:.1} s. A newer change has followed; to see the current state: \
                  clusterctl status {app}",
                 self.took.as_secs_f64()
             ),
             WaitResult::Unknown => format!(
-                "a newer change has followed, and the masters no longer know how deployment {id} ended. To see what \
-                 the app is now: clusterctl status {app}"
+                "a newer change has followed, and the masters no longer know how deployment {id} ended. To see the \
+                 current state: clusterctl status {app}"
             ),
             WaitResult::Unchanged => {
                 let one = if self.change.apps.len() == 1 { app } else { "APP" };
@@ -756,7 +757,7 @@ impl DeploymentReport {
                 removed_by_cancel(&self.created)
             ),
             WaitResult::Unproven => format!(
-                "deployment {id} is over, but after {} s not every task has run well for `minHealthySeconds`. To \
+                "deployment {id} has finished, but after {} s not every task has stayed up for `minHealthySeconds`. To \
                  see why: clusterctl status {app}",
                 self.timeout.as_secs()
             ),
@@ -765,46 +766,46 @@ impl DeploymentReport {
                     1 => format!("to remove the new app: clusterctl remove {app}"),
                     // The deployment holds all of them.
                     _ => format!(
-                        "to roll back{}: clusterctl deployments --cancel {id}, or, when that deployment is over, \
+                        "to roll back{}: clusterctl deployments --cancel {id}, or, once that deployment has finished, \
                          clusterctl remove {app}",
                         removed_by_cancel(&self.created)
                     ),
                 };
                 format!(
-                    "{app} has failed {failures} times. It is started again until you deploy a corrected file; {way_out}"
+                    "{app} has failed {failures} times. It keeps restarting until you deploy a corrected file; {way_out}"
                 )
             }
             WaitResult::Failing { app, failures, is_new: false } => format!(
-                "{app} has failed {failures} times. It is started again until you deploy a corrected file; to go \
+                "{app} has failed {failures} times. It keeps restarting until you deploy a corrected file; to roll \
                  back: clusterctl deployments --cancel {id}"
             ),
             WaitResult::Incomplete => format!(
-                "deployment {id} is over, but not every task runs (a command that ends is started again). To \
+                "deployment {id} has finished, but not every task is running (a command that exits is restarted). To \
                  see why: clusterctl status {app}"
             ),
-            WaitResult::Cancelled => format!(
-                "deployment {id} was cancelled. To see what the app is now: clusterctl versions {app}"
-            ),
+            WaitResult::Cancelled => {
+                format!("deployment {id} was cancelled. To see the current state: clusterctl versions {app}")
+            }
             WaitResult::Replaced => format!(
-                "a newer change has taken the place of deployment {id}. To see what the app is now: clusterctl \
+                "a newer change has replaced deployment {id}. To see the current state: clusterctl \
                  versions {app}"
             ),
             WaitResult::Unstable { app: unstable } => format!(
-                "tasks of {unstable} end soon after they have started. They are started again until you deploy a \
+                "tasks of {unstable} exit soon after starting. They keep restarting until you deploy a \
                  corrected file; to see the failures: clusterctl status {app}"
             ),
             WaitResult::Exited { app } => {
                 format!(
-                    "a task of {app} has failed, and its `restart` starts no other one. Deploying again runs it once more"
+                    "a task of {app} has failed, and its `restart` policy does not replace it. Deploying again runs it once more"
                 )
             }
             WaitResult::Stopped { app, reason } => format!(
-                "the release of {app} is stopped: {reason}. Old tasks stay, and those that have ended start \
-                 again. To roll back: clusterctl deployments --cancel {id}; to try again: clusterctl deployments \
+                "the release of {app} is stopped: {reason}. Old tasks keep running, and are restarted if they \
+                 exit. To roll back: clusterctl deployments --cancel {id}; to try again: clusterctl deployments \
                  --retry {id}; or deploy a corrected file"
             ),
             WaitResult::Blocked { app } => format!(
-                "{app} asks for what no agent can give it, and goes on waiting. Deploy a corrected file, or roll back: \
+                "{app} fits on no agent, and stays pending. Deploy a corrected file, or roll back: \
                  clusterctl deployments --cancel {id}"
             ),
             WaitResult::Unhealthy { app } => format!(
@@ -816,7 +817,7 @@ impl DeploymentReport {
                  clusterctl status {app}; then fix it and deploy again"
             ),
             WaitResult::Canaries { app } => format!(
-                "canaries run beside the old tasks. To replace these: clusterctl promote {app}; to roll back: \
+                "canaries are running alongside the old tasks. To promote them: clusterctl promote {app}; to roll back: \
                  clusterctl deployments --cancel {id}"
             ),
         }

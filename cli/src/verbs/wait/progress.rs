@@ -171,7 +171,7 @@ fn timed_line(line: &str, elapsed: Duration) -> String {
 
 /// Returns a line that says how long the wait may still take, if no other line has appeared for a while.
 fn reminder(quiet: Duration, left: Duration, lacks_room: bool) -> Option<String> {
-    let end = if lacks_room { ": other apps may make room, or an agent may join" } else { "" };
+    let end = if lacks_room { ": other apps may free up capacity, or an agent may join" } else { "" };
     let left = in_one_unit(left.as_secs() * 1000);
     (quiet >= QUIET_MAX).then(|| format!("still waiting, for up to {left} more (--timeout){end}"))
 }
@@ -182,7 +182,7 @@ fn proof_reason(app: &ListedApp) -> Option<String> {
     let seconds = app.definition.upgrade_strategy.min_healthy_seconds;
     let seconds = seconds.unwrap_or(ReleaseOptions::MIN_HEALTHY_SECONDS.into());
     (is_over && app.proven == Some(false) && runs_all_tasks(app) && seconds > 0)
-        .then(|| format!("its tasks have to run well for at least {seconds} s (`minHealthySeconds`)"))
+        .then(|| format!("tasks must stay up for at least {seconds} s (`minHealthySeconds`)"))
 }
 
 /// Whether an app has health checks.
@@ -196,13 +196,10 @@ pub fn has_healthy_tasks(app: &ListedApp) -> bool {
     running > 0 && healthy_tasks(app) >= running
 }
 
-/// Formats the state of one app: `2/5 running, 1 staged, 2 healthy; waits: not enough cpus on the only agent`.
+/// Formats the state of one app: `2/5 running, 1 staged, 2 healthy; waiting: not enough cpus on the only agent`.
 fn status_line(app: Option<&ListedApp>, waits: Option<&str>) -> String {
     let Some(app) = app else {
-        return waits.map_or_else(
-            || "ending its tasks".to_owned(),
-            |cause| format!("ending its tasks; waits: {cause}"),
-        );
+        return waits.map_or_else(|| "stopping".to_owned(), |cause| format!("stopping; waiting: {cause}"));
     };
     let mut line = format!("{}/{} running", app.tasks_running.unwrap_or(0), app.definition.instances);
     if app.definition.per_agent {
@@ -218,7 +215,7 @@ fn status_line(app: Option<&ListedApp>, waits: Option<&str>) -> String {
         line.push_str(&format!(", {} healthy", healthy_tasks(app)));
     }
     if let Some(waits) = waits {
-        line.push_str(&format!("; waits: {waits}"));
+        line.push_str(&format!("; waiting: {waits}"));
     }
     line
 }
@@ -245,7 +242,7 @@ fn waits_of(id: &str, deployments: &[Value]) -> Vec<Value> {
 }
 
 fn removal_line(wait: &WaitInfo, now: Timestamp) -> String {
-    format!("{} waits for {}: {}", wait.app, age(wait.since, now), wait.reason)
+    format!("{} has been waiting for {}: {}", wait.app, age(wait.since, now), wait.reason)
 }
 
 #[cfg(test)]
@@ -260,7 +257,7 @@ mod tests {
         let app = typed!({"instances": 5, "tasksRunning": 2, "tasksStaged": 1, "tasksHealthy": 2, "healthChecks": [{}]});
         assert_eq!(
             status_line(Some(&app), Some("not enough cpus on the only agent")),
-            "2/5 running, 1 staged, 2 healthy; waits: not enough cpus on the only agent"
+            "2/5 running, 1 staged, 2 healthy; waiting: not enough cpus on the only agent"
         );
         // Two old tasks are being ended.
         let app = typed!({"instances": 2, "tasksRunning": 2, "tasksHealthy": 4, "tasksServing": 2, "healthChecks": [{}]});
@@ -269,7 +266,7 @@ mod tests {
 
     #[test]
     fn an_app_whose_deployment_is_over_says_how_long_its_tasks_have_to_go_on() {
-        let expected = "its tasks have to run well for at least 30 s (`minHealthySeconds`)";
+        let expected = "tasks must stay up for at least 30 s (`minHealthySeconds`)";
         for (running, proven, deployments, expected) in [
             (2, false, value!([]), Some(expected)),
             (1, false, value!([]), None),
@@ -285,7 +282,7 @@ mod tests {
 
     #[test]
     fn advice_does_not_repeat_the_reason_before_it() {
-        let last = "0/1 running; waits: a long reason";
+        let last = "0/1 running; waiting: a long reason";
         let line = format!("{last}; to do: add an agent");
         assert_eq!(new_part(&line, last), "to do: add an agent");
         for other in ["", "0/1 running"] {
@@ -311,8 +308,8 @@ mod tests {
 
     #[test]
     fn a_bar_shows_how_long_the_deployment_has_lasted() {
-        let line = timed_line("0/1 running; waits: pulling image x:1", Duration::from_millis(42_900));
-        assert_eq!(line, "42s 0/1 running; waits: pulling image x:1");
+        let line = timed_line("0/1 running; waiting: pulling image x:1", Duration::from_millis(42_900));
+        assert_eq!(line, "42s 0/1 running; waiting: pulling image x:1");
     }
 
     #[test]
@@ -321,7 +318,7 @@ mod tests {
         assert_eq!(reminder(Duration::from_secs(59), minutes(9), true), None);
         let plain = "still waiting, for up to 9m more (--timeout)";
         assert_eq!(reminder(minutes(1), minutes(9), false).as_deref(), Some(plain));
-        let with_room = format!("{plain}: other apps may make room, or an agent may join");
+        let with_room = format!("{plain}: other apps may free up capacity, or an agent may join");
         assert_eq!(reminder(minutes(1), minutes(9), true), Some(with_room));
     }
 
@@ -339,12 +336,12 @@ mod tests {
     fn a_removal_says_what_keeps_an_agent_from_ending_the_tasks() {
         let reason = "the task is being ended; agent a1 reports: Docker does not answer within 5 s";
         let cause = "agent a1 reports: Docker does not answer within 5 s";
-        assert_eq!(status_line(None, Some(cause)), format!("ending its tasks; waits: {cause}"));
-        assert_eq!(status_line(None, None), "ending its tasks");
+        assert_eq!(status_line(None, Some(cause)), format!("stopping; waiting: {cause}"));
+        assert_eq!(status_line(None, None), "stopping");
         let wait = |app: &str| value!({"app": app, "reason": reason, "since": "2026-01-01T00:00:00.000Z"});
         let deployments = ["/other", "/rm"].map(|app| value!({"waits": [wait(app)]}));
         let now = "2026-01-01T00:00:40.000Z".parse().unwrap();
         let lines = waits_of("/rm", &deployments).into_iter().map(|wait| removal_line(&typed!(wait), now));
-        assert_eq!(lines.collect::<Vec<_>>(), [format!("/rm waits for 40s: {reason}")]);
+        assert_eq!(lines.collect::<Vec<_>>(), [format!("/rm has been waiting for 40s: {reason}")]);
     }
 }

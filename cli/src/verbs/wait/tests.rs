@@ -418,7 +418,7 @@ fn causes_of_tasks_that_are_replaced_are_not_shown() {
     let shown = |waits: Vec<WaitInfo>| {
         DeploymentStatus { running: true, waits, ..look(app(1, 1, V2)) }.wait_reason("/a")
     };
-    let old = wait("oldTask", "a task of an older definition: connection refused");
+    let old = wait("oldTask", "an outdated task: connection refused");
     assert_eq!(shown(vec![old.clone()]), None);
     assert_eq!(shown(vec![wait("readiness", "status 404"), old]).as_deref(), Some("status 404"));
 }

@@ -76,7 +76,7 @@ fn explains(failure: &FailureInfo, app: &AppStatus, version: Timestamp) -> bool 
     failure.version == app.version || failure.version == version
 }
 
-/// Describes what an app waits for and its last failure. A long text of the failure is there once, beside the failed
+/// Describes what an app waits for and its last failure. The text of the failure is there once, beside the failed
 /// task. If `told` has it, the task is left out.
 fn reason_lines(id: &str, waits: &[WaitInfo], failure: Option<&FailureInfo>, told: &str) -> Vec<String> {
     let cause = failure.map_or_else(String::new, |failure| format!(": {}", failure.reason));
@@ -84,7 +84,8 @@ fn reason_lines(id: &str, waits: &[WaitInfo], failure: Option<&FailureInfo>, tol
     let wait_line = |wait: &WaitInfo| {
         let reason = &wait.reason;
         let rest = reason_and_advice(wait).split_off(reason.len());
-        format!("{id} waits: {}{rest}", without_told(reason, &told_or_below))
+        let reason = reason.strip_suffix(&cause).unwrap_or(reason);
+        format!("{id} waiting: {}{rest}", without_told(reason, &told_or_below))
     };
     // The result says why the release has stopped. Its other tasks are no cause.
     let is_stop_told = waits.iter().any(|wait| wait.cause == "failure" && told.contains(&wait.reason));
@@ -126,17 +127,17 @@ mod tests {
         let reason = format!("a new task failed on n1: {cause}");
         let waits = [typed!({"cause": "failure", "reason": reason})];
         let lines = |told: &str| reason_lines("/a", &waits, Some(&failure), told);
-        let (wait, task) = ("/a waits: a new task failed on n1", "t TASK_FAILED on n1");
+        let (wait, task) = ("/a waiting: a new task failed on n1", "t TASK_FAILED on n1");
         assert_eq!(lines(&format!("the release is stopped: {reason}. To roll back")), [""; 0]);
         assert_eq!(lines("it is incomplete"), [wait.to_owned(), format!("{task}: {cause}")]);
         let ends = [typed!({"cause": "end", "reason": "the task is being ended"})];
         assert_eq!(reason_lines("/a", &ends, Some(&failure), ""), [format!("{task}: {cause}")]);
-        assert_eq!(reason_lines("/a", &ends, None, ""), ["/a waits: the task is being ended"]);
+        assert_eq!(reason_lines("/a", &ends, None, ""), ["/a waiting: the task is being ended"]);
         // Another app of the same deployment, which has not failed itself.
         let stopped = "its deployment is stopped, since /a has failed";
         let waits = [typed!({"reason": format!("{stopped}: {cause}")})];
         let told = format!("the release of /a is stopped: a new task failed on n1: {cause}. The app goes on");
-        assert_eq!(reason_lines("/b", &waits, None, &told), [format!("/b waits: {stopped}")]);
+        assert_eq!(reason_lines("/b", &waits, None, &told), [format!("/b waiting: {stopped}")]);
     }
 
     /// Its correction may have removed them.
@@ -144,8 +145,8 @@ mod tests {
     fn causes_of_an_older_definition_are_told_only_if_there_is_no_other() {
         let wait = |cause: &str, reason: &str| typed!({"cause": cause, "reason": reason});
         let waits = [wait("health", "HTTP status 404"), wait("oldTask", "nothing listens")];
-        assert_eq!(reason_lines("/a", &waits, None, ""), ["/a waits: HTTP status 404"]);
-        assert_eq!(reason_lines("/a", &waits[1..], None, ""), ["/a waits: nothing listens"]);
+        assert_eq!(reason_lines("/a", &waits, None, ""), ["/a waiting: HTTP status 404"]);
+        assert_eq!(reason_lines("/a", &waits[1..], None, ""), ["/a waiting: nothing listens"]);
     }
 
     #[test]
@@ -158,7 +159,8 @@ mod tests {
         ];
         let told = format!("the release of /a is stopped: {reason}. The app goes on");
         assert_eq!(reason_lines("/a", &waits, Some(&failure), &told), ["t TASK_KILLED on n1: exit 3"]);
-        assert_eq!(reason_lines("/a", &waits, Some(&failure), "not complete").len(), 3);
+        let lines = reason_lines("/a", &waits, Some(&failure), "not complete");
+        assert_eq!((lines.len(), lines.concat().matches("exit 3").count()), (3, 1));
     }
 
     #[test]

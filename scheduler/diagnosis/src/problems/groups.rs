@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::ids::{AgentId, AppId, JobId};
-use state::State;
+use state::{CertificateWarning, State};
 
 use super::{Problem, ProblemCause, ProblemKind, Severity};
 use crate::reasons::{AgentProblem, ProblemReason, RunWait, WaitReason};
@@ -60,11 +60,18 @@ fn roots(direct: &[Vec<usize>], start: usize) -> Vec<usize> {
     if roots.is_empty() { vec![start] } else { roots }
 }
 
+fn is_acme_off(problem: &Problem) -> bool {
+    let ProblemReason::Certificate(status) = &problem.reason else { return false };
+    status.warning == Some(CertificateWarning::AcmeOff) && status.failure.is_none()
+}
+
 /// The problems that can explain others, by their positions.
 struct KnownCauses<'a> {
     state: &'a State,
     /// The leader is cut off from its agents.
     cut_off: Option<usize>,
+    /// The first host that lacks a public certificate only because ACME is off, with its name. It stands for all of them.
+    acme_off: Option<(usize, &'a str)>,
     /// Agents that are silent or lost.
     absent: BTreeMap<&'a AgentId, usize>,
     /// The same by host name.
@@ -80,11 +87,21 @@ struct KnownCauses<'a> {
 impl<'a> KnownCauses<'a> {
     fn of(state: &'a State, problems: &'a [Problem]) -> Self {
         let (absent, absent_hosts, faulty_hosts, closed_hosts, apps) = Default::default();
-        let mut known = Self { state, cut_off: None, absent, absent_hosts, faulty_hosts, closed_hosts, apps };
+        let mut known = Self {
+            state,
+            cut_off: None,
+            acme_off: None,
+            absent,
+            absent_hosts,
+            faulty_hosts,
+            closed_hosts,
+            apps,
+        };
         // The worst ones come last, and replace the others.
         for (at, problem) in problems.iter().enumerate().rev() {
             match (problem.kind, problem.cause) {
                 (_, ProblemCause::CutOff) => known.cut_off = Some(at),
+                _ if is_acme_off(problem) => known.acme_off = Some((at, &problem.name)),
                 (_, ProblemCause::AgentSilent | ProblemCause::AgentLost) => {
                     known
                         .absent
@@ -114,6 +131,9 @@ impl<'a> KnownCauses<'a> {
         let name = problem.name.as_str();
         match (problem.kind, problem.cause) {
             (_, ProblemCause::AgentSilent | ProblemCause::NoIngress) => Vec::from_iter(self.cut_off),
+            _ if is_acme_off(problem) => {
+                Vec::from_iter(self.acme_off.filter(|first| first.1 != name).map(|first| first.0))
+            }
             (_, ProblemCause::MasterUnreachable) => self.on_absent_host(name),
             (ProblemKind::App | ProblemKind::Deployment, _) => match self.state.app_by_path(name) {
                 Some(entry) => self.of_app(&entry.app.id, &problem.reason),

@@ -1,7 +1,7 @@
 //! Finds the problems of masters.
 
 use base::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
-use state::State;
+use state::{FeatureLevel, MasterInfo, State};
 
 use super::{Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::master_status::{self, MasterRole, MasterStatus};
@@ -12,7 +12,7 @@ pub(super) fn problems(state: &State, masters: &[MasterStatus]) -> impl Iterator
     let found = masters.iter().filter_map(unreachable).chain(masters.iter().flat_map(disk_problems));
     let found =
         found.chain(proxy_problems(masters)).chain(clock_problems(masters)).chain(two_voters(masters));
-    found.chain(without_keys(state)).chain(older_masters(state))
+    found.chain(without_keys(state)).chain(older_masters(state)).chain(held_upgrade(state))
 }
 
 fn problem(severity: Severity, name: String, cause: ProblemCause, reason: ProblemReason) -> Problem {
@@ -112,4 +112,48 @@ fn older_masters(state: &State) -> impl Iterator<Item = Problem> {
         (reads < newest)
             .then(|| problem(Severity::Notice, master.info.name.clone(), ProblemCause::OlderMaster, reason))
     })
+}
+
+/// Returns one notice while masters run this release but announce an older level (`--hold-level`). Once one of them announces
+/// the newest level, the upgrade is being finished, and [`older_masters`] lists the others.
+fn held_upgrade(state: &State) -> Option<Problem> {
+    let infos = || state.masters.values().map(|master| &master.info);
+    let level = infos().map(MasterInfo::feature_level).max().filter(|level| *level < FeatureLevel::NEWEST)?;
+    let own = MasterInfo::own_version();
+    let held = infos().find(|info| info.version.split('+').next() == own.split('+').next())?;
+    Some(problem(
+        Severity::Notice,
+        held.name.clone(),
+        ProblemCause::OlderMaster,
+        ProblemReason::UpgradeHeld(level),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use state::testing::master_fixture;
+
+    use super::*;
+
+    #[test]
+    fn an_upgrade_is_held_from_the_first_switched_master_until_the_first_finished_one() {
+        let count = |versions: [&str; 2]| {
+            let mut state = State::default();
+            for (id, version) in (1..).zip(versions) {
+                let mut master = master_fixture::entry(id, &format!("m{id}"));
+                version.clone_into(&mut master.info.version);
+                state.masters.insert(master.id, master.into());
+            }
+            problems(&state, &[])
+                .filter(|found| matches!(found.reason, ProblemReason::UpgradeHeld(_)))
+                .count()
+        };
+        let old = "0.4.0+level.16";
+        let held = &*MasterInfo::held_version(16);
+        let new = &*MasterInfo::own_version();
+        assert_eq!(
+            [[old, old], [old, held], [held, held], [held, new], [new, new]].map(count),
+            [0, 1, 1, 0, 0]
+        );
+    }
 }

@@ -140,7 +140,8 @@ pub enum ProblemCause {
 }
 
 impl ProblemCause {
-    /// Describes the cause for the log of the master.
+    /// Describes the cause for the log of the master. Masters of different versions exchange these texts as the keys of
+    /// `ProblemTimes`, so they must not be reworded.
     pub fn text(self) -> &'static str {
         match self {
             Self::NoLeader => "no leader is known, so changes are refused",

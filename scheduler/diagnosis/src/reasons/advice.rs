@@ -40,9 +40,9 @@ pub enum Advice {
     #[error("`clusterctl deployments --cancel {0}` rolls the change back")]
     TakeBack(DeploymentId),
 
-    #[error("let the app ask for less, or add a larger agent: no agent has what one task needs")]
+    #[error("request fewer resources, or add a larger agent")]
     LargerAgent,
-    #[error("let the app ask for less")]
+    #[error("request fewer resources")]
     AskForLess,
     #[error("start an agent")]
     StartAgent,
@@ -51,18 +51,16 @@ pub enum Advice {
     #[error("change the app's placement requirements, or add an agent that meets them")]
     ChangeRequirements,
     #[error(
-        "make the agent that has the data available again, or go on with a mirror (`clusterctl volumes failover VOLUME`), a backup \
+        "make the agent that has the data available again, or continue with a mirror (`clusterctl volumes failover VOLUME`), a backup \
          (`clusterctl backups restore VOLUME --to HOST`) or another copy that `clusterctl volumes` lists, or delete the data: \
          `clusterctl kill --wipe TASK`"
     )]
     RestoreData,
     #[error("let agents take tasks again: `clusterctl agents` shows why they take none")]
     OpenAgents,
-    #[error("let the app ask for less, add an agent, or scale another app down")]
+    #[error("request fewer resources, add an agent, or scale another app down")]
     MakeRoom,
-    #[error(
-        "let the app ask for less, free up capacity on these agents, or leave them out with a constraint"
-    )]
+    #[error("request fewer resources, free up capacity on these agents, or leave them out with a constraint")]
     MakeRoomThere,
     #[error("give it a higher `priority` than the work in its way")]
     RaisePriority,
@@ -83,17 +81,15 @@ pub enum Advice {
     #[error("deploy the app with {}, which stops an old task first", strategy_to_end_first(.0))]
     EndOldFirst(&'static str),
 
-    #[error("free the port, or let the app ask for another one")]
+    #[error("free the port, or request another one")]
     FreePort,
     #[error("add an agent, ask for fewer instances, or for any port (`hostPort` 0, or no `requirePorts`)")]
     AnyPort,
-    #[error("start an agent with `--fixed-ports {0}`, or let the app ask for another port")]
+    #[error("start an agent with `--fixed-ports {0}`, or request another port")]
     AllowPort(u16),
-    #[error("let the app ask for another host port")]
+    #[error("request another host port")]
     OtherHostPort,
-    #[error(
-        "stop the process that holds the host port (`ss -ltunp` shows it), or let the app ask for another one"
-    )]
+    #[error("stop the process that holds the host port (`ss -ltunp` shows it), or request another one")]
     EndPortHolder,
     /// With Docker alone each container has all ports for itself, so people look for the fault in the image.
     #[error(
@@ -113,7 +109,7 @@ pub enum Advice {
          machines; a script needs `#!` in its first line"
     )]
     OtherArchitecture { host: String },
-    #[error("raise `mem`, which is {0} MiB now, or let the app use less")]
+    #[error("raise `mem`, which is {0} MiB now, or reduce the app's memory use")]
     RaiseMemory(f64),
     #[error(
         "keep the command running; if it is meant to exit, run it as a job instead: `clusterctl run -- COMMAND`, or `{}` \
@@ -121,7 +117,7 @@ pub enum Advice {
         SuggestedCommand::RunJob
     )]
     KeepRunning,
-    #[error("fix the app, whose last failures are listed here")]
+    #[error("fix the app (see its recent failures)")]
     MendShownApp,
     #[error("fix the app: `clusterctl status {0}` shows its failures and their logs")]
     MendApp(AppId),
@@ -133,14 +129,14 @@ pub enum Advice {
     CorrectHealthCheck { may_start: bool },
     #[error("correct the readiness check, or fix the app")]
     CorrectReadinessCheck,
-    #[error("look at the tasks and their agents")]
+    #[error("check the tasks and their agents")]
     LookAtShownTasks,
-    #[error("look at the tasks and their agents: `clusterctl status {0}`")]
+    #[error("check the tasks and their agents: `clusterctl status {0}`")]
     LookAtTasks(AppId),
 
     #[error(
         "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any mirror or other copy, and \
-         `clusterctl volumes restore {0} FILE --to HOST` goes on with a backup. `clusterctl kill --wipe {0}` starts the task \
+         `clusterctl volumes restore {0} FILE --to HOST` continues with a backup. `clusterctl kill --wipe {0}` starts the task \
          elsewhere without the data"
     )]
     RestartAgent(TaskId),
@@ -151,24 +147,25 @@ pub enum Advice {
     CopyData(TaskId),
     #[error(
         "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any mirror or other copy, \
-         `clusterctl volumes restore {0} FILE --to HOST` goes on with a backup, and `clusterctl agents remove HOST --wipe` with empty volumes"
+         `clusterctl volumes restore {0} FILE --to HOST` continues with a backup, and `clusterctl agents remove HOST --wipe` with \
+         empty volumes"
     )]
     SharedData(String),
     #[error(
         "start the agent again with its data directory. If its machine is gone, `clusterctl volumes` lists any mirror or other copy, \
-         and `clusterctl backups restore {0} --to HOST` goes on with the last backup"
+         and `clusterctl backups restore {0} --to HOST` restores the last backup"
     )]
     RestoreBackup(String),
     #[error("follow the restore of its data with `clusterctl backups`")]
     AwaitRestore,
-    #[error("look at {part} on {host}: the data of the task is on this machine")]
+    #[error("check {part} on {host}: the data of the task is on this machine")]
     LookAtMachine { part: &'static str, host: String },
     #[error(
         "`{command}` starts the tasks of this agent elsewhere that can move; the old ones may keep running until {part} \
          responds"
     )]
     Drain { command: SuggestedCommand, part: &'static str },
-    #[error("look at {part}, or switch the machine off: then `{command}` starts its tasks elsewhere")]
+    #[error("check {part}, or switch the machine off: then `{command}` starts its tasks elsewhere")]
     SwitchOff { command: SuggestedCommand, part: &'static str },
     #[error("fix Docker there: `systemctl status docker` shows what is wrong")]
     MendDocker,

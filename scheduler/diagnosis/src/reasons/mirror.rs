@@ -16,10 +16,10 @@ pub enum MirrorProblem {
     Old(Timestamp),
     #[error("it would not fail over automatically. {0}")]
     NotAutomatic(VolumeRefusal),
-    #[error("its machine does not respond. It fails over to {host} once the leases of its tasks are over")]
+    #[error("its machine is not responding. It fails over to {host} once the leases of its tasks are over")]
     AwaitsLease { host: String },
     #[error(
-        "its machine does not respond. `clusterctl volumes failover {volume}` goes on with the mirror on {host}, without the writes \
+        "its machine is not responding. `clusterctl volumes failover {volume}` switches to the mirror on {host}, without the writes \
          since {taken_at}{}", after(". It does not fail over automatically: ", .obstacle)
     )]
     Offered { host: String, taken_at: Timestamp, volume: String, obstacle: Option<VolumeRefusal> },

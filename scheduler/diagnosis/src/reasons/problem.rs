@@ -10,7 +10,7 @@ use super::{Advice, RunWait, StayReason, SuggestedCommand, WaitReason, after, on
 /// The reason of a problem. `report`, `disk` and `failure` are the words of an agent or of a master about its machine.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ProblemReason {
-    #[error("a majority of the masters has to run and to reach each other")]
+    #[error("a majority of the masters must be running and able to reach each other")]
     NoLeader,
     #[error("the leader cannot reach this master{}", after("; ", .disk))]
     MasterUnreachable { disk: Option<String> },
@@ -37,7 +37,12 @@ pub enum ProblemReason {
     )]
     OlderMaster { id: MasterId, reads: FeatureLevel, cluster: FeatureLevel, newest: FeatureLevel },
     #[error(
-        "two masters tolerate no failure: if either one stops, changes are refused and no task is replaced; to do: join a third \
+        "the upgrade is held at feature level {0}, so new features are off and it can still be rolled back; to do: repeat \
+         `clusterctl upgrade` without --hold to finish it, or with --rollback"
+    )]
+    UpgradeHeld(FeatureLevel),
+    #[error(
+        "two masters tolerate no failure: if either one stops, changes are rejected and no task is replaced; to do: join a third \
          master"
     )]
     TwoMasters,
@@ -60,17 +65,17 @@ pub enum ProblemReason {
          off AGENT` has its tasks started elsewhere"
     )]
     CutOff,
-    #[error("it has just begun to lead, and waits for {awaited} of {all} agents")]
+    #[error("it was just elected, and is waiting for {awaited} of {all} agents")]
     AgentsAwaited { awaited: usize, all: usize },
 
     #[error("the leader rejects a connection with its id: {0}")]
     AgentRefused(String),
-    #[error("it has not responded for {0} s; to do: look at the machine and its network")]
+    #[error("it has not responded for {0} s; to do: check the machine and its network")]
     AgentSilent(u64),
     #[error("it is gone; `{0}` forgets it")]
     AgentGone(SuggestedCommand),
     #[error(
-        "it is lost: unless its machine is off, look at it, since its tasks may still run there. Others take their places \
+        "it is lost: unless its machine is off, check it, since its tasks may still run there. They are replaced \
          where agents have capacity. If it never comes back, `{0}` forgets it"
     )]
     AgentLost(SuggestedCommand),
@@ -79,7 +84,7 @@ pub enum ProblemReason {
     #[error("it is lost, with {1} tasks; if its machine is off, `{0}` starts those elsewhere that can move")]
     LostWithTasks(SuggestedCommand, usize),
     #[error(
-        "it is lost, with data of persistent volumes: start it again with its data directory. If it never comes back, go on with \
+        "it is lost, with data of persistent volumes: start it again with its data directory. If it never comes back, continue with \
          a backup or with a copy that `clusterctl volumes` lists. Without either, `{0}` forgets it and the data"
     )]
     LostWithData(SuggestedCommand),
@@ -110,17 +115,19 @@ pub enum ProblemReason {
 
     #[error("{0}")]
     Wait(Box<WaitReason>),
-    #[error("{serving} of {wanted} tasks serve: {reason}")]
+    #[error("{serving}/{wanted} ready: {reason}")]
     Serving { serving: usize, wanted: u32, reason: Box<Self> },
-    #[error("{agents}, with {tasks} of the app's tasks{}", only_if(*.may_serve, ", which may serve"))]
-    OnAbsentAgents { agents: AbsentAgents, tasks: usize, may_serve: bool },
-    #[error("the last one failed on {host}: {failure}")]
-    LastFailed { host: String, failure: String },
     #[error(
-        "{serving} of {wanted} tasks serve now; its tasks have failed again and again, the last one on {host}: {failure}"
+        "{agents} ({tasks} task{} affected{})",
+        only_if(*.tasks != 1, "s"),
+        only_if(*.may_serve, ", possibly still serving")
     )]
+    OnAbsentAgents { agents: AbsentAgents, tasks: usize, may_serve: bool },
+    #[error("the last task failed on {host}: {failure}")]
+    LastFailed { host: String, failure: String },
+    #[error("{serving}/{wanted} ready now; its tasks keep failing, most recently on {host}: {failure}")]
     Unstable { serving: usize, wanted: u32, host: String, failure: String },
-    #[error("one has used up its memory again and again, and {0} of its processes were killed; to do: {1}")]
+    #[error("a task keeps running out of memory, and {0} of its processes were killed; to do: {1}")]
     MemoryKills(u32, Advice),
     #[error("its secret {0} does not exist, so no new task can start; to do: `clusterctl secret put {0}`")]
     MissingSecret(String),
@@ -200,7 +207,7 @@ pub enum ProblemReason {
     #[error(transparent)]
     Mirror(super::MirrorProblem),
     #[error(
-        "it is lost, with mirrored volumes: start it again with its data directory, or go on with their mirrors, beginning with \
+        "it is lost, with mirrored volumes: start it again with its data directory, or fail over to their mirrors, beginning with \
          `clusterctl volumes failover {0}`"
     )]
     LostWithMirrors(String),
@@ -218,11 +225,11 @@ pub enum ProblemReason {
     AwaitsBackup(Option<String>),
     #[error(
         "its data is unavailable or outdated. The newest copy is on {host}, last written at {written_at}; to do: `clusterctl volumes \
-         use {copy}` goes on with it"
+         use {copy}` switches to it"
     )]
     CopyOffered { copy: String, host: String, written_at: Timestamp },
     #[error(
-        "its tasks have gone on with other data, and the earlier copy on {host}, last written at {written_at}, may have writes that \
+        "its tasks now use other data, and the earlier copy on {host}, last written at {written_at}, may have writes that \
          exist nowhere else{}; to do: save it with `clusterctl volumes backup {copy} FILE` if you need them, and delete it with \
          `clusterctl volumes remove {copy}`",
         more_copies(*.others)

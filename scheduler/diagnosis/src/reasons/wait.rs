@@ -18,7 +18,7 @@ pub enum WaitReason {
     WithAgent(Box<Self>, AgentProblem),
     #[error("{0}; to do: {1}")]
     WithAdvice(Box<Self>, Advice),
-    #[error("a task of an older definition: {0}")]
+    #[error("an outdated task: {0}")]
     OfOldTask(Box<Self>),
     #[error("{0}")]
     Outdated(OutdatedReason),
@@ -29,15 +29,13 @@ pub enum WaitReason {
     NoRevert { failed: Box<Self>, refusal: Box<RefusalReason> },
     #[error("its deployment is stopped, since {app} has failed: {failure}")]
     OtherAppFailed { app: AppId, failure: String },
-    #[error("1 canary runs well and waits for its promotion")]
+    #[error("1 canary is ready for promotion")]
     CanaryProven,
-    #[error("{0} canaries run well and wait for their promotion")]
+    #[error("{0} canaries are ready for promotion")]
     CanariesProven(u32),
-    #[error(
-        "{0} has to run first, since each step of a deployment waits for all apps of the one before: {1}"
-    )]
+    #[error("{0} has to run first (an earlier deployment step): {1}")]
     AfterStep(AppId, Box<Self>),
-    #[error("the old tasks of {0} have to end first (`restartTogether`)")]
+    #[error("the old tasks of {0} must stop first (`restartTogether`)")]
     PeerStops(AppId),
     #[error("other apps of its deployment start first")]
     AfterOthers,
@@ -55,17 +53,17 @@ pub enum WaitReason {
     #[error("the last task failed on {}: {failure}", .failure.host)]
     LastTaskFailed { failure: FailureReason },
     #[error(
-        "a task failed on {}, and `restart` starts no other one: {failure}. To run it again: `clusterctl restart {app}`",
+        "a task failed on {}, and its `restart` policy does not replace it: {failure}. To run it again: `clusterctl restart {app}`",
         .failure.host
     )]
     NotRestarted { app: AppId, failure: FailureReason },
     #[error("the task has to exit with 0 before the deployment continues")]
     RunsToCompletion,
-    #[error("{0}; the next one counts as serving when it has run well for {1} s")]
+    #[error("{0}; the next task counts as ready once it has stayed up for {1} s")]
     NextIsWatched(Box<Self>, u64),
-    #[error("the next launch is delayed after a failure: {0}")]
+    #[error("restart back-off after a failure: {0}")]
     DelayedAfter(FailureReason),
-    #[error("the next launch is delayed after a failure: a task has ended")]
+    #[error("restart back-off after a failure: a task has ended")]
     Delayed,
     #[error("started again{}: {failure}", only_if(*.is_own_fault, " after a failure"))]
     Restarted { is_own_fault: bool, failure: String },
@@ -75,7 +73,7 @@ pub enum WaitReason {
     RestartedInPlace { crashes: u32, last_exit: String },
     #[error("its container is stopped on request")]
     StoppedInPlace,
-    #[error("it has used up its memory ({mem} MiB): {kills} of its processes were killed")]
+    #[error("it ran out of memory ({mem} MiB): {kills} of its processes were killed")]
     MemoryKills { mem: f64, kills: u32 },
 
     #[error("the task is about to be placed")]
@@ -117,7 +115,7 @@ pub enum WaitReason {
     AfterFailedPull { reason: Box<Self>, failure: FailureReason },
     #[error("the task has not passed the HEALTHCHECK of its image yet{}", after(": ", .cause))]
     ImageCheck { cause: Option<String>, fault: Option<CheckFault> },
-    #[error("the health checks of the task have no result yet; the first one begins {0} s after its start")]
+    #[error("no health check result yet (checks begin {0} s after the start)")]
     NoHealthResult(u32),
     /// The CLI of 0.3.0 tests the beginning of this text.
     #[error("the task is not healthy: {cause}{}{}", refused_text(*.fault, *.names_port), grace_text(*.grace))]
@@ -141,17 +139,17 @@ pub enum WaitReason {
     OnSilentAgent { host: String, has_others: bool },
     #[error("agent {host} is lost, and the task waits for its data there")]
     DataLost { host: String },
-    #[error("the task is stopped for the {} of its volumes; `clusterctl volumes` shows how far that is", .0.name())]
+    #[error("the task is stopped for the {} of its volumes; `clusterctl volumes` shows the progress", .0.name())]
     VolumesHeld(state::VolumeTransferKind),
-    #[error("the agent of the task is lost{}", after("; another one takes its place at ", .replaced_at))]
+    #[error("the agent of the task is lost{}", after("; the task is replaced at ", .replaced_at))]
     Lost { replaced_at: Option<Timestamp> },
     #[error(
-        "the agent of the task is lost; another one takes its place when the agent is certain to have stopped it \
+        "the agent of the task is lost; the task is replaced when the agent is certain to have stopped it \
          (`stopAfterSeconds`)"
     )]
     LostUntilStopped,
     #[error(
-        "the agent of the task is lost; no other one takes its place before its machine is back, or `{0}` confirms that it \
+        "the agent of the task is lost; the task is not replaced until its machine is back, or `{0}` confirms that it \
          is off"
     )]
     LostUntilOff(SuggestedCommand),
@@ -284,33 +282,31 @@ pub enum AgentProblem {
 /// Why a task runs an older definition.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutdatedReason {
-    #[error("the task runs an older definition until deployment {0} has ended")]
+    #[error("outdated: waiting for deployment {0}")]
     AfterDeployment(DeploymentId),
     #[error(
-        "the task runs an older definition until deployment {id} has ended, which changes {first}{} first{}",
+        "outdated: waiting for deployment {id}, which changes {first}{} first{}",
         only_if(*.has_others, " and others"),
         only_if(*.is_stopped, "; a failure has stopped it")
     )]
     AfterChange { id: DeploymentId, first: AppId, has_others: bool, is_stopped: bool },
-    #[error("the task runs an older definition until the canaries are promoted")]
+    #[error("outdated until the canaries are promoted")]
     Canaries,
     #[error("the task is being replaced by a new one")]
     BeingReplaced,
-    #[error("the task runs an older definition, since the deployment is stopped")]
+    #[error("outdated: the deployment is stopped")]
     Stopped,
-    #[error("the task runs an older definition until the deployment comes to this app")]
+    #[error("outdated: waiting for an earlier deployment step")]
     LaterStep,
-    #[error(
-        "the task runs an older definition; the current one has failed, and the next task would start with it"
-    )]
+    #[error("outdated: the current definition has failed, and the next task would start with it")]
     CurrentFailed,
     #[error(
-        "the task runs an older definition; no deployment replaces it, and the next task would start with the current one"
+        "outdated: no deployment replaces the task, and the next task would start with the current definition"
     )]
     NoDeployment,
-    #[error("the task runs an older definition; deploying the app again replaces it")]
+    #[error("outdated: deploy the app again to replace the task")]
     OtherChange,
-    #[error("the task runs an older definition until its agent can take a new one")]
+    #[error("outdated until its agent can take a new task")]
     UntilAgentTakes,
 }
 

@@ -193,7 +193,7 @@ pub fn conflict_with_master(state: &State, placement: &Placement) -> Option<Stri
         |port: &u16| entry.app.ports().iter().any(|asked| asked.host == HostPort::Fixed(*port));
     let port = ports_of_masters(state, agent).find(is_asked_for)?;
     Some(format!(
-        "{port} is the port of Gantry's REST API on {}; to do: let the app ask for another one",
+        "{port} is the port of Gantry's REST API on {}; to do: request another one",
         agent.info.hostname
     ))
 }

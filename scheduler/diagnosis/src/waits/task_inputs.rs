@@ -47,8 +47,8 @@ pub fn input_warnings(state: &State, entry: &AppEntry) -> Vec<String> {
     let failed_transfer = failed_transfer.map(|failure| format!("its volumes are unchanged. {failure}"));
     let kept = claims().find(|claim| !claim.copies.previous.is_empty()).map(|claim| {
         format!(
-            "no task has been healthy since its volumes were moved or restored. `clusterctl volumes revert {}` goes back \
-             to the earlier copy",
+            "no task has been healthy since its volumes were moved or restored. `clusterctl volumes revert {}` reverts to \
+             the earlier copy",
             state::short_task(&claim.task)
         )
     });

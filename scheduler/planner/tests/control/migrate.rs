@@ -161,7 +161,7 @@ fn a_task_that_a_drain_ends_without_a_replacement_says_so_before_and_after() {
         assert!(
             task_text(&cluster.state, task).expect("a reason").ends_with(&format!("or is stopped at {end}"))
         );
-        let problem = format!("1 of 1 tasks serve: {reason}");
+        let problem = format!("1/1 ready: {reason}");
         let listed = listed(&cluster);
         assert!(listed.iter().any(|(name, told)| name == "/web" && told.starts_with(&problem)), "{listed:?}");
 

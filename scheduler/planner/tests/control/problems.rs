@@ -137,7 +137,7 @@ fn an_app_that_fails_again_and_again_is_named_until_it_has_recovered() {
     cluster.run(MINUTE / 2);
     cluster.assert_settled(&app_id("/web"), 1);
     let problems = listed(&cluster);
-    let expected = "1 of 1 tasks serve now; its tasks have failed again and again";
+    let expected = "1/1 ready now; its tasks keep failing";
     assert!(problems.iter().any(|(_, reason)| reason.starts_with(expected)), "{problems:?}");
     cluster.run(3 * MINUTE);
     assert!(listed(&cluster).is_empty(), "{:?}", listed(&cluster));
@@ -221,7 +221,7 @@ fn an_app_that_a_cancelled_deployment_leaves_with_a_failed_definition_is_named()
     let target = cluster.state.rollback_target(entry, cluster.now).unwrap();
     let advice = format!("`clusterctl rollback /web {target}` rolls back");
     assert!(
-        problem.reason.to_string().contains("the current one has failed")
+        problem.reason.to_string().contains("the current definition has failed")
             && problem.reason.to_string().contains(&advice)
     );
     let before = App::clone(entry.definition_at(target).unwrap());
@@ -328,7 +328,7 @@ fn assert_down_since(cluster: &TestCluster, begin: Timestamp) {
     let problem = problem.expect("it serves nothing");
     let since = problem.since.expect("a failure began it");
     assert_eq!(problem.severity, Severity::Critical, "{problem:?}");
-    assert!(problem.reason.to_string().starts_with("0 of 1 tasks serve: "), "{problem:?}");
+    assert!(problem.reason.to_string().starts_with("0/1 ready: "), "{problem:?}");
     assert!(since >= begin && since.millis_since(begin) < 5_000, "{problem:?}, begun at {begin}");
 }
 
@@ -489,7 +489,7 @@ fn a_lost_agent_is_named_with_what_its_machine_had_lacked() {
     cluster.lose(&agent);
     let known = ObservedConditions::new(Arc::new(conditions), Duration::ZERO);
     let reason = found_with(&cluster, false, &known).remove(0).reason.to_string();
-    let begin = "it is lost: unless its machine is off, look at it";
+    let begin = "it is lost: unless its machine is off, check it";
     assert!(reason.starts_with(begin) && reason.ends_with(" it reported: exhausted"), "{reason}");
 }
 
@@ -541,7 +541,7 @@ fn an_app_that_waits_for_a_lost_agent_is_named_at_once() {
         let problem = found(&cluster, false).into_iter().find(|problem| problem.name == "/db");
         let problem = problem.expect("the app is down");
         assert_eq!(problem.severity, Severity::Critical);
-        assert!(problem.reason.to_string().starts_with("0 of 1 tasks serve"), "{}", problem.reason);
+        assert!(problem.reason.to_string().starts_with("0/1 ready"), "{}", problem.reason);
         assert_eq!(cluster.state.unreachable_count(&app_id("/db")), 1, "it is in the queue");
     }
 }
@@ -584,7 +584,7 @@ fn an_app_whose_data_is_on_a_lost_agent_says_since_when_and_what_to_do() {
             let problem = found(&cluster, false).into_iter().find(|problem| problem.name == "/db");
             let problem = problem.expect("the app is down");
             assert_eq!((problem.severity, problem.since), (Severity::Critical, Some(begin)));
-            assert_eq!(problem.reason.to_string(), format!("0 of 1 tasks serve: {reason}; to do: {advice}"));
+            assert_eq!(problem.reason.to_string(), format!("0/1 ready: {reason}; to do: {advice}"));
         }
     }
 }
@@ -766,7 +766,7 @@ fn an_app_is_unknown_while_no_agent_answers_unless_it_was_down_before() {
         let (web, bad) = (of_app("/web"), of_app("/bad"));
         assert_eq!((web.is_unknown, web.severity), (is_unknown, severity), "{web:?}");
         assert_eq!(
-            web.reason.to_string().ends_with("with 2 of the app's tasks, which may serve"),
+            web.reason.to_string().ends_with("(2 tasks affected, possibly still serving)"),
             is_unknown,
             "{web:?}"
         );

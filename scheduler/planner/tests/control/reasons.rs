@@ -34,7 +34,7 @@ fn an_app_whose_tasks_fail_says_why() {
     cluster.failing.insert(app_id("/web"));
     cluster.deploy(vec![web(json!({}))]);
     cluster.run(500);
-    let reason = "the next launch is delayed after a failure: the task has ended".to_owned();
+    let reason = "restart back-off after a failure: the task has ended".to_owned();
     assert_eq!(first(&cluster, "/web"), (WaitCause::LaunchDelay, reason));
     cluster.failing.clear();
     cluster.assert_settles_within(MINUTE, &app_id("/web"), 4);
@@ -75,7 +75,7 @@ fn causes_of_old_tasks_come_after_those_of_corrected_ones() {
     cluster.change(vec![definition("sleep 2")], |deploy| deploy.force = true);
     cluster.rounds(20);
     let problems = super::problems::listed(&cluster);
-    assert_eq!(problems[0].1, "0 of 1 tasks serve: the task has not started yet", "{problems:?}");
+    assert_eq!(problems[0].1, "0/1 ready: the task has not started yet", "{problems:?}");
     cluster.hanging.clear();
     cluster.rounds(20);
     let tasks: Vec<_> = cluster.state.tasks_of(&id).cloned().collect();
@@ -88,7 +88,7 @@ fn causes_of_old_tasks_come_after_those_of_corrected_ones() {
     let found: Vec<_> =
         waits(&cluster, "/web").into_iter().map(|wait| (wait.cause, wait.reason.to_string())).collect();
     let unhealthy = |command: &str| format!("the task is not healthy: {command}");
-    let old = format!("a task of an older definition: {}", unhealthy("sleep 1"));
+    let old = format!("an outdated task: {}", unhealthy("sleep 1"));
     assert_eq!(found, [(WaitCause::Health, unhealthy("sleep 2")), (WaitCause::OldTask, old)]);
 }
 
@@ -232,7 +232,7 @@ fn an_app_whose_turn_has_not_come_names_the_one_that_it_waits_for() {
     cluster.run(500);
     let not_started = "the task has not started yet".to_owned();
     assert_eq!(first(&cluster, "/db"), (WaitCause::Start, not_started));
-    let reason = "/db has to run first, since each step of a deployment waits for all apps of the one before: the task \
+    let reason = "/db has to run first (an earlier deployment step): the task \
                   has not started yet";
     assert_eq!(first(&cluster, "/web"), (WaitCause::Dependency, reason.to_owned()));
 }
@@ -290,8 +290,8 @@ fn a_deployment_without_room_says_how_a_person_makes_some() {
         app("/pinned", json!({"cpus": 3, "instances": 2, "constraints": [["hostname", "IS", "a0"]]}));
     let property = "change the app's placement requirements, or add an agent that meets them";
     for (agents, app, is_lasting, expected) in [
-        (2, &large, true, "let the app ask for less, add an agent, or scale another app down"),
-        (3, &pinned, true, "let the app ask for less, add an agent, or scale another app down"),
+        (2, &large, true, "request fewer resources, add an agent, or scale another app down"),
+        (3, &pinned, true, "request fewer resources, add an agent, or scale another app down"),
         (2, &elsewhere, true, property),
         (2, &unique, false, property),
         (0, &large, false, "start an agent"),
@@ -568,9 +568,7 @@ fn a_port_that_another_app_keeps_asks_for_a_person_at_once() {
     cluster.deploy(vec![with_port("sleep 1", 31_000, 1, strategy(1.0, 1.0))]);
     cluster.run(1_000);
     assert_eq!(first(&cluster, "/web").0, WaitCause::Placement);
-    assert!(
-        advice(&cluster).expect("advice").starts_with("free the port, or let the app ask for another one")
-    );
+    assert!(advice(&cluster).expect("advice").starts_with("free the port, or request another one"));
     cluster.run(15_000);
     assert_eq!(first(&cluster, "/web").0, WaitCause::Infeasible);
     // Its task is about to end.
@@ -609,7 +607,7 @@ fn a_task_that_is_too_large_for_every_agent_says_so_at_once() {
         let mut cluster = TestCluster::new(2, 1);
         cluster.deploy(vec![app("/large", fields)]);
         cluster.run(500);
-        let begin = "let the app ask for less, or add a larger agent";
+        let begin = "request fewer resources, or add a larger agent";
         assert_eq!(
             advice(&cluster).is_some_and(|advice| advice.to_string().starts_with(begin)),
             is_too_large
@@ -724,13 +722,7 @@ fn a_host_port_that_another_program_has_names_what_to_do() {
     cluster.state.masters.insert(master.id, master.into());
     let wait = waits(&cluster, "/web").remove(0);
     assert!(wait.reason.to_string().contains("8080 is the port of its REST API"), "{wait:?}");
-    assert!(
-        wait.advice
-            .as_ref()
-            .expect("advice")
-            .to_string()
-            .starts_with("let the app ask for another host port")
-    );
+    assert!(wait.advice.as_ref().expect("advice").to_string().starts_with("request another host port"));
 }
 
 /// No program has run that could lack a port.
@@ -836,7 +828,10 @@ fn an_app_whose_command_is_meant_to_end_is_to_be_a_job() {
 fn an_app_whose_tasks_use_up_their_memory_is_to_get_more() {
     let exit = TaskExit { code: Some(137), out_of_memory: true };
     let advice = wait_after(TaskState::Failed, Some(exit)).advice.as_ref().expect("advice").to_string();
-    assert!(advice.starts_with("raise `mem`, which is 32 MiB now, or let the app use less"), "{advice}");
+    assert!(
+        advice.starts_with("raise `mem`, which is 32 MiB now, or reduce the app's memory use"),
+        "{advice}"
+    );
 }
 
 /// The image may have been pushed meanwhile.

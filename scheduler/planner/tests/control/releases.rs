@@ -470,7 +470,7 @@ fn canaries_run_beside_the_old_tasks_until_they_are_promoted() {
     assert_eq!((wait.cause, wait.needs_decision(), wait.count), (WaitCause::Promotion, true, 2));
     for task in cluster.state.tasks_of(&id) {
         let expected = match before.contains(&task.id) {
-            true => "the task runs an older definition until the canaries are promoted",
+            true => "outdated until the canaries are promoted",
             false => "the canary runs alongside the old tasks until it is promoted",
         };
         assert_eq!(task_text(&cluster.state, task).as_deref(), Some(expected));
@@ -593,7 +593,7 @@ fn canaries_are_promoted_by_themselves_when_their_time_has_come() {
     cluster.deploy(vec![release("sleep 2", json!({"canary": 1, "canarySeconds": 600}))]);
     cluster.run(9 * MINUTE);
     assert_eq!((cluster.count(&id), waits(&cluster)[0].needs_decision()), ((5, 5), false));
-    assert_eq!(waits(&cluster)[0].reason.to_string(), "1 canary runs well and waits for its promotion");
+    assert_eq!(waits(&cluster)[0].reason.to_string(), "1 canary is ready for promotion");
     cluster.assert_settles_within(2 * MINUTE, &id, 4);
 }
 
@@ -668,9 +668,7 @@ fn an_app_of_a_cancelled_deployment_keeps_its_old_tasks_until_the_forced_change_
         assert_eq!(commands(&cluster, &id), ["sleep 1"; 4]);
         let entry = cluster.state.app(&id).unwrap();
         let wait = app_waits(&cluster.state, entry, &cluster.memory.queue_reports(), cluster.now).remove(0);
-        let reason = format!(
-            "the task runs an older definition until deployment {forced} has ended, which changes /db first"
-        );
+        let reason = format!("outdated: waiting for deployment {forced}, which changes /db first");
         assert_eq!((wait.cause, wait.count, &wait.reason.to_string()), (WaitCause::Outdated, 4, &reason));
         assert!(waits(&cluster).iter().any(|wait| wait.app == id && wait.reason.to_string() == reason));
         if has_new_leader {

@@ -164,7 +164,7 @@ fn a_service_that_never_restarts_survives_a_kill_and_stays_down_after_a_crash_un
     exit(&mut cluster, "/web", 2);
     assert!(running(&cluster).is_empty());
     let waits = app_waits(&cluster.state, &cluster.state.apps[&id], &Default::default(), cluster.now);
-    assert!(waits[0].reason.to_string().contains("`restart` starts no other one"), "{waits:?}");
+    assert!(waits[0].reason.to_string().contains("`restart` policy does not replace it"), "{waits:?}");
     deploy(&mut cluster, web());
     assert_eq!(running(&cluster), ["/web 1"]);
 }

@@ -68,11 +68,14 @@ fn a_task_of_a_lost_agent_says_when_another_one_takes_its_place() {
     let replaced_at = cluster.now.plus_seconds(60);
     cluster.lose(&agent);
     let lost = cluster.state.tasks_on(&agent).next().expect("a task");
-    let expected = format!("the agent of the task is lost; another one takes its place at {replaced_at}");
+    let expected = format!("the agent of the task is lost; the task is replaced at {replaced_at}");
     assert_eq!(task_text(&cluster.state, lost), Some(expected));
     let (host, count) = (&cluster.state.agents[&agent].info.hostname, cluster.state.tasks_on(&agent).count());
-    let expected =
-        format!("{} of 4 tasks serve: agent {host} is lost, with {count} of the app's tasks", 4 - count);
+    let expected = format!(
+        "{}/4 ready: agent {host} is lost ({count} task{} affected)",
+        4 - count,
+        if count == 1 { "" } else { "s" }
+    );
     assert!(listed(&cluster).contains(&("/web".to_owned(), expected)), "{:?}", listed(&cluster));
 }
 

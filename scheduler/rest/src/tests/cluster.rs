@@ -401,7 +401,7 @@ async fn a_task_that_cannot_end_on_a_drained_agent_names_the_disk_and_the_way_ou
         (
             true,
             json!(
-                "the task is being stopped; agent node-1 reports: the disk of /data; to do: look at the disk, or switch the \
+                "the task is being stopped; agent node-1 reports: the disk of /data; to do: check the disk, or switch the \
                  machine off: then `clusterctl agents off node-1` starts its tasks elsewhere"
             ),
         ),

@@ -116,7 +116,7 @@ async fn a_plan_says_how_old_tasks_make_room_if_only_they_are_in_the_way() {
         ("/big", "not enough cpus on the only agent (node-1: needs 6.0 cpus, 3.0 free)"),
     ] {
         let plan = planned(&master, json!({"id": id, "cmd": "sleep 2000"})).await;
-        let less = if id == "/big" { "let the app ask for less, or " } else { "" };
+        let less = if id == "/big" { "request fewer resources, or " } else { "" };
         let step = "deploy the app with `\"upgradeStrategy\": {\"minimumHealthCapacity\": 0, \
                     \"maximumOverCapacity\": 0}`, which stops an old task first";
         assert_eq!(plan["noRoom"], format!("{lacking}; to do: {less}{step}"));

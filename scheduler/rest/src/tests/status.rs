@@ -133,7 +133,7 @@ async fn lists_of_apps_have_restarts_and_the_last_failure_if_the_request_asks() 
     );
     assert_eq!(master.get("/v1/status/a").await.expect(200)["restarts"], app["restarts"]);
     let page = master.get("/ui/app/a").await.text;
-    assert!(page.contains("started again 1 time since the configuration last changed"), "{page}");
+    assert!(page.contains("1 restart after failures since the last configuration change"), "{page}");
     assert_eq!((&app["tasksServing"], &app["tasksOutdated"]), (&json!(1), &json!(0)));
     assert_eq!(app["proven"], json!(false), "it wants two tasks");
     master.task("/a", 1, TaskState::Running).await;
@@ -240,7 +240,7 @@ async fn a_new_leader_says_how_many_agents_it_waits_for() {
     assert_eq!(status["agents"], json!({"up": 1, "total": 3}));
     let problem = &status["problems"][0];
     assert_eq!(problem["severity"], "notice");
-    assert!(problem["reason"].as_str().unwrap().ends_with("waits for 2 of 3 agents"), "{problem}");
+    assert!(problem["reason"].as_str().unwrap().ends_with("is waiting for 2 of 3 agents"), "{problem}");
 }
 
 #[tokio::test]
@@ -265,10 +265,7 @@ async fn tasks_of_a_silent_agent_do_not_count_and_their_app_has_a_problem() {
     let mut problems = status["problems"].as_array().unwrap().iter();
     let problem = problems.find(|problem| problem["kind"] == "app").expect("a problem of the app");
     assert_eq!((&problem["name"], &problem["severity"]), (&json!("/a"), &json!("critical")));
-    assert_eq!(
-        problem["reason"],
-        "0 of 1 tasks serve: agent node-2 is not responding, with 1 of the app's tasks"
-    );
+    assert_eq!(problem["reason"], "0/1 ready: agent node-2 is not responding (1 task affected)");
     // Marathon counts what it was told last.
     let app = leader.get("/v2/apps/a").await.expect(200)["app"].clone();
     assert_eq!((counts(&app), app.get("tasksSilent")), ([Some(1), Some(1)], None));
@@ -296,7 +293,7 @@ async fn tasks_that_end_on_a_silent_agent_are_explained_by_its_silence() {
     let status = leader.get("/v1/status").await.expect(200);
     let mut problems = status["problems"].as_array().unwrap().iter();
     let problem = problems.find(|problem| problem["kind"] == "app").expect("a problem of the app");
-    let expected = "1 of 3 tasks serve: agent node-2 is not responding, with 2 of the app's tasks";
+    let expected = "1/3 ready: agent node-2 is not responding (2 tasks affected)";
     assert_eq!(problem["reason"], expected);
     let reason = "the task is being stopped; agent node-2 is not responding";
     assert_eq!(leader.get("/v1/status/a").await.expect(200)["waits"][0]["reason"], reason);
@@ -450,7 +447,7 @@ async fn the_queue_has_tasks_on_lost_agents_if_the_request_asks() {
         (&json!("/a"), &json!(0), &json!(1))
     );
     let expected = format!(
-        "the agent of the task is lost; no other one takes its place before its machine is back, or `clusterctl agents off \
+        "the agent of the task is lost; the task is not replaced until its machine is back, or `clusterctl agents off \
          {}` confirms that it is off",
         master.agent(1)
     );

@@ -43,7 +43,7 @@ pub async fn unsaved(
                     *name,
                     format!("{target}/."),
                     local.display().to_string(),
-                    format!("`--keep-local {}` goes on with the local files", local.display()),
+                    format!("`--keep-local {}` continues with the local files", local.display()),
                 ),
                 // Its agent sets such a copy aside, but not for a task that 0.4 has started.
                 None if before["keepChangedFiles"] == true => continue,
