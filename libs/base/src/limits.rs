@@ -577,12 +577,12 @@ mod tests {
 
     const PAGE: &str = include_str!("../../../docs/limits.md");
 
-    /// Returns the rows of the page's tables: `| what | limit | constant | at the limit |`.
+    /// Returns the rows of the page's tables: `| what <!-- CONSTANT --> | limit | at the limit |`.
     fn rows() -> BTreeMap<&'static str, &'static str> {
         let cells = |line: &'static str| line.trim_matches('|').split('|').map(str::trim).collect::<Vec<_>>();
         let lines = PAGE.lines().filter(|line| line.starts_with("| ")).map(cells);
         let named =
-            lines.filter_map(|cells| Some((cells.get(2)?.strip_prefix('`')?.strip_suffix('`')?, cells[1])));
+            lines.filter_map(|cells| Some((cells[0].split_once("<!-- ")?.1.strip_suffix(" -->")?, cells[1])));
         named.collect()
     }
 
