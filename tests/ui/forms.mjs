@@ -27,11 +27,11 @@ export const deployByForm = checked(async (page) => {
   const plan = (hasText) => page.locator('.plan', { hasText }).waitFor();
   await page.goto('/ui');
   await page.getByRole('link', { name: 'New app' }).click();
-  await plan('Name an image');
+  await plan('Enter an image');
   await page.getByLabel('Name', { exact: true }).fill('/form/site');
   await page.getByLabel('Image').fill('nginx:1.27');
   await page.getByLabel('Domain').fill('form.localhost');
-  await plan('Say which port');
+  await plan('Enter the port');
   await page.getByLabel('Port').fill('80');
   await page.getByLabel('Domain').fill('https://form.localhost/');
   await plan('Domain: must be a host name');

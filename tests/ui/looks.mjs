@@ -8,7 +8,8 @@ import { BROKEN, WEB, app } from './steps.mjs';
 /** The pages that every cluster has, by the names of their pictures. */
 const LISTS = Object.fromEntries([
   ['overview', '/ui'],
-  ...['apps', 'jobs', 'queue', 'events', 'routes', 'volumes', 'secrets', 'quotas', 'agents', 'map', 'network', 'masters', 'tokens']
+  ...['apps', 'jobs', 'queue', 'events', 'routes', 'volumes', 'secrets', 'quotas', 'agents', 'map', 'network', 'masters', 'tokens',
+    'backups', 'alerts', 'accounting']
     .map((name) => [name, `/ui/${name}`]),
 ]);
 
@@ -46,7 +47,7 @@ async function lookAt(pages, prefix) {
     const page = await profile.newPage();
     for (const [name, url] of Object.entries(pages)) {
       await page.goto(url);
-      await page.getByText(/^(Checking\.\.\.|The agents? (is|are) asked\.)$/).waitFor({ state: 'detached' });
+      await page.getByText(/^(Checking\.\.\.|Loading\.\.\.)$/).waitFor({ state: 'detached' });
       if (LOADED[name]) await page.locator(LOADED[name]).first().waitFor();
       if (name === 'edit-app') await changeDocument(page);
       for (const colorScheme of ['light', 'dark']) {
@@ -69,6 +70,26 @@ async function lookAt(pages, prefix) {
   assert.deepEqual(findings, []);
 }
 
+/** Keeps a picture of each page that shows the state of a project with a service `web`. */
+export async function photograph(page, prefix, project) {
+  const { tasks: [{ id, slaveId }] } = await rest('GET', `/v2/apps/${project}/web/tasks`);
+  const pages = {
+    ...LISTS,
+    apps: `/ui/apps?group=/${project}`,
+    project: `/ui/project/${project}`,
+    logs: `/ui/project/${project}?tab=logs`,
+    timeline: `/ui/timeline/${project}`,
+    app: `/ui/app/${project}/web`,
+    versions: `/ui/app/${project}/web?tab=versions`,
+    task: `/ui/task/${id}`,
+    agent: `/ui/agent/${slaveId}`,
+  };
+  for (const [name, url] of Object.entries(pages)) {
+    assert.equal((await page.goto(url)).status(), 200, url);
+    await page.screenshot({ path: `${options.pictures}/${prefix}-${name}.png`, fullPage: name !== 'events' });
+  }
+}
+
 /** Opens the pages before anything is deployed. */
 export async function lookAtEmpty() {
   await lookAt({ ...LISTS, 'new-app': '/ui/new-app', 'sign-in': '/ui/sign-in' }, 'empty-');
@@ -80,6 +101,8 @@ export async function lookAtAll() {
   await lookAt({
     ...LISTS,
     apps: '/ui/apps?group=/shop',
+    project: '/ui/project/shop',
+    'project-logs': '/ui/project/shop?tab=logs',
     app: WEB,
     metrics: `${WEB}?tab=metrics`,
     versions: `${WEB}?tab=versions`,

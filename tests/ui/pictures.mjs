@@ -7,6 +7,7 @@ import { get } from 'node:http';
 
 import { close, openProfile, options, pause, rest, until } from './browser.mjs';
 import { changeDocument } from './looks.mjs';
+import { release } from './projects.mjs';
 
 /** The documentation shows pictures in about this width, so that their text can be read. */
 const VIEWPORT = { width: 1120, height: 720 };
@@ -28,7 +29,7 @@ const command = (id, cmd, more) => ({
 /** Returns an app whose releases wait for a person. */
 const web = (version) => container('/shop/web', `shop/web:${version}`, 3, {
   portDefinitions: [{ port: 0 }],
-  routes: [{ host: 'shop.example.com' }],
+  routes: [{ host: 'shop.example.com', httpOnly: true }],
   upgradeStrategy: { canary: 1 },
 });
 
@@ -48,6 +49,8 @@ const REPORT = {
 
 /** The pages by the names of their pictures, each with an element that has to be there. */
 const PAGES = {
+  overview: ['/ui', 'text=req/s'],
+  project: ['/ui/project/wiki', 'text=not protected'],
   metrics: ['/ui/app/shop/api?tab=metrics', 'figure canvas'],
   apps: ['/ui/apps?group=/shop', 'text=promotion'],
   app: ['/ui/app/shop/web', 'text=promotion'],
@@ -60,7 +63,7 @@ const PAGES = {
   agents: ['/ui/agents', 'text=reserved'],
   map: ['/ui/map?by=rack', 'text=rack r2'],
   masters: ['/ui/masters', 'text=leader'],
-  overview: ['/ui', '.affected'],
+  problems: ['/ui', '.affected'],
 };
 
 const SERVER = "require('http').createServer((_, answer) => setTimeout(() => answer.end(), 5 + 20 * Math.random())).listen(process.env.PORT0)";
@@ -92,29 +95,40 @@ async function fillForm(page) {
 
 await rest('PATCH', '/v1/quotas/shop', { guarantee: { cpus: 20, mem: 40960 } });
 await rest('PATCH', '/v1/quotas/research', { guarantee: { cpus: 3 }, maximum: { cpus: 6, mem: 16384 } });
-await rest('PUT', '/v2/apps', [
+const wiki = (version) => container('/wiki/web', `wiki:${version}`, 2, {
+  cpus: 0.25, portDefinitions: [{ port: 0 }], routes: [{ host: 'wiki.example.com', httpOnly: true }],
+});
+const volumes = [{ containerPath: 'data', mode: 'RW', persistent: { size: 1 } }];
+const database = command('/wiki/db', 'exec sleep 1000000', { container: { type: 'MESOS', volumes } });
+await release('wiki', [wiki('1.0'), database], { user: 'ann', commit: '9f2c41d7be', release: 'First release' });
+await rest('POST', '/v2/apps', container('/billing/api', 'billing/api:3.0', 3));
+await release('shop', [
   API,
   web('2.4'),
   container('/shop/cart', 'shop/cart:1.8', 3),
   container('/shop/search', 'shop/search:7.1', 4, { cpus: 2, mem: 4096 }),
-  container('/billing/api', 'billing/api:3.0', 3),
   command('/shop/orders', `${WRITE_REQUESTS}exec sleep 1000000`, { instances: 3 }),
-]);
+], { user: 'ann', commit: '5d1e08ac37' });
 await until('the apps', async () => (await rest('GET', '/v2/deployments')).length === 0);
+await release('wiki', [wiki('1.1')], { user: 'bob', commit: 'c03b7a91e4', release: 'Add page history' });
 await sendLoad();
-await rest('PUT', '/v2/apps/shop/web', web('2.5'));
-await rest('POST', '/v2/apps', container('/research/train', 'research/train:4', 5, { cpus: 1.5 }));
-const fail = 'echo "cannot reach the database at db:5432" >&2; sleep 2; exit 3';
-await rest('POST', '/v2/apps', command('/shop/payments', fail, { backoffSeconds: 300 }));
-await rest('POST', '/v1/jobs', REPORT);
-await rest('POST', '/v1/jobs/report/runs');
+
+async function makeTrouble() {
+  await release('shop', [web('2.5')], { user: 'bob', commit: '71aa3f60c2' });
+  await rest('POST', '/v2/apps', container('/research/train', 'research/train:4', 5, { cpus: 1.5 }));
+  const fail = 'echo "cannot reach the database at db:5432" >&2; sleep 2; exit 3';
+  await rest('POST', '/v2/apps', command('/shop/payments', fail, { backoffSeconds: 300 }));
+  await rest('POST', '/v1/jobs', REPORT);
+  await rest('POST', '/v1/jobs/report/runs');
+}
 
 const profile = await openProfile({ viewport: VIEWPORT, bypassCSP: true });
 const page = await profile.newPage();
 const tooLarge = [];
 for (const [name, [url, awaited]] of Object.entries(PAGES)) {
+  if (name === 'apps') await makeTrouble();
   // It shows a machine that has died.
-  if (name === 'overview') {
+  if (name === 'problems') {
     process.kill(options.agentPids[1], 'SIGKILL');
     await pause(12_000);
   }

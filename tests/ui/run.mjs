@@ -4,19 +4,21 @@
 import { close, openProfile, options } from './browser.mjs';
 import * as formSteps from './forms.mjs';
 import * as lookSteps from './looks.mjs';
+import * as projectSteps from './projects.mjs';
 import { useRoutes } from './routes.mjs';
 import * as pageSteps from './steps.mjs';
+import { useTerminal } from './terminal.mjs';
 
-const steps = { ...pageSteps, ...formSteps, ...lookSteps, useRoutes };
+const steps = { ...pageSteps, ...formSteps, ...lookSteps, ...projectSteps, useRoutes, useTerminal };
 const SHORT = [
   'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'findCause', 'repair', 'runCommand', 'tellTrouble',
-  'readLogs', 'findInLog', 'useRoutes', 'deployByForm', 'lookAtSome',
+  'readLogs', 'findInLog', 'useRoutes', 'deployByForm', 'rollBackProject', 'lookAtSome',
 ];
 const FULL = [
   'lookAtEmpty', 'deploy', 'searchDocs', 'tryRequest', 'keepExisting', 'deployGroup', 'openTabs', 'findCause', 'repair', 'upgrade',
   'goBack', 'changeOneOfTwo', 'scaleTooFar', 'scaleByKeyboard', 'followLogs', 'tellTrouble', 'masterReturns', 'readLogs', 'findInLog',
   'drain', 'runJob', 'waitAtMaximum', 'runCommand', 'readEnded', 'manyTabs', 'manyLogs', 'missNothing', 'useRoutes', 'deployByForm',
-  'keepSecret', 'addChannel', 'restoreBackup',
+  'useTerminal', 'keepSecret', 'addChannel', 'restoreBackup', 'rollBackProject', 'operateProject', 'browseMachines',
   'setQuota', 'followLoad', 'finishOnce', 'loseMachine', 'lookAtAll', 'lookAtMany', 'loseLeader', 'signIn',
 ];
 

@@ -16,7 +16,7 @@ function check(condition, message) {
   if (!condition) throw new Error(message);
 }
 
-export const serves = (page, count) => page.locator('main > header').getByText(`${count} of ${count} serve`).waitFor();
+export const serves = (page, count) => page.locator('main > header').getByText(`${count}/${count} ready`).waitFor();
 
 /** Waits until `/shop/web` can be changed again. Deployments of other apps may never end. */
 export async function deploymentsEnd(master = options.masters[0]) {
@@ -51,7 +51,7 @@ export async function deploy(page) {
   await page.locator('.editor .warning', { hasText: 'memory' }).waitFor();
   await page.getByRole('button', { name: 'Correct or remove the field first', disabled: true }).waitFor();
   await page.locator('#document').fill('{"id": "/shop/web", "cmd": "true", "note": "ask Ann"}');
-  await page.getByRole('button', { name: 'Deploy in spite of the warning' }).waitFor();
+  await page.getByRole('button', { name: 'Deploy despite the warning' }).waitFor();
   await page.locator('#document').fill('services:\n  web:\n    image: nginx\n');
   await page.locator('.plan').getByRole('link', { name: '/docs/from-compose' }).waitFor();
   await page.locator('#document').fill('docker run -p 8080:80 nginx');
@@ -63,7 +63,7 @@ export async function deploy(page) {
   await page.locator('#document').fill('{"id": "/shop/web", "cmd": "true", "cpus": "many"}');
   await page.locator('.plan.error', { hasText: '/cpus: has to be a number without quotes, such as' }).waitFor();
   check(await page.getByRole('button', { name: 'Deploy' }).isDisabled(), 'a wrong document can be sent');
-  await page.getByRole('link', { name: 'What an app may say' }).click();
+  await page.getByRole('link', { name: 'App reference' }).click();
   await page.waitForURL('**/docs/apps');
   await page.goBack();
   await page.locator('.plan.error', { hasText: 'cpus' }).waitFor();
@@ -76,7 +76,7 @@ export async function deploy(page) {
 /** A text that no app has is searched for in the documentation, and a section that was found is shown. */
 export async function searchDocs(page) {
   await page.goto('/ui/apps?q=backup');
-  await page.getByRole('link', { name: 'Search the documentation for it' }).click();
+  await page.getByRole('link', { name: 'Search the documentation' }).click();
   await page.locator('mark', { hasText: 'backup' }).first().waitFor();
   await page.getByRole('searchbox').fill('rolling upgrade');
   await page.keyboard.press('Enter');
@@ -135,7 +135,7 @@ export async function keepExisting(page) {
   await page.reload();
   await page.locator('.plan.error', { hasText: '2: "id": "/shop/typed"' }).waitFor();
   check(await page.locator('#document').inputValue() === typed, 'what was typed just before is lost');
-  await page.getByRole('button', { name: 'Begin anew' }).click();
+  await page.getByRole('button', { name: 'Discard draft' }).click();
   await page.locator('.plan', { hasText: '/hello is new' }).waitFor();
 }
 
@@ -237,10 +237,10 @@ export async function upgrade(page) {
   await page.waitForURL(`**${WEB}`);
   await page.locator('#deployment').waitFor();
   await send(page, 'Scale', { Instances: '2' });
-  await page.locator('#notice', { hasText: 'which ends by itself unless a failure has stopped it' }).waitFor();
+  await page.locator('#notice', { hasText: 'which finishes automatically unless it has failed' }).waitFor();
   // The message would move the rows when it changes.
   await page.goto(WEB);
-  await page.locator('[data-key=tasks] .badge', { hasText: /^old$/ }).first().waitFor();
+  await page.locator('[data-key=tasks] .badge', { hasText: /^outdated$/ }).first().waitFor();
   const row = await page.locator('[data-key=tasks] tbody tr', { hasText: 'not ready' }).first().elementHandle();
   // It says why the task is not ready, and vanishes under the mouse when it is.
   await (await row.$('p')).hover();
@@ -279,7 +279,7 @@ export async function changeOneOfTwo(page) {
   const address = page.url();
   await page.route(address, (route) => route.abort());
   await page.evaluate(() => globalThis.update());
-  await page.locator('#outdated', { hasText: 'the master does not answer' }).waitFor();
+  await page.locator('#outdated', { hasText: 'the master is not responding' }).waitFor();
   await page.unroute(address);
   await page.getByRole('button', { name: 'Roll back all, then do this' }).click();
   await page.locator('#notice', { hasText: 'Scale: accepted' }).waitFor();
@@ -292,7 +292,7 @@ export async function changeOneOfTwo(page) {
 export async function scaleTooFar(page) {
   await page.goto(WEB);
   await send(page, 'Scale', { Instances: '1000000000' });
-  await page.locator('#notice', { hasText: 'new tasks find no room: ' }).waitFor();
+  await page.locator('#notice', { hasText: 'new tasks do not fit: ' }).waitFor();
   const { app: { instances } } = await rest('GET', '/v2/apps/shop/web');
   check(instances < 10, `it has ${instances} instances`);
 }
@@ -378,10 +378,10 @@ export async function tellTrouble(page) {
   const requests = /\/v[12]\//;
   await page.route(requests, (route) => route.abort());
   await button.click();
-  await page.locator('#notice', { hasText: 'The master does not answer' }).waitFor();
+  await page.locator('#notice', { hasText: 'The master is not responding' }).waitFor();
   await page.locator('.plan.error').waitFor();
   await page.unroute(requests);
-  await page.locator('#notice', { hasText: 'The master answers again' }).waitFor();
+  await page.locator('#notice', { hasText: 'The master is responding again' }).waitFor();
   check(await button.isEnabled(), 'the document cannot be sent again');
   const refusal = { status: 401, contentType: 'application/json', body: '{"message": "This access token was revoked"}' };
   const signInAgain = page.getByRole('button', { name: 'Sign in again' });
@@ -399,7 +399,7 @@ export async function tellTrouble(page) {
   await page.evaluate(() => Promise.all([...document.querySelectorAll('[data-load]')].map(globalThis.loadPart)));
   check(!(await page.locator('main').textContent()).includes('hello'), 'the page shows what another program answers');
   await send(page, 'Restart');
-  const notMade = page.locator('#notice', { hasText: 'Restart: not made' });
+  const notMade = page.locator('#notice', { hasText: 'Restart: not applied' });
   await notMade.waitFor();
   await Promise.all([page.waitForRequest(page.url()), refresh()]);
   await page.unroute(all);
@@ -411,7 +411,7 @@ export async function tellTrouble(page) {
   const held = [];
   await page.route('**/ping', (route) => { held.push(route); });
   await send(page, 'Restart');
-  await page.locator('#notice', { hasText: 'Restart: sent, no answer yet' }).waitFor();
+  await page.locator('#notice', { hasText: 'Restart: sent, waiting for a response' }).waitFor();
   await held[0].abort();
   await notMade.waitFor();
   await page.unroute('**/ping');
@@ -426,7 +426,7 @@ export async function tellTrouble(page) {
   const address = page.url();
   await page.route(address, (route) => route.fulfill(refusal));
   await refresh();
-  await page.locator('#outdated', { hasText: 'not current: This access token was revoked' }).waitFor();
+  await page.locator('#outdated', { hasText: 'out of date: This access token was revoked' }).waitFor();
   await signInAgain.focus();
   // The first answer has been shown when the second one comes.
   await Promise.all([page.waitForResponse(address), refresh()]);
@@ -450,7 +450,7 @@ export async function masterReturns(page) {
   const address = tab.url();
   await tab.route(address, (route) => route.abort());
   await tab.evaluate(() => { globalThis.refresh(); });
-  await tab.locator('#outdated', { hasText: 'the master does not answer' }).waitFor();
+  await tab.locator('#outdated', { hasText: 'the master is not responding' }).waitFor();
   // As if the page took so long to make. The variable is that of the script.
   await Promise.all([tab.waitForEvent('requestfailed'), tab.evaluate(() => { makingMillis = 300; })]);
   await pause(200);
@@ -579,7 +579,7 @@ export async function drain(page) {
   await page.reload();
   await act(page, 'Drain');
   await page.locator('main > header .badge', { hasText: /^drain/ }).waitFor();
-  await page.getByText('It has no tasks.').waitFor();
+  await page.getByText('No tasks.').waitFor();
   await act(page, 'Resume');
   await page.locator('main > header .badge', { hasText: 'ready' }).waitFor();
 }
@@ -622,9 +622,9 @@ export async function readEnded(page) {
   const command = page.locator('[data-exec]');
   await command.locator('[name=command]').fill('echo "the last words"');
   await command.getByRole('button', { name: 'Run' }).click();
-  await command.getByText('Ended with exit code 0.').waitFor();
-  await act(page, 'End');
-  await page.locator('[data-key=task] .badge', { hasText: /^ended$/ }).waitFor();
+  await command.getByText('Exited with code 0.').waitFor();
+  await act(page, 'Kill');
+  await page.locator('[data-key=task] .badge', { hasText: /^exited$/ }).waitFor();
   check(await command.locator('pre', { hasText: 'the last words' }).isVisible(), 'the output has gone with the task');
   await page.reload();
   await lines.first().waitFor();
@@ -640,11 +640,11 @@ export async function runCommand(page) {
   await section.locator('[name=command]').fill('echo $((6 * 7)); exit 5');
   await section.getByRole('button', { name: 'Run' }).click();
   await section.locator('pre', { hasText: '42' }).waitFor();
-  await section.getByText('Ended with exit code 5.').waitFor();
+  await section.getByText('Exited with code 5.').waitFor();
   // With all lines of a long output the page would not answer for a minute.
   await section.locator('[name=command]').fill('seq 300000; echo "that is all"');
   await section.getByRole('button', { name: 'Run' }).click();
-  await section.getByText('Ended with exit code 0.').waitFor();
+  await section.getByText('Exited with code 0.').waitFor();
   const output = await section.locator('pre').textContent();
   check(output.endsWith('\n300000\nthat is all\n'), `the output ends with ${output.slice(-50)}`);
   check(output.length < 40_000, `the page shows ${output.length} characters`);
@@ -716,7 +716,7 @@ export async function manyTabs() {
   const scale = async (instances) => {
     await rest('PATCH', '/v2/apps/shop/web', { instances });
     // How many of them serve may change without an event.
-    for (const tab of tabs) await tab.locator('main > header').getByText(`of ${instances} serve`).waitFor();
+    for (const tab of tabs) await tab.locator('main > header').getByText(`/${instances} ready`).waitFor();
     await deploymentsEnd();
   };
   await scale(4);
@@ -774,7 +774,7 @@ export async function loseLeader() {
   process.kill(killed.pid, 'SIGKILL');
   const response = await tabs[0].reload();
   check(response.status() === 200, `without a leader, the page has the status ${response.status()}`);
-  await lost.locator('#outdated', { hasText: 'the master does not answer' }).waitFor();
+  await lost.locator('#outdated', { hasText: 'the master is not responding' }).waitFor();
   await listening.close();
   await until('a new leader', async () => (await rest('GET', '/v2/leader', undefined, other)).leader !== leader);
   await deploymentsEnd(other);

@@ -46,6 +46,16 @@ pub struct PageContext<'a> {
 }
 
 impl PageContext<'_> {
+    /// Returns the host name for a master that is named by its IP address, if the agent there has one; otherwise its name.
+    pub(crate) fn master_host<'n>(&'n self, name: &'n str) -> &'n str {
+        let Ok(ip) = name.parse::<std::net::IpAddr>() else { return name };
+        self.state
+            .agents
+            .values()
+            .find(|agent| agent.info.ip == ip)
+            .map_or(name, |agent| &agent.info.hostname)
+    }
+
     /// Whether the leader has sent what it has measured. Otherwise nothing is known of the use and the conditions of agents.
     pub(crate) fn has_measurements(&self) -> bool {
         matches!(self.freshness, StateFreshness::Current | StateFreshness::Behind(_))

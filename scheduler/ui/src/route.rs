@@ -16,6 +16,8 @@ pub enum PageRoute {
     Overview,
     Apps,
     App(String),
+    /// A Compose project, by its group.
+    Project(String),
     /// The logs of all tasks of an app.
     Logs(String),
     LogSearch,
@@ -58,6 +60,7 @@ impl PageRoute {
             ["apps"] => Self::Apps,
             ["app", ref id @ ..] if !id.is_empty() => Self::App(app(id)),
             ["logs", ref id @ ..] if !id.is_empty() => Self::Logs(app(id)),
+            ["project", name] => Self::Project(app(&[name])),
             ["log-search"] => Self::LogSearch,
             ["task", id] => Self::Task(text(id)),
             ["new-app"] => Self::EditApp(None),
@@ -76,7 +79,7 @@ impl PageRoute {
             ["alerts"] => Self::Alerts,
             ["timeline", ref path @ ..] => Self::Timeline(app(path)),
             ["tokens"] => Self::Tokens,
-            ["agents"] => Self::Agents,
+            ["agents" | "machines"] => Self::Agents,
             ["agent", id] => Self::Agent(text(id)),
             ["map"] => Self::Map,
             ["network"] => Self::Network,
@@ -95,6 +98,11 @@ pub(super) fn segment(id: &impl Display) -> String {
 /// Returns the page of an app.
 pub(super) fn app_url(id: &AppId) -> String {
     format!("/ui/app{id}")
+}
+
+/// Returns the page of the Compose project in a group.
+pub(super) fn project_url(group: &str) -> String {
+    format!("/ui/project{group}")
 }
 
 /// Returns the page with the logs of an app.
@@ -149,6 +157,7 @@ mod tests {
             ("/ui/".to_owned(), PageRoute::Overview),
             (group_url("/"), PageRoute::Apps),
             (group_url("/shop"), PageRoute::Apps),
+            (project_url("/shop"), PageRoute::Project("/shop".to_owned())),
             (app_url(&app), PageRoute::App(app.to_string())),
             (logs_url(&app), PageRoute::Logs(app.to_string())),
             (edit_url(&app), PageRoute::EditApp(Some(app.to_string()))),

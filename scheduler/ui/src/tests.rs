@@ -5,6 +5,7 @@ mod jobs;
 mod load;
 mod pages;
 mod pods;
+mod projects;
 mod resources;
 mod routes;
 mod shares;
@@ -341,7 +342,7 @@ fn the_page_of_a_lost_agent_names_the_commands_for_it() {
     );
     let html = page(&state, "/ui/agent/a");
     assert!(html.contains("<code>clusterctl agents remove a --wipe</code>") && html.contains("a?wipe=true"));
-    assert!(html.contains("reserved for persistent volumes of /db, also"), "{html}");
+    assert!(html.contains("reserved for persistent volumes of /db, even"), "{html}");
 }
 
 /// A machine may be switched off when its agent is drained, and not before.
@@ -357,8 +358,8 @@ fn an_agent_is_drained_when_no_task_is_left() {
     let overview = page(&state, "/ui");
     assert!(overview.contains("it is being drained, with 1 task left; <code>clusterctl agents resume a"));
     assert!(overview.contains("it is drained; <code>clusterctl agents resume b"), "{overview}");
-    assert!(page(&state, "/ui/agent/a").contains("draining</span> its tasks move to other agents"));
-    assert!(page(&state, "/ui/agent/b").contains("drained</span> it has no tasks left"));
+    assert!(page(&state, "/ui/agent/a").contains("draining</span> moving tasks to other agents"));
+    assert!(page(&state, "/ui/agent/b").contains("drained</span> no tasks left"));
 }
 
 /// People try the port of the container otherwise, or copy one that the next task does not have.
@@ -419,7 +420,7 @@ fn a_drain_asks_first_if_tasks_find_no_other_agent() {
     assert!(page(&state, "/ui/agent/a").contains(&format!("data-question=\"{check}\"")));
     let html = page(&state, check);
     let question = "<p id=\"question\">1 of 1 task cannot move to another agent now";
-    let reason = "/web, since no agent takes its replacement: no other agent is connected";
+    let reason = "/web, because no agent takes its replacement: no other agent is connected";
     assert!(html.contains(question) && html.contains(reason), "{html}");
     add_agent(&mut state, info("b", ""));
     let html = page(&state, check);
@@ -436,14 +437,14 @@ fn a_drain_with_a_deadline_says_when_it_ends_the_tasks_that_are_left() {
     for address in ["/ui", "/ui/agent/a"] {
         let html = page(&state, address);
         assert!(
-            html.contains("Ends the tasks that are left <time") && html.contains(">in 58 min</time>"),
+            html.contains("Remaining tasks stop <time") && html.contains(">in 58 min</time>"),
             "{address}: {html}"
         );
     }
     let html = page(&state, &format!("/ui/task/{task}"));
-    assert!(html.contains("ends it <time") && html.contains(">in 58 min</time>"), "{html}");
+    assert!(html.contains("stops the task <time") && html.contains(">in 58 min</time>"), "{html}");
     state.remove_task(&task);
-    assert!(!page(&state, "/ui/agent/a").contains("Ends "));
+    assert!(!page(&state, "/ui/agent/a").contains("Remaining tasks"));
 }
 
 #[test]
@@ -456,14 +457,14 @@ fn the_page_of_a_task_that_has_ended_shows_its_log() {
     let ended = Event::TaskEnded { task, state: TaskState::Killed, message, at };
     let html = page_after(&state, vec![ended], &address);
     for part in
-        ["ended</span>", ">30 s</time>", ": it was replaced", "&amp;agent=a\"", "href=\"/ui/app/web\""]
+        ["exited</span>", ">30 s</time>", ": it was replaced", "&amp;agent=a\"", "href=\"/ui/app/web\""]
     {
         assert!(html.contains(part), "{part} is missing in {html}");
     }
     // The master was restarted meanwhile.
     let html = page(&state, &address);
     let log = format!("data-log=\"/ui/log-stream?task={id}\"");
-    assert!(html.contains("The task has ended") && html.contains(&log), "{html}");
+    assert!(html.contains("The task has exited") && html.contains(&log), "{html}");
 }
 
 #[test]
@@ -586,7 +587,7 @@ fn tasks_that_a_person_has_restarted_do_not_count_as_failures() {
     let mut state = cluster(&[]);
     add_app(&mut state, app("/web", json!({})));
     change_entry(&mut state, "/web", |entry| entry.restarts = 2);
-    assert!(!page(&state, "/ui/app/web").contains("started again"));
+    assert!(!page(&state, "/ui/app/web").contains("after failures since"));
 }
 
 #[test]
@@ -601,17 +602,14 @@ fn apps_that_are_not_well_come_first() {
     let row = |id: &str| position(&list, &format!("<a href=\"/ui/app{id}\""));
     assert!(row("/bb") < row("/aa") && row("/aa") < row("/cc"), "{list}");
     assert!(
-        list.contains("0 of 1 serve")
+        list.contains("0/1 ready")
             && list.contains("badge red\">down")
             && list.contains("badge grey\">suspended")
     );
     let by_name = page(&state, "/ui/apps?sort=id");
     assert!(position(&by_name, "/ui/app/aa\"") < position(&by_name, "/ui/app/bb\""));
     let overview = page(&state, "/ui");
-    assert!(
-        overview.contains("0 of 1 tasks serve") && overview.contains("clusterctl status /bb"),
-        "{overview}"
-    );
+    assert!(overview.contains("0/1 ready") && overview.contains("clusterctl status /bb"), "{overview}");
 }
 
 #[test]
@@ -619,7 +617,7 @@ fn no_more_tasks_serve_than_an_app_wants_while_old_ones_end() {
     let mut state = cluster(&[("a", "")]);
     let web = add_app(&mut state, app("/web", json!({"instances": 1})));
     (0..3).for_each(|_| drop(add_task(&mut state, &web, &AgentId::new("a"), &[])));
-    assert!(page(&state, "/ui/app/web").contains(">1 of 1 serve, and 2 more for now<"));
+    assert!(page(&state, "/ui/app/web").contains(">1/1 ready, 2 extra<"));
 }
 
 #[test]
@@ -841,7 +839,7 @@ fn a_task_says_why_it_is_ended() {
     let id = add_task(&mut state, &web, &AgentId::new("a"), &[]);
     let kill = Event::TaskKill { task: state.tasks[&id].clone(), reason: KillReason::Drained };
     let html = page_after(&state, vec![kill], "/ui/events");
-    assert!(html.contains(" is to end since its agent is drained"), "{html}");
+    assert!(html.contains(" is stopping since its agent is drained"), "{html}");
     update_task(&mut state, &id, |task| (task.condition, task.is_migrating) = (Condition::Killing, true));
     for address in ["/ui/app/web".to_owned(), format!("/ui/task/{id}")] {
         let html = page(&state, &address);
@@ -854,8 +852,8 @@ fn events_say_how_the_scheduling_of_an_agent_has_changed() {
     let mut state = cluster(&[("a", "")]);
     for (scheduling, text) in [
         (Scheduling::Cordoned, "was cordoned"),
-        (Scheduling::Draining { deadline: None }, "is to be drained"),
-        (Scheduling::Eligible, "gets new tasks again"),
+        (Scheduling::Draining { deadline: None }, "is draining"),
+        (Scheduling::Eligible, "accepts tasks again"),
     ] {
         let agent = state.agents.get_mut(&AgentId::new("a")).unwrap();
         Arc::make_mut(agent).scheduling = scheduling;
@@ -886,5 +884,5 @@ fn lists_without_a_filter_are_not_said_to_match_nothing() {
     assert!(html.contains("No app matches") && !html.contains("no apps yet"), "{html}");
     assert!(html.contains("href=\"/ui/jobs?q=none\""), "what was looked for may be a job: {html}");
     let html = page(&state, "/ui/job/report");
-    assert!(html.contains("No run is active") && html.contains("No run has ended yet"), "{html}");
+    assert!(html.contains("No active runs") && html.contains("No finished runs yet"), "{html}");
 }

@@ -265,6 +265,7 @@ pub(crate) fn measured_agents(cluster: &MasterContext) -> MeasuredAgents {
         waiting_runs: cluster.waiting_runs.load_full(),
         standings: Arc::default(),
         volumes: Default::default(),
+        traffic: Default::default(),
         set_aside: cluster.volumes.set_aside.load_full(),
         host_addresses: cluster.host_addresses.load_full(),
         blocked_transfers: cluster.transfers.blocked(),

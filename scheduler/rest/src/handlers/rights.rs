@@ -84,7 +84,7 @@ fn group_or_pattern(path: &str) -> ApiResult<GroupId> {
     })
 }
 
-pub(super) fn group_id(path: &str) -> ApiResult<GroupId> {
+pub(crate) fn group_id(path: &str) -> ApiResult<GroupId> {
     GroupId::parse(path).map_err(|error| ApiError::unprocessable(error.to_string()))
 }
 

@@ -2,20 +2,22 @@
 //! that does not lead makes pages from its own copy of the state, and asks the leader for the rest
 //! (`GET /ui/measured`, followed by the address of the page).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode, Uri, header};
 use axum::response::Response;
-use base::ids::Owner;
+use base::ids::{AppId, Owner};
 use bytes::Bytes;
+use diagnosis::measured::load_history::{LoadHistory, LoadPoint};
 use diagnosis::measured::master_status::MasterStatus;
 use http_body_util::{BodyExt, Limited};
 use master::context::MasterContext;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
 use ui::{PageRoute, StateFreshness};
-use views::json::measured_agents::MeasuredAgents;
+use views::json::measured_agents::{MeasuredAgents, RequestRate};
 use views::json::network::network_status;
 
 use crate::context::ApiContext;
@@ -61,6 +63,9 @@ impl LeaderData {
             };
             measured.standings = api.cluster.standings(is_shown).into();
         }
+        if matches!(route, PageRoute::Overview | PageRoute::Project(_)) {
+            measured.traffic = traffic(api);
+        }
         if *route == PageRoute::Volumes {
             master::volume_transfers::measure(api.cluster.unrestricted(), LEADER_TIMEOUT / 2).await;
             measured.volumes = volumes::measurements(api);
@@ -98,6 +103,21 @@ impl LeaderData {
             }
         }
     }
+}
+
+/// Returns the latest traffic of each app that the client may see.
+fn traffic(api: &ApiContext) -> BTreeMap<AppId, RequestRate> {
+    let state = api.cluster.state();
+    let master = api.cluster.unrestricted();
+    // An app without tasks or requests gets no new points, so its last one may be old.
+    let age_max = 3 * LoadHistory::step_millis(&master.state());
+    let now = system::clock::now();
+    let rates = state.apps.keys().filter_map(|id| {
+        let LoadPoint { at, requests, errors, .. } = master.loads.history().points(id).pop()?;
+        let is_known = now.millis_since(at) <= age_max && (requests + errors).is_finite();
+        is_known.then(|| (id.clone(), RequestRate { requests, errors }))
+    });
+    rates.collect()
 }
 
 /// Returns the masters as this one knows them, if the page shows them.

@@ -1,6 +1,6 @@
 //! `GET /ui/log-stream?app=ID` or `?task=ID&agent=ID`: the logs of all tasks of an app, or of one task, in one response
 //! that follows them. A browser opens six connections to a host, so it cannot have one for each log. `container=NAME` selects
-//! another container than the main one.
+//! another container than the main one. `?group=ID` follows all apps of a group.
 //!
 //! Each frame is its length (4 bytes), the number of an output (2 bytes), and a payload. A payload is a frame of
 //! [`spec::streams::log_frame`] as the agent has sent it; or `s` with JSON that says which output of which task has the number; or
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{StatusCode, header};
-use base::ids::{AgentId, AppId, TaskId};
+use base::ids::{AgentId, AppId, GroupId, TaskId};
 use base::time::Timestamp;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -41,6 +41,7 @@ use crate::admission::client_limits::LogCounter;
 use crate::context::ApiContext;
 use crate::handlers::apps::app_or_404;
 use crate::handlers::logs;
+use crate::handlers::rights::group_id;
 use crate::requests::request::ApiRequest;
 use crate::responses::error::{ApiError, ApiResult};
 use crate::responses::response;
@@ -64,6 +65,24 @@ const FRAMES_MAX: usize = 2;
 enum LogSubject {
     Task(TaskId, AgentId),
     App(AppId),
+    /// The apps in a group, as far as they are `visible` to the client's token.
+    Group {
+        id: GroupId,
+        visible: GroupId,
+    },
+}
+
+impl LogSubject {
+    fn apps<'s>(&'s self, state: &'s State) -> Vec<&'s AppId> {
+        match self {
+            Self::Task(..) => Vec::new(),
+            Self::App(app) => vec![app],
+            Self::Group { id, visible } => {
+                let apps = state.apps_below(id.as_str()).map(|entry| &entry.app.id);
+                apps.filter(|app| visible.contains(app.as_str())).take(LOG_TASKS_MAX).collect()
+            }
+        }
+    }
 }
 
 /// Which part of the logs is sent.
@@ -71,6 +90,8 @@ struct LogSelection {
     files: Vec<LogFile>,
     container: Option<String>,
     since: Option<Timestamp>,
+    /// Whether the lines are of several apps, and so have to name them.
+    names_apps: bool,
     /// The text that is searched.
     find: Option<String>,
     /// Positions up to which the client has each log, by [`output_checksum`]; empty in its first request.
@@ -96,6 +117,7 @@ impl LogSelection {
         };
         Ok(Self {
             files,
+            names_apps: query.get("group").is_some(),
             container: query.get("container").filter(|name| !name.is_empty()).map(str::to_owned),
             since: query.get("since").map(|text| logs::since(text, now())).transpose()?,
             find: query.get("find").filter(|text| !text.is_empty()).map(str::to_owned),
@@ -109,13 +131,22 @@ impl LogSelection {
         self.positions.is_empty() || tasks > LOG_TASKS_MAX
     }
 
+    /// Returns what the page shows before each line of a task.
+    fn name_of(&self, task: &TaskId) -> String {
+        let short = short_task(&task.of_container(0));
+        match task.app().filter(|_| self.names_apps).and_then(|app| app.as_str().rsplit('/').next()) {
+            Some(app) => format!("{app} {short}"),
+            None => short,
+        }
+    }
+
     /// Returns the request for a log. One that the client does not know is sent from its beginning or, if it may be long
     /// (`is_earlier`), from its last lines.
     fn request(&self, task: &TaskId, file: LogFile, is_earlier: bool) -> OpenLog {
         let after = self.positions.get(&output_checksum(task, file)).copied();
         let has_tail = is_earlier && self.find.is_none() && self.since.is_none() && after.is_none();
         // The page also searches the name of the task, which it shows in each line.
-        let name = short_task(task);
+        let name = self.name_of(task);
         OpenLog {
             tail_lines: has_tail.then_some(TAIL_LINES),
             // A search ends with what is there, so that the client learns when that is.
@@ -149,6 +180,13 @@ pub(crate) async fn stream(api: &Arc<ApiContext>, request: &ApiRequest) -> ApiRe
                 known => known?,
             };
             LogSubject::Task(task, agent)
+        }
+        None if selection.names_apps => {
+            let id = group_id(request.query.get("group").unwrap_or_default())?;
+            if !state.has_group(id.as_str()) {
+                return Err(ApiError::not_found(format!("The group {id} does not exist")));
+            }
+            LogSubject::Group { id, visible: api.cluster.token_group() }
         }
         None => {
             let entry = app_or_404(&state, request.query.get("app").unwrap_or_default())?;
@@ -245,17 +283,20 @@ async fn follow(sender: Arc<LogSender>, subject: LogSubject, selection: LogSelec
     loop {
         // Not the state as the client sees it, which would be computed each time.
         let state = sender.api.cluster.unrestricted().state();
+        let apps = subject.apps(&state);
         let (mut tasks, is_complete) = match &subject {
             LogSubject::Task(task, agent) => (vec![(task.clone(), agent.clone())], true),
-            LogSubject::App(app) => (started_tasks(&state, app), state.app(app).is_none()),
+            LogSubject::App(app) => (Vec::new(), state.app(app).is_none()),
+            LogSubject::Group { .. } => (Vec::new(), apps.is_empty()),
         };
-        // An app has no tasks while it is suspended, and between two starts of one that fails.
-        if let LogSubject::App(app) = &subject
-            && is_first
-        {
-            let latest = sender.api.events.latest(usize::MAX);
-            let ended = ended_tasks(&state, &latest, app, selection.since, tasks.len());
-            tasks = ended.into_iter().chain(tasks).collect();
+        let latest = if is_first { sender.api.events.latest(usize::MAX) } else { Vec::new() };
+        for app in apps {
+            let started = started_tasks(&state, app);
+            // An app has no tasks while it is suspended, and between two starts of one that fails.
+            if is_first {
+                tasks.extend(ended_tasks(&state, &latest, app, selection.since, started.len()));
+            }
+            tasks.extend(started);
         }
         // Agents have deleted some logs of earlier times.
         let says_why = is_complete || selection.since.is_none();
@@ -276,7 +317,8 @@ async fn follow(sender: Arc<LogSender>, subject: LogSubject, selection: LogSelec
                 number = number.wrapping_add(1);
                 let request = selection.request(&container, *file, earlier.contains(&task));
                 let says_why = says_why && position == 0;
-                logs.spawn(Arc::clone(&sender).send_log(number, agent.clone(), request, says_why));
+                let name = selection.name_of(&task);
+                logs.spawn(Arc::clone(&sender).send_log(number, name, agent.clone(), request, says_why));
             }
         }
         drop(state);
@@ -309,10 +351,17 @@ impl LogSender {
 
     /// Sends a log to its end. If its agent loses the leader, the log continues when the agent is back. `says_why`: whether it
     /// sends the reason if there is no log, which the outputs of a task have in common.
-    async fn send_log(self: Arc<Self>, number: u16, agent: AgentId, mut request: OpenLog, says_why: bool) {
+    async fn send_log(
+        self: Arc<Self>,
+        number: u16,
+        name: String,
+        agent: AgentId,
+        mut request: OpenLog,
+        says_why: bool,
+    ) {
         let (task, checksum) = (&request.task.of_container(0), output_checksum(&request.task, request.file));
         let is_present = self.api.cluster.unrestricted().state().tasks.contains_key(task);
-        let name = format!("{}{}", short_task(task), if is_present { "" } else { " (ended)" });
+        let name = format!("{name}{}", if is_present { "" } else { " (ended)" });
         let output = json!({"task": task, "name": name, "file": request.file.name(), "checksum": checksum});
         if self.send(number, format!("s{output}").as_bytes()).await.is_err() {
             return;

@@ -123,6 +123,7 @@ async fn each_link_and_each_action_of_a_page_has_a_route() {
         "/ui/apps",
         "/ui/app/shop/web",
         "/ui/logs/shop/web",
+        "/ui/project/shop",
         "/ui/jobs",
         "/ui/job/report",
         "/ui/queue",
@@ -203,7 +204,7 @@ async fn the_page_of_an_app_names_the_other_apps_that_its_deployment_waits_for()
     for (address, is_named) in [("/ui/app/good", true), ("/ui/app/big", false)] {
         let page = master.get(address).await.text;
         assert!(page.contains("the task has not started yet"), "{address}: {page}");
-        let names = page.contains("<a href=\"/ui/app/big\">/big</a>: a task of an older definition");
+        let names = page.contains("<a href=\"/ui/app/big\">/big</a>: an outdated task");
         assert_eq!(names, is_named, "{address}: {page}");
     }
 }
@@ -215,14 +216,14 @@ async fn the_page_of_an_app_whose_change_has_failed_says_so_and_shows_what_serve
     master.app("/web", json!({})).await;
     master.task("/web", 1, TaskState::Running).await;
     let page = master.get("/ui/app/web?tab=versions").await.text;
-    assert!(page.contains("badge green\">current<") && !page.contains("badge grey\">old<"), "{page}");
+    assert!(page.contains("badge green\">current<") && !page.contains("badge grey\">outdated<"), "{page}");
     master.put("/v2/apps/web", json!({"cmd": "broken"})).await.expect(200);
     master.task("/web", 1, TaskState::Failed).await;
     let page = master.get("/ui/app/web?tab=versions").await.text;
     for part in [
-        "badge orange\">change failed<",
-        "<code>sleep 1000</code> <span class=\"badge grey\">old<",
-        "badge grey\">current, no task serves with it<",
+        "badge orange\">deploy failed<",
+        "<code>sleep 1000</code> <span class=\"badge grey\">outdated<",
+        "badge grey\">current, not ready<",
     ] {
         assert!(page.contains(part), "{part} is missing in {page}");
     }
@@ -251,7 +252,7 @@ async fn a_deployment_is_cancelled_without_deleting_the_apps_that_it_has_created
     let apps = json!([{"id": "/web", "cmd": "sleep 1"}, {"id": "/well", "cmd": "sleep 1"}]);
     master.put("/v2/apps", apps).await.expect(200);
     let page = master.get("/ui/app/web").await.text;
-    assert!(page.contains("would delete those that are new: /web, /well."), "{page}");
+    assert!(page.contains("would delete the new apps: /web, /well."), "{page}");
     act(&master, "/ui/app/web", "DELETE", "/v2/deployments/").await;
     assert!(master.cluster.state().deployments.is_empty());
     assert_eq!(command(&master).as_deref(), Some("sleep 1"));
@@ -271,7 +272,7 @@ async fn an_app_goes_back_from_a_stopped_release() {
     let page = master.get("/ui/app/web").await.text;
     let advice = "&quot;Cancel and roll back&quot; rolls back, &quot;Try again&quot; tries again";
     assert_eq!(page.matches(advice).count(), 1, "it names the buttons, once: {page}");
-    let effect = "Brings back earlier definitions: /web changes cmd: broken -&gt; sleep 1000.";
+    let effect = "Restores the previous definitions: /web changes cmd: broken -&gt; sleep 1000.";
     assert!(page.contains(effect), "{effect} is missing in {page}");
     act(&master, "/ui/app/web", "PUT", "/v2/apps/web?").await;
     let state = master.cluster.state();
@@ -311,7 +312,7 @@ async fn the_map_shows_a_drain_beside_what_is_wrong_with_the_machine() {
     master.cluster.set_agent_conditions([(master.agent(1), condition.into())].into());
     act(&master, &format!("/ui/agent/{}", master.agent(1)), "POST", "/drain").await;
     let map = master.get("/ui/map").await.text;
-    assert!(map.contains(">dns, drained<"), "{map}");
+    assert!(map.contains(">DNS, drained<"), "{map}");
 }
 
 /// The task that serves runs the definition before, and the next one would fail.
@@ -329,7 +330,7 @@ async fn an_app_that_keeps_a_failed_definition_is_shown_with_the_way_back() {
     assert!(!page.contains("This cancels the stopped deployment"), "the script asks about /b: {page}");
     let deployment = accepted["deploymentId"].as_str().unwrap();
     assert_eq!(master.delete(&format!("/v2/deployments/{deployment}?force=true")).await.status, 202);
-    let (badge, reason) = ("badge orange\">change failed<", "the current one has failed");
+    let (badge, reason) = ("badge orange\">deploy failed<", "the current definition has failed");
     for address in ["/ui", "/ui/apps", "/ui/app/b"] {
         let page = master.get(address).await.text;
         assert!(page.contains(reason) && (address == "/ui" || page.contains(badge)), "{address}: {page}");
@@ -363,7 +364,7 @@ async fn the_page_of_a_task_says_that_its_agent_is_silent() {
     let silent = AgentCondition { silent_since: Some(Duration::ZERO), ..AgentCondition::default() };
     master.cluster.set_agent_conditions([(master.agent(1), silent.into())].into());
     let page = master.get(&format!("/ui/task/{task}")).await.text;
-    assert!(page.contains("badge red\">silent<"), "{page}");
+    assert!(page.contains("badge red\">agent unresponsive<"), "{page}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -459,8 +460,7 @@ async fn a_drained_agent_comes_before_the_apps_that_wait_for_it_with_a_link_to_i
     let page = master.get("/ui").await.text;
     let [drained, app] = ["class=\"affected\"", ">app /web<"].map(|text| page.find(text));
     assert!(drained.is_some() && drained < app, "{page}");
-    let link =
-        format!("</code> (or a button on <a href=\"/ui/agent/{agent}\">the page of node-1</a>) resumes it");
+    let link = format!("</code> (or open <a href=\"/ui/agent/{agent}\">node-1</a>) resumes it");
     assert!(page.contains(&link), "{link} is missing in {page}");
 }
 
@@ -485,12 +485,12 @@ async fn a_follower_makes_pages_from_its_own_copy_and_asks_the_leader_for_the_re
     // A busy machine may need longer for the answer of the leader than a page waits.
     let get = async |path: &str| loop {
         let page = follower.get(path).await.text;
-        if !page.contains("did not answer") {
+        if !page.contains("did not respond") {
             break page;
         }
     };
     let apps = soon(get("/ui/apps")).await;
-    assert!(apps.contains("/ui/app/own") && apps.contains("what master m1 knew"), "{apps}");
+    assert!(apps.contains("/ui/app/own") && apps.contains("ago by master m1"), "{apps}");
     assert!(!apps.contains("notice warning"), "{apps}");
     let web = soon(get("/ui/app/web")).await;
     assert!(web.contains("node-1: needs 99.0 cpus") && web.contains(">777</td>"), "{web}");
@@ -503,11 +503,11 @@ async fn a_follower_makes_pages_from_its_own_copy_and_asks_the_leader_for_the_re
         leader.settle().await;
     }
     let page = soon(get("/ui/apps")).await;
-    assert!(page.contains("entries of the log") && page.contains("/ui/app/own"), "{page}");
+    assert!(page.contains("log entries behind") && page.contains("/ui/app/own"), "{page}");
     // Nothing listens on this port.
     follower.cluster.set_leadership(follows(2, Some("127.0.0.1:1")));
     let page = follower.get("/ui/apps").await.text;
-    assert!(page.contains("did not answer") && page.contains("/ui/app/own"), "{page}");
+    assert!(page.contains("did not respond") && page.contains("/ui/app/own"), "{page}");
 }
 
 /// Starts a leader of an older version, which sends no data for pages, and returns its address. It makes pages for other
@@ -539,11 +539,11 @@ async fn pages_have_what_a_leader_of_an_older_release_tells_and_do_not_guess_the
 
     follower.cluster.set_leadership(follows(2, Some(&older_leader(false).await)));
     let page = follower.get("/ui").await.text;
-    assert!(page.contains("The leader runs an older release") && page.contains("use not known"), "{page}");
+    assert!(page.contains("The leader runs an older release") && page.contains("usage unknown"), "{page}");
     assert!(page.contains("1 member") && !page.contains("reachable") && !page.contains(" used<"), "{page}");
     let page = follower.get("/ui/agents").await.text;
     assert!(page.contains("badge grey\">connected") && !page.contains(" used<"), "{page}");
-    assert!(follower.get("/ui/map").await.text.contains("CPUs: use not known"));
+    assert!(follower.get("/ui/map").await.text.contains("CPUs: usage unknown"));
 }
 
 /// After an election the agents report within seconds.
@@ -551,15 +551,12 @@ async fn pages_have_what_a_leader_of_an_older_release_tells_and_do_not_guess_the
 async fn use_that_was_not_reported_yet_does_not_count_as_none() {
     let master = TestMaster::new(2).await;
     let page = master.get("/ui").await.text;
-    assert!(page.contains("use not known") && !page.contains(" used<"), "{page}");
+    assert!(page.contains("usage unknown") && !page.contains(" used<"), "{page}");
     let machine = ResourceUsage { cpus_milli: 2_500, mem_bytes: 0 };
     let usage = Usage { at: Timestamp::default(), machine, tasks: Vec::new() };
     master.cluster.record_usage(&master.agent(1), UsageUpdate::Full(UsageReport::from(&usage)));
     let page = master.get("/ui").await.text;
-    assert!(
-        page.contains("2.5 of 20 used") && page.contains("The use of 1 agent is not known yet"),
-        "{page}"
-    );
+    assert!(page.contains("2.5 of 20 used") && page.contains("No usage data yet from 1 agent"), "{page}");
 }
 
 #[tokio::test]
@@ -790,7 +787,7 @@ async fn a_group_without_apps_says_so() {
     let master = TestMaster::new(0).await;
     master.put("/v2/groups/site", json!({"id": "/site"})).await.expect(200);
     let page = master.get("/ui/apps").await.text;
-    assert!(page.contains(">no apps</td>") && !page.contains("0 of 0 serve"), "{page}");
+    assert!(page.contains(">no apps</td>") && !page.contains("0/0 ready"), "{page}");
 }
 
 /// The overview calls that critical.

@@ -25,7 +25,7 @@ function planNodes(plan) {
     const keepsNumber = part.instances !== undefined && !part.created && part.changes.every(({ field }) => field !== 'instances');
     const number = keepsNumber && part.changes.length > 0 ? [`  instances: stays ${part.instances}`] : [];
     const tasks = part.started === undefined ? [] : [`  new tasks: ${part.started}, replaced ones: ${part.replaced}`];
-    const room = part.noRoom ? [`  no room for ${count(part.withoutRoom, 'new task')}: ${part.noRoom}`] : [];
+    const room = part.noRoom ? [`  no capacity for ${count(part.withoutRoom, 'new task')}: ${part.noRoom}`] : [];
     const evictions = (part.evictions ?? []).map((one) => `  evicts ${count(one.tasks, 'task')} of ${one.name ?? 'another group'}`);
     const risks = [...room, ...evictions].map((text) => tagged('em', text));
     return [tagged('b', `${idOf(part)} ${kind}`), ...part.changes.map(changed), ...number, ...tasks, ...risks];
@@ -68,9 +68,9 @@ function replacement(text) {
 const OF_DOCKER = [
   [
     /(^|[{,])\s*"?services"?\s*:/m,
-    'This is a document of Docker Compose. Deploy it with "clusterctl compose up": see /docs/from-compose.',
+    'This is a Compose file. Deploy it with "clusterctl compose up": see /docs/from-compose.',
   ],
-  [/^\s*(\$ )?(sudo )?docker /, 'This is a command for Docker. /docs/apps#a-container shows how a container is written here.'],
+  [/^\s*(\$ )?(sudo )?docker /, 'This is a Docker command. /docs/apps#a-container shows how to define a container.'],
 ];
 
 /** What a warning says of a field that the masters do not keep. */
@@ -94,7 +94,7 @@ const LINE_CHARS_MAX = 200;
 
 /** Says what is wrong with a document. Shows the line that cannot be read, and the one before, which often lacks a comma. */
 function errorText(written, error) {
-  if (written.trim() === '') return 'The document is empty.';
+  if (written.trim() === '') return 'The definition is empty.';
   const hints = OF_DOCKER.filter(([pattern]) => pattern.test(written)).map(([, hint]) => hint);
   const reason = explain(error);
   const last = error.line ?? 0;
@@ -155,7 +155,7 @@ function checkDocument(form) {
       keepInTab(DRAFT, null);
       location.reload();
     };
-    if (!draft.isOfForm) say('This is what you have typed before.', '', { label: 'Begin anew', run });
+    if (!draft.isOfForm) say('Your draft was restored.', '', { label: 'Discard draft', run });
   }
 
   async function check() {
@@ -184,14 +184,14 @@ function checkDocument(form) {
     plan = { ...answer.json, group: group && { ...group, tag: answer.tag } };
     // A master that has just started may know no leader.
     if (answer.status === 0 || answer.status >= 500) timer = setTimeout(check, 2000);
-    else if (answer.status === 401) say('What you have typed is kept.', 'error', signInAgain);
-    else if (notice.dataset.lost) say('The master answers again. The plan shows what is still to be changed.');
+    else if (answer.status === 401) say('Your draft is saved.', 'error', signInAgain);
+    else if (notice.dataset.lost) say('The master is responding again. The plan shows what is still to be changed.');
     // Room may come, for example when an agent is back.
     const lacksRoom = answer.ok && plan.apps?.some(({ noRoom }) => noRoom);
     if (!document.hidden && lacksRoom) timer = setTimeout(check, 10000);
     command.textContent = deletesData(plan) ? `${line} --wipe` : line;
     output.classList.toggle('error', !answer.ok);
-    const others = answer.status === 0 ? '\nOther masters do not have what you have typed: copy it before you go there.' : '';
+    const others = answer.status === 0 ? '\nOther masters do not have your draft: copy it before you switch.' : '';
     const error = () => (fields.length > 0 ? formErrorText(plan) : errorText(text.value, plan));
     const shown = answer.ok ? planNodes(plan) : linked(error() + others);
     // Screen readers read each change aloud.
@@ -201,7 +201,7 @@ function checkDocument(form) {
     warning.textContent = answer.ok ? warnings.filter(Boolean).join('\n') : '';
     const isMisspelt = warning.textContent.includes(MISSPELT);
     button.disabled = !answer.ok || isMisspelt;
-    const label = (warning.textContent && `${name} in spite of the warning`) || (lacksRoom && `${name} although room is missing`);
+    const label = (warning.textContent && `${name} despite the warning`) || (lacksRoom && `${name} despite missing capacity`);
     button.textContent = isMisspelt ? 'Correct or remove the field first' : label || name;
     // What was in the way when the person sent the document.
     const isKnown = warning.textContent === known && button.textContent === knownLabel;
@@ -226,7 +226,7 @@ function checkDocument(form) {
     // No plan that is still asked for may show the warnings once more.
     checks += 1;
     clearTimeout(timer);
-    say(`This is accepted now, with a warning:\n${warningText(header)}`, 'warning', { label: 'Go to its page', run: leave });
+    say(`Accepted, with a warning:\n${warningText(header)}`, 'warning', { label: 'Go to its page', run: leave });
     [output.textContent, warning.textContent, button.textContent, button.disabled] = ['', '', 'Accepted', true];
   };
 
@@ -281,7 +281,7 @@ function checkDocument(form) {
     }
     if (plan.group) return deployGroup(plan);
     const planned = plan.apps ?? [plan];
-    if (planned.length === 0) return say('The document has no app.', 'error');
+    if (planned.length === 0) return say('The definition has no app.', 'error');
     const id = idOf(planned[0]);
     const isList = definition.trim().startsWith('[');
     const { edited, tag } = form.dataset;

@@ -22,8 +22,8 @@
     const [id, image, cmd, port, domain] = ['app', 'image', 'cmd', 'port', 'domain'].map((name) => field(name).value.trim());
     const [cpus, mem, instances] = ['cpus', 'mem', 'instances'].map((name) => Number(field(name).value));
     const env = variables();
-    field('image').setCustomValidity(image || cmd ? '' : 'Name an image, or a command to run without one.');
-    field('port').setCustomValidity(image && domain && !port ? 'Say which port the domain leads to.' : '');
+    field('image').setCustomValidity(image || cmd ? '' : 'Enter an image, or a command to run without one.');
+    field('port').setCustomValidity(image && domain && !port ? 'Enter the port for the domain.' : '');
     // A process is told its port.
     field('port').disabled = !image && cmd !== '';
     const portMappings = port ? [{ containerPort: Number(port), hostPort: 0 }] : undefined;

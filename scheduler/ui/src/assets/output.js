@@ -94,11 +94,11 @@ function showLog(section) {
     const isOver = read.length > 0 && read.every(({ hasEnded }) => hasEnded);
     // The tasks of an app may have successors.
     if (isOver) text = section.dataset.log.includes('?task=') ? 'The log has ended.' : 'These logs have ended.';
-    if (interrupted) text = `Interrupted, continues by itself: ${interrupted.interruption}`;
+    if (interrupted) text = `Interrupted, reconnecting: ${interrupted.interruption}`;
     // Screen readers read each change aloud.
     if (state.textContent !== text) state.textContent = text;
-    lines.dataset.empty = isOver ? 'Nothing was written.' : 'Nothing is written yet.';
-    if (since.value) lines.dataset.empty = 'Nothing was written in this time.';
+    lines.dataset.empty = isOver ? 'No output.' : 'No output yet.';
+    if (since.value) lines.dataset.empty = 'No output in this period.';
     if (isSearching) lines.dataset.empty = text;
     else if (find.value) lines.dataset.empty = `No line has "${find.value}". Agents keep only the latest part of each output.`;
   }
@@ -148,8 +148,8 @@ function showLog(section) {
     if (cut.hidden && excess + lines.childElementCount > most) {
       cut.hidden = false;
       cut.textContent = find.value
-        ? 'Only the newest lines with this text are shown. More words find fewer.'
-        : 'Earlier lines are not shown. "Find" searches them, too, and the page of a task saves its whole output.';
+        ? 'Only the newest matches are shown. Narrow your search to see older lines.'
+        : 'Earlier lines are not shown. "Find" searches them, too, and you can download the full log from the task page.';
     }
     while (lines.childElementCount > most) lines.firstChild.remove();
     if (follows) goToEnd();
@@ -240,7 +240,7 @@ function showLog(section) {
           if ([401, 403, 404].includes(response.status)) return;
         }
       } catch {
-        if (request === begun) state.textContent = 'The stream broke. Trying again.';
+        if (request === begun) state.textContent = 'Connection lost. Reconnecting.';
       }
       await pause(1000);
     }
@@ -270,7 +270,7 @@ function showLog(section) {
       return;
     }
     stop();
-    if (isPaused) state.textContent = `Paused, since ${LOG_PAGES_MAX} other logs are open. Click here, and it continues.`;
+    if (isPaused) state.textContent = `Paused, because ${LOG_PAGES_MAX} other logs are open. Click to resume.`;
   }
 
   /** Tells the other pages that this one is looked at, or that it is hidden. */
@@ -432,10 +432,10 @@ function offerCommands(section) {
     const scheme = location.protocol === 'https:' ? 'wss' : 'ws';
     const socket = new WebSocket(`${scheme}://${location.host}${section.dataset.exec}?${query}`);
     socket.binaryType = 'arraybuffer';
-    let result = 'The command could not be started. The task may have ended.';
+    let result = 'The command could not be started. The task may have exited.';
     const line = shell.checked ? `sh -c '${command.value.replaceAll("'", "'\\''")}'` : command.value;
     const option = container ? ` --container ${container.value}` : '';
-    cut.textContent = `Only the last lines are shown. This prints all: ${section.dataset.line}${option} -- ${line}`;
+    cut.textContent = `Only the last lines are shown. For the full output: ${section.dataset.line}${option} -- ${line}`;
     let [printed, shownChars, timer] = ['', 0, 0];
     const dropFirstLines = () => {
       const end = endOf(printed);
@@ -462,12 +462,12 @@ function offerCommands(section) {
       keepInTab(name, { typed, printed: endOf(printed) });
     }, whileRunning);
     const decoders = { 1: new TextDecoder(), 2: new TextDecoder() };
-    socket.onopen = () => { result = 'The connection broke, and the command was killed.'; };
+    socket.onopen = () => { result = 'The connection was lost, and the command was killed.'; };
     socket.onmessage = ({ data }) => {
       const [channelNumber, content] = [new Uint8Array(data)[0], new Uint8Array(data, 1)];
       if (channelNumber === 3) {
         const { exitCode, error } = JSON.parse(new TextDecoder().decode(content));
-        result = error ?? `Ended with exit code ${exitCode}.`;
+        result = error ?? `Exited with code ${exitCode}.`;
       } else if (decoders[channelNumber]) {
         printed += decoders[channelNumber].decode(content, { stream: true });
         // Browsers delay the timers of hidden pages, and the output may be endless.

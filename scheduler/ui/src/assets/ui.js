@@ -41,7 +41,7 @@ function say(text, kind = '', ...actions) {
 /** Says after a second that an action has no answer yet. Each one ends with a message, after which this says nothing. */
 function sayIfSlow(name) {
   const shown = messages;
-  const tell = () => { if (shown === messages) say(`${name}: sent, no answer yet. Stay on this page until it comes.`); };
+  const tell = () => { if (shown === messages) say(`${name}: sent, waiting for a response. Stay on this page.`); };
   setTimeout(tell, 1000);
 }
 
@@ -57,7 +57,7 @@ async function call(method, url, body, headers = {}) {
     return { ok: response.ok, status: response.status, json, warning, tag, mayRepeat: retry !== null };
   } catch {
     const isChange = method !== 'GET' && !/^\/v1\/plan|^\/ui\/|[?&]dryRun=true/.test(url);
-    const message = `The master does not answer.${isChange ? ' Look whether the change was made.' : ''}`;
+    const message = `The master is not responding.${isChange ? ' Check whether the change was applied.' : ''}`;
     return { ok: false, status: 0, json: { message } };
   }
 }
@@ -93,7 +93,7 @@ async function change(name, request) {
   // If a master does not answer to a change, it may have made it all the same. So it is asked before whether it is there.
   // Another program may have its address.
   if ((await call('GET', '/ping')).json.message !== 'pong') {
-    say(`${name}: not made, since the master did not answer.`, 'error', again);
+    say(`${name}: not applied, because the master did not respond.`, 'error', again);
     notice.dataset.lost = 'yes';
     refused();
     return;
@@ -115,7 +115,7 @@ async function change(name, request) {
     const run = () => change(name, { ...request, headers: {} });
     const { status } = await call('GET', url);
     const text = `This was ${status === 404 ? 'removed' : 'changed'} since you opened the page.`;
-    say(`${text} The plan shows what you would change back.`, 'warning', { label: 'Do it anyway', run });
+    say(`${text} The plan shows what you would revert.`, 'warning', { label: 'Continue anyway', run });
   } else {
     // Without a leader, for example, nothing was changed.
     const way = (answer.status === 401 && signInAgain) || (answer.mayRepeat && again);
@@ -170,15 +170,15 @@ async function offerToCancel(name, request, holders) {
   const isCreation = ({ action }) => action === 'StartApplication';
   const canGoBack = !running.some(({ steps }) => steps.some(({ actions }) => actions.some(isCreation)));
   // `clusterctl` says it like this, too (`error_text` in libs/client/src/errors.rs).
-  let text = `${name}: the app is locked by a deployment${apps.length > 0 ? ` of ${listed(apps)}` : ''}, which ends by itself ` +
-    'unless a failure has stopped it: this message says when to try again.';
+  let text = `${name}: the app is locked by a deployment${apps.length > 0 ? ` of ${listed(apps)}` : ''}, which finishes automatically `
+    + 'unless it has failed. This message updates when you can retry.';
   let offered = [cancel];
   if (others.length > 0) {
     text += ` If it is cancelled, ${listed(others)} will follow after this change, or wait for a decision if a new task has failed.`;
     if (canGoBack) offered = [{ label: 'Roll back all, then do this', run: goBack }, cancel];
   }
   say(text, 'warning', ...offered);
-  if (await haveEnded(ids)) say(`${name}: the app is not locked any more.`, '', { label: `${name} now`, run: send });
+  if (await haveEnded(ids)) say(`${name}: the app is no longer locked.`, '', { label: `${name} now`, run: send });
 }
 
 // ---- What a tab keeps ----
@@ -339,7 +339,7 @@ const scriptOf = (page) => page.querySelector('script').getAttribute('src');
 /** Says that this page is not current, until it is again. This has a place of its own: what a person is asked, or waits for,
  *  must not vanish because a master does not answer for a moment. */
 function sayNotCurrent(reason, ...actions) {
-  const text = `This page is not current: ${reason}`;
+  const text = `This page is out of date: ${reason}`;
   // Said again, it would be read aloud again, and its button would lose the focus.
   if (!outdated.textContent.startsWith(text)) show(outdated, text, 'warning', actions);
 }
@@ -348,7 +348,7 @@ function sayNotCurrent(reason, ...actions) {
  *  not asked again at once. */
 async function update() {
   const number = ++requests;
-  const tell = () => { if (number === requests) sayNotCurrent('the master has not answered yet.'); };
+  const tell = () => { if (number === requests) sayNotCurrent('the master has not responded yet.'); };
   const timer = setTimeout(tell, Math.max(SLOW_PAGE_MILLIS, 4 * makingMillis));
   try {
     const response = await fetch(location.href, { cache: 'no-store', signal: AbortSignal.timeout(PATIENCE_MILLIS) });
@@ -390,8 +390,8 @@ async function update() {
     showLatest();
     return true;
   } catch {
-    const others = document.querySelectorAll('footer a').length > 1 ? ' The other masters are named below.' : '';
-    sayNotCurrent(`the master does not answer.${others}`);
+    const others = document.querySelectorAll('footer a').length > 1 ? ' The other masters are listed below.' : '';
+    sayNotCurrent(`the master is not responding.${others}`);
     return false;
   } finally {
     clearTimeout(timer);
@@ -517,7 +517,7 @@ function showCommand(form) {
 async function questionOf({ dataset: { question: url } }) {
   if (!url) return '';
   const text = await loaded(url);
-  if (text === null) return 'it is not known whether this ends tasks, since the master does not answer.';
+  if (text === null) return 'cannot check whether this stops tasks, because the master is not responding.';
   return new DOMParser().parseFromString(text, 'text/html').getElementById('question')?.textContent;
 }
 
@@ -545,7 +545,7 @@ function showToken({ name, signingKey, token = signingKey }) {
   const copy = { label: 'Copy', run: ({ target }) => navigator.clipboard.writeText(token).then(() => { target.textContent = 'Copied'; }) };
   // Browsers have no clipboard for pages without TLS.
   const what = signingKey ? 'signing key' : 'token';
-  say(`The ${what} of ${name} is shown only this once: `, '', ...(navigator.clipboard ? [copy] : []), { label: 'Hide', run: () => say('') });
+  say(`The ${what} of ${name} is shown only once: `, '', ...(navigator.clipboard ? [copy] : []), { label: 'Hide', run: () => say('') });
   const code = document.createElement('code');
   code.textContent = token;
   notice.firstChild.after(code);
@@ -575,7 +575,7 @@ async function sendAction(form) {
   };
   const name = details.querySelector('summary').textContent;
   const send = () => change(name, { method, url, body: text, done });
-  const ask = (question) => say(`${name}: ${question}`, 'warning', { label: 'Do it all the same', run: send });
+  const ask = (question) => say(`${name}: ${question}`, 'warning', { label: 'Continue anyway', run: send });
   sayIfSlow(name);
   const { instances } = form.elements;
   if (instances && Number(instances.value) > Number(instances.defaultValue)) {
@@ -584,7 +584,7 @@ async function sendAction(form) {
     const { status, json } = await call('POST', '/v1/plan?force=true', JSON.stringify(scaled));
     if (status === 422) return say(`${name}: ${explain(json)}`, 'error');
     const { started, withoutRoom, noRoom } = json.apps?.[0] ?? {};
-    if (noRoom) return ask(`${withoutRoom} of ${started} new tasks find no room: ${noRoom}`);
+    if (noRoom) return ask(`${withoutRoom} of ${started} new tasks do not fit: ${noRoom}`);
   }
   const question = await questionOf(form);
   if (question) return ask(question);

@@ -24,7 +24,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         section data-key="hours" { (hours(context)) }
         section data-key="runs" aria-labelledby="runs" {
             h2 #runs { "Active runs" }
-            @if runs.is_empty() { p { "No run is active." } } @else {
+            @if runs.is_empty() { p { "No active runs." } } @else {
                 @let columns = [Text("Job"), Text("Submitter"), Text("Time"), Number("CPUs"), Number("Memory"), Number("GPUs")];
                 (table(&columns, runs.iter().take(ROWS_MAX).map(|run| run_row(context, run))))
             }
@@ -42,7 +42,7 @@ fn hours(context: &PageContext<'_>) -> Markup {
     let shown = list_page(&report.groups, "/ui/accounting", context.query);
     html! {
         h2 { "Reserved since " (format!("{:.10}", report.since.to_string())) }
-        @if report.groups.is_empty() { p { "Nothing has run." } } @else {
+        @if report.groups.is_empty() { p { "No usage yet." } } @else {
             @let columns = [Text("Group"), Text("Submitter"), Number("CPU hours"), Number("GPU hours")];
             (table(&columns, shown.items.iter().flat_map(group_rows)))
         }

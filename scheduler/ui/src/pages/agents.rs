@@ -28,21 +28,21 @@ use crate::route::{agent_url, app_url, job_url, segment, task_url};
 
 /// The columns of the list.
 const COLUMNS: [TableColumn; 6] =
-    [Text("Host"), Text("Condition"), Number("Tasks"), Text("CPUs"), Text("Memory"), Text("Version")];
+    [Text("Host"), Text("State"), Number("Tasks"), Text("CPUs"), Text("Memory"), Text("Version")];
 /// Number of reasons that are named why tasks would stay on an agent.
 const REASONS_NAMED_MAX: usize = 3;
 /// Number of apps and jobs that are named because their data is on an agent.
 const OWNERS_NAMED_MAX: usize = 5;
 /// The columns of the tasks of an agent.
 const TASK_COLUMNS: [TableColumn; 6] =
-    [Text("Task"), Text("Of"), Text("State"), Number("CPUs used"), Number("Memory used"), Text("Since")];
+    [Text("Task"), Text("Owner"), Text("State"), Number("CPUs used"), Number("Memory used"), Text("Age")];
 /// The orders of the list, with their names in the query.
 const ORDERS: [(&str, &str); 5] = [
-    ("", "not well first"),
-    ("host", "name"),
-    ("tasks", "most tasks"),
-    ("cpus", "least free CPUs"),
-    ("mem", "least free memory"),
+    ("", "Problems first"),
+    ("host", "Name"),
+    ("tasks", "Most tasks"),
+    ("cpus", "Least free CPUs"),
+    ("mem", "Least free memory"),
 ];
 
 /// Returns what keeps new tasks away from an agent or is wrong with its machine, the worst first: a colour, a word and a reason.
@@ -51,18 +51,18 @@ pub(super) fn conditions(
     agent: &Agent,
 ) -> Vec<(&'static str, &'static str, String)> {
     if let Some(reason) = context.measured.conditions.refusal(&agent.id) {
-        return vec![("red", "refused", reason.to_owned())];
+        return vec![("red", "rejected", reason.to_owned())];
     }
     if agent.presence == Presence::Lost {
         let reason = match agent.tasks.len() {
-            0 => "it has no tasks".to_owned(),
-            1 => "its task is unreachable".to_owned(),
-            count => format!("its {count} tasks are unreachable"),
+            0 => "no tasks".to_owned(),
+            1 => "1 task unreachable".to_owned(),
+            count => format!("{count} tasks unreachable"),
         };
         return vec![("red", "lost", reason)];
     }
     let silent = context.measured.conditions.silent_seconds(&agent.id);
-    let silent = silent.map(|seconds| ("red", "silent", format!("no answer for {seconds} s")));
+    let silent = silent.map(|seconds| ("red", "unresponsive", format!("for {seconds} s")));
     let machine = context.measured.conditions.machine(&agent.id).cloned().unwrap_or_default();
     let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network, logs } =
         machine;
@@ -71,7 +71,7 @@ pub(super) fn conditions(
         ("disk", disk),
         ("memory", memory),
         ("processes", processes),
-        ("dns", dns),
+        ("DNS", dns),
         ("network", network),
         ("logs", logs),
     ];
@@ -79,9 +79,9 @@ pub(super) fn conditions(
     let limits = limits.map(|reason| ("grey", "no limits", reason));
     let closed = match agent.scheduling {
         Scheduling::Eligible => None,
-        Scheduling::Cordoned => Some(("cordoned", "it gets no new tasks")),
-        Scheduling::Draining { .. } if agent.tasks.is_empty() => Some(("drained", "it has no tasks left")),
-        Scheduling::Draining { .. } => Some(("draining", "its tasks move to other agents")),
+        Scheduling::Cordoned => Some(("cordoned", "accepts no new tasks")),
+        Scheduling::Draining { .. } if agent.tasks.is_empty() => Some(("drained", "no tasks left")),
+        Scheduling::Draining { .. } => Some(("draining", "moving tasks to other agents")),
     };
     let closed = closed.map(|(state, text)| ("grey", state, text.to_owned()));
     silent.into_iter().chain(machine).chain(closed).chain(limits).collect()
@@ -94,20 +94,30 @@ pub(super) fn sentence_with_links(state: &State, text: &str, commands: &[&Sugges
         let command = commands.iter().find(|command| command.to_string() == code);
         html! {
             @if let Some(agent) = command.and_then(|command| state.agents.get(command.agent()?)) {
-                " (or a button on " a href=(agent_url(&agent.id)) { "the page of " (agent.info.hostname) } ")"
+                " (or open " a href=(agent_url(&agent.id)) { (agent.info.hostname) } ")"
             }
             @if command == Some(&&SuggestedCommand::RunJob) { " (or " a href="/ui/new-job" { "New job" } ")" }
         }
     })
 }
 
-fn condition_list(context: &PageContext<'_>, agent: &Agent) -> Markup {
+/// Sorts agents by their worst condition.
+pub(super) fn severity_rank(context: &PageContext<'_>, agent: &Agent) -> u8 {
+    match conditions(context, agent).first().map(|(colour, ..)| *colour) {
+        Some("red") => 0,
+        Some("orange") => 1,
+        Some(_) => 2,
+        None => 3,
+    }
+}
+
+pub(super) fn condition_list(context: &PageContext<'_>, agent: &Agent, with_reasons: bool) -> Markup {
     let conditions = conditions(context, agent);
     html! {
         @if conditions.is_empty() {
             @if context.has_measurements() { (badge("green", "ready")) } @else { (badge("grey", "connected")) }
         }
-        @for (colour, word, reason) in &conditions { (badge(colour, word)) " " (reason) " " }
+        @for (colour, word, reason) in &conditions { (badge(colour, word)) " " @if with_reasons { (reason) " " } }
     }
 }
 
@@ -124,25 +134,17 @@ pub(super) fn list_page_of_agents(context: &PageContext<'_>) -> Page {
         "tasks" => agents.sort_by_key(|agent| Reverse(agent.tasks.len())),
         "cpus" => agents.sort_by_key(|agent| agent.free().cpus_milli),
         "mem" => agents.sort_by_key(|agent| agent.free().mem_mib),
-        _ => agents.sort_by_cached_key(|agent| {
-            let worst = conditions(context, agent).first().map(|(colour, ..)| *colour);
-            match worst {
-                Some("red") => 0,
-                Some("orange") => 1,
-                Some(_) => 2,
-                None => 3,
-            }
-        }),
+        _ => agents.sort_by_cached_key(|agent| severity_rank(context, agent)),
     }
     let shown = list_page(&agents, "/ui/agents", query);
     let content = html! {
-        (Masthead::named("Agents"))
+        (super::machines::heading("Agents"))
         form.filter data-key="filter" action="/ui/agents" data-live {
             label {
                 "Filter "
                 input type="search" name="q" value=(text) placeholder="host, address or rack=r1";
             }
-            (select(query, "sort", "Order", &ORDERS))
+            (select(query, "sort", "Sort", &ORDERS))
             button type="submit" { "Show" }
         }
         section data-key="agents" {
@@ -150,7 +152,7 @@ pub(super) fn list_page_of_agents(context: &PageContext<'_>) -> Page {
             @if context.state.agents.is_empty() {
                 p {
                     a href="/docs/cluster#add-more-agents" { "How to add a machine" } ". "
-                    code { "clusterctl agent --help" } " has all options."
+                    code { "clusterctl agent --help" } " lists all options."
                 }
             }
             @if !agents.is_empty() {
@@ -159,7 +161,7 @@ pub(super) fn list_page_of_agents(context: &PageContext<'_>) -> Page {
         }
         (shown.links)
     };
-    Page::new("Agents", "agent:", content)
+    Page::new("Machines", "agent:", content)
 }
 
 /// Whether the host name, the address, the id or an attribute of an agent contains a text in lower case.
@@ -175,7 +177,7 @@ fn matches(agent: &Agent, text: &str) -> bool {
 fn agent_row(context: &PageContext<'_>, agent: &Agent) -> TableRow {
     let cells = vec![
         html! { a href=(agent_url(&agent.id)) { (agent.info.hostname) } },
-        condition_list(context, agent),
+        condition_list(context, agent, true),
         html! { (agent.tasks.len()) },
         cpu_amounts(context, agent),
         mem_amounts(context, agent),
@@ -213,13 +215,13 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
             (mem_amounts(context, agent))
             dl.facts {
                 div { dt { "Address" } dd { (info.ip) } }
-                div { dt { "Id" } dd { code { (agent.id) } } }
+                div { dt { "ID" } dd { code { (agent.id) } } }
                 div { dt { "Version" } dd { (info.version) } }
                 @if info.runtimes.hollow { div { dt { "Tasks" } dd { "simulated" } } }
                 @for (name, reason) in runtimes {
-                    div { dt { (name) } dd { (reason.as_deref().unwrap_or("can run")) } }
+                    div { dt { (name) } dd { (reason.as_deref().unwrap_or("available")) } }
                 }
-                @if !info.role.is_empty() { div { dt { "Only for role" } dd { (info.role) } } }
+                @if !info.role.is_empty() { div { dt { "Reserved for role" } dd { (info.role) } } }
                 @for (name, value) in &info.attributes { div { dt { (name) } dd { (value) } } }
             }
         }
@@ -233,12 +235,12 @@ fn heading(context: &PageContext<'_>, agent: &Agent) -> Masthead {
     let is_closed = agent.presence == Presence::NotLost && agent.scheduling != Scheduling::Eligible;
     let since = age(if is_closed { agent.scheduling_since } else { agent.presence_since }, context.now);
     Masthead {
-        crumb: html! { a href="/ui/agents" { "Agents" } },
+        crumb: html! { a href="/ui/agents" { "Machines" } },
         name: html! { (agent.info.hostname) },
         state: html! {
             p {
-                (condition_list(context, agent))
-                @if is_closed && agent.is_draining() { " (the drain began " (since) " ago)" } @else { " for " (since) }
+                (condition_list(context, agent, true))
+                @if is_closed && agent.is_draining() { " (drain started " (since) " ago)" } @else if context.measured.conditions.silent_seconds(&agent.id).is_none() { " for " (since) }
             }
         },
         tools: buttons(context.principal, &agent_actions(context, agent)),
@@ -251,7 +253,7 @@ pub(super) fn drain_deadline(context: &PageContext<'_>, agent: &Agent) -> Markup
     let deadline = scheduling(agent).deadline.filter(|_| !agent.tasks.is_empty());
     html! {
         @if let Some(deadline) = deadline {
-            p data-key="deadline" { "Ends the tasks that are left " (until(deadline, context.now)) }
+            p data-key="deadline" { "Remaining tasks stop " (until(deadline, context.now)) }
         }
     }
 }
@@ -271,7 +273,7 @@ fn drain_check(context: &PageContext<'_>, agent: &Agent) -> Page {
     };
     let reasons = stays_if_drained(context.state, &agent.id, options).into_iter();
     let mut reasons: Vec<String> =
-        reasons.map(|(owner, reason)| format!("{owner}, since {reason}")).collect();
+        reasons.map(|(owner, reason)| format!("{owner}, because {reason}")).collect();
     let staying = reasons.len();
     reasons.sort();
     reasons.dedup();
@@ -286,7 +288,7 @@ fn drain_check(context: &PageContext<'_>, agent: &Agent) -> Page {
         @if staying > 0 {
             p #question {
                 (staying) " of " (count(agent.tasks.len(), "task"))
-                " cannot move to another agent now, and will be ended at the deadline: " (reasons.join("; ")) "."
+                " cannot move to another agent now, and will be stopped at the deadline: " (reasons.join("; ")) "."
             }
         }
     };
@@ -302,7 +304,7 @@ fn agent_actions(context: &PageContext<'_>, agent: &Agent) -> Vec<Action> {
     };
     let mut offered = Vec::new();
     if agent.scheduling != Scheduling::Eligible {
-        offered.push(action("Resume", "Places new tasks on it again.", "resume"));
+        offered.push(action("Resume", "Allows new tasks on this machine again.", "resume"));
     }
     if !agent.is_draining() {
         let effect =
@@ -311,27 +313,30 @@ fn agent_actions(context: &PageContext<'_>, agent: &Agent) -> Vec<Action> {
         let command = format!("{} --deadline {{deadline}}s", drain.command);
         let question_url = Some(format!("{}?check=drain", agent_url(&agent.id)));
         let drain = Action { command, question_url, ..drain };
-        let label = "End what is left after so many seconds";
+        let label = "Stop remaining tasks after (seconds)";
         offered.push(drain.with_field(FieldTarget::Query, "deadline", label, 3600));
     }
     if agent.scheduling == Scheduling::Eligible {
-        offered.push(action("Cordon", "Places no new tasks on it. It keeps those that it has.", "cordon"));
+        offered.push(action(
+            "Cordon",
+            "Blocks new tasks on this machine. Existing tasks keep running.",
+            "cordon",
+        ));
     }
     let is_silent = context.measured.conditions.silent_seconds(&agent.id).is_some();
     if is_silent || agent.presence == Presence::Lost {
         if context.state.tasks_on(&agent.id).any(|task| task.can_move()) {
-            let effect = "Says that nothing runs there any more: its tasks start on other agents at once. Apps with \
-                          persistent volumes there wait for it.";
+            let effect = "Confirms that the machine is off: its tasks restart elsewhere immediately. Apps with volumes there wait for it.";
             offered.push(action("Machine is off", effect, "off"));
         }
         let command = format!("clusterctl agents remove {host}");
-        let effect = "Forgets an agent that does not come back. Its tasks start on other agents.";
+        let effect = "Removes an agent that will not return. Its tasks start on other agents.";
         let owners = context.state.owners_of_data_on(&agent.id);
         offered.push(if owners.is_empty() {
             Action::new("Forget", effect, "DELETE", url.clone(), command)
         } else {
             let effect = format!(
-                "{effect} Apps and jobs with data in persistent volumes there begin again with empty ones."
+                "{effect} Apps and jobs with data in persistent volumes there restart with empty volumes."
             );
             let (url, command) = (format!("{url}?wipe=true"), format!("{command} --wipe"));
             Action::new("Forget", effect, "DELETE", url, command).confirmed_by(host)
@@ -347,17 +352,17 @@ fn tasks(context: &PageContext<'_>, agent: &Agent) -> Markup {
     html! {
         section data-key="tasks" aria-labelledby="tasks" {
             h2 #tasks { "Tasks" }
-            @if tasks.is_empty() { p { "It has no tasks." } } @else {
+            @if tasks.is_empty() { p { "No tasks." } } @else {
                 (table(&TASK_COLUMNS, shown.items.iter().map(|task| task_row(context, task, used.get(&task.id)))))
             }
             (shown.links)
             @let owners = Vec::from_iter(context.state.owners_of_data_on(&agent.id));
             @if !owners.is_empty() {
                 p data-key="data" {
-                    "Room stays reserved for persistent volumes of "
+                    "Capacity stays reserved for persistent volumes of "
                     (owners[..owners.len().min(OWNERS_NAMED_MAX)].join(", "))
                     @if owners.len() > OWNERS_NAMED_MAX { " and others" }
-                    ", also without a task."
+                    ", even without a task."
                 }
             }
         }

@@ -30,12 +30,12 @@ const LENGTHS: [(&str, &str); 4] =
 
 pub(super) fn page(context: &PageContext<'_>) -> Page {
     let list = channel_list(context.state, context.now);
-    let columns = ["Name", "Kind", "Server", "For", "Sends", "State", "Actions"].map(Text);
+    let columns = ["Name", "Kind", "Server", "Scope", "Sends", "State", "Actions"].map(Text);
     let content = html! {
         (Masthead::named("Alerts").with_tools(buttons(context.principal, &[new_silence(), new_channel()])))
         section data-key="channels" {
             @if list.channels.is_empty() {
-                (empty("No channels yet", html! { "Be told when something breaks. " a href="/docs/alerts" { "Alerts" } }))
+                (empty("No channels yet", html! { "Get notified when something breaks. " a href="/docs/alerts" { "Alerts" } }))
             } @else {
                 (table(&columns, list.channels.iter().map(|channel| channel_row(context, channel))))
             }
@@ -43,7 +43,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         @if !list.silences.is_empty() {
             section data-key="silences" {
                 h2 { "Silences" }
-                (table(&["For", "Ends", "Actions"].map(Text), list.silences.iter().map(|silence| silence_row(context, silence))))
+                (table(&["Scope", "Expires", "Actions"].map(Text), list.silences.iter().map(|silence| silence_row(context, silence))))
             }
         }
     };
@@ -60,13 +60,13 @@ fn new_channel() -> Action {
         .with(ActionField::new(FieldTarget::Text, Line("https://..."), "url", "URL"))
         .with(field(Choice(&KINDS), "kind", "Kind").optional("--kind"))
         .with(field(Line("its kind"), "name", "Name").optional("--name"))
-        .with(field(Line("all groups"), "subject", "Only for the group").optional("--group"))
+        .with(field(Line("all groups"), "subject", "Limit to group").optional("--group"))
         .main()
 }
 
 fn new_silence() -> Action {
     let command = "clusterctl notify silence {subject} --for {seconds}".to_owned();
-    Action::new("Silence", "Holds back new notifications.", "POST", "/v1/silences".to_owned(), command)
+    Action::new("Silence", "Mutes new notifications.", "POST", "/v1/silences".to_owned(), command)
         .with(field(Line("/shop"), "subject", "App, job, group or machine"))
         .with(field(Choice(&LENGTHS), "seconds", "For").with_value("3600"))
 }
@@ -83,7 +83,7 @@ fn channel_row(context: &PageContext<'_>, channel: &ChannelInfo) -> TableRow {
     );
     let removal = Action::removal(
         "Remove",
-        "Nothing more is sent to it.",
+        "Stops all notifications to this channel.",
         url,
         "clusterctl notify remove",
         name,
@@ -107,7 +107,7 @@ fn silence_row(context: &PageContext<'_>, SilenceInfo { subject, expires_at }: &
     let url = format!("/v1/silences?subject={}", segment(subject));
     let end = Action::new(
         "End",
-        "Problems that remain are sent.",
+        "Ongoing problems are sent again.",
         "DELETE",
         url,
         format!("clusterctl notify unsilence {subject}"),

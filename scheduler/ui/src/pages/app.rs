@@ -8,7 +8,7 @@ use base::ids::{AgentId, AppId, TaskId};
 use diagnosis::app_address::{address_notes, address_of, assumed_port, network_notes, shared_names};
 use diagnosis::measured::load_series::ChartRange;
 use diagnosis::problems::repeated_failure;
-use diagnosis::reasons::Advice;
+use diagnosis::reasons::{Advice, OutdatedReason, WaitReason};
 use diagnosis::waits::{
     Wait, WaitCause, app_waits, deployment_waits, failing_wait, present_cause_first, stays_because,
     task_reason,
@@ -53,7 +53,7 @@ const TASK_COLUMNS: [TableColumn; 8] = [
     Text("Version"),
     Number("CPUs used"),
     Number("Memory used"),
-    Text("Since"),
+    Text("Age"),
 ];
 /// Number of versions that are shown.
 const VERSIONS_SHOWN: usize = 10;
@@ -130,7 +130,7 @@ fn metrics(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
                 a href={ (app_url(&entry.app.id)) "?tab=metrics&range=" (range) } aria-current=[(range == shown).then_some("true")] { "Last " (range) }
             }
         }
-        div data-key={ "usage-" (shown) } data-own data-load={ "/ui/usage?app=" (entry.app.id) "&range=" (shown) } { p.quiet { "The agents are asked." } }
+        div data-key={ "usage-" (shown) } data-own data-load={ "/ui/usage?app=" (entry.app.id) "&range=" (shown) } { p.quiet { "Loading..." } }
     }
 }
 
@@ -167,7 +167,7 @@ pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppBut
     let goes_back = match context.state.definition_to_scale(entry).version == entry.app.version {
         true => "",
         false => {
-            " The app also rolls back to the definition before, since the release of its current one is stopped."
+            " The app also rolls back to its previous version, because the current deployment has failed."
         }
     };
     let scale = |label, effect: String, to: u32| {
@@ -177,7 +177,7 @@ pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppBut
     };
     let scaling = Action::new(
         "Scale",
-        format!("Starts or ends tasks until there are as many as this.{goes_back}"),
+        format!("Starts or stops tasks to reach this count.{goes_back}"),
         "PATCH",
         scaled.clone(),
         format!("clusterctl scale {id} {{instances}}"),
@@ -190,16 +190,16 @@ pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppBut
     let mut usual = Vec::new();
     if instances > 0 {
         let gap = gap_text(&entry.app);
-        let effect = format!("Replaces every task, within the bounds of its upgrade strategy.{gap}");
+        let effect = format!("Replaces every task, following the app's upgrade strategy.{gap}");
         let command = format!("clusterctl restart {id}");
         usual.extend(scaling);
         usual.push(Action::new("Restart", effect, "POST", format!("{url}/restart"), command));
         let kept = if has_data(context.state, &entry.app) { "and the data are" } else { "is" };
-        let effect = format!("Ends its {}. The definition {kept} kept.", count(instances as usize, "task"));
+        let effect = format!("Stops its {}. The definition {kept} kept.", count(instances as usize, "task"));
         usual.extend(is_counted.then(|| scale("Suspend", effect, 0)));
     } else {
         let before = entry.versions.iter().rev().map(|app| app.instances).find(|instances| *instances > 0);
-        let (instances, as_before) = before.map_or((1, ""), |before| (before, ", as many as it had"));
+        let (instances, as_before) = before.map_or((1, ""), |before| (before, ", as before"));
         let effect = format!("Starts {}{as_before}.", count(instances as usize, "task"));
         usual.extend(is_counted.then(|| scale("Resume", effect, instances)).into_iter().chain(scaling));
     }
@@ -208,14 +208,14 @@ pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppBut
     let dependents = dependents(context.state, id.as_str());
     offered.others.push(Action::removal(
         "Remove",
-        &format!("Ends all tasks and deletes the app with its versions.{dependents}"),
+        &format!("Stops all tasks and deletes the app with its versions.{dependents}"),
         format!("{url}?force=false"),
         "clusterctl remove",
         id.as_str(),
         has_data(context.state, &entry.app),
     ));
     if context.state.deployment_of(id).is_some_and(|deployment| deployment.has_canaries(id)) {
-        let effect = "Lets the new tasks replace the old ones.";
+        let effect = "Rolls the canary version out to all tasks.";
         let command = format!("clusterctl promote {id}");
         offered.timely.push(Action::new("Promote", effect, "POST", format!("{url}/promote"), command));
     }
@@ -223,8 +223,7 @@ pub(super) fn app_actions(context: &PageContext<'_>, entry: &AppEntry) -> AppBut
         context.state.rollback_target(entry, context.now).and_then(|version| entry.definition_at(version))
     {
         let (version, changes) = (earlier.version, changes_by_rollback(context, entry, earlier));
-        let effect =
-            format!("Changes {changes} The version {version} is the last one that worked and differs.");
+        let effect = format!("Changes {changes} The version {version} is the previous stable version.");
         offered.rollback = Some(rollback(context.state, id, "Roll back", effect, &version.to_string()));
     }
     offered.timely.splice(..0, retry(context, entry));
@@ -251,7 +250,7 @@ pub(super) fn has_data(state: &State, app: &App) -> bool {
 /// Says that the replacement of all tasks of a definition may leave none for a while; nothing if some stay.
 fn gap_text(app: &App) -> &'static str {
     match app.instances > 0 && healthy_tasks_left_by_strategy(app) == 0 {
-        true => " For a while there may be no task that serves.",
+        true => " This may cause downtime.",
         false => "",
     }
 }
@@ -304,11 +303,18 @@ fn replacing_stopped(state: &State, id: &AppId, action: Action) -> Action {
     }
 }
 
+/// Whether a reason only says that tasks are outdated. They have a badge for that, and the deployment shows the cause.
+fn is_explained_by_deployment(reason: &WaitReason) -> bool {
+    use OutdatedReason::{BeingReplaced, Canaries, LaterStep, Stopped};
+    matches!(reason, WaitReason::Outdated(LaterStep | BeingReplaced | Canaries | Stopped))
+}
+
 /// Returns why an app is not as its users want it. A task that crashes again and again runs most of the time, so its failure is
 /// named then, too.
 pub(super) fn present_waits(context: &PageContext<'_>, entry: &AppEntry) -> Vec<Wait> {
     let (state, reports, now) = (context.state, &context.measured.queue_reports, context.now);
-    let waits = app_waits(state, entry, reports, now);
+    let mut waits = app_waits(state, entry, reports, now);
+    waits.retain(|wait| !is_explained_by_deployment(&wait.reason));
     let names_failure = |wait: &Wait| wait.cause <= WaitCause::LaunchDelay || wait.advice.is_some();
     let down = entry.failures.last().map(AsRef::as_ref).filter(|_| state.down_since(entry, now).is_some());
     let last = down.or_else(|| repeated_failure(entry, now));
@@ -329,13 +335,13 @@ fn waits(context: &PageContext<'_>, entry: &AppEntry, mut offered: Vec<Action>) 
     offered.extend(deployment.flat_map(|one| deployment_actions(context, one)));
     html! {
         @if !waits.is_empty() {
-            section.attention data-key="waits" aria-labelledby="waits" {
-                h2 #waits { "What it waits for" }
+            section.attention[waits.iter().any(|wait| wait.cause <= WaitCause::LaunchDelay || wait.advice.is_some())] data-key="waits" aria-labelledby="waits" {
+                h2 #waits { "Status" }
                 (wait_list(context, &entry.app.id, &waits, &offered))
                 (standing_note(context.measured.standings.of_app(&entry.app.id), context.now))
                 @if !unfit.is_empty() {
                     details {
-                        summary { "What agents lack" }
+                        summary { "Why no agent fits" }
                         ul {
                             @for unfit in unfit {
                                 @let agent = context.state.agents.get(&unfit.agent).map(AsRef::as_ref);
@@ -364,7 +370,7 @@ fn wait_list(context: &PageContext<'_>, app: &AppId, waits: &[Wait], offered: &[
         ul {
             @for wait in waits {
                 li {
-                    @if wait.app != *app { a href=(app_url(&wait.app)) { (wait.app) } ": " }
+                    @if wait.app != *app { "Waiting for " a href=(app_url(&wait.app)) { (wait.app) } ": " }
                     (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) " "
                     span.quiet {
                         "(" (count(wait.count, "task")) ", for " (age(wait.since, context.now))
@@ -385,8 +391,9 @@ fn wait_list(context: &PageContext<'_>, app: &AppId, waits: &[Wait], offered: &[
 fn deployment(context: &PageContext<'_>, app: &AppId) -> Markup {
     let Some(deployment) = context.state.deployment_of(app) else { return html! {} };
     let mut waits = deployment_waits(context.state, deployment, &context.measured.queue_reports, context.now);
-    // Those of this app are above.
-    waits.retain(|wait| wait.app != *app);
+    // Those of this app are above, and so is that of the dependency that it waits for.
+    let dependency = context.state.app(app).and_then(|entry| context.state.unmet_dependency(entry));
+    waits.retain(|wait| wait.app != *app && dependency.is_none_or(|entry| entry.app.id != wait.app));
     let offered = deployment_actions(context, deployment);
     html! {
         section data-key="deployment" aria-labelledby="deployment" {
@@ -395,7 +402,7 @@ fn deployment(context: &PageContext<'_>, app: &AppId) -> Markup {
                 p { (progress(deployment, context.now)) }
                 div.tools { (buttons(context.principal, &offered)) }
             }
-            @if !waits.is_empty() { p { "It waits for:" } (wait_list(context, app, &waits, &offered)) }
+            @if !waits.is_empty() { (wait_list(context, app, &waits, &offered)) }
         }
     }
 }
@@ -410,19 +417,18 @@ fn deployment_actions(context: &PageContext<'_>, deployment: &Deployment) -> Vec
     let (url, command) = (format!("/v2/deployments/{id}"), format!("clusterctl deployments --cancel {id}"));
     let created = listed(deployment.created_apps());
     let cancel = if created.is_empty() {
-        let effect = format!("Brings back earlier definitions: {}.", changes_back(context, deployment));
+        let effect = format!("Restores the previous definitions: {}.", changes_back(context, deployment));
         Action::new("Cancel and roll back", effect, "DELETE", url, command)
     } else {
         let effect = format!(
-            "Ends the deployment. Its apps stay as they are defined now, since a rollback would delete those that are \
-             new: {created}."
+            "Cancels the deployment and keeps the current definitions. A rollback would delete the new apps: {created}."
         );
         let (url, command) = (format!("{url}?force=true"), format!("{command} --force"));
         Action::new("Cancel and keep the apps", effect, "DELETE", url, command)
     };
     let retry = Action::new(
         "Try again",
-        "Continues the deployment that a failure has stopped.",
+        "Resumes the failed deployment.",
         "POST",
         format!("/v2/deployments/{id}/retry"),
         format!("clusterctl deployments --retry {id}"),
@@ -451,7 +457,7 @@ fn changes_back(context: &PageContext<'_>, deployment: &Deployment) -> String {
 }
 
 /// Names a few apps, and says how many others there are.
-fn listed<'a>(apps: impl Iterator<Item = &'a AppId>) -> String {
+pub(super) fn listed<'a>(apps: impl Iterator<Item = &'a AppId>) -> String {
     let mut apps: Vec<&str> = apps.map(AppId::as_str).collect();
     apps.sort_unstable();
     apps.dedup();
@@ -476,11 +482,10 @@ fn failures(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
     html! {
         @if !entry.failures.is_empty() {
             section data-key="failures" aria-labelledby="failures" {
-                h2 #failures { "Last failures" }
+                h2 #failures { "Recent failures" }
                 @if entry.memory_kills > 0 {
                     p {
-                        (count(entry.memory_kills as usize, "time"))
-                        " a process was killed because its task had used up its memory (" code { "mem" } ")."
+                        (count(entry.memory_kills as usize, "out-of-memory kill")) " (the limit is " code { "mem" } ")."
                     }
                 }
                 ul.failures {
@@ -561,15 +566,14 @@ fn tasks(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
             @let restarts = entry.restarts_after_failures();
             @if restarts > 0 {
                 p {
-                    "Tasks were started again " (count(restarts as usize, "time"))
-                    " since the configuration last changed, after failures."
+                    (count(restarts as usize, "restart")) " after failures since the last configuration change."
                 }
             }
-            @if tasks.is_empty() { p { "It has no tasks." } } @else {
+            @if tasks.is_empty() { p { "No tasks." } } @else {
                 (table(&TASK_COLUMNS, shown.items.iter().map(|task| task_row(context, entry, task, used(task)))))
             }
             @if shown.items.iter().any(|task| task.id.incarnation > 1) {
-                p.quiet { "A task has the short id of the one whose place it takes: \"start 2\" is the second one there." }
+                p.quiet { "A restarted task keeps its short ID: \"start 2\" is its first restart." }
             }
             (shown.links)
             (last_ended(context, entry))
@@ -586,20 +590,20 @@ fn volumes(state: &State, app: &App) -> Markup {
     html! {
         @if !sizes.is_empty() {
             p data-key="volumes" {
-                "Each task has data that stays on its machine, also while the app is suspended: " (sizes.join(", ")) "."
+                "Persistent volumes, kept even while the app is suspended: " (sizes.join(", ")) "."
                 @for (number, id) in agents.iter().take(DATA_AGENTS_SHOWN).enumerate() {
-                    (if number == 0 { " It is on " } else { ", " })
+                    (if number == 0 { " Stored on " } else { ", " })
                     a href=(agent_url(id)) { (agent_hostname(state.agents.get(*id).map(AsRef::as_ref), id)) }
                 }
                 @if agents.len() > DATA_AGENTS_SHOWN { " and others" }
                 @if !agents.is_empty() { "." }
-                " Such an app keeps the CPUs, memory and disk that it was created with."
+                " The app's CPUs, memory and disk are fixed at creation."
             }
         }
         @if !app.shared_volumes.is_empty() {
             @let mounts = app.shared_volumes.iter().map(|volume| format!("{} at {}", volume.name, volume.target));
             p data-key="shared" {
-                "It mounts " a href="/ui/volumes" { "shared volumes" } ": " (mounts.collect::<Vec<_>>().join(", ")) "."
+                "Mounts " a href="/ui/volumes" { "shared volumes" } ": " (mounts.collect::<Vec<_>>().join(", ")) "."
             }
         }
     }
@@ -608,16 +612,17 @@ fn volumes(state: &State, app: &App) -> Markup {
 fn task_row(context: &PageContext<'_>, entry: &AppEntry, task: &Task, used: Option<UsageInfo>) -> TableRow {
     let agent = context.state.agents.get(&task.agent).map(AsRef::as_ref);
     let (reports, conditions) = (&context.measured.queue_reports, &context.measured.conditions);
+    let reason = task_reason(context.state, task).filter(|reason| !matches!(reason, WaitReason::Outdated(_)));
     let state = html! {
         (task_badge(task)) (silence(context, task))
-        @if let Some(reason) = task_reason(context.state, task) { p { (sentence(&reason)) } }
+        @if let Some(reason) = reason { p { (sentence(&reason)) } }
         @if let Some(reason) = stays_because(context.state, task, reports, conditions, context.now) {
-            p { "It has not moved: " (sentence(&reason)) }
+            p { "Not moved: " (sentence(&reason)) }
         }
     };
     let version = html! {
         (age(task.app.version, context.now)) " ago"
-        @if task.is_outdated(&entry.app) { " " (badge("grey", "old")) }
+        @if task.is_outdated(&entry.app) { " " (badge("grey", "outdated")) }
     };
     let cells = vec![
         html! { a href=(task_url(&task.id, None)) { (short_task(&task.id)) } (start_number(&task.id)) },
@@ -644,7 +649,7 @@ pub(super) fn task_badge(task: &Task) -> Markup {
         Condition::Running if task.is_unhealthy() => ("red", "unhealthy"),
         Condition::Running if !task.is_serving() => ("blue", "not ready"),
         Condition::Running => ("green", "running"),
-        Condition::Killing => ("grey", "ending"),
+        Condition::Killing => ("grey", "stopping"),
         Condition::Unreachable | Condition::UnreachableInactive => ("orange", "unreachable"),
     };
     badge(colour, text)
@@ -653,7 +658,7 @@ pub(super) fn task_badge(task: &Task) -> Markup {
 /// Says for how long the agent of a task has not answered, if it does not: what is shown of the task is from before.
 pub(super) fn silence(context: &PageContext<'_>, task: &Task) -> Markup {
     let seconds = context.measured.conditions.silent_seconds(&task.agent);
-    html! { @if let Some(seconds) = seconds { " " (badge("red", "silent")) " its agent, for " (seconds) " s" } }
+    html! { @if let Some(seconds) = seconds { " " (badge("red", "agent unresponsive")) " for " (seconds) " s" } }
 }
 
 fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
@@ -665,7 +670,7 @@ fn versions(context: &PageContext<'_>, entry: &AppEntry) -> Markup {
     let runs_it = |task: &Arc<Task>| task.is_serving() && !task.is_outdated(&entry.app);
     let current = match entry.app.instances == 0 || context.state.tasks_of(id).any(runs_it) {
         true => badge("green", "current"),
-        false => badge("grey", "current, no task serves with it"),
+        false => badge("grey", "current, not ready"),
     };
     let verdicts = context.state.version_verdicts(entry, context.now);
     html! {

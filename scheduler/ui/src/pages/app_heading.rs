@@ -11,11 +11,12 @@ use super::app::{app_actions, shortened};
 use super::apps::{AppHealth, AppSummary};
 use super::containers::kind_badges;
 use super::routes::is_link;
+use super::workloads::is_project;
 use crate::context::PageContext;
 use crate::parts::action::{Action, buttons, menu};
 use crate::parts::elements::badge;
 use crate::parts::heading::{Masthead, tabs};
-use crate::route::{app_url, edit_url, group_url, logs_url};
+use crate::route::{app_url, edit_url, group_url, logs_url, project_url};
 
 /// A tab of an app.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +78,10 @@ pub(super) fn heading(context: &PageContext<'_>, entry: &Arc<AppEntry>, shown: A
         ("Definition", format!("{url}?tab=definition"), AppTab::Definition),
     ];
     Masthead {
-        crumb: html! { a href=(group_url(group)) { "Apps" @if group != "/" { " in " (group) } } },
+        crumb: html! {
+            @if is_project(context.state, group) { a href=(project_url(group)) { "Project " (group.trim_start_matches('/')) } }
+            @else { a href=(group_url(group)) { "Apps" @if group != "/" { " in " (group) } } }
+        },
         name: html! { (id) },
         state: html! {
             (summary.health.badge()) (kind_badges(&entry.app))
@@ -93,7 +97,7 @@ pub(super) fn heading(context: &PageContext<'_>, entry: &Arc<AppEntry>, shown: A
             p.summary {
                 (summary.bar()) " "
                 code { (shortened(&runs(other.unwrap_or(&entry.app)))) }
-                @if other.is_some() { " " (badge("grey", "old")) }
+                @if other.is_some() { " " (badge("grey", "outdated")) }
             }
             (tabs(all.map(|(name, url, tab)| (name, url, tab == shown))))
         },

@@ -18,6 +18,7 @@ use views::request::query_params::QueryParams;
 use super::app::{dependents, has_data, present_waits};
 use super::containers::kind_badges;
 use super::task::owner_link;
+use super::workloads::is_project;
 use crate::context::PageContext;
 use crate::parts::action::Action;
 use crate::parts::elements::TableColumn::{Number, Text};
@@ -27,7 +28,7 @@ use crate::parts::elements::{
 };
 use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
-use crate::route::{app_url, group_url, segment, task_url};
+use crate::route::{app_url, group_url, project_url, segment, task_url};
 
 /// How an app is doing, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +68,7 @@ impl AppHealth {
         Self::Suspended,
     ];
 
+    /// Returns its value in the filter of an address, which stays as it is for bookmarks.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Down => "down",
@@ -82,6 +84,14 @@ impl AppHealth {
         }
     }
 
+    fn label(self) -> &'static str {
+        match self {
+            Self::ChangeFailed => "deploy failed",
+            Self::Changing => "deploying",
+            _ => self.name(),
+        }
+    }
+
     pub(super) fn badge(self) -> Markup {
         let colour = match self {
             Self::Down => "red",
@@ -90,7 +100,7 @@ impl AppHealth {
             Self::Running => "green",
             Self::Completed | Self::Suspended => "grey",
         };
-        badge(colour, self.name())
+        badge(colour, self.label())
     }
 }
 
@@ -149,10 +159,10 @@ impl<'s> AppSummary<'s> {
         let starting = total.saturating_sub(self.serving);
         // Old tasks end only after the new ones serve.
         let more = self.serving.saturating_sub(wanted);
-        let more = if more > 0 { format!(", and {more} more for now") } else { String::new() };
+        let more = if more > 0 { format!(", {more} extra") } else { String::new() };
         let text = match self.health {
             AppHealth::Completed => format!("{} done", count(self.entry.app.instances as usize, "instance")),
-            _ => format!("{} of {wanted} serve{more}", self.serving.min(wanted)),
+            _ => format!("{}/{wanted} ready{more}", self.serving.min(wanted)),
         };
         let parts = [("serving", self.serving as f64), ("starting", starting as f64)];
         html! { (bar(None, wanted as f64, &parts)) span { (text) } }
@@ -161,16 +171,28 @@ impl<'s> AppSummary<'s> {
 
 /// A group as the tree shows it.
 #[derive(Clone, Copy, Debug)]
-struct GroupSummary {
+pub(super) struct GroupSummary {
     apps: usize,
     serving: usize,
     wanted: usize,
     /// The health of its worst app.
-    health: AppHealth,
+    pub health: AppHealth,
 }
 
 impl GroupSummary {
     const EMPTY: Self = Self { apps: 0, serving: 0, wanted: 0, health: AppHealth::Suspended };
+
+    pub fn of(apps: &[AppSummary<'_>]) -> Self {
+        let mut summary = Self::EMPTY;
+        for app in apps {
+            summary.add(app);
+        }
+        summary
+    }
+
+    pub fn readiness(&self) -> String {
+        format!("{}/{} ready", self.serving, self.wanted)
+    }
 
     fn add(&mut self, app: &AppSummary<'_>) {
         self.apps += 1;
@@ -199,6 +221,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             @if group != "/" && context.state.has_group(&group) {
                 (removal(context.state, &group).render(context.principal))
             }
+            @if is_project(context.state, &group) { a.button href=(project_url(&group)) { "Project" } }
             a.button.primary href={ "/ui/new-app" @if group != "/" { "?group=" (group) } } { "New app" }
         }))
         form.filter data-key="filter" action="/ui/apps" data-live {
@@ -209,7 +232,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                     placeholder="id, image, command or label";
             }
             (select(query, "health", "State", &health_options()))
-            (select(query, "sort", "Order", &ORDERS))
+            (select(query, "sort", "Sort", &ORDERS))
             button type="submit" { "Show" }
         }
         section data-key="apps" {
@@ -221,11 +244,11 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             }
             @if rows.is_empty() && tasks.is_empty() && !text.is_empty() {
                 @if group != "/" {
-                    p { a href={ "/ui/apps?q=" (segment(&text)) } { "Look for it in all groups" } }
+                    p { a href={ "/ui/apps?q=" (segment(&text)) } { "Search all groups" } }
                 }
-                p { a href={ "/ui/jobs?q=" (segment(&text)) } { "Look for it among the jobs" } }
-                p { a href={ "/ui/agents?q=" (segment(&text)) } { "Look for it among the agents" } }
-                p { a href={ "/docs/search?q=" (segment(&text)) } { "Search the documentation for it" } }
+                p { a href={ "/ui/jobs?q=" (segment(&text)) } { "Search jobs" } }
+                p { a href={ "/ui/agents?q=" (segment(&text)) } { "Search machines" } }
+                p { a href={ "/docs/search?q=" (segment(&text)) } { "Search the documentation" } }
             }
             @if !rows.is_empty() { (table(&COLUMNS, shown.items.iter().map(|row| table_row(context, row)))) }
         }
@@ -249,19 +272,19 @@ const COLUMNS: [TableColumn; 7] = [
 
 /// The orders of the list, with their names in the query.
 const ORDERS: [(&str, &str); 6] = [
-    ("", "not well first"),
-    ("id", "name"),
-    ("changed", "changed last"),
-    ("restarts", "most restarts"),
-    ("cpus", "most CPUs"),
-    ("mem", "most memory"),
+    ("", "Problems first"),
+    ("id", "Name"),
+    ("changed", "Recently changed"),
+    ("restarts", "Most restarts"),
+    ("cpus", "Most CPUs"),
+    ("mem", "Most memory"),
 ];
 
 /// Number of characters of the short id of a task.
 const SHORT_ID_CHARS: usize = 8;
 
 fn health_options() -> Vec<(&'static str, &'static str)> {
-    let all = AppHealth::ALL.map(|health| (health.name(), health.name()));
+    let all = AppHealth::ALL.map(|health| (health.name(), health.label()));
     [("", "any")].into_iter().chain(all).collect()
 }
 
@@ -285,8 +308,8 @@ fn named_tasks(context: &PageContext<'_>, text: &str) -> Vec<TaskId> {
 
 fn removal(state: &State, group: &str) -> Action {
     Action::removal(
-        "Remove the group",
-        &format!("Ends all tasks of its apps, and deletes everything in it.{}", dependents(state, group)),
+        "Remove group",
+        &format!("Stops all tasks of its apps, and deletes everything in it.{}", dependents(state, group)),
         format!("/v2/groups{group}"),
         "clusterctl remove --group",
         group,
@@ -377,14 +400,17 @@ fn matches(app: &App, text: &str) -> bool {
 
 fn table_row(context: &PageContext<'_>, row: &Row<'_>) -> TableRow {
     match row {
-        Row::Group(id, group) => group_row(id, group),
+        Row::Group(id, group) => group_row(context.state, id, group),
         Row::App(app) => app_row(context, app),
     }
 }
 
-fn group_row(id: &str, group: &GroupSummary) -> TableRow {
-    let text = format!("{} of {} serve", group.serving, group.wanted);
-    let name = html! { a href=(group_url(id)) { (id) "/" } };
+fn group_row(state: &State, id: &str, group: &GroupSummary) -> TableRow {
+    let text = group.readiness();
+    let name = html! {
+        @if is_project(state, id) { a href=(project_url(id)) { (id) "/" } " " (badge("grey", "Compose")) }
+        @else { a href=(group_url(id)) { (id) "/" } }
+    };
     let cells = match group.apps {
         0 => vec![name, html! { "no apps" }],
         apps => vec![
@@ -403,9 +429,7 @@ fn app_row(context: &PageContext<'_>, summary: &AppSummary<'_>) -> TableRow {
     let waits = needs_reason.then(|| present_waits(context, entry));
     let state = html! {
         (summary.health.badge())
-        @if let Some(wait) = waits.iter().flatten().next() {
-            " " (sentence(&wait.reason))
-        }
+        @if let Some(wait) = waits.iter().flatten().next() { p { (sentence(&wait.reason)) } }
     };
     let cells = vec![
         html! { a href=(app_url(&app.id)) { (app.id) } (kind_badges(app)) },

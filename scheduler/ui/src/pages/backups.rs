@@ -116,7 +116,7 @@ fn tools_for(settings: &BackupSettingsInfo) -> Vec<Action> {
             .with(keep("keepWeekly", "Weekly", settings.keep_weekly, "--keep-weekly"))
             .with(keep("keepMonthly", "Monthly", settings.keep_monthly, "--keep-monthly"));
     schedule.command += " --schedule '{schedule}'";
-    let disable = action("Disable", "Stops all backups. Those in the repository stay.", "disable", None);
+    let disable = action("Disable", "Stops all backups. Existing backups are kept.", "disable", None);
     vec![restoration(None), schedule, targeting("Target"), disable]
 }
 

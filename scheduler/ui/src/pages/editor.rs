@@ -56,7 +56,7 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
             let other = if example == CONTAINER { COMMAND } else { CONTAINER };
             let url = format!("/ui/new-app?{}", context.query.with("example", Some(other)));
             others = html! {
-                " Begin with " a href=(url) { "a " (other) } ". " a href="/docs/from-compose" { "From Docker Compose" } "."
+                " Start from " a href=(url) { "a " (other) } ". " a href="/docs/from-compose" { "From Docker Compose" } "."
             };
             let group = context.query.get("group").unwrap_or(context.principal.token_group.as_str());
             let document = new_app(context.state, group, example == CONTAINER);
@@ -120,7 +120,7 @@ pub(super) fn app_page(context: &PageContext<'_>, path: Option<&str>) -> Page {
         command: "clusterctl deploy FILE",
         help: html! {
             "An app, " a href="/docs/pods" { "a pod" } ", an array of them, or " a href="/docs/groups" { "a group" } ", in JSON or YAML. "
-            a href="/docs/apps" { "What an app may say" } "." (others)
+            a href="/docs/apps" { "App reference" } "." (others)
         },
         tabs: ways,
         form,
@@ -147,7 +147,7 @@ pub(super) fn job_page(context: &PageContext<'_>, id: Option<&str>) -> Page {
         edited,
         document,
         command: "clusterctl jobs --save FILE",
-        help: html! { "A job with its schedules, in JSON or YAML. " a href="/docs/fields#job" { "What a job may say" } "." },
+        help: html! { "A job with its schedules, in JSON or YAML. " a href="/docs/fields#job" { "Job reference" } "." },
         tabs: html! {},
         form: None,
     };
@@ -187,12 +187,12 @@ fn short_form(id: &str, editor_url: &str) -> Markup {
         div.fields {
             label.half { "Name" (line("app", id, "/shop/web")) }
             label.half { "Image" (line("image", "", "nginx:1.27")) }
-            label { "Command" (line("cmd", "", "that of the image")) }
+            label { "Command" (line("cmd", "", "the image's default")) }
             label.half { "Port in the container" input type="number" name="port" min="1" max="65535" placeholder="none"; }
             label.half { "Domain" (line("domain", "", "shop.example.com")) }
             label {
                 "Variables"
-                textarea name="variables" rows="3" placeholder="NAME=value, one on each line" autocapitalize="off"
+                textarea name="variables" rows="3" placeholder="NAME=value, one per line" autocapitalize="off"
                     spellcheck="false" {}
             }
             label.third { "CPUs" input type="number" name="cpus" min="0" step="any" value="0.1" required; }
@@ -218,7 +218,7 @@ impl Editor {
     fn page(&self, principal: Viewer<'_>) -> Page {
         let refusal = principal.refusal("PUT", if self.kind == "app" { "/v2/apps" } else { "/v1/jobs" });
         let document = html! {
-            textarea #document name="document" aria-label="Document" spellcheck="false" autocomplete="off" wrap="off"
+            textarea #document name="document" aria-label="Definition" spellcheck="false" autocomplete="off" wrap="off"
                 readonly[refusal.is_some() || self.form.is_some()] {
                 // Browsers drop a line break at the beginning.
                 "\n" (pretty(&self.document))
@@ -227,7 +227,7 @@ impl Editor {
         let content = html! {
             (Masthead { below: self.tabs.clone(), ..Masthead::named(&self.title) })
             @if let Some(reason) = &refusal {
-                p.notice data-key="refused" { "You can neither check nor deploy documents: " (reason) "." }
+                p.notice data-key="refused" { "You cannot validate or deploy definitions: " (reason) "." }
             }
             // The masters refuse the plan, too, and record that. So the script leaves the document alone.
             form.editor.columns data-key="editor" data-own data-editor=[refusal.is_none().then_some(self.kind)]
@@ -236,7 +236,7 @@ impl Editor {
                 div.card {
                     @if let Some(form) = &self.form {
                         (form)
-                        details { summary { "The document that this form writes" } (document) }
+                        details { summary { "Generated definition" } (document) }
                     } @else {
                         (document)
                         p.quiet { (self.help) }
@@ -250,7 +250,7 @@ impl Editor {
                     }
                     p.notice.warning role="status" {}
                     div.plan role="status" aria-live="polite" {}
-                    p.command { "The same: " code { (self.command) } }
+                    p.command { "CLI: " code { (self.command) } }
                 }
             }
         };

@@ -45,7 +45,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             }
         }
         p.quiet.note data-key="more" {
-            "Since this master has started; the latest " (EVENTS_MAX) ". "
+            "The last " (EVENTS_MAX) " events since this master started. "
             code { "clusterctl events" } " prints them as they happen."
         }
     };
@@ -71,7 +71,7 @@ fn event_line(event: &Event) -> Option<Markup> {
         Event::AppRemoved { app: definition } => html! { (definition.id) " was removed" },
         Event::TaskPlaced { task } => html! { (task_link(task)) " was placed" },
         Event::TaskStartable { task } => html! { (task_link(task)) " starts" },
-        Event::TaskKill { task, reason } => html! { (task_link(task)) " is to end " (reason.text()) },
+        Event::TaskKill { task, reason } => html! { (task_link(task)) " is stopping " (reason.text()) },
         Event::TaskChanged { task, message } => html! {
             (task_link(task)) " is " (task_badge(task))
             @if !message.is_empty() { ": " (sentence(message)) }
@@ -84,7 +84,7 @@ fn event_line(event: &Event) -> Option<Markup> {
             None => return None,
         },
         Event::TaskEnded { task, state, message, .. } => html! {
-            (task_link(task)) " has ended: " (format!("{state:?}").to_lowercase())
+            (task_link(task)) " exited: " (format!("{state:?}").to_lowercase())
             @if !message.is_empty() { ", " (sentence(message)) }
         },
         Event::Evicted { eviction } => html! { (owner_link(&eviction.task)) ": " (eviction_line(eviction)) },
@@ -95,15 +95,15 @@ fn event_line(event: &Event) -> Option<Markup> {
         Event::AgentLost { agent } => html! { (agent_link(agent)) " is " (badge("red", "lost")) },
         Event::SchedulingChanged { agent } if agent.presence == Presence::NotLost => {
             let change = match agent.scheduling {
-                Scheduling::Eligible => " gets new tasks again",
+                Scheduling::Eligible => " accepts tasks again",
                 Scheduling::Cordoned => " was cordoned",
-                Scheduling::Draining { .. } => " is to be drained",
+                Scheduling::Draining { .. } => " is draining",
             };
             html! { (agent_link(agent)) (change) }
         }
         Event::TimeSetBack => html! { "The cluster's time was set back" },
         Event::MastersChanged => html! { a href="/ui/masters" { "The masters" } " have changed" },
-        Event::DeploymentStarted { deployment } => html! { (deployment_name(deployment)) " has begun" },
+        Event::DeploymentStarted { deployment } => html! { (deployment_name(deployment)) " started" },
         Event::DeploymentStopped { deployment } => {
             html! { (deployment_name(deployment)) " was " (badge("orange", "stopped")) " by a failure" }
         }

@@ -88,7 +88,7 @@ fn next_run(job: &Job, now: Timestamp) -> Markup {
     html! {
         @match next {
             Some(at) => { (until(at, now)) }
-            None => { "not planned" }
+            None => { "not scheduled" }
         }
     }
 }
@@ -119,7 +119,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
         (heading(context, &entry.job))
         section data-key="schedules" aria-labelledby="schedules" {
             h2 #schedules { "Schedules" }
-            @if entry.job.schedules.is_empty() { p { "It runs only on request." } }
+            @if entry.job.schedules.is_empty() { p { "No schedules. The job runs on demand." } }
             @if let Some(reason) = skip_reason(context.state, entry) {
                 p data-key="skipped" { (badge("grey", &format!("{} skipped", entry.skipped.count))) " " (sentence(&reason)) }
             }
@@ -137,7 +137,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
         }
         section data-key="active" aria-labelledby="active" {
             h2 #active { "Active runs" }
-            @if active.is_empty() { p { "No run is active." } }
+            @if active.is_empty() { p { "No active runs." } }
             ul {
                 @for (number, run) in shown.items.iter().enumerate() {
                     li data-key=(run.info.id) { (active_run(context, &waits, run, number == 0)) }
@@ -146,8 +146,8 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
             (shown.links)
         }
         section data-key="ended" aria-labelledby="ended" {
-            h2 #ended { "Ended runs" }
-            @if entry.ended_runs().is_empty() { p { "No run has ended yet." } }
+            h2 #ended { "Finished runs" }
+            @if entry.ended_runs().is_empty() { p { "No finished runs yet." } }
             ul {
                 @for (number, run) in entry.ended_runs().into_iter().enumerate() {
                     li data-key=(run.info.id) {
@@ -192,7 +192,7 @@ fn job_actions(state: &State, job: &Job) -> (Action, Vec<Action>) {
     let url = format!("/v1/jobs/{}", segment(id));
     let start = Action::new(
         "Run now",
-        "Starts a run, whatever the schedule says.",
+        "Starts a run immediately.",
         "POST",
         format!("{url}/runs"),
         format!("clusterctl jobs --start {id}"),
@@ -228,7 +228,7 @@ fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_ope
     tasks.sort_by_key(|task| (task.condition == Condition::Running, rank(task)));
     let stop = Action::new(
         "Stop",
-        "Ends its tasks. The run is not tried again.",
+        "Stops its tasks. The run is not retried.",
         "POST",
         format!("/v1/jobs/{}/runs/{}/actions/stop", segment(&id.job), id.name()),
         format!("clusterctl stop {id}"),
@@ -245,12 +245,12 @@ fn active_run(context: &PageContext<'_>, waits: &RunWaits<'_>, run: &Run, is_ope
         } @else if run.gang.is_none() {
             @for task in &tasks { (task_item(task)) }
         } @else if !tasks.is_empty() {
-            (running) " of " (count(run.job.instances() as usize, "instance")) " run"
+            (running) "/" (run.job.instances()) " running"
             ul { @for task in tasks.iter().take(TASKS_SHOWN) { li data-key=(task.id) { (task_item(task)) } } }
             @if tasks.len() > TASKS_SHOWN { p { code { "clusterctl runs " (id) } " lists all tasks." } }
         }
         @if let Some(trigger) = &run.info.triggered_by { p { "Triggered by " (trigger) } }
-        @if let Some(reason) = waits.reason(run) { p { "It waits: " (sentence(&reason)) } }
+        @if let Some(reason) = waits.reason(run) { p { "Pending: " (sentence(&reason)) } }
         (standing_note(context.measured.standings.of_run(id), context.now))
         (attempts(context, &run.info, is_open))
         (stop.render(context.principal))

@@ -45,7 +45,7 @@ fn target_fact(target: &AutoscaleTarget) -> Markup {
         div {
             dt { (name) }
             dd {
-                @if let Some(measured) = target.measured { (measured) (unit) } @else { "not known" }
+                @if let Some(measured) = target.measured { (measured) (unit) } @else { "unknown" }
                 ", target " (target.target) (unit)
             }
         }

@@ -38,7 +38,7 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
     let content = html! {
         (heading(context, entry, AppTab::Logs))
         @if let Some(wait) = waits.first() {
-            p.notice.warning data-key="wait" { "No task runs: " (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) }
+            p.notice.warning data-key="wait" { "No running tasks: " (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) }
         }
         @if let Some(failure) = present_failure(entry) {
             // While old tasks go on, the log has nothing of the new ones that have failed.
@@ -49,13 +49,13 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
         p.quiet data-key="sources" {
             (count(tasks, "task")) ". "
             @if tasks > LOG_TASKS_MAX {
-                "The logs of " (LOG_TASKS_MAX) " are here. The others are on the pages of their tasks."
+                "Showing the logs of " (LOG_TASKS_MAX) ". Open any other task to see its log."
             } @else {
                 @if tasks == 0 {
-                    @if ended.0.is_empty() { "None is known that has ended. " }
-                    @else { "The lines are those of the last ones, which have ended. " }
+                    @if ended.0.is_empty() { "No earlier tasks found. " }
+                    @else { "Showing the logs of the last stopped tasks. " }
                 }
-                "New ones are added."
+                "New tasks appear automatically."
             }
         }
         (ended)
@@ -65,7 +65,7 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
     Page::new(format!("Logs of {id}"), format!("app:{id}"), content).loading(&["output.js"])
 }
 
-fn search_link(path: &str) -> Markup {
+pub(super) fn search_link(path: &str) -> Markup {
     html! { p data-key="search" { a href={ "/ui/log-search?path=" (segment(&path)) } { "Search the archive" } " of earlier tasks and releases." } }
 }
 
@@ -88,7 +88,7 @@ pub(super) fn search_page(query: &QueryParams) -> Page {
                 button type="submit" { "Search" }
             }
             p.log-state role="status" {}
-            pre role="log" aria-live="off" tabindex="0" aria-label="Lines that were found" {}
+            pre role="log" aria-live="off" tabindex="0" aria-label="Matching lines" {}
         }
     };
     Page::new("Log archive", "", content).loading(&["output.js"])
@@ -100,7 +100,7 @@ pub(super) fn last_ended(context: &PageContext<'_>, entry: &AppEntry) -> Markup 
     html! {
         @if !ended.is_empty() {
             p.quiet data-key="last-ended" {
-                "Tasks that have ended last, with their logs:"
+                "Recently stopped tasks:"
                 @for end in ended.iter().take(ENDED_SHOWN) {
                     " " a href=(task_url(end.id, Some(end.agent))) { (short_task(end.id)) } (start_number(end.id))
                     " (" (age(end.at, context.now)) " ago)"
@@ -122,10 +122,10 @@ pub(super) fn log_view(query: &QueryParams, containers: &[&str], source: &str, c
                 (select(query, "file", "Output", &outputs.collect::<Vec<_>>()))
                 (select(query, "since", "From", &since))
                 label { input type="checkbox" name="times" checked[query.get("times").is_some()]; " Times" }
-                button type="button" name="save" { "Save these lines" }
+                button type="button" name="save" { "Download" }
             }
             p.cut hidden {}
-            pre role="log" aria-live="off" tabindex="0" aria-label="Lines of the log"
+            pre role="log" aria-live="off" tabindex="0" aria-label="Log lines"
                 data-empty="Logs need JavaScript." {}
             p.log-state role="status" {}
             button.newer type="button" hidden { "New lines below" }
@@ -152,7 +152,7 @@ pub(super) fn output_files(task: &TaskId, agent: &AgentId, containers: &[&str]) 
     let containers = containers.iter().copied().map(Some).chain(containers.is_empty().then_some(None));
     html! {
         p data-key="files" {
-            "Save all of "
+            "Download the full "
             @for container in containers {
                 @for file in LogFile::ALL {
                     @let name = container.into_iter().chain([file.name()]).collect::<Vec<_>>().join("-");

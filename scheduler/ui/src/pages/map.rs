@@ -13,7 +13,6 @@ use state::{Agent, Presence, Task};
 use super::agents::conditions;
 use crate::context::PageContext;
 use crate::parts::elements::{bar, cores, count, empty, legend, memory, select};
-use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::agent_url;
 
@@ -86,7 +85,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         groups.entry(value).or_default().push(agent);
     }
     let content = html! {
-        (Masthead::named("Map"))
+        (super::machines::heading("Map"))
         form.filter data-key="filter" action="/ui/map" data-live {
             input type="hidden" name="group" value=(scale.within);
             (select(query, "by", "Group by", &options))
@@ -110,7 +109,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
             }
         }
         p.quiet.note data-key="help" {
-            "Blocks are as wide as what tasks reserve, and a new task fits into the empty part. The thin bar is what the machine uses."
+            "Blocks show each task's reservation, and the empty part is free capacity. The thin bar shows actual usage."
         }
     };
     Page::new("Map", "agent:", content)
@@ -165,7 +164,7 @@ fn machine(context: &PageContext<'_>, scale: &MapScale<'_>, agent: &Agent) -> Ma
         false => ("CPUs", used.map(|used| used.cpus * 1000.0)),
     };
     let percent = used.map(|used| format!("{:.0} % used", used / capacity.max(1.0) * 100.0));
-    let used_text = format!("{name}: {}", percent.as_deref().unwrap_or("use not known"));
+    let used_text = format!("{name}: {}", percent.as_deref().unwrap_or("usage unknown"));
     html! {
         li data-key=(agent.id) {
             a class=(edge.as_deref().unwrap_or("machine")) href=(agent_url(&agent.id)) {

@@ -7,7 +7,6 @@ use crate::context::PageContext;
 use crate::parts::action::{Action, actions};
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableColumn, TableRow, badge, memory_of_bytes, table};
-use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::segment;
 
@@ -27,7 +26,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let mut masters: Vec<&MasterStatus> = context.masters.unwrap_or_default().iter().collect();
     masters.sort_by_key(|master| master.name());
     let content = html! {
-        (Masthead::named("Masters"))
+        (super::machines::heading("Masters"))
         section data-key="masters" {
             @if context.masters.is_some() {
                 (table(&COLUMNS, masters.into_iter().map(|master| row(context, master))))
@@ -35,7 +34,8 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                 p { "This master does not know the others yet. Try again in a moment." }
             }
         }
-        p.command data-key="backup" { "A backup of the state: " code { "clusterctl backup cluster.gantry" } }
+        p.quiet data-key="index" { "Log index: " (context.state.index) }
+        p.command data-key="backup" { "Back up the cluster state: " code { "clusterctl backup cluster.gantry" } }
     };
     Page::new("Masters", "master:", content)
 }
@@ -44,7 +44,7 @@ fn row(context: &PageContext<'_>, master: &MasterStatus) -> TableRow {
     let info = master.info.as_ref();
     let name = master.name();
     let transfer = Action::new(
-        "Let it lead",
+        "Make leader",
         "Transfers leadership to this master. Clients notice a short pause.",
         "DELETE",
         format!("/v2/leader?to={}", segment(&master.id)),
@@ -52,7 +52,7 @@ fn row(context: &PageContext<'_>, master: &MasterStatus) -> TableRow {
     );
     let removal = Action::new(
         "Remove",
-        "Takes it out of the cluster for good. A majority of the others has to be up.",
+        "Removes this master permanently. A majority of the other masters must be up.",
         "DELETE",
         format!("/v2/masters/{}", segment(&master.id)),
         format!("clusterctl masters remove {name}"),
@@ -65,7 +65,7 @@ fn row(context: &PageContext<'_>, master: &MasterStatus) -> TableRow {
         @match master.reachable {
             Some(true) => { (badge("green", "reachable")) }
             Some(false) => { (badge("red", "unreachable")) }
-            None => { "not known" }
+            None => { "unknown" }
         }
         @if let Some(behind) = master.behind.filter(|behind| *behind > 0) {
             " " (behind) @if behind == 1 { " log entry behind" } @else { " log entries behind" }
@@ -88,7 +88,7 @@ fn row(context: &PageContext<'_>, master: &MasterStatus) -> TableRow {
         }
     };
     let cells = vec![
-        html! { (name) },
+        html! { (context.master_host(&name)) },
         role,
         state,
         disk,

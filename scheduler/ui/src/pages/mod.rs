@@ -14,10 +14,13 @@ mod events;
 mod jobs;
 mod load;
 pub(crate) mod log_view;
+mod machines;
 mod map;
 mod masters;
 mod network;
 pub(crate) mod overview;
+mod project;
+mod protection;
 mod queue;
 mod releases;
 mod routes;
@@ -25,9 +28,11 @@ mod secrets;
 mod shares;
 pub(crate) mod sign_in;
 mod task;
+mod terminal;
 mod timeline;
 mod tokens;
 mod volumes;
+mod workloads;
 
 use std::collections::BTreeSet;
 
@@ -56,6 +61,7 @@ pub fn agents_with_shown_tasks(state: &State, route: &PageRoute, query: &QueryPa
 pub fn render(context: &PageContext<'_>, route: &PageRoute) -> (String, bool) {
     let page = match route {
         PageRoute::Overview => overview::page(context),
+        PageRoute::Project(path) => project::page(context, path),
         PageRoute::Apps => apps::page(context),
         PageRoute::App(id) => app::page(context, id),
         PageRoute::LogSearch => log_view::search_page(context.query),

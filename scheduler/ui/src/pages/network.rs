@@ -13,11 +13,11 @@ use crate::route::segment;
 
 /// Returns the page.
 pub(super) fn page(context: &PageContext<'_>) -> Page {
-    let heading = Masthead::named("Network");
+    let heading = super::machines::heading("Network");
     let content = match context.network {
-        Some(network) if network.enabled => enabled(context, heading, network),
+        Some(network) if network.enabled => enabled(context, &heading, network),
         Some(_) => {
-            let effect = "Sets up the network on every agent that can take part, with an address range that no machine uses.";
+            let effect = "Sets up the network on every agent that supports it, with an address range that no machine uses.";
             let (url, command) = ("/v1/network/enable".to_owned(), "clusterctl network enable".to_owned());
             let enable = Action::new("Enable", effect, "POST", url, command).main();
             html! {
@@ -29,12 +29,12 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
                 }
             }
         }
-        None => html! { (heading) section { p { "Only the leader knows the state of the network." } } },
+        None => html! { (heading) section { p { "Network status is unavailable without the leader." } } },
     };
     Page::new("Network", "app: agent:", content)
 }
 
-fn enabled(context: &PageContext<'_>, heading: Masthead, network: &NetworkStatus) -> Markup {
+fn enabled(context: &PageContext<'_>, heading: &Masthead, network: &NetworkStatus) -> Markup {
     let mut machines: Vec<&NetworkMachineInfo> = network.machines.iter().collect();
     machines.sort_by_key(|machine| (machine.problem.is_none(), machine.ready, &machine.host));
     let shown = list_page(&network.addresses, "/ui/network", context.query);
@@ -46,10 +46,10 @@ fn enabled(context: &PageContext<'_>, heading: Masthead, network: &NetworkStatus
         }
     };
     html! {
-        (Masthead { state, ..heading })
+        (heading)
         section data-key="machines" aria-labelledby="machines" {
-            h2 #machines { "Machines" }
-            @if machines.is_empty() { p { "No agent takes part yet." } } @else {
+            div.row { h2 #machines { "Cluster network" } (state) }
+            @if machines.is_empty() { p { "No agent has joined yet." } } @else {
                 @let columns = [Text("Host"), Text("Subnet"), Text("Tunnel"), Text("State")];
                 (table(&columns, machines.iter().take(ROWS_MAX).map(|machine| machine_row(machine))))
             }

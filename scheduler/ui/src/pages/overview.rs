@@ -1,25 +1,28 @@
-//! The first page: what is not well, by cause and worst first; running deployments; what is reserved and used; who leads.
+//! The first page: what runs, problems by cause and worst first, active deployments, and the machines.
 
 use std::sync::Arc;
 
 use api::ClusterStatus;
-use base::ids::{AgentId, AppId};
+use base::ids::{AgentId, AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::problems::{Problem, ProblemCause, ProblemGroup, ProblemKind, Severity};
-use diagnosis::waits::deployment_waits;
+use diagnosis::waits::{WaitCause, deployment_waits};
 use maud::{Markup, html};
 use state::{Deployment, Presence};
 use views::json::cluster_status::cluster_status;
 
 use super::agents::{drain_deadline, sentence_with_links};
+use super::workloads::{Workload, workload_table};
 use crate::context::{PageContext, StateFreshness};
 use crate::parts::elements::{age, badge, bar, cores, count, empty, memory, sentence};
 use crate::parts::heading::Masthead;
 use crate::parts::layout::Page;
 use crate::route::{app_url, segment};
 
-/// Number of problems and of deployments that are listed. The first page has to stay small.
-const LISTED_MAX: usize = 30;
+/// Numbers of projects and apps, of problems and of deployments that are listed. The first page has to stay below 100 kB.
+const WORKLOADS_MAX: usize = 15;
+const LISTED_MAX: usize = 20;
+const DEPLOYMENTS_MAX: usize = 10;
 /// Number of problems that are in view at first, so that a long list does not hide what follows it.
 const UNFOLDED_MAX: usize = 8;
 /// Number of problems that are listed below their causes: in all, and of one.
@@ -32,47 +35,64 @@ const APPS_NAMED_MAX: usize = 3;
 pub(super) fn page(context: &PageContext<'_>) -> Page {
     let PageContext { state, measured, masters, now, .. } = *context;
     let (status, listed) = cluster_status(state, measured, masters, context.options.exposure, now);
+    let causes = listed.len() + status.causes_left_out;
+    // A long list of apps pushes the problems out of view.
+    let state = html! { @if causes > 0 { a.badge.orange href="#problems" { (count(causes, "problem")) } } };
+    let tools = html! { a.button.primary href="/ui/new-app" { "New app" } };
     let content = html! {
-        (Masthead::named("Overview").with_tools(html! { a.button.primary href="/ui/new-app" { "New app" } }))
-        (counts(context, &status))
-        (problems(context, &status, &listed))
-        div.columns data-key="more" { (deployments(context)) (capacity(context, &status)) }
+        (Masthead { state, tools, ..Masthead::named("Overview") })
+        (workloads(context, &status))
+        section data-key="problems" aria-labelledby="problems" {
+            h2 #problems { "Problems" }
+            @if causes == 0 {
+                p {
+                    @if context.freshness == StateFreshness::Current { span.good { "No problems." } } @else { "None known to this master." }
+                    @if status.deployments == 0 { " " span.quiet { "No active deployments." } }
+                }
+            }
+            (problem_list(context, &listed, status.causes_left_out))
+        }
+        (deployments(context, &GroupId::root(), &listed))
+        (super::machines::summary(context, &status, &capacity(context, &status)))
     };
     Page::new("Overview", "app: job: agent: master:", content)
 }
 
-fn problems(context: &PageContext<'_>, status: &ClusterStatus, listed: &[ProblemGroup]) -> Markup {
-    let left_out = status.causes_left_out + listed.len().saturating_sub(LISTED_MAX);
-    let is_current = context.freshness == StateFreshness::Current;
+fn workloads(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
+    let all = Workload::all(context);
+    let jobs = context.state.jobs.len();
+    html! {
+        section data-key="workloads" aria-labelledby="workloads" {
+            div.row {
+                h2 #workloads { "Projects and apps" }
+                @if jobs > 0 { div.tools { a href="/ui/jobs" { (count(jobs, "job")) } } }
+            }
+            @if !all.is_empty() {
+                (workload_table(context, "", &all[..all.len().min(WORKLOADS_MAX)]))
+            } @else if jobs == 0 {
+                (empty("There are no apps yet", html! {
+                    a href="/docs/from-compose" { "Deploy a Compose file" } ", or " a href="/ui/new-app" { "an image" } "."
+                }))
+            }
+            @if all.len() > WORKLOADS_MAX { p { a href="/ui/apps" { "All " (status.apps) " apps" } } }
+        }
+    }
+}
+
+/// Lists causes with their effects. `unlisted` is the number of further causes.
+pub(super) fn problem_list(context: &PageContext<'_>, listed: &[ProblemGroup], unlisted: usize) -> Markup {
+    let left_out = unlisted + listed.len().saturating_sub(LISTED_MAX);
     let with_effects = listed.iter().take(LISTED_MAX).filter(|group| !group.effects.is_empty()).count();
     let effects_shown = (EFFECTS_MAX / with_effects.max(1)).min(EFFECTS_OF_CAUSE_MAX);
     html! {
-        section data-key="problems" aria-labelledby="problems" {
-            h2 #problems { "Problems" }
-            @if is_current && status.apps == 0 && context.state.jobs.is_empty() {
-                (empty("There are no apps yet", html! {
-                    a href="/ui/new-app" { "Deploy an image" } ", or " a href="/docs/from-compose" { "a Compose file" } "."
-                }))
-            } @else if status.problems.is_empty() {
-                @if is_current {
-                    p.good { "Everything runs as it is defined." }
-                } @else {
-                    p { "This master knows of nothing." }
+        ul.problems { @for group in listed.iter().take(UNFOLDED_MAX) { (cause_item(context, group, effects_shown)) } }
+        @if listed.len() > UNFOLDED_MAX {
+            details {
+                summary { (count(unlisted + listed.len() - UNFOLDED_MAX, "more problem")) }
+                ul.problems {
+                    @for group in listed.iter().take(LISTED_MAX).skip(UNFOLDED_MAX) { (cause_item(context, group, effects_shown)) }
                 }
-            }
-            ul.problems {
-                @for group in listed.iter().take(UNFOLDED_MAX) { (cause_item(context, group, effects_shown)) }
-            }
-            @if listed.len() > UNFOLDED_MAX {
-                details {
-                    summary { (count(status.causes_left_out + listed.len() - UNFOLDED_MAX, "more problem")) }
-                    ul.problems {
-                        @for group in listed.iter().take(LISTED_MAX).skip(UNFOLDED_MAX) { (cause_item(context, group, effects_shown)) }
-                    }
-                    @if left_out > 0 {
-                        p { "And " (count(left_out, "further problem")) ". " code { "clusterctl status" } " lists them." }
-                    }
-                }
+                @if left_out > 0 { p { code { "clusterctl status" } " lists " (left_out) " more." } }
             }
         }
     }
@@ -93,10 +113,14 @@ fn cause_item(context: &PageContext<'_>, group: &ProblemGroup, effects_shown: us
             p { (sentence_with_links(context.state, &cause.reason.to_string(), &cause.reason.commands())) }
             @if let Some(agent) = drained { (drain_deadline(context, agent)) }
             @if !effects.is_empty() {
-                ul.affected aria-label="What it affects" {
+                ul.affected aria-label="Affected" {
                     @for effect in effects.iter().take(effects_shown) {
                         li data-key=(problem_key(effect)) {
-                            (problem_name(effect, effect.severity)) " " span.quiet { (sentence(&effect.reason)) }
+                            (problem_name(effect, effect.severity))
+                            // An app's reason repeats the cause, unless it has advice.
+                            @if effect.reason != cause.reason && (effect.kind != ProblemKind::App || !effect.reason.commands().is_empty()) {
+                                " " span.quiet { (sentence(&effect.reason)) }
+                            }
                         }
                     }
                     @if more > 0 { li.quiet { "and " (more) " more" } }
@@ -152,25 +176,26 @@ fn problem_url(problem: &Problem) -> String {
     }
 }
 
-fn deployments(context: &PageContext<'_>) -> Markup {
-    let running = &context.state.deployments;
+/// Lists the active deployments of a group, without the reasons that the page has among its `problems`.
+pub(super) fn deployments(context: &PageContext<'_>, group: &GroupId, problems: &[ProblemGroup]) -> Markup {
+    let mut active: Vec<_> = context.state.deployments.values().collect();
+    active.retain(|deployment| deployment.actions().any(|action| group.contains(action.app.as_str())));
     html! {
-        section data-key="deployments" aria-labelledby="deployments" {
-            h2 #deployments { "Deployments" }
-            @if running.is_empty() { p.quiet { "None is running." } }
-            ul {
-                @for deployment in running.values().take(LISTED_MAX) { (deployment_item(context, deployment)) }
-            }
-            @if running.len() > LISTED_MAX {
-                p {
-                    "And " (running.len() - LISTED_MAX) " more. " code { "clusterctl deployments" } " lists them."
-                }
+        @if !active.is_empty() {
+            section data-key="deployments" aria-labelledby="deployments" {
+                h2 #deployments { "Deployments" }
+                ul { @for deployment in active.iter().take(DEPLOYMENTS_MAX) { (deployment_item(context, deployment, problems)) } }
+                @if active.len() > DEPLOYMENTS_MAX { p { code { "clusterctl deployments" } " lists all " (active.len()) "." } }
             }
         }
     }
 }
 
-fn deployment_item(context: &PageContext<'_>, deployment: &Arc<Deployment>) -> Markup {
+fn deployment_item(
+    context: &PageContext<'_>,
+    deployment: &Arc<Deployment>,
+    problems: &[ProblemGroup],
+) -> Markup {
     let mut apps: Vec<&AppId> = deployment.actions().map(|action| &action.app).collect();
     apps.sort_unstable();
     apps.dedup();
@@ -180,7 +205,13 @@ fn deployment_item(context: &PageContext<'_>, deployment: &Arc<Deployment>) -> M
             @for app in apps.iter().take(APPS_NAMED_MAX) { a href=(app_url(app)) { (app) } " " }
             @if apps.len() > APPS_NAMED_MAX { "and " (count(apps.len() - APPS_NAMED_MAX, "other app")) " " }
             (progress(deployment, context.now))
-            @if let Some(wait) = waits.first() { p { "Waits: " (sentence(&wait.reason)) } }
+            // An app that waits for its dependency is not the cause.
+            @if let Some(wait) = waits.iter().min_by_key(|wait| wait.cause == WaitCause::Dependency) {
+                p {
+                    "Waiting for " a href=(app_url(&wait.app)) { (wait.app) }
+                    @if problems.iter().all(|listed| listed.cause.name != wait.app.as_str()) { ": " (sentence(&wait.reason)) }
+                }
+            }
         }
     }
 }
@@ -200,43 +231,6 @@ pub(crate) fn progress(deployment: &Deployment, now: Timestamp) -> Markup {
     }
 }
 
-/// Returns the tiles with the numbers of apps, tasks, agents and masters.
-fn counts(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
-    let masters = context.masters.unwrap_or_default();
-    // Only the leader knows which masters are reachable.
-    let is_reach_known = masters.iter().any(|master| master.reachable.is_some());
-    let leader = masters.iter().find(|master| master.leader);
-    let leader = leader.and_then(|master| master.info.as_ref()).map(|info| info.name.as_str());
-    html! {
-        dl.tiles data-key="counts" {
-            div { dt { "Apps" } dd { a href="/ui/apps" { b { (status.apps) } } } }
-            div {
-                dt { "Tasks" }
-                dd {
-                    b { (status.tasks.up) } " of " (status.tasks.total) " run"
-                    @if let Some(silent) = status.tasks_silent { ", " (silent) " unknown" }
-                }
-            }
-            div {
-                dt { "Agents" }
-                dd { a href="/ui/agents" { b { (status.agents.up) } " of " (status.agents.total) " connected" } }
-            }
-            div {
-                dt { "Masters" @if let Some(leader) = leader { ", " (leader) " leads" } }
-                dd {
-                    a href="/ui/masters" {
-                        @match status.masters {
-                            Some(masters) if is_reach_known => { b { (masters.up) } " of " (masters.total) " reachable" }
-                            Some(masters) => { (count(masters.total, "member")) }
-                            None => { "not known" }
-                        }
-                    }
-                }
-            }
-        }
-    }
-}
-
 fn capacity(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
     let not_lost = context.state.agents.values().filter(|agent| agent.presence == Presence::NotLost);
     let reports: Vec<_> = not_lost.map(|agent| context.measured.machine_usage(&agent.id)).collect();
@@ -247,12 +241,11 @@ fn capacity(context: &PageContext<'_>, status: &ClusterStatus) -> Markup {
         .flatten()
         .fold((0.0, 0), |(cpus, mem_bytes), used| (cpus + used.cpus, mem_bytes + used.mem_bytes));
     html! {
-        section data-key="capacity" aria-labelledby="capacity" {
-            h2 #capacity { "Capacity" }
+        div data-key="capacity" {
             (amounts("CPUs", status.cpus.reserved, is_use_known.then_some(cpus), status.cpus.capacity, cores))
             (memory_amounts(status.mem.reserved, is_use_known.then_some(mem_bytes), status.mem.capacity))
             @if is_use_known && missing > 0 {
-                p.quiet { "The use of " (count(missing, "agent")) " is not known yet." }
+                p.quiet { "No usage data yet from " (count(missing, "agent")) "." }
             }
         }
     }
@@ -273,12 +266,21 @@ pub(super) fn amounts(
             div { (bar(None, capacity, &[("reserved", reserved)])) span { (line("reserved", reserved)) } }
             div {
                 @if let Some(used) = used {
-                    (bar(None, capacity, &[("used", used)])) span { (line("used", used)) }
+                    (bar(None, capacity, &[(usage_class(used, capacity), used)])) span { (line("used", used)) }
                 } @else {
-                    span.quiet { "use not known" }
+                    span.quiet { "usage unknown" }
                 }
             }
         }
+    }
+}
+
+/// Returns the colour of a bar, which warns only when little is left.
+fn usage_class(used: f64, capacity: f64) -> &'static str {
+    match used / capacity {
+        0.95.. => "full",
+        0.8.. => "high",
+        _ => "used",
     }
 }
 

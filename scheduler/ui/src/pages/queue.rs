@@ -21,7 +21,7 @@ use crate::route::{app_url, job_url};
 
 /// The columns of the list.
 const COLUMNS: [TableColumn; 5] =
-    [Text("App or job"), Number("Tasks"), Text("Reason"), Text("Since"), Text("Actions")];
+    [Text("App or job"), Number("Tasks"), Text("Reason"), Text("Age"), Text("Actions")];
 
 /// An app or a run that waits.
 enum QueueEntry<'s> {
@@ -58,7 +58,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
     let content = html! {
         (Masthead::named("Queue"))
         section data-key="queue" {
-            @if waiting.is_empty() { (empty("No task waits for an agent.", html! {})) } @else {
+            @if waiting.is_empty() { (empty("No pending tasks.", html! {})) } @else {
                 (table(&COLUMNS, shown.items.iter().map(|entry| row(context, &waits, entry))))
             }
         }
@@ -99,7 +99,7 @@ pub(super) fn retry(context: &PageContext<'_>, entry: &AppEntry) -> Option<Actio
     (is_delayed && context.state.queue_count(id) > 0).then(|| {
         Action::new(
             "Try now",
-            "Ends the launch delay that follows failures.",
+            "Skips the restart back-off.",
             "DELETE",
             format!("/v2/queue{id}/delay"),
             format!("clusterctl queue --retry {id}"),

@@ -1,19 +1,24 @@
 //! The releases and the expiry of a group, as parts of other pages.
 
-use api::{ReleaseList, ReleaseOrigin};
+use api::{GroupReleaseInfo, ReleaseList, ReleaseOrigin};
 use base::ids::GroupId;
 use maud::{Markup, html};
+use state::GroupRelease;
 use views::json::releases::release_list;
 
+use super::app::{listed, shortened};
 use crate::context::PageContext;
 use crate::parts::action::Action;
-use crate::parts::elements::{age, badge, until};
+use crate::parts::elements::TableColumn::Text;
+use crate::parts::elements::{TableRow, age, badge, table, until};
 use crate::route::group_url;
 
 /// Lists what expires in a group, and its releases.
 pub(super) fn of_group(context: &PageContext<'_>, group: &str) -> Markup {
-    let list = GroupId::parse(group).map(|group| release_list(context.state, &group, context.now));
-    let ReleaseList { releases, expiries, .. } = list.unwrap_or_default();
+    let Ok(id) = GroupId::parse(group) else { return html! {} };
+    let ReleaseList { releases, expiries, .. } = release_list(context.state, &id, context.now);
+    let stored = context.state.releases_of_group(&id).iter().rev();
+    let rows = releases.iter().zip(stored).map(|(info, release)| row(context, &id, info, release));
     html! {
         @for expiry in &expiries {
             p data-key={ "expiry:" (expiry.group) } {
@@ -27,20 +32,31 @@ pub(super) fn of_group(context: &PageContext<'_>, group: &str) -> Markup {
         @if !releases.is_empty() {
             section data-key="releases" {
                 h2 { "Releases" }
-                ul.versions {
-                    @for release in &releases {
-                        li data-key=(release.origin.number) {
-                            (age(release.version, context.now)) " ago " span.quiet { (release.changes(group)) } " "
-                            @if release.current { (badge("green", "current")) " " }
-                            @if release.failed { (badge("red", "failed")) }
-                            (origin(&release.origin))
-                            @if !release.current { div.actions { (rollback(group, release.origin.number).render(context.principal)) } }
-                        }
-                    }
-                }
+                (table(&["Release", "Deployed", "Author", "Commit", "Changes", "Actions"].map(Text), rows))
             }
         }
     }
+}
+
+fn row(
+    context: &PageContext<'_>,
+    group: &GroupId,
+    info: &GroupReleaseInfo,
+    release: &GroupRelease,
+) -> TableRow {
+    let cells = vec![
+        html! {
+            "#" (release.number)
+            @if info.current { " " (badge("green", "current")) }
+            @if info.failed { " " (badge("red", "failed")) }
+        },
+        html! { span.quiet { (age(info.version, context.now)) " ago" } },
+        html! { (info.origin.author()) },
+        html! { @if let Some(commit) = info.origin.short_commit() { code { (commit) } } },
+        html! { (release.note.message) p.quiet.note { (shortened(&info.changes(group.as_str()))) } },
+        html! { @if !info.current { (rollback(context, "Roll back to this", group, release)) } },
+    ];
+    TableRow { key: release.number.to_string(), cells }
 }
 
 /// Says who has made a release, from what, and why.
@@ -54,14 +70,21 @@ pub(super) fn origin(release: &ReleaseOrigin) -> Markup {
     }
 }
 
-fn rollback(group: &str, number: u64) -> Action {
-    Action::new(
-        "Roll back to this",
-        format!(
-            "Deploys all apps of release {number} again, and removes those added since. Volumes and secrets stay as they are."
-        ),
-        "POST",
-        format!("/v1/releases{group}?to={number}&force=true"),
-        format!("clusterctl rollback {group} {number}"),
-    )
+/// Returns a button that sends the request of `clusterctl rollback`; nothing if the release was too large to keep.
+pub(super) fn rollback(
+    context: &PageContext<'_>,
+    label: &'static str,
+    group: &GroupId,
+    release: &GroupRelease,
+) -> Markup {
+    let Some((_, removed)) = context.state.return_to(group, release) else { return html! {} };
+    let number = release.number;
+    let removal =
+        if removed.is_empty() { String::new() } else { format!(", and removes {}", listed(removed.iter())) };
+    let effect = format!(
+        "Redeploys release {number}{removal}. Volumes, writable folders and secrets are neither rolled back nor deleted."
+    );
+    let url = format!("/v1/releases{group}?to={number}&force=true");
+    Action::new(label, effect, "POST", url, format!("clusterctl rollback {group} {number}"))
+        .render(context.principal)
 }

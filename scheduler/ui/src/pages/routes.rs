@@ -41,7 +41,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         section data-key="ingresses" aria-labelledby="ingresses" {
             h2 #ingresses { "Ingress machines" }
             @if context.measured.ingresses.is_none() {
-                p { "Only the leader knows them." }
+                p { "Unavailable without the leader." }
             } @else if list.ingresses.is_empty() {
                 p { (sentence("No agent serves routes. Start one with `--ingress`.")) }
             } @else {
@@ -89,7 +89,7 @@ fn begin_maintenance(id: &str) -> Action {
         "clusterctl maintenance {id} on".to_owned(),
     )
     .with(field("/shop", "id", "App or group").with_value(id))
-    .with(field("203.0.113.7,10.0.0.0/8", "allow", "Let through").optional("--allow"))
+    .with(field("203.0.113.7,10.0.0.0/8", "allow", "Allowed addresses").optional("--allow"))
 }
 
 fn end_maintenance(id: &str) -> Action {

@@ -96,7 +96,7 @@ fn row(
     let url = format!("/v1/secrets/{name}");
     let effect = "Tasks get the new value when they next start.";
     let change = Action::new("Change", effect, "PUT", url.clone(), format!("clusterctl secret put {name}"));
-    let effect = "Running tasks keep its value, and new ones that need it do not start.";
+    let effect = "Running tasks keep its value, but new tasks that need the secret cannot start.";
     let removal = Action::removal("Remove", effect, url, "clusterctl secret remove", name, false);
     let cells = vec![
         html! { (name) },

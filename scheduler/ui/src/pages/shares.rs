@@ -146,7 +146,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         section data-key="quotas" {
             @if quotas.is_empty() {
                 (empty("No quotas yet", html! {
-                    "A quota guarantees a group resources, or caps what it holds. "
+                    "A quota guarantees a group resources, or caps its usage. "
                     a href="/docs/priorities#quotas" { "How quotas work" }
                 }))
             } @else {
@@ -197,14 +197,14 @@ fn quota_table(quotas: &[QuotaInfo], capacity: &PartialAmounts, context: Option<
     };
     let colours = [
         ("serving", "in use, guaranteed"),
-        ("reserved", "in use, beyond that"),
+        ("reserved", "in use, above the guarantee"),
         ("spare", "guaranteed, not in use"),
     ];
     html! {
         (table(&columns, quotas.iter().map(row)))
         (legend(colours.map(|(class, meaning)| (class, html! { (meaning) }))))
         p.quiet.note {
-            "A bar ends at the group's maximum, or else at what the cluster has. A group's share is the largest fraction that it "
+            "A bar ends at the group's maximum, or else at the cluster's capacity. A group's share is the largest fraction that it "
             "holds of any resource of the cluster."
         }
     }
@@ -232,7 +232,7 @@ fn quota_actions(context: &PageContext<'_>, quota: &QuotaInfo) -> Vec<Action> {
     let change =
         Action::new("Change", QUOTA_EFFECT, "PATCH", url.clone(), format!("clusterctl quota set {group}"));
     let has_quota = GroupId::parse(group).is_ok_and(|group| context.state.quotas().contains_key(&group));
-    let effect = "The maxima of the groups around it still apply.";
+    let effect = "The limits of its parent groups still apply.";
     let removal = Action::new("Remove", effect, "DELETE", url, format!("clusterctl quota remove {group}"));
     [with_amounts(change, Some(quota))].into_iter().chain(has_quota.then_some(removal)).collect()
 }

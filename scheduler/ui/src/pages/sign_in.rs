@@ -42,7 +42,7 @@ impl SignInPage<'_> {
                                 button.primary { "Sign in" }
                             }
                             p.quiet {
-                                "An administrator creates tokens on the page Tokens, or with "
+                                "An administrator creates tokens on the Tokens page, or with "
                                 code { "clusterctl token create" } "."
                             }
                             @if self.has_token {

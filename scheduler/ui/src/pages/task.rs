@@ -16,6 +16,7 @@ use views::lookup::agent_hostname;
 use super::app::{silence, task_badge};
 use super::containers;
 use super::log_view::{log_view, output_files};
+use super::terminal::{TERMINAL_FILES, terminal};
 use crate::context::PageContext;
 use crate::parts::action::{Action, buttons};
 use crate::parts::charts::CHART_FILES;
@@ -59,12 +60,13 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
         @if let Some(task) = task { (running(context, task)) (containers::section(&task.app, &[task])) }
         @if let Some(end) = &end { (ended(context, end)) }
         @if task.is_none() && end.is_none() {
-            p data-key="forgotten" { "The task has ended. Its log is below, as long as an agent has it." }
+            p data-key="forgotten" { "The task has exited. Its log is shown until the agent deletes it." }
         }
+        (terminal(context, &id, &names))
         (log_view(context.query, &names, &source, &format!("clusterctl logs --follow {id}")))
         @if let Some(agent) = agent {
             (output_files(&id, agent, &names))
-            div data-key="usage" data-own data-load={ "/ui/usage?" (source) } { p.quiet { "The agent is asked." } }
+            div data-key="usage" data-own data-load={ "/ui/usage?" (source) } { p.quiet { "Loading..." } }
         }
         @if task.is_some() { (command_form(context, &id, &names)) }
     };
@@ -73,6 +75,7 @@ pub(super) fn page(context: &PageContext<'_>, id: &str) -> Page {
     Page::new(format!("Task {}", short_task(&id)), topic, content)
         .loading(&["output.js"])
         .loading(&CHART_FILES)
+        .loading(&TERMINAL_FILES)
 }
 
 fn task_end<'s>(context: &PageContext<'s>, id: &TaskId) -> Option<TaskEnd<'s>> {
@@ -144,7 +147,7 @@ fn running(context: &PageContext<'_>, task: &Task) -> Markup {
                 @if !task.host_ports.is_empty() { div { dt { "Host ports" } dd { (port_links(task, agent)) } } }
                 div { dt { "Version" } dd { (task.app.version) } }
                 @if let Some(at) = drain_ends_at(context.state, task) {
-                    div { dt { "Drain of its agent" } dd { "ends it " (until(at, context.now)) } }
+                    div { dt { "Agent drain" } dd { "stops the task " (until(at, context.now)) } }
                 }
                 @if let Some(used) = used {
                     div { dt { "CPUs used" } dd { (cores(used.cpus)) " of " (cores(task.app.cpus)) } }
@@ -183,9 +186,9 @@ fn health_result(result: &HealthReport, now: Timestamp) -> Markup {
         li data-key=(result.check) {
             "Health check " (result.check + 1) ": "
             @if result.alive {
-                (badge("green", "passes"))
+                (badge("green", "passing"))
             } @else {
-                (badge("red", "fails")) ", " (count(result.consecutive_failures as usize, "time")) " in a row"
+                (badge("red", "failing")) ", " (count(result.consecutive_failures as usize, "time")) " in a row"
                 @if let Some(cause) = &result.last_failure_cause { ": " (cause) }
                 @if let Some(at) = result.last_failure { ", last " (age(at, now)) " ago" }
             }
@@ -200,7 +203,7 @@ fn task_actions(task: &Task) -> Vec<Action> {
         let command = format!("clusterctl stop {run}");
         return vec![Action::new(
             "Stop the run",
-            "Ends its tasks; the run is not tried again.",
+            "Stops its tasks. The run is not retried.",
             "POST",
             url,
             command,
@@ -211,10 +214,10 @@ fn task_actions(task: &Task) -> Vec<Action> {
         Action::new(label, effect, "POST", format!("/v2/tasks/delete{query}"), command)
             .with_body(json!({"ids": [id]}))
     };
-    let mut offered = vec![kill("End", "Ends the task. Its app starts a replacement.", "", "")];
+    let mut offered = vec![kill("Kill", "Stops the task. Its app starts a replacement.", "", "")];
     if !task.app.per_agent {
-        let effect = "Ends the task, and its app has one instance less.";
-        offered.push(kill("End and scale down", effect, "?scale=true", " --scale"));
+        let effect = "Stops the task and scales its app down by one.";
+        offered.push(kill("Kill and scale down", effect, "?scale=true", " --scale"));
     }
     offered
 }
@@ -223,7 +226,7 @@ fn ended(context: &PageContext<'_>, end: &TaskEnd<'_>) -> Markup {
     html! {
         section data-key="task" {
             p {
-                (badge("grey", "ended")) " " (age(end.at, context.now)) " ago on "
+                (badge("grey", "exited")) " " (age(end.at, context.now)) " ago on "
                 a href=(agent_url(end.agent)) { (end.host) }
                 @if let Some(code) = end.exit_code { ", exit code " (code) }
                 @if !end.reason.is_empty() { ": " (sentence(end.reason)) }
@@ -252,7 +255,6 @@ fn command_form(context: &PageContext<'_>, id: &TaskId, names: &[&str]) -> Marku
             p.cut hidden {}
             pre role="log" tabindex="0" aria-label="Output of the command" hidden {}
             p role="status" {}
-            p { "For a terminal: " code { "clusterctl exec " (id) " -- sh" } }
         }
     }
 }

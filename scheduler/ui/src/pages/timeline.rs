@@ -5,6 +5,7 @@ use maud::html;
 use views::json::timeline::timeline;
 
 use super::app_heading::{AppTab, heading};
+use super::workloads::{is_project, services};
 use crate::context::PageContext;
 use crate::parts::elements::TableColumn::Text;
 use crate::parts::elements::{TableRow, age, badge, empty, table};
@@ -28,15 +29,19 @@ pub(super) fn page(context: &PageContext<'_>, path: &str) -> Page {
     });
     let (masthead, topics) = match context.state.app_by_path(path.as_str()) {
         Some(entry) => (heading(context, entry, AppTab::Timeline), format!("app:{path}")),
+        None if is_project(context.state, path.as_str()) => {
+            let apps = services(context, path.as_str());
+            (super::project::heading(context, &path, &apps, "Timeline"), format!("app:{path}"))
+        }
         None => (Masthead::named(&title), "app:".to_owned()),
     };
     let content = html! {
         (masthead)
         section data-key="timeline" {
             @if events.is_empty() {
-                (empty("Nothing has happened yet", html! { "Releases, crashes, scaling and problems appear here." }))
+                (empty("No events yet", html! { "Releases, crashes, scaling and problems appear here." }))
             } @else {
-                (table(&["When", "Event", "Of", "Details"].map(Text), rows))
+                (table(&["When", "Event", "Subject", "Details"].map(Text), rows))
             }
         }
     };

@@ -34,13 +34,13 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         (Masthead::named("Tokens").with_tools(creation().render(context.principal)))
         @if !context.options.exposure.requires_tokens {
             p.notice data-key="open" {
-                "This cluster also accepts requests without a token. " code { "clusterctl token require" } " ends that."
+                "This cluster also accepts requests without a token. " code { "clusterctl token require" } " makes tokens mandatory."
             }
         }
         section data-key="tokens" {
             @if tokens.is_empty() {
                 (empty("No access tokens yet", html! {
-                    "Give each person and each script its own. " a href="/docs/access-control" { "Roles and groups" }
+                    "Create a separate token for each user and script. " a href="/docs/access-control" { "Roles and groups" }
                 }))
             } @else {
                 (table(&COLUMNS, shown.items.iter().map(|(name, token)| row(context, name, token))))
@@ -63,9 +63,9 @@ fn creation() -> Action {
     )
     .with(field(FieldInput::Line("ann"), "name", "Name"))
     .with(field(FieldInput::Choice(&ROLES), "role", "Role").with_value("view"))
-    .with(field(FieldInput::Line("all groups"), "group", "Only for the group").optional("--group"))
+    .with(field(FieldInput::Line("all groups"), "group", "Limit to group").optional("--group"))
     .with(
-        field(FieldInput::Line("that of the group"), "unixUser", "Unix user of its jobs")
+        field(FieldInput::Line("the group's default"), "unixUser", "Unix user of its jobs")
             .optional("--unix-user"),
     )
     .with(field(FieldInput::Choice(&LIFETIMES), "seconds", "Expires").optional("--ttl"))
@@ -76,7 +76,7 @@ fn row(context: &PageContext<'_>, name: &str, token: &AccessTokenRecord) -> Tabl
     let is_own = context.principal.token() == Some(name);
     let effect = match is_own {
         true => "You are signed in with this token, and will be signed out.",
-        false => "Requests with this token are refused from now on.",
+        false => "Requests with this token are rejected from now on.",
     };
     let url = format!("/v1/tokens/{}", segment(&name));
     let revocation = Action::removal("Revoke", effect, url, "clusterctl token revoke", name, false);

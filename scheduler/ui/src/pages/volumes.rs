@@ -39,7 +39,7 @@ pub(super) fn page(context: &PageContext<'_>) -> Page {
         section data-key="volumes" {
             @if list.volumes.is_empty() {
                 (empty("No volumes yet", html! {
-                    "A volume keeps data when its task ends. " a href="/docs/volumes" { "How to add one" }
+                    "A volume keeps data when its task stops. " a href="/docs/volumes" { "How to add one" }
                 }))
             } @else {
                 (table(&columns, shown.items.iter().map(|volume| row(context, volume))))
@@ -58,7 +58,7 @@ fn set_aside(context: &PageContext<'_>) -> Markup {
     let rows = copies.iter().take(COPIES_SHOWN).map(|copy| copy_row(context, copy_info(context.state, copy)));
     html! {
         section data-key="copies" {
-            h2 { "Copies that are set aside" }
+            h2 { "Set-aside copies" }
             (table(&columns, rows))
             @if copies.len() > COPIES_SHOWN { p.note { "The command below lists " (copies.len() - COPIES_SHOWN) " more." } }
         }
@@ -159,7 +159,7 @@ pub(super) fn mirror_of(context: &PageContext<'_>, volume: &VolumeInfo) -> Marku
     }
 }
 
-fn mirror_action(volume: &VolumeInfo) -> Option<Action> {
+pub(super) fn mirror_action(volume: &VolumeInfo) -> Option<Action> {
     let action = |label, effect: &str, method, verb: &str, option: &str| {
         let url = format!("/v1/volumes/{}/{verb}", segment(&volume.task_id));
         Action::new(

@@ -154,7 +154,7 @@ impl Action {
             details.action data-key={ (self.method) " " (path) " " (self.label) } {
                 @if let Some(reason) = refusal {
                     summary.button.refused { (self.label) }
-                    p.sheet { "You cannot do this: " (reason) "." }
+                    p.sheet { "Permission denied: " (reason) "." }
                 } @else {
                     summary.button.danger[is_removal].primary[self.is_main] { (self.label) }
                     form.sheet data-method=(self.method) data-url=(self.url) data-command=(self.command)

@@ -167,7 +167,7 @@ pub fn load_charts(load: &AppLoad, now: Timestamp) -> Markup {
             (chart("Tasks", ChartUnit::Count, &[line("tasks", 5, &tasks)], None))
         }
         p.quiet.note.explains {
-            "All tasks together. Solid lines mark deployments and dotted ones scaling: point at one to read it."
+            "All tasks together. Solid lines mark deployments and dotted ones scaling: hover for details."
             @if !has_requests { " Requests, errors and latency are measured for apps with " a href="/docs/load-balancing" { "routes" } "." }
         }
     }
@@ -187,8 +187,8 @@ pub fn usage_charts(
     };
     let Some(first) = histories.iter().flat_map(|history| &history.samples).map(|one| slot(one.at)).min()
     else {
-        let help = html! { "The first point of a task comes half a minute after it has started." };
-        return html! { div.card { (empty("Nothing was measured in the last hour", help)) } };
+        let help = html! { "Data appears 30 seconds after a task starts." };
+        return html! { div.card { (empty("No data in the last hour", help)) } };
     };
     let times: Vec<u64> = (first..=slot(now)).map(|slot| slot * SAMPLE_MILLIS / 1000).collect();
     let frame = ChartFrame { times: &times, marks: Vec::new(), now };
@@ -215,7 +215,7 @@ pub fn usage_charts(
             (chart("Memory per task", ChartUnit::Bytes, limits.mem_bytes, |one| one.highest.mem_bytes as f64))
         }
         p.quiet.note.explains {
-            "Tasks show the last hour. Each point is the highest use in half a minute. If a task ran out of memory within seconds, that may be missing."
+            "Tasks show the last hour. Each point is the peak within 30 seconds. If a task ran out of memory within seconds, that may be missing."
             @if left_out > 0 { " Not drawn: " (count(left_out, "further task")) "." }
         }
     }
@@ -257,6 +257,6 @@ mod tests {
             html.0.contains("at most 1 of 1 reserved") && html.0.contains("at most 1 MiB of 64 MiB reserved")
         );
         assert_eq!([0.0, 0.004, 0.25].map(|cpus| ChartUnit::Cores.format(cpus)), ["0", "0.01", "0.25"]);
-        assert!(usage_charts(&[], limits, 0, Timestamp::default()).0.contains("Nothing was measured"));
+        assert!(usage_charts(&[], limits, 0, Timestamp::default()).0.contains("No data"));
     }
 }

@@ -32,10 +32,7 @@ const NAVIGATION: [(&str, &[NavigationLink]); 4] = [
         ("/ui/accounting", "Usage", "M2 14h12M4 11V7M8 11V2M12 11V5"),
     ]),
     ("Cluster", &[
-        ("/ui/agents", "Agents", "M2 2h12v5H2zM2 9h12v5H2z"),
-        ("/ui/map", "Map", "M2 2h12v12H2zM7 2v12M7 7h7M2 10h5"),
-        ("/ui/network", "Network", "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3"),
-        ("/ui/masters", "Masters", "M3 13L2 4l4 3 2-4 2 4 4-3-1 9z"),
+        ("/ui/agents", "Machines", "M2 2h12v5H2zM2 9h12v5H2z"),
         ("/ui/alerts", "Alerts", "M2 12h12l-2-3V6a4 4 0 0 0-8 0v3zM7 14h2"),
         ("/ui/tokens", "Tokens", "M2 11a3 3 0 1 0 6 0 3 3 0 1 0-6 0M7 9l6-7M11 5l2 2"),
     ]),
@@ -47,13 +44,14 @@ fn section(route: &PageRoute) -> PageRoute {
     match route {
         PageRoute::Task(id) if id.parse::<TaskId>().is_ok_and(|id| id.run().is_some()) => PageRoute::Jobs,
         PageRoute::App(_)
+        | PageRoute::Project(_)
         | PageRoute::Timeline(_)
         | PageRoute::Logs(_)
         | PageRoute::LogSearch
         | PageRoute::Task(_)
         | PageRoute::EditApp(_) => PageRoute::Apps,
         PageRoute::Job(_) | PageRoute::EditJob(_) => PageRoute::Jobs,
-        PageRoute::Agent(_) => PageRoute::Agents,
+        PageRoute::Agent(_) | PageRoute::Masters | PageRoute::Map | PageRoute::Network => PageRoute::Agents,
         other => other.clone(),
     }
 }
@@ -114,7 +112,7 @@ pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -
                 }
             }
             body {
-                a.skip href="#main" { "Skip to the content" }
+                a.skip href="#main" { "Skip to content" }
                 header {
                     (identity(context.options.label))
                     form role="search" action="/ui/apps" {
@@ -139,10 +137,12 @@ pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -
                     (copy_freshness(context))
                 }
                 footer {
-                    "Log index " span #index { (context.state.index) } ". Masters: "
+                    // The script asks for the changes after this index.
+                    span #index hidden { (context.state.index) }
+                    "Masters: "
                     // The scheme is that of this page.
                     @for master in masters {
-                        a href={ "//" (master.info.http) "/ui" } { (master.info.name) } " "
+                        a href={ "//" (master.info.http) "/ui" } { (context.master_host(&master.info.name)) } " "
                     }
                 }
             }
@@ -155,22 +155,21 @@ pub(crate) fn frame(context: &PageContext<'_>, route: &PageRoute, page: &Page) -
 fn warning(context: &PageContext<'_>) -> Markup {
     let reason = match context.freshness {
         StateFreshness::Current => return html! {},
-        StateFreshness::Behind(1) => "It lacks 1 entry of the log.".to_owned(),
-        StateFreshness::Behind(entries) => format!("It lacks {entries} entries of the log."),
+        StateFreshness::Behind(1) => "It is 1 log entry behind.".to_owned(),
+        StateFreshness::Behind(entries) => format!("It is {entries} log entries behind."),
         StateFreshness::Unknown => {
-            "The leader was not asked or did not answer, so it is not known what tasks use and why they wait."
+            "The leader was not queried or did not respond, so usage and pending reasons are unavailable."
                 .to_owned()
         }
         StateFreshness::OlderLeader => {
-            "The leader runs an older release, so it is not known here what tasks use and why they wait. Pages show \
-             that once the leader is upgraded."
+            "The leader runs an older release, so usage and pending reasons are unavailable until it is upgraded."
                 .to_owned()
         }
-        StateFreshness::Leaderless => "No leader is known, so nothing can be changed now.".to_owned(),
+        StateFreshness::Leaderless => "No leader is known, so the cluster is read-only.".to_owned(),
     };
     html! {
         p.notice.warning data-key="source" {
-            "The latest change that master " (context.options.name) " knows was "
+            "Master " (context.master_host(context.options.name)) " last saw a change "
             (age(context.state.now, context.now)) " ago. " (reason)
         }
     }
@@ -181,7 +180,7 @@ fn copy_freshness(context: &PageContext<'_>) -> Markup {
     let at = if context.freshness == StateFreshness::Current { context.now } else { context.state.now };
     html! {
         p.quiet data-key="age" {
-            "This page shows what master " (context.options.name) " knew " (age(at, context.now)) " ago."
+            "Updated " (age(at, context.now)) " ago by master " (context.master_host(context.options.name)) "."
         }
     }
 }
@@ -214,7 +213,7 @@ impl Page {
     pub(crate) fn refused(title: &str, reason: &str) -> Self {
         let content = html! {
             (Masthead::named(title))
-            section data-key="refused" { (empty("You cannot see this page", html! { "Reason: " (reason) "." })) }
+            section data-key="refused" { (empty("Permission denied", html! { "Reason: " (reason) "." })) }
         };
         Self::new(title, "", content)
     }

@@ -7,3 +7,4 @@ pub(crate) mod elements;
 pub(crate) mod heading;
 pub(crate) mod layout;
 pub(crate) mod short_document;
+mod vendored;

@@ -68,13 +68,13 @@ fn an_app_that_crashes_again_and_again_says_what_to_do_between_the_starts_and_wh
     change_entry(&mut state, "/web", |entry| {
         entry.failures = [70_000, 80_000, 90_000].map(|at| failure(&task, &web, at)).into();
     });
-    let advice = "</strong>fix the app, whose last failures are listed here";
+    let advice = "</strong>fix the app (see its recent failures)";
     let html = page(&state, "/ui/app/web");
     assert!(html.contains("the last task failed on a: exit 1") && html.contains(advice), "{html}");
     state.remove_task(&task);
     change_entry(&mut state, "/web", |entry| entry.delay = Some(delay));
     let html = page(&state, "/ui/app/web");
-    assert!(html.contains("the next launch is delayed") && html.contains(advice), "{html}");
+    assert!(html.contains("restart back-off") && html.contains(advice), "{html}");
     assert!(
         position(&html, ">Try now<") < position(&html, ">Edit<"),
         "the row ends at the right edge: {html}"
@@ -114,8 +114,8 @@ fn a_return_to_an_earlier_version_says_that_the_present_strategy_may_leave_no_ta
         entry.versions.push(current);
     });
     let html = page(&state, "/ui/app/web?tab=versions");
-    let text = "stays 1. The upgradeStrategy gets the smaller capacities of both versions. For a while there may be no task \
-                that serves.";
+    let text =
+        "stays 1. The upgradeStrategy gets the smaller capacities of both versions. This may cause downtime.";
     assert!(html.contains(text), "{text} is missing in {html}");
 }
 
@@ -124,7 +124,7 @@ fn the_log_of_an_app_that_has_never_run_says_why() {
     let mut state = cluster(&[]);
     add_app(&mut state, app("/web", json!({})));
     let html = page(&state, "/ui/logs/web");
-    assert!(html.contains("No task runs: no agent is connected"), "{html}");
+    assert!(html.contains("No running tasks: no agent is connected"), "{html}");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn the_question_before_a_drain_says_how_many_reasons_it_leaves_out() {
         add_task(&mut state, &definition, &AgentId::new("a"), &[]);
     }
     let html = page(&state, "/ui/agent/a?check=drain");
-    assert!(html.contains("/app-2, since ") && html.contains("; and 2 more."), "{html}");
+    assert!(html.contains("/app-2, because ") && html.contains("; and 2 more."), "{html}");
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn a_failed_job_shows_the_last_lines_of_its_latest_run() {
 fn instances_of_a_job_with_roles_are_shown_by_their_names() {
     let state = with_places();
     let html = page(&state, "/ui/job/train");
-    assert!(html.contains("0 of 3 instances run"), "{html}");
+    assert!(html.contains("0/3 running"), "{html}");
     let task = state.tasks.keys().next().unwrap();
     let of_task = page(&state, &format!("/ui/task/{task}"));
     assert!(of_task.contains("<a href=\"/ui/jobs\" aria-current=\"page\">"), "{of_task}");
@@ -103,7 +103,7 @@ fn a_job_that_waits_for_no_time_and_never_ran_says_so() {
         let html = page(&state, "/ui/job/report");
         assert_eq!(html.contains(", next 1970-01-01 03:00, <time"), has_next, "{html}");
         assert!(
-            html.contains("<p>No run is active.</p>") && html.contains("<p>No run has ended yet.</p>"),
+            html.contains("<p>No active runs.</p>") && html.contains("<p>No finished runs yet.</p>"),
             "{html}"
         );
     }
@@ -112,10 +112,10 @@ fn a_job_that_waits_for_no_time_and_never_ran_says_so() {
 #[test]
 fn a_run_that_does_not_go_on_says_why() {
     let mut state = with_places();
-    assert!(!page(&state, "/ui/job/train").contains("It waits: "));
+    assert!(!page(&state, "/ui/job/train").contains("Pending: "));
     let agent = state.tasks.values().next().unwrap().agent.clone();
     assert!(page(&state, &route::agent_url(&agent)).contains("<a href=\"/ui/job/train\">job train</a>"));
     state.agents.get_mut(&agent).map(Arc::make_mut).unwrap().presence = Presence::Lost;
     let html = page(&state, "/ui/job/train");
-    assert!(html.contains("It waits: agent ") && html.contains(" is lost, with "), "{html}");
+    assert!(html.contains("Pending: agent ") && html.contains(" is lost, with "), "{html}");
 }

@@ -37,7 +37,7 @@ fn an_autoscaled_app_shows_its_targets_and_can_be_suspended_but_not_scaled() {
     let document = json!({"id": "/web", "cmd": "serve", "autoscale": {"min": 2, "max": 5, "cpuPercent": 70}});
     add_app(&mut state, spec::app::create(&document, &Features::default()).unwrap());
     let html = page(&state, "/ui/app/web");
-    for part in ["between 2 and 5", "not known, target 70 %", ">Suspend<"] {
+    for part in ["between 2 and 5", "unknown, target 70 %", ">Suspend<"] {
         position(&html, part);
     }
     assert!(!html.contains(">Scale<"), "{html}");

@@ -128,7 +128,7 @@ fn the_search_finds_tasks_by_their_short_ids_and_leads_to_agents() {
     let link = format!("<a href=\"/ui/task/{task}\">Task 00000000</a> of <a href=\"/ui/app/shop/web\">");
     for text in ["00000000", &task.to_string()] {
         let html = page(&state, &format!("/ui/apps?q={text}"));
-        assert!(html.contains(&link) && !html.contains("Look for it"), "{html}");
+        assert!(html.contains(&link) && !html.contains("Search jobs"), "{html}");
     }
     let (task, message) = (state.remove_task(&task).unwrap(), String::new());
     let ended = Event::TaskEnded { task, state: TaskState::Killed, message, at: Timestamp::default() };
@@ -144,11 +144,11 @@ fn editors_tell_clients_who_may_only_look_that_they_cannot_deploy() {
     let viewer = Principal { role: AccessRole::View, ..Principal::local() };
     for address in ["/ui/new-app", "/ui/new-job"] {
         let reason =
-            "nor deploy documents: your access token has the role view, and this needs the role deploy";
+            "or deploy definitions: your access token has the role view, and this needs the role deploy";
         let html = page_for(&viewer, &State::default(), Vec::new(), address);
         assert!(html.contains(reason) && !html.contains("data-editor"), "{address}: {html}");
         let html = page(&State::default(), address);
-        assert!(!html.contains("nor deploy documents") && html.contains("data-editor"), "{address}: {html}");
+        assert!(!html.contains("or deploy definitions") && html.contains("data-editor"), "{address}: {html}");
     }
 }
 

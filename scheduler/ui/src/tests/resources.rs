@@ -38,8 +38,7 @@ fn secrets_and_tokens_are_listed_only_for_those_who_may_list_them() {
         (AccessRole::Admin, "/", true, true),
     ] {
         let client = Principal { role, token_group: GroupId::parse(group).unwrap(), ..Principal::local() };
-        let sees =
-            |address| !page_for(&client, &state, Vec::new(), address).contains("You cannot see this page");
+        let sees = |address| !page_for(&client, &state, Vec::new(), address).contains("Permission denied");
         assert_eq!(
             (sees("/ui/secrets"), sees("/ui/tokens")),
             (sees_secrets, sees_tokens),

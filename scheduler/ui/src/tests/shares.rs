@@ -92,7 +92,7 @@ fn the_page_of_an_app_and_the_events_name_what_displaced_its_tasks() {
     let html = page(&state, "/ui/app/low");
     let hidden = position(&html, "was evicted for work of another group");
     assert!(hidden < position(&html, "was evicted for /urgent"), "the newest comes first: {html}");
-    assert!(!html.contains("Last failures"), "{html}");
+    assert!(!html.contains("Recent failures"), "{html}");
     let html = page_after(&state, vec![Event::Evicted { eviction: older }], "/ui/events?q=evicted");
     assert!(html.contains("was evicted for /urgent") && html.contains("href=\"/ui/app/low\""), "{html}");
 }

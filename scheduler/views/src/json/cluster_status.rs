@@ -34,6 +34,31 @@ pub struct Exposure {
     pub requires_tls: bool,
 }
 
+/// Returns every problem of the cluster, worst first.
+pub fn all_problems(
+    state: &State,
+    measured: &MeasuredAgents,
+    masters: Option<&[MasterStatus]>,
+    exposure: Exposure,
+    now: Timestamp,
+) -> Vec<Problem> {
+    problems(ClusterView {
+        state,
+        reports: &measured.queue_reports,
+        waiting_runs: &measured.waiting_runs,
+        agents: &measured.conditions,
+        ingresses: measured.ingresses.as_ref(),
+        set_aside: &measured.set_aside,
+        host_addresses: &measured.host_addresses,
+        blocked_transfers: &measured.blocked_transfers,
+        masters: masters.unwrap_or_default(),
+        is_public: exposure.is_public,
+        requires_tokens: exposure.requires_tokens,
+        requires_tls: exposure.requires_tls,
+        now,
+    })
+}
+
 /// Builds the status of the cluster as of `now`. Also returns the causes that it lists, with what only pages show of them.
 pub fn cluster_status(
     state: &State,
@@ -56,21 +81,7 @@ pub fn cluster_status(
     let running = state.condition_counts.count(Condition::Running) as usize;
     let silent = SilentTasks::of(state, &measured.conditions).running;
     let members = masters.map(|masters| masters.iter().filter(|one| one.role != MasterRole::Outside));
-    let mut problems = problems(ClusterView {
-        state,
-        reports: &measured.queue_reports,
-        waiting_runs: &measured.waiting_runs,
-        agents: &measured.conditions,
-        ingresses: measured.ingresses.as_ref(),
-        set_aside: &measured.set_aside,
-        host_addresses: &measured.host_addresses,
-        blocked_transfers: &measured.blocked_transfers,
-        masters: masters.unwrap_or_default(),
-        is_public: exposure.is_public,
-        requires_tokens: exposure.requires_tokens,
-        requires_tls: exposure.requires_tls,
-        now,
-    });
+    let mut problems = all_problems(state, measured, masters, exposure, now);
     let left_out = problems.len().saturating_sub(PROBLEMS_MAX);
     let (mut groups, causes_left_out) = group_by_cause(state, &problems, PROBLEMS_MAX);
     problems.truncate(PROBLEMS_MAX);

@@ -53,7 +53,18 @@ pub fn routes_of_app(
     measured: &MeasuredAgents,
     now: Timestamp,
 ) -> Vec<RouteInfo> {
-    route_infos(state, state.routes_of(app, scope(measured)), measured, now)
+    routes_of_apps(state, [app], measured, now)
+}
+
+/// Returns the routes of several apps. The certificates of the cluster are gathered only once.
+pub fn routes_of_apps<'a>(
+    state: &State,
+    apps: impl IntoIterator<Item = &'a AppId>,
+    measured: &MeasuredAgents,
+    now: Timestamp,
+) -> Vec<RouteInfo> {
+    let routes = apps.into_iter().flat_map(|app| state.routes_of(app, scope(measured)));
+    route_infos(state, routes.collect(), measured, now)
 }
 
 /// Returns the ACME settings.

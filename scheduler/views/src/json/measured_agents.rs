@@ -68,9 +68,21 @@ pub struct MeasuredAgents {
     /// What the autoscaler has found for each app with `autoscale`.
     #[serde(default)]
     pub autoscaling: Arc<BTreeMap<AppId, ScaleFinding>>,
+    /// The latest traffic of the apps that the client may see; only for the pages that show it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub traffic: BTreeMap<AppId, RequestRate>,
     /// Days left of certificates, by key. Pages do not show them.
     #[serde(skip)]
     pub certificates: BTreeMap<KeyId, u64>,
+}
+
+/// The traffic of an app through all ingresses.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct RequestRate {
+    /// Requests a second.
+    pub requests: f32,
+    /// Errors a second.
+    pub errors: f32,
 }
 
 impl MeasuredAgents {
@@ -110,6 +122,7 @@ impl MeasuredAgents {
             serves_localhost: self.serves_localhost,
             host_addresses: Arc::new(host_addresses::visible(&self.host_addresses, state)),
             volumes: self.volumes.clone(),
+            traffic: self.traffic.clone(),
             set_aside: self.set_aside.clone(),
             blocked_transfers: self.blocked_transfers.clone(),
             certificates: BTreeMap::new(),

@@ -12,6 +12,11 @@ pub fn origin_of(state: &State, app: &App) -> Option<ReleaseOrigin> {
     releases.iter().find(|release| release.version == app.version).map(|release| origin(release))
 }
 
+/// Returns the time and the origin of the latest release of a group.
+pub fn last_release(state: &State, group: &GroupId) -> Option<(Timestamp, ReleaseOrigin)> {
+    state.releases_of_group(group).last().map(|release| (release.version, origin(release)))
+}
+
 pub(super) fn origin(release: &GroupRelease) -> ReleaseOrigin {
     let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     ReleaseOrigin {
