@@ -27,7 +27,13 @@ const DOCUMENTS: [&str; 6] =
 
 /// The directory with the packages of npm that the web UI has built in, and their names, versions and licences.
 const VENDOR: &str = "scheduler/ui/vendor";
-const VENDORED: [(&str, &str, &str); 1] = [("uplot", "1.6.32", "MIT")];
+const VENDORED: [(&str, &str, &str); 3] =
+    [("uplot", "1.6.32", "MIT"), ("@xterm/xterm", "6.0.0", "MIT"), ("@xterm/addon-fit", "0.11.0", "MIT")];
+
+/// Returns a package's name as `npm pack` writes it in file names.
+fn packed_name(name: &str) -> String {
+    name.trim_start_matches('@').replace('/', "-")
+}
 
 /// Options of `cargo xtask release`.
 #[derive(clap::Args)]
@@ -156,7 +162,8 @@ fn components(metadata: &Value, version: &str) -> Value {
             json!({"type": "library", "name": name, "version": version, "purl": purl, "licenses": licenses})
         })
         .chain(VENDORED.map(|(name, version, license)| {
-            let (purl, licenses) = (format!("pkg:npm/{name}@{version}"), json!([{"expression": license}]));
+            let purl = format!("pkg:npm/{}@{version}", name.replace('@', "%40"));
+            let licenses = json!([{"expression": license}]);
             json!({"type": "library", "name": name, "version": version, "purl": purl, "licenses": licenses})
         }))
         .collect();
@@ -208,7 +215,7 @@ fn build_package(program: &Path, out: &Path, version: &str, machine: &str) -> an
         copy(&cargo::root().join("docs").join(name), &tree.join("usr/share/doc/gantry").join(name), 0o644)?;
     }
     copy(&cargo::root().join("LICENSE"), &tree.join("usr/share/doc/gantry/copyright"), 0o644)?;
-    for license in VENDORED.map(|(name, ..)| format!("{name}-LICENSE")) {
+    for license in VENDORED.map(|(name, ..)| format!("{}-LICENSE", packed_name(name))) {
         copy(
             &cargo::root().join(VENDOR).join(&license),
             &tree.join("usr/share/doc/gantry").join(&license),
@@ -350,8 +357,10 @@ mod tests {
         let files = fs::read_dir(cargo::root().join(VENDOR)).unwrap();
         let files: BTreeSet<String> =
             files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
-        let listed =
-            VENDORED.map(|(name, version, _)| [format!("{name}-{version}.tgz"), format!("{name}-LICENSE")]);
+        let listed = VENDORED.map(|(name, version, _)| {
+            let name = packed_name(name);
+            [format!("{name}-{version}.tgz"), format!("{name}-LICENSE")]
+        });
         assert_eq!(files, listed.into_iter().flatten().collect());
     }
 
@@ -371,7 +380,8 @@ mod tests {
         let listed = components(&metadata, "1.0.0");
         let names: Vec<&str> =
             listed["components"].as_array().unwrap().iter().filter_map(|one| one["name"].as_str()).collect();
-        assert_eq!(names, [PROGRAM, "deep", "used", "uplot"]);
+        assert_eq!(names, [PROGRAM, "deep", "used", "uplot", "@xterm/xterm", "@xterm/addon-fit"]);
+        assert_eq!(listed["components"][4]["purl"], "pkg:npm/%40xterm/xterm@6.0.0");
         assert_eq!(listed["components"][1]["purl"], "pkg:cargo/deep@1.0.0");
     }
 }
