@@ -26,6 +26,8 @@ pub struct SiteFile {
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 const HTML: &str = "text/html; charset=utf-8";
+/// The web UI's files. Masters serve them under any version, and let browsers cache only the one with their fingerprint.
+const UI_ASSETS: &str = "/ui/assets/current";
 
 /// Returns the file at a path below `/docs`. `apps` is the page of `docs/apps.md`, and `apps.md` its source. `query` is the text
 /// that the page `search` searches for.
@@ -102,16 +104,18 @@ fn frame(name: &str, query: &str, page: &RenderedPage) -> String {
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n<title>{title} - Gantry</title>\n\
+         <link rel=\"icon\" href=\"{UI_ASSETS}/icon.svg\">\n<link rel=\"stylesheet\" href=\"{UI_ASSETS}/ui.css\">\n\
          <link rel=\"stylesheet\" href=\"/docs/site.css\">\n\
          <script src=\"/docs/site.js\" defer></script>\n{script}</head>\n<body>\n\
-         <a class=\"skip\" href=\"#text\">Skip to the text</a>\n\
-         <header><a href=\"/docs\"><strong>Gantry</strong> {version}</a> <a class=\"menu\" href=\"#contents\">Contents</a> \
-         <a href=\"/ui\">Cluster</a>\n\
+         <a class=\"skip\" href=\"#text\">Skip to the content</a>\n\
+         <header><div class=\"identity\"><a class=\"brand\" href=\"/ui\">\
+         <img src=\"{UI_ASSETS}/icon.svg\" alt=\"\" width=\"20\" height=\"20\">Gantry</a>\
+         <span class=\"cluster label-grey\">{version}</span></div>\n\
          <form role=\"search\" action=\"/docs/search\"><input type=\"search\" name=\"q\" value=\"{query}\" \
-         maxlength=\"{length}\" required placeholder=\"Search the documentation\" aria-label=\"Search the documentation\">\
-         <button>Search</button></form></header>\n\
-         <main id=\"text\">\n{html}</main>\n\
-         <nav id=\"contents\" aria-label=\"Contents\">\n{contents}</nav>\n{about_page}</body>\n</html>\n",
+         maxlength=\"{length}\" required placeholder=\"Search the docs\" aria-label=\"Search the documentation\"></form>\n\
+         <nav id=\"contents\" aria-label=\"Contents\">\n<a href=\"/ui\">Back to the cluster</a>\n\
+         <a href=\"/docs\">Contents</a>\n{contents}</nav></header>\n\
+         <main id=\"text\">\n{html}</main>\n{about_page}</body>\n</html>\n",
         title = escape(&page.title),
         version = env!("CARGO_PKG_VERSION"),
         query = escape(query),

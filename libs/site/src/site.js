@@ -21,6 +21,10 @@ function nameCells() {
   }
 }
 
+// The contents are longer than the window. `scrollIntoView` would also move the place where the Tab key starts.
+const contents = document.getElementById("contents");
+contents.scrollTop = (contents.querySelector("[aria-current]")?.offsetTop ?? 0) - innerHeight / 2;
+
 nameCells();
 updateTabStops();
 addEventListener("resize", updateTabStops);
