@@ -31,7 +31,7 @@ export async function rollBackProject() {
   await release('blog', [printing('/blog/web', 'serving')], { user: 'ann', commit: 'a1b2c3d' });
   await release('blog', [printing('/blog/mail', 'sending')], { user: 'bob', commit: 'e4f5a6b', release: MARKUP });
   await page.goto('/ui');
-  await page.getByRole('row', { name: /2 services.*2\/2 ready.*#2 by bob.*e4f5a6b/ }).getByRole('link', { name: 'blog' }).click();
+  await page.getByRole('row', { name: /2 services.*2\/2 ready.*e4f5a6b.*#2 by bob/ }).getByRole('link', { name: 'blog' }).click();
   await page.getByRole('link', { name: 'Logs' }).click();
   for (const hasText of [/web \w{8} serving/, /mail \w{8} sending/]) await page.locator('.log pre div', { hasText }).waitFor();
   await page.goBack();
@@ -57,7 +57,9 @@ export async function browseMachines(page) {
 }
 
 const on = (host) => ({ constraints: [['hostname', 'IS', host]] });
-const migrate = (cmd) => app('/wiki/migrate', cmd, { restart: { policy: 'NEVER' } });
+const migrate = (cmd) => app('/wiki/migrate', cmd, {
+  restart: { policy: 'NEVER' }, runToCompletion: true, upgradeStrategy: { minimumHealthCapacity: 0, maximumOverCapacity: 0 },
+});
 const web = (VERSION) => app('/wiki/web', 'exec python3 -m http.server $PORT', {
   ...on('agent-1'),
   instances: 2,
@@ -119,7 +121,7 @@ async function waitForMigration(page) {
   for (const url of ['/ui', '/ui/project/wiki', '/ui/app/wiki/web']) {
     await page.goto(url);
     // A locator fails if it matches twice.
-    await page.getByText(/Waiting for \/wiki\/migrate|\/wiki\/migrate has to/).waitFor();
+    await page.getByText('Waiting for /wiki/migrate').waitFor();
     await checkBothThemes(page);
   }
   assert.equal(await page.locator('[data-key=tasks]').getByText('outdated').count(), 2);

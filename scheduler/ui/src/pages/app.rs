@@ -30,7 +30,7 @@ use super::app_heading::{AppButtons, AppTab, heading};
 use super::containers;
 use super::load::{autoscaling, right_sizing};
 use super::log_view::{last_ended, last_lines};
-use super::overview::progress;
+use super::overview::{awaited, progress};
 use super::queue::retry;
 use super::shares::{eviction_list, standing_note};
 use super::task::port_links;
@@ -370,8 +370,9 @@ fn wait_list(context: &PageContext<'_>, app: &AppId, waits: &[Wait], offered: &[
         ul {
             @for wait in waits {
                 li {
-                    @if wait.app != *app { "Waiting for " a href=(app_url(&wait.app)) { (wait.app) } ": " }
-                    (sentence_with_links(context.state, &wait.reason.to_string(), &wait.reason.commands())) " "
+                    @let (blocker, reason) = awaited(wait);
+                    @if blocker != app { "Waiting for " a href=(app_url(blocker)) { (blocker) } @if reason.is_some() { ": " } }
+                    @if let Some(reason) = reason { (sentence_with_links(context.state, &reason.to_string(), &reason.commands())) } " "
                     span.quiet {
                         "(" (count(wait.count, "task")) ", for " (age(wait.since, context.now))
                         @if let Some(end) = wait.until.filter(|end| *end > context.now) {
@@ -394,6 +395,13 @@ fn deployment(context: &PageContext<'_>, app: &AppId) -> Markup {
     // Those of this app are above, and so is that of the dependency that it waits for.
     let dependency = context.state.app(app).and_then(|entry| context.state.unmet_dependency(entry));
     waits.retain(|wait| wait.app != *app && dependency.is_none_or(|entry| entry.app.id != wait.app));
+    // Apps that only wait for a dependency would repeat a cause that is named already.
+    let mut named: BTreeSet<AppId> = waits.iter().map(|wait| &wait.app).chain([app]).cloned().collect();
+    named.extend(dependency.map(|entry| entry.app.id.clone()));
+    waits.retain(|wait| match &wait.reason {
+        WaitReason::Dependency { app, .. } => named.insert(app.clone()),
+        _ => true,
+    });
     let offered = deployment_actions(context, deployment);
     html! {
         section data-key="deployment" aria-labelledby="deployment" {

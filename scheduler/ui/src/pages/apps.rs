@@ -190,6 +190,13 @@ impl GroupSummary {
         summary
     }
 
+    pub fn badge(&self) -> Markup {
+        match self.health {
+            AppHealth::Down if self.serving > 0 => badge("red", "partly down"),
+            health => health.badge(),
+        }
+    }
+
     pub fn readiness(&self) -> String {
         format!("{}/{} ready", self.serving, self.wanted)
     }
@@ -416,7 +423,7 @@ fn group_row(state: &State, id: &str, group: &GroupSummary) -> TableRow {
         apps => vec![
             name,
             html! { (bar(None, group.wanted as f64, &[("serving", group.serving as f64)])) span { (text) } },
-            html! { (group.health.badge()) " " (count(apps, "app")) },
+            html! { (group.badge()) " " (count(apps, "app")) },
         ],
     };
     TableRow { key: format!("group {id}"), cells }

@@ -66,10 +66,15 @@ fn row(context: &PageContext<'_>, subject: &BackupSubjectInfo, volumes: &[Volume
     };
     let volume = volumes.iter().find(|volume| Some(&volume.task_id) == subject.task_id.as_ref());
     let cells = vec![
-        html! { (subject.name) p.note { (&*subject.kind) } },
+        match &*subject.kind {
+            "cluster" => html! { "Cluster state" },
+            "check" => html! { "Repository check" },
+            "prune" => html! { "Pruning" },
+            kind => html! { (subject.name) p.note { (kind) } },
+        },
         html! { @if let Some(at) = subject.succeeded_at { (age(at, context.now)) } },
         html! { @if subject.bytes > 0 { (memory_of_bytes(subject.bytes)) } },
-        html! { (badge(color, &subject.state)) @if let Some(failure) = &subject.failure { p { (sentence(failure)) } } },
+        html! { (badge(color, if subject.state == "ok" { "OK" } else { &subject.state })) @if let Some(failure) = &subject.failure { p { (sentence(failure)) } } },
         html! { @if let Some(volume) = volume { (mirror_of(context, volume)) } },
         html! { @if context.state.backups.is_some() { (actions(context.principal, &actions_for(subject))) } },
     ];

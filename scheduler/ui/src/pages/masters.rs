@@ -83,7 +83,7 @@ fn row(context: &PageContext<'_>, master: &MasterStatus) -> TableRow {
     let addresses = html! {
         @if let Some(info) = info {
             div { span.quiet { "REST " } (info.http) }
-            div { span.quiet { "Agents and masters " } (info.rpc) }
+            div { span.quiet { "RPC " } (info.rpc) }
             div { span.quiet { "DNS " } (info.dns) }
         }
     };

@@ -6,7 +6,8 @@ use api::ClusterStatus;
 use base::ids::{AgentId, AppId, GroupId};
 use base::time::Timestamp;
 use diagnosis::problems::{Problem, ProblemCause, ProblemGroup, ProblemKind, Severity};
-use diagnosis::waits::{WaitCause, deployment_waits};
+use diagnosis::reasons::WaitReason;
+use diagnosis::waits::{Wait, deployment_waits};
 use maud::{Markup, html};
 use state::{Deployment, Presence};
 use views::json::cluster_status::cluster_status;
@@ -200,19 +201,32 @@ fn deployment_item(
     apps.sort_unstable();
     apps.dedup();
     let waits = deployment_waits(context.state, deployment, &context.measured.queue_reports, context.now);
+    // In a chain of dependencies, the cause is the app that waits for no other.
+    let is_blocked = |app: &AppId| {
+        context.state.app(app).is_some_and(|entry| context.state.unmet_dependency(entry).is_some())
+    };
+    let blocker = waits.iter().map(awaited).min_by_key(|(app, _)| is_blocked(app));
     html! {
         li data-key=(deployment.id) {
             @for app in apps.iter().take(APPS_NAMED_MAX) { a href=(app_url(app)) { (app) } " " }
             @if apps.len() > APPS_NAMED_MAX { "and " (count(apps.len() - APPS_NAMED_MAX, "other app")) " " }
             (progress(deployment, context.now))
-            // An app that waits for its dependency is not the cause.
-            @if let Some(wait) = waits.iter().min_by_key(|wait| wait.cause == WaitCause::Dependency) {
+            @if let Some((app, reason)) = blocker {
                 p {
-                    "Waiting for " a href=(app_url(&wait.app)) { (wait.app) }
-                    @if problems.iter().all(|listed| listed.cause.name != wait.app.as_str()) { ": " (sentence(&wait.reason)) }
+                    "Waiting for " a href=(app_url(app)) { (app) }
+                    @let is_listed = problems.iter().any(|listed| listed.cause.name == app.as_str());
+                    @if let Some(reason) = reason.filter(|_| !is_listed) { ": " (sentence(reason)) }
                 }
             }
         }
+    }
+}
+
+/// Returns the app that holds up a wait, and why if that is known.
+pub(super) fn awaited(wait: &Wait) -> (&AppId, Option<&WaitReason>) {
+    match &wait.reason {
+        WaitReason::Dependency { app, reason } => (app, reason.as_deref()),
+        reason => (&wait.app, Some(reason)),
     }
 }
 

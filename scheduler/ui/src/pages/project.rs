@@ -60,7 +60,7 @@ pub(super) fn heading(
     Masthead {
         crumb: html! { a href="/ui/apps" { "Apps" } },
         name: html! { (group.as_str().trim_start_matches('/')) },
-        state: html! { (summary.health.badge()) span.quiet { (summary.readiness()) } },
+        state: html! { (summary.badge()) span.quiet { (summary.readiness()) } },
         tools: html! {
             @if let Some(release) = context.state.previous_release(group, context.now) {
                 (releases::rollback(context, "Roll back", group, release))

@@ -85,13 +85,13 @@ impl<'s> Workload<'s> {
         let name = html! {
             @if self.is_project {
                 a href=(project_url(self.path)) { (self.path.trim_start_matches('/')) }
-                p.quiet.note { "Compose, " (count(self.apps.len(), "service")) }
+                p.quiet.note { (count(self.apps.len(), "service")) }
             } @else {
                 a href=(app_url(&self.apps[0].entry.app.id)) { (self.path.strip_prefix(prefix).unwrap_or(self.path)) }
             }
         };
         let state = html! {
-            (summary.health.badge())
+            (summary.badge())
             @if summary.health <= AppHealth::Running { " " span.quiet { (summary.readiness()) } }
         };
         let cells = vec![name, state, self.url(routes), self.traffic(context), self.release(context)];
@@ -133,10 +133,8 @@ impl<'s> Workload<'s> {
         html! {
             span.quiet { (age(release.as_ref().map_or(self.changed_at(), |(at, _)| *at), context.now)) " ago" }
             @if let Some((_, origin)) = release {
-                p.quiet.note {
-                    "#" (origin.number) " by " (format!("{:.40}", origin.author()))
-                    @if let Some(commit) = origin.short_commit() { ", " (commit) }
-                }
+                @if let Some(commit) = origin.short_commit() { " " code { (commit) } }
+                p.quiet.note { "#" (origin.number) " by " (format!("{:.40}", origin.author())) }
             }
         }
     }

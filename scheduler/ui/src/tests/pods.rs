@@ -39,7 +39,7 @@ fn the_pages_of_a_pod_and_its_task_list_the_containers_in_order() {
 fn logs_and_commands_offer_the_main_container_first() {
     let (mut state, task) = with_pod();
     let choice = "<select name=\"container\"><option value=\"web\">";
-    assert_eq!(page(&state, &format!("/ui/task/{task}")).matches(choice).count(), 2);
+    assert_eq!(page(&state, &format!("/ui/task/{task}")).matches(choice).count(), 3);
     let html = page(&state, "/ui/logs/shop?container=setup");
     assert!(html.contains(choice) && html.contains("<option value=\"setup\" selected>"), "{html}");
     add_app(&mut state, app("/web", json!({})));

@@ -15,7 +15,8 @@ fn a_project_is_one_row_with_its_worst_state_and_all_its_traffic() {
     let traffic = [web, api].map(|app| (app.id.clone(), RequestRate { requests: 1.5, errors: 0.0 })).into();
     let measured = MeasuredAgents { traffic, ..MeasuredAgents::default() };
     let html = page_with(&Principal::local(), &state, &measured, Vec::new(), "/ui");
-    let order = ["/ui/project/shop", ">down<", "1/2 ready", "3.0 req/s", "/ui/app/team/tool", ">Problems<"];
+    let order =
+        ["/ui/project/shop", ">partly down<", "1/2 ready", "3.0 req/s", "/ui/app/team/tool", ">Problems<"];
     assert!(order.map(|part| position(&html, part)).is_sorted(), "{html}");
     let html = page(&state, "/ui/project/shop");
     assert!(html.contains(">app /shop/api<") && !html.contains("/team/tool"), "{html}");
