@@ -591,7 +591,9 @@ export async function runJob(page) {
   await page.getByRole('link', { name: 'New job' }).click();
   const run = { cmd: 'echo "the report is complete"', cpus: 0.1, mem: 32, disk: 0 };
   const daily = { id: 'daily', cron: '0 3 * * *', enabled: false };
-  await save(page, { id: 'report', run, schedules: [{ ...daily, note: 'ask Ann' }] }, 'report is new');
+  await page.locator('#document').fill(JSON.stringify({ id: 'report', run, schedules: [{ ...daily, note: 'ask Ann' }] }));
+  // The editor's example has the same plan, so only the button shows that this text was checked.
+  await page.getByRole('button', { name: 'Save despite the warning' }).click();
   await page.locator('#notice', { hasText: 'note" is not a field of a job' }).waitFor();
   await page.reload();
   check((await page.locator('#document').inputValue()).includes('ask Ann'), 'what the masters do not keep is lost');

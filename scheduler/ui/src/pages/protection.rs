@@ -92,7 +92,11 @@ fn row(context: &PageContext<'_>, claim: &VolumeClaim, problems: &[Problem]) -> 
             @else { "None yet" }
             @if is_same_disk { p.quiet.note { "On the same disk as volumes" } }
         },
-        actions(context.principal, &super::volumes::mirror_action(&volume)),
+        // "Stop mirroring" must not be the only button beside a volume at risk.
+        actions(
+            context.principal,
+            &super::volumes::mirror_action(&volume).filter(|action| action.method != "DELETE"),
+        ),
     ];
     (protection, TableRow { key: volume.task_id, cells })
 }
