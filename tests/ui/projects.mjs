@@ -128,8 +128,6 @@ async function waitForMigration(page) {
   await photograph(page, 'release', 'wiki');
   await page.goto('/ui/project/wiki');
   await act(page, 'Roll back');
-  // A rollback does not stop a migration that is still running, and waits for it.
-  await rest('DELETE', '/v2/apps/wiki/migrate/tasks');
   await settled('wiki');
   assert.equal((await rest('GET', '/v2/apps/wiki/web')).app.env.VERSION, '1');
 }

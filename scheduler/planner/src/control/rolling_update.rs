@@ -135,6 +135,9 @@ impl RolloutCounts {
         let new_settled = view.settled_current();
         let lacks_resources = view.lacks_resources(app);
         let unhealthy = old().filter(|task| !task.is_healthy()).map(|task| &***task);
+        // A finished instance gets no new task, so an old one that stayed for it would stay for ever.
+        let kept =
+            |entry: &Arc<AppEntry>| view.state.kept_instances(entry).saturating_sub(entry.finished().total());
         Self {
             wanted: unfinished as usize,
             healthy_min: if mutants::is_enabled(Mutant::IgnoreMinimum) {
@@ -150,7 +153,8 @@ impl RolloutCounts {
             new_ready: new_settled + new().filter(|task| task.is_available()).count(),
             is_place_taken: old().any(|task| blocks_port(app, view, task))
                 || lacks_resources && view.state.hold_room_for(unhealthy, app),
-            kept: view.entry.map_or(0, |entry| view.state.kept_instances(entry)) as usize,
+            kept: view.entry.map_or(0, kept) as usize,
+
             lacks_resources,
         }
     }

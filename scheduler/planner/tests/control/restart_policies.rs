@@ -151,6 +151,21 @@ fn a_rollback_after_a_failed_migration_runs_nothing_again() {
 }
 
 #[test]
+fn a_rollback_stops_a_migration_that_still_runs() {
+    let mut cluster = TestCluster::new(2, 1);
+    deploy(&mut cluster, shop(1, never()));
+    exit(&mut cluster, "/migrate", 0);
+    deploy(&mut cluster, shop(2, never()));
+    assert_eq!(running(&cluster), ["/migrate 2", "/web 1"]);
+    let id = cluster.state.deployments.values().next().unwrap().id;
+    cluster
+        .apply(vec![Command::RevertDeployment { id, deployment: DeploymentId(uuid::Uuid::from_u128(77)) }]);
+    cluster.run(10 * MINUTE);
+    assert_eq!(running(&cluster), ["/web 1"]);
+    assert!(cluster.state.deployments.is_empty());
+}
+
+#[test]
 fn a_service_that_never_restarts_survives_a_kill_and_stays_down_after_a_crash_until_it_is_deployed_again() {
     let (mut cluster, id) = (TestCluster::new(2, 1), app_id("/web"));
     let web = || vec![app("/web", json!({"env": {"RELEASE": "1"}, "restart": never()}))];
