@@ -109,7 +109,7 @@ fn recovery(state: &State, machine: &Problem, now: Timestamp) -> Option<String> 
                 format!("{name} fails over automatically")
             }
             Some((set, at)) => format!(
-                "{name} needs `clusterctl volumes failover {}`, without the writes since {at}",
+                "{name} needs `clusterctl volumes failover {} --machine-is-off`, without the writes since {at}",
                 short_task(&set.first().task)
             ),
             None if backup.is_some() => format!("{name} needs `clusterctl backups restore {name} --to HOST`"),
@@ -165,7 +165,10 @@ fn alert(problem: &Problem) -> Alert {
         cause: cause_name(problem),
         subject: subject(problem),
         is_critical: problem.severity == Severity::Critical,
-        summary: problem.cause.text().to_owned(),
+        summary: match problem.cause {
+            ProblemCause::AgentSilent => "agent is not responding".to_owned(),
+            cause => cause.text().to_owned(),
+        },
         reason: one_line(&problem.reason.to_string()),
         affects: String::new(),
         command: problem.command.clone(),

@@ -75,11 +75,13 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let http = SocketAddr::new(*ip, http_port);
     let MachineMasterArgs { rpc_port, dns_port, .. } = options;
     let transfer_port = agent::options::TRANSFER_PORT;
+    // The restored routes need their load balancers back.
+    let flags = if *ingress && restore.is_some() { " --ingress" } else { "" };
     let contact = if rpc.port() == RPC_PORT { ip.to_string() } else { rpc.to_string() };
     terminal::announce(&format!(
         "\nThe cluster is running, with a master and an agent on {ip}. Here, root can use it without logging in.\n\n\
          To tolerate the loss of a machine, run this as root on two more, within an hour:\n\n  \
-         clusterctl join {contact} --token {token}\n\n\
+         clusterctl join {contact} --token {token}{flags}\n\n\
          Keep the token secret: it gives full control of the cluster.\n\
          Between the machines, open the TCP ports {http_port}, {rpc_port} and {transfer_port}, and {dns_port} for DNS.\n\
          The web UI is at https://{http}/ui, and takes a token from `clusterctl token create admin --name NAME`."

@@ -589,7 +589,7 @@ mod tests {
         let waiting = |reason: &str| json!([{"waits": [{"app": "/web", "reason": reason}]}]);
         let lines = plain(&app, &waiting("connection refused"));
         let expected = "  0.5   64  no         serve old\n  waiting: connection refused\n  \
-            1 task is of another version: `clusterctl status /web` says why";
+            1 task is of another version: `clusterctl status /web` shows why";
         assert!(lines.ends_with(expected), "the failure is of an earlier version: {lines}");
         app[0]["lastFailure"]["version"] = json!(V2);
         let scaled = plain(&app, &Value::Null);

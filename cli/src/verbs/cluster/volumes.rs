@@ -210,7 +210,15 @@ async fn find(master: &MasterClient, name: &str) -> anyhow::Result<VolumeInfo> {
 /// The shared volumes of an app change their machine together, so any one stands for them.
 async fn find_connected(master: &MasterClient, name: &str) -> anyhow::Result<VolumeInfo> {
     let all = master.get::<VolumeList>("/v1/volumes").await?.volumes;
-    choose(&all, name).or_else(|error| mounted_by(&all, name).pop().ok_or(error)).cloned()
+    choose(&all, name)
+        .or_else(|error| mounted_by(&all, name).pop().or(only_one_in(&all, name)).ok_or(error))
+        .cloned()
+}
+
+fn only_one_in<'a>(volumes: &'a [VolumeInfo], group: &str) -> Option<&'a VolumeInfo> {
+    let prefix = format!("/{}/", group.trim_matches('/'));
+    let mut found = volumes.iter().filter(|volume| volume.owner.starts_with(&prefix));
+    found.next().filter(|_| found.next().is_none())
 }
 
 fn choose<'a>(volumes: &'a [VolumeInfo], name: &str) -> anyhow::Result<&'a VolumeInfo> {
@@ -458,6 +466,13 @@ mod tests {
     fn volume(owner: &str, uuid: &str) -> VolumeInfo {
         let task_id = format!("{}.instance-{uuid}-0000-4000-8000-000000000001._app.1", &owner[1..]);
         VolumeInfo { owner: owner.to_owned(), task_id, ..VolumeInfo::default() }
+    }
+
+    #[test]
+    fn a_group_stands_for_its_only_volume() {
+        let volumes = ["/shop/db", "/shop-2/db", "/shop-2/files"].map(|owner| volume(owner, "0f4a3c5e"));
+        assert_eq!(only_one_in(&volumes, "shop").unwrap().owner, "/shop/db");
+        assert!(only_one_in(&volumes, "/shop-2").is_none());
     }
 
     #[test]

@@ -96,6 +96,8 @@ impl Drop for ServiceLines {
 enum Stage {
     Done(&'static str),
     Removing,
+    /// It is unchanged, and all its tasks are on machines that don't respond.
+    Unreachable,
     /// It has no task yet.
     Waiting,
     Starting,
@@ -110,6 +112,7 @@ fn stage_of(app: &ListedApp, is_changed: bool) -> Stage {
     let running = app.tasks_running.unwrap_or(0);
     match app.proven == Some(true) && runs_all_tasks(app) {
         true if running == 0 => Stage::Done(if app.finished.is_some() { "Exited" } else { "Created" }),
+        true if !is_changed && app.tasks_silent.unwrap_or(0) as u64 >= running => Stage::Unreachable,
         true if !is_changed => Stage::Done("Running"),
         true => Stage::Done(if has_health_checks(app) { "Healthy" } else { "Started" }),
         false if crash.is_some() && app.finished.is_none() => {
@@ -142,6 +145,10 @@ impl DeploymentView for ProjectView {
             let (word, reason) = match stage {
                 Stage::Done(word) => {
                     self.lines.finish(id, word);
+                    continue;
+                }
+                Stage::Unreachable => {
+                    self.lines.set(id, "Unreachable", None);
                     continue;
                 }
                 Stage::Removing => ("Stopping", status.removal_reason(id)),
@@ -205,7 +212,7 @@ pub async fn follow(
     let report = wait::follow(master, change, args, failures_max, &mut view).await?;
     let ProjectView { lines, stages, version, changed, .. } = view;
     let mut result = report.json();
-    if report.has_succeeded() {
+    if report.has_succeeded() && !stages.values().any(|stage| *stage == Stage::Unreachable) {
         let removed = stages.iter().filter(|(_, stage)| **stage == Stage::Removing);
         removed.for_each(|(id, _)| lines.finish(id, "Removed"));
         lines.0.keys().filter(|_| args.detach).for_each(|id| lines.finish(id, "Created"));
@@ -221,6 +228,10 @@ pub async fn follow(
         Vec::from_iter(failed.iter().map(|id| lines.0.get(*id).map_or(*id, |line| &line.name))).join(", ");
     drop(lines);
     let message = match &report.end {
+        _ if report.has_succeeded() => format!(
+            "the project is deployed, but the machine of service {names} is not responding; `clusterctl status` shows how to recover"
+        ),
+
         WaitResult::TimedOut | WaitResult::Unproven => format!(
             "service {names} is not ready after {} s. The cluster keeps trying; --wait-timeout sets how long to wait",
             args.timeout.as_secs()
@@ -258,6 +269,16 @@ fn culprits<'a>(stages: &'a BTreeMap<String, Stage>, end: &'a WaitResult) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::verbs::testing::typed;
+
+    #[test]
+    fn a_service_is_not_running_if_none_of_its_machines_responds() {
+        let stage = |silent| {
+            let app = typed!({"id": "/db", "instances": 2, "tasksRunning": 2, "tasksSilent": silent, "proven": true});
+            stage_of(&app, false)
+        };
+        assert_eq!([1, 2].map(stage), [Stage::Done("Running"), Stage::Unreachable]);
+    }
 
     #[test]
     fn a_crashing_service_is_waited_for_and_then_blamed_alone() {
