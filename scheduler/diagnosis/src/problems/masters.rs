@@ -1,7 +1,7 @@
 //! Finds the problems of masters.
 
 use base::limits::CLOCK_DIFFERENCE_SECONDS_MAX;
-use state::{FeatureLevel, MasterInfo, State};
+use state::{MasterInfo, State};
 
 use super::{Problem, ProblemCause, ProblemKind, Severity};
 use crate::measured::master_status::{self, MasterRole, MasterStatus};
@@ -118,7 +118,7 @@ fn older_masters(state: &State) -> impl Iterator<Item = Problem> {
 /// the newest level, the upgrade is being finished, and [`older_masters`] lists the others.
 fn held_upgrade(state: &State) -> Option<Problem> {
     let infos = || state.masters.values().map(|master| &master.info);
-    let level = infos().map(MasterInfo::feature_level).max().filter(|level| *level < FeatureLevel::NEWEST)?;
+    let level = infos().map(MasterInfo::feature_level).max().filter(|level| !level.since_0_5())?;
     let own = MasterInfo::own_version();
     let held = infos().find(|info| info.version.split('+').next() == own.split('+').next())?;
     Some(problem(
