@@ -16,7 +16,8 @@ const PACKAGES: &str = "systemd-sysv,dbus,openssh-server,sudo,docker.io,nftables
 /// Stands before `ssh`, whose path replaces `@SSH@`. While `cuts` exists, it kills the connection of each new script as that starts.
 const SSH: &str = r#"#!/bin/bash
 echo "$*" >>"$HOME/ssh.log"
-cut=$HOME/cuts/$(echo "$*" | md5sum | cut -c -32)
+# A token has a random name, which doesn't make its step a new one.
+cut=$HOME/cuts/$(echo "${*%admin-??????}" | md5sum | cut -c -32)
 [[ $* = *'--- gantry ---'* ]] && mkfifo "$cut" 2>/dev/null || exec @SSH@ -F "$HOME/.ssh/config" "$@"
 @SSH@ -F "$HOME/.ssh/config" -oControlPath=none "$@" <&0 >"$cut" &
 grep -q -e '--- gantry ---' "$cut"; kill -KILL $! 2>/dev/null; exit 255
