@@ -1,7 +1,7 @@
 //! `cargo xtask bench mirror`: what a mirror costs a busy PostgreSQL, on ext4 and on XFS.
 //!
 //! Each agent has a loop device. Transactions are counted for whole intervals with snapshots, and without any before and after
-//! that. The mirror's agent shares the processors and the disk with the database, which it would not on a machine of its own.
+//! that. The mirror's agent shares the processors with the database, and without `--mirror-dir` also the disk.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -15,7 +15,7 @@ use harness::cargo::{output_of, run_command};
 use harness::{
     Daemon, DevCluster, DevOptions, RestClient, free_address, packages, remove_dev_cluster, stop, wait_until,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::measured_programs;
 
@@ -39,6 +39,9 @@ pub struct MirrorBenchArgs {
     /// The file systems.
     #[arg(long, value_parser = ["ext4", "xfs"], default_values = ["ext4", "xfs"])]
     file_system: Vec<String>,
+    /// Where the mirror's loop device is stored. The database's is in /var/tmp.
+    #[arg(long, default_value = "/var/tmp")]
+    mirror_dir: PathBuf,
 }
 
 /// Runs the benchmark.
@@ -50,15 +53,16 @@ pub async fn run(options: &MirrorBenchArgs) -> anyhow::Result<()> {
         let dir = tempfile::Builder::new().prefix("gantry-bench-").tempdir_in("/var/tmp")?;
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
         let data = dir.path().join("data");
-        let mount = |agent| {
+        let mirror_dir = tempfile::tempdir_in(&options.mirror_dir)?;
+        let mount = |agent, dir: &Path| {
             LoopDisk::mount(
-                &dir.path().join(agent),
+                &dir.join(agent),
                 data.join(agent).join("volumes"),
                 file_system,
                 options.megabytes,
             )
         };
-        let disks = [mount("agent-1")?, mount("agent-2")?];
+        let disks = [mount("agent-1", dir.path())?, mount("agent-2", mirror_dir.path())?];
         let measured = measure(options, file_system, dir.path());
         drop(disks);
         remove_dev_cluster(&measured_programs(), &data)?;
@@ -82,7 +86,9 @@ fn measure(options: &MirrorBenchArgs, file_system: &str, dir: &Path) -> anyhow::
     cluster.wait_for_agents(2)?;
     let address = free_address()?;
     let bank = Bank { hosts: address.ip().to_string(), port: address.port(), megabytes: options.megabytes };
-    cluster.create_app(&bank.app("/bank")?)?;
+    let mut app = bank.app("/bank")?;
+    app["constraints"] = json!([["hostname", "IS", "127.0.0.1"]]);
+    cluster.create_app(&app)?;
     bank.fill()?;
     let volume = || anyhow::Ok(cluster.get("/v1/volumes")?["volumes"][0].take());
     let path = format!("/v1/volumes/{}/mirror", volume()?["taskId"].as_str().context("no volume")?);

@@ -72,6 +72,8 @@ pub(super) fn upload(proxy: &RunningProxy, scheme: &str, dir: &Path) -> anyhow::
     // The file is sparse, so it takes no space on the disk.
     let file = dir.join("upload");
     File::create(&file)?.set_len(UPLOAD_BYTES)?;
+    // Filling the page cache can take longer than the upload.
+    std::io::copy(&mut File::open(&file)?, &mut std::io::sink())?;
     let mut command = Command::new("curl");
     command.args([
         "-q",
