@@ -71,12 +71,11 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
     let token = cluster.run("token create deploy --name shop --group /shop")?;
     let as_shop =
         |line: &str| cluster.run_with(line, &[("CLUSTERCTL_MASTER", &https), ("CLUSTERCTL_TOKEN", &token)]);
-        // The silence would drop these.
+    // The silence would drop these.
     receiver.wait_for("/shop.good", "")?;
     receiver.wait_for("/shop", "job /shop/good has succeeded")?;
     receiver.wait_for("/shop", "/shop/good was released")?;
     as_shop("notify silence shop/good --for 1s")?;
-
     assert_refused(as_shop("notify silence agent-1"), "whole cluster");
     assert_refused(as_shop("notify silence /"), "whole cluster");
     assert_refused(as_shop("notify remove webhook"), "admin");
@@ -85,8 +84,6 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
 
     receiver.wait_for("/slack", "&lt;!channel&gt;")?;
     receiver.wait_for("/discord", "@everyone")?;
-    
-    
     let alert = receiver.wait_for("/shop", "clusterctl status /shop/stuck")?;
     assert!(alert.body.contains(&format!("{https}/ui/app/shop/stuck")), "{alert:?}");
     let script = "import hmac, sys; print(hmac.new(*map(str.encode, sys.argv[1:]), 'sha256').hexdigest())";
@@ -98,7 +95,6 @@ fn each_channel_gets_what_it_asked_for_although_others_fail() -> anyhow::Result<
         &signed,
     ]))?;
     assert_eq!(signature.trim(), alert.headers["gantry-signature"]);
-    
     assert!(receiver.wait_for("/busy", "")?.at.duration_since(receiver.at("/busy")[0].at).as_secs() >= 4);
     wait_for("the end of a channel's problem", || Ok(!cluster.problems()?.contains("notify test busy")))?;
 

@@ -231,7 +231,6 @@ pub async fn follow(
         _ if report.has_succeeded() => format!(
             "the project is deployed, but the machine of service {names} is not responding; `clusterctl status` shows how to recover"
         ),
-
         WaitResult::TimedOut | WaitResult::Unproven => format!(
             "service {names} is not ready after {} s. The cluster keeps trying; --wait-timeout sets how long to wait",
             args.timeout.as_secs()

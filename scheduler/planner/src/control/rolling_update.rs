@@ -154,7 +154,6 @@ impl RolloutCounts {
             is_place_taken: old().any(|task| blocks_port(app, view, task))
                 || lacks_resources && view.state.hold_room_for(unhealthy, app),
             kept: view.entry.map_or(0, kept) as usize,
-
             lacks_resources,
         }
     }

@@ -339,9 +339,8 @@ impl TestCluster {
             let healthy: Vec<_> = self.state.tasks_of(id).filter(counts).collect();
             let left = healthy.iter().filter(|task| !ended.contains(&task.id)).count();
             let effective = self.state.effective_definition(entry);
-                        let unfinished = effective.instances.saturating_sub(entry.finished().total());
+            let unfinished = effective.instances.saturating_sub(entry.finished().total());
             let minimum = self.state.healthy_tasks_left_by_rollout(&effective).min(unfinished) as usize;
-
             let is_enough = left == healthy.len() || left >= minimum;
             assert!(is_enough, "{id}: {left} of {} healthy tasks are left: {commands:?}", healthy.len());
         }
