@@ -142,6 +142,8 @@ fn the_log_of_a_container_has_its_bytes_and_marks_what_rotation_has_dropped() ->
     };
     let (exact, messages) = log(&["/exact"], &[&expected[expected.len() - 2..], b"\n"].concat())?;
     assert!(exact == [&expected[..], b"\n"].concat() && messages.is_empty(), "{messages}");
+    // While the task still writes, rotation can overtake the reader, which is a second gap.
+    log(&["/rotated", "--tail", "1"], b"done\n")?;
     let (_, messages) = log(&["/rotated"], b"\ndone\n")?;
     assert_eq!(messages.matches("a part of stdout is missing").count(), 1, "{messages}");
     assert_eq!(log(&["/rotated", "--tail", "1"], b"done\n")?, (b"done\n".to_vec(), String::new()));
