@@ -229,9 +229,14 @@ impl Connection {
         let (mut has_written, mut has_more) = (false, true);
         writer.send()?;
         while writer.is_empty() && has_more {
-            let (state, now) = (cluster.state(), Instant::now());
+            let now = Instant::now();
             while writer.has_room() && has_more {
-                let mut message = self.session().next_message(&state, now);
+                let mut message = {
+                    // A change is queued after its state is published, so a state read under the lock has all queued tasks. With
+                    // an older one, a task would go out without its policy, its secrets and the copies of its volumes.
+                    let mut session = self.session();
+                    session.next_message(&cluster.state(), now)
+                };
                 message.iter_mut().for_each(|message| rights::open_secrets(cluster, message));
                 (has_more, has_written) = (message.is_some(), has_written || message.is_some());
                 message.map_or(Ok(()), |message| writer.put(message))?;
