@@ -79,9 +79,11 @@ impl Segment {
     }
 
     pub fn seal(&mut self) -> io::Result<()> {
-        let compressed = zstd::encode_all(File::open(self.path())?.take(self.bytes), 1)?;
-        let sealed = Self { is_sealed: true, bytes: compressed.len() as u64, ..self.clone() };
-        files::write_atomic(&sealed.path(), &compressed, true)?;
+        let mut sealed = Self { is_sealed: true, ..self.clone() };
+        let mut file = files::AtomicFile::new(&sealed.path())?;
+        zstd::stream::copy_encode(File::open(self.path())?.take(self.bytes), &mut file, 1)?;
+        file.commit(true)?;
+        sealed.bytes = fs::metadata(sealed.path())?.len();
         std::mem::replace(self, sealed).remove()
     }
 

@@ -167,9 +167,10 @@ fn refuse_directives(args: &RunArgs) -> anyhow::Result<()> {
     let program = words.take(2).find(|word| !matches!(word.rsplit('/').next(), Some("sh" | "bash")));
     let Some(name) = args.file.as_deref().or(program) else { return Ok(()) };
     let path = args.workdir.clone().filter(|_| args.file.is_none()).unwrap_or_default().join(name);
-    // Reading a pipe would use it up.
+    // Reading a pipe would use it up, and Slurm takes no script over 4 MiB.
+    let may_be_script = path.metadata().is_ok_and(|file| file.is_file() && file.len() <= 4 << 20);
     let script =
-        path.is_file().then(|| crate::host::text_file::read(&path).ok()).flatten().unwrap_or_default();
+        may_be_script.then(|| crate::host::text_file::read(&path).ok()).flatten().unwrap_or_default();
     ensure!(
         slurm::options::directives(&script).next().is_none(),
         "{name} has #SBATCH lines, which only sbatch reads: `clusterctl slurm link DIRECTORY` creates that command"
