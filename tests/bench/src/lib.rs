@@ -105,13 +105,16 @@ pub enum BenchCommand {
     Ui(million::ui::UiArgs),
 }
 
+/// Always built together, because another selection has other features, and cargo would build libraries again.
+const PACKAGES: [&str; 3] = ["clusterctl", "bench", "hello"];
+
 /// Runs a benchmark.
 pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
     match bench {
         BenchCommand::Place(options) => place::run(options),
+        _ if cfg!(debug_assertions) => exec_optimized(),
         BenchCommand::BadRelease(options) => bad_release::run(options),
         BenchCommand::Recovery(options) => recovery::run(options),
-        _ if cfg!(debug_assertions) => exec_optimized(),
         BenchCommand::Launch(options) => launch::run(options),
         BenchCommand::Failover(options) => measure(failover::run(options)),
         BenchCommand::Pack(options) => pack::run(options),
@@ -147,7 +150,7 @@ pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
 /// Builds this program, the servers and a task with optimisation, and replaces this process by the result. A
 /// slow client would distort the measurement.
 fn exec_optimized() -> anyhow::Result<ExitCode> {
-    let programs = cargo::build(&["clusterctl", "bench", "hello"], Profile::Release)?;
+    let programs = cargo::build(&PACKAGES, Profile::Release)?;
     let mut command = Command::new(programs.join("bench"));
     Err(command.args(std::env::args_os().skip(1)).exec()).context("cannot run the optimized benchmark")
 }

@@ -125,8 +125,8 @@ impl ReleaseResult {
 pub fn run(options: &BadReleaseArgs) -> anyhow::Result<ExitCode> {
     stop::catch_signals();
     let _engine = DockerEngine::ensure()?;
-    let programs = cargo::build(&["clusterctl", "actor"], Profile::Dev)?;
-    docker::create_image(IMAGE, &programs.join("actor"))?;
+    let programs = crate::measured_programs();
+    docker::create_image(IMAGE, &cargo::build(&["actor"], Profile::Dev)?.join("actor"))?;
     let scratch = cargo::scratch_dir("bench-bad-release")?;
     let dev = DevOptions { runtime: "docker", ..DevOptions::default() };
     let cluster = DevCluster::start(&programs, &scratch, &dev)?;

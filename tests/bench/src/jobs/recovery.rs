@@ -43,7 +43,7 @@ pub struct RecoveryArgs {
 pub fn run(options: &RecoveryArgs) -> anyhow::Result<ExitCode> {
     // In the namespace this only checks the installation, which was made outside.
     let python = python::torch_interpreter()?;
-    namespace::run_command(&["clusterctl"], Profile::Dev, |programs, scratch| {
+    namespace::run_command(&crate::PACKAGES, Profile::Release, |programs, scratch| {
         let mut cluster = faults::prepare_cluster(programs, scratch, 3, options.members + 1)?;
         cluster.agent_timeout = None;
         faults::start_processes(&mut cluster)?;
