@@ -19,7 +19,7 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long an HTTP client may leave data unread or unacknowledged, while it occupies a backend.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long input is discarded before a connection is closed. Closing with unread input resets the connection, which can
+/// How long input is discarded before a connection or an HTTP/2 stream is closed. Unread input causes a reset, which can
 /// destroy the response that says what was wrong.
 pub const LINGER: Duration = Duration::from_secs(2);
 /// A client that closes its side of a connection this soon after a request may be waiting for the response. Later, it has left.

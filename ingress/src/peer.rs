@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::HeaderValue;
 use tokio::time::Instant;
@@ -168,16 +169,28 @@ pub struct UploadProgress {
 pub struct Upload(Option<(Incoming, Arc<UploadProgress>, Occupation)>);
 
 impl Upload {
-    pub fn new(body: Incoming, peer: &Arc<Downstream>, bytes_max: u64) -> Self {
+    pub fn new(body: Incoming, peer: &Arc<Downstream>) -> Self {
         Self((!body.is_end_stream()).then(|| {
             let progress = UploadProgress {
                 last_frame: LastSeen::now(),
                 awaits_client: false.into(),
                 broken: false.into(),
-                room: bytes_max.try_into().unwrap_or(i64::MAX).into(),
+                room: i64::MAX.into(),
             };
             (body, Arc::new(progress), Occupation::new(peer.clone(), peer.is_http2()))
         }))
+    }
+
+    /// Takes the body for a backend, which may read `bytes_max` of it.
+    pub fn take(&mut self, bytes_max: u64) -> Self {
+        if let Some((_, progress, _)) = &self.0 {
+            progress.room.store(bytes_max.try_into().unwrap_or(i64::MAX), Relaxed);
+        }
+        Self(self.0.take())
+    }
+
+    pub async fn discard(mut self) {
+        while let Some(Ok(_)) = self.frame().await {}
     }
 
     /// Returns `None` if there is no body.

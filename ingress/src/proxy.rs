@@ -19,7 +19,7 @@ use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use routes::{BackendProtocol, HttpRoute, PageKind, paths};
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::backend::Backend;
 use crate::backend::liveness::WatchedStream;
@@ -27,7 +27,7 @@ use crate::balancer::{Balancer, FailedAttempts};
 use crate::exchange::{HttpExchange, ResponseStream};
 use crate::front::Visitor;
 use crate::headers::{self, OwnAnswer, RequestTarget};
-use crate::limits::REQUEST_TIMEOUT;
+use crate::limits::{LINGER, REQUEST_TIMEOUT};
 use crate::pages::{self, Refusal, ResponseContent};
 use crate::peer::{Entrance, Occupation, Upload, UploadProgress};
 use crate::routing::{Dataplane, LiveRoute, RouteSettings, Routing};
@@ -66,7 +66,8 @@ pub async fn answer(
         headers::join_cookies(&mut head.headers);
     }
     let client_upgrade = head.extensions.remove::<OnUpgrade>();
-    let mut response = match route(&dataplane, &mut exchange, head, body).await {
+    let mut body = Upload::new(body, &exchange.occupation.0);
+    let mut response = match route(&dataplane, &mut exchange, head, &mut body).await {
         Ok(response) => response,
         Err(refusal) => {
             exchange.refused(refusal.answer.1);
@@ -74,6 +75,10 @@ pub async fn answer(
             refusal.page(&dataplane.routing.load().pages, app, bodiless)
         }
     };
+    // Dropping an unread body resets its stream, and curl 7.88 loses a response that arrives together with the reset.
+    if !http1 && !body.is_end_stream() {
+        tokio::spawn(timeout(LINGER, body.discard()));
+    }
     exchange.answered(&dataplane, response.status().as_u16());
     if exchange.is_https && exchange.settings.as_ref().is_some_and(|it| it.route.hsts) {
         // Half a year, as in marathon-lb.
@@ -129,7 +134,7 @@ async fn route(
     dataplane: &Dataplane,
     exchange: &mut HttpExchange,
     mut head: Parts,
-    body: Incoming,
+    body: &mut Upload,
 ) -> Result<Response<ResponseContent>, Refusal> {
     let (target, visitor, settings, sticky, auth_tasks) = {
         let routing = dataplane.routing.load();
@@ -217,7 +222,7 @@ async fn route(
     {
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
-    let request = Request::from_parts(head, Upload::new(body, peer, bytes_max));
+    let request = Request::from_parts(head, body.take(bytes_max));
     let has_body = !request.body().is_end_stream();
     let dispatch = Dispatch {
         dataplane,

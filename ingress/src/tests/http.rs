@@ -256,6 +256,18 @@ async fn a_sticky_client_stays_until_its_backend_leaves() {
 }
 
 #[tokio::test]
+async fn a_redirected_upload_over_http2_is_reset_only_after_its_response() {
+    let ingress = TestIngress::serving(vec![HttpRoute { redirect_to_https: true, ..route(&[]) }]).await;
+    let mut client = http2_client(ingress.send("").await).await;
+    let (feed, response) = open_call(&mut client).await;
+    assert_eq!(response.status(), 308);
+    // An immediate reset would arrive before this response.
+    let _next = open_call(&mut client).await;
+    assert!(!feed.is_closed());
+    eventually(async || feed.is_closed()).await;
+}
+
+#[tokio::test]
 async fn plain_http_is_redirected_except_for_challenges() {
     let mut table = table(vec![HttpRoute { redirect_to_https: true, ..route(&[]) }]);
     table.challenges.insert("token".into(), "token.key".into());
