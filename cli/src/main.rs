@@ -97,7 +97,7 @@ fn exit_if_usage(error: &anyhow::Error) {
 
 fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
     if !works_unread(&cli.verb) {
-        reset_sigpipe();
+        host::ended_by_signal::end_when_unread();
     }
     match cli.verb {
         Verb::Completions { shell } => {
@@ -197,16 +197,6 @@ fn works_unread(verb: &Verb) -> bool {
             | Verb::Join(_)
             | Verb::Install { .. }
     )
-}
-
-/// Restores the default action of SIGPIPE, so that `clusterctl apps | head` ends quietly. Rust ignores the
-/// signal by default and would report an error.
-#[allow(unsafe_code, reason = "the standard library has no stable way to reset a signal")]
-fn reset_sigpipe() {
-    // SAFETY: called before any other thread exists, with a constant disposition.
-    unsafe {
-        libc::signal(libc::SIGPIPE, libc::SIG_DFL);
-    }
 }
 
 /// Joins an error and its causes on one line, and leaves out causes that an earlier text already contains.

@@ -191,7 +191,10 @@ fn under_load(
     };
     let write = |number| {
         let app = json!({"id": format!("/written/n{number}"), "cmd": "true", "instances": 0});
-        machines.shell(&format!("echo '{app}' | old deploy --detach -")).map(drop)
+        // The client of 0.4.0 dies of SIGPIPE if it writes to a master that has just stopped.
+        machines
+            .shell(&format!("until echo '{app}' | old deploy --detach -; do [ $? = 141 ]; done"))
+            .map(drop)
     };
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| repeat(&write));

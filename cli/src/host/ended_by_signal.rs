@@ -34,6 +34,26 @@ impl EndedBySignal {
     }
 }
 
+/// Lets SIGPIPE end this process if the reader of its output has gone, so that `clusterctl apps | head` ends quietly. A vectored write
+/// to a master that has gone raises the signal too. That write only fails, so that the next master is tried.
+#[allow(unsafe_code, reason = "the handler must run before the write returns, or `println!` would panic")]
+pub fn end_when_unread() {
+    extern "C" fn on_broken_pipe(_: libc::c_int) {
+        let mut outputs = [libc::STDOUT_FILENO, libc::STDERR_FILENO].map(|fd| libc::pollfd {
+            fd,
+            events: libc::POLLOUT,
+            revents: 0,
+        });
+        // SAFETY: the call writes only to the two entries.
+        unsafe { libc::poll(outputs.as_mut_ptr(), 2, 0) };
+        if outputs.iter().any(|output| output.revents & (libc::POLLERR | libc::POLLHUP) != 0) {
+            EndedBySignal::UNREAD.end_process();
+        }
+    }
+    // SAFETY: the handler calls only `poll`, `signal` and `raise`, which are async-signal-safe.
+    unsafe { libc::signal(libc::SIGPIPE, on_broken_pipe as *const () as libc::sighandler_t) };
+}
+
 /// The signals that ask this program to end: SIGINT, SIGTERM and SIGHUP. SIGHUP is left out when the process was started
 /// with `nohup`.
 pub struct StopSignals {

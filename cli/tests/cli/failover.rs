@@ -1,9 +1,10 @@
 //! Tests with several masters, some of which are dead, hang or have no leader: which one is tried next, and
 //! which requests are never repeated.
 
-use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::net::UnixListener;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,6 +77,29 @@ fn dead_masters_are_passed_over() {
         &[],
         &[DEAD, "http://127.0.0.1:2", "no master answers"],
     );
+}
+
+#[test]
+fn a_write_to_a_master_that_has_gone_is_an_error_and_no_signal() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("master.sock");
+    let listener = UnixListener::bind(&path).unwrap();
+    let _open_connection = std::thread::spawn(move || {
+        let mut client = listener.accept().unwrap().0;
+        BufReader::new(&client).read_line(&mut String::new()).unwrap();
+        client.shutdown(Shutdown::Read).unwrap();
+        client.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\npong").unwrap();
+        client
+    });
+    kill(&[&format!("unix:{}", path.display()), DEAD]).expect_exit(1, &[], &["master.sock"]);
+}
+
+#[test]
+fn output_without_a_reader_ends_the_command_quietly() {
+    let (master, unread) = (ScriptedMaster::new(good), std::io::pipe().unwrap().1);
+    let output =
+        Command::new(clusterctl()).args(["apps", "--master", &master.base]).stdout(unread).output().unwrap();
+    assert_eq!((output.status.signal(), output.stderr), (Some(libc::SIGPIPE), Vec::new()));
 }
 
 /// Such a master has lost its disk, and has begun another cluster.
