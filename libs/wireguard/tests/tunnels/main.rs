@@ -59,7 +59,7 @@ fn a_peer_behind_nat_is_answered_where_it_sends_from() {
 
 #[test]
 fn idle_peers_keep_sending() {
-    let machines = TunnelMachine::pair();
+    let mut machines = TunnelMachine::pair();
     assert!(machines[0].reaches(&machines[1]));
     machines.iter().for_each(|machine| _ = machine.ensure().unwrap());
     // Without keepalives the last datagram follows ten seconds after the last packet.
@@ -69,9 +69,12 @@ fn idle_peers_keep_sending() {
         let udp = counters.lines().rfind(|line| line.starts_with("Udp:")).unwrap();
         udp.split(' ').nth(1).unwrap().to_owned()
     };
-    for (machine, before) in machines.iter().zip(machines.each_ref().map(received)) {
-        wait_for("a keepalive", || Ok(received(machine) != before)).unwrap();
-    }
+    let before = machines.each_ref().map(received);
+    wait_for("a keepalive of the second", || Ok(received(&machines[0]) != before[0])).unwrap();
+    // The kernel also restarts its timer when it receives a keepalive, so it may send only once its peer is silent.
+    machines[1].config.peers.clear();
+    machines[1].ensure().unwrap();
+    wait_for("a keepalive of the first", || Ok(received(&machines[1]) != before[1])).unwrap();
 }
 
 #[test]
