@@ -54,6 +54,13 @@ pub fn end_when_unread() {
     unsafe { libc::signal(libc::SIGPIPE, on_broken_pipe as *const () as libc::sighandler_t) };
 }
 
+/// Undoes [`end_when_unread`], for work that must clean up. Listening with tokio would not, since it also calls the previous handler.
+#[allow(unsafe_code, reason = "the standard library cannot ignore a signal")]
+pub fn continue_when_unread() {
+    // SAFETY: `SIG_IGN` is a valid disposition.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+}
+
 /// The signals that ask this program to end: SIGINT, SIGTERM and SIGHUP. SIGHUP is left out when the process was started
 /// with `nohup`.
 pub struct StopSignals {

@@ -19,7 +19,6 @@ use futures_util::{StreamExt, stream};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 use system::files::AtomicFile;
-use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;
 
 use super::agents::find as find_agent;
@@ -336,7 +335,7 @@ async fn restore(master: &MasterClient, path: &str, file: &str) -> anyhow::Resul
     }
     let size = found.filter(std::fs::Metadata::is_file).map(|found| found.len());
     // A master that refuses the archive may close the connection, which must not kill this process.
-    let _broken = signal(SignalKind::pipe())?;
+    crate::host::ended_by_signal::continue_when_unread();
     let (progress, is_read) = (
         TransferProgress::new("sending", size.filter(|_| !file.ends_with("gz"))),
         Arc::new(AtomicBool::new(false)),

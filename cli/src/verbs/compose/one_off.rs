@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use spec::app::{AppRestart, NetworkMode, RestartPolicy};
 use spec::wire::TaskControl;
 use spec::wire::exec::ExecOptions;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::deployed::{DeployedProject, REMOVAL};
@@ -45,7 +44,7 @@ pub async fn run(master: &MasterClient, options: &Options, args: &OneOffArgs) ->
     let app = prepare(master, &project, &own, args).await?;
     let mut signals = StopSignals::listen()?;
     // Caught, so that the app is removed if the reader of the output has gone.
-    let _unread = signal(SignalKind::pipe())?;
+    crate::host::ended_by_signal::continue_when_unread();
     let document = json!([into_one_off(app, &id)]);
     let _: DeploymentResult =
         master.call(Method::PUT, &format!("/v2/apps?{}", up::QUERY), Some(&document)).await?;

@@ -16,7 +16,6 @@ use compose::Project;
 use compose::translate::definition::{AppDefinition, SharedMount};
 use compose::translate::{LocalPath, Translation, nested_volume};
 use serde_json::Value;
-use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;
 
 use self::docker::DockerData;
@@ -235,7 +234,7 @@ pub async fn fill(
     let volume = create(master, translation, name).await.with_context(failed)?;
     anyhow::ensure!(volume.has_data != Some(true), "{} has just got data; try again", volume.owner);
     // A master that refuses the archive may close the connection, which must not kill this process.
-    let _broken = signal(SignalKind::pipe())?;
+    crate::host::ended_by_signal::continue_when_unread();
     let progress = TransferProgress::new("sending", None);
     let path = format!("{}/restore", path_of(&volume));
     master.transfer_json(Method::POST, &path, || progress.counting(archive())).await.with_context(failed)

@@ -13,7 +13,6 @@ use client::{MasterClient, Method, StatusCode};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use super::command_job::job_of;
@@ -56,7 +55,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
 async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> anyhow::Result<ExitCode> {
     // Caught, so that a write to a closed connection or pipe fails, and does not end this program before it has tried again or
     // has stopped the run.
-    let _broken = signal(SignalKind::pipe())?;
+    crate::host::ended_by_signal::continue_when_unread();
     if let Some(file) = args.results.collect_to.as_ref().filter(|path| path.exists() && !path.is_dir()) {
         return Err(anyhow!("--collect-to: {} is not a directory", file.display()));
     }

@@ -13,7 +13,6 @@ use client::{ClientError, MasterClient, Method, StatusCode};
 use fs_tree::{ConfinedDir, PackSource, pack, unpack_copy};
 use indicatif::HumanBytes;
 use spec::job::saved_files::sandbox_path;
-use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;
 
 use super::exec;
@@ -137,7 +136,7 @@ async fn upload(
     let resolved = Path::new(source).canonicalize().with_context(|| format!("cannot read {source}"))?;
     ensure!(resolved.parent().is_some(), "name a directory below /");
     // Caught, so that a master that closes the connection causes an error, and does not end this program without a word.
-    let _broken = signal(SignalKind::pipe())?;
+    crate::host::ended_by_signal::continue_when_unread();
     let top = Path::new(name_of(source).unwrap_or(OsStr::new(".")));
     match send(master, &resolved, top, &task.files_path(destination), progress).await {
         Err(error) if error.has_status(StatusCode::NOT_FOUND) => {

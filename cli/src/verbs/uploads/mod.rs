@@ -14,7 +14,6 @@ use base::ids::GroupId;
 use blobs::Scan;
 use client::{MasterClient, StatusCode};
 use indicatif::HumanBytes;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output::terminal;
 use crate::output::transfer_progress::TransferProgress;
@@ -27,7 +26,7 @@ async fn upload(
     name: &str,
 ) -> anyhow::Result<StoredTree> {
     // Caught, so that a master which closes the connection does not end this program.
-    let _broken = signal(SignalKind::pipe())?;
+    crate::host::ended_by_signal::continue_when_unread();
     let (bar, shown) = (TransferProgress::new(&format!("uploading {name}"), None), Cell::new(0));
     let progress = |sent: u64, total: u64| {
         bar.set_total(total);

@@ -18,7 +18,6 @@ use client::{MasterClient, Method};
 use compose::Project;
 use compose::translate::definition::SharedMount;
 use compose::translate::{KeptFolder, LocalPath, Translation};
-use tokio::signal::unix::{SignalKind, signal};
 use transfer::TransferBody;
 
 use super::docker::{self, DockerData};
@@ -263,7 +262,7 @@ async fn sync(
     step: &str,
     body: impl Fn() -> TransferBody,
 ) -> anyhow::Result<Vec<u8>> {
-    let _broken = signal(SignalKind::pipe())?;
+    crate::host::ended_by_signal::continue_when_unread();
     let answer =
         master.transfer(Method::POST, &format!("{}/sync?step={step}", path_of(volume)), body).await?;
     Ok(answer.into_bytes(MANIFEST_BYTES_MAX).await?)
