@@ -334,8 +334,6 @@ async fn restore(master: &MasterClient, path: &str, file: &str) -> anyhow::Resul
         bail!("{file} is a directory: give the tar archive of a backup");
     }
     let size = found.filter(std::fs::Metadata::is_file).map(|found| found.len());
-    // A master that refuses the archive may close the connection, which must not kill this process.
-    crate::host::ended_by_signal::continue_when_unread();
     let (progress, is_read) = (
         TransferProgress::new("sending", size.filter(|_| !file.ends_with("gz"))),
         Arc::new(AtomicBool::new(false)),

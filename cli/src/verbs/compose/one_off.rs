@@ -43,7 +43,7 @@ pub async fn run(master: &MasterClient, options: &Options, args: &OneOffArgs) ->
 
     let app = prepare(master, &project, &own, args).await?;
     let mut signals = StopSignals::listen()?;
-    // Caught, so that the app is removed if the reader of the output has gone.
+    // The app must be removed even if the reader of the output has gone.
     crate::host::ended_by_signal::continue_when_unread();
     let document = json!([into_one_off(app, &id)]);
     let _: DeploymentResult =

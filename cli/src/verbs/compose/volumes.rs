@@ -233,8 +233,6 @@ pub async fn fill(
     let failed = || format!("cannot fill the volume {name}, so nothing was deployed");
     let volume = create(master, translation, name).await.with_context(failed)?;
     anyhow::ensure!(volume.has_data != Some(true), "{} has just got data; try again", volume.owner);
-    // A master that refuses the archive may close the connection, which must not kill this process.
-    crate::host::ended_by_signal::continue_when_unread();
     let progress = TransferProgress::new("sending", None);
     let path = format!("{}/restore", path_of(&volume));
     master.transfer_json(Method::POST, &path, || progress.counting(archive())).await.with_context(failed)

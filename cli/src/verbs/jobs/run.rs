@@ -53,8 +53,7 @@ pub async fn run(master: &MasterClient, output: Output, args: &RunArgs) -> anyho
 }
 
 async fn save_and_run(master: &MasterClient, output: Output, args: &RunArgs) -> anyhow::Result<ExitCode> {
-    // Caught, so that a write to a closed connection or pipe fails, and does not end this program before it has tried again or
-    // has stopped the run.
+    // The run must be stopped even if the reader of the output has gone.
     crate::host::ended_by_signal::continue_when_unread();
     if let Some(file) = args.results.collect_to.as_ref().filter(|path| path.exists() && !path.is_dir()) {
         return Err(anyhow!("--collect-to: {} is not a directory", file.display()));

@@ -135,8 +135,6 @@ async fn upload(
 ) -> anyhow::Result<Vec<String>> {
     let resolved = Path::new(source).canonicalize().with_context(|| format!("cannot read {source}"))?;
     ensure!(resolved.parent().is_some(), "name a directory below /");
-    // Caught, so that a master that closes the connection causes an error, and does not end this program without a word.
-    crate::host::ended_by_signal::continue_when_unread();
     let top = Path::new(name_of(source).unwrap_or(OsStr::new(".")));
     match send(master, &resolved, top, &task.files_path(destination), progress).await {
         Err(error) if error.has_status(StatusCode::NOT_FOUND) => {

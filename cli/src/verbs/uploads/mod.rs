@@ -25,8 +25,6 @@ async fn upload(
     scan: Arc<Scan>,
     name: &str,
 ) -> anyhow::Result<StoredTree> {
-    // Caught, so that a master which closes the connection does not end this program.
-    crate::host::ended_by_signal::continue_when_unread();
     let (bar, shown) = (TransferProgress::new(&format!("uploading {name}"), None), Cell::new(0));
     let progress = |sent: u64, total: u64| {
         bar.set_total(total);

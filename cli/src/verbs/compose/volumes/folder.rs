@@ -262,7 +262,6 @@ async fn sync(
     step: &str,
     body: impl Fn() -> TransferBody,
 ) -> anyhow::Result<Vec<u8>> {
-    crate::host::ended_by_signal::continue_when_unread();
     let answer =
         master.transfer(Method::POST, &format!("{}/sync?step={step}", path_of(volume)), body).await?;
     Ok(answer.into_bytes(MANIFEST_BYTES_MAX).await?)
