@@ -68,7 +68,9 @@ pub use restarts::*;
 pub use rights::{TaskRights, TaskSecret};
 
 /// Version of this protocol.
-pub const VERSION: u16 = 10;
+pub const VERSION: u16 = 11;
+/// Version that release 0.5 speaks.
+pub const VERSION_0_5: u16 = 10;
 /// Version that release 0.4 speaks.
 pub const VERSION_0_4: u16 = 9;
 /// Version that release 0.3 speaks.

@@ -40,8 +40,10 @@ impl FeatureLevel {
     pub const LEVEL_16: Self = Self(16);
     /// Version 0.5.
     pub const LEVEL_17: Self = Self(17);
+    /// Version 0.6.
+    pub const LEVEL_18: Self = Self(18);
     /// The newest level that this version reads.
-    pub const NEWEST: Self = Self::LEVEL_17;
+    pub const NEWEST: Self = Self::LEVEL_18;
 
     /// Returns the level with this number, unless it is newer than this version.
     pub(crate) fn from_number(number: u16) -> Option<Self> {
@@ -77,9 +79,14 @@ impl FeatureLevel {
         self >= Self::LEVEL_16
     }
 
-    /// Whether masters have what 0.5 adds.
+    /// Whether masters have what 0.5 added.
     pub fn since_0_5(self) -> bool {
         self >= Self::LEVEL_17
+    }
+
+    /// Whether masters have what 0.6 adds.
+    pub fn since_0_6(self) -> bool {
+        self >= Self::LEVEL_18
     }
 
     /// Returns the level that a master announces with its version. Releases before 0.3 announce none; their
