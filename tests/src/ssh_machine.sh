@@ -8,7 +8,7 @@ mount -t overlay -o "lowerdir=$system,upperdir=$disk/upper,workdir=$disk/work" m
 cp -a "$system/var/lib/." "$disk/lib"
 echo "$name" >"$root/etc/hostname"
 echo "127.0.0.1 localhost $name" >"$root/etc/hosts"
-echo 'nameserver 127.0.0.153' >"$root/etc/resolv.conf"
+ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
 : >"$root/etc/machine-id"
 install -m 600 "$key" "$root/etc/ssh/test_key"
 install -m 644 "$key.pub" "$root/etc/ssh/users"

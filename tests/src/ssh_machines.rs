@@ -12,7 +12,8 @@ use faults::network::{BridgeNetwork, NetworkNode};
 use harness::cargo::{self, output_of, run_command};
 use harness::{Daemon, debian, docker, packages, programs_dir};
 
-const PACKAGES: &str = "systemd-sysv,dbus,openssh-server,sudo,docker.io,nftables,iproute2,procps";
+const PACKAGES: &str =
+    "systemd-sysv,systemd-resolved,dbus,openssh-server,sudo,docker.io,nftables,iproute2,procps,curl";
 /// Stands before `ssh`, whose path replaces `@SSH@`. While `cuts` exists, it kills the connection of each new script as that starts.
 const SSH: &str = r#"#!/bin/bash
 echo "$*" >>"$HOME/ssh.log"
