@@ -38,6 +38,9 @@ const START_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of bytes of a response body that are read.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
+/// With which `Host` a check has passed: 0 is the task's address, and the hosts of its routes follow.
+type AcceptedHost = Option<usize>;
+
 /// Why a probe has not passed.
 #[derive(Debug)]
 enum ProbeError {
@@ -63,13 +66,13 @@ pub async fn run<F>(
 {
     let mut start_period_end = Instant::now() + spec.start_period;
     let mut due = Instant::now() + spec.initial_delay;
-    let (mut next, mut was_run) = (due, true);
+    let (mut next, mut was_run, mut host) = (due, true, None);
     loop {
         sleep_until(next).await;
         let Ok(permit) = limit.acquire().await else {
             return;
         };
-        let outcome = probe(&spec, &task, &*runtime).await;
+        let outcome = probe_with(&spec, &task, &*runtime, &mut host).await;
         drop(permit);
         if let ProbeResult::NotRun(cause) = &outcome
             && was_run
@@ -95,10 +98,19 @@ pub async fn run<F>(
 
 /// Runs one probe within its timeout. After that it may ask the container itself or Docker why the probe has failed.
 pub async fn probe(spec: &ProbeSpec, task: &TaskId, runtime: &dyn Runtime) -> ProbeResult {
+    probe_with(spec, task, runtime, &mut None).await
+}
+
+async fn probe_with(
+    spec: &ProbeSpec,
+    task: &TaskId,
+    runtime: &dyn Runtime,
+    host: &mut AcceptedHost,
+) -> ProbeResult {
     let mut has_started = false;
     let probing = async {
         match &spec.action {
-            ProbeAction::Http(http) => get(http).await,
+            ProbeAction::Http(http) => get(http, host).await,
             ProbeAction::Connect(target) => connect(*target).await.map(|_| ProbeResult::Passed(None)),
             ProbeAction::Command(command) => exec(command, task, runtime, &mut has_started).await,
             ProbeAction::Impossible(why) => Err(ProbeError::Failed(why.clone())),
@@ -228,20 +240,40 @@ async fn exec(
     }
 }
 
-async fn get(probe: &HttpProbe) -> Result<ProbeResult, ProbeError> {
-    let stream = connect(probe.target).await?;
-    let answer = match probe.scheme {
-        HttpScheme::Http => get_over(stream, probe).await,
-        HttpScheme::Https => match tls::handshake(stream, probe.target).await {
-            Ok(stream) => get_over(stream, probe).await,
-            Err(cause) => Err(cause),
-        },
-    };
-    answer.map_err(ProbeError::Failed)
+/// Asks for the task's address, as Marathon does, and then for the hosts of its routes: Django, Rails and virtual hosts answer only
+/// for their own names. The first that passes is kept, so that no other one hides a later failure.
+async fn get(probe: &HttpProbe, accepted: &mut AcceptedHost) -> Result<ProbeResult, ProbeError> {
+    let hosts = std::iter::once(None).chain(probe.route_hosts.iter().map(|host| Some(host.as_str())));
+    let (only, mut last) = (*accepted, Ok(ProbeResult::Ignored));
+    for (index, host) in hosts.enumerate().filter(|(index, _)| only.is_none_or(|only| only == *index)) {
+        let stream = connect(probe.target).await?;
+        let answer = match probe.scheme {
+            HttpScheme::Http => get_over(stream, probe, host).await,
+            HttpScheme::Https => match tls::handshake(stream, probe.target, host).await {
+                Ok(stream) => get_over(stream, probe, host).await,
+                Err(cause) => Err(cause),
+            },
+        };
+        last = match answer {
+            Ok((_, passed @ ProbeResult::Passed(_))) => {
+                *accepted = Some(index);
+                return Ok(passed);
+            }
+            Ok((status, failed)) if status.is_redirection() || status.is_client_error() => Ok(failed),
+            Ok((_, result)) => return Ok(result),
+            // nginx can close the connection, or reject the handshake, for a name that it does not serve.
+            Err(cause) => Err(ProbeError::Failed(cause)),
+        };
+    }
+    last
 }
 
 /// Sends the request over an open connection and evaluates the response.
-async fn get_over<S>(stream: S, probe: &HttpProbe) -> Result<ProbeResult, String>
+async fn get_over<S>(
+    stream: S,
+    probe: &HttpProbe,
+    host: Option<&str>,
+) -> Result<(StatusCode, ProbeResult), String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -251,11 +283,11 @@ where
     // The connection runs in a task of its own and ends with the request.
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let informational = Arc::new(Mutex::new(None));
-    let answer = sender.send_request(request(probe, informational.clone())?).await;
+    let answer = sender.send_request(request(probe, host, informational.clone())?).await;
     let informational = *informational.lock().unwrap_or_else(PoisonError::into_inner);
     match (answer, informational) {
-        (Ok(response), _) => evaluate(probe, response).await,
-        (Err(_), Some(_)) if probe.ignore_1xx => Ok(ProbeResult::Ignored),
+        (Ok(response), _) => Ok((response.status(), evaluate(probe, host, response).await?)),
+        (Err(_), Some(status)) if probe.ignore_1xx => Ok((status, ProbeResult::Ignored)),
         (Err(_), Some(status)) => {
             Err(format!("the server answered only with the informational status {status}"))
         }
@@ -271,10 +303,11 @@ where
 /// response.
 fn request(
     probe: &HttpProbe,
+    host: Option<&str>,
     informational: Arc<Mutex<Option<StatusCode>>>,
 ) -> Result<Request<Empty<Bytes>>, String> {
     let mut request = Request::get(&probe.path)
-        .header(HOST, probe.target.to_string())
+        .header(HOST, host.map_or_else(|| probe.target.to_string(), str::to_owned))
         .header(USER_AGENT, concat!("gantry-agent/", env!("CARGO_PKG_VERSION")))
         .header(ACCEPT, "*/*")
         .header(CONNECTION, "close")
@@ -286,7 +319,11 @@ fn request(
     Ok(request)
 }
 
-async fn evaluate(probe: &HttpProbe, response: hyper::Response<Incoming>) -> Result<ProbeResult, String> {
+async fn evaluate(
+    probe: &HttpProbe,
+    host: Option<&str>,
+    response: hyper::Response<Incoming>,
+) -> Result<ProbeResult, String> {
     let status = response.status();
     let passes = match probe.codes.as_slice() {
         [] => (200..400).contains(&status.as_u16()),
@@ -299,8 +336,23 @@ async fn evaluate(probe: &HttpProbe, response: hyper::Response<Incoming>) -> Res
     Ok(if passes {
         ProbeResult::Passed(response)
     } else {
-        ProbeResult::Failed(format!("HTTP status {status} from {}", probe.url()), response)
+        ProbeResult::Failed(
+            format!("HTTP status {status} from {}{}", probe.url(), host_hint(status, host)),
+            response,
+        )
     })
+}
+
+fn host_hint(status: StatusCode, host: Option<&str>) -> String {
+    let may_be_of_host =
+        matches!(status, StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::MISDIRECTED_REQUEST);
+    match (host, may_be_of_host) {
+        (None, false) => String::new(),
+        (None, true) => ": if the app checks the Host header, allow this address, or give the app a route for an allowed host and \
+                         restart it".to_owned(),
+        (Some(host), false) => format!(" with the Host header {host}"),
+        (Some(host), true) => format!(" with the Host header {host}: check the app's allowed hosts"),
+    }
 }
 
 async fn read_response(response: hyper::Response<Incoming>) -> ProbeResponse {

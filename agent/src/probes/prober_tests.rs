@@ -59,7 +59,15 @@ fn tls_acceptor(version: &'static SupportedProtocolVersion) -> TlsAcceptor {
 
 fn http(target: SocketAddr) -> HttpProbe {
     let (path, codes) = ("/health?x=1".to_owned(), Vec::new());
-    HttpProbe { scheme: HttpScheme::Http, target, path, codes, ignore_1xx: false, keep_body: false }
+    HttpProbe {
+        scheme: HttpScheme::Http,
+        target,
+        path,
+        route_hosts: Vec::new(),
+        codes,
+        ignore_1xx: false,
+        keep_body: false,
+    }
 }
 
 fn https(target: SocketAddr) -> HttpProbe {
@@ -313,4 +321,63 @@ async fn further_probes_of_a_starting_task_are_no_further_failures() {
     });
     running.await;
     assert_eq!(seconds, [0, 60, 120, 180]);
+}
+
+/// Returns a probe of a server with one status for `shop.test` and another for all other hosts. 0 closes the connection.
+async fn virtual_host(own: u16, others: u16) -> HttpProbe {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let probe = http(listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut request = [0; 1024];
+            let read = stream.read(&mut request).await.unwrap();
+            let is_own = String::from_utf8_lossy(&request[..read]).contains("host: shop.test\r\n");
+            let status = if is_own { own } else { others };
+            if status != 0 {
+                stream.write_all(format!("HTTP/1.0 {status} X\r\n\r\n").as_bytes()).await.unwrap();
+            }
+        }
+    });
+    HttpProbe { route_hosts: vec!["old.test".to_owned(), "shop.test".to_owned()], ..probe }
+}
+
+#[tokio::test]
+async fn an_app_that_rejects_its_address_is_asked_for_the_hosts_of_its_routes() {
+    for (own, others, passes) in [
+        (200, 400, true),
+        (200, 403, true),
+        (200, 404, true),
+        (200, 0, true),
+        (500, 200, true),
+        (503, 400, false),
+        (301, 503, false),
+    ] {
+        let result = probed(ProbeAction::Http(virtual_host(own, others).await)).await;
+        assert_eq!(result == ProbeResult::Passed(None), passes, "{own}, {others}: {result:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_check_keeps_the_host_with_which_it_has_passed() {
+    for (own, others) in [(200, 404), (404, 200)] {
+        let mut host = None;
+        assert_eq!(
+            get(&virtual_host(own, others).await, &mut host).await.unwrap(),
+            ProbeResult::Passed(None)
+        );
+        assert!(
+            cause(get(&virtual_host(others, own).await, &mut host).await.unwrap()).contains("status 404")
+        );
+    }
+}
+
+#[tokio::test]
+async fn statuses_400_and_403_point_at_the_host_header() {
+    for (status, has_hint) in [(400, true), (403, true), (500, false)] {
+        let routed = virtual_host(status, status).await;
+        for probe in [http(routed.target), routed] {
+            let cause = cause(probed(ProbeAction::Http(probe)).await);
+            assert_eq!(cause.contains("Host header"), has_hint, "{cause}");
+        }
+    }
 }

@@ -31,8 +31,13 @@ static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
 
 /// Starts TLS on a connection to `target`, or says why that failed: `127.0.0.1:80: the server does not speak
 /// TLS`.
-pub async fn handshake(stream: TcpStream, target: SocketAddr) -> Result<TlsStream<TcpStream>, String> {
-    let connecting = CONNECTOR.connect(ServerName::from(target.ip()), stream);
+pub async fn handshake(
+    stream: TcpStream,
+    target: SocketAddr,
+    host: Option<&str>,
+) -> Result<TlsStream<TcpStream>, String> {
+    let name = host.and_then(|host| ServerName::try_from(host.to_owned()).ok());
+    let connecting = CONNECTOR.connect(name.unwrap_or_else(|| target.ip().into()), stream);
     connecting.await.map_err(|error| format!("{target}: {}", failure_cause(&error)))
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the command line with the real program and real clusters of processes.
 
+mod allowed_hosts;
 mod backup_restore;
 mod copy;
 mod escapes;

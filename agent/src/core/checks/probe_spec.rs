@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use spec::app::{HealthCheck, HealthProtocol, HostPort, HttpScheme, IpProtocol, NetworkMode, ReadinessCheck};
+use spec::routing::AppRouting;
 use spec::task::port_conflict;
 use spec::task::runtime::RuntimeKind;
 use spec::task::task_ports::{TaskPort, task_ports};
@@ -77,6 +78,8 @@ pub struct HttpProbe {
     pub target: SocketAddr,
     /// The path, with a leading slash.
     pub path: String,
+    /// Names to ask for if the app does not answer for `target`.
+    pub route_hosts: Vec<String>,
     /// Status codes that pass; if empty, 200 to 399.
     pub codes: Vec<u16>,
     /// Whether informational answers are ignored instead of failing the check.
@@ -199,6 +202,17 @@ impl TaskEndpoints<'_> {
         ))
     }
 
+    /// Returns the hosts for which the load balancer sends requests to the task.
+    fn route_hosts(&self) -> Vec<String> {
+        let mut hosts = Vec::new();
+        for route in AppRouting::of(&self.target.app).routes {
+            let is_served = route.options.rules.is_none_or(|rules| rules.redirect.is_none());
+            let host = route.address.host().map(|host| host.replace('*', "www"));
+            hosts.extend(host.filter(|host| is_served && !hosts.contains(host)));
+        }
+        hosts
+    }
+
     fn port_number(&self, port: PortRef, of: impl Fn(&TaskPort<'_>) -> u16) -> Result<u16, String> {
         match port {
             PortRef::Number(number) => Ok(number),
@@ -258,6 +272,7 @@ fn health_action(check: &HealthCheck, endpoints: &TaskEndpoints<'_>) -> Result<P
         scheme,
         target,
         path: slashed(check.path.as_deref().unwrap_or_default()),
+        route_hosts: endpoints.route_hosts(),
         codes: Vec::new(),
         ignore_1xx: check.ignore_http1xx.unwrap_or(false),
         keep_body: false,
@@ -287,6 +302,7 @@ fn readiness_action(check: &ReadinessCheck, endpoints: &TaskEndpoints<'_>) -> Re
         scheme: check.protocol,
         target,
         path: slashed(&check.path),
+        route_hosts: endpoints.route_hosts(),
         codes: check.http_status_codes_for_ready.clone(),
         ignore_1xx: false,
         keep_body: check.preserve_last_response,
