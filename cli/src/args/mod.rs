@@ -614,6 +614,9 @@ pub struct DeployArgs {
     /// JSON or YAML file with an app, a pod, a group, or an array of apps and pods; - reads standard input. A group is replaced:
     /// if the file lists its apps or groups, the others are removed. A Compose file is deployed as by `clusterctl compose up`.
     pub file: String,
+    /// Further files. The apps and pods of all files form one deployment, and an error in any file changes nothing.
+    #[arg(value_name = "FILE")]
+    pub more: Vec<String>,
     #[command(flatten)]
     pub change: ChangeArgs,
 }

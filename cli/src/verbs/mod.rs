@@ -159,7 +159,7 @@ fn interrupt_text(verb: &Verb) -> Option<&'static str> {
 async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Result<ExitCode> {
     match verb {
         Verb::Compose { project, verb } => return compose::run(master, output, project, verb).await,
-        Verb::Deploy(args) if ::compose::is_compose_file(args.file.as_ref()) => {
+        Verb::Deploy(args) if args.more.is_empty() && ::compose::is_compose_file(args.file.as_ref()) => {
             return compose::deploy_file(master, output, args.file.as_ref(), args.change).await;
         }
         Verb::Deploy(args) => return deploy::run(master, output, args).await,

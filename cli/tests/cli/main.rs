@@ -14,6 +14,7 @@ mod routes;
 mod run_options;
 mod run_output;
 mod scripted_master;
+mod several_files;
 mod status;
 mod terminal;
 mod test_cluster;

@@ -78,9 +78,7 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
         Err(_) => {}
     }
     if !errors.is_empty() {
-        errors.iter().for_each(|error| terminal::print_error(&format!("{}: {error}", paint(RED, "error"))));
-        terminal::print_error("nothing was changed");
-        return Ok(ExitCode::FAILURE);
+        return Ok(reject(&errors));
     }
     if args.prune && !doubtful.is_empty() {
         let plan = plan::preview(master, Method::PUT, path(true, true) + "&dryRun=true", &documents).await?;
@@ -147,8 +145,15 @@ pub async fn run(master: &MasterClient, output: Output, args: ApplyArgs) -> anyh
     wait_and_print_urls(master, output, accepted, &wait, max_failures).await
 }
 
+/// Prints the errors of a change that was not sent.
+pub(super) fn reject(errors: &[String]) -> ExitCode {
+    errors.iter().for_each(|error| terminal::print_error(&format!("{}: {error}", paint(RED, "error"))));
+    terminal::print_error("nothing was changed");
+    ExitCode::FAILURE
+}
+
 /// Returns all that the masters would reject, each error with its file.
-async fn rejections(
+pub(super) async fn rejections(
     master: &MasterClient,
     query: &str,
     all: &[&SourcedDefinition],

@@ -1,5 +1,6 @@
 //! `clusterctl deploy`: sends a definition to a master and follows the deployment that it started.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
@@ -9,6 +10,7 @@ use serde_json::Value;
 use spec::app::group;
 use spec::app::pod::is_pod_document;
 
+use super::apply;
 use super::definition::SourcedDefinition;
 use super::plan::{self, PlannedChange};
 use crate::args::{ChangeArgs, DeployArgs, Output, WaitArgs};
@@ -25,30 +27,64 @@ use crate::verbs::{jobs, routes};
 /// What to do with a Compose file that comes from standard input, or is among definitions.
 const FROM_COMPOSE: &str = "deploy it with `clusterctl compose -f FILE up`";
 
-/// Deploys a document and waits until its apps run.
+/// Deploys the documents of all files together, and waits until their apps run.
 pub async fn run(master: &MasterClient, output: Output, args: DeployArgs) -> anyhow::Result<ExitCode> {
-    let mut definition = SourcedDefinition::read(&args.file)?;
-    check_kind(&definition.json, &args.file)?;
-    if args.change.refuses_misspelt() {
-        definition.refuse_misspelt()?;
+    let (mut definitions, mut files) = (Vec::new(), LocalFiles::default());
+    for file in std::iter::once(&args.file).chain(&args.more) {
+        let mut definition = SourcedDefinition::read(file)?;
+        check_kind(&definition.json, file)?;
+        if args.change.refuses_misspelt() {
+            definition.refuse_misspelt()?;
+        }
+        require_support(master, &definition.json).await?;
+        files.add(&mut definition.json, file).await?;
+        definitions.push(definition);
     }
-    require_support(master, &definition.json).await?;
-    let mut files = LocalFiles::default();
-    files.add(&mut definition.json, &args.file).await?;
+    let locate = |error| if let [only] = &definitions[..] { only.locate(error) } else { error };
+    let document = if let [only] = &definitions[..] {
+        only.json.clone()
+    } else {
+        let apps: Vec<_> = definitions.iter().flat_map(SourcedDefinition::parts).collect();
+        check_together(&apps)?;
+        // Unlike the deployment, this dry run says which document has an error.
+        let query = format!("name=deploy&force=true&strict={}&keepInstances=true", args.change.strict);
+        let errors = apply::rejections(master, &query, &Vec::from_iter(&apps)).await?;
+        if !errors.is_empty() {
+            return Ok(apply::reject(&errors));
+        }
+        apps.into_iter().map(|app| app.json).collect()
+    };
     if !args.change.plan {
         if args.change.push {
-            let tried = try_out(master, &definition.json, args.change.strict).await;
-            tried.map_err(|error| definition.locate(error))?;
+            try_out(master, &document, args.change.strict).await.map_err(locate)?;
         }
         files.upload(master).await?;
     }
-    LocalImages::of(args.change.push, args.change.plan).handle(master, &definition.json).await?;
+    LocalImages::of(args.change.push, args.change.plan).handle(master, &document).await?;
     let release = super::releases::query(&args.change.release, Some(args.file.as_ref()));
-    let deployed = match group::is_group(&definition.json) {
-        true => deploy_group(master, output, args.change, &release, &definition.json).await,
-        false => deploy_apps(master, output, args.change, &release, &definition.json).await,
+    let deployed = match group::is_group(&document) {
+        true => deploy_group(master, output, args.change, &release, &document).await,
+        false => deploy_apps(master, output, args.change, &release, &document).await,
     };
-    deployed.map_err(|error| definition.locate(error))
+    deployed.map_err(locate)
+}
+
+/// Refuses definitions that cannot be one deployment. A group would remove the apps that other files put into it.
+fn check_together(apps: &[SourcedDefinition]) -> anyhow::Result<()> {
+    let mut places = BTreeMap::new();
+    for app in apps {
+        let place = app.beginning();
+        let id = format!("/{}", id(&app.json).context(place.clone())?.trim_matches('/'));
+        if group::is_group(&app.json) {
+            bail!(
+                "{place}: {id} is a group: deploy it alone, or with the other files of its folder by `clusterctl apply FOLDER`"
+            );
+        }
+        if let Some(other) = places.insert(id.clone(), place.clone()) {
+            bail!("{place}: {id} is also defined in {other}");
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the masters would reject a document. A push must wait for this, since it changes what the name of an image stands for.
