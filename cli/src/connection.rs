@@ -22,13 +22,13 @@ use crate::output::table::paint;
 use crate::output::terminal::{self, INDENT};
 
 /// The files with the certificate of the CA: for all users of a machine, and for one user.
-const SYSTEM_CA: &str = "/etc/gantry/ca.pem";
+pub const SYSTEM_CA: &str = "/etc/gantry/ca.pem";
 const USER_CA: &str = "ca.pem";
 const CERTIFICATE: &str = "CERTIFICATE";
 /// Variable with the access token of a program. It comes before saved tokens.
 pub const TOKEN_VARIABLE: &str = "CLUSTERCTL_TOKEN";
 /// Maximum time to connect.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time until an installed master that is being started has its socket, and the time between two looks.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(3);
 const SOCKET_PAUSE: Duration = Duration::from_millis(50);
@@ -59,7 +59,8 @@ pub fn master_client(args: &ClientArgs) -> anyhow::Result<MasterClient> {
     Ok(MasterClient::new(addresses(args)?, print))
 }
 
-fn addresses(args: &ClientArgs) -> anyhow::Result<Vec<MasterAddress>> {
+/// Returns the masters that the command line names, each with the user's token for it.
+pub fn addresses(args: &ClientArgs) -> anyhow::Result<Vec<MasterAddress>> {
     let given = std::env::var(TOKEN_VARIABLE).ok();
     // `$(cat FILE)` keeps the byte order mark and the carriage return of a file from Windows.
     let given = given

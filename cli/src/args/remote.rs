@@ -15,6 +15,13 @@ pub enum RemoteVerb {
         #[command(subcommand)]
         verb: Option<ContextVerb>,
     },
+    /// Print the API's address, the CA's file and a token as shell variables, for curl and other clients.
+    #[command(
+        after_help = "Example:\n  clusterctl env\n\nTo use the variables:\n  eval \"$(clusterctl env)\"\n  curl --cacert \"$GANTRY_CA\" \
+                      --oauth2-bearer \"$GANTRY_TOKEN\" \"$GANTRY_URL/v2/apps\"\n\nThe token is your own. If you need none, like root \
+                      on a master's machine, it is a new one with the role deploy that expires after 12 hours."
+    )]
+    Env,
     /// Open the web UI in a browser, signed in.
     #[command(
         after_help = "Example:\n  clusterctl ui\n\nServes the UI on 127.0.0.1 until Ctrl-C. Its link works once."

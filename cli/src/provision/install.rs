@@ -87,6 +87,7 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
     terminal::announce(&format!(
         "\nThe cluster is ready, and {name} is your current context. Open ports 80 and 443 to your users.\n\n  \
          clusterctl compose up               deploys a project\n  \
+         clusterctl env                      prints the address, the CA and a token for curl\n  \
          clusterctl ui                       opens the web UI\n  \
          clusterctl backups enable TARGET    saves all data and keys"
     ));

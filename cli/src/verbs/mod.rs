@@ -67,6 +67,9 @@ pub fn run(mut args: ClientArgs, verb: Verb) -> anyhow::Result<ExitCode> {
                 .map(|()| ExitCode::SUCCESS);
         }
         connection::wait_for_installed_master(&args).await;
+        if matches!(verb, Verb::Remote(RemoteVerb::Env)) {
+            return access::env::run(&args).await.map(|()| ExitCode::SUCCESS);
+        }
         let master = connection::master_client(&args)?;
         // Most changes ask no question, which would name it.
         if let Some(context) =
@@ -255,7 +258,7 @@ async fn verbs(master: &MasterClient, output: Output, verb: Verb) -> anyhow::Res
             return cluster::rebalance::run(master, output, timeout).await;
         }
         Verb::Dev(_)
-        | Verb::Remote(RemoteVerb::Context { .. })
+        | Verb::Remote(RemoteVerb::Context { .. } | RemoteVerb::Env)
         | Verb::Master(_)
         | Verb::Agent(_)
         | Verb::Restore(_)

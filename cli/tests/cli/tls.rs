@@ -232,3 +232,35 @@ fn every_printed_id_of_a_run_is_accepted_with_a_token_for_its_group() {
         &["shop.sweep"],
     );
 }
+
+#[test]
+fn refusals_name_env_and_its_variables_let_curl_in() {
+    harness::packages::ensure_programs(&[("curl", "curl")]).unwrap();
+    let cluster = TlsCluster::start();
+    let variables = cluster.run(&cluster.socket, &["env"]).expect_exit(0, &[], &[]).out;
+    let curl = |variables: &str, args: &str| {
+        let script = format!("{variables} curl -sS --cacert \"$GANTRY_CA\" -w ' %{{http_code}}' {args} 2>&1");
+        String::from_utf8(Command::new("sh").args(["-c", &script]).output().unwrap().stdout).unwrap()
+    };
+    for (args, status) in [
+        ("http${GANTRY_URL#https}/v2/apps", "403"),
+        ("$GANTRY_URL/v2/apps", "401"),
+        ("-H 'Authorization: Bearer ' $GANTRY_URL/v2/apps", "401"),
+        ("--oauth2-bearer expired $GANTRY_URL/v2/apps", "401"),
+    ] {
+        let answer = curl(&variables, args);
+        assert!(answer.ends_with(status) && answer.contains("`clusterctl env`"), "{answer}");
+    }
+    let whoami = "--oauth2-bearer $GANTRY_TOKEN $GANTRY_URL/v1/whoami";
+    let answer = curl(&variables, whoami);
+    assert!(answer.contains(r#""role":"deploy""#), "{answer}");
+
+    cluster.run(&cluster.https, &["apps"]).expect_exit(1, &[], &["clusterctl env"]);
+    cluster.trust();
+    assert_eq!(cluster.run(&cluster.https, &["env"]).expect_exit(1, &[], &["access token"]).out, "");
+    let token =
+        cluster.run(&cluster.socket, &["token", "create", "view", "--name", "ann", "--group", "/shop"]).out;
+    cluster.run_with_input(&cluster.https, &["login"], &token).expect_exit(0, &[], &[]);
+    let answer = curl(&cluster.run(&cluster.https, &["env"]).out, whoami);
+    assert!(answer.contains(r#""name":"ann""#), "{answer}");
+}

@@ -84,6 +84,7 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
          clusterctl join {contact} --token {token}{flags}\n\n\
          Keep the token secret: it gives full control of the cluster.\n\
          Between the machines, open the TCP ports {http_port}, {rpc_port} and {transfer_port}, and {dns_port} for DNS.\n\
+         `clusterctl env` prints the address, the CA and a token for curl.\n\
          The web UI is at https://{http}/ui, and takes a token from `clusterctl token create admin --name NAME`."
     ));
     if restore.is_none() {

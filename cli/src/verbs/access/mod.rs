@@ -1,6 +1,7 @@
 //! `clusterctl policy`, `secret` and `audit`: what apps and jobs may use, what they get, and who has changed what.
 
 pub mod context;
+pub mod env;
 pub mod login;
 pub mod tokens;
 pub mod ui;

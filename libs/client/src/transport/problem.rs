@@ -61,7 +61,8 @@ impl ConnectionProblem {
             None => "its log may say why, and --master names another master",
             Some(Self::Refused | Self::NoSocket) => {
                 "is it running? (to use an installed master on this machine, run with sudo, and `journalctl -u gantry-master` \
-                 says why it has stopped; `clusterctl dev` starts one to try things out; --master or CLUSTERCTL_MASTER name another)"
+                 says why it has stopped; `sudo clusterctl env` prints its address; `clusterctl dev` starts one to try things out; \
+                 --master or CLUSTERCTL_MASTER name another)"
             }
             Some(Self::Unreachable) => {
                 "is its machine on, and does a firewall let you through? --master or CLUSTERCTL_MASTER name another"
@@ -78,7 +79,7 @@ impl ConnectionProblem {
             }
             Some(Self::Untrusted) => {
                 "if it is the right cluster, `clusterctl ca trust URL --fingerprint F` changes that, with the F of `clusterctl \
-                 ca show` on the machine of a master"
+                 ca show` on the machine of a master. For other clients, `clusterctl env` there prints the CA's file"
             }
         }
     }

@@ -5,31 +5,29 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use identity::{AccessToken, TokenHash};
 
-/// How a person without a token creates one. Without TLS the leader cannot know that a request which another master proxies
-/// has come through a socket, so only its own socket helps.
-const HOW_TO_CREATE: &str = "On the machine of the leading master, `clusterctl --master unix:SOCKET token \
-                             create admin` creates one, with the path of its --socket. Masters without TLS \
-                             have a socket only if they are started with that option";
+const HOW_TO_CONNECT: &str = "For curl and other clients, `clusterctl env` prints the address, the CA's file and a token: run it \
+                              where you have a context, or as root on a master";
 
 /// Why a client is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AuthenticationError {
-    #[error("This cluster requires TLS: use https://")]
+    #[error("This cluster requires TLS: use https://. {}", HOW_TO_CONNECT)]
     NoTls,
     #[error(
         "This cluster requires an access token: `clusterctl login` saves yours, and the web UI asks for it. {}",
-        HOW_TO_CREATE
+        HOW_TO_CONNECT
     )]
     NoToken,
     #[error(
         "This access token is not known, was revoked or has expired. `clusterctl login --forget` and `unset \
          CLUSTERCTL_TOKEN` remove it. {}",
-        HOW_TO_CREATE
+        HOW_TO_CONNECT
     )]
     InvalidToken,
     #[error(
         "The header Authorization has none of the forms that are known here: `Bearer TOKEN`, `token=TOKEN`, or HTTP basic \
-         authentication with the token as the password"
+         authentication with the token as the password. {}",
+        HOW_TO_CONNECT
     )]
     UnknownForm,
 }

@@ -87,7 +87,7 @@ async fn tokens_are_required_once_an_administrator_has_one() {
     let refused = send(&master, "", apps, &Value::Null).await;
     refused.expect(401);
     assert!(refused.text.contains("clusterctl login"), "{}", refused.text);
-    assert!(refused.text.contains("--master unix:SOCKET token create admin"), "{}", refused.text);
+    assert!(refused.text.contains("clusterctl env"), "{}", refused.text);
     assert_eq!(refused.header("www-authenticate"), "Basic realm=\"Gantry\"");
     assert_eq!(send(&master, "", ("GET", "/ping"), &Value::Null).await.status, 200);
     send(&master, &eve, apps, &Value::Null).await.expect(200);
