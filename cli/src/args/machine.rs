@@ -40,6 +40,9 @@ pub struct InitArgs {
     /// Also run the load balancer, which serves the routes of all apps on ports 80 and 443 of this machine.
     #[arg(long)]
     pub ingress: bool,
+    /// Let all programs on the machines resolve the cluster's names, through systemd-resolved. Tasks always can.
+    #[arg(long)]
+    pub host_dns: bool,
     #[command(flatten)]
     pub master: MachineMasterArgs,
 }
@@ -72,6 +75,9 @@ pub struct JoinArgs {
     /// Also run the load balancer, which serves the routes of all apps on ports 80 and 443 of this machine.
     #[arg(long)]
     pub ingress: bool,
+    /// Let all programs on the machines resolve the cluster's names, through systemd-resolved. Tasks always can.
+    #[arg(long)]
+    pub host_dns: bool,
     #[command(flatten)]
     pub master: MachineMasterArgs,
 }

@@ -88,6 +88,12 @@ pub enum InstallVerb {
         #[command(flatten)]
         install: InstallArgs,
     },
+    /// Let all programs on this agent's machine resolve the cluster's names, through systemd-resolved.
+    #[command(
+        after_help = "Example:\n  clusterctl install host-dns\n\nOnly the cluster's domains go to Gantry. To undo it, run \
+                      `systemctl disable --now gantry-dns`."
+    )]
+    HostDns,
 }
 
 /// Options of the installation itself.

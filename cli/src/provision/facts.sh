@@ -5,6 +5,7 @@ echo "hostname $(uname -n)"
 echo "arch $(uname -m)"
 for tool in docker nft ip ss sha256sum; do command -v $tool >/dev/null || echo "lacks $tool"; done
 [ -d /run/systemd/system ] || echo "lacks systemd"
+systemctl --quiet is-active systemd-resolved 2>/dev/null || echo "lacks systemd-resolved"
 timeout 60 docker version >/dev/null 2>&1 || echo "docker-stopped"
 ip -o address show scope global up 2>/dev/null | while read -r _ link _ address _; do
     case $link in docker* | br-* | gantry* | virbr* | cni* | lo) ;; *) echo "address ${address%/*}" ;; esac

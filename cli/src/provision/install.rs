@@ -47,6 +47,7 @@ struct Installation<'a> {
     ip: Option<IpAddr>,
     ports: &'a MachineMasterArgs,
     options: &'a SshInstallArgs,
+    host_dns: bool,
 }
 
 /// A machine with its place in the cluster.
@@ -80,6 +81,7 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
         ip: args.ip,
         ports: &args.master,
         options: &args.ssh,
+        host_dns: args.host_dns,
     };
     installation.run(&name, &args.machines)?;
     first.report("enabling the cluster network");
@@ -91,6 +93,11 @@ pub fn init(client: &ClientArgs, args: &InitArgs) -> anyhow::Result<()> {
          clusterctl ui                       opens the web UI\n  \
          clusterctl backups enable TARGET    saves all data and keys"
     ));
+    if !args.host_dns && !machines.iter().any(|machine| machine.facts.lacks("systemd-resolved")) {
+        terminal::announce(
+            "\nTasks resolve names such as leader.mesos. For the machines to do so too, repeat this command with --host-dns.",
+        );
+    }
     Ok(())
 }
 
@@ -112,6 +119,7 @@ pub fn join(client: &ClientArgs, args: &JoinArgs) -> anyhow::Result<()> {
         ip: args.ip,
         ports: &args.master,
         options: &args.ssh,
+        host_dns: args.host_dns,
     };
     installation.run(&context.name, &addresses)
 }
@@ -166,6 +174,9 @@ impl Installation<'_> {
         }
         if facts.is_packaged && facts.version.as_deref() != Some(self.version()) {
             problems.push(format!("its Gantry package must have the version {}", self.version()));
+        }
+        if self.host_dns && facts.lacks("systemd-resolved") {
+            problems.push("--host-dns needs systemd-resolved, which does not run".to_owned());
         }
         ensure!(problems.is_empty(), "{ssh}: {}", problems.join("; "));
         Ok(())
@@ -294,6 +305,9 @@ impl Installation<'_> {
         let mut agent = vec![format!("--ip={ip}"), format!("--hostname={name}")];
         agent.extend((!self.options.no_ingress).then(|| "--ingress".to_owned()));
         self.enroll(member, Service::Agent, &agent)?;
+        if self.host_dns {
+            machine.report(machine.ssh.run("clusterctl install host-dns", &[])?.trim());
+        }
         machine.report("ready");
         Ok(())
     }

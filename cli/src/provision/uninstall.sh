@@ -1,7 +1,7 @@
 # Removes Gantry from this machine. Arguments: the directory of an upgrade, and `true` to delete volumes and backups too.
 # It prints what it keeps. The settings and the binary go last, so it can be repeated.
 upgrade=$1 wipe=$2 data=/var/lib/gantry-agent
-for unit in gantry-agent gantry-master; do
+for unit in gantry-dns gantry-agent gantry-master; do
     if systemctl cat $unit >/dev/null 2>&1; then systemctl --quiet disable --now $unit; fi
 done
 if [ -e /etc/gantry/agent.conf ]; then
@@ -26,10 +26,11 @@ for groups in /sys/fs/cgroup /sys/fs/cgroup/*/; do
     find "$groups/gantry" "$groups/system.slice/gantry-agent.service" -depth -type d -delete 2>/dev/null || true
 done
 rm -rf /etc/gantry "$upgrade" /run/gantry-parts /run/gantry-agents /etc/systemd/system/gantry-master.service* /etc/systemd/system/gantry-agent.service*
+rm -f /etc/systemd/system/gantry-dns.service
 if dpkg -s gantry >/dev/null 2>&1; then dpkg --purge gantry >/dev/null; fi
 if rpm -q gantry >/dev/null 2>&1; then rpm -e gantry; fi
 rm -f /usr/local/bin/clusterctl /usr/local/bin/clusterctl.part*
 systemctl daemon-reload
-systemctl reset-failed gantry-master gantry-agent 2>/dev/null || true
+systemctl reset-failed gantry-dns gantry-master gantry-agent 2>/dev/null || true
 for dir in $data/volumes /var/backups/gantry; do [ ! -e $dir ] || echo $dir; done
 [ -z "$kept" ] || echo "$kept"

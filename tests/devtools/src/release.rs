@@ -240,7 +240,7 @@ fn build_package(program: &Path, out: &Path, version: &str, machine: &str) -> an
     let reload = "#!/bin/sh\nif [ -d /run/systemd/system ]; then systemctl daemon-reload; fi\n";
     write(&tree.join("DEBIAN/postinst"), reload.as_bytes(), 0o755)?;
     let stop = "#!/bin/sh\nif [ \"$1\" = remove ] && [ -d /run/systemd/system ]; then\n    systemctl disable --now \
-                gantry-master gantry-agent || true\nfi\n";
+                gantry-master gantry-agent || true\n    systemctl disable --now gantry-dns 2>/dev/null || true\nfi\n";
     write(&tree.join("DEBIAN/prerm"), stop.as_bytes(), 0o755)?;
     let package = out.join(format!("gantry_{version}_{machine}.deb"));
     // Directories have the umask of this process, with which other users may not read what is installed.

@@ -22,8 +22,8 @@ use serde::de::DeserializeOwned;
 use system::files;
 
 use super::{
-    AGENT, AGENT_DATA, Installation, MASTER, MASTER_DATA, START_TIMEOUT, Service, ensure_root, poll,
-    systemctl, with_defaults,
+    AGENT, AGENT_DATA, Installation, MASTER, MASTER_DATA, START_TIMEOUT, Service, ensure_root, host_dns,
+    poll, systemctl, with_defaults,
 };
 use crate::args::machine::{JoinTarget, SshInstallArgs};
 use crate::args::{Cli, INSTALLED_SOCKET, InitArgs, JoinArgs, MachineMasterArgs, RPC_PORT, Verb};
@@ -44,7 +44,7 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let first = master(*ip, options, restore.is_none().then(|| "--bootstrap".to_owned()).as_slice())?;
     // With `bootstrap` left in its settings, a master that lost its disk would start a second, empty cluster.
     let settled = master(*ip, options, &[])?;
-    check_machine(&[MASTER, AGENT])?;
+    check_machine(&[MASTER, AGENT], args.host_dns)?;
     check_ports(*ip, options)?;
     if let Some(target) = restore {
         let name = options.name.clone().unwrap_or_else(|| ip.to_string());
@@ -70,13 +70,14 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
 
     let rpc = SocketAddr::new(*ip, options.rpc_port);
     start(&agent(*ip, rpc, &token, *ingress)?)?;
-    wait_for_agent()?;
+    finish_agent(args.host_dns)?;
     let http_port = options.http_port.unwrap_or(HTTP_PORT);
     let http = SocketAddr::new(*ip, http_port);
     let MachineMasterArgs { rpc_port, dns_port, .. } = options;
     let transfer_port = agent::options::TRANSFER_PORT;
     // The restored routes need their load balancers back.
     let flags = if *ingress && restore.is_some() { " --ingress" } else { "" };
+    let flags = format!("{flags}{}", if args.host_dns { " --host-dns" } else { "" });
     let contact = if rpc.port() == RPC_PORT { ip.to_string() } else { rpc.to_string() };
     terminal::announce(&format!(
         "\nThe cluster is running, with a master and an agent on {ip}. Here, root can use it without logging in.\n\n\
@@ -87,6 +88,11 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
          `clusterctl env` prints the address, the CA and a token for curl.\n\
          The web UI is at https://{http}/ui, and takes a token from `clusterctl token create admin --name NAME`."
     ));
+    if !args.host_dns && host_dns::check().is_ok() {
+        terminal::announce(
+            "`clusterctl install host-dns` lets this machine resolve names such as leader.mesos.",
+        );
+    }
     if restore.is_none() {
         terminal::announce(&format!(
             "`clusterctl backups enable TARGET` saves all data and keys. To save only the keys: `clusterctl ca export-key FILE \
@@ -111,14 +117,14 @@ pub fn join(args: &JoinArgs) -> anyhow::Result<ExitCode> {
     check_token(*address, token)?;
     let agent = agent(ip, *address, token, args.ingress)?;
     if args.agent_only || token.role == NodeRole::Agent {
-        check_machine(&[AGENT])?;
+        check_machine(&[AGENT], args.host_dns)?;
         start(&agent)?;
-        wait_for_agent()?;
+        finish_agent(args.host_dns)?;
         terminal::announce(&format!("\n{ip} has joined the cluster as an agent."));
         return Ok(ExitCode::SUCCESS);
     }
     let master = master(ip, &args.master, &[format!("--join={address}"), format!("--token={token}")])?;
-    check_machine(&[MASTER, AGENT])?;
+    check_machine(&[MASTER, AGENT], args.host_dns)?;
     check_ports(ip, &args.master)?;
 
     // Neither is undone after a failure: the master may already have a vote that the cluster needs.
@@ -127,7 +133,7 @@ pub fn join(args: &JoinArgs) -> anyhow::Result<ExitCode> {
     let rpc = SocketAddr::new(ip, args.master.rpc_port);
     let voters =
         wait_for(&MASTER, "join the cluster", || voters_with(&ask_master(Method::GET, "/v2/masters")?, rpc))?;
-    wait_for_agent()?;
+    finish_agent(args.host_dns)?;
     terminal::announce(&format!(
         "\n{ip} has joined the cluster as a master and an agent. The cluster has {voters} masters{}.",
         if voters == 2 { ", and needs a third to tolerate the loss of one" } else { "" }
@@ -196,11 +202,14 @@ fn check_token(master: SocketAddr, token: &JoinToken) -> anyhow::Result<()> {
 }
 
 /// Checks that these services can be installed, and that no data of another cluster would be taken over.
-fn check_machine(services: &[Service]) -> anyhow::Result<()> {
+fn check_machine(services: &[Service], with_host_dns: bool) -> anyhow::Result<()> {
     ensure_root()?;
     systemctl(&["daemon-reload"]).context(
         "this machine does not run systemd; /docs/cluster#other-layouts shows how to start a master and an agent without it",
     )?;
+    if with_host_dns {
+        host_dns::check()?;
+    }
     for service in services {
         let (name, file) = (service.name(), service.settings_file(Path::new(ROOT)));
         ensure!(
@@ -255,8 +264,10 @@ fn wait_for<T>(service: &Service, goal: &str, attempt: impl FnMut() -> Option<T>
     })
 }
 
-fn wait_for_agent() -> anyhow::Result<()> {
-    wait_for(&AGENT, "register", || has_agent_joined().then_some(()))
+/// Waits until the agent has registered, which tells it the cluster's domain.
+fn finish_agent(with_host_dns: bool) -> anyhow::Result<()> {
+    wait_for(&AGENT, "register", || has_agent_joined().then_some(()))?;
+    if with_host_dns { host_dns::install() } else { Ok(()) }
 }
 
 /// Reads the agent's directory, because a machine without a master has no access to the REST API.

@@ -3,6 +3,7 @@
 //! The options are those of `clusterctl master` and `clusterctl agent`; they become the settings file. The package of
 //! Gantry contains the same services, and then only the settings are written.
 
+mod host_dns;
 pub mod machine;
 
 use std::ffi::OsString;
@@ -116,6 +117,7 @@ impl Installation {
                 daemon::agent::check(options)?;
                 (AGENT, install, None)
             }
+            InstallVerb::HostDns => bail!("host-dns has no settings"),
         };
         let cli = Cli::command();
         let command =
@@ -135,6 +137,9 @@ impl Installation {
 
 /// Installs a service. `matches` has the options of the whole command line.
 pub fn run(verb: InstallVerb, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
+    if matches!(verb, InstallVerb::HostDns) {
+        return host_dns::install().map(|()| ExitCode::SUCCESS);
+    }
     let installation = Installation::new(verb, matches)?;
     if installation.install.root.is_none() {
         ensure_root()?;
