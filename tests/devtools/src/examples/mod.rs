@@ -297,6 +297,21 @@ mod tests {
     }
 
     #[test]
+    fn the_health_checks_of_the_examples_outlast_a_starved_machine() {
+        let group = document("moosefs/group.json").unwrap();
+        let storage = group["apps"].as_array().unwrap().iter().map(|app| (app.clone(), 300));
+        let servers =
+            ["hello/app", "hello/docker", "search-engine/searchengine", "search-engine/searchengine.process"];
+        for (app, seconds) in
+            storage.chain(servers.map(|file| (document(&format!("{file}.json")).unwrap(), 60)))
+        {
+            let app = spec::app::create(&app, &spec::validation::features::Features::default()).unwrap();
+            let check = &app.health_checks[0];
+            assert!(check.timeout_seconds * check.max_consecutive_failures >= seconds, "{}", app.id);
+        }
+    }
+
+    #[test]
     fn the_mpi_job_has_at_most_ten_lines() {
         assert!(fs::read_to_string(folder("mpi/job.json")).unwrap().lines().count() <= 10);
     }
