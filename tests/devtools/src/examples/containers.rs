@@ -81,7 +81,7 @@ fn run_word2vec(machine: &DockerMachine) -> anyhow::Result<()> {
     println!("word2vec as three apps: ok");
     let mut job = document("word2vec/job.json")?;
     job["run"]["docker"]["image"] = json!(WORD2VEC_IMAGE);
-    job["run"]["volumes"][0]["hostPath"] = json!(lesson.dir);
+    job["run"]["volumes"] = json!([volume("/data", &lesson.dir)]);
     let kill = |worker: &TaskPlace| kill_task(&worker.task);
     word2vec::train(&machine.client, job, &lesson, Disruption::Task, kill)?;
     println!("word2vec in containers: ok");

@@ -42,7 +42,7 @@ pub fn run(cluster: &ExampleCluster, disruption: Disruption) -> anyhow::Result<(
     let lesson = Lesson::prepare(&cargo::scratch_dir("word2vec")?)?;
     let mut job = document("word2vec/job.json")?;
     if let Some(run) = job["run"].as_object_mut() {
-        run.retain(|field, _| field != "docker" && field != "volumes");
+        run.remove("docker");
         run.insert("cmd".to_owned(), json!(format!("exec {}", program().display())));
     }
     set_env(&mut job, "SW2V_DATA", lesson.dir.join("text8"));
