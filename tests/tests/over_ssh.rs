@@ -1,5 +1,7 @@
 //! `init`, `join`, `upgrade` and `uninstall` from a laptop, on machines with OpenSSH and systemd.
 
+mod main_job;
+
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use anyhow::{Context, bail, ensure};
 use devtools::suites::{DOCUMENTED_PROGRAMS, INSTALLED_FOLDER};
 use gantry_tests::TestImage;
-use harness::cargo::root;
+use harness::cargo::{output_of, root};
 use harness::packages::ensure_programs;
 use harness::{DevCluster, DevOptions, free_address, programs_dir};
 
@@ -61,11 +61,23 @@ fn the_shell_changes_no_document_in_a_command() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Builds an image like Docker Hub's `busybox`.
+pub fn import_busybox(name: &str) -> anyhow::Result<TestImage> {
+    ensure_programs(&[("busybox", "busybox-static")])?;
+    let dir = tempfile::tempdir()?;
+    let script = r#"mkdir bin tmp; cp "$(command -v busybox)" bin; bin/busybox --install bin; tar -c bin tmp | docker import - "$0""#;
+    output_of(Command::new("sh").args(["-ec", script, name]).current_dir(&dir))?;
+    Ok(TestImage(name.to_owned()))
+}
+
 #[test]
 fn the_commands_of_the_documentation_run() -> anyhow::Result<()> {
     ensure_programs(&DOCUMENTED_PROGRAMS)?;
-    let images =
-        [("nginx:1.27", TestImage::serving(80, "nginx")?), ("redis:7", TestImage::serving(6379, "redis")?)];
+    let images = [
+        ("nginx:1.27", TestImage::serving(80, "nginx")?),
+        ("redis:7", TestImage::serving(6379, "redis")?),
+        ("busybox", import_busybox(&format!("gantry-test/shell-{}:latest", std::process::id()))?),
+    ];
     let images: Vec<(&str, &str)> = images.iter().map(|(name, image)| (*name, image.0.as_str())).collect();
     let mut pages: Vec<(String, String)> = documents()?
         .into_iter()
