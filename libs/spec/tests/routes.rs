@@ -294,3 +294,29 @@ fn a_restriction_of_traefik_is_applied_or_no_router_is_served() {
         assert_eq!((routing.routes.len(), routing.warnings.len()), (0, 1), "{key}");
     }
 }
+
+#[test]
+fn a_router_that_traefik_may_keep_from_some_clients_is_private() {
+    const ENTRY: &str = "traefik.http.routers.a.entryPoints";
+    let other = |rule: &str, middleware: &str, value: &str, [a, b]: [&str; 2]| {
+        json!({ENTRY: a, "traefik.http.routers.b.entrypoints": b, "traefik.http.routers.b.rule": rule,
+            "traefik.http.routers.b.middlewares": "m", format!("traefik.http.middlewares.m.{middleware}"): value})
+    };
+    for (mut labels, public, warnings) in [
+        (json!({ENTRY: "vpn, web-secure"}), 1, 0),
+        (json!({ENTRY: "vpn"}), 0, 1),
+        (json!({ENTRY: "vpn", "gantry.traefik": "serve"}), 1, 0),
+        (json!({ENTRY: "web", "traefik.docker.network": "a", "gantry.traefik": "ignore"}), 0, 0),
+        (json!({"traefik.http.routers.a.tls.options": "staff@file"}), 0, 1),
+        (json!({"traefik.enable": "0"}), 0, 0),
+        (json!({"traefik.frontend.rule": "Host:b", "traefik.frontend.entryPoints": "vpn"}), 1, 1),
+        (other("Host(`a`)", "compress", "true", ["web", "vpn"]), 1, 1),
+        (other("Host(`a`)", "redirectscheme.scheme", "https", ["vpn", "web"]), 0, 1),
+        (other("Host(`a`) && PathPrefix(`/admin`)", "basicauth.users", USER, ["web", "main"]), 0, 1),
+    ] {
+        labels["traefik.http.routers.a.rule"] = "Host(`a`)".into();
+        let routing = with_labels(&labels);
+        let served = routing.routes.iter().filter(|route| !route.options.is_private);
+        assert_eq!((served.count(), routing.warnings.len()), (public, warnings), "{labels}");
+    }
+}

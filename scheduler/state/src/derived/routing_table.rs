@@ -104,8 +104,7 @@ impl State {
     /// Returns the routes of an app.
     pub fn routes_of(&self, app: &AppId, scope: RoutingScope) -> Vec<RouteStatus> {
         let Some(entry) = self.app(app) else { return Vec::new() };
-        let declared =
-            self.routing.routes_of(app).iter().map(|route| (route.clone(), self.obstacle(app, route)));
+        let declared = self.public_routes(app).map(|route| (route.clone(), self.obstacle(app, route)));
         let local =
             (scope == RoutingScope::WithLocalhost).then(|| self.localhost_route(&entry.app)).flatten();
         let all = declared.chain(local.map(|route| (route, None)));
@@ -116,8 +115,10 @@ impl State {
         if self.has_master_at(&route.address) {
             return Some(RouteObstacle::MasterPort);
         }
+        let serves =
+            |other: &&AppId| *other == app || self.public_routes(other).any(|it| it.address == route.address);
         let first = match self.routing.holders(&self.access, app, route) {
-            Ok(mut holders) => holders.next().filter(|first| *first != app)?,
+            Ok(mut holders) => holders.find(serves).filter(|first| *first != app)?,
             Err(obstacle) => return Some(obstacle),
         };
         Some(RouteObstacle::OtherApp(self.app(first).map(|_| first.clone())))

@@ -70,7 +70,12 @@ impl State {
         // One app's route can take the place of another's.
         let hosts: BTreeSet<&str> =
             changed_keys(&before.certificates.hosts, &self.certificates.hosts).map(|host| &**host).collect();
+        // A change of its segments is enough to take an app out of a Traefik's reach.
+        let is_left = |state: &Self, app| {
+            state.app(app).is_some_and(|entry| state.leaves_labels_to_traefik(&entry.app))
+        };
         if !hosts.is_empty()
+            || changed_keys(&before.apps, &self.apps).any(|app| is_left(before, app) != is_left(self, app))
             || !before.routing.ptr_eq(&self.routing)
             || before.masters != self.masters
             || before.certificates.ingress != self.certificates.ingress

@@ -11,7 +11,7 @@ use base::ids::{AppId, GroupId};
 use base::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 use spec::app::App;
-use spec::app::routing::{AppRoute, AppRouting, RouteOrigin};
+use spec::app::routing::{AppRoute, AppRouting, RouteOrigin, TraefikReach};
 
 use super::{Access, FeatureLevel, State};
 
@@ -24,13 +24,16 @@ pub(crate) type ClaimTimes = BTreeMap<String, Timestamp>;
 pub struct RouteOwners {
     apps: OrdMap<AppId, Arc<RoutedApp>>,
     claims: OrdSet<RouteClaim>,
+    traefiks: OrdMap<AppId, TraefikReach>,
 }
 
 /// The routes of one definition.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RoutedApp {
     pub(crate) routes: Vec<AppRoute>,
     claimed_at: ClaimTimes,
+    /// Set if the app runs Traefik. It may then have no routes.
+    traefik: Option<TraefikReach>,
 }
 
 /// One route, ordered so that the owner of a host or port comes first, and in a group the app that gets the requests for a path.
@@ -77,6 +80,11 @@ fn is_allowed(access: &Access, app: &AppId, route: &AppRoute) -> bool {
 }
 
 impl RoutedApp {
+    fn of(app: &App, routes: Vec<AppRoute>, claimed_at: ClaimTimes) -> Option<Arc<Self>> {
+        let traefik = TraefikReach::of(app);
+        (!routes.is_empty() || traefik.is_some()).then(|| Arc::new(Self { routes, claimed_at, traefik }))
+    }
+
     fn claim(&self, app: &AppId, route: &AppRoute) -> RouteClaim {
         let name = route.address.claim();
         let is_label = !matches!(route.origin, RouteOrigin::Field(_));
@@ -99,6 +107,22 @@ impl State {
     pub fn route_rules(&self) -> impl Iterator<Item = (&AppId, &routes::RouteRules)> {
         self.routing.apps.iter().flat_map(|(app, routed)| {
             routed.routes.iter().filter_map(move |route| Some((app, route.options.rules.as_deref()?)))
+        })
+    }
+
+    /// Whether an app has routers in its labels that are not served only because a Traefik in the cluster may serve them.
+    pub fn leaves_labels_to_traefik(&self, app: &App) -> bool {
+        let is_router = |route: &AppRoute| route.origin == RouteOrigin::Traefik && !route.options.is_private;
+        self.routing.routes_of(&app.id).iter().any(is_router)
+            && self.routing.traefiks.values().any(|traefik| traefik.covers(app))
+    }
+
+    /// Returns the routes of an app that are meant for the load balancer.
+    pub(crate) fn public_routes<'a>(&'a self, app: &AppId) -> impl Iterator<Item = &'a AppRoute> + use<'a> {
+        let is_left = self.app(app).is_some_and(|entry| self.leaves_labels_to_traefik(&entry.app));
+        let routes = self.routing.routes_of(app).iter();
+        routes.filter(move |route| {
+            !(route.options.is_private || is_left && route.origin == RouteOrigin::Traefik)
         })
     }
 
@@ -131,13 +155,13 @@ impl RouteOwners {
             Some((name, since))
         });
         let claimed_at = claimed_at.collect();
-        (!routes.is_empty()).then(|| Arc::new(RoutedApp { routes, claimed_at }))
+        RoutedApp::of(app, routes, claimed_at)
     }
 
     /// Adds a stored definition.
     pub(crate) fn restore(&mut self, app: &App, claimed_at: ClaimTimes, level: FeatureLevel) {
         let routes = AppRouting::read(app, level.since_0_5()).routes;
-        self.set(&app.id, (!routes.is_empty()).then(|| Arc::new(RoutedApp { routes, claimed_at })));
+        self.set(&app.id, RoutedApp::of(app, routes, claimed_at));
     }
 
     /// Replaces the routes of an app.
@@ -146,12 +170,14 @@ impl RouteOwners {
             return;
         }
         if let Some(before) = self.apps.remove(app) {
+            self.traefiks.remove(app);
             for route in &before.routes {
                 self.claims.remove(&before.claim(app, route));
             }
         }
         if let Some(routed) = routed {
             self.claims.extend(routed.routes.iter().map(|route| routed.claim(app, route)));
+            self.traefiks.extend(routed.traefik.clone().map(|reach| (app.clone(), reach)));
             self.apps.insert(app.clone(), routed);
         }
     }
@@ -159,7 +185,7 @@ impl RouteOwners {
     /// Makes all claims equally old, as they are in a snapshot for masters of 0.3.
     pub(crate) fn forget_claim_times(&mut self) {
         for (app, routed) in self.apps.clone() {
-            let routed = RoutedApp { routes: routed.routes.clone(), claimed_at: ClaimTimes::new() };
+            let routed = RoutedApp { claimed_at: ClaimTimes::new(), ..(*routed).clone() };
             self.set(&app, Some(Arc::new(routed)));
         }
     }

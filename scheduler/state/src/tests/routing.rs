@@ -388,3 +388,54 @@ fn a_host_under_a_wildcard_of_its_group_keeps_the_certificate_of_the_wildcard() 
     let secrets: Vec<_> = needs.iter().map(|need| (need.host.as_str(), need.secret.as_deref())).collect();
     assert_eq!(secrets, [("*.example.com", Some("a/tls")), (HOST, Some("a/tls")), ("www.example.com", None)]);
 }
+
+/// Returns a container on one segment, with a router of Traefik unless `labels` is null.
+fn on_segment(path: &str, image: &str, segment: &str, mut labels: Value) -> App {
+    match labels.as_object_mut() {
+        Some(labels) => {
+            _ = labels.insert("traefik.http.routers.a.rule".into(), format!("Host(`{HOST}`)").into())
+        }
+        None => labels = json!({}),
+    }
+    let document = json!({"id": path, "instances": 0, "labels": labels,
+        "container": {"docker": {"image": image}, "portMappings": [{"containerPort": 80}]},
+        "networks": [{"mode": "container", "name": spec::app::cluster_network::NETWORK_NAMES[0], "labels": {"GANTRY_SEGMENTS": segment}}]});
+    spec::app::create(&document, &spec::features::Features::default()).unwrap()
+}
+
+#[test]
+fn labels_are_left_to_a_traefik_of_the_same_group_or_segment_also_in_data_of_0_5() {
+    for (proxy, segment, labels, is_served) in [
+        ("/shop/proxy", "other", json!({}), false),
+        ("/edge/proxy", "front", json!({}), false),
+        ("/edge/proxy", "other", json!({}), true),
+        ("/shop/proxy", "front", json!({"gantry.traefik": "serve"}), true),
+    ] {
+        let mut test = TestState::new(0);
+        test.add_master(Some("0.5.0+level.17"));
+        test.deploy(vec![on_segment("/shop/web", "nginx", "front", labels)]);
+        let before = test.state.clone();
+        assert!(target(&before, "/").is_some());
+        test.deploy(vec![on_segment(proxy, "traefik:v3", segment, Value::Null)]);
+        assert_eq!(target(&test.state, "/").is_some(), is_served, "{proxy} on {segment}");
+        let changed = test.state.table_changes(&before, RoutingScope::Declared).owners;
+        assert!(is_served || changed.contains(&base::ids::Owner::App(id("/shop/web"))));
+        assert_eq!(State::restore(test.state.snapshot()).as_ref(), Ok(&test.state));
+    }
+}
+
+#[test]
+fn a_private_router_is_not_served_and_leaves_its_address_to_a_public_one() {
+    let mut test = TestState::new(0);
+    for (path, entry_point, expected) in
+        [("/shop/admin", "vpn", None), ("/shop/web", "web", Some("/shop/web"))]
+    {
+        test.deploy(vec![on_segment(
+            path,
+            "nginx",
+            "front",
+            json!({"traefik.http.routers.a.entrypoints": entry_point}),
+        )]);
+        assert_eq!(target(&test.state, "/").as_deref(), expected);
+    }
+}

@@ -11,6 +11,7 @@ use diagnosis::app_address::{address_notes, address_of, assumed_port, network_no
 use diagnosis::waits::{
     app_waits, awaits_silent_agent, input_warnings, present_cause_first, task_reason, with_machine_problem,
 };
+use spec::app::routing::TRAEFIK_LABEL;
 use spec::app::{App, misleading_parts};
 use spec::dns::ZoneSettings;
 use state::{
@@ -75,6 +76,12 @@ pub fn app_status(
     let own = std::slice::from_ref(&app.id);
     let shared = shared_names(whole, own, token_group, &zone.domain);
     let mut warnings: Vec<String> = misleading_parts(app).iter().map(warning_text).collect();
+    if state.leaves_labels_to_traefik(app) {
+        warnings.push(format!(
+            "its Traefik labels are left to the Traefik that runs in the cluster, and the load balancer serves them to everyone once that \
+             is removed. The label {TRAEFIK_LABEL}=ignore prevents that, and {TRAEFIK_LABEL}=serve serves them now"
+        ));
+    }
     warnings.extend(shared.into_iter().take(WARNINGS_MAX));
     let waits = app_waits(state, entry, &measured.queue_reports, now).into_iter();
     let waits = waits.map(|wait| wait.with_agent(state, &measured.conditions, now)).collect();

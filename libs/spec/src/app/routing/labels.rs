@@ -105,6 +105,13 @@ impl<'a> LabelReader<'a> {
         }
     }
 
+    /// Drops what was said about the labels of Traefik, and those that are unread.
+    pub(super) fn leave_to_traefik(&mut self) {
+        self.skip(TRAEFIK);
+        self.found.warnings.retain(|warning| warning.path.contains(MARATHON_LB));
+        self.found.broken_rules.retain(|rule| rule.key.starts_with(MARATHON_LB));
+    }
+
     /// Returns how many more routes fit.
     pub(super) fn room(&self) -> usize {
         ROUTES_MAX - self.found.routes.len()

@@ -41,7 +41,7 @@ pub(super) struct Middlewares<'a>(BTreeMap<String, Middleware<'a>>);
 #[derive(Clone, Default)]
 pub(super) struct RouterEffects<'a> {
     pub(super) rules: RouteRules,
-    options: RouteOptions,
+    pub(super) options: RouteOptions,
     redirects: Vec<PatternRedirect<'a>>,
 }
 

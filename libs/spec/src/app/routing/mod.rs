@@ -1,6 +1,7 @@
 //! The routes of a definition: those of its field `routes`, and those that the labels of marathon-lb and Traefik describe. Labels
 //! never make a definition invalid. One that has no effect causes a warning, which does not quote its value.
 
+mod exposure;
 mod labels;
 mod marathon_lb;
 mod middlewares;
@@ -12,6 +13,7 @@ use std::fmt;
 use base::limits::ROUTE_PATH_BYTES_MAX;
 use routes::RouteRules;
 
+pub use self::exposure::{TRAEFIK_LABEL, TraefikReach, is_traefik};
 use self::labels::LabelReader;
 pub(super) use self::labels::is_routing_label;
 use super::model::{App, PortSelector, Publication, RouteDefinition};
@@ -114,6 +116,8 @@ pub struct RouteOptions {
     pub strip_prefixes: Vec<String>,
     /// `None` if there are none.
     pub rules: Option<Box<RouteRules>>,
+    /// Whether it must not be served. It still claims its host, as it does for masters of 0.5.
+    pub is_private: bool,
 }
 
 impl RouteOptions {

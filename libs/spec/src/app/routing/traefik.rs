@@ -6,7 +6,7 @@ use base::limits::ROUTES_MAX;
 
 use super::labels::{LabelReader, RESTRICTS_ACCESS, RoutingLabel, TRAEFIK};
 use super::middlewares::{MIDDLEWARES, Middlewares, RouterEffects};
-use super::{AppRoute, RouteAddress, RouteOrigin, is_host, is_path};
+use super::{AppRoute, RouteAddress, RouteOrigin, exposure, is_host, is_path};
 use crate::app::model::{App, DeclaredPort, HostPort, PortSelector, Protocol};
 
 const ROUTERS: &str = "traefik.http.routers.";
@@ -29,13 +29,31 @@ const RULE: &str = "a rule with Host, and optionally PathPrefix";
 const PORT: &str = "a TCP port of the app";
 
 pub(super) fn read<'a>(app: &'a App, reader: &mut LabelReader<'a>) {
-    if reader.take("traefik.enable").is_some_and(|label| label.value.eq_ignore_ascii_case("false")) {
+    let enable = reader.take("traefik.enable").map(|label| label.value.to_ascii_lowercase());
+    if enable.as_deref() == Some("false") {
         return reader.skip(TRAEFIK);
     }
-    match routes(app, reader).filter(|_| !has_unread_restriction(reader)) {
-        Some(routes) if reader.has_rules => reader.add(merged(routes)),
-        Some(routes) => reader.add(routes),
-        None => reader.skip(TRAEFIK),
+    let mut routes = match routes(app, reader).filter(|_| !has_unread_restriction(reader)) {
+        Some(routes) if reader.has_rules => merged(routes),
+        Some(routes) => routes,
+        None => {
+            reader.skip(TRAEFIK);
+            Vec::new()
+        }
+    };
+    // Traefik skips a container with any other value.
+    let is_disabled = enable.is_some_and(|value| !["true", "t", "1"].contains(&&*value));
+    let guarded = routes.iter().filter(|route| route.options.is_private && route.options.restricts_access());
+    let guarded: Vec<RouteAddress> = guarded.map(|route| route.address.clone()).collect();
+    for AppRoute { address, options, .. } in &mut routes {
+        // It would get the requests for a protected path whose own route is not served.
+        let covers =
+            |inner: &RouteAddress| inner.host() == address.host() && inner.path().starts_with(address.path());
+        options.is_private |= is_disabled || guarded.iter().any(covers);
+    }
+    reader.add(routes);
+    if exposure::choice(app) == Some(false) {
+        reader.leave_to_traefik();
     }
 }
 
@@ -58,7 +76,12 @@ fn merged(routes: Vec<AppRoute>) -> Vec<AppRoute> {
             [rules.allow.is_some(), rules.basic_auth.is_some(), rules.forward_auth.is_some()]
         });
         let has_middlewares = options.rules.is_some() || !options.strip_prefixes.is_empty();
-        (guards.filter(|is_set| *is_set).count(), !options.redirect_to_https, has_middlewares)
+        (
+            guards.filter(|is_set| *is_set).count(),
+            !options.redirect_to_https,
+            !options.is_private,
+            has_middlewares,
+        )
     };
     let mut kept: Vec<AppRoute> = Vec::new();
     for mut route in routes {
@@ -94,7 +117,9 @@ fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute
             }
         };
         let addresses = reader.parsed(rule, RULE, |text| addresses(&in_new_syntax(text)?));
-        found.extend(routes_at(reader, addresses, port, &RouterEffects::default()));
+        let mut effects = RouterEffects::default();
+        effects.options.is_private = exposure::is_private(app, reader, "traefik.frontend.");
+        found.extend(routes_at(reader, addresses, port, &effects));
     }
     let routers: Vec<&str> = keys.iter().filter_map(|key| name_in(key, ROUTERS, ".rule")).collect();
     let services = keys.iter().filter(|_| !routers.is_empty());
@@ -136,6 +161,7 @@ fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute
             restriction = Some(rule);
             is_complete &= port.is_some();
         }
+        effects.options.is_private = exposure::is_private(app, reader, &format!("{ROUTERS}{router}."));
         let addresses = reader.parsed(rule, RULE, addresses);
         let of_service = |name: &str| service.is_none_or(|label| label.value.eq_ignore_ascii_case(name));
         let scheme = schemes.iter().find(|(name, _)| of_service(name)).and_then(|(_, label)| {
