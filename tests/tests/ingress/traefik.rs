@@ -7,8 +7,11 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use faults::namespace::APP_GROUP;
+use gantry_tests::{in_namespace, start_engine};
 use harness::cargo::run_command;
-use harness::{Daemon, ProcessCluster, RestClient, free_address, wait_for};
+use harness::{
+    Daemon, DevCluster, DevOptions, ProcessCluster, RestClient, docker, free_address, programs_dir, wait_for,
+};
 use serde_json::json;
 
 use super::caddy::deploy_site;
@@ -205,4 +208,79 @@ fn labels_do_what_they_do_in_traefik() -> anyhow::Result<()> {
     }
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
     Ok(())
+}
+
+/// Traefik has the entry point `private` on loopback, and a password on `web`. The profiles are deployed as two projects.
+const PROJECTS: &str = r#"
+x-site: &site
+  image: gantry-test/proxy
+  command: busybox httpd -f -h /etc
+  stop_grace_period: 0s
+  expose: [80]
+  deploy: {update_config: {monitor: 0s}}
+networks: {default: {name: proxy}}
+services:
+  proxy:
+    <<: *site
+    profiles: [edge]
+    command: >
+      traefik --global.checknewversion=false --providers.docker --entrypoints.private.address=:81
+      --entrypoints.web.address=:82 --entrypoints.web.http.middlewares=auth@docker
+    ports: ['127.0.0.1:81:81', '82:82']
+    volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']
+    labels: ['traefik.http.middlewares.auth.basicauth.users=$STAFF']
+  admin:
+    <<: *site
+    profiles: [edge]
+    labels:
+      - traefik.http.routers.admin.rule=Host(`admin.test`)
+      - traefik.http.routers.admin.entrypoints=private
+      - traefik.http.services.admin.loadbalancer.server.port=80
+  wiki:
+    <<: *site
+    profiles: [staff]
+    x-routes: [open.test]
+    labels:
+      - traefik.http.routers.wiki.rule=Host(`wiki.test`)
+      - traefik.http.routers.wiki.entrypoints=web
+      - traefik.http.services.wiki.loadbalancer.server.port=80
+"#;
+
+#[test]
+fn a_service_that_an_entry_point_of_traefik_protects_is_not_on_the_load_balancer() -> anyhow::Result<()> {
+    harness::packages::ensure_programs(&[("busybox", "busybox")])?;
+    // The shell brings the dynamic loader, which Traefik needs although `ldd` lists nothing.
+    let programs =
+        [conda_program("traefik")?, "/bin/sh".into(), docker::which("busybox").context("busybox")?];
+    in_namespace(|scratch| {
+        let _engine = start_engine(scratch)?;
+        docker::create_image_of_programs("gantry-test/proxy", &programs)?;
+        let more = vec!["--ingress-http=127.0.0.1:80".to_owned()];
+        let options = DevOptions { runtime: "docker", http: 8080, more, ..DevOptions::default() };
+        let cluster = DevCluster::start(&programs_dir()?, scratch, &options)?;
+        std::fs::write(scratch.join("compose.yaml"), PROJECTS)?;
+        let run = |line: &str| {
+            run_command(
+                cluster.clusterctl(&Vec::from_iter(line.split(' '))).env("STAFF", USER).current_dir(scratch),
+            )
+        };
+        let status = |port: u16, host: &str, args: &[&str]| {
+            anyhow::Ok(fetch(([127, 0, 0, 1], port).into(), &format!("http://{host}.test/hosts"), args)?.0)
+        };
+        run("compose -p edge --profile edge up --grant")?;
+        run("policy set /staff --reachable-from /edge")?;
+        run("compose -p staff --profile staff up")?;
+        for (port, host, args, expected) in [
+            (80, "open", &[][..], 200),
+            (81, "admin", &[], 200),
+            (82, "wiki", &[], 401),
+            (82, "wiki", &[LOGIN], 200),
+        ] {
+            wait_for(&format!("{expected} from {host}"), || Ok(status(port, host, args)? == expected))?;
+        }
+        assert_eq!([status(80, "admin", &[])?, status(80, "wiki", &[])?], [503, 503]);
+        run("compose -p edge --profile edge down")?;
+        ensure!(!cluster.get("/v1/routes")?.to_string().contains("wiki.test"));
+        Ok(())
+    })
 }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, bail, ensure};
 use api::{MasterList, NetworkAddressInfo, NetworkStatus, RouteList};
 use client::MasterClient;
-use compose::translate::Translation;
 use compose::translate::definition::{AppDefinition, Route};
+use compose::translate::{PROJECT_LABEL, Translation, runs_traefik};
 use serde_json::{Value, json};
-use spec::app::cluster_network::DIRECT_PORTS_LABEL;
+use spec::app::cluster_network::{DIRECT_PORTS_LABEL, SEGMENTS_LABEL};
 use spec::policy::ALL;
 
-use super::deployed::DeployedProject;
+use super::deployed::{DeployedProject, id_of};
 use super::local;
 use crate::host::shell::quote;
 use crate::output::terminal;
@@ -108,6 +108,33 @@ async fn avoid_masters(master: &MasterClient, published: &BTreeSet<(u16, u16, bo
         Vec::from_iter(clashes.values().map(u16::to_string)).join(" and "),
         words.join(" ")
     )
+}
+
+/// Leaves routers to the Traefik of another project on their network. The masters do that too, but only while it is deployed.
+pub async fn leave_routers(
+    master: &MasterClient,
+    group: &str,
+    translation: &mut Translation,
+) -> anyhow::Result<()> {
+    if !translation.apps.values().any(AppDefinition::has_undecided_router) {
+        return Ok(());
+    }
+    let listed: Value = master.get(&format!("/v2/apps?label={PROJECT_LABEL}")).await?;
+    let others = listed["apps"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|app| !id_of(app).starts_with(&format!("{group}/")));
+    for proxy in others.filter(|app| runs_traefik(app)) {
+        let theirs = proxy["networks"][0]["labels"][SEGMENTS_LABEL].as_str().unwrap_or_default();
+        for (service, app) in translation.apps.iter_mut().filter(|(_, app)| app.has_undecided_router()) {
+            let own = app.networks.iter().filter_map(|network| network.labels.get(SEGMENTS_LABEL));
+            if own.flat_map(|list| list.split(',')).any(|name| theirs.split(',').any(|other| other == name)) {
+                local::warn(&format!("the labels of {service} {}", app.leave_routers_to(id_of(proxy))));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Says which policies keep a deployed project apart from others on its networks.

@@ -89,6 +89,7 @@ pub(super) async fn prepare(
     let volumes = volumes::names(master, &deployed.group).await?;
     let mut translation = local::translate(project, stores_secrets, volumes)?;
     network::move_ports(master, &deployed, &mut translation, &args.move_port).await?;
+    network::leave_routers(master, &deployed.group, &mut translation).await?;
     let is_orphan = |app: &&Value| {
         let service = service_of(app);
         !translation.apps.contains_key(service) && !project.disabled.iter().any(|name| name == service)

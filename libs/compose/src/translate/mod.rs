@@ -34,6 +34,7 @@ use self::definition::AppDefinition;
 use self::draft::AppDraft;
 pub use self::names::{PROJECT_LABEL, SERVICE_LABEL, app_id, group_id, is_external_volume};
 pub use self::placement::on_machines;
+pub use self::route_rules::runs_traefik;
 pub use self::secrets::SecretOrigin;
 use self::setting::{KeyReview, Setting};
 pub use self::storage::{KeptFolder, LocalStorage, anchor_of, is_deleted_by_down, nested_volume};
@@ -114,10 +115,10 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
         secrets::read(project, &root, surroundings, draft, &mut translation.secrets);
         secrets::read_passwords(project, &root, surroundings, draft, &mut translation.secrets);
     }
-    route_rules::read_labels(&mut drafts);
     builds::order(&mut translation.builds);
     networks::read(&root, &mut drafts);
     translation.storage = storage::read(project, &root, surroundings, &mut drafts);
+    route_rules::read_labels(&mut drafts);
     lifecycle::read(project, &root, &mut drafts);
     // A declaration matters only to the services that use it.
     ["name", "volumes", "secrets", "configs", "networks"].iter().for_each(|key| root.get(key).accept());

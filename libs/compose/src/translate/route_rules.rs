@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use spec::app::routing::{BrokenRule, broken_label_rules};
+use spec::app::routing::{BrokenRule, TRAEFIK_LABEL, broken_label_rules, is_traefik};
 
+use super::definition::AppDefinition;
 use super::draft::AppDraft;
 use super::setting::Setting;
 
@@ -40,8 +41,48 @@ fn named_by(key: &str, value: &str) -> Vec<String> {
     names.filter_map(|name| Some(name.trim().split('@').next()?.to_ascii_lowercase())).collect()
 }
 
+/// Whether the app of a document runs Traefik, and keeps the labels of others to itself.
+pub fn runs_traefik(app: &Value) -> bool {
+    fn items(list: &Value) -> impl Iterator<Item = &Value> {
+        list.as_array().into_iter().flatten()
+    }
+    let mounts =
+        [&app["files"], &app["sharedVolumes"], &app["container"]["volumes"]].into_iter().flat_map(items);
+    let paths = mounts.flat_map(|mount| [&mount["target"], &mount["containerPath"]]);
+    let variables = app["env"].as_object().into_iter().flatten().map(|(name, _)| name.as_str());
+    let settings = items(&app["args"]).chain(paths).filter_map(Value::as_str).chain(variables);
+    let [id, image] =
+        [&app["id"], &app["container"]["docker"]["image"]].map(|name| name.as_str().unwrap_or_default());
+    app["labels"][TRAEFIK_LABEL] != "serve" && is_traefik(id, image, settings)
+}
+
+impl AppDefinition {
+    /// Whether it has a router of Traefik, and does not say who serves that.
+    pub fn has_undecided_router(&self) -> bool {
+        let mut keys = self.labels.keys().map(|key| key.to_ascii_lowercase());
+        !self.labels.contains_key(TRAEFIK_LABEL)
+            && keys.any(|key| key.starts_with("traefik.") && key.ends_with(".rule"))
+    }
+
+    /// Keeps the load balancer from serving its routers, even while `proxy` is not deployed. Returns a warning about its labels.
+    pub fn leave_routers_to(&mut self, proxy: &str) -> String {
+        self.labels.insert(TRAEFIK_LABEL.to_owned(), "ignore".to_owned());
+        format!(
+            "are left to the Traefik in {proxy}, which finds only the containers on its own machine. To have the load balancer serve them \
+             to everyone instead, add the label {TRAEFIK_LABEL}=serve"
+        )
+    }
+}
+
 /// Traefik shares middlewares among all containers, and masters read each app by itself. So each middleware moves to its users.
 pub(super) fn read_labels(drafts: &mut [AppDraft<'_>]) {
+    let proxy =
+        drafts.iter().find(|draft| serde_json::to_value(&draft.app).is_ok_and(|app| runs_traefik(&app)));
+    if let Some(proxy) = proxy.map(|draft| draft.app.id.clone()) {
+        for draft in drafts.iter_mut().filter(|draft| draft.app.has_undecided_router()) {
+            draft.service.get("labels").warn(draft.app.leave_routers_to(&proxy));
+        }
+    }
     let mut shared: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     for (key, value) in drafts.iter().flat_map(|draft| &draft.app.labels) {
         defined_by(key)

@@ -377,3 +377,21 @@ fn rules_use_the_secrets_and_middlewares_of_the_whole_project() {
     );
     assert!(web.labels.contains_key(KEY) && !translation.apps["other"].labels.contains_key(KEY));
 }
+
+#[test]
+fn labels_are_left_to_the_traefik_of_a_project_however_that_is_configured() {
+    for (proxy, is_left) in [
+        ("image: 'docker.io/library/traefik:v3'", true),
+        ("image: x, command: --entryPoints.web.address=:80", true),
+        ("image: x, environment: [TRAEFIK_PROVIDERS_DOCKER=true]", true),
+        ("image: x, volumes: ['./app.conf:/etc/traefik/traefik.yml:ro']", true),
+        ("image: traefik, labels: [gantry.traefik=serve]", false),
+        ("image: traefik/whoami", false),
+        ("image: traefik-forward-auth", false),
+    ] {
+        let text = format!(
+            "services:\n  edge: {{{proxy}}}\n  web: {{image: x, labels: ['traefik.http.routers.a.rule=Host(`a`)']}}"
+        );
+        assert_eq!(translated(&text).apps["web"].labels.contains_key("gantry.traefik"), is_left, "{proxy}");
+    }
+}

@@ -52,7 +52,8 @@ pub(super) fn read<'a>(app: &'a App, reader: &mut LabelReader<'a>) {
         options.is_private |= is_disabled || guarded.iter().any(covers);
     }
     reader.add(routes);
-    if exposure::choice(app) == Some(false) {
+    // Traefik's own labels often define the middlewares of its entry points.
+    if exposure::choice(app) == Some(false) || exposure::TraefikReach::of(app).is_some() {
         reader.leave_to_traefik();
     }
 }
