@@ -8,6 +8,7 @@ use client::MasterClient;
 use compose::translate::definition::{AppDefinition, Route};
 use compose::translate::{PROJECT_LABEL, Translation, runs_traefik};
 use serde_json::{Value, json};
+use spec::app::Publication;
 use spec::app::cluster_network::{DIRECT_PORTS_LABEL, SEGMENTS_LABEL};
 use spec::policy::ALL;
 
@@ -61,7 +62,31 @@ pub async fn move_ports(
             "--move-port: no service publishes {from}"
         );
     }
-    if published.is_empty() { Ok(()) } else { avoid_masters(master, &published).await }
+    if published.is_empty() {
+        return Ok(());
+    }
+    if let Ok(api::AgentList { agents, .. }) = master.get("/v2/agents").await {
+        hidden_clients(translation, agents.len()).iter().for_each(|warning| local::warn(warning));
+    }
+    avoid_masters(master, &published).await
+}
+
+/// Returns the warning about public ports that some machine forwards through its proxy.
+fn hidden_clients(translation: &Translation, machines: usize) -> Option<String> {
+    let is_public =
+        |route: &Route| matches!(route, Route::Derived(route) if route.publish == Some(Publication::All));
+    let proxied = translation.apps.iter().filter(|(_, app)| {
+        let is_direct = app.networks.iter().any(|network| network.labels.contains_key(DIRECT_PORTS_LABEL));
+        (machines > 1 || !is_direct) && app.routes.iter().any(is_public)
+    });
+    let services: Vec<&str> = proxied.map(|(service, _)| service.as_str()).collect();
+    (!services.is_empty()).then(|| {
+        format!(
+            "the ports of {} are open on every machine, and a client that is forwarded appears with a private address of the cluster. \
+             A rule such as `allow 10.0.0.0/8` in the service then admits everyone: use `allow` in x-routes, or publish on 127.0.0.1",
+            services.join(", ")
+        )
+    })
 }
 
 /// Takes direct ports from an app if one of them passes the proxy now, as all did in 0.4: a firewall may be what keeps it private.
@@ -178,4 +203,34 @@ fn separations(apps: &[NetworkAddressInfo], project: &str, group: &str) -> Vec<S
         }
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use spec::app::RouteDefinition;
+
+    use super::*;
+
+    #[test]
+    fn a_public_port_that_hides_the_addresses_of_clients_causes_a_warning() {
+        let direct = json!([{"mode": "container", "labels": {DIRECT_PORTS_LABEL: "true"}}]);
+        for (publish, networks, machines, warns) in [
+            (Publication::All, &direct, 2, true),
+            (Publication::All, &direct, 1, false),
+            (Publication::All, &json!([]), 1, true),
+            (Publication::Loopback, &direct, 2, false),
+        ] {
+            let route =
+                RouteDefinition { tcp_port: Some(80), publish: Some(publish), ..RouteDefinition::default() };
+            let networks = serde_json::from_value(networks.clone()).unwrap();
+            let app = AppDefinition {
+                routes: vec![Route::Derived(route.into())],
+                networks,
+                ..AppDefinition::default()
+            };
+            let translation =
+                Translation { apps: [("web".to_owned(), app)].into(), ..Translation::default() };
+            assert_eq!(hidden_clients(&translation, machines).is_some(), warns, "{publish:?} on {machines}");
+        }
+    }
 }
