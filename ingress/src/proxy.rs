@@ -10,8 +10,8 @@ use std::time::Duration;
 use http_body_util::Either;
 use hyper::body::{Body, Incoming};
 use hyper::header::{
-    CONNECTION, CONTENT_LENGTH, HeaderValue, RETRY_AFTER, STRICT_TRANSPORT_SECURITY, TRANSFER_ENCODING,
-    UPGRADE,
+    CONNECTION, CONTENT_LENGTH, HeaderValue, ORIGIN, RETRY_AFTER, STRICT_TRANSPORT_SECURITY,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
@@ -31,7 +31,7 @@ use crate::limits::{LINGER, REQUEST_TIMEOUT};
 use crate::pages::{self, Refusal, ResponseContent};
 use crate::peer::{Entrance, Occupation, Upload, UploadProgress};
 use crate::routing::{Dataplane, LiveRoute, RouteSettings, Routing};
-use crate::rules::compression;
+use crate::rules::{compression, cors};
 
 /// Not 404, which clients and crawlers take as final: the table may be on its way. marathon-lb answers the same.
 const NO_ROUTE: OwnAnswer =
@@ -191,15 +191,29 @@ async fn route(
     }
     let mut bytes_max = u64::MAX;
     let mut takes_gzip = None;
+    let mut origin = None;
     if let Some(rules) = &settings.rules {
         // A request that is refused has had no backend.
         let backend = exchange.backend.take();
-        if let Some(passwords) =
-            rules.passwords.as_ref().filter(|passwords| !passwords.recognize(&mut head.headers))
+        let is_preflight = cors::is_preflight(&head) && !upgrading;
+        if !rules.written.cors.is_empty() {
+            origin = head.headers.get(ORIGIN).cloned();
+            if is_preflight {
+                let mut response = pages::plain(StatusCode::OK, bytes::Bytes::new());
+                rules.add_cors(response.headers_mut(), origin.as_ref(), true);
+                return Ok(response);
+            }
+        }
+        let needs_login = !(is_preflight && rules.written.open_preflights);
+        if let Some(passwords) = rules
+            .passwords
+            .as_ref()
+            .filter(|passwords| needs_login && !passwords.recognize(&mut head.headers))
         {
             Box::pin(passwords.check(&mut head.headers)).await?;
         }
         if let Some(service) = &rules.auth_service
+            && needs_login
             && let Some(refusal) = Box::pin(service.ask(auth_tasks, &mut head, &target, peer.worker)).await?
         {
             return Ok(refusal);
@@ -249,6 +263,7 @@ async fn route(
     }
     if let Some(rules) = &settings.rules {
         rules.edit_response(response.headers_mut(), exchange.is_https);
+        rules.add_cors(response.headers_mut(), origin.as_ref(), false);
     }
     if let (Some(name), Some(backend)) = (&settings.route.sticky_cookie, &exchange.backend)
         && sticky != Some(backend.token)

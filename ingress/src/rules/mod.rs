@@ -1,6 +1,7 @@
 //! The rules of a route in effect. They outlast tables, and with them the counts of clients and the checked passwords.
 
 pub mod compression;
+pub mod cors;
 mod crypt;
 mod forward_auth;
 mod passwords;
@@ -29,6 +30,7 @@ pub struct LiveRules {
     limiter: Option<RateLimiter>,
     pub passwords: Option<Passwords>,
     pub auth_service: Option<AuthService>,
+    cors: Vec<(HeaderName, HeaderValue)>,
     request_headers: Vec<(HeaderName, HeaderValue)>,
     response_headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -45,6 +47,7 @@ impl LiveRules {
             limiter: rules.rate_limit.map(|limit| RateLimiter::new(limit, Instant::now())),
             passwords: rules.basic_auth.as_ref().map(Passwords::new),
             auth_service: rules.forward_auth.as_ref().map(|auth| AuthService::new(auth, workers)),
+            cors: parsed(&rules.cors),
             request_headers: parsed(&rules.request_headers),
             response_headers: parsed(&rules.response_headers),
             written: rules.clone(),

@@ -214,3 +214,28 @@ async fn the_innermost_page_is_shown_and_the_usual_one_names_no_cause() {
     assert!(page("/ab").await.starts_with("<!doctype html>"));
     assert_eq!(page("/ab").await, page("/unrouted").await);
 }
+
+#[tokio::test]
+async fn only_a_preflight_needs_no_password_and_only_with_a_rule_for_it() {
+    const ALLOWED: &str = "access-control-allow-origin";
+    let backend = mirror("a").await;
+    let asking = get_with("Origin: http://b\r\nAccess-Control-Request-Method: PUT\r\nX-User: eve");
+    for (mut rules, expected) in [
+        (json!({}), (401, None, None)),
+        (json!({"cors": {ALLOWED: "http://a,http://b"}}), (200, Some("http://b"), None)),
+        (json!({"cors": {ALLOWED: "http://a"}}), (200, None, None)),
+        (json!({"openPreflights": true}), (200, None, Some("/"))),
+    ] {
+        rules["basicAuth"] = json!({"users": USERS, "userHeader": "X-User"});
+        let ingress = TestIngress::serving(vec![ruled(backend, rules)]).await;
+        let answer = ingress.ask(&asking.replace("GET", "OPTIONS")).await;
+        assert_eq!((status(&answer), header(&answer, ALLOWED), header(&answer, "saw-target")), expected);
+        assert_eq!(header(&answer, "saw-x-user"), None);
+        for other in [&asking, &get_with("Origin: http://b").replace("GET", "OPTIONS")] {
+            assert_eq!(status(&ingress.ask(other).await), 401);
+        }
+        let answer =
+            ingress.ask(&login("sha:open sesame").replace("Host:", "Origin: http://b\r\nHost:")).await;
+        assert_eq!((status(&answer), header(&answer, ALLOWED)), (200, expected.1));
+    }
+}

@@ -26,6 +26,13 @@ pub struct RouteRules {
     /// For each client, on each ingress.
     #[serde(skip_serializing_if = "is_default")]
     pub rate_limit: Option<RateLimit>,
+    /// The `access-control-` headers, in lower case, with which the ingress answers preflights. That of the origin may list several.
+    /// No definition has this field or the next: they are derived.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cors: BTreeMap<String, String>,
+    /// Preflights go to the backends without authentication.
+    #[serde(skip_serializing_if = "is_default")]
+    pub open_preflights: bool,
     /// Asks for a password.
     #[serde(skip_serializing_if = "is_default")]
     pub basic_auth: Option<BasicAuth>,

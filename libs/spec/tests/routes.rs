@@ -320,3 +320,20 @@ fn a_router_that_traefik_may_keep_from_some_clients_is_private() {
         assert_eq!((served.count(), routing.warnings.len()), (public, warnings), "{labels}");
     }
 }
+
+#[test]
+fn cors_headers_and_a_router_for_options_become_rules_for_preflights() {
+    let cors = json!({"access-control-allow-origin": "http://b"});
+    let routing = with_labels(
+        &json!({"traefik.http.routers.a.rule": "Host(`a`, `b`)", "traefik.http.routers.a.middlewares": "c",
+        "traefik.http.middlewares.c.headers.accessControlAllowOriginList": "http://b",
+        "traefik.http.routers.b.rule": "Host(`b`) && Method(`OPTIONS`)"}),
+    );
+    let rules: Vec<_> = routing.routes.iter().map(|route| json!(route.options.rules)).collect();
+    assert_eq!(rules, [json!({"cors": cors}), json!({"cors": cors, "openPreflights": true})]);
+    assert_eq!(routing.warnings, []);
+    let headers = json!({"Access-Control-Allow-Origin": "http://b", "X-Other": "1"});
+    let app = with_routes(&json!([{"host": "a", "basicAuth": {"users": USER}, "responseHeaders": headers}]))
+        .unwrap();
+    assert_eq!(json!(AppRouting::of(&app).routes[0].options.rules)["cors"], cors);
+}

@@ -55,6 +55,11 @@ slow.ratelimit.burst=2
 strip.stripprefix.prefixes=/a,/b/c
 pack.compress=true
 small.buffering.maxRequestBodyBytes=3
+cors.headers.accessControlAllowOriginList=http://a.test, http://b.test
+cors.headers.accessControlAllowMethods=GET,PUT
+cors.headers.accessControlAllowCredentials=true
+cors.headers.addVaryHeader=true
+api.chain.middlewares=cors,basic
 both.chain.middlewares=near,basic,strip";
 
 /// A URL, further arguments of curl, and the status.
@@ -93,6 +98,18 @@ const VISITS: &[(&str, &[&str], u16)] = &[
     ("http://small.test/", &["-d", "abcd"], 413),
     ("http://both.test/a/x", &[], 401),
     ("http://both.test/a/x", &[LOGIN], 200),
+    (
+        "http://api.test/",
+        &["-XOPTIONS", "-HOrigin: http://b.test", "-HAccess-Control-Request-Method: PUT"],
+        200,
+    ),
+    (
+        "http://api.test/",
+        &["-XOPTIONS", "-HOrigin: http://c.test", "-HAccess-Control-Request-Method: PUT"],
+        200,
+    ),
+    ("http://api.test/", &["-HOrigin: http://b.test"], 401),
+    ("http://api.test/", &["-HOrigin: http://b.test", LOGIN], 200),
     ("http://tls.test/", &[], 200),
     ("http://near.test/admin", &[], 401),
     ("http://near.test/x/..//%61dmin", &[], 401),
@@ -117,8 +134,9 @@ fn seen(proxy: [SocketAddr; 2], url: &str, args: &[&str]) -> anyhow::Result<(u16
     let lines = text.lines().skip(1).filter_map(|line| {
         let (name, value) = line.split_once(": ").unwrap_or((line, ""));
         let name = name.to_ascii_lowercase();
-        let counts =
-            is_of_app && !OWN_HEADERS.contains(&&*name) || ["location", "www-authenticate"].contains(&&*name);
+        let counts = is_of_app && !OWN_HEADERS.contains(&&*name)
+            || ["location", "www-authenticate"].contains(&&*name)
+            || status == 200 && name.starts_with("access-control-allow");
         counts.then(|| format!("{name}: {value}"))
     });
     Ok((status, lines.collect()))

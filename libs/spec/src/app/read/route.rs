@@ -56,6 +56,7 @@ fn route(node: JsonNode<'_>) -> Option<RouteDefinition> {
             max_body_bytes: route.optional("maxBodyBytes", JsonNode::long),
             compress: flag("compress"),
             https: flag("https"),
+            ..RouteRules::default()
         },
     })
 }

@@ -29,6 +29,17 @@ const SECURITY_HEADERS: [(&str, &str, Option<&str>); 7] = [
     ("referrerpolicy", "referrer-policy", None),
     ("permissionspolicy", "permissions-policy", None),
 ];
+/// Options of `headers` for CORS, with their response header.
+const CORS_HEADERS: [(&str, &str); 6] = [
+    ("accesscontrolalloworiginlist", "access-control-allow-origin"),
+    ("accesscontrolallowcredentials", "access-control-allow-credentials"),
+    ("accesscontrolallowheaders", "access-control-allow-headers"),
+    ("accesscontrolallowmethods", "access-control-allow-methods"),
+    ("accesscontrolexposeheaders", "access-control-expose-headers"),
+    ("accesscontrolmaxage", "access-control-max-age"),
+];
+/// The value of one of these. Each route of the router has a copy.
+const CORS_BYTES_MAX: usize = 4096;
 
 /// The labels of one middleware, by keys such as `basicauth.users`.
 type Middleware<'a> = BTreeMap<String, RoutingLabel<'a>>;
@@ -43,6 +54,8 @@ pub(super) struct RouterEffects<'a> {
     pub(super) rules: RouteRules,
     pub(super) options: RouteOptions,
     redirects: Vec<PatternRedirect<'a>>,
+    /// Apart from the rules, whose size decides whether there is a route. Masters of 0.5 must agree on that.
+    pub(super) cors: BTreeMap<String, String>,
 }
 
 #[derive(Clone)]
@@ -191,7 +204,15 @@ impl<'a> RouterEffects<'a> {
                 });
             }
             ("redirectscheme" | "redirectregex", "permanent" | "replacement")
-            | ("headers", "stsincludesubdomains" | "stspreload") => {}
+            | ("headers", "stsincludesubdomains" | "stspreload" | "addvaryheader") => {}
+            ("headers", _) if let Some((_, name)) = CORS_HEADERS.iter().find(|row| row.0 == option) => {
+                other(CORS_HEADERS[0].0).filter(|_| value.len() <= CORS_BYTES_MAX).ok_or(UNSUPPORTED)?;
+                let value = match option {
+                    "accesscontrolallowcredentials" => is_on(option).then(|| true.to_string()),
+                    _ => Some(list(value).collect::<Vec<_>>().join(",")),
+                };
+                self.cors.extend(value.map(|value| ((*name).to_owned(), value)));
+            }
             ("headers", "stsseconds") => {
                 let subdomains = if is_on("stsincludesubdomains") { "; includeSubDomains" } else { "" };
                 let preload = if is_on("stspreload") { "; preload" } else { "" };
@@ -224,8 +245,8 @@ impl<'a> RouterEffects<'a> {
         reader: &mut LabelReader<'a>,
         addresses: &[RouteAddress],
     ) -> Vec<RouteOptions> {
-        let mut all =
-            vec![RouteOptions { rules: self.rules.boxed(), ..self.options.clone() }; addresses.len()];
+        let rules = RouteRules { cors: self.cors.clone(), ..self.rules.clone() }.boxed();
+        let mut all = vec![RouteOptions { rules, ..self.options.clone() }; addresses.len()];
         // Backwards, so that the first one that matches stays.
         for redirect in self.redirects.iter().rev() {
             let applied = addresses

@@ -188,6 +188,15 @@ impl RouteDefinition {
 
     fn route(&self, index: usize) -> AppRoute {
         let Self { strip_prefix, http_only, sticky, http2, timeout_seconds, publish, .. } = *self;
+        let mut rules = self.rules.clone();
+        // Browsers send no password with a preflight, so the tasks cannot answer it.
+        if rules.basic_auth.is_some() {
+            let headers =
+                rules.response_headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
+            rules.cors = headers
+                .filter(|(name, value)| name.starts_with("access-control-") && !value.is_empty())
+                .collect();
+        }
         let options = RouteOptions {
             strip_prefix,
             http_only,
@@ -197,7 +206,7 @@ impl RouteDefinition {
             publish,
             certificate: self.certificate.clone(),
             proxy_protocol: self.proxy_protocol,
-            rules: self.rules.boxed(),
+            rules: rules.boxed(),
             ..RouteOptions::default()
         };
         AppRoute {
@@ -224,6 +233,11 @@ impl RouteAddress {
     /// Returns the prefix of the paths; empty if there is none.
     pub fn path(&self) -> &str {
         if let Self::Host { path, .. } = self { path } else { "" }
+    }
+
+    /// Whether the requests for `inner` match this address too, if paths are compared as text.
+    fn covers(&self, inner: &Self) -> bool {
+        inner.host() == self.host() && inner.path().starts_with(self.path())
     }
 
     /// Returns the port, unless the address is a host.

@@ -47,9 +47,7 @@ pub(super) fn read<'a>(app: &'a App, reader: &mut LabelReader<'a>) {
     let guarded: Vec<RouteAddress> = guarded.map(|route| route.address.clone()).collect();
     for AppRoute { address, options, .. } in &mut routes {
         // It would get the requests for a protected path whose own route is not served.
-        let covers =
-            |inner: &RouteAddress| inner.host() == address.host() && inner.path().starts_with(address.path());
-        options.is_private |= is_disabled || guarded.iter().any(covers);
+        options.is_private |= is_disabled || guarded.iter().any(|inner| address.covers(inner));
     }
     reader.add(routes);
     // Traefik's own labels often define the middlewares of its entry points.
@@ -134,6 +132,7 @@ fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute
     let mut middlewares = Middlewares::default();
     let mut restriction = None;
     let mut is_complete = true;
+    let mut preflights = Vec::new();
     for (count, router) in routers.into_iter().enumerate() {
         let Some(rule) = reader.take(&format!("{ROUTERS}{router}.rule")) else { continue };
         let service = reader.take(&format!("{ROUTERS}{router}.service"));
@@ -163,6 +162,10 @@ fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute
             is_complete &= port.is_some();
         }
         effects.options.is_private = exposure::is_private(app, reader, &format!("{ROUTERS}{router}."));
+        if let Some(addresses) = addresses_of_preflights(rule.value).filter(|_| count < ROUTES_MAX) {
+            preflights.extend((!effects.options.is_private).then_some((addresses, effects)));
+            continue;
+        }
         let addresses = reader.parsed(rule, RULE, addresses);
         let of_service = |name: &str| service.is_none_or(|label| label.value.eq_ignore_ascii_case(name));
         let scheme = schemes.iter().find(|(name, _)| of_service(name)).and_then(|(_, label)| {
@@ -175,6 +178,16 @@ fn routes<'a>(app: &'a App, reader: &mut LabelReader<'a>) -> Option<Vec<AppRoute
             let mut routes = routes_at(reader, addresses, port, &effects);
             routes.iter_mut().for_each(|route| route.options.http2 = scheme == Some("h2c"));
             found.extend(routes);
+        }
+    }
+    for (addresses, effects) in preflights {
+        for AppRoute { address, options, .. } in &mut found {
+            if let Some(rules) =
+                options.rules.as_mut().filter(|_| addresses.iter().any(|outer| outer.covers(address)))
+            {
+                rules.open_preflights = true;
+                rules.cors.extend(effects.cors.clone());
+            }
         }
     }
     match restriction {
@@ -255,6 +268,12 @@ fn addresses(rule: &str) -> Option<Vec<RouteAddress>> {
     let mut parser = RuleParser { rest: rule };
     let alternatives = parser.any(0).filter(|_| parser.rest.trim().is_empty())?;
     alternatives.into_iter().map(|it| Some(RouteAddress::of_host(it.host?, it.path.unwrap_or("")))).collect()
+}
+
+/// Returns the addresses of a rule that begins or ends with a matcher for the method `OPTIONS`.
+fn addresses_of_preflights(rule: &str) -> Option<Vec<RouteAddress>> {
+    let rule = rule.replace(' ', "").replace('"', "`");
+    addresses(rule.strip_suffix("&&Method(`OPTIONS`)").or(rule.strip_prefix("Method(`OPTIONS`)&&"))?)
 }
 
 /// One way in which a request can match a rule.
