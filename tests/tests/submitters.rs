@@ -55,6 +55,9 @@ fn runs_have_the_user_of_their_token_or_group_and_are_listed_and_charged() -> an
     lab.expect("", "token create deploy --unix-user=0", 1)?;
     assert_eq!(lab.ok(&ann, "run -- id -un")?, "sync");
     ensure!(lab.expect(&bob, "run --user=sync -- true", 1)?.contains("can log in"));
+    let kim = lab.ok("", "token create deploy --name=kim --group=/audio --unix-user=7001:7001")?;
+    assert_eq!(lab.ok(&kim, "run --user=7001 -- id -u")?, "7001");
+    ensure!(lab.expect(&eve, "run --user=7001:7001 -- true", 1)?.contains("another access token"));
     let of_group = lab.ok(&bob, "run --constraint=hostname=agent-1 -- id -u")?;
     assert_eq!(lab.ok(&bob, "run --constraint=hostname!=agent-1 -- id -u")?, of_group);
     assert_eq!(lab.ok(&bob, "run --name=vision -- id -u")?, of_group);

@@ -101,6 +101,10 @@ impl Accounts {
         user
     }
 
+    pub(crate) fn has_group(&self, gid: u32) -> bool {
+        has_entry(&self.group, gid)
+    }
+
     /// Whether the primary group of a user is one of this machine, and its account is not in that group.
     pub fn has_foreign_group(&self, user: &UnixUser) -> bool {
         has_foreign_group(user, &self.passwd, &self.group)

@@ -78,9 +78,10 @@ pub(crate) fn apply(
             Some(user) if uses_rights_of_user(app) => {
                 let accounts = Accounts::read().map_err(lookup_failed)?;
                 // The launch reports a user that does not exist.
-                accounts
-                    .find(user)
-                    .map_or(Ok(()), |found| check_unprivileged(user, &found, app, &accounts))?;
+                if let Some(found) = accounts.find(user) {
+                    check_unprivileged(user, &found, app, &accounts)?;
+                    check_unreserved(user, &found, app, &rights.reserved_users, &accounts)?;
+                }
             }
             None if !has_image => {
                 let user = own_user(request, rights.user_group.as_ref(), disk)?;
@@ -252,6 +253,29 @@ fn check_unprivileged(
     )))
 }
 
+/// Checks that a user has neither the user id nor the group id of another's token. They are compared here, because one account has
+/// several spellings, and only this machine knows them.
+fn check_unreserved(
+    name: &str,
+    found: &UnixUser,
+    app: &App,
+    reserved: &[String],
+    accounts: &Accounts,
+) -> Result<(), RuntimeError> {
+    let own = app.bound_user.as_deref().and_then(|name| accounts.find(name));
+    let is_other_user = own.as_ref().is_none_or(|own| own.uid != found.uid);
+    // The members of this machine's groups are checked already.
+    let is_other_group = own.is_none_or(|own| own.gid != found.gid) && !accounts.has_group(found.gid);
+    let is_taken =
+        |bound: UnixUser| is_other_user && bound.uid == found.uid || is_other_group && bound.gid == found.gid;
+    if reserved.iter().filter_map(|name| accounts.find(name)).any(is_taken) {
+        return Err(RuntimeError::Unsupported(format!(
+            "the user `{name}` has an id that another access token is bound to. Name another one, or none"
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the value of the secret that a definition calls `name`.
 fn value<'s>(app: &App, name: &str, secrets: &'s [TaskSecret]) -> Result<&'s [u8], RuntimeError> {
     let source = app.secrets.get(name).map(|secret| secret.source.as_str()).unwrap_or_default();
@@ -362,7 +386,7 @@ mod tests {
             name: (*name).to_owned(),
             value: value.map(|value| value.as_bytes().to_vec()),
         });
-        let rights = TaskRights { policy, secrets: secrets.collect(), user_group: None };
+        let rights = TaskRights { policy, secrets: secrets.collect(), ..TaskRights::default() };
         LaunchRequest {
             task: task(1),
             runtime: RuntimeKind::Process,
@@ -404,6 +428,25 @@ mod tests {
     fn apply(request: &mut LaunchRequest, is_root: bool) -> Result<LaunchSecrets, RuntimeError> {
         let data = tempfile::tempdir().unwrap();
         super::apply(request, is_root, &DataDir::open(data.path(), false).unwrap().0)
+    }
+
+    #[test]
+    fn a_bound_id_is_only_for_its_tokens_in_any_spelling() {
+        for (user, bound, is_allowed) in [
+            ("7001:7000", None, false),
+            ("07001", None, false),
+            ("7002:7000", None, false),
+            ("65534", None, false),
+            ("7001:7000", Some("7002:7000"), false),
+            ("7002:7000", Some("7002:7000"), true),
+            ("7001", Some("7001:7000"), true),
+            ("7002", None, true),
+        ] {
+            let mut request = launch(json!({"user": user}), Policy::strict(), &[]);
+            Arc::make_mut(&mut request.app).bound_user = bound.map(str::to_owned);
+            request.rights.as_mut().unwrap().reserved_users = vec!["7001:7000".into(), "nobody".into()];
+            assert_eq!(apply(&mut request, true).is_ok(), is_allowed, "{user} for {bound:?}");
+        }
     }
 
     #[test]

@@ -17,29 +17,31 @@ pub struct TaskRights {
     pub secrets: Vec<TaskSecret>,
     /// The group whose user id the task of a run has, if it may not be root and names no user. Since version 10.
     pub user_group: Option<GroupId>,
+    /// The Unix users that the tokens of others are bound to, if it may not be root and names a user. Since version 11.
+    pub reserved_users: Vec<String>,
 }
 
 /// The fields that follow those of the policy, so their tags are higher than any that it can get.
 struct AfterPolicy {
     user_group: Option<GroupId>,
+    reserved_users: Vec<String>,
 }
 
-base::tagged_fields!(AfterPolicy { 128 user_group = None; });
+base::tagged_fields!(AfterPolicy { 128 user_group = None; 129 reserved_users = Vec::<String>::new(); });
 
 /// The policy follows the secrets, since it may get fields that an older agent does not know.
 impl Record for TaskRights {
     fn put_fields(&self, out: &mut Vec<u8>) -> Result<(), Error> {
         tagged::put(&self.secrets, out)?;
         self.policy.put_fields(out)?;
-        AfterPolicy { user_group: self.user_group.clone() }.put_fields(out)
+        AfterPolicy { user_group: self.user_group.clone(), reserved_users: self.reserved_users.clone() }
+            .put_fields(out)
     }
 
     fn take_fields(rest: &mut &[u8]) -> Result<Self, Error> {
-        Ok(Self {
-            secrets: tagged::take(rest)?,
-            policy: Policy::take_fields(rest)?,
-            user_group: AfterPolicy::take_fields(rest)?.user_group,
-        })
+        let (secrets, policy) = (tagged::take(rest)?, Policy::take_fields(rest)?);
+        let AfterPolicy { user_group, reserved_users } = AfterPolicy::take_fields(rest)?;
+        Ok(Self { policy, secrets, user_group, reserved_users })
     }
 }
 
@@ -82,8 +84,12 @@ mod tests {
     fn an_agent_reads_rights_with_rules_that_it_does_not_know() {
         let secret = TaskSecret { name: "db".to_owned(), value: Some(b"hunter2".to_vec()) };
         assert!(!format!("{secret:?}").contains("104"), "{secret:?}");
-        let rights =
-            TaskRights { policy: Policy::strict(), secrets: vec![secret], user_group: Some(GroupId::root()) };
+        let rights = TaskRights {
+            policy: Policy::strict(),
+            secrets: vec![secret],
+            user_group: Some(GroupId::root()),
+            reserved_users: vec!["ann".into()],
+        };
         let mut fields = Vec::new();
         rights.put_fields(&mut fields).unwrap();
         let written = postcard::to_allocvec(&rights).unwrap();

@@ -25,6 +25,12 @@ pub fn add(state: &State, assignments: &mut Assignments) -> bool {
             .map(Box::new);
         let secrets = assignment.rights.iter().flat_map(|rights| &rights.secrets);
         bytes += secrets.filter_map(|secret| secret.value.as_ref()).map(Vec::len).sum::<usize>();
+        bytes += assignment
+            .rights
+            .iter()
+            .flat_map(|rights| &rights.reserved_users)
+            .map(String::len)
+            .sum::<usize>();
         if bytes > BYTES_MAX && !is_single {
             return false;
         }
@@ -50,6 +56,11 @@ fn rights(state: &State, task: &Task) -> TaskRights {
     });
     let needs_user = task.id.run().is_some() && policy.allow_root == Some(false);
     TaskRights {
+        reserved_users: if policy.allow_root == Some(false) {
+            state.users_reserved_from(task)
+        } else {
+            Vec::new()
+        },
         policy,
         secrets: secrets.collect(),
         user_group: needs_user.then(|| state.user_group_of(task)),

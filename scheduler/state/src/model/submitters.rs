@@ -1,5 +1,6 @@
 //! Who has submitted a run, and as which Unix user its commands run.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::ids::{GroupId, Owner};
@@ -57,6 +58,22 @@ impl State {
         } else {
             around
         }
+    }
+
+    /// Returns the bound users that a task may not name. An app has no submitter, so it may name those of its own group's tokens.
+    pub fn users_reserved_from(&self, task: &Task) -> Vec<String> {
+        if task.app.template().containers().all(|container| container.definition().user.is_none()) {
+            return Vec::new();
+        }
+        let (mut own, mut all) = (BTreeSet::new(), BTreeSet::new());
+        for token in self.access.tokens.values() {
+            all.extend(token.unix_user.as_deref());
+            if task.id.run().is_none() && !token.group.is_root() && token.group.contains(task.app.id.as_str())
+            {
+                own.extend(token.unix_user.as_deref());
+            }
+        }
+        all.difference(&own).map(|user| (*user).to_owned()).collect()
     }
 
     /// Drops what is recorded unasked, and what a master that went back to 0.4 could not read in a snapshot.
