@@ -412,3 +412,27 @@ fn deploy_says_why_a_task_is_not_healthy_within_its_grace_period() {
     assert!(found.as_ref().is_some_and(|line| line.starts_with(expected)), "{found:?}");
     cluster.run(&["tasks"], "").expect_exit(0, &["not yet", "connection refused"], &[]);
 }
+
+#[test]
+fn plans_lists_and_rollbacks_print_no_password() {
+    let cluster = CliCluster::new();
+    let app = |password: &str| {
+        let env = serde_json::json!({"DATABASE": format!("postgres://shop:{password}@db/shop")});
+        serde_json::json!({"id": "/t/web", "cmd": "PGPASSWORD=hunter0 sleep 1000", "instances": 0, "env": env}).to_string()
+    };
+    cluster.run(&["deploy", "-"], &app("hunter1")).expect_exit(0, &[], &[]);
+    cluster.run(&["deploy", "-"], &app("hunter2")).expect_exit(0, &[], &[]);
+    cluster.run(&["deploy", "-", "--plan", "-o", "json"], &app("hunter3")).expect_exit(
+        0,
+        &["hunter2", "hunter3"],
+        &[],
+    );
+    let versions = cluster.run(&["versions", "/t/web", "-o", "json"], "").json();
+    let rollback = format!("rollback /t/web {}", versions[1]["version"].as_str().unwrap());
+    for line in ["deploy - --plan", "apps", "versions /t/web", rollback.as_str()] {
+        let input = if line.starts_with("deploy") { app("hunter3") } else { String::new() };
+        let result = cluster.run(&Vec::from_iter(line.split(' ')), &input).expect_exit(0, &[], &[]);
+        let said = [result.out, result.err].concat();
+        assert!(said.contains("***") && !said.contains("hunt"), "{line}: {said}");
+    }
+}

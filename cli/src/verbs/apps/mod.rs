@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use spec::app::HIDDEN_VALUE;
 use spec::explain::field_change::{rollback_changes, summary};
+use spec::explain::masking::mask_text;
 use spec::validation::violation::similar_path;
 
 use self::deployments::{QueuedApp, queue_items, running_deployments, stopping_failure};
@@ -228,7 +229,7 @@ fn image_or_command(app: &ListedApp) -> String {
     let first = containers::of_pod(&app.definition).into_iter().find(|one| one.is_main());
     let args = first.map_or_else(|| args.as_deref().unwrap_or_default().join(" "), |first| first.runs);
     one_line(
-        serving.or(container["docker"]["image"].as_str()).or(cmd.as_deref()).unwrap_or(&args),
+        &mask_text(serving.or(container["docker"]["image"].as_str()).or(cmd.as_deref()).unwrap_or(&args)),
         LISTED_WIDTH,
     )
 }

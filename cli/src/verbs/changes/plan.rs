@@ -178,7 +178,10 @@ fn eviction_line(eviction: &PlannedEviction) -> String {
 /// Formats the changed fields of an app, a group or a job.
 fn change_lines(changes: &[FieldChange]) -> impl Iterator<Item = String> {
     let value = |value: &Option<Value>| value.as_ref().map_or_else(|| "(none)".to_owned(), Value::to_string);
-    changes.iter().map(move |one| format!("  {}: {} -> {}", one.field, value(&one.before), value(&one.after)))
+    changes
+        .iter()
+        .map(FieldChange::masked)
+        .map(move |one| format!("  {}: {} -> {}", one.field, value(&one.before), value(&one.after)))
 }
 
 /// Returns the ids of the apps and groups that a change would remove.

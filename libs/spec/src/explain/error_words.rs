@@ -153,7 +153,9 @@ pub fn in_words(path: &str, error: &str) -> String {
 /// Says what a field holds if its value has another type, is none of the possible texts, or is missing in an app.
 fn wrong_value(steps: &[&str], error: &str) -> Option<String> {
     if error.contains("' is undefined on object: ") {
-        return Some(format!("is missing, and {}", APP.expectation(steps)?));
+        // The error quotes the whole object, with its variables.
+        let expected = APP.expectation(steps).map(|expected| format!(", and {expected}"));
+        return Some(format!("is missing{}", expected.unwrap_or_default()));
     }
     let is_of_app = error.starts_with("error.expected.") || error == "error.unknown.enum.literal";
     let is_of_job = error.starts_with("Wrong type. Expected ")

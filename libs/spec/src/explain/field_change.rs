@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::masking::mask_field;
 use crate::app::pod::document_of_shown;
 
 /// Number of fields that a summary names.
@@ -28,6 +29,16 @@ pub struct FieldChange {
     /// The value in the second document.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<Value>,
+}
+
+impl FieldChange {
+    /// Returns the change without what may be a password.
+    #[must_use]
+    pub fn masked(&self) -> Self {
+        let mut change = self.clone();
+        change.before.iter_mut().chain(&mut change.after).for_each(|value| mask_field(&self.field, value));
+        change
+    }
 }
 
 /// Returns the fields in which two documents differ, in order. Pods are compared as their own documents.
@@ -77,6 +88,7 @@ pub fn summary(changes: &[FieldChange]) -> String {
     match changes {
         [] => "no field".to_owned(),
         [change] => {
+            let change = &change.masked();
             let [before, after] = [&change.before, &change.after].map(|value| short_value(value.as_ref()));
             format!("{}: {before} -> {after}", short_name(change))
         }

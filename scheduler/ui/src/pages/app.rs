@@ -726,6 +726,7 @@ fn change_list(changes: &[FieldChange]) -> Markup {
         value.as_ref().map_or("nothing".to_owned(), |value| shortened(&value.to_string()))
     };
     let shown = |change: &FieldChange| {
+        let change = change.masked();
         html! {
             code { (shortened(&change.field)) } ": " del { (value(&change.before)) } " " ins { (value(&change.after)) }
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 use spec::app::{self, App, AppUpdate};
+use spec::explain::masking::mask_text;
 use spec::job::Job;
 use spec::task::template::ContainerRole;
 use state::{AppEntry, State};
@@ -61,7 +62,7 @@ pub fn runs(app: &App) -> String {
     let image = app.container.as_ref().and_then(|container| container.docker.as_ref());
     match (image, &app.cmd) {
         (Some(docker), _) => docker.image.clone(),
-        (None, Some(cmd)) => cmd.clone(),
-        (None, None) => app.args.join(" "),
+        (None, Some(cmd)) => mask_text(cmd),
+        (None, None) => mask_text(&app.args.join(" ")),
     }
 }
