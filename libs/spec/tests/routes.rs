@@ -337,3 +337,17 @@ fn cors_headers_and_a_router_for_options_become_rules_for_preflights() {
         .unwrap();
     assert_eq!(json!(AppRouting::of(&app).routes[0].options.rules)["cors"], cors);
 }
+
+#[test]
+fn a_number_out_of_range_is_refused_with_its_limit() {
+    for (field, value, limit) in [
+        ("mirror", json!({"everySeconds": 86_401}), "from 1 to 86400"),
+        ("mirror", json!({"maxPauseMillis": 1_u64 << 40}), "from 1 to 60000"),
+        ("routes", json!([{"tcpPort": 0}]), "from 1 to 65535"),
+        ("portDefinitions", json!([{"port": 65_536}]), "from 0 to 65535"),
+    ] {
+        let error = app::create(&document(field, &value), &Features::default()).unwrap_err().list.remove(0);
+        let words = gantry_spec::error_words::in_words(&error.path, &error.message);
+        assert!(words.ends_with(limit), "{words}");
+    }
+}

@@ -25,6 +25,13 @@ const CODES: [(&str, &str); 9] = [
 ];
 /// The amounts of apps and pods, whose minimum is 0. Marathon's `error.min` does not include the bound.
 const AMOUNTS: [&str; 5] = ["cpus", "mem", "disk", "gpus", "instances"];
+/// The bounds of Marathon's other fields, which its errors do not include either.
+const BOUNDS: [(&[&str], &str); 4] = [
+    (&["port", "ports", "containerPort", "hostPort", "servicePort"], "from 0 to 65535"),
+    (&["minimumHealthCapacity", "maximumOverCapacity"], "from 0 to 1"),
+    (&["httpStatusCodesForReady"], "from 100 to 999"),
+    (&["backoffFactor"], "at least 1"),
+];
 /// Number of fields that are named because an object does not have them.
 const FIELDS_NAMED_MAX: usize = 10;
 
@@ -135,7 +142,12 @@ pub fn in_words(path: &str, error: &str) -> String {
         }
         let (_, words) = CODES.iter().find(|(code, _)| *code == error)?;
         let is_bound = ["error.min", "error.max"].contains(&error);
-        let expected = is_bound.then(|| APP.expectation(&steps)).flatten();
+        let name = steps.iter().rfind(|step| !is_number(step)).copied().unwrap_or_default();
+        let bounds = BOUNDS
+            .iter()
+            .find(|(names, _)| names.contains(&name))
+            .map(|(_, bounds)| format!("has to be {bounds}"));
+        let expected = is_bound.then(|| bounds.or_else(|| APP.expectation(&steps))).flatten();
         Some(expected.map_or_else(|| (*words).to_owned(), |expected| format!("{words}; it {expected}")))
     };
     let unknown = unknown_fields(&steps, error);
@@ -318,11 +330,7 @@ mod tests {
             ),
             ("/cpus", "error.min", "/cpus: cannot be negative; use 0 or more"),
             ("/instances", "error.min", "/instances: cannot be negative; use 0 or more"),
-            (
-                "/backoffFactor",
-                "error.min",
-                "/backoffFactor: is too small; it has to be a number without quotes, such as `1.15` (The pause grows by this factor with each failure)",
-            ),
+            ("/backoffFactor", "error.min", "/backoffFactor: is too small; it has to be at least 1"),
             (
                 "/containers(0)/healthCheck/timeoutSeconds",
                 "got 20, expected less than 2",

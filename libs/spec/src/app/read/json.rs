@@ -320,6 +320,16 @@ impl<'a> JsonNode<'a> {
         }
     }
 
+    /// Like [`Self::int`], for a field that Marathon lacks: the error names the bounds.
+    pub(super) fn int_within(self, min: u32, max: u32) -> Option<u32> {
+        match self.value.as_f64() {
+            Some(number) if number < f64::from(min) || number > f64::from(max) => {
+                self.error(&format!("must be from {min} to {max}"))
+            }
+            _ => self.int(min, max),
+        }
+    }
+
     /// Parses a priority, which may be negative.
     pub(crate) fn priority(self) -> Option<i32> {
         let max = i64::from(base::limits::PRIORITY_MAX);

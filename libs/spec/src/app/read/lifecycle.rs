@@ -14,7 +14,7 @@ const POLICIES: &[(&str, RestartPolicy)] =
 
 pub(in crate::app) fn autoscale(node: JsonNode<'_>) -> Option<Autoscale> {
     let object = node.object()?;
-    let positive = |node: JsonNode<'_>| node.int(1, u32::MAX);
+    let positive = |node: JsonNode<'_>| node.int_within(1, i32::MAX.unsigned_abs());
     let (min, max) = (object.required("min", positive), object.required("max", positive));
     let [cpu_percent, mem_percent, requests_per_second] =
         ["cpuPercent", "memPercent", "requestsPerSecond"].map(|name| object.optional(name, positive));
@@ -23,8 +23,8 @@ pub(in crate::app) fn autoscale(node: JsonNode<'_>) -> Option<Autoscale> {
 
 pub(in crate::app) fn mirror(node: JsonNode<'_>) -> Option<MirrorPolicy> {
     let object = node.object()?;
-    let every = object.optional("everySeconds", |node| node.int(1, MIRROR_SECONDS_MAX));
-    let pause = object.optional("maxPauseMillis", |node| node.int(1, MIRROR_PAUSE_MILLIS_MAX));
+    let every = object.optional("everySeconds", |node| node.int_within(1, MIRROR_SECONDS_MAX));
+    let pause = object.optional("maxPauseMillis", |node| node.int_within(1, MIRROR_PAUSE_MILLIS_MAX));
     let usual = MirrorPolicy::default();
     Some(MirrorPolicy {
         every_seconds: every.unwrap_or(usual.every_seconds),
@@ -35,7 +35,7 @@ pub(in crate::app) fn mirror(node: JsonNode<'_>) -> Option<MirrorPolicy> {
 pub(in crate::app) fn failover(node: JsonNode<'_>) -> Option<FailoverPolicy> {
     let object = node.object()?;
     let shortest = UnreachableStrategy::STOP_AFTER_SECONDS_MIN;
-    let lease = object.optional("leaseSeconds", |node| node.int(shortest, STOP_AFTER_SECONDS_MAX));
+    let lease = object.optional("leaseSeconds", |node| node.int_within(shortest, STOP_AFTER_SECONDS_MAX));
     let age = object.optional("maxAgeSeconds", count);
     let usual = FailoverPolicy::default();
     Some(FailoverPolicy {

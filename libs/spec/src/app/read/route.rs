@@ -29,7 +29,7 @@ fn route(node: JsonNode<'_>) -> Option<RouteDefinition> {
     route.reject_others("routes[].", "a route");
     let headers = |name| route.optional(name, |node| node.map(JsonNode::text)).unwrap_or_default();
     let flag = |name| route.optional(name, JsonNode::flag) == Some(true);
-    let listened = |name| route.optional(name, |node| u16::try_from(node.int(1, 65_535)?).ok());
+    let listened = |name| route.optional(name, |node| u16::try_from(node.int_within(1, 65_535)?).ok());
     Some(RouteDefinition {
         host: route.optional("host", JsonNode::text).map(|host| host.to_ascii_lowercase()),
         path: route.optional("path", JsonNode::text),
@@ -41,7 +41,8 @@ fn route(node: JsonNode<'_>) -> Option<RouteDefinition> {
         http_only: flag("httpOnly"),
         sticky: flag("sticky"),
         http2: flag("http2"),
-        timeout_seconds: route.optional("timeoutSeconds", |node| node.int(1, ROUTE_TIMEOUT_SECONDS_MAX)),
+        timeout_seconds: route
+            .optional("timeoutSeconds", |node| node.int_within(1, ROUTE_TIMEOUT_SECONDS_MAX)),
         certificate: route.optional("certificate", short_text),
         proxy_protocol: flag("proxyProtocol"),
         rules: RouteRules {
@@ -69,7 +70,7 @@ fn network(node: JsonNode<'_>) -> Option<ipnet::IpNet> {
 fn rate_limit(node: JsonNode<'_>) -> Option<RateLimit> {
     let limit = node.object()?;
     limit.reject_others("routes[].rateLimit.", "a rate limit");
-    let amount = |node: JsonNode<'_>| node.int(1, 1_000_000);
+    let amount = |node: JsonNode<'_>| node.int_within(1, 1_000_000);
     let seconds = limit.optional("seconds", amount).unwrap_or(1);
     let burst = limit.optional("burst", amount);
     let requests = limit.required("requests", amount)?;
