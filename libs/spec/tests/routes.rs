@@ -351,3 +351,17 @@ fn a_number_out_of_range_is_refused_with_its_limit() {
         assert!(words.ends_with(limit), "{words}");
     }
 }
+
+#[test]
+fn an_unknown_key_of_a_route_is_a_warning_unless_it_resembles_a_protection() {
+    for key in ["comment", "author", "alias", "basePath"] {
+        let routes = json!([{"host": "a", key: "x"}]);
+        assert!(with_routes(&routes).is_ok(), "{key}");
+        assert_eq!(app::unknown_fields(&document("routes", &routes))[0].path, format!("/routes(0)/{key}"));
+    }
+    for key in
+        ["alow", "allowedIps", "basic_auth", "basicAtuh", "auth", "rate-limits", "maxBodySize", "ipWhitelist"]
+    {
+        assert!(with_routes(&json!([{"host": "a", key: "x"}])).is_err(), "{key}");
+    }
+}

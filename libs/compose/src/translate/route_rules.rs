@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use spec::app::routing::{BrokenRule, TRAEFIK_LABEL, broken_label_rules, is_traefik};
 
 use super::definition::AppDefinition;
@@ -18,7 +18,17 @@ pub(super) fn check(setting: &Setting<'_>, route: &mut Value) {
             .filter(|value| value.is_number() || value.is_boolean())
             .for_each(|value| *value = value.to_string().into());
     }
-    for violation in spec::app::route_violations(route) {
+    let mut violations = spec::app::route_violations(route);
+    for mut unknown in spec::app::unknown_fields(&json!({"routes": [route]})) {
+        unknown.path = unknown.path.replacen("/routes(0)/", "", 1);
+        if unknown.is_misspelt_field() {
+            violations.push(unknown);
+        } else if let Some(keys) = route.as_object_mut() {
+            setting.get(&unknown.path).warn("is ignored: it is not a field of a route");
+            keys.remove(&unknown.path);
+        }
+    }
+    for violation in violations {
         let keys = violation.path.split(['/', '(', ')']).filter(|key| !key.is_empty());
         let place = keys.fold(setting.clone(), |outer, key| {
             let item = key.parse().ok().and_then(|index: usize| outer.items().get(index).cloned());

@@ -424,15 +424,20 @@ impl JsonObject<'_> {
         self.subject.set(subject);
     }
 
-    /// Makes each field an error that is not described under the path `parent`.
-    pub(super) fn reject_others(&self, parent: &str, subject: &'static str) {
-        self.ignore_others();
+    /// Makes each field an error that is not described under the path `parent`, if its name `is_risky`.
+    pub(super) fn reject_others(&self, parent: &str, subject: &'static str, is_risky: fn(&str) -> bool) {
+        self.describes(subject);
         let described = fields::FIELDS.iter().filter_map(|field| field.0.strip_prefix(parent));
         let known: Vec<&str> = described.filter_map(|rest| rest.split(['.', '[']).next()).collect();
-        for name in self.fields.keys().filter(|name| !known.contains(&name.as_str())).take(UNKNOWN_FIELDS_MAX)
+        for name in self
+            .fields
+            .keys()
+            .filter(|name| !known.contains(&name.as_str()) && is_risky(name))
+            .take(UNKNOWN_FIELDS_MAX)
         {
             let short = first_chars(name, UNKNOWN_NAME_CHARS_MAX);
             let path = format!("{}/{short}", self.path);
+            self.ignore_others();
             self.node.errors.push(Violation::unknown_field(path, &short, subject, &known, None));
         }
     }

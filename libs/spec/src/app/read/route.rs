@@ -25,8 +25,7 @@ pub(in crate::app) fn single(value: &Value) -> Result<RouteDefinition, Violation
 
 fn route(node: JsonNode<'_>) -> Option<RouteDefinition> {
     let route = node.object()?;
-    // A misspelt rule would leave the route open.
-    route.reject_others("routes[].", "a route");
+    route.reject_others("routes[].", "a route", resembles_protection);
     let headers = |name| route.optional(name, |node| node.map(JsonNode::text)).unwrap_or_default();
     let flag = |name| route.optional(name, JsonNode::flag) == Some(true);
     let listened = |name| route.optional(name, |node| u16::try_from(node.int_within(1, 65_535)?).ok());
@@ -62,6 +61,17 @@ fn route(node: JsonNode<'_>) -> Option<RouteDefinition> {
     })
 }
 
+/// Whether an unknown key may be meant to protect its route, which would be open if the key were ignored.
+fn resembles_protection(key: &str) -> bool {
+    const RULES: [&str; 6] = ["allow", "basicauth", "forwardauth", "ratelimit", "maxbodybytes", "publish"];
+    const PARTS: [&str; 9] =
+        ["allow", "auth", "limit", "maxbody", "whitelist", "deny", "passw", "users", "middleware"];
+    let key: String = key.chars().filter(char::is_ascii_alphabetic).take(64).collect();
+    let key = key.to_ascii_lowercase();
+    key != "author" && PARTS.iter().any(|part| key.contains(part))
+        || RULES.iter().any(|rule| strsim::osa_distance(&key, rule) <= 2)
+}
+
 fn network(node: JsonNode<'_>) -> Option<ipnet::IpNet> {
     let Some(text) = node.value().as_str() else { return node.text().and(None) };
     parse_network(text).or_else(|| node.error("must be an IP address, or a network such as 10.0.0.0/8"))
@@ -69,7 +79,7 @@ fn network(node: JsonNode<'_>) -> Option<ipnet::IpNet> {
 
 fn rate_limit(node: JsonNode<'_>) -> Option<RateLimit> {
     let limit = node.object()?;
-    limit.reject_others("routes[].rateLimit.", "a rate limit");
+    limit.reject_others("routes[].rateLimit.", "a rate limit", |_| true);
     let amount = |node: JsonNode<'_>| node.int_within(1, 1_000_000);
     let seconds = limit.optional("seconds", amount).unwrap_or(1);
     let burst = limit.optional("burst", amount);
@@ -79,7 +89,7 @@ fn rate_limit(node: JsonNode<'_>) -> Option<RateLimit> {
 
 fn basic_auth(node: JsonNode<'_>) -> Option<BasicAuth> {
     let auth = node.object()?;
-    auth.reject_others("routes[].basicAuth.", "basic authentication");
+    auth.reject_others("routes[].basicAuth.", "basic authentication", |_| true);
     Some(BasicAuth {
         secret: auth.optional("secret", short_text),
         users: auth.optional("users", JsonNode::text).unwrap_or_default(),
@@ -90,7 +100,7 @@ fn basic_auth(node: JsonNode<'_>) -> Option<BasicAuth> {
 
 fn forward_auth(node: JsonNode<'_>) -> Option<ForwardAuth> {
     let auth = node.object()?;
-    auth.reject_others("routes[].forwardAuth.", "forward authentication");
+    auth.reject_others("routes[].forwardAuth.", "forward authentication", |_| true);
     let copy_headers = auth.optional("copyHeaders", |node| node.list(short_text)).unwrap_or_default();
     Some(ForwardAuth { url: auth.required("url", JsonNode::text)?, copy_headers })
 }
