@@ -62,12 +62,35 @@ pub struct Project {
 impl Project {
     /// Returns an `x-` flag of an entry in a service's `volumes`, which `config` lacks.
     pub(crate) fn mount_flag(&self, service: &str, index: usize, key: &str) -> Option<bool> {
-        self.tree.find(&["services", service, "volumes"])?.items().get(index)?.flag_of(key)
+        self.tree
+            .find(&["services", service, "volumes"])?
+            .items()
+            .get(index)
+            .and_then(|mount| extension_flag(mount, key))
     }
 
     /// Returns an `x-` flag of a declared volume.
     pub(crate) fn volume_flag(&self, volume: &str, key: &str) -> Option<bool> {
-        self.tree.find(&["volumes", volume])?.flag_of(key)
+        extension_flag(self.tree.find(&["volumes", volume])?, key)
+    }
+
+    /// Returns the outermost `x-` keys, each after the keys that lead to it.
+    pub(crate) fn extension_keys(&self) -> Vec<(Vec<String>, &str)> {
+        let (mut found, mut pending) = (Vec::new(), vec![(Vec::new(), &self.tree)]);
+        while let Some((path, item)) = pending.pop() {
+            let below = |key: String| [&path[..], &[key]].concat();
+            pending.extend(
+                item.items().iter().enumerate().map(|(index, item)| (below(index.to_string()), item)),
+            );
+            for (key, item) in item.entries() {
+                // The keys of a section are names.
+                match key.starts_with("x-") && path.len() != 1 {
+                    true => found.push((path.clone(), key.as_str())),
+                    false => pending.push((below(key.clone()), item)),
+                }
+            }
+        }
+        found
     }
 
     /// The text of `config --format json`.
@@ -87,6 +110,11 @@ impl Project {
         })?;
         (item.at.line > 0).then(|| format!("{}:{}", item.at.file, item.at.line))
     }
+}
+
+/// A variable leaves text, which no schema turns into a flag under an `x-` key.
+fn extension_flag(item: &ComposeItem, key: &str) -> Option<bool> {
+    item.flag_of(key).or_else(|| spec::reader::parse_flag(item.text_of(key)))
 }
 
 /// Reads a project.

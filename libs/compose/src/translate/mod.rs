@@ -9,6 +9,7 @@ mod backups;
 mod builds;
 pub mod definition;
 mod draft;
+mod extensions;
 mod lifecycle;
 mod mirrors;
 mod names;
@@ -122,6 +123,7 @@ pub fn translate(project: &Project, surroundings: &Surroundings<'_>) -> Result<T
     lifecycle::read(project, &root, &mut drafts);
     // A declaration matters only to the services that use it.
     ["name", "volumes", "secrets", "configs", "networks"].iter().for_each(|key| root.get(key).accept());
+    extensions::warn_of_near_misses(project, &root);
     mirrors::reject_on_volumes(project, &root);
     let of_project = mirrors::read(&root, mirrors::Protection::default());
     for draft in &mut drafts {

@@ -53,7 +53,8 @@ fn read_replicas(draft: &mut AppDraft<'_>) {
     }
     draft.app.instances = Some(replicas.count().or(scale.count()).unwrap_or(1));
     if service.get("x-autoscale").is_set() {
-        draft.app.autoscale = Some(service.get("x-autoscale").value.clone());
+        draft.app.autoscale =
+            Some(super::extensions::typed("autoscale", service.get("x-autoscale").value.clone()));
     }
 }
 

@@ -132,7 +132,7 @@ fn publish(
 fn read_route(draft: &mut AppDraft<'_>, setting: &Setting<'_>) {
     let mut route = match setting.value {
         Value::String(host) => json!({"host": host}),
-        Value::Object(_) => setting.value.clone(),
+        Value::Object(_) => super::extensions::typed("routes", json!([setting.value]))[0].take(),
         _ => return setting.reject("must be a host name, or a route such as {host: example.com, port: 80}"),
     };
     super::route_rules::check(setting, &mut route);

@@ -395,3 +395,32 @@ fn labels_are_left_to_the_traefik_of_a_project_however_that_is_configured() {
         assert_eq!(translated(&text).apps["web"].labels.contains_key("gantry.traefik"), is_left, "{proxy}");
     }
 }
+
+#[test]
+fn a_near_miss_of_a_key_that_protects_data_causes_a_warning() {
+    for (keys, expected) in [
+        ("x-mirrors: true", "compose.yaml:2: services.web.x-mirrors is ignored; did you mean x-mirror?"),
+        ("x-backup_dump: a", "did you mean x-backup-dump?"),
+        ("x-Fail-Over: true", "did you mean x-failover?"),
+        ("volumes: [{type: volume, target: /a, x-persistant: true}]", "did you mean x-persistent?"),
+        ("deploy: {x-mirror: true}", "it belongs to a service"),
+        ("x-routes: [{host: a, port: 80, comment: b}]", "comment is ignored"),
+    ] {
+        let (app, warnings) = web(keys);
+        assert!(warnings.contains(expected) && app["routes"][0]["comment"].is_null(), "{warnings}");
+    }
+    assert_eq!(web("restart: always, x-mirror: true, x-monitor: a, x-backend: b").1, "");
+}
+
+#[test]
+fn the_values_of_extensions_take_variables() {
+    let (app, _) =
+        web("x-autoscale: {min: 1, max: '${N:-3}'}, x-routes: [{host: a, port: 80, compress: '${N:-true}', \
+        maxBodyBytes: '${N:-1200}', rateLimit: {requests: '${N:-5}'}, requestHeaders: {A: '${N:-1.10}'}}]");
+    let route = json!({"host": "a", "port": "tcp-80", "compress": true, "maxBodyBytes": 1200, "rateLimit": {"requests": 5},
+        "requestHeaders": {"A": "1.10"}});
+    assert_eq!((&app["routes"][0], &app["autoscale"]["max"]), (&route, &json!(3)));
+    let text =
+        "services: {web: {image: x, volumes: ['data:/a']}}\nvolumes: {data: {x-backup: '${B:-false}'}}";
+    assert_eq!(translated(text).apps["web"].backup_exclude, ["data"]);
+}

@@ -1,0 +1,48 @@
+//! What Gantry's `x-` keys have in common. Compose gives them no types, and ignores those that it does not know.
+
+use serde_json::{Value, json};
+
+use super::setting::Setting;
+use crate::project::Project;
+
+/// The keys that protect data, each with the maps in which it is read or rejected, and with where it belongs.
+const PROTECTIVE: [(&str, &[&str], &str); 5] = [
+    ("x-mirror", &["", "services", "volumes"], "a service"),
+    ("x-failover", &["", "services", "volumes"], "a service"),
+    ("x-backup", &["services", "volumes"], "an entry of the top-level `volumes`"),
+    ("x-backup-dump", &["services"], "a service"),
+    ("x-persistent", &["", "services", "mounts"], "a service or one of its mounts"),
+];
+
+/// Gives the texts that variables leave behind the types that they have in a field of an app.
+pub(super) fn typed(field: &str, value: Value) -> Value {
+    let parsed = spec::reader::parse(&json!({field: value}).to_string(), ".json");
+    parsed.and_then(|node| spec::reader::to_json(&node)).map_or(value, |mut app| app[field].take())
+}
+
+/// Warns of keys that are probably meant to protect data, but are misspelt or in the wrong place.
+pub(super) fn warn_of_near_misses(project: &Project, root: &Setting<'_>) {
+    let letters = |key: &str| {
+        key.to_ascii_lowercase().chars().filter(char::is_ascii_alphabetic).take(32).collect::<String>()
+    };
+    for (parents, key) in project.extension_keys() {
+        let distances = PROTECTIVE
+            .iter()
+            .map(|row| (strsim::osa_distance(letters(key).trim_end_matches("ing"), &letters(row.0)), row));
+        let Some((..=2, (meant, scopes, place))) = distances.min() else { continue };
+        let setting = parents.iter().fold(root.clone(), |outer, key| outer.get(key)).get(key);
+        let scope = match &parents[..] {
+            // A template for services.
+            [] if ["image", "build"].iter().any(|key| setting.get(key).is_set()) => continue,
+            [] => "",
+            [section, _] => section,
+            [_, _, list, _] if list == "volumes" => "mounts",
+            _ => "other",
+        };
+        if key != *meant {
+            setting.warn(format!("is ignored; did you mean {meant}?"));
+        } else if !scopes.contains(&scope) {
+            setting.warn(format!("is ignored here: it belongs to {place}"));
+        }
+    }
+}
