@@ -104,6 +104,10 @@ limits! {
     TRANSFER_STALL_SECONDS: u64 = 21_600;
     /// Time without progress after which a step of the scheduled backups fails. The other steps wait for it.
     BACKUP_STALL_SECONDS: u64 = 3600;
+    /// How long one request to a bucket is retried, as in restic. It is well below the time above.
+    BUCKET_RETRY_SECONDS: u64 = 900;
+    /// The certificates of a bucket's CA. A system's whole bundle fits, and so does the header that takes them to an agent.
+    BUCKET_CA_BYTES_MAX: usize = 256 << 10;
     /// Roles of a job. Every master derives a definition from each. 422 beyond.
     ROLES_MAX: usize = 64;
     /// Bytes of a job, multiplied by the number of its roles: each role has all that the job has, in the memory of every
