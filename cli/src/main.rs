@@ -24,6 +24,7 @@ mod verbs;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use spec::explain::masking::mask_urls;
 
 use args::{CaVerb, Cli, Verb};
 use command_line::{completion, foreign_verbs, reference, settings};
@@ -53,6 +54,14 @@ fn main() -> ExitCode {
     }
     let (red, reset) = (args::RED.render(), args::RED.render_reset());
     let lines = connection::error_lines(&error, error_chain(&error));
+    // A command has to work when it is pasted.
+    let masked = |line: &String| {
+        let parts = line
+            .split('`')
+            .map(|part| if part.starts_with("clusterctl ") { part.to_owned() } else { mask_urls(part) });
+        parts.collect::<Vec<_>>().join("`")
+    };
+    let lines: Vec<String> = lines.iter().map(masked).collect();
     terminal::print_error(&format!("{red}error:{reset} {}", lines[0]));
     lines[1..].iter().for_each(|line| terminal::print_error(line));
     ExitCode::FAILURE
@@ -84,7 +93,7 @@ fn exit_with(error: &clap::Error) -> ! {
     if !error.use_stderr() {
         error.exit();
     }
-    terminal::print_styled_error(&error.render().ansi().to_string());
+    terminal::print_styled_error(&mask_urls(&error.render().ansi().to_string()));
     std::process::exit(error.exit_code())
 }
 

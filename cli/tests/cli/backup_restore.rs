@@ -247,3 +247,12 @@ fn other_users_of_the_machine_read_nothing() {
     drop(SingleMaster::start(&data_dir, &[]));
     assert_eq!(open_to_others(&data_dir), Vec::<PathBuf>::new());
 }
+
+#[test]
+fn an_error_does_not_repeat_the_password_of_a_url() {
+    const URL: &str = "https://ann:hunter2@127.0.0.1:1/a";
+    for args in [&["backup", "a", URL][..], &["deploy", URL, "--master", "http://127.0.0.1:1"]] {
+        let said = CommandResult::without_cluster(args).err;
+        assert!(said.contains("ann:********@") && !said.contains("hunter2"), "{said}");
+    }
+}

@@ -295,6 +295,7 @@ fn a_mistake_in_a_service_is_named_with_file_line_and_key() {
         ("enviroment: []", "enviroment: unknown key; did you mean \"environment\"?"),
         ("user: 1000", "user: expected a string, found a number; put it in quotes"),
         ("user: '${A:?set it}'", "user: the variable A needs a value: set it"),
+        ("environment: {A: 'pass${word'}", "environment.A: \"${...\" cannot be interpolated"),
         ("user: '${A/x/y}'", "user: \"${A/x/y}\" cannot be interpolated"),
         ("ports: [80, 70000]", "ports[1]: \"70000\" is not a port"),
         ("ports: ", "ports: the key has no value"),

@@ -56,7 +56,9 @@ impl ReadingTally {
             if let Some(braced) = after.strip_prefix('{') {
                 let Some(parts) = split_braced(braced) else {
                     let forms = "write ${NAME}, ${NAME:-default} or ${NAME:?error}, or $$ for a dollar sign";
-                    let found = excerpt(&rest[before.len()..]);
+                    // In an env file or under `environment`, this may be a part of a password.
+                    let is_variable = !at.key.contains('.') || at.key.contains(".environment");
+                    let found = excerpt(if is_variable { "${..." } else { &rest[before.len()..] });
                     return Err(at.error(format_args!("{found:?} cannot be interpolated: {forms}")));
                 };
                 (name, operation, rest) = parts;

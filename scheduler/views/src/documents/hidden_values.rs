@@ -11,9 +11,14 @@ use super::field_change::fields;
 use crate::request::embed::FieldSet;
 use crate::request::principal::Principal;
 
-/// Hides the values of variables, those that are Docker parameters included, and the secrets in addresses of `fetch`.
+/// Hides the values of variables, those that are Docker parameters included, and the secrets in routes and in addresses of `fetch`.
 pub fn without_values(mut app: App) -> App {
     hide_inputs(&mut app.env, &mut app.fetch);
+    for rules in app.routes.iter_mut().map(|route| &mut route.rules) {
+        let values =
+            rules.basic_auth.iter_mut().map(|auth| &mut auth.users).chain(rules.request_headers.values_mut());
+        values.filter(|value| !value.is_empty()).for_each(|value| *value = HIDDEN_VALUE.to_owned());
+    }
     let containers = app
         .pod
         .iter_mut()
@@ -96,5 +101,17 @@ impl FieldSet {
     pub fn app(self, app: &App) -> Cow<'_, App> {
         let shown = if self.is_extended() { Cow::Borrowed(app) } else { app.without_extensions() };
         if self.hides_values() { Cow::Owned(without_values(shown.into_owned())) } else { shown }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_users_and_request_headers_of_a_route_are_hidden() {
+        let route = |value| json!({"host": "a", "basicAuth": {"users": value}, "requestHeaders": {"A": value, "B": ""}});
+        let app = state::testing::fixture::app("/web", json!({"routes": [route("private")]}));
+        assert_eq!(json!(without_values(app).routes), json!([route(HIDDEN_VALUE)]));
     }
 }
