@@ -256,3 +256,21 @@ fn an_error_does_not_repeat_the_password_of_a_url() {
         assert!(said.contains("ann:********@") && !said.contains("hunter2"), "{said}");
     }
 }
+
+#[test]
+fn a_subcommand_of_backups_is_not_taken_for_the_name_of_a_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = SingleMaster::start(&dir.path().join("master"), &["--bootstrap"]);
+    for (word, is_file) in
+        [("list", false), ("run", false), ("enable", false), ("status", false), ("./list", true)]
+    {
+        let args = ["backup", word, "--master", &format!("http://{}", master.http)];
+        let output = Command::new(clusterctl()).args(args).current_dir(dir.path()).output().unwrap();
+        assert_eq!(
+            (output.status.success(), dir.path().join(word).exists()),
+            (is_file, is_file),
+            "{output:?}"
+        );
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("`clusterctl backups "), !is_file);
+    }
+}

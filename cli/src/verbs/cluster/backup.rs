@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use base::backup_file::{BackupError, RecordReader};
+use clap::Subcommand;
 use client::{BodyStream, MasterClient};
 use futures_util::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -15,7 +16,7 @@ use serde_json::json as value;
 use system::files::AtomicFile;
 use tokio::sync::mpsc;
 
-use crate::args::{BackupArgs, Output};
+use crate::args::{BackupArgs, BackupsVerb, Output};
 use crate::host::shell::quote;
 use crate::output::table::print_json;
 use crate::output::terminal;
@@ -24,9 +25,21 @@ use crate::output::terminal;
 const BUFFERED_PARTS_MAX: usize = 4;
 /// Maximum time between two chunks of the response.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Words that people guess as subcommands, and hardly mean as the name of a file.
+const OTHER_VERBS: &[&str] = &[
+    "ls", "status", "show", "info", "create", "start", "now", "verify", "help", "on", "off", "stop",
+    "delete", "remove", "rm", "prune",
+];
 
 /// Writes a backup to the file or to standard output.
 pub async fn run(master: &MasterClient, output: Output, args: BackupArgs) -> anyhow::Result<()> {
+    if BackupsVerb::has_subcommand(&args.file) || OTHER_VERBS.contains(&args.file.as_str()) {
+        bail!(
+            "did you mean `backups`? See `clusterctl backups --help`. `backup` writes the cluster's state, with its passwords, to a \
+             file. For a file of this name, write ./{}",
+            args.file
+        );
+    }
     let place = if args.file == "-" { None } else { Some(PathBuf::from(&args.file)) };
     match &place {
         None if io::stdout().is_terminal() => {
