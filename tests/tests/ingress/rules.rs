@@ -107,7 +107,13 @@ fn passwords_maintenance_and_pages_change_without_a_restart() -> anyhow::Result<
     expect(http, HOST, &[LOGIN], 200, "inside")?;
 
     run("error-page / input.yaml", "sorry, {{status}}")?;
-    run(&format!("secret put {secret}"), &USER.replace("ann", "bob"))?;
+    let refusal =
+        run(&format!("secret put {secret}"), &USER.replace('$', "$$")).err().context("it is saved")?;
+    ensure!(refusal.to_string().contains("instead of $$"), "{refusal}");
+    expect(http, HOST, &[LOGIN], 200, "inside")?;
+    let in_utf_16: String = USER.replace("ann", "bob").chars().flat_map(|letter| [letter, '\0']).collect();
+    run(&format!("secret put {secret}"), &in_utf_16)?;
+    expect(http, HOST, &["-ubob:open sesame"], 200, "inside")?;
     expect(http, HOST, &[LOGIN], 401, "sorry, 401")?;
     run(&format!("secret remove {secret}"), "")?;
     expect(http, HOST, &["-ubob:open sesame"], 503, "sorry, 503")?;

@@ -18,7 +18,7 @@ mod yaml;
 mod tests;
 
 pub use crate::primitives::units::{parse_flag, parse_mebibytes};
-pub use text::decode;
+pub use text::{decode, decode_lossy};
 pub use tree::{Scalar, SourceEntry, SourceNode, SourceValue};
 pub use values::to_json;
 

@@ -20,6 +20,11 @@ pub fn decode(bytes: &[u8]) -> Result<String, SourceError> {
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }
 
+/// Like [`decode`], but what cannot be decoded is read as UTF-8 with replacement characters.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
+}
+
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SourceError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let mut text = String::new();

@@ -138,6 +138,6 @@ fn add_passwords(table: &mut routes::RoutingTable, cluster: &MasterContext, stat
         let purpose = state::secret_purpose(name.trim_start_matches('/'));
         let secret = state.secret_for(&route.app, name);
         let text = secret.and_then(|secret| cluster.tls.cluster_key()?.open(&purpose, &secret.sealed));
-        auth.users = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
+        auth.users = spec::reader::decode_lossy(&text.unwrap_or_default());
     }
 }

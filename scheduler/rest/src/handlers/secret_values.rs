@@ -6,6 +6,7 @@ use base::limits::{EARLIER_SECRETS_MAX, SECRET_BYTES_MAX};
 use base::time::Timestamp;
 use bytes::Bytes;
 use identity::ClusterKey;
+use routes::htpasswd;
 use state::{
     AccessCommand, AccessRefusal, Command, RefusalReason, SecretRecord, secret_group, secret_purpose,
 };
@@ -37,12 +38,13 @@ pub(crate) async fn put(api: &ApiContext, name: &str, value: &Bytes) -> ApiResul
     let _changing = api.access_changes.lock().await;
     let state = api.cluster.unrestricted().state();
     let known = state.access.secrets.get(name).map(|known| &**known);
+    let warnings = check_passwords(api, name, value)?;
     let (mut secret, _) = submit(&key, name, known, value, Submission::Put(now()));
     if !state.feature_level().since_0_5() {
         secret = SecretRecord { sealed: secret.sealed, ..SecretRecord::default() };
     }
     changes::execute(api, Command::Access(AccessCommand::PutSecret { name: name.into(), secret })).await?;
-    Ok(response::plain(StatusCode::NO_CONTENT, ""))
+    Ok(response::with_warnings(response::plain(StatusCode::NO_CONTENT, ""), warnings.as_slice()))
 }
 
 /// `POST /v1/secrets/{secretName}`.
@@ -66,11 +68,33 @@ pub(crate) async fn offer(api: &ApiContext, request: &ApiRequest, name: &str, va
     let known = api.cluster.unrestricted().state().access.secrets.get(name).cloned();
     let (secret, outcome) =
         submit(&key, name, known.as_deref(), value, Submission::Offer { written_at, seen });
+    let warnings = if outcome.created || outcome.changed { check_passwords(api, name, value)? } else { None };
     if known.as_deref() != Some(&secret) && !request.query.flag("dryRun", false) {
         changes::execute(api, Command::Access(AccessCommand::PutSecret { name: name.into(), secret }))
             .await?;
     }
-    Ok(response::ok(&outcome))
+    Ok(response::with_warnings(response::ok(&outcome), warnings.as_slice()))
+}
+
+/// Refuses a value that would lock all users out of a route. Returns a warning if it locks some out, or will once a route uses it.
+fn check_passwords(api: &ApiContext, name: &str, value: &[u8]) -> ApiResult<Option<String>> {
+    let text = spec::reader::decode_lossy(value);
+    let Some(line) = htpasswd::parse(&text).find_map(Result::err) else { return Ok(None) };
+    let users = |text: &str| htpasswd::parse(text).flatten().count();
+    let is_doubled = users(&text.replace("$$", "$")) > users(&text);
+    let advice = if is_doubled { ". Write $ instead of $$, which is only for Compose files" } else { "" };
+    let problem = format!("line {line} of {name} is not {}{advice}", htpasswd::FORM);
+    let state = api.cluster.state();
+    let is_used = state.route_rules().any(|(app, rules)| {
+        state.app(app).is_some()
+            && rules.secret().is_some_and(|secret| secret.trim_start_matches('/') == name)
+    });
+    if is_used && users(&text) == 0 {
+        return Err(ApiError::unprocessable(format!(
+            "Nothing was saved, because a route takes its passwords from this secret: {problem}"
+        )));
+    }
+    Ok((is_used || is_doubled).then_some(problem))
 }
 
 /// Returns the key with which a value can be stored.
