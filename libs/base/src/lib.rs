@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod backoff;
 pub mod backup_file;
 pub mod hex;
 pub mod ids;
