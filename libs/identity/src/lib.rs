@@ -5,6 +5,7 @@
 //! [`tls`] proves keys when a connection begins, and [`stream`] carries its data. Who may do what with a key is decided by
 //! the master, which knows the replicated state.
 
+pub mod dial;
 pub mod http_client;
 pub mod key_file;
 pub mod proxy;

@@ -22,7 +22,7 @@ pub trait OutgoingStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> OutgoingStream for S {}
 
 /// The values of the proxy variables; empty if not set. It has no `Debug`, because the URLs may contain passwords.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ProxySettings {
     http: String,
     https: String,
@@ -57,10 +57,13 @@ impl ProxySettings {
         let proxy = Matcher::builder().all(with_escaped_login(url)).build().intercept(uri);
         let proxy = proxy.filter(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
         proxy.map(Some).ok_or_else(|| {
-            io::Error::other(format!(
-                "{name} is not the URL of an HTTP proxy: expected http://[USER:PASSWORD@]HOST:PORT, with \
+            io::Error::new(
+                public_tls::PERMANENT,
+                format!(
+                    "{name} is not the URL of an HTTP proxy: expected http://[USER:PASSWORD@]HOST:PORT, with \
                  special characters percent-encoded"
-            ))
+                ),
+            )
         })
     }
 
@@ -78,7 +81,7 @@ impl ProxySettings {
 }
 
 /// Escapes the characters of a password that would end it early; a part of it would then pass for the host.
-fn with_escaped_login(url: &str) -> String {
+pub fn with_escaped_login(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let Some((login, server)) = rest.rsplit_once('@') else { return format!("{scheme}://{rest}") };
     let login = login.replace('@', "%40").replace('/', "%2F").replace('?', "%3F").replace('#', "%23");

@@ -42,7 +42,7 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
-fn algorithms() -> WebPkiSupportedAlgorithms {
+pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
     crypto_provider().signature_verification_algorithms
 }
 
@@ -246,6 +246,7 @@ macro_rules! signature_checks {
         }
     };
 }
+pub(crate) use signature_checks;
 
 impl ServerCertVerifier for TrustedMasters {
     fn verify_server_cert(
