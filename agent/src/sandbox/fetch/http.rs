@@ -12,35 +12,32 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use dns::resolver::ClusterNames;
 use futures_util::StreamExt;
-use http_body_util::{BodyExt, Empty};
+use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, HOST, LOCATION, USER_AGENT};
-use hyper::http::request::Builder;
+use hyper::header::{AUTHORIZATION, LOCATION};
 use hyper::{Request, Response, Uri};
-use hyper_util::rt::TokioIo;
-use identity::proxy::{
-    Intercept, OutgoingStream, ProxySettings, connect_through, host, is_local_address, is_secure, of_proxy,
-    port, refusal, with_proxy_login, with_tls,
-};
-use percent_encoding::percent_decode_str;
+use identity::dial;
+use identity::http_client::{Client, ClientSettings, ServerAddress, explain};
+use identity::proxy::{ProxySettings, host, is_local_address, is_secure, of_proxy, port, refusal};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::rustls::RootCertStore;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::proxy::proxy_for;
-use super::{FetchRules, SourceContent, public_part, with_silence_limit};
+use super::{FetchRules, SILENCE_MAX, SourceContent, public_part, with_silence_limit};
 
 /// Maximum number of requests for one artifact, redirects included; browsers have similar limits.
 const REDIRECTS_MAX: usize = 10;
 /// Time for looking up the target of a redirect behind a proxy, where resolvers often do not answer for outside names.
 const PROXIED_LOOKUP_MAX: Duration = Duration::from_secs(2);
+/// Servers put file names into `Location` as they are. Bytes beyond ASCII are escaped too.
+const ESCAPED_IN_LOCATION: &AsciiSet = &CONTROLS.add(b' ');
 
 /// A server that has answered with a redirect.
+#[derive(Clone)]
 struct Redirector {
     uri: Uri,
     /// `None` if it was reached through a proxy.
@@ -59,36 +56,22 @@ pub(super) async fn open(
     let (mut uri, mut redirected_by, needs_tls) = (named.clone(), None, is_secure(&named));
     for _ in 0..REDIRECTS_MAX {
         let proxy = proxy_for(&uri, proxies, rules)?;
-        let (stream, address): (Box<dyn OutgoingStream>, _) = match &proxy {
-            Some(proxy) => {
-                check_proxied_redirect(&uri, redirected_by.as_ref(), rules).await?;
-                let connecting = async {
-                    let stream = connect(proxy.uri(), None, rules).await?;
-                    connect_through(stream, proxy, &uri, roots).await
-                };
-                let connected = with_silence_limit(connecting).await;
-                (connected.flatten().map_err(|error| of_proxy(proxy, &error))?, None)
-            }
-            None => {
-                let stream = with_silence_limit(connect(&uri, redirected_by.as_ref(), rules)).await??;
-                let address = stream.peer_addr()?;
-                (Box::new(stream), Some(address))
-            }
+        let client = if let Some(proxy) = &proxy {
+            check_proxied_redirect(&uri, redirected_by.as_ref(), rules).await?;
+            guarded_client(proxy.uri(), None, rules, proxies.clone(), roots)
+        } else {
+            guarded_client(&uri, redirected_by, rules, ProxySettings::default(), roots)
         };
+        let response = with_silence_limit(get(&client, &uri, login(&named, &uri))).await??;
+        let address = response.extensions().get::<ServerAddress>().and_then(|server| server.0);
         redirected_by = Some(Redirector { uri: uri.clone(), address });
-        let stream = with_silence_limit(with_tls(stream, &uri, roots)).await??;
-        // Within a tunnel, the request goes to the server itself.
+        // Within a tunnel, the response comes from the server itself.
         let proxy = proxy.filter(|_| !is_secure(&uri));
-        let request = get_request(&uri, login(&named, &uri), proxy.as_ref());
-        let (response, connection) = with_silence_limit(send(stream, request)).await??;
         let status = response.status();
         if status.is_success() {
             let body = response.into_body();
             let size = body.size_hint().exact();
-            let parts = body.into_data_stream().map(move |part| {
-                let _open_until_read = &connection;
-                part.map_err(io::Error::other)
-            });
+            let parts = body.into_data_stream().map(|part| part.map_err(|error| explain(&error)));
             return Ok((parts.boxed(), size));
         }
         let next = response.headers().get(LOCATION).filter(|_| status.is_redirection());
@@ -96,7 +79,7 @@ pub(super) async fn open(
             Some(proxy) => of_proxy(proxy, &refusal(status)),
             None => io::Error::other(format!("the server answered {status}")),
         })?;
-        uri = redirect(&uri, next.to_str().map_err(io::Error::other)?, needs_tls)?;
+        uri = redirect(&uri, &percent_encode(next.as_bytes(), ESCAPED_IN_LOCATION).to_string(), needs_tls)?;
         if !rules.policy.allows_redirect(&uri.to_string()) {
             return Err(io::Error::other(format!(
                 "redirected to {}: the policy of the app's group does not list this address (`clusterctl policy set GROUP \
@@ -140,10 +123,10 @@ async fn resolve(uri: &Uri, names: Option<&ClusterNames>) -> io::Result<Vec<Sock
 async fn connect(uri: &Uri, redirected_by: Option<&Redirector>, rules: &FetchRules) -> io::Result<TcpStream> {
     let mut allowed = resolve(uri, rules.names.as_ref()).await?;
     let Some(server) = redirected_by.map(|server| server.address) else {
-        return TcpStream::connect(&*allowed).await;
+        return dial::first_of(allowed).await;
     };
     allowed.retain(|address| may_redirect(server, *address, &rules.masters));
-    let stream = if allowed.is_empty() { None } else { Some(TcpStream::connect(&*allowed).await?) };
+    let stream = if allowed.is_empty() { None } else { Some(dial::first_of(allowed).await?) };
     // An address of another network interface also leads to this machine; both ends then have the same
     // address.
     let is_elsewhere = |stream: &TcpStream| {
@@ -191,32 +174,36 @@ pub(super) fn is_internal(ip: IpAddr, masters: &[IpAddr]) -> bool {
     is_local_address(ip) || masters.iter().any(|master| master.to_canonical() == ip)
 }
 
-/// The request for `uri`. A proxy gets the whole URL, without user and password.
-fn get_request(uri: &Uri, login: Option<String>, proxy: Option<&Intercept>) -> Builder {
-    let host = uri.authority().map_or("", |authority| authority.as_str());
-    let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let mut request = match proxy {
-        Some(proxy) => with_proxy_login(Request::get(format!("http://{host}{path}")), proxy),
-        None => Request::get(path),
-    };
+/// Returns a client that connects to `server` alone. What may be reached depends on who redirected, so no connection is used twice.
+fn guarded_client(
+    server: &Uri,
+    redirected_by: Option<Redirector>,
+    rules: &FetchRules,
+    proxies: ProxySettings,
+    roots: Option<&RootCertStore>,
+) -> Client {
+    let hop = (server.clone(), redirected_by, rules.clone());
+    Client::new(ClientSettings {
+        proxies,
+        roots: roots.cloned(),
+        extra_roots: None,
+        silence_max: SILENCE_MAX,
+        dialer: Box::new(move |_| {
+            let (server, redirected_by, rules) = hop.clone();
+            Box::pin(async move { connect(&server, redirected_by.as_ref(), &rules).await })
+        }),
+    })
+}
+
+/// Requests `uri` with this login, never with one that a redirect has put into the URL.
+async fn get(client: &Client, uri: &Uri, login: Option<String>) -> io::Result<Response<Incoming>> {
+    let server = uri.authority().and_then(|authority| authority.as_str().rsplit('@').next());
+    let uri = hyper::http::uri::Builder::from(uri.clone()).authority(server.unwrap_or_default()).build();
+    let mut request = Request::get(uri.map_err(io::Error::other)?);
     if let Some(login) = login {
         request = request.header(AUTHORIZATION, login);
     }
-    request.header(HOST, host)
-}
-
-/// Sends a request. The connection stays open until the returned handle is dropped.
-async fn send(
-    stream: Box<dyn OutgoingStream>,
-    request: Builder,
-) -> io::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    // Some servers refuse requests without a name of the client.
-    let request =
-        request.header(USER_AGENT, "gantry").body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
-    Ok((sender.send_request(request).await.map_err(io::Error::other)?, connection))
+    client.open(request.body(String::new()).map_err(io::Error::other)?).await
 }
 
 /// Resolves the target of a redirect: an absolute URL, or a path on the same server. With `needs_tls` only HTTPS is
@@ -385,12 +372,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_proxy_gets_the_whole_url_of_a_plain_request_and_of_its_redirect() {
-        let answers = ["302 Found\r\nLocation: /b\r\n\r\n", "200 OK\r\nContent-Length: 4\r\n\r\nbody"];
+        let answers = ["302 Found\r\nLocation: /b ü\r\n\r\n", "200 OK\r\nContent-Length: 4\r\n\r\nbody"];
         let (proxies, requests) = proxy_server(answers.map(str::to_owned).into(), None).await;
         let (mut content, _) =
             open("http://bob:x@files.invalid:81/a?q", &FetchRules::default(), &proxies, None).await.unwrap();
         assert_eq!(content.next().await.unwrap().unwrap(), "body");
-        for path in ["a?q", "b"] {
+        for path in ["a?q", "b%20%c3%bc"] {
             let request = requests.try_recv().unwrap();
             assert!(request.starts_with(&format!("get http://files.invalid:81/{path} ")), "{request}");
             assert!(request.contains(PROXY_LOGIN) && request.contains("\nauthorization: "), "{request}");
