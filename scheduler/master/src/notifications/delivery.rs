@@ -8,13 +8,17 @@ use state::{AlertCommand, Channel, ChannelKind, Command};
 use system::clock::now;
 use url::Url;
 
-use super::email::MailServer;
+use super::email::{MailServer, escape_login};
 use super::message::{Envelope, Message};
 use super::requests::request;
 use crate::context::MasterContext;
 use crate::context::notifier::{News, NewsKind};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// A receiver that confirms later gets the message again. RFC 5321 gives a mail server ten minutes.
+const MAIL_TIMEOUT: Duration = Duration::from_secs(600);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(60);
+/// `clusterctl` waits 30 s for the result of a test.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(25);
 const URL_BYTES_MAX: usize = 2048;
 const URL_PURPOSE: &str = "notification channel";
 
@@ -33,7 +37,7 @@ impl<E: ToString> From<E> for DeliveryError {
 
 /// Returns the kind of channel that a URL looks like.
 pub fn guess_kind(url: &str) -> ChannelKind {
-    let Ok(url) = Url::parse(url) else { return ChannelKind::Webhook };
+    let Ok(url) = Url::parse(&escape_login(url)) else { return ChannelKind::Webhook };
     match url.host_str().unwrap_or_default() {
         _ if url.scheme().starts_with("smtp") => ChannelKind::Email,
         "hooks.slack.com" => ChannelKind::Slack,
@@ -49,8 +53,11 @@ pub fn set_url(channel: &mut Channel, text: &str, key: &ClusterKey) -> Result<()
     if text.len() > URL_BYTES_MAX || text.contains(char::is_whitespace) {
         return Err(format!("it must have no spaces and at most {URL_BYTES_MAX} bytes"));
     }
-    let mut url =
-        Url::parse(text).map_err(|error| format!("{error}; expected https://HOST/PATH or smtp://HOST"))?;
+    let mut url = Url::parse(&escape_login(text)).map_err(|error| {
+        let hint =
+            if text.contains('@') { ". In a password, write / as %2F, ? as %3F and # as %23" } else { "" };
+        format!("{error}; expected https://HOST/PATH or smtp://HOST{hint}")
+    })?;
     match (channel.kind, url.path()) {
         (ChannelKind::Ntfy, "/") => return Err("it lacks the topic".to_owned()),
         (ChannelKind::Alertmanager, "/") => url.set_path("/api/v2/alerts"),
@@ -110,12 +117,19 @@ async fn attempt(cluster: &MasterContext, channel: &Channel, message: &Message) 
         master_url: &cluster.options.advertised_url(),
         now: now(),
     };
+    let limit = match channel.kind {
+        _ if message.is_test() => SHORT_TIMEOUT,
+        ChannelKind::Email => MAIL_TIMEOUT,
+        // The next one is due soon, and a repetition does no harm.
+        ChannelKind::Heartbeat => SHORT_TIMEOUT,
+        _ => HTTP_TIMEOUT,
+    };
     if channel.kind == ChannelKind::Email {
         let server = MailServer::at(&url.parse()?)?;
-        let sent = tokio::time::timeout(TIMEOUT, server.send(envelope)).await;
-        return Ok(sent.map_err(|_| format!("no answer within {} s", TIMEOUT.as_secs()))??);
+        let sent = tokio::time::timeout(limit, server.send(envelope)).await;
+        return Ok(sent.map_err(|_| http_client::no_answer(limit))??);
     }
-    let response = http_client::send(request(&url, envelope, &signing_key(channel, &key))?, TIMEOUT).await?;
+    let response = http_client::send(request(&url, envelope, &signing_key(channel, &key))?, limit).await?;
     if response.status().is_success() {
         return Ok(());
     }

@@ -1,25 +1,62 @@
 //! Sends a message by SMTP.
 
+use std::time::Duration;
+
+use identity::http_client::no_answer;
+use identity::proxy::with_escaped_login;
 use lettre::message::header::ContentType;
 use lettre::message::{Mailbox, MessageBuilder};
-use lettre::transport::smtp::AsyncSmtpTransportBuilder;
-use lettre::transport::smtp::authentication::Credentials;
-use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::{SMTP_PORT, SUBMISSION_PORT, SUBMISSIONS_PORT};
 use percent_encoding::percent_decode_str;
-use url::Url;
+use tokio::time::timeout;
+use url::{Host, Url};
 
 use super::message::Envelope;
-
-type Smtp = AsyncSmtpTransport<Tokio1Executor>;
-type MailError = Box<dyn std::error::Error + Send + Sync>;
+use super::smtp::{self, Encryption, MailError};
+use crate::context::options::MACHINE_NAME;
 
 const FORM: &str =
     "expected smtp://[USER:PASSWORD@]HOST[:PORT]?from=ADDRESS&to=ADDRESS, or the same with smtps://";
 const BODY_BYTES_MAX: usize = 100_000;
+/// Time until the session is open. Giving up before then sends nothing twice.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Escapes the login of an SMTP URL, so that a password can be pasted as it is. Other URLs stay the same.
+pub(super) fn escape_login(url: &str) -> String {
+    let is_mail =
+        url.split_once("://").is_some_and(|(scheme, _)| scheme.to_ascii_lowercase().starts_with("smtp"));
+    if !is_mail {
+        return url.to_owned();
+    }
+    // The addresses in the query have an `@` too.
+    let query = ["?from=", "?to=", "?tls="].iter().filter_map(|start| url.rfind(start)).max();
+    let (server, query) = url.split_at(query.or_else(|| url.rfind('?')).unwrap_or(url.len()));
+    with_escaped_login(server) + query
+}
+
+/// Returns the name for `EHLO`. Servers reject `localhost` and names without a dot, so the sender's domain completes it.
+pub(super) fn greeting_name(machine: &str, domain: &str) -> String {
+    let is_label = |label: &str| {
+        !["", "localhost", "localdomain"].contains(&label)
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    match machine.split('.').all(is_label) {
+        true if machine.contains('.') => machine.to_owned(),
+        true if !domain.starts_with('[') => format!("{machine}.{domain}"),
+        _ => domain.to_owned(),
+    }
+}
 
 /// A server, with the sender and the recipients.
 pub(super) struct MailServer {
-    transport: AsyncSmtpTransportBuilder,
+    host: String,
+    port: u16,
+    encryption: Encryption,
+    login: Option<Credentials>,
+    /// The domain of the sender, in ASCII.
+    domain: String,
     headers: MessageBuilder,
 }
 
@@ -40,30 +77,36 @@ impl MailServer {
                 _ => return Err(FORM.into()),
             }
         }
-        headers.clone().body(String::new()).map_err(|_| FORM)?;
-        let host = url.host_str().ok_or(FORM)?.trim_matches(['[', ']']);
-        let mut transport = match (url.scheme(), is_plain) {
-            ("smtps", false) => Smtp::relay(host)?,
-            ("smtp", false) => Smtp::starttls_relay(host)?,
+        let empty = headers.clone().body(String::new()).map_err(|_| FORM)?;
+        let domain = empty.envelope().from().ok_or(FORM)?.domain();
+        let domain = Host::parse(domain).map_or_else(|_| domain.to_owned(), |host| host.to_string());
+        let host = url.host_str().ok_or(FORM)?.trim_matches(['[', ']']).to_owned();
+        let (encryption, port) = match (url.scheme(), is_plain) {
+            ("smtps", false) => (Encryption::Tls, SUBMISSIONS_PORT),
+            ("smtp", false) => (Encryption::StartTls, SUBMISSION_PORT),
             ("smtp", true) if url.password().is_some() => {
                 return Err("a password is only sent with TLS".into());
             }
-            ("smtp", true) => Smtp::builder_dangerous(host),
+            ("smtp", true) => (Encryption::None, SMTP_PORT),
             _ => return Err(FORM.into()),
         };
-        if let Some(port) = url.port() {
-            transport = transport.port(port);
-        }
-        if let Some(password) = url.password() {
-            transport = transport.credentials(Credentials::new(decoded(url.username()), decoded(password)));
-        }
-        Ok(Self { transport, headers })
+        let login =
+            url.password().map(|password| Credentials::new(decoded(url.username()), decoded(password)));
+        Ok(Self { host, port: url.port().unwrap_or(port), encryption, login, domain, headers })
     }
 
     pub(super) async fn send(self, envelope: Envelope<'_>) -> Result<(), MailError> {
         let body = format!("{}\n\n{}\n", envelope.text(BODY_BYTES_MAX, str::to_owned), envelope.link());
-        let mail = self.headers.message_id(None).subject(envelope.title()).body(body)?;
-        self.transport.build::<Tokio1Executor>().send(mail).await?;
+        let id = format!("<{}@{}>", envelope.id(), self.domain);
+        let mail = self.headers.message_id(Some(id)).subject(envelope.title()).body(body)?;
+        let opening =
+            smtp::open(&self.host, self.port, self.encryption, greeting_name(&MACHINE_NAME, &self.domain));
+        let mut session = timeout(OPEN_TIMEOUT, opening).await.map_err(|_| no_answer(OPEN_TIMEOUT))??;
+        if let Some(login) = &self.login {
+            session.auth(DEFAULT_MECHANISMS, login).await?;
+        }
+        session.send(mail.envelope(), &mail.formatted()).await?;
+        let _accepted_already = timeout(QUIT_TIMEOUT, session.abort()).await;
         Ok(())
     }
 }

@@ -23,6 +23,10 @@ pub(super) struct Message {
 }
 
 impl Message {
+    pub(super) fn is_test(&self) -> bool {
+        self.news.iter().any(|news| matches!(news.kind, NewsKind::Test))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.changes.is_empty() && self.news.is_empty()
     }
@@ -43,6 +47,16 @@ pub(super) fn severity(alert: &Alert) -> &'static str {
 }
 
 impl Envelope<'_> {
+    /// A repetition has the same id, also from another leader, unless it has other items. Each test has a new one, since
+    /// mailboxes hide repetitions.
+    pub(super) fn id(self) -> String {
+        let Self { message, channel, .. } = self;
+        let keys: Vec<_> = message.changes.all().map(|alert| &alert.key).collect();
+        let time = if message.is_test() { self.now.millis().to_string() } else { String::new() };
+        let items = crc32fast::hash(format!("{keys:?}{:?}{time}", message.news).as_bytes());
+        format!("{:x}-{}-{items:x}", channel.id, channel.delivered + 1)
+    }
+
     /// Returns a line for each item, the fired alerts first.
     fn headlines(self) -> Vec<String> {
         let Message { changes, news, .. } = self.message;

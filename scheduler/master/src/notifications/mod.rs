@@ -6,6 +6,7 @@ mod delivery;
 mod email;
 mod message;
 mod requests;
+mod smtp;
 #[cfg(test)]
 mod tests;
 

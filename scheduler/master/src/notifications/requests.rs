@@ -102,19 +102,16 @@ fn alertmanager(envelope: Envelope<'_>) -> Value {
 }
 
 fn webhook(envelope: Envelope<'_>) -> Value {
-    let Envelope { message, channel, .. } = envelope;
+    let message = envelope.message;
     let item = |alert: &Arc<Alert>| {
         json!({
             "key": alert.key, "severity": severity(alert), "subject": alert.subject, "summary": alert.summary,
             "reason": alert.reason, "affects": alert.affects, "command": alert.command, "url": envelope.link_of(alert),
         })
     };
-    // A repetition has the same id, also from another leader, unless it has other items.
-    let keys: Vec<_> = message.changes.all().map(|alert| &alert.key).collect();
-    let items = crc32fast::hash(format!("{keys:?}{:?}", message.news).as_bytes());
     json!({
         "version": 1,
-        "id": format!("{:x}-{}-{items:x}", channel.id, channel.delivered + 1),
+        "id": envelope.id(),
         "cluster": envelope.cluster,
         "text": envelope.text(TEXT_BYTES_MAX, str::to_owned),
         "firing": Value::from_iter(message.changes.fired.iter().map(item)),

@@ -9,6 +9,7 @@ use serde_json::Value;
 use state::testing::cluster::{TestState, app, id};
 use state::{Alert, Channel, ChannelKind};
 
+use super::email::{escape_login, greeting_name};
 use super::message::{Envelope, Message};
 use super::requests::request;
 use super::{NewsKind, Unproven, guess_kind, set_url, take_proven};
@@ -27,6 +28,7 @@ fn a_bad_url_is_refused_without_being_repeated() {
     let mail = "from=a@example.com&to=b@example.com";
     for (url, reason) in [
         ("SECRET".to_owned(), "expected"),
+        ("https://ann:SECRET/x@example.com".to_owned(), "%2F"),
         ("file:///SECRET".to_owned(), "https://"),
         ("https://example.com/SECRET\r\nHost: a".to_owned(), "spaces"),
         ("https://:SECRET@ntfy.example.com".to_owned(), "topic"),
@@ -37,6 +39,31 @@ fn a_bad_url_is_refused_without_being_repeated() {
         let mut channel = Channel { kind: guess_kind(&url), ..Channel::default() };
         let error = set_url(&mut channel, &url, &ClusterKey::generate()).unwrap_err();
         assert!(error.contains(reason) && !error.contains("SECRET"), "{url}: {error}");
+    }
+}
+
+#[test]
+fn the_greeting_of_a_mail_is_a_full_name() {
+    for (machine, name) in [
+        ("m1.example.net", "m1.example.net"),
+        ("m1", "m1.example.com"),
+        ("localhost.localdomain", "example.com"),
+        ("(none)", "example.com"),
+    ] {
+        assert_eq!(greeting_name(machine, "example.com"), name);
+    }
+}
+
+proptest! {
+    #[test]
+    fn an_smtp_password_is_read_as_it_was_pasted(password in "[0-9]{0,2}[/#?@:]?[!-$&-~ü]{1,20}") {
+        let text = format!("smtp://ops@example.com:{password}@mail.test:26?from=a@example.com&to=b@example.com");
+        let mut channel = Channel { kind: guess_kind(&text), ..Channel::default() };
+        set_url(&mut channel, &text, &ClusterKey::generate()).unwrap();
+        prop_assert_eq!(channel.server, "mail.test");
+        let url = url::Url::parse(&escape_login(&text)).unwrap();
+        let read = percent_encoding::percent_decode_str(url.password().unwrap()).decode_utf8_lossy();
+        prop_assert_eq!(read, password);
     }
 }
 
