@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use base::backoff::Backoff;
 use base::time::Timestamp;
 use spec::wire::MachineConditions;
 use system::disk_space::{DISK_HEADROOM, DiskPressure, DiskSpace};
@@ -34,10 +35,8 @@ const MEMORY_RECOVERY_FACTOR: u64 = 2;
 /// one ends now and then.
 const PROCESSES_RECOVERY_MILLIS: u64 = 30_000;
 
-/// Time without new containers after Docker did not start one. It doubles each time until one starts, up to
-/// [`LAUNCH_PAUSE_MILLIS_MAX`].
-const LAUNCH_PAUSE_MILLIS_MIN: u64 = 60_000;
-const LAUNCH_PAUSE_MILLIS_MAX: u64 = 960_000;
+/// Time without new containers after Docker did not start one. It doubles each time until one starts.
+const LAUNCH_PAUSES: Backoff = Backoff::from_secs(60, 960);
 
 /// The space of the disk that holds a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,8 +167,8 @@ impl ConditionMonitor {
     /// containers.
     pub fn on_slow_launch(&mut self, now: Timestamp) {
         if self.launches_paused_until.is_none() && !self.is_docker_silent() {
-            let pause = LAUNCH_PAUSE_MILLIS_MIN << self.slow_launches.min(4);
-            self.launches_paused_until = Some(now.plus_millis(pause.min(LAUNCH_PAUSE_MILLIS_MAX)));
+            let pause = LAUNCH_PAUSES.after(self.slow_launches);
+            self.launches_paused_until = Some(now.plus_millis(pause.as_millis() as u64));
             self.slow_launches = self.slow_launches.saturating_add(1);
         }
     }

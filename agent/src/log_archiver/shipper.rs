@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use bytes::Bytes;
 use hyper::{Request, Response, StatusCode, header};
 use identity::http_client;
@@ -19,7 +20,7 @@ use crate::monitoring::metrics::{LOG_LINES_REJECTED, LOG_LINES_SHIPPED};
 /// Shipping pauses unless the leader repeats the settings within this time, since they may have been removed.
 const LEASE: Duration = Duration::from_secs(300);
 const INTERVAL: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const RETRIES: Backoff = Backoff::from_secs(1, 30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(archive: Arc<SharedArchive>, mut settings: watch::Receiver<Option<Vec<u8>>>) {
@@ -42,29 +43,29 @@ pub(super) async fn run(archive: Arc<SharedArchive>, mut settings: watch::Receiv
 }
 
 async fn ship(archive: &Arc<SharedArchive>, settings: &[u8]) {
-    let mut backoff = INTERVAL;
+    let mut backoff = RETRIES;
     loop {
-        match ship_next(archive, settings, &mut backoff).await {
+        let mut asked_pause = Duration::ZERO;
+        match ship_next(archive, settings, &mut asked_pause).await {
             Ok(has_more) => {
                 archive.clear(Trouble::Receiver);
-                backoff = INTERVAL;
+                backoff.reset();
                 sleep(if has_more { Duration::ZERO } else { INTERVAL }).await;
             }
             Err(error) => {
                 let advice = "They wait in the archive; `clusterctl log-shipping show` names the receiver";
                 archive.report(Trouble::Receiver, format!("logs are not shipped: {error}. {advice}"));
-                sleep(backoff).await;
-                backoff = BACKOFF_MAX.min(backoff * 2);
+                sleep(backoff.next_pause().max(asked_pause)).await;
             }
         }
     }
 }
 
-/// Sends one request, and returns whether more lines are waiting. The receiver may raise `backoff`.
+/// Sends one request, and returns whether more lines are waiting. The receiver may set `asked_pause`.
 async fn ship_next(
     archive: &Arc<SharedArchive>,
     settings: &[u8],
-    backoff: &mut Duration,
+    asked_pause: &mut Duration,
 ) -> io::Result<bool> {
     let destination: Destination = serde_json::from_slice(settings)
         .map_err(|_| io::Error::other("the settings cannot be read, so set them again"))?;
@@ -84,8 +85,7 @@ async fn ship_next(
             // These lines would block all later ones. If a request without lines fails alike, they are not the cause.
             shipment.lines
         } else {
-            *backoff =
-                http_client::retry_after(response.headers()).unwrap_or_default().min(LEASE).max(*backoff);
+            *asked_pause = http_client::retry_after(response.headers()).unwrap_or_default().min(LEASE);
             return Err(io::Error::other(format!("the receiver answers {status}")));
         };
         if rejected > 0 {

@@ -9,16 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use spec::wire::MASTERS_MAX;
 
-/// Delay before the second round; doubles from round to round.
-const PAUSE_MILLIS_MIN: u64 = 100;
-/// Longest delay before a round.
-const PAUSE_MILLIS_MAX: u64 = 5_000;
-/// Time for a master to accept a connection, and again to send its first message, in the first round.
-const TIMEOUT_MILLIS_MIN: u64 = 1_000;
-/// Longest such time in later rounds, because masters may be busy.
-const TIMEOUT_MILLIS_MAX: u64 = 8_000;
+/// Delay before the second round and the later ones.
+const PAUSES: Backoff = Backoff::from_millis(100, 5_000);
+/// Time for a master to accept a connection, and again to send its first message. It grows, because masters may be busy.
+const TIMEOUTS: Backoff = Backoff::from_secs(1, 8);
 /// A session that lasted at least this long was successful: the next search begins without a delay.
 const STABLE_SESSION_MIN: Duration = Duration::from_secs(10);
 /// Maximum number of masters tried in one round, in case masters keep naming new leaders.
@@ -186,12 +183,11 @@ fn round_pause(round: u32, random: f64) -> Duration {
     if round == 0 {
         return Duration::ZERO;
     }
-    let longest = (PAUSE_MILLIS_MIN << (round - 1).min(16)).min(PAUSE_MILLIS_MAX);
-    Duration::from_millis(longest).mul_f64(0.5 + random.clamp(0.0, 1.0) / 2.0)
+    PAUSES.after(round - 1).mul_f64(0.5 + random.clamp(0.0, 1.0) / 2.0)
 }
 
 fn answer_timeout(round: u32) -> Duration {
-    Duration::from_millis((TIMEOUT_MILLIS_MIN << round.min(16)).min(TIMEOUT_MILLIS_MAX))
+    TIMEOUTS.after(round)
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ mod restart;
 
 use std::sync::Arc;
 
+use base::backoff::Backoff;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use spec::app::App;
@@ -52,10 +53,9 @@ use super::report_sequence::ReportSequence;
 use crate::mutants::{self, Mutant};
 use crate::task::Signal;
 
-/// First delay before an operation is repeated that the runtime could not carry out; doubles each time.
+/// First delay before an operation is repeated that the runtime could not carry out.
 const RETRY_MILLIS_MIN: u64 = 1_000;
-/// Longest such delay.
-const RETRY_MILLIS_MAX: u64 = 30_000;
+const RETRIES: Backoff = Backoff::from_millis(RETRY_MILLIS_MIN, 30_000);
 /// Interval at which SIGKILL is repeated until the task has ended.
 const KILL_REPEAT_MILLIS: u64 = 10_000;
 
@@ -338,7 +338,7 @@ impl LocalTask {
 
     fn next_backoff_millis(&mut self) -> u64 {
         self.retries = self.retries.saturating_add(1);
-        (RETRY_MILLIS_MIN << (self.retries - 1).min(10)).min(RETRY_MILLIS_MAX)
+        RETRIES.after(u32::from(self.retries - 1)).as_millis() as u64
     }
 
     /// Moves the timer, the start from which the grace period of health checks is measured, and that from which a launch

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use base::ids::TaskId;
 use base::time::Timestamp;
 use bollard::errors::Error;
@@ -375,8 +376,7 @@ fn parse_time(text: Option<&str>) -> Option<Timestamp> {
 }
 
 /// Shortest and longest delay between two attempts while the Engine does not answer.
-const RETRY_MIN: Duration = Duration::from_millis(100);
-const RETRY_MAX: Duration = Duration::from_secs(2);
+const RETRIES: Backoff = Backoff::from_millis(100, 2_000);
 /// Number of attempts, within about 11 s, after which an exit counts although the Engine fails to inspect the container.
 const FAILED_INSPECTIONS_MAX: u32 = 10;
 
@@ -392,7 +392,7 @@ where
     W: Future<Output = Result<ContainerEnd, Error>>,
     I: Future<Output = Result<InspectedContainer, Error>>,
 {
-    let (mut pause, mut failed_inspections) = (RETRY_MIN, 0);
+    let (mut backoff, mut failed_inspections) = (RETRIES, 0);
     loop {
         let waited = wait().await;
         if let Err(error) = waited.as_ref()
@@ -424,8 +424,7 @@ where
                 _ => failed_inspections = 0,
             },
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
+        tokio::time::sleep(backoff.next_pause()).await;
     }
 }
 

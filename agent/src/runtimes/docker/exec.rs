@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base::backoff::Backoff;
 use bollard::exec::{ResizeExecOptions, StartExecOptions};
 use bollard::models::ExecConfig;
 use bollard::query_parameters::ResizeContainerTTYOptions;
@@ -178,8 +179,7 @@ async fn start(
 }
 
 /// Shortest and longest delay before the Engine is asked again whether a command has exited.
-const EXIT_PAUSE_MIN: Duration = Duration::from_millis(10);
-const EXIT_PAUSE_MAX: Duration = Duration::from_secs(1);
+const EXIT_PAUSES: Backoff = Backoff::from_millis(10, 1_000);
 
 /// Bytes of output that wait for a slow client while the command runs.
 const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -277,14 +277,13 @@ impl ContainerOutput {
         let Some(exec) = self.guard.exec.clone() else {
             return Err(RuntimeError::Failed("the command has ended".to_owned()));
         };
-        let mut pause = EXIT_PAUSE_MIN;
+        let mut backoff = EXIT_PAUSES;
         let end = loop {
             let state = self.guard.api.inspect_exec(&exec).await.map_err(errors::container_error)?;
             if state.running != Some(true) {
                 break state;
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(EXIT_PAUSE_MAX);
+            tokio::time::sleep(backoff.next_pause()).await;
         };
         self.guard.exec = None;
         let code = end

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bollard::auth::DockerCredentials;
@@ -269,7 +270,7 @@ async fn with_retries<F>(image: &str, progress: &ProgressFn, pull: impl Fn() -> 
 where
     F: Future<Output = Result<(), RuntimeError>>,
 {
-    let (mut pause, mut first_failure) = (RETRY_PAUSE_MIN, None);
+    let (mut backoff, mut first_failure) = (Backoff::new(RETRY_PAUSE_MIN, RETRY_MAX), None);
     loop {
         let pulled = pull().await;
         let Err(RuntimeError::Pull { reason, failure, .. }) = &pulled else { return pulled };
@@ -279,8 +280,7 @@ where
         }
 
         progress(&retry_text(image, reason));
-        sleep(pause.min(left)).await;
-        pause *= 2;
+        sleep(backoff.next_pause().min(left)).await;
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use diagnosis::alerts::AlertTimers;
 use state::{AlertChanges, AlertCommand, Channel, ChannelKind, Command};
 use system::clock::now;
@@ -18,8 +19,8 @@ use crate::context::notifier::{News, NewsKind};
 
 /// News that wait for a channel. Further ones are only counted.
 const NEWS_MAX: usize = 100;
-/// Longest pause after a failure, unless the receiver asks for more.
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Pause after a failure, unless the receiver asks for more.
+const RETRIES: Backoff = Backoff::from_secs(2, 60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(900);
 /// Alertmanager resolves an alert that is not repeated, by default after five minutes.
 const REFRESH: Duration = Duration::from_secs(60);
@@ -34,7 +35,7 @@ pub(super) struct ChannelWorker {
     next: Message,
     sent_at: Option<Duration>,
     retry_at: Duration,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl ChannelWorker {
@@ -47,7 +48,7 @@ impl ChannelWorker {
             next: Message::default(),
             sent_at: None,
             retry_at: Duration::ZERO,
-            backoff: TICK,
+            backoff: RETRIES,
             cluster,
         }
     }
@@ -123,11 +124,11 @@ impl ChannelWorker {
 
     async fn send(&mut self, channel: &Channel) {
         if let Err(error) = deliver(&self.cluster, &self.name, channel, &self.next).await {
-            self.backoff = BACKOFF_MAX.min(self.backoff * 2);
-            self.retry_at = self.cluster.elapsed() + error.retry_after.clamp(self.backoff, RETRY_AFTER_MAX);
+            self.retry_at =
+                self.cluster.elapsed() + error.retry_after.clamp(self.backoff.next_pause(), RETRY_AFTER_MAX);
             return;
         }
-        self.backoff = TICK;
+        self.backoff.reset();
         self.sent_at = Some(self.cluster.elapsed());
         let sent = std::mem::take(&mut self.next);
         if sent.is_empty() {

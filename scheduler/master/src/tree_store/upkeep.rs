@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use base::ids::{AgentId, TreeKey};
 use state::{Command, State, StoreCommand, TreeRecord};
 use system::clock;
@@ -26,8 +27,7 @@ const PAUSE_FACTOR: u32 = 100;
 /// Trees that are copied or checked at once. More would take disks and networks from tasks.
 const COPIES_MAX: usize = 4;
 /// The first and the longest pause before a tree that still lacks copies is tried again.
-const RETRY_MIN: Duration = Duration::from_secs(2);
-const RETRY_MAX: Duration = Duration::from_secs(1800);
+const RETRIES: Backoff = Backoff::from_secs(2, 1800);
 /// Trees that one command forgets.
 const FORGOTTEN_MAX: usize = 500;
 
@@ -61,7 +61,7 @@ async fn forget_unused(cluster: &MasterContext) {
 #[derive(Clone, Copy, Debug)]
 struct CopyAttempt {
     at: Instant,
-    pause: Duration,
+    repeats: u32,
 }
 
 async fn keep_copies(cluster: &Arc<MasterContext>, term: u64) {
@@ -93,11 +93,11 @@ async fn keep_copies(cluster: &Arc<MasterContext>, term: u64) {
                 // A holder that is away for a moment is not replaced. It comes back, or is declared lost.
                 let is_awaited =
                     |id: &AgentId| is_away(id) && state.agents.get(id).is_some_and(|it| it.can_hold_trees());
-                let waits = last.is_some_and(|last| last.at.elapsed() < last.pause)
+                let waits = last.is_some_and(|last| last.at.elapsed() < RETRIES.after(last.repeats))
                     || state.store.trees[key].holders.iter().any(is_awaited);
                 if !waits && running.insert(key.clone()) {
-                    let pause = last.map_or(RETRY_MIN, |last| RETRY_MAX.min(last.pause * 2));
-                    attempts.insert(key.clone(), CopyAttempt { at: begun, pause });
+                    let repeats = last.map_or(0, |last| last.repeats + 1);
+                    attempts.insert(key.clone(), CopyAttempt { at: begun, repeats });
                     let plan =
                         CopyPlan::of(&state, key, state.holder_candidates(key, conditions.of_agents()));
                     copying.spawn(plan.carry_out(cluster.clone()));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use base::backoff::Backoff;
 use base::ids::AgentId;
 use base::limits::{HELD_STALL_SECONDS, TRANSFER_STALL_SECONDS};
 use spec::task::volumes::VolumeKey;
@@ -105,15 +106,14 @@ impl ServedTransfer {
         attempt: impl Fn(Arc<VolumeClaim>) -> F,
     ) -> TransferResult<T> {
         let mut patience = Patience::new(if self.claim()?.is_held() { HELD_PATIENCE } else { PATIENCE });
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             match attempt(self.claim()?).await {
                 Err(TransferError::Unavailable(_))
                     if patience.allows_retry(Instant::now(), self.sent_bytes.load(Ordering::Relaxed)) => {}
                 result => return result,
             }
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            sleep(backoff.next_pause()).await;
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use base::backoff::Backoff;
 use base::ids::MasterId;
 use consensus::DeliveryReport;
 use futures_util::future::join_all;
@@ -23,8 +24,7 @@ use super::transport::QueueDrain;
 use super::wire::{self, DiskReport, PeerHello, PeerRefusal, PeerReply, PeerRequest};
 
 /// First and longest pause between attempts. Each is shortened at random by up to a half.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSES: Backoff = Backoff::from_millis(50, 1_000);
 /// A connection that lasted this long resets the pause.
 const STABLE_AFTER: Duration = Duration::from_secs(5);
 
@@ -43,7 +43,7 @@ pub(super) enum PeerError {
 
 /// Keeps this master connected to the master `to` until `close`.
 pub(super) async fn keep_connected(peers: Arc<Peers>, to: u64, drain: QueueDrain, close: CancellationToken) {
-    let (mut pause, mut attempt, mut last_failure) = (PAUSE_FIRST, 0, String::new());
+    let (mut backoff, mut attempt, mut last_failure) = (PAUSES, 0, String::new());
     loop {
         let began = Instant::now();
         let ended = tokio::select! {
@@ -60,7 +60,10 @@ pub(super) async fn keep_connected(peers: Arc<Peers>, to: u64, drain: QueueDrain
             peers.on_refusal(&refusal);
         }
         attempt += 1;
-        pause = if began.elapsed() >= STABLE_AFTER { PAUSE_FIRST } else { (pause * 2).min(PAUSE_MAX) };
+        if began.elapsed() >= STABLE_AFTER {
+            backoff.reset();
+        }
+        let pause = backoff.next_pause();
         tokio::select! {
             () = close.cancelled() => return,
             () = tokio::time::sleep(pause.mul_f64(0.5 + 0.5 * fastrand::f64())) => {}
