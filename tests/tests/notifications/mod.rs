@@ -1,6 +1,7 @@
 //! Tests of notifications, on clusters with TLS. All receivers are on the loopback interface.
 
 mod channels;
+mod mail;
 mod outages;
 mod receivers;
 mod stand_in;

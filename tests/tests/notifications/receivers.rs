@@ -34,7 +34,7 @@ impl Receivers {
         )?;
         packages::ensure_programs(&[("openssl", "openssl")])?;
         let certificate = "req -x509 -newkey rsa:2048 -nodes -keyout mail.key -out trusted.pem -subj /CN=mail \
-                           -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+                           -addext subjectAltName=IP:127.0.0.1";
         output_of(Command::new("openssl").args(certificate.split(' ')).current_dir(dir))?;
         std::fs::write(dir.join("logins"), "ann:p@ss\n")?;
         std::fs::write(dir.join("ntfy.yml"), "{}")?;

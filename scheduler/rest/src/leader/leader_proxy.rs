@@ -44,6 +44,8 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// `--leader_proxy_read_timeout`. It is longer than `changes::PROPOSE_TIMEOUT`, so that the leader gives up
 /// first and reports whether the outcome of a change is unknown.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the head if the leader itself waits for others, such as the receiver of a test message.
+const WAITING_TIMEOUT: Duration = Duration::from_secs(28);
 /// Time for a leader that was replaced to respond to a change that it had received.
 pub(crate) const OLD_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of idle connections to a leader, as Marathon's `--leader_proxy_max_open_connections`.
@@ -203,7 +205,11 @@ impl LeaderProxy {
         leadership: &Leadership,
     ) -> Result<hyper::Response<Incoming>, AttemptFailure> {
         let reads = original.is_read();
-        let limit = if original.cost == Cost::Transfer { Duration::MAX } else { READ_TIMEOUT };
+        let limit = match original.cost {
+            Cost::Transfer => Duration::MAX,
+            Cost::Waiting if !reads => WAITING_TIMEOUT,
+            _ => READ_TIMEOUT,
+        };
         let (mut connection, mut leadership_changes) =
             (capture_connection(&mut request), watch.watch_leadership());
         let was_sent = |connection: &mut CaptureConnection| connection.connection_metadata().is_some();
