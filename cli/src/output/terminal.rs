@@ -7,6 +7,7 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use base::limits::TEXT_FILE_BYTES_MAX;
 use rustix::fs::fstat;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcgetwinsize, tcsetattr};
 use spec::wire::exec::TerminalSize;
@@ -127,19 +128,27 @@ pub fn size() -> Option<TerminalSize> {
     Some(TerminalSize { width: size.ws_col, height: size.ws_row }).filter(|size| size.width > 0)
 }
 
+/// Reads a value to its end, which a wrong file or a pipe may never reach.
+pub fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut value = Vec::new();
+    if input.take(TEXT_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut value)? > TEXT_FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("the input is larger than {} MiB", TEXT_FILE_BYTES_MAX >> 20)));
+    }
+    Ok(value)
+}
+
 /// Reads a line from the terminal without showing it, or standard input to its end if it is no terminal.
 pub fn read_hidden(prompt: &str) -> io::Result<Vec<u8>> {
     let (mut input, mut value) = (io::stdin().lock(), Vec::new());
     if !input.is_terminal() {
-        input.read_to_end(&mut value)?;
-        return Ok(value);
+        return read_bounded(input);
     }
     let before = tcgetattr(&input)?;
     let mut hidden = before.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
     write!(io::stderr(), "{prompt}")?;
     tcsetattr(&input, OptionalActions::Now, &hidden)?;
-    let read = input.read_until(b'\n', &mut value);
+    let read = input.by_ref().take(TEXT_FILE_BYTES_MAX as u64).read_until(b'\n', &mut value);
     tcsetattr(&input, OptionalActions::Now, &before)?;
     // The line break was not shown either.
     writeln!(io::stderr())?;

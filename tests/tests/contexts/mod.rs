@@ -68,6 +68,11 @@ fn a_flag_comes_before_a_variable_a_compose_file_and_the_current_context() -> an
         "clusterctl context share view --name old >old; clusterctl token revoke old; clusterctl context import dead <old",
     )?;
     assert_fails(sh("clusterctl context import prod <old"), "the context prod exists");
+    for verb in
+        ["context import", "--context prod notify add", "--context prod secret put a", "--context prod login"]
+    {
+        assert_fails(sh(&format!("head -c 2G /dev/zero | clusterctl {verb}")), "larger than 16 MiB");
+    }
     assert_fails(sh("clusterctl compose ls"), "revoked");
     sh("echo 'x-context: ${WHERE:-prod}' >compose.yaml; clusterctl compose ls")?;
     assert_fails(sh("WHERE=typo clusterctl compose down"), "there is no context typo");

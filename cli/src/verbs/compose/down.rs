@@ -1,7 +1,10 @@
 //! `compose down` and `compose rm`: they remove services, and on request their volumes. Other apps in the group stay.
 
+use std::io::{BufRead, Read};
+
 use anyhow::{Context, ensure};
 use api::DeploymentResult;
+use base::limits::TEXT_FILE_BYTES_MAX;
 use client::{MasterClient, Method, app_path};
 use compose::Options;
 use serde_json::Value;
@@ -67,7 +70,8 @@ pub async fn rm(
     if !args.force && !services.is_empty() {
         let ids = Vec::from_iter(services.iter().map(|service| &*service.definition.id));
         terminal::print_error(&format!("Remove {}? [y/N]", ids.join(", ")));
-        let answer = std::io::stdin().lines().next().transpose()?.unwrap_or_default();
+        let input = std::io::stdin().lock().take(TEXT_FILE_BYTES_MAX as u64);
+        let answer = input.lines().next().transpose()?.unwrap_or_default();
         if !["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
             return print_done(output, "nothing was removed; --force does not ask");
         }
