@@ -104,7 +104,10 @@ async fn relay(
         while let Some(message) = messages.recv().await {
             match ExecMessage::decode(&message) {
                 Some(ExecMessage::Input(data)) => writer.write_all(&data).await?,
-                Some(ExecMessage::InputEnd) => return writer.shutdown().await,
+                Some(ExecMessage::InputEnd) => {
+                    let _closed_already = writer.shutdown().await;
+                    return Ok(());
+                }
                 _ => {}
             }
             sender.request_input().await;

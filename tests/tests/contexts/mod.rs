@@ -127,8 +127,15 @@ fn a_group_token_reaches_the_loopback_of_its_container_and_the_ui() -> anyhow::R
     wait_until("the download", || sh(&format!("curl -fsS {web}/busybox | cmp - $(which busybox)")))?;
     let (_echo, echo) = forward("82")?;
     wait_until("the echo", || (exchange(&echo, b"x")? == b"x").then_some(()).context("no answer"))?;
+    let printed = fs::read_to_string(home.join("82"))?;
+    // Like psql with TLS, this client leaves without reading the last bytes, which resets its connection.
+    let mut hasty = TcpStream::connect(&echo)?;
+    hasty.write_all(b"goodbye")?;
+    hasty.peek(&mut [0])?;
+    drop(hasty);
     let bytes: Vec<u8> = (0..2048).flat_map(noise_block).collect();
     assert!(exchange(&echo, &bytes)? == bytes);
+    assert_eq!(fs::read_to_string(home.join("82"))?, printed);
     let (_closed, closed) = forward("83")?;
     let refused = TcpStream::connect(closed).and_then(|mut stream| stream.read(&mut [0]));
     assert_eq!(refused.unwrap_err().kind(), ErrorKind::ConnectionReset);

@@ -12,6 +12,7 @@ use rustix::net::sockopt::set_socket_linger;
 use spec::wire::exec::{ExecMessage, ExecResult};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::exec::{PING_INTERVAL, next_message, running_tasks};
@@ -22,6 +23,8 @@ use crate::verbs::ids::find_logged;
 
 /// Tasks that are tried for one connection. During a deployment some don't listen yet, or no longer.
 const ATTEMPTS_MAX: usize = 3;
+/// Time for a client that has said goodbye to close its connection.
+const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// Forwards each local port to its remote one, until the program is ended.
 pub async fn run(master: &MasterClient, id: &str, ports: &[(u16, u16)]) -> anyhow::Result<()> {
@@ -56,6 +59,8 @@ async fn open(master: &MasterClient, id: &str, port: u16) -> anyhow::Result<Rest
     bail!(reason.unwrap_or_default())
 }
 
+/// A client that leaves is no error, however it does. With TLS both sides send a last record that the other does not wait for,
+/// so a normal end is often a reset.
 async fn relay(
     mut local: TcpStream,
     opening: impl Future<Output = anyhow::Result<RestSocket>>,
@@ -64,16 +69,20 @@ async fn relay(
     set_socket_linger(&local, Some(Duration::ZERO))?;
     let (mut sink, mut source) = opening.await?.split();
     let (mut reader, mut writer) = local.split();
+    let mut is_complete = false;
     let output = async {
         loop {
             match next_message(&mut source).await? {
-                ExecMessage::Output(_, data) => writer.write_all(&data).await?,
+                ExecMessage::Output(_, data) => {
+                    let Ok(()) = writer.write_all(&data).await else { return Ok(None) };
+                }
                 ExecMessage::InputEnd => {
+                    is_complete = true;
                     set_socket_linger(writer.as_ref(), None)?;
                     let _closed_already = writer.shutdown().await;
                 }
-                ExecMessage::Result(ExecResult { error: Some(error), .. }) => bail!(error),
-                _ => return Ok(()),
+                ExecMessage::Result(ExecResult { error, .. }) => return Ok(error),
+                _ => return anyhow::Ok(None),
             }
         }
     };
@@ -85,7 +94,8 @@ async fn relay(
             let mut data = Vec::with_capacity(EXEC_MESSAGE_BYTES_MAX - 1);
             let message = tokio::select! {
                 read = reader.read_buf(&mut data), if is_open => {
-                    is_open = read? > 0;
+                    let Ok(count) = read else { return };
+                    is_open = count > 0;
                     Message::binary(if is_open { ExecMessage::Input(data) } else { ExecMessage::InputEnd }.encode())
                 }
                 _ = pings.tick() => Message::Ping(Vec::new().into()),
@@ -96,8 +106,14 @@ async fn relay(
             }
         }
     };
-    tokio::select! {
-        ended = output => ended,
-        failed = input => failed,
-    }
+    let failure = tokio::select! {
+        ended = output => ended?,
+        () = input => None,
+    };
+    let Some(failure) = failure else { return Ok(()) };
+    // After a complete output the client gets no reset, so only the message tells that its input was lost.
+    let has_left =
+        !is_complete && matches!(timeout(CLOSE_GRACE, local.peek(&mut [0])).await, Ok(Ok(0) | Err(_)));
+    ensure!(has_left, failure);
+    Ok(())
 }
