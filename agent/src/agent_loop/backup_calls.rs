@@ -71,20 +71,20 @@ impl Drop for StopOnDrop {
 impl BackupWorker {
     pub(super) async fn answer(self, call: BackupCall, body: TransferBody) -> TransferResult {
         let watch = Watch::default();
+        let work = Arc::new(BackupWork {
+            agent: self,
+            executor: Handle::current(),
+            watch: watch.clone(),
+            abandoned: CancellationToken::new(),
+        });
+        let guard = StopOnDrop(work.clone());
         if let BackupAction::Download { snapshot, path } = call.action.clone() {
             let read = move |out: &mut dyn Write| {
                 Repository::new(&call.target, watch)?.snapshot(&snapshot)?.write_path(&path, out)
             };
-            return Ok(TransferBody::written_by(read).started().await?);
+            return Ok(TransferBody::written_by(read).holding(guard).started().await?);
         }
         let body = body.into_bytes(BODY_BYTES_MAX).await?;
-        let work = Arc::new(BackupWork {
-            agent: self,
-            executor: Handle::current(),
-            watch,
-            abandoned: CancellationToken::new(),
-        });
-        let guard = StopOnDrop(work.clone());
         let (done, result) = tokio::sync::oneshot::channel();
         // Not of the runtime's pool, whose shutdown would wait for a mount that hangs.
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {

@@ -38,7 +38,7 @@ impl Repository {
     pub fn new(target: &BackupTarget, watch: Watch) -> io::Result<Self> {
         let location = target.location.clone();
         let storage: Box<dyn Storage> = match location.strip_prefix("s3:") {
-            Some(address) => Box::new(Bucket::new(address, target)?),
+            Some(address) => Box::new(Bucket::new(address, target, watch.clone())?),
             None if location.starts_with('/') => Box::new(Directory(location.clone().into())),
             None => {
                 return Err(io::Error::other(
@@ -52,6 +52,7 @@ impl Repository {
 
     /// Returns the master key, and uses it from now on. With `creates`, a target without any part of a repository gets a new one.
     pub fn unlock(&mut self, password: &str, creates: bool) -> io::Result<String> {
+        self.watch.set_new_target();
         let password = Credentials::password(password);
         let opened = if creates && !self.has(FileType::Config)? && !self.has(FileType::Pack)? {
             self.watch.explain(self.closed()?.init(

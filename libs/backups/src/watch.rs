@@ -1,7 +1,7 @@
 //! The progress and the first failure of some work on a repository.
 
 use std::io::{self, ErrorKind};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustic_core::{RusticError, RusticResult};
@@ -11,6 +11,7 @@ use rustic_core::{RusticError, RusticResult};
 pub struct Watch {
     bytes: Arc<AtomicU64>,
     failure: Arc<OnceLock<(ErrorKind, String)>>,
+    is_new_target: Arc<AtomicBool>,
 }
 
 impl Watch {
@@ -27,6 +28,15 @@ impl Watch {
     /// Ends the work at its next read or write.
     pub fn cancel(&self) {
         self.fail(&io::Error::other("it was cancelled"));
+    }
+
+    /// Notes that somebody has just typed the target, and waits to hear whether it works.
+    pub(crate) fn set_new_target(&self) {
+        self.is_new_target.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_new_target(&self) -> bool {
+        self.is_new_target.load(Ordering::Relaxed)
     }
 
     pub(crate) fn fail(&self, error: &io::Error) {
