@@ -14,7 +14,8 @@ pub enum BackupsVerb {
     #[command(
         after_help = "Example:\n  clusterctl backups enable s3:https://s3.example.com/backups\n  clusterctl backups enable \
                       --keep-daily 30\n\nThe password comes from RESTIC_PASSWORD, RESTIC_PASSWORD_FILE or the terminal. A bucket \
-                      needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and may need AWS_DEFAULT_REGION."
+                      needs a long-term key in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Its region is detected, or comes from \
+                      AWS_DEFAULT_REGION. RESTIC_CACERT or AWS_CA_BUNDLE names the file of a private CA."
     )]
     Enable(EnableBackupsArgs),
     /// Stop making backups. Those in the repository stay.

@@ -23,7 +23,7 @@ pub fn restore(
     name: &str,
     epoch_min: u32,
 ) -> anyhow::Result<(BackupHeader, NewCluster)> {
-    let mut target = backup_target::with_credentials(location);
+    let mut target = backup_target::with_credentials(location)?;
     let mut repository = Repository::new(&target, Watch::default())?;
     let password = backup_target::password(false)?;
     target.key = repository.unlock(&password, false)?;

@@ -15,6 +15,9 @@ described_objects! {
         pub access_key_id: String,
         pub secret_access_key: String,
         pub region: String,
+        /// The certificates of the bucket's CA, in PEM format. They are trusted besides those of the agents' machines.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub ca_certificates: String,
         /// A cron expression, in UTC.
         pub schedule: Option<String>,
         pub keep_last: Option<u32>,

@@ -10,6 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use identity::http_client;
+use identity::public_tls::{RootCertStore, roots_from_pem};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
@@ -24,7 +25,8 @@ use crate::watch::Watch;
 const LASTING_KEYS: &str =
     "Backups need a long-term access key: temporary keys and instance roles don't work";
 /// The advice for errors that contain a phrase.
-const ADVICE: [(&str, &str); 3] = [
+const ADVICE: [(&str, &str); 4] = [
+    ("is not trusted", "You can also name the CA's file in RESTIC_CACERT when you give the target"),
     ("InvalidAccessKeyId", LASTING_KEYS),
     ("non-partial response", "The server ignores `Range`, which restores need"),
     (" region", "Set AWS_DEFAULT_REGION to the region of the bucket"),
@@ -60,7 +62,8 @@ impl Bucket {
         let server = url.authority().map_or("", |server| server.as_str());
         let [key_id, secret_key] = keys.map(String::clone);
         let credential = AwsCredential { key_id, secret_key, token: None };
-        let requests = Requests::new(Endpoint::new(server, &target.region), credential, None, watch);
+        let requests =
+            Requests::new(Endpoint::new(server, &target.region), credential, extra_roots(target)?, watch);
         // Without keys, the builder would set up a provider that asks the instance's metadata service.
         let store = AmazonS3Builder::new()
             .with_endpoint(format!("{}://{server}", url.scheme_str().unwrap_or_default()))
@@ -78,6 +81,15 @@ impl Bucket {
 
     fn path(&self, path: &str) -> Path {
         format!("{}/{path}", self.prefix).into()
+    }
+}
+
+fn extra_roots(target: &BackupTarget) -> io::Result<Option<RootCertStore>> {
+    match roots_from_pem(&target.ca_certificates) {
+        None if !target.ca_certificates.is_empty() => {
+            Err(io::Error::other("the certificates of the bucket's CA are not valid PEM"))
+        }
+        roots => Ok(roots),
     }
 }
 

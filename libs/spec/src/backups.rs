@@ -30,6 +30,9 @@ pub struct BackupTarget {
     pub secret_access_key: String,
     /// The repository's master key, which its password unlocks; empty before that.
     pub key: String,
+    /// Certificates in PEM format that are trusted besides the machine's. Since protocol 11.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub ca_certificates: String,
 }
 
 impl fmt::Debug for BackupTarget {

@@ -65,7 +65,7 @@ fn url<const N: usize>(verb: &str, query: [(&str, Option<String>); N]) -> String
 }
 
 async fn enable(master: &MasterClient, output: Output, args: EnableBackupsArgs) -> anyhow::Result<()> {
-    let target = args.target.as_deref().map(backup_target::with_credentials).unwrap_or_default();
+    let target = args.target.as_deref().map(backup_target::with_credentials).transpose()?.unwrap_or_default();
     let change = BackupChange {
         password: args
             .target
@@ -77,6 +77,7 @@ async fn enable(master: &MasterClient, output: Output, args: EnableBackupsArgs) 
         access_key_id: target.access_key_id,
         secret_access_key: target.secret_access_key,
         region: target.region,
+        ca_certificates: target.ca_certificates,
         schedule: args.schedule,
         keep_last: args.keep_last,
         keep_daily: args.keep_daily,

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use api::{BackupChange, BackupList, BackupStatus};
 use axum::http::StatusCode;
 use base::ids::AgentId;
-use base::limits::MIRROR_PAUSE_MILLIS_MAX;
+use base::limits::{BUCKET_CA_BYTES_MAX, MIRROR_PAUSE_MILLIS_MAX};
 use base::time::Timestamp;
 use master::scheduled_backups::{self, RemoteRepository};
 use spec::app::SharedVolume;
@@ -29,8 +29,8 @@ use crate::responses::response;
 const DEFAULT_SCHEDULE: &str = "0 3 * * *";
 /// Longer than that of a mirror, since it is taken once a night.
 const DEFAULT_PAUSE_MILLIS: u64 = 10_000;
-/// The target and its credentials are part of each call to an agent.
-const CHANGE_BYTES_MAX: usize = 4096;
+/// The target and its credentials are part of each call to an agent. The rest leaves room for escaped line ends.
+const CHANGE_BYTES_MAX: usize = BUCKET_CA_BYTES_MAX + (16 << 10);
 
 /// `GET /v1/backups`.
 pub(crate) fn show(api: &ApiContext) -> ApiResult {
@@ -65,12 +65,27 @@ pub(crate) async fn enable(api: &ApiContext, request: &ApiRequest) -> ApiResult 
         known => known?,
     };
     change_rules(&mut settings, &change).map_err(invalid)?;
-    let BackupChange { target, password, access_key_id, secret_access_key, region, .. } = change;
-    if target.is_some() == password.is_empty() || target.is_none() && !secret_access_key.is_empty() {
+    let BackupChange { target, password, access_key_id, secret_access_key, region, ca_certificates, .. } =
+        change;
+    if target.is_some() == password.is_empty()
+        || target.is_none() && !(secret_access_key.is_empty() && ca_certificates.is_empty())
+    {
         return Err(invalid("a target, its password and its credentials are given together".to_owned()));
     }
+    if !ca_certificates.is_empty() && !api.cluster.state().feature_level().since_0_6() {
+        return Err(ApiError::conflict(
+            "A bucket's CA needs version 0.6 on all masters: finish the upgrade, or unset RESTIC_CACERT and AWS_CA_BUNDLE",
+        ));
+    }
     if let Some(location) = target {
-        let target = BackupTarget { location, region, access_key_id, secret_access_key, key: String::new() };
+        let target = BackupTarget {
+            location,
+            region,
+            access_key_id,
+            secret_access_key,
+            key: String::new(),
+            ca_certificates,
+        };
         let set =
             scheduled_backups::set_target(api.cluster.unrestricted(), &mut settings, target, password).await;
         set.map_err(|error| invalid(error.to_string()))?;
