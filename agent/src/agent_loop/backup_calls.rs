@@ -118,6 +118,9 @@ impl BackupWork {
         if action == BackupAction::Unlock {
             return Ok(json!(repository.unlock(&String::from_utf8_lossy(&body), true)?));
         }
+        if action == BackupAction::Probe && !body.is_empty() {
+            repository.prove_access()?;
+        }
         // No task is frozen for a target that does not work.
         let id = repository.id()?;
         Ok(match action {

@@ -50,6 +50,28 @@ impl Backend {
         self.watch.guard(|| io(&*self.storage).map_err(named)).map_err(for_rustic)
     }
 
+    /// Writes a file, lists it, and reads it back in each way that a restore does.
+    pub(crate) fn prove_access(&self) -> RusticResult<()> {
+        // Append-only keys may usually delete locks, and restic ignores a name that is no hash.
+        let name = format!("gantry-probe-{:016x}", fastrand::u64(..));
+        let (path, content) = (format!("locks/{name}"), Bytes::from(name.clone()));
+        let expect = |holds: bool, problem| if holds { Ok(()) } else { Err(io::Error::other(problem)) };
+        self.access("write to", |storage| storage.write(&path, vec![content.clone()]))?;
+        self.access("read back a test file from", |storage| {
+            let read_back = || {
+                expect(storage.list("locks")?.iter().any(|(found, _)| *found == name), "it is not listed")?;
+                [(None, &content[..]), (Some(3..20), &content[3..20]), (Some(9..999), &content[9..])]
+                    .into_iter()
+                    .try_for_each(|(range, part)| {
+                        expect(storage.read(&path, range)?.as_deref() == Some(part), "its content differs")
+                    })
+            };
+            let result = read_back();
+            let _only_pruning_must_delete = storage.remove(&path);
+            result
+        })
+    }
+
     fn read(&self, path: &str, range: Option<Range<u64>>, bytes_min: u32) -> RusticResult<Bytes> {
         let found = self.access("read", |storage| storage.read(path, range))?;
         let found = found

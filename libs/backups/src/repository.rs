@@ -67,6 +67,13 @@ impl Repository {
         Ok(self.key.clone())
     }
 
+    /// Checks that this machine can open a new target, write to it, list it and read from it.
+    pub fn prove_access(&self) -> io::Result<()> {
+        self.watch.set_new_target();
+        self.open()?;
+        self.watch.explain(self.backend.prove_access())
+    }
+
     fn has(&self, kind: FileType) -> io::Result<bool> {
         Ok(!self.watch.explain(self.backend.list(kind))?.is_empty())
     }

@@ -27,7 +27,8 @@ pub struct BackupCall {
 pub enum BackupAction {
     /// Opens or creates the repository with the password in the body. Results in its master key.
     Unlock,
-    /// Results in the repository's id, and whether it is on the file system of the agent's volumes.
+    /// Results in the repository's id, and whether it is on the file system of the agent's volumes. With any body, an agent of
+    /// protocol 11 first writes a test file and reads it back.
     Probe,
     /// Results in all snapshots.
     List,

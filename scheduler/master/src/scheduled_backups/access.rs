@@ -17,7 +17,7 @@ use crate::context::MasterContext;
 
 const PROBES_AT_ONCE: usize = 32;
 
-/// Opens or creates a repository, checks that every agent finds it, and enters it in the settings.
+/// Opens or creates a repository, checks that every agent can use it, and enters it in the settings.
 pub async fn set_target(
     cluster: &Arc<MasterContext>,
     settings: &mut BackupSettings,
@@ -33,7 +33,7 @@ pub async fn set_target(
     let key: String = repository.ask(&agents[0], BackupAction::Unlock, password.clone().into_bytes()).await?;
     repository.secrets.target.key.clone_from(&key);
     let probes: Vec<_> =
-        agents.iter().map(|agent| repository.ask(agent, BackupAction::Probe, Vec::new())).collect();
+        agents.iter().map(|agent| repository.ask(agent, BackupAction::Probe, b"write".to_vec())).collect();
     let found: Vec<(String, bool)> = stream::iter(probes).buffered(PROBES_AT_ONCE).try_collect().await?;
     let derived =
         tokio::task::spawn_blocking(move || ClusterKey::from_password(&password, key.as_bytes())).await;
