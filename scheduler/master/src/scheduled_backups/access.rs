@@ -29,6 +29,7 @@ pub async fn set_target(
     let mut repository = RemoteRepository {
         cluster: cluster.clone(),
         secrets: BackupSecrets { target, password_key: ClusterKey::generate() },
+        reaching: Default::default(),
     };
     let key: String = repository.ask(&agents[0], BackupAction::Unlock, password.clone().into_bytes()).await?;
     repository.secrets.target.key.clone_from(&key);

@@ -87,7 +87,7 @@ async fn restore_uploads(
     snapshot: String,
 ) -> TransferResult<()> {
     let repository = RemoteRepository::of(cluster, &backups.settings)?;
-    let agent = repository.worker()?;
+    let agent = repository.reaching_worker().await?;
     let state = cluster.state();
     let wanted = state.wanted_copies();
     let lost: Vec<&TreeKey> = state

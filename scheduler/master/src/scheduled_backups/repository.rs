@@ -8,6 +8,7 @@ use std::time::Duration;
 use base::ids::AgentId;
 use base::limits::{BACKUP_STALL_SECONDS, MANIFEST_BYTES_MAX};
 use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use identity::ClusterKey;
 use identity::request::ClusterKeys;
 use serde::de::DeserializeOwned;
@@ -16,10 +17,14 @@ use spec::backups::{BackupSnapshot, BackupTarget};
 use spec::wire::Fence;
 use state::BackupSettings;
 use system::clock;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::StreamReader;
-use transfer::{AgentCall, BackupAction, BackupCall, BackupProgress, TransferError, TransferResult};
+use transfer::{
+    AgentCall, BackupAction, BackupCall, BackupProgress, TransferError, TransferResult, VolumeAction,
+    VolumeCall,
+};
 
 use crate::context::MasterContext;
 use crate::volume_transfers::ServedTransfer;
@@ -27,6 +32,9 @@ use crate::volume_transfers::ServedTransfer;
 pub(super) const KEYS_PURPOSE: &str = "keys in a backup";
 const SECRETS_PURPOSE: &str = "target of backups";
 const STALL_MAX: Duration = Duration::from_secs(BACKUP_STALL_SECONDS);
+/// How long an agent tries to reach the repository before the next one tries too, and how many do.
+const HEAD_START: Duration = Duration::from_secs(1);
+const TRIED_AGENTS_MAX: usize = 32;
 
 /// What the state keeps encrypted. The password itself is kept nowhere.
 #[derive(Debug, Serialize, Deserialize)]
@@ -74,6 +82,8 @@ pub(super) fn workers(cluster: &MasterContext) -> TransferResult<Vec<AgentId>> {
 pub struct RemoteRepository {
     pub(super) cluster: Arc<MasterContext>,
     pub(super) secrets: BackupSecrets,
+    /// The agent that has reached it.
+    pub(super) reaching: OnceCell<AgentId>,
 }
 
 impl RemoteRepository {
@@ -84,27 +94,66 @@ impl RemoteRepository {
         let secrets = secrets.ok_or_else(|| {
             refused("the cluster has a new key: run `clusterctl backups enable TARGET` again")
         })?;
-        Ok(Self { cluster: cluster.clone(), secrets })
+        Ok(Self { cluster: cluster.clone(), secrets, reaching: OnceCell::new() })
     }
 
     /// Returns an agent for work that any one can do.
     pub fn worker(&self) -> TransferResult<AgentId> {
-        Ok(workers(&self.cluster)?.swap_remove(0))
+        self.reaching.get().cloned().map_or_else(|| Ok(workers(&self.cluster)?.swap_remove(0)), Ok)
+    }
+
+    /// Like [`Self::worker`], but passes over agents that cannot open the repository.
+    pub(super) async fn reaching_worker(&self) -> TransferResult<AgentId> {
+        self.reaching.get_or_try_init(|| self.race_workers()).await.cloned()
+    }
+
+    async fn probe(&self, agent: AgentId) -> TransferResult<AgentId> {
+        self.ask::<(String, bool)>(&agent, BackupAction::Probe, Vec::new()).await?;
+        Ok(agent)
+    }
+
+    /// Only probes overlap, so the repository still has one writer.
+    async fn race_workers(&self) -> TransferResult<AgentId> {
+        let agents = workers(&self.cluster)?;
+        if let [only] = &agents[..] {
+            return Ok(only.clone());
+        }
+        let mut waiting = agents.into_iter().take(TRIED_AGENTS_MAX);
+        let mut probes = FuturesUnordered::new();
+        loop {
+            probes.extend(waiting.next().map(|agent| self.probe(agent)));
+            if let Ok(Some(result)) = timeout(HEAD_START, probes.next()).await
+                && (result.is_ok() || probes.len() + waiting.len() == 0)
+            {
+                return result;
+            }
+        }
     }
 
     /// Lists all snapshots, the oldest first.
     pub async fn snapshots(&self) -> TransferResult<Vec<BackupSnapshot>> {
-        self.ask(&self.worker()?, BackupAction::List, Vec::new()).await
+        self.ask(&self.reaching_worker().await?, BackupAction::List, Vec::new()).await
     }
 
     /// Returns a file of a snapshot, or a tar archive of a directory.
     pub async fn download(&self, snapshot: String, path: String) -> TransferResult {
-        self.call(&self.worker()?, BackupAction::Download { snapshot, path }, Vec::new()).await
+        self.call(&self.reaching_worker().await?, BackupAction::Download { snapshot, path }, Vec::new()).await
     }
 
     /// Carries out a restore that has begun. Tasks keep running until all data is on the disk.
     pub async fn restore(&self, transfer: &ServedTransfer, snapshot: String) -> TransferResult<()> {
-        let fill = |agent, directory, names, read: Arc<AtomicU64>| async move {
+        let fill = |agent: AgentId, directory, names, read: Arc<AtomicU64>| async move {
+            if self.reaching_worker().await? != agent && self.probe(agent.clone()).await.is_err() {
+                // The data takes the way of an uploaded archive, through the leader.
+                let archive = self.download(snapshot, String::new()).await?.counted_in(read);
+                let call = AgentCall::Volume(VolumeCall {
+                    directory,
+                    stopped: None,
+                    action: VolumeAction::Unpack { names },
+                });
+                let unpacked = self.cluster.call_agent(&agent, &call, archive).await;
+                return unpacked.map(drop).map_err(|error| self.cluster.on_agent(&agent, error));
+            }
             self.follow(
                 &agent,
                 BackupAction::RestoreVolumes { snapshot, directory, names },

@@ -142,14 +142,18 @@ async fn prepare(
                 command.into_bytes(),
             )
         }
-        [BackupSubject::Cluster] => {
-            (repository.worker()?, BackupAction::SaveCluster, cluster_body(repository, state).await?)
-        }
-        [BackupSubject::Check] => {
-            (repository.worker()?, BackupAction::Check { reads_all: backups.reads_all }, Vec::new())
-        }
+        [BackupSubject::Cluster] => (
+            repository.reaching_worker().await?,
+            BackupAction::SaveCluster,
+            cluster_body(repository, state).await?,
+        ),
+        [BackupSubject::Check] => (
+            repository.reaching_worker().await?,
+            BackupAction::Check { reads_all: backups.reads_all },
+            Vec::new(),
+        ),
         [BackupSubject::Prune] => {
-            (repository.worker()?, BackupAction::Prune(backups.settings.retention), Vec::new())
+            (repository.reaching_worker().await?, BackupAction::Prune(backups.settings.retention), Vec::new())
         }
         _ => {
             let claims = subjects.iter().map(|subject| match subject {
