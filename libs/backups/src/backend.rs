@@ -3,16 +3,26 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use rayon::{ThreadPool, ThreadPoolBuilder};
 use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBackend};
 
 use crate::watch::{Watch, for_rustic};
 
-/// The least that is read of a pack, and how many such parts are kept. Otherwise each small file would take a round trip.
+/// The least that is read of a pack, and how many such parts are kept. Otherwise each directory would take a round trip.
 const READAHEAD_BYTES: u32 = 512 << 10;
-const READAHEAD_PARTS: usize = 16;
+const READAHEAD_PARTS: usize = 64;
+/// Requests in flight. Large ones are for whole packs and indexes, which take tens of megabytes each.
+pub(crate) const SMALL_READS_AT_ONCE: usize = 16;
+pub(crate) const LARGE_READS_AT_ONCE: usize = 6;
+
+/// Returns threads that wait for requests. rayon's shared ones are only as many as the cores, and retries would block them all.
+pub(crate) fn request_threads(count: usize) -> io::Result<ThreadPool> {
+    // Without a handler, a panic would abort the agent.
+    ThreadPoolBuilder::new().num_threads(count).panic_handler(drop).build().map_err(io::Error::other)
+}
 
 /// Files by their relative paths.
 pub(crate) trait Storage: Send + Sync {
@@ -31,6 +41,8 @@ pub(crate) struct Backend {
     pub(crate) watch: Watch,
     /// Parts of packs with their offsets, the latest first.
     pub(crate) readahead: Mutex<VecDeque<(Id, u32, Bytes)>>,
+    /// rustic asks for this file several times whenever it opens the repository.
+    pub(crate) config: OnceLock<Bytes>,
 }
 
 fn path_of(kind: FileType, id: &Id) -> String {
@@ -72,9 +84,22 @@ impl Backend {
         })
     }
 
+    pub(crate) fn read_pack(&self, id: &Id, range: Range<u64>) -> RusticResult<Bytes> {
+        self.read(&path_of(FileType::Pack, id), Some(range.clone()), (range.end - range.start) as u32)
+    }
+
+    fn find(&self, path: &str, range: Option<Range<u64>>) -> RusticResult<Option<Bytes>> {
+        let read = || self.access("read", |storage| storage.read(path, range));
+        match self.config.get() {
+            _ if path != "config" => read(),
+            None => Ok(read()?.map(|config| self.config.get_or_init(|| config).clone())),
+            known => Ok(known.cloned()),
+        }
+    }
+
     fn read(&self, path: &str, range: Option<Range<u64>>, bytes_min: u32) -> RusticResult<Bytes> {
-        let found = self.access("read", |storage| storage.read(path, range))?;
-        let found = found
+        let found = self
+            .find(path, range)?
             .filter(|bytes| bytes.len() >= bytes_min as usize)
             .inspect(|bytes| self.watch.add(bytes.len()));
         found.ok_or_else(|| for_rustic(io::Error::other(format!("{path} is missing or cut short"))))
@@ -88,7 +113,7 @@ impl ReadBackend for Backend {
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
         if kind == FileType::Config {
-            let config = self.access("read", |storage| storage.read("config", None))?;
+            let config = self.find("config", None)?;
             return Ok(Vec::from_iter(config.map(|config| (Id::default(), config.len() as u32))));
         }
         let files = self.access("read", |storage| storage.list(kind.dirname()))?;
@@ -107,7 +132,7 @@ impl ReadBackend for Backend {
         &self,
         kind: FileType,
         id: &Id,
-        _: bool,
+        is_tree: bool,
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
@@ -120,14 +145,17 @@ impl ReadBackend for Backend {
         if let Some(bytes) = kept {
             return Ok(bytes);
         }
-        let end = u64::from(offset) + u64::from(length.max(READAHEAD_BYTES));
-        let bytes = self.read(&path_of(kind, id), Some(offset.into()..end), length)?;
+        // A directory is stored after its subdirectories, but read before them.
+        let before = if is_tree { offset.min(READAHEAD_BYTES / 2) } else { 0 };
+        let (start, needed) = (offset - before, length.saturating_add(before));
+        let end = u64::from(start) + u64::from(needed.max(READAHEAD_BYTES));
+        let bytes = self.read(&path_of(kind, id), Some(start.into()..end), needed)?;
         if length < READAHEAD_BYTES {
             let mut parts = parts();
-            parts.push_front((*id, offset, bytes.clone()));
+            parts.push_front((*id, start, bytes.clone()));
             parts.truncate(READAHEAD_PARTS);
         }
-        Ok(bytes.slice(..length as usize))
+        Ok(bytes.slice(before as usize..needed as usize))
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {

@@ -4,56 +4,53 @@ use std::collections::{BTreeSet, HashMap};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use fs_tree::tar_format::{
-    END_OF_ARCHIVE, format_time, padding, pax_record, plain_header, write_headers, xattr_key,
+    END_OF_ARCHIVE, RECORD_BYTES, format_time, padding, pax_record, plain_header, write_headers, xattr_key,
 };
 use rustic_core::IndexedFullStatus;
 use rustic_core::repofile::{Node, NodeType};
 use rustix::fs::Timespec;
 use tar::EntryType;
 
+use crate::backend::Backend;
+use crate::pipeline::{Blob, Pipeline};
 use crate::source::SPECIAL_BITS;
-use crate::watch::{Watch, damaged};
+use crate::watch::damaged;
 
 /// A snapshot, with the index of its repository.
 pub struct OpenSnapshot {
     pub(crate) repository: rustic_core::Repository<IndexedFullStatus>,
     pub(crate) root: Node,
-    pub(crate) watch: Watch,
+    pub(crate) backend: Arc<Backend>,
 }
 
-/// Where files are written to. It counts them, and keeps its own errors from passing for damage.
+/// Where files are written to.
 struct Output<'a> {
-    out: &'a mut dyn Write,
-    watch: Watch,
-    bytes: u64,
-    bytes_max: u64,
+    pipeline: Pipeline<'a>,
+    /// A sample ends after this many more bytes.
+    bytes_left: u64,
     /// The first paths of files with several names, by inode.
     linked: HashMap<u64, PathBuf>,
 }
 
-impl Write for Output<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.bytes >= self.bytes_max {
-            return Ok(0);
-        }
-        self.watch.guard(|| self.out.write(bytes)).inspect(|written| self.bytes += *written as u64)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
-}
-
 impl OpenSnapshot {
-    fn output<'a>(&self, out: &'a mut dyn Write) -> Output<'a> {
-        Output { out, watch: self.watch.clone(), bytes: 0, bytes_max: u64::MAX, linked: HashMap::new() }
+    fn write_to(
+        &self,
+        out: &mut dyn Write,
+        write: impl FnOnce(&mut Output<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let pipeline = Pipeline::new(self.backend.clone(), self.repository.key(), out)?;
+        let mut out = Output { pipeline, bytes_left: u64::MAX, linked: HashMap::new() };
+        write(&mut out)?;
+        out.pipeline.flush()
     }
 
     fn children(&self, node: &Node) -> io::Result<Vec<Node>> {
-        node.subtree
-            .map_or(Ok(Vec::new()), |tree| Ok(self.watch.explain(self.repository.get_tree(&tree))?.nodes))
+        node.subtree.map_or(Ok(Vec::new()), |tree| {
+            Ok(self.backend.watch.explain(self.repository.get_tree(&tree))?.nodes)
+        })
     }
 
     /// Returns the files at the top whose data the repository has.
@@ -79,9 +76,9 @@ impl OpenSnapshot {
             })?;
         }
         match node.node_type {
-            NodeType::File => self.write_content(&node, &mut self.output(out)),
+            NodeType::File => self.write_to(out, |out| self.write_content(&node, out)),
             _ if node == self.root => self.write_volumes(&[], out),
-            _ => self.write_archive(&[node], &mut self.output(out)),
+            _ => self.write_to(out, |out| self.write_archive(&[node], out)),
         }
     }
 
@@ -96,29 +93,46 @@ impl OpenSnapshot {
                 node.name = node.name.replacen(&stem(node), name, 1);
             }
         }
-        self.write_archive(&nodes, &mut self.output(out))
+        self.write_to(out, |out| self.write_archive(&nodes, out))
     }
 
     /// Decrypts and packs the first bytes as a restore would.
     pub(crate) fn restore_sample(&self, bytes_max: u64) -> io::Result<()> {
-        let mut sink = io::sink();
-        let mut out = Output { bytes_max, ..self.output(&mut sink) };
-        let written = self.write_archive(&self.children(&self.root)?, &mut out);
-        if out.bytes >= bytes_max { Ok(()) } else { written }
+        self.write_to(&mut io::sink(), |out| {
+            out.bytes_left = bytes_max;
+            self.write_archive(&self.children(&self.root)?, out)
+        })
     }
 
     fn write_archive(&self, nodes: &[Node], out: &mut Output<'_>) -> io::Result<()> {
         nodes.iter().try_for_each(|node| self.write_entry(Path::new(""), node, out))?;
-        out.write_all(END_OF_ARCHIVE)
+        out.pipeline.write_all(END_OF_ARCHIVE)
     }
 
     fn write_content(&self, node: &Node, out: &mut Output<'_>) -> io::Result<()> {
-        let before = out.bytes;
-        self.watch.explain(self.repository.dump(node, out))?;
-        if out.bytes - before == node.meta.size { Ok(()) } else { Err(damaged("a file has the wrong size")) }
+        let mut size = 0;
+        for id in node.content.iter().flatten() {
+            if out.bytes_left == 0 {
+                return Ok(());
+            }
+            let entry = self.backend.watch.explain(self.repository.get_index_entry(id))?;
+            out.pipeline.write_blob(Blob {
+                pack: *entry.pack,
+                offset: entry.location.offset,
+                length: entry.location.length,
+                uncompressed_length: entry.location.uncompressed_length,
+            })?;
+            size += u64::from(entry.data_length());
+            out.bytes_left = out.bytes_left.saturating_sub(entry.data_length().into());
+        }
+        if size == node.meta.size { Ok(()) } else { Err(damaged("a file has the wrong size")) }
     }
 
     fn write_entry(&self, parent: &Path, node: &Node, out: &mut Output<'_>) -> io::Result<()> {
+        out.bytes_left = out.bytes_left.saturating_sub(RECORD_BYTES as u64);
+        if out.bytes_left == 0 {
+            return Ok(());
+        }
         fs_tree::check_levels(parent)?;
         let path = parent.join(node.name());
         let meta = &node.meta;
@@ -157,10 +171,10 @@ impl OpenSnapshot {
         let target = first
             .or_else(|| node.is_symlink().then(|| node.node_type.to_link().to_owned()))
             .unwrap_or_default();
-        write_headers(out, header, &records, &path, target.as_os_str().as_bytes())?;
+        write_headers(&mut out.pipeline, header, &records, &path, target.as_os_str().as_bytes())?;
         if kind.is_file() {
             self.write_content(node, out)?;
-            out.write_all(padding(meta.size))?;
+            out.pipeline.write_all(padding(meta.size))?;
         }
         self.children(node)?.iter().try_for_each(|child| self.write_entry(&path, child, out))
     }

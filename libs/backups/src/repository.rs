@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use base::time::Timestamp;
 use rustic_core::jiff::tz::TimeZone;
@@ -16,7 +16,7 @@ use rustic_core::{
 use spec::backups::{BackupSnapshot, BackupSubject, BackupTarget, Retention};
 use spec::task::volumes::VolumeKey;
 
-use crate::backend::{Backend, Storage};
+use crate::backend::{Backend, LARGE_READS_AT_ONCE, SMALL_READS_AT_ONCE, Storage, request_threads};
 use crate::bucket::Bucket;
 use crate::directory::Directory;
 use crate::read::OpenSnapshot;
@@ -46,7 +46,13 @@ impl Repository {
                 ));
             }
         };
-        let backend = Backend { location, storage, watch: watch.clone(), readahead: Mutex::default() };
+        let backend = Backend {
+            location,
+            storage,
+            watch: watch.clone(),
+            readahead: Mutex::default(),
+            config: OnceLock::new(),
+        };
         Ok(Self { backend: Arc::new(backend), key: target.key.clone(), watch })
     }
 
@@ -106,6 +112,15 @@ impl Repository {
         self.open_with(&Credentials::Masterkey(serde_json::from_str(&self.key)?))
     }
 
+    /// Opens the repository for work in which rustic sends up to `requests` at once.
+    fn in_parallel<T: Send>(
+        &self,
+        requests: usize,
+        work: impl FnOnce(rustic_core::Repository<OpenStatus>) -> RusticResult<T> + Send,
+    ) -> io::Result<T> {
+        request_threads(requests)?.install(|| self.watch.explain(work(self.open()?)))
+    }
+
     /// Returns the id of the repository.
     pub fn id(&self) -> io::Result<String> {
         Ok(self.open()?.config().id.to_hex().to_string())
@@ -113,18 +128,19 @@ impl Repository {
 
     /// Lists Gantry's snapshots, the oldest first. A damaged one must not hide the others, so only a check reports it.
     pub fn snapshots(&self) -> io::Result<Vec<BackupSnapshot>> {
-        let repository = self.open()?;
-        let files = self.watch.explain(repository.stream_files::<SnapshotFile>())?;
-        let mut snapshots: Vec<_> = files.flatten().filter_map(|(id, file)| describe(id, &file)).collect();
+        let mut snapshots: Vec<_> = self.in_parallel(SMALL_READS_AT_ONCE, |repository| {
+            let files = repository.stream_files::<SnapshotFile>()?;
+            Ok(files.flatten().filter_map(|(id, file)| describe(id, &file)).collect())
+        })?;
         snapshots.sort_by_key(|snapshot| snapshot.at);
-        self.watch.check().map(|()| snapshots)
+        Ok(snapshots)
     }
 
     /// Opens the snapshot with this id.
     pub fn snapshot(&self, id: &str) -> io::Result<OpenSnapshot> {
-        let repository = self.watch.explain(self.open()?.to_indexed())?;
+        let repository = self.in_parallel(LARGE_READS_AT_ONCE, |repository| repository.to_indexed())?;
         let root = self.watch.explain(repository.node_from_snapshot_path(id, |_| true))?;
-        Ok(OpenSnapshot { repository, root, watch: self.watch.clone() })
+        Ok(OpenSnapshot { repository, root, backend: self.backend.clone() })
     }
 
     /// Saves a directory, and returns its size. All files are read, since writes through `mmap` may leave their times unchanged.
@@ -177,7 +193,7 @@ impl Repository {
         let parent = ParentOptions::default().force(parent.is_none()).parents(Vec::from_iter(parent));
         let options = BackupOptions::default().parent_opts(parent);
         let source = Source(Mutex::new(Some(entries)), self.watch.clone());
-        let repository = self.watch.explain(self.open()?.to_indexed_ids())?;
+        let repository = self.in_parallel(LARGE_READS_AT_ONCE, |repository| repository.to_indexed_ids())?;
         let saved =
             self.watch.explain(repository.archive(&options, &source, file, &[subject.name().into()]))?;
         Ok(saved.summary.map_or(0, |summary| summary.total_bytes_processed))
@@ -187,7 +203,7 @@ impl Repository {
     pub fn check(&self, reads_all: bool) -> io::Result<()> {
         let subset = if reads_all { ReadSubsetOption::All } else { ReadSubsetOption::Size(SAMPLE_BYTES) };
         let options = CheckOptions::default().read_data(true).read_data_subset(subset);
-        for finding in self.watch.explain(self.open()?.check(options))?.0 {
+        for finding in self.in_parallel(LARGE_READS_AT_ONCE, |repository| repository.check(options))?.0 {
             // rustic forgets the size of an interrupted backup's pack while that waits for its deletion, and does not export this
             // type. A snapshot that needs such a pack is a finding of its own.
             let shape = format!("{:?}", finding.1);
@@ -209,14 +225,12 @@ impl Repository {
     /// back if a backup has used it meanwhile.
     pub fn prune(&self, origin: &str, retention: Retention) -> io::Result<()> {
         let expired = retention.expired(&self.snapshots()?, origin);
-        let repository = self.open()?;
-        let prune = || {
+        self.in_parallel(LARGE_READS_AT_ONCE, |repository| {
             repository
                 .delete_snapshots(&expired.iter().map(|id| id.parse()).collect::<RusticResult<Vec<_>>>()?)?;
             let options = PruneOptions::default();
             repository.prune(&options, repository.prune_plan(&options)?)
-        };
-        self.watch.explain(prune())
+        })
     }
 }
 
