@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use fs_tree::check_levels;
 use fs_tree::handle::{look_at, look_below, look_in, naming, sync_file_system};
 use fs_tree::metadata::FileMetadata;
-use rustix::fs::{AtFlags, Timespec};
+use rustix::fs::{Advice, AtFlags, Timespec};
 
 use crate::block::{BLOCK_BYTES, invalid, is_zero};
 use crate::tar_reader::{TarEntry, TarKind, TarReader};
@@ -16,6 +16,8 @@ use crate::write::{allow_changes, create_file, hard_link, make_directory, unlink
 
 /// The mode of a directory that only the paths of other entries name.
 const IMPLIED_MODE: u32 = 0o755;
+/// Smaller files are left to the final sync, which merges their writes.
+const EARLY_WRITEBACK_BYTES: u64 = 256 << 10;
 
 /// Unpacks an archive into `directory`, which is out of the reach of tasks, and syncs it. Only root restores owners. The
 /// checksum comes last, so nothing may use the files before this has succeeded.
@@ -118,6 +120,10 @@ impl TarUnpacker {
                     if !is_zero(&buffer[..length]) {
                         file.write_all_at(&buffer[..length], offset)?;
                     }
+                }
+                if *size >= EARLY_WRITEBACK_BYTES {
+                    // Linux starts to write the file, so the disk works while the next ones arrive.
+                    let _only_a_hint = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
                 }
             }
         }
