@@ -2,6 +2,8 @@
 
 mod replies;
 mod requests;
+#[cfg(test)]
+mod tests;
 
 use std::error::Error;
 use std::io;

@@ -1,77 +1,64 @@
-//! `cargo xtask bench backup`: the first backup of a running volume to an S3 server, and `restic backup` of the same files.
+//! `cargo xtask bench backup`: a first backup of a running volume to an S3 server, and a restore from a distant one, beside restic.
 //!
-//! Both commands are timed as a whole, into an existing repository without that data. Gantry's time includes its snapshot.
+//! Commands are timed as a whole. A backup goes into an existing repository without that data, and Gantry's time includes its
+//! snapshot. Both restore the same backup, and Gantry's time includes syncing the files and stopping the task.
 
 use std::fs;
+use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Context, ensure};
-use harness::{DevCluster, DevOptions, RestClient, S3Server, cargo};
-use serde_json::json;
+use anyhow::ensure;
+use harness::{BackedUpVolume, S3Server};
 
 use crate::{measured_programs, median};
 
-/// Lowest speed, as a share of restic's.
-const RATIO_MIN: f64 = 0.8;
 const FILE_MEGABYTES: usize = 8;
+/// Of the master and the agent together, for a restore of any size.
+const RESTORE_MIB_MAX: u64 = 512;
+
+#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
+enum Case {
+    Backup,
+    Restore,
+}
 
 /// Options of `cargo xtask bench backup`.
 #[derive(clap::Args)]
 pub struct BackupBenchArgs {
-    /// Size of the volume, in MB. Its data compresses to half.
+    /// Measure only this case.
+    #[arg(long)]
+    only: Option<Case>,
+    /// Size of the volume to back up, in MB. Its data compresses to half.
     #[arg(long, default_value_t = 512)]
     megabytes: usize,
-    /// Number of rounds, each with new data; the result is the median.
+    /// Number of files to restore, at 100 ms a request. Each has 400 kB that do not compress.
+    #[arg(long, default_value_t = 5000)]
+    files: usize,
+    /// Number of rounds; the result is the median.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
 }
 
 /// Runs the benchmark.
 pub fn run(options: &BackupBenchArgs) -> anyhow::Result<std::process::ExitCode> {
-    let scratch = tempfile::Builder::new().prefix("gantry-bench-").tempdir_in("/var/tmp")?;
-    let dir = scratch.path();
-    let server = S3Server::start(dir)?;
-    let dev = DevOptions {
-        runtime: "process",
-        data_dir: Some(dir.join("data")),
-        is_protected: true,
-        log_filter: Some("warn"),
-        ..DevOptions::default()
-    };
-    let cluster = DevCluster::start(&measured_programs(), dir, &dev)?;
-    let ratios = measure(options, &cluster, &server, &dir.join("data"));
-    cluster.remove_all()?;
-    let ratio = median(ratios?);
-    println!("a first backup is {ratio:.2} times as fast as restic's (goal: {RATIO_MIN})");
-    ensure!(ratio >= RATIO_MIN, "the goal is missed");
+    let mut is_met = true;
+    for case in options.only.map_or(vec![Case::Backup, Case::Restore], |case| vec![case]) {
+        let scratch = tempfile::Builder::new().prefix("gantry-bench-").tempdir_in("/var/tmp")?;
+        let (what, goal, ratios) = match case {
+            Case::Backup => ("a first backup", 0.8, measure_backups(options, scratch.path())?),
+            Case::Restore => ("a restore", 1.0, measure_restores(options, scratch.path())?),
+        };
+        let ratio = median(ratios);
+        println!("{what} is {ratio:.2} times as fast as restic's (goal: {goal})");
+        is_met &= ratio >= goal;
+    }
+    ensure!(is_met, "the goal is missed");
     Ok(std::process::ExitCode::SUCCESS)
 }
 
-fn measure(
-    options: &BackupBenchArgs,
-    cluster: &DevCluster,
-    server: &S3Server,
-    dir: &std::path::Path,
-) -> anyhow::Result<Vec<f64>> {
-    let backups = |args: &[&str]| {
-        let output =
-            cluster.clusterctl_as_owner(&["backups"]).args(args).envs(S3Server::VARIABLES).output()?;
-        ensure!(output.status.success(), "{output:?}");
-        Ok(())
-    };
-    backups(&["enable", &server.target("gantry")])?;
-    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": options.megabytes + 2 * FILE_MEGABYTES}});
-    cluster.create_app(&json!({"id": "/db", "cmd": "exec sleep 3600", "cpus": 0.1, "container": {"type": "MESOS", "volumes": [volume]}}))?;
-    cluster.wait_until_running("/db", 1)?;
-    let copies = fs::read_dir(dir)?
-        .flatten()
-        .flat_map(|agent| fs::read_dir(agent.path().join("volumes")))
-        .flatten()
-        .flatten();
-    let data = copies
-        .map(|copy| copy.path().join("data"))
-        .find(|path| path.is_dir())
-        .context("the volume is missing")?;
+fn measure_backups(options: &BackupBenchArgs, dir: &Path) -> anyhow::Result<Vec<f64>> {
+    let volume = BackedUpVolume::start(&measured_programs(), dir, options.megabytes + 2 * FILE_MEGABYTES)?;
+    let data = volume.find("data")?;
     let mut ratios = Vec::new();
     for _ in 0..options.rounds {
         let mut content = vec![0; FILE_MEGABYTES * 1_000_000];
@@ -79,16 +66,39 @@ fn measure(
             content.chunks_mut(128).step_by(2).for_each(fastrand::fill);
             fs::write(data.join(number.to_string()), &content)?;
         }
-        cargo::run_command(std::process::Command::new("sync").arg("-f").arg(&data))?;
+        volume.sync()?;
         let began = Instant::now();
-        S3Server::restic(&server.target("first"), &["backup", &data.to_string_lossy()])?;
+        S3Server::restic(&volume.server.target("first"), &["backup", &data.to_string_lossy()])?;
         let restic = began.elapsed().as_secs_f64();
-        cargo::run_command(std::process::Command::new("sync").arg("-f").arg(&data))?;
+        volume.sync()?;
         let began = Instant::now();
-        backups(&["run", "/db"])?;
+        volume.backups(&["run", "/db"])?;
         let gantry = began.elapsed().as_secs_f64();
         println!("{} MB: restic {restic:.2} s, Gantry {gantry:.2} s", options.megabytes);
         ratios.push(restic / gantry);
+    }
+    Ok(ratios)
+}
+
+fn measure_restores(options: &BackupBenchArgs, dir: &Path) -> anyhow::Result<Vec<f64>> {
+    let volume = BackedUpVolume::start(&measured_programs(), dir, options.files.div_ceil(2))?;
+    let target = volume.save_uploads(options.files)?;
+    let mut ratios = Vec::new();
+    for _ in 0..options.rounds {
+        let (restic, gantry) = (volume.restore_with_restic(&target)?, volume.restore_with_gantry()?);
+        for (name, cost) in [("restic", &restic), ("Gantry", &gantry)] {
+            println!(
+                "{} files: {name} {:.2} s, peak memory {} MiB",
+                options.files,
+                cost.seconds,
+                cost.peak_kib >> 10
+            );
+        }
+        ensure!(
+            gantry.peak_kib >> 10 <= RESTORE_MIB_MAX,
+            "the restore takes more than {RESTORE_MIB_MAX} MiB"
+        );
+        ratios.push(restic.seconds / gantry.seconds);
     }
     Ok(ratios)
 }

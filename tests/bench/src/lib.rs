@@ -89,7 +89,7 @@ pub enum BenchCommand {
     Transfer(transfer::TransferBenchArgs),
     /// A dump of PostgreSQL through `clusterctl forward`, compared with `ssh -L`.
     Forward(forward::ForwardBenchArgs),
-    /// First backup of a volume to an S3 server, compared with `restic backup`.
+    /// First backup of a volume to an S3 server, and a restore of small files, compared with restic.
     Backup(backup::BackupBenchArgs),
     /// The pause and the lost transactions of a PostgreSQL with a mirror, on ext4 and XFS.
     Mirror(mirror::MirrorBenchArgs),
@@ -112,6 +112,10 @@ const PACKAGES: [&str; 3] = ["clusterctl", "bench", "hello"];
 pub fn run(bench: &BenchCommand) -> anyhow::Result<ExitCode> {
     match bench {
         BenchCommand::Place(options) => place::run(options),
+        // It only waits for other programs.
+        BenchCommand::Backup(options) if std::env::var_os(compare::PROGRAMS).is_some() => {
+            backup::run(options)
+        }
         _ if cfg!(debug_assertions) => exec_optimized(),
         BenchCommand::BadRelease(options) => bad_release::run(options),
         BenchCommand::Recovery(options) => recovery::run(options),

@@ -17,9 +17,11 @@ use anyhow::{Context, ensure};
 
 pub use clients::rest::RestClient;
 pub use clients::{dns_query, http};
+pub use clusters::backed_up_volume::{BackedUpVolume, RestoreCost};
 pub use clusters::dev_cluster::{DevCluster, DevOptions, DevSetup, remove_dev_cluster};
 pub use clusters::process_cluster::{ProcessCluster, TASK_PORTS};
 pub use clusters::s3::S3Server;
+pub use clusters::s3_proxy;
 pub use host::daemon::{
     Daemon, MasterAddresses, add_agent_args, add_master_args, free_address, join_addresses,
 };

@@ -1,15 +1,19 @@
 //! Tests against a real S3 server, with restic as an independent reader.
 
+mod obstacles;
+
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::io::Read;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use anyhow::Context;
 use gantry_tests::in_namespace;
+use harness::s3_proxy::{self, Treatment};
 use harness::{Daemon, ProcessCluster, RestClient, S3Server, SmallDisk, wait_for, wait_until};
 use serde_json::json;
 
@@ -17,32 +21,17 @@ use super::{Site, assert_fails, printed};
 
 /// Passes requests to the server. Returns the target there, and a counter of writes and deletions: below 0, they are swallowed.
 fn relay(ip: &str, server: SocketAddr) -> anyhow::Result<(String, Arc<AtomicI64>)> {
-    let listener = TcpListener::bind((ip, 0))?;
     let writes = Arc::new(AtomicI64::new(i64::MAX));
-    let result = (format!("s3:http://{}/backups/cluster", listener.local_addr()?), writes.clone());
-    let serve = move |mut client: TcpStream| -> io::Result<()> {
-        let mut server = TcpStream::connect(server)?;
-        let [mut from, mut to] = [server.try_clone()?, client.try_clone()?];
-        std::thread::spawn(move || io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Both)));
-        let mut buffer = vec![0; 1 << 16];
-        while let length @ 1.. = client.read(&mut buffer)? {
-            if (buffer.starts_with(b"PUT /") || buffer.starts_with(b"DELETE /"))
-                && writes.fetch_sub(1, Ordering::SeqCst) <= 0
-            {
-                io::copy(&mut client, &mut io::sink())?;
-                break;
-            }
-            server.write_all(&buffer[..length])?;
+    let left = writes.clone();
+    let bucket = s3_proxy::start(ip, server, move |head| {
+        let is_write = head.starts_with("put /") || head.starts_with("delete /");
+        if is_write && left.fetch_sub(1, Ordering::SeqCst) <= 0 {
+            Treatment::Stall
+        } else {
+            Treatment::Delay(Duration::ZERO)
         }
-        server.shutdown(Shutdown::Both)
-    };
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let serve = serve.clone();
-            std::thread::spawn(move || serve(client));
-        }
-    });
-    Ok(result)
+    })?;
+    Ok((bucket + "/cluster", writes))
 }
 
 #[test]

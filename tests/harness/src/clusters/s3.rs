@@ -1,4 +1,4 @@
-//! SeaweedFS as an S3 server on loopback, and restic as an independent reader of backups.
+//! S3 servers on loopback, and restic as an independent reader of backups.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -26,22 +26,32 @@ impl S3Server {
         ("RESTIC_PASSWORD", "test-password"),
     ];
 
-    /// Returns the directory of both programs. The first call downloads them, so it must come before a test enters its namespaces.
+    /// Returns the directory of the programs. The first call downloads them, so it must come before a test enters its namespaces.
     pub fn programs() -> anyhow::Result<PathBuf> {
-        let folder = cargo::root().join("target/seaweedfs");
+        let folder = cargo::root().join("target/s3-servers");
         fs::create_dir_all(cargo::root().join("target"))?;
         let turn = fs::File::create(folder.with_extension("lock"))?;
         turn.lock()?;
         if !folder.join("bin/weed").exists() {
-            let args =
-                ["create", "--yes", "--quiet", "--channel", "conda-forge", "seaweedfs", "restic", "--prefix"];
+            let args = [
+                "create",
+                "--yes",
+                "--quiet",
+                "--channel",
+                "conda-forge",
+                "seaweedfs",
+                "minio-server",
+                "rclone",
+                "restic",
+                "--prefix",
+            ];
             packages::download(|| run_command(Command::new("micromamba").args(args).arg(&folder)))
                 .context("install micromamba")?;
         }
         Ok(folder.join("bin"))
     }
 
-    /// Starts it with its data in `scratch`.
+    /// Starts SeaweedFS with its data in `scratch`.
     pub fn start(scratch: &Path) -> anyhow::Result<Self> {
         let dir = scratch.join("seaweedfs");
         fs::create_dir_all(&dir)?;
@@ -82,12 +92,48 @@ impl S3Server {
         ] {
             command.arg(format!("-{port}={}", free_address()?.port()));
         }
-        let mut daemon = Daemon::start(&mut command, &dir.with_extension("log"))?;
+        Self::run(&mut command, address, &dir)?.with_first_repository()
+    }
+
+    /// Starts MinIO, in a region that is not the default.
+    pub fn minio(scratch: &Path) -> anyhow::Result<Self> {
+        let (dir, address) = (scratch.join("minio"), free_address()?);
+        let mut command = Command::new(Self::programs()?.join("minio"));
+        command.args(["server", "--address", &address.to_string()]).arg(&dir).env("HOME", scratch).envs([
+            ("MINIO_ROOT_USER", Self::VARIABLES[0].1),
+            ("MINIO_ROOT_PASSWORD", Self::VARIABLES[1].1),
+            ("MINIO_SITE_REGION", "eu-central-1"),
+            ("MINIO_BROWSER", "off"),
+            ("MINIO_UPDATE", "off"),
+        ]);
+        Self::run(&mut command, address, &dir)?.with_first_repository()
+    }
+
+    /// Starts `rclone serve s3`.
+    pub fn rclone(scratch: &Path) -> anyhow::Result<Self> {
+        Self::rclone_with(scratch, &[])?.with_first_repository()
+    }
+
+    /// Starts it in `scratch` with further arguments, and leaves the bucket empty.
+    pub fn rclone_with(scratch: &Path, more: &[&str]) -> anyhow::Result<Self> {
+        let (dir, address) = (scratch.join("rclone"), free_address()?);
+        let key = format!("{},{}", Self::VARIABLES[0].1, Self::VARIABLES[1].1);
+        let mut command = Command::new(Self::programs()?.join("rclone"));
+        command.args(["serve", "s3", "--config=", "--addr", &address.to_string(), "--auth-key", &key]);
+        Self::run(command.current_dir(scratch).args(more).arg(&dir), address, &dir)
+    }
+
+    fn run(command: &mut Command, address: SocketAddr, dir: &Path) -> anyhow::Result<Self> {
+        // For MinIO and rclone, this is the bucket.
+        fs::create_dir_all(dir.join("backups"))?;
+        let mut daemon = Daemon::start(command, &dir.with_extension("log"))?;
         daemon.wait_until("the S3 server", || Ok(std::net::TcpStream::connect(address)?))?;
-        let server = Self { address, _daemon: daemon };
-        // This creates the bucket.
-        Self::restic(&server.target("first"), &["init"])?;
-        Ok(server)
+        Ok(Self { address, _daemon: daemon })
+    }
+
+    /// restic also creates the bucket if it is missing.
+    fn with_first_repository(self) -> anyhow::Result<Self> {
+        crate::wait_until("the bucket", || Self::restic(&self.target("first"), &["init"])).map(|_| self)
     }
 
     /// Returns the address of a repository in the bucket.
@@ -95,11 +141,16 @@ impl S3Server {
         format!("s3:http://{}/backups/{prefix}", self.address)
     }
 
+    /// Returns restic's command for a repository.
+    pub fn restic_command(target: &str) -> anyhow::Result<Command> {
+        let mut command = Command::new(Self::programs()?.join("restic"));
+        command.envs(Self::VARIABLES).args(["--no-cache", "--repo", target]);
+        Ok(command)
+    }
+
     /// Runs restic on a repository, and returns its standard output.
     pub fn restic(target: &str, args: &[&str]) -> anyhow::Result<String> {
-        let mut command = Command::new(Self::programs()?.join("restic"));
-        let output =
-            command.envs(Self::VARIABLES).args(["--no-cache", "--repo", target]).args(args).output()?;
+        let output = Self::restic_command(target)?.args(args).output()?;
         ensure!(output.status.success(), "restic {args:?}: {output:?}");
         Ok(String::from_utf8(output.stdout)?)
     }
