@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use base::ids::TreeKey;
 use spec::backups::{BackupSnapshot, BackupSubject};
 use state::{
@@ -18,13 +19,12 @@ use crate::volume_transfers::ServedTransfer;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The first and the longest pause after a failure. A change of the agents or of the settings ends it.
-const RETRY_MIN: Duration = Duration::from_secs(2);
-const RETRY_MAX: Duration = Duration::from_secs(600);
+const RETRIES: Backoff = Backoff::from_secs(2, 600);
 
 /// Runs for one term.
 pub(super) async fn run(cluster: &Arc<MasterContext>) {
     let mut known = None;
-    let mut pause = RETRY_MIN;
+    let mut repeats = 0;
     let mut tried_at = Instant::now();
     loop {
         sleep(INTERVAL).await;
@@ -33,8 +33,8 @@ pub(super) async fn run(cluster: &Arc<MasterContext>) {
         let Some(backups) = backups else { continue };
         let Ok(agents) = workers(cluster) else { continue };
         let now = Some((agents, backups.settings.clone()));
-        if now != known || tried_at.elapsed() >= pause {
-            pause = if now == known { RETRY_MAX.min(pause * 2) } else { RETRY_MIN };
+        if now != known || tried_at.elapsed() >= RETRIES.after(repeats) {
+            repeats = if now == known { repeats + 1 } else { 0 };
             known = now;
             restore_all(cluster, &backups).await;
             tried_at = Instant::now();
