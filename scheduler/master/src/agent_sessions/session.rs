@@ -738,6 +738,8 @@ impl AgentSession {
             MasterMessage::Assignments(assignments) => assignments,
             other => return Some(other),
         };
+        // A task that the state lacks would start without its policy, its secrets and the copies of its volumes.
+        assignments.to_run.retain(|assignment| state.tasks.contains_key(&assignment.task));
         assignments::mark_tasks_with_data(state, &mut assignments);
         assignments::add_pinned_images(state, &mut assignments);
         if self.protocol > VERSION_0_3 {

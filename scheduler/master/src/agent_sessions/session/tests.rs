@@ -171,6 +171,27 @@ fn a_change_that_comes_while_the_session_is_being_connected_reaches_the_agent() 
 }
 
 #[test]
+fn a_task_is_assigned_with_its_policy_or_not_at_all() {
+    let mut master = TestLeader::new();
+    let strict = state::GroupPolicy { policy: spec::policy::Policy::strict(), ..Default::default() };
+    master.state.access.policies.insert(base::ids::GroupId::root(), Arc::new(strict));
+    let mut later = master.state.clone();
+    let app = fixture::add_app(&mut later, fixture::app("/new", json!({})));
+    let task = fixture::add_task(&mut later, &app, &AgentId::new("a"), &[]);
+    fixture::update_task(&mut later, &task, |task| task.started_at = None);
+    let change = assignments::definitions(&later, &AgentId::new("a"), master.change(41).fence, &[task]);
+    for (state, expected) in [(&master.state, vec![]), (&later, vec![Some(false)])] {
+        let mut session = master.established();
+        session.on_change(change.clone());
+        let Some(MasterMessage::Assignments(sent)) = session.next_message(state, master.now) else {
+            panic!("no assignments")
+        };
+        let allow_root = sent.to_run.iter().map(|task| task.rights.as_ref()?.policy.allow_root);
+        assert_eq!(Vec::from_iter(allow_root), expected);
+    }
+}
+
+#[test]
 fn waiting_reports_share_a_command_and_too_many_pause_reading() {
     let master = TestLeader::new();
     let mut session = master.established();
