@@ -125,6 +125,7 @@ impl AgentLoop {
             let user = self.largest_process_user();
             self.update_conditions(|conditions| conditions.on_no_processes(user, now));
         }
+        self.conditions.on_listeners(check, &self.leader.info().ports, self.core.ports_in_use());
         self.update_conditions(|conditions| conditions.on_check(check, now));
         if !was_full && self.conditions.is_disk_full() {
             self.find_largest_disk_user();

@@ -652,6 +652,7 @@ pub(super) async fn measure_machine(
         write_millis: is_disk_slow.then(|| disk.measure_write().unwrap_or(u64::MAX)),
         memory: MachineMemory::read(),
         lacks_processes: machine::lacks_processes(),
+        listening_ports: crate::host::listeners::listening_ports(),
     });
     measured(measuring, note).await.unwrap_or_default()
 }

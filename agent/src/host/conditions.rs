@@ -63,6 +63,8 @@ pub struct MachineCheck {
     pub memory: Option<MachineMemory>,
     /// Whether no process could be started.
     pub lacks_processes: bool,
+    /// The ports on which anything listens.
+    pub listening_ports: std::collections::BTreeSet<u16>,
 }
 
 /// The conditions of this machine. The text of a condition does not follow each measurement, so that the leader is told only
@@ -94,6 +96,7 @@ pub struct ConditionMonitor {
     launches_paused_until: Option<Timestamp>,
     /// How often that has happened since a container was last started.
     slow_launches: u32,
+    busy_ports: Vec<u16>,
 }
 
 impl ConditionMonitor {
@@ -236,6 +239,18 @@ impl ConditionMonitor {
         self.docker.is_some()
     }
 
+    /// Notes which ports in the agent's `ranges` have a listener, although no task has them.
+    pub(crate) fn on_listeners(
+        &mut self,
+        check: &MachineCheck,
+        ranges: &[(u16, u16)],
+        of_tasks: impl Iterator<Item = u16>,
+    ) {
+        let mut others = &check.listening_ports - &of_tasks.collect();
+        others.retain(|port| ranges.iter().any(|(first, last)| (first..=last).contains(&port)));
+        self.busy_ports = others.into_iter().collect();
+    }
+
     /// Returns what the leader has to know of Docker, the disks, the memory and the processes.
     pub fn conditions(&self) -> MachineConditions {
         let slow = || self.launches_paused_until.map(|_| "Docker does not start containers".to_owned());
@@ -257,6 +272,7 @@ impl ConditionMonitor {
             limits: None,
             network: None,
             logs: None,
+            busy_ports: self.busy_ports.clone(),
             processes: self.processes.as_ref().map(|(_, text)| text.clone()),
         }
     }

@@ -5,6 +5,7 @@ pub mod conditions;
 pub mod devices;
 pub(crate) mod free_space;
 pub(crate) mod interface;
+pub(crate) mod listeners;
 pub mod machine;
 pub(crate) mod port_ranges;
 pub(crate) mod programs;

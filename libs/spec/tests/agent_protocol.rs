@@ -283,6 +283,7 @@ fn agent_streams() -> Vec<AgentMessage> {
         is_disk_silent: false,
         processes: None,
         logs: None,
+        busy_ports: Vec::new(),
         network: None,
     };
     vec![

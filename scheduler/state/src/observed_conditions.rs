@@ -128,6 +128,7 @@ impl ObservedConditions {
                 processes,
                 network,
                 logs,
+                busy_ports,
             } = machine;
             let disk_text =
                 if *is_disk_silent { "a disk cannot be written" } else { "a disk is nearly full or slow" };
@@ -138,6 +139,7 @@ impl ObservedConditions {
                 dns: dns.as_ref().map(|_| "tasks do not see names of the cluster".to_owned()),
                 limits: limits.as_ref().map(|_| "tasks run without CPU and memory limits".to_owned()),
                 is_disk_silent: *is_disk_silent,
+                busy_ports: busy_ports.clone(),
                 processes: processes.as_ref().map(|_| "no more processes can be started".to_owned()),
                 logs: logs.as_ref().map(|_| "logs are not archived or shipped".to_owned()),
                 network: network.as_ref().map(|_| "the cluster network does not work".to_owned()),

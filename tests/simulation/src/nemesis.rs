@@ -420,6 +420,7 @@ impl SimCluster {
         self.record_fault("machine impaired", Endpoint::Agent(agent));
         let mut maybe = |reason: &str| self.bus.rng.bool().then(|| reason.to_owned());
         let conditions = MachineConditions {
+            busy_ports: Vec::new(),
             docker: maybe("Docker does not answer"),
             disk: maybe("the disk is full"),
             memory: maybe("memory is exhausted"),

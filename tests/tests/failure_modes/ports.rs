@@ -32,6 +32,7 @@ fn an_app_gets_a_free_port_if_most_ports_are_taken() -> anyhow::Result<()> {
     })?;
     let port = cluster.tasks()?[0]["ports"][0].as_u64().unwrap_or(0);
     assert!(port >= u64::from(cluster.first_port + TASK_PORTS - 4), "{port}");
+    assert_eq!(cluster.app("/web")?["lastTaskFailure"], Value::Null, "the first task has got it");
     drop(taken);
     cluster.remove_all()
 }

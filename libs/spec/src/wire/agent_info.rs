@@ -36,6 +36,9 @@ pub struct MachineConditions {
     pub network: Option<String>,
     /// Logs cannot be archived or shipped. This keeps no new tasks away. Since version 10.
     pub logs: Option<String>,
+    /// The agent's dynamic ports on which other programs listen, sorted. No task is given one. Since version 11.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub busy_ports: Vec<u16>,
 }
 
 tagged_fields!(MachineConditions {
@@ -48,6 +51,7 @@ tagged_fields!(MachineConditions {
     7 processes = None;
     8 network = None;
     9 logs = None;
+    10 busy_ports = Vec::new();
 });
 
 /// The resources and properties of an agent. It can get new [tagged fields](base::tagged), like

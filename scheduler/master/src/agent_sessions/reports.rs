@@ -158,11 +158,12 @@ pub(super) fn truncated_refusal(reason: &str) -> String {
 
 /// Bounds the texts in the conditions of a machine.
 pub(super) fn truncated_conditions(mut conditions: MachineConditions) -> MachineConditions {
-    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network, logs } =
+    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, .. } =
         &mut conditions;
     for text in [docker, disk, memory, dns, limits, processes, network, logs].into_iter().flatten() {
         truncate_text(text, CONDITION_BYTES_MAX);
     }
+    conditions.busy_ports = conditions.busy_ports.iter().copied().take(u16::MAX.into()).collect();
     conditions
 }
 

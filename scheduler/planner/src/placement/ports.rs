@@ -86,7 +86,7 @@ pub(super) fn missing(required: &PortRequirements, agent: &AgentView<'_>) -> Age
     });
     let problems: Vec<PortLack> = problems.collect();
     match problems.is_empty() {
-        true => AgentLack::PortCount { needed: agent.ports_used(required), free: agent.available.ports },
+        true => AgentLack::PortCount { needed: agent.ports_used(required), free: agent.usable_ports() },
         false => AgentLack::Ports(problems),
     }
 }

@@ -315,6 +315,7 @@ async fn reports_of_machines_are_only_for_clients_that_see_all_groups() {
     let deploy = token(&master, "role=deploy&group=/shop").await;
     let report = |text: &str| Some(format!("{text}; /concealed takes 900 MiB of it"));
     let machine = MachineConditions {
+        busy_ports: Vec::new(),
         docker: report("docker"),
         disk: report("disk"),
         memory: report("memory"),

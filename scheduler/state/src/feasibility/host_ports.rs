@@ -95,7 +95,7 @@ impl AgentView<'_> {
             || required.fixed.iter().all(|port| self.fixed_port_problem(required, *port).is_none());
         let has_dynamic = || match allocated {
             Allocated::Any => {
-                required.dynamic_count() == 0 || self.ports_used(required) <= self.available.ports
+                required.dynamic_count() == 0 || self.ports_used(required) <= self.usable_ports()
             }
             Allocated::Given { ports, .. } => required.dynamic_among(ports).is_some_and(|dynamic| {
                 let is_free = |port: &u16| self.is_port_free(*port) && !required.fixed.contains(port);
@@ -112,9 +112,21 @@ impl AgentView<'_> {
         required.dynamic_count() + own.count() as u64
     }
 
-    /// Whether the agent may choose `port` for a task: it is among its own, and no task has it.
+    /// Whether the agent may choose `port` for a task: it is among its own, and neither a task nor another program has it.
     pub fn is_port_free(&self, port: u16) -> bool {
-        is_in(&self.info.ports, port) && self.port_holder(port).is_none()
+        is_in(&self.info.ports, port)
+            && self.port_holder(port).is_none()
+            && self.busy_ports().binary_search(&port).is_err()
+    }
+
+    /// Returns the number of ports that the agent may choose from.
+    pub fn usable_ports(&self) -> u64 {
+        let busy = self.busy_ports().iter().filter(|port| self.port_holder(**port).is_none());
+        self.available.ports.saturating_sub(busy.count() as u64)
+    }
+
+    fn busy_ports(&self) -> &[u16] {
+        self.condition.map_or(&[], |condition| &condition.machine.busy_ports)
     }
 
     /// Returns why a task cannot have `port` although it requires it; `None` if it can.

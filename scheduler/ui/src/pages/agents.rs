@@ -64,8 +64,7 @@ pub(super) fn conditions(
     let silent = context.measured.conditions.silent_seconds(&agent.id);
     let silent = silent.map(|seconds| ("red", "unresponsive", format!("for {seconds} s")));
     let machine = context.measured.conditions.machine(&agent.id).cloned().unwrap_or_default();
-    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network, logs } =
-        machine;
+    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, .. } = machine;
     let machine = [
         ("docker", docker),
         ("disk", disk),

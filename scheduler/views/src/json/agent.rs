@@ -53,8 +53,7 @@ fn condition(kind: &'static str, message: &str) -> ConditionInfo {
 }
 
 fn machine_conditions(machine: &MachineConditions) -> Vec<ConditionInfo> {
-    let MachineConditions { docker, disk, memory, dns, limits, is_disk_silent: _, processes, network, logs } =
-        machine;
+    let MachineConditions { docker, disk, memory, dns, limits, processes, network, logs, .. } = machine;
     let conditions = [
         ("docker", docker),
         ("disk", disk),

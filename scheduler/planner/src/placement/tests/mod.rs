@@ -1,6 +1,7 @@
 //! Tests of feasibility and placement: a table of cases for each requirement. The tests in `properties` check
 //! what every plan must meet.
 
+mod busy_ports;
 mod coarse_spread;
 mod demands;
 mod devices;
