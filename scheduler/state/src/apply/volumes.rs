@@ -12,7 +12,7 @@ use spec::app::App;
 use spec::task::volumes::VolumeKey;
 
 use super::ApplyContext;
-use crate::model::{AppEntry, Outcome, State, Task, VolumeClaim, VolumeCopies};
+use crate::model::{AppEntry, Outcome, Presence, State, Task, VolumeClaim, VolumeCopies};
 
 /// The volumes with which the placements of one command can still start tasks of an app. Finding them reads all claims of
 /// the app.
@@ -169,6 +169,9 @@ impl ApplyContext<'_> {
     fn wipe(&mut self, claim: &VolumeClaim) {
         self.delete_copy(claim, &claim.current_copy());
         claim.copies.previous.iter().for_each(|copy| self.leave_copy(claim, copy));
+        if self.state.feature_level().since_0_6() && self.may_have_lost_data(claim) {
+            return;
+        }
         let target = claim.transfer_target().filter(|target| !claim.copies.previous.contains(target));
         let replaced = claim.copies.former.iter().filter(|former| former.is_replaced);
         for copy in replaced.map(|former| &former.copy).chain(target).chain(claim.copies.mirror.copies()) {
@@ -176,6 +179,18 @@ impl ApplyContext<'_> {
                 self.delete_copy(claim, copy);
             }
         }
+    }
+
+    /// Whether the copy in use may be gone or out of reach, so that a mirror or the source of a move may be the only one.
+    fn may_have_lost_data(&self, claim: &VolumeClaim) -> bool {
+        let agent = self.state.agents.get(&claim.agent);
+        let mut failures = self.state.app_of(&claim.task).into_iter().flat_map(|entry| entry.failures.iter());
+        claim.copies.mirror.failure.is_some()
+            || agent.is_none_or(|agent| agent.presence == Presence::Lost || agent.names_withdrawn)
+            // The wipe may have ended the successor of a failed task.
+            || failures.any(|failure| {
+                failure.task.instance == claim.task.instance && failure.task.incarnation + 1 >= claim.task.incarnation
+            })
     }
 
     /// Releases all volumes of an app.

@@ -128,3 +128,32 @@ fn a_mirror_stays_until_its_successor_is_complete_and_never_expires_after_failed
     assert_eq!(db.former(), [(5, true), (6, false)]);
     assert!(db.test.state.released_volumes.is_empty());
 }
+
+#[test]
+fn a_wipe_deletes_the_mirror_only_if_the_volume_was_intact() {
+    for (case, is_deleted) in
+        [("intact", true), ("no snapshot", false), ("no start", false), ("silent", false), ("0.5", true)]
+    {
+        let mut test = TestState::new(0);
+        test.add_master((case == "0.5").then_some("0.5.0+level.17"));
+        let mut db = Mirrored::new(&mut test, false);
+        db.test
+            .report_state(&db.task, if case == "no start" { TaskState::Failed } else { TaskState::Running });
+        match case {
+            "no snapshot" | "0.5" => db.mirror(MirrorStep::Fail("it is missing".to_owned())).unwrap(),
+            "silent" => {
+                drop(db.test.run(Command::WithdrawNames { agents: vec![db.source.clone()], withdrawn: true }))
+            }
+            _ => {}
+        }
+        db.test.run(Command::KillTasks {
+            tasks: vec![db.task.clone()],
+            wipe: true,
+            reason: KillReason::Requested,
+        });
+        db.test.run(Command::ExpireLeases { tasks: vec![db.task.clone()] });
+        let released = &db.test.state.released_volumes;
+        assert!(released.contains_key(&db.source), "{case}");
+        assert_eq!(released.contains_key(&db.snapshot.copy.agent), is_deleted, "{case}");
+    }
+}
