@@ -127,5 +127,5 @@ fn retention_keeps_the_last_of_each_period_and_all_of_other_clusters() {
     let expired = Retention { last: 2, daily: 2, weekly: 2, monthly: 2 }.expired(&all, "own");
     let kept: Vec<_> =
         all.into_iter().map(|snapshot| snapshot.id).filter(|id| !expired.contains(id)).collect();
-    assert_eq!(kept, ["01-01T00", "01-31T12", "02-15T12", "02-18T12", "02-19T00", "02-19T12"]);
+    assert_eq!(kept, ["01-01T00", "01-31T12", "02-15T12", "02-18T00", "02-18T12", "02-19T00", "02-19T12"]);
 }

@@ -101,7 +101,16 @@ pub struct BackupSnapshot {
     pub bytes: u64,
 }
 
-/// How many backups of each subject are kept: the latest ones, and the last of each day, week and month that has any.
+/// How long it may take people to notice that data is gone. Frequent backups displace none for so long.
+pub const RECENT_SECONDS: u64 = 2 * 86_400;
+
+/// Whether a backup is so much smaller than the one before that data may have been lost. Tiny volumes vary too much to tell.
+pub fn has_shrunk(bytes_before: u64, bytes: u64) -> bool {
+    bytes_before >= 64 * 1024 && bytes < bytes_before / 2
+}
+
+/// How many backups of each subject are kept: the latest ones, and the last of each day, week and month that has any. Unless
+/// `daily` is 0, so are all [recent](RECENT_SECONDS) ones, and for `daily` days each whose successor [has shrunk](has_shrunk).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the type describes them")]
 pub struct Retention {
@@ -130,8 +139,12 @@ impl Retention {
             snapshots.sort_by_key(|snapshot| Reverse(snapshot.at));
             let mut rules = [self.last.max(1), self.daily, self.weekly, self.monthly]
                 .map(|count| (count, BTreeSet::new()));
+            let (newest, mut successor) = (snapshots[0].at, snapshots[0]);
             for snapshot in snapshots {
-                let mut is_kept = false;
+                let mut is_kept = self.daily > 0 && snapshot.at.plus_seconds(RECENT_SECONDS) > newest
+                    || has_shrunk(snapshot.bytes, successor.bytes)
+                        && successor.at.plus_seconds(u64::from(self.daily) * 86_400) > newest;
+                successor = snapshot;
                 for ((count, seen), period) in rules.iter_mut().zip(periods(snapshot.at)) {
                     is_kept |= seen.len() < *count as usize && seen.insert(period);
                 }
@@ -148,4 +161,26 @@ fn periods(at: Timestamp) -> [u64; 4] {
     let date = jiff::tz::TimeZone::UTC.to_datetime(at.to_jiff().unwrap_or_default());
     // 1970 began on a Thursday.
     [at.millis(), day, (day + 3) / 7, date.year() as u64 * 12 + date.month() as u64]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hourly_backups_displace_none_for_two_days_and_the_last_before_a_wipe_for_a_week() {
+        let hourly = |hour: u64| BackupSnapshot {
+            id: hour.to_string(),
+            subject: BackupSubject::Cluster,
+            origin: "own".into(),
+            at: Timestamp::default().plus_seconds(hour * 3600),
+            bytes: if hour < 2 { 1 << 20 } else { 0 },
+        };
+        for (hours, expected) in
+            [(47, [true, true]), (48, [false, true]), (169, [false, true]), (170, [false, false])]
+        {
+            let expired = Retention::default().expired(&Vec::from_iter((0..=hours).map(hourly)), "own");
+            assert_eq!(["0", "1"].map(|id| !expired.contains(&id.to_owned())), expected, "after {hours} h");
+        }
+    }
 }

@@ -73,6 +73,8 @@ pub enum Mutant {
     TrustOldVolumes,
     /// A cluster that comes back from off-site backups forgets its old agents before their volumes are restored.
     ForgetUnrestored,
+    /// A second small backup ends the warning that backups have shrunk.
+    ForgetShrinking,
     /// The source of a move expires although the agent of the copy in use is gone.
     ExpireLastCopy,
     /// A failover forgets the tasks that were given up without a lease.

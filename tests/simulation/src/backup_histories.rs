@@ -1,10 +1,13 @@
 //! I58: a cluster prunes only its own backups and never the last of a subject, and after its loss no task starts without its data.
+//! I67: the last backup before a wipe is kept and reported for two days.
 //!
 //! These histories run on one state, as those of volumes do. Rounds succeed or fail while days pass, and the cluster is lost and
 //! comes back from its last saved state. The state, the plan and the retention rule are the product's.
 
+use std::collections::BTreeMap;
+
 use serde_json::json;
-use spec::backups::{BackupSnapshot, BackupSubject, Retention};
+use spec::backups::{BackupSnapshot, BackupSubject, RECENT_SECONDS, Retention};
 use spec::wire::{AgentInfo, TaskState};
 use state::testing::cluster::{TestState, info_with_disk, resident};
 use state::{
@@ -22,6 +25,8 @@ struct BackupHistory {
     saved: Option<State>,
     epoch: u32,
     has_check_failed: bool,
+    /// The subjects of which this cluster has saved data, each with the first empty backup since.
+    wiped_at: BTreeMap<BackupSubject, Option<base::time::Timestamp>>,
 }
 
 /// Runs the history of a seed.
@@ -34,6 +39,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         saved: None,
         epoch: 0,
         has_check_failed: false,
+        wiped_at: BTreeMap::new(),
     };
     history.join();
     history.cluster.run_app(resident(json!({"instances": 2})));
@@ -42,8 +48,9 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
     let retention = Retention { last, daily, weekly, monthly };
     let settings = BackupSettings { repository: REPOSITORY.into(), retention, ..BackupSettings::default() };
     history.cluster.run(Command::Backup(BackupCommand::Enable(Box::new(settings))));
+    let pause_max = if history.rng.bool() { 40_000_000 } else { 4_000_000 };
     for step in 0..STEPS {
-        history.cluster.advance(history.rng.u64(1..40_000_000));
+        history.cluster.advance(history.rng.u64(1..pause_max));
         match history.rng.u32(..100) {
             0..10 => drop(history.cluster.run(Command::Backup(BackupCommand::BeginRound))),
             10..70 => history.take_step(retention)?,
@@ -74,18 +81,22 @@ impl BackupHistory {
         };
         let fails = self.rng.u32(..5) == 0;
         let origin = self.epoch.to_string();
+        let bytes = u64::from(self.rng.bool()) << 20;
         match subject {
             BackupSubject::Check => self.has_check_failed = fails,
             _ if fails => {}
             BackupSubject::Prune => {
                 let expired = retention.expired(&self.snapshots, &origin);
+                let recent = if retention.daily > 0 { RECENT_SECONDS } else { 0 };
                 for gone in self
                     .snapshots
                     .extract_if(.., |snapshot| expired.contains(&snapshot.id))
                     .collect::<Vec<_>>()
                 {
-                    let is_replaced =
-                        self.snapshots.iter().any(|kept| kept.subject == gone.subject && kept.at > gone.at);
+                    let is_replaced = self
+                        .snapshots
+                        .iter()
+                        .any(|kept| kept.subject == gone.subject && kept.at >= gone.at.plus_seconds(recent));
                     if gone.origin != origin || !is_replaced || self.has_check_failed {
                         return Err(format!("{gone:?} was pruned in epoch {origin}"));
                     }
@@ -102,21 +113,40 @@ impl BackupHistory {
                     subject: subject.clone(),
                     origin,
                     at,
-                    bytes: 1,
+                    bytes,
                 });
             }
         }
         let result = match fails {
             true => BackupResult::Failed { reason: "simulated".into(), is_damage: self.rng.bool() },
-            false => BackupResult::Succeeded { began_at: at, bytes: 1 },
+            false => BackupResult::Succeeded { began_at: at, bytes },
         };
         self.cluster.run(Command::Backup(BackupCommand::Finish {
             repository: REPOSITORY.into(),
-            subject,
+            subject: subject.clone(),
             served: u32::MAX,
             result,
         }));
-        Ok(())
+        if fails || subject >= BackupSubject::Cluster {
+            return Ok(());
+        }
+        if bytes > 0 {
+            self.wiped_at.insert(subject.clone(), None);
+        } else if let Some(wiped_at) = self.wiped_at.get_mut(&subject) {
+            wiped_at.get_or_insert(at);
+        }
+        let reported =
+            self.cluster.state.backups.as_ref().and_then(|all| Some(all.record(&subject).shrunk?.0));
+        match self
+            .wiped_at
+            .get(&subject)
+            .map(|since| since.filter(|since| since.plus_seconds(RECENT_SECONDS) > at))
+        {
+            Some(wiped) if wiped != reported => {
+                Err(format!("{subject:?} was wiped at {wiped:?}, but the state says {reported:?}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn lose_cluster(&mut self) {
@@ -124,6 +154,7 @@ impl BackupHistory {
         state.begin_recovery(String::new(), None);
         self.cluster.state = master::backup::restored_state(state);
         self.epoch += 1;
+        self.wiped_at.clear();
         self.join();
     }
 

@@ -1,7 +1,8 @@
-//! Finds backups that have failed or are overdue, and data that waits to be restored.
+//! Finds backups that have failed, are overdue or have shrunk, and data that waits to be restored.
 
+use base::time::Timestamp;
 use spec::backups::BackupSubject;
-use state::Backups;
+use state::{Backups, short_task};
 
 use super::{ClusterView, Problem, ProblemCause, ProblemKind, Severity};
 use crate::reasons::ProblemReason;
@@ -50,6 +51,20 @@ fn reason(view: ClusterView<'_>, backups: &Backups, subject: &BackupSubject) -> 
         });
     }
     let since = record.succeeded_at.filter(|_| *subject <= BackupSubject::Cluster)?;
-    (backups.round_after(since)?.plus_seconds(OVERDUE_SECONDS) <= view.now)
-        .then_some(ProblemReason::BackupOverdue(since))
+    if backups.round_after(since)?.plus_seconds(OVERDUE_SECONDS) <= view.now {
+        return Some(ProblemReason::BackupOverdue(since));
+    }
+    let (at, bytes_before) = record.shrunk?;
+    let name = match subject {
+        BackupSubject::Volume(key) if key.shared_id().is_none() => {
+            short_task(&view.state.volumes.get(key)?.task)
+        }
+        _ => subject.name().to_owned(),
+    };
+    Some(ProblemReason::BackupShrunk {
+        name,
+        is_dump: matches!(subject, BackupSubject::Dump(_)),
+        before: Timestamp::from_millis(at.millis().saturating_sub(1)),
+        bytes: [bytes_before, record.bytes],
+    })
 }

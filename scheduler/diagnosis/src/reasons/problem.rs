@@ -221,6 +221,11 @@ pub enum ProblemReason {
     BackupCheckFailed(String),
     #[error("its last backup is from {0}, and the next one is overdue")]
     BackupOverdue(Timestamp),
+    #[error(
+        "its backup has shrunk from {} KiB to {} KiB. If data was lost, `clusterctl backups restore {name} --at {before}{}` brings back \
+         the earlier one", .bytes[0] / 1024, .bytes[1] / 1024, if *.is_dump { " --dump --file dump" } else { "" }
+    )]
+    BackupShrunk { name: String, is_dump: bool, before: Timestamp, bytes: [u64; 2] },
     #[error("its tasks wait until its data is restored: {}", .0.as_deref().unwrap_or("that is in progress"))]
     AwaitsBackup(Option<String>),
     #[error(

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::time::Timestamp;
-use spec::backups::BackupSubject;
+use mutants::Mutant;
+use spec::backups::{BackupSubject, RECENT_SECONDS, has_shrunk};
 
 use super::ApplyContext;
 use super::reports::truncated;
-use crate::model::{BackupCommand, BackupResult, Backups, Outcome};
+use crate::model::{BackupCommand, BackupRecord, BackupResult, Backups, Outcome};
 
 /// Least time between scheduled checks, whose downloads cost money. Below a day, so that each daily round has one.
 const UPKEEP_SECONDS: u64 = 20 * 3600;
@@ -50,6 +51,16 @@ impl ApplyContext<'_> {
             }
             BackupCommand::Finish { repository, subject, served, result } => {
                 if repository == backups.settings.repository {
+                    if let BackupResult::Succeeded { began_at, bytes } = result
+                        && subject < BackupSubject::Cluster
+                        && self.state.feature_level().since_0_6()
+                    {
+                        backups
+                            .records
+                            .entry(subject.clone())
+                            .or_default()
+                            .compare_size(began_at.min(now), bytes);
+                    }
                     backups.finish(subject, served, result, now);
                 }
             }
@@ -57,6 +68,17 @@ impl ApplyContext<'_> {
         }
         self.state.backups = Some(Arc::new(backups));
         Outcome::Done
+    }
+}
+
+impl BackupRecord {
+    /// Notes a sharp drop in size. Further small backups leave the note, which leads to the last good one.
+    fn compare_size(&mut self, at: Timestamp, bytes: u64) {
+        let earlier = self.shrunk.filter(|(since, _)| {
+            since.plus_seconds(RECENT_SECONDS) > at && !mutants::is_enabled(Mutant::ForgetShrinking)
+        });
+        self.shrunk =
+            earlier.into_iter().chain([(at, self.bytes)]).find(|(_, before)| has_shrunk(*before, bytes));
     }
 }
 

@@ -87,6 +87,7 @@ impl<'a> TimeVisitor<'a> {
             self.times([&mut backups.scheduled_at]);
             for (subject, mut record) in backups.records.clone() {
                 self.times(record.succeeded_at.iter_mut().chain([&mut record.attempted_at]));
+                self.times(record.shrunk.iter_mut().map(|(at, _)| at));
                 backups.records.insert(subject, record);
             }
         }

@@ -75,6 +75,8 @@ pub struct BackupRecord {
     pub failure: Option<String>,
     /// Failures since the last request.
     pub failures: u32,
+    /// When a backup began that was much smaller than the one before, and the size of that one. Cleared when the size is back.
+    pub shrunk: Option<(Timestamp, u64)>,
 }
 
 base::tagged_fields!(BackupRecord {
@@ -84,6 +86,7 @@ base::tagged_fields!(BackupRecord {
     4 attempted_at;
     5 failure = None;
     6 failures = 0;
+    7 shrunk = None;
 });
 
 /// The progress of a lost cluster's restore. Its volumes stay claimed on the lost agents until their data is back, so tasks wait.
