@@ -75,6 +75,8 @@ pub enum Mutant {
     ForgetUnrestored,
     /// A second small backup ends the warning that backups have shrunk.
     ForgetShrinking,
+    /// A volume is backed up once the app that has excluded it is removed.
+    ForgetExclusion,
     /// The source of a move expires although the agent of the copy in use is gone.
     ExpireLastCopy,
     /// A failover forgets the tasks that were given up without a lease.

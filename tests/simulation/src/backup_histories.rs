@@ -1,5 +1,6 @@
 //! I58: a cluster prunes only its own backups and never the last of a subject, and after its loss no task starts without its data.
 //! I67: the last backup before a wipe is kept and reported for two days.
+//! I68: a volume stays excluded from backups after its apps are removed.
 //!
 //! These histories run on one state, as those of volumes do. Rounds succeed or fail while days pass, and the cluster is lost and
 //! comes back from its last saved state. The state, the plan and the retention rule are the product's.
@@ -8,8 +9,9 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use spec::backups::{BackupSnapshot, BackupSubject, RECENT_SECONDS, Retention};
+use spec::task::volumes::VolumeKey;
 use spec::wire::{AgentInfo, TaskState};
-use state::testing::cluster::{TestState, info_with_disk, resident};
+use state::testing::cluster::{TestState, info_with_disk, resident, with_cache};
 use state::{
     BackupCommand, BackupResult, BackupSettings, Command, State, VolumeCommand, VolumeStep,
     VolumeTransferKind,
@@ -63,10 +65,33 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
             ));
         }
     }
-    Ok(())
+    history.change_exclusions()
 }
 
 impl BackupHistory {
+    /// Brings a project up and down, with and without the exclusion of its volume.
+    fn change_exclusions(&mut self) -> Result<(), String> {
+        let (volume, on) = (VolumeKey::first_of_shared("/shop/cache"), self.cluster.agent(0));
+        self.cluster.run(Command::Volume(VolumeCommand { volume, id: 0, step: VolumeStep::Create { on } }));
+        let mut is_excluded = false;
+        for _ in 0..10 {
+            if self.rng.bool() {
+                is_excluded = self.rng.bool();
+                self.cluster.deploy(vec![with_cache(is_excluded)]);
+            } else {
+                self.cluster.remove("/shop/web");
+            }
+            self.cluster.complete_all();
+            let state = State::restore(self.cluster.state.snapshot()).map_err(|error| error.to_string())?;
+            if state.shared_claim("/shop/cache").map(|claim| state.is_excluded_from_backups(claim))
+                != Some(is_excluded)
+            {
+                return Err(format!("the exclusion of a volume from backups is no longer {is_excluded}"));
+            }
+        }
+        Ok(())
+    }
+
     fn join(&mut self) {
         self.cluster.run(Command::RegisterAgent {
             id: None,

@@ -170,6 +170,9 @@ fn a_directory_brings_back_a_file_a_volume_and_a_lost_cluster() -> anyhow::Resul
         site.init(1..2, &format!("--restore {target}"))?;
         site.assert_recovered(1, "first\nsecond\n")?;
 
+        site.run(1, "clusterctl remove /shop/cache; clusterctl backups run")?;
+        assert_eq!(site.run(1, "clusterctl backups list /shop/cache")?.trim(), "no backups");
+
         site.exec(1, "echo last > /data/rows")?;
         site.run(1, "clusterctl backups run /shop/db --detach; clusterctl compose -p shop down -v")?;
         assert_eq!(site.run(1, "clusterctl backups restore /shop/data --path data/rows --file -")?, "last\n");

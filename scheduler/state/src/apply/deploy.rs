@@ -140,6 +140,11 @@ impl ApplyContext<'_> {
         for conflict in &conflicts {
             self.cancel(conflict, Some(id), remainders.remove(conflict));
         }
+        changed
+            .iter()
+            .map(|changed| &changed.app.id)
+            .chain(&removed)
+            .for_each(|app| self.keep_backup_exclusions(app));
         for changed in changed.iter().filter(|changed| changed.kind != ChangeKind::Unchanged) {
             self.put_app(changed);
         }

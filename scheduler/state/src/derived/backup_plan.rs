@@ -61,15 +61,19 @@ impl State {
             .filter(move |claim| !claim.is_released && (claim.has_data || has_started(claim)))
     }
 
-    /// Whether an app has the volume in its `backupExclude`.
+    /// Whether an app has the volume in its `backupExclude`, or had it there when it last mounted it.
     pub fn is_excluded_from_backups(&self, claim: &VolumeClaim) -> bool {
         let Some(id) = claim.shared_id() else {
             return self.app_of(&claim.task).is_some_and(|entry| !entry.app.backup_exclude.is_empty());
         };
-        let mut apps = self.apps_in(
-            id.rsplit_once('/').map(|(group, _)| group).filter(|group| !group.is_empty()).unwrap_or("/"),
-        );
-        apps.any(|entry| entry.app.backup_exclude.iter().any(|name| entry.app.shared_volume_id(name) == id))
+        let group =
+            id.rsplit_once('/').map(|(group, _)| group).filter(|group| !group.is_empty()).unwrap_or("/");
+        let mut apps =
+            self.apps_in(group).map(|entry| &entry.app).filter(|app| app.mounts_volume(id)).peekable();
+        match apps.peek() {
+            Some(_) => apps.any(|app| app.backup_exclude.iter().any(|name| app.shared_volume_id(name) == id)),
+            None => claim.copies.was_excluded,
+        }
     }
 
     /// Returns the steps of a whole round, in order.

@@ -124,6 +124,8 @@ pub struct VolumeCopies {
     pub is_failure_dismissed: bool,
     /// The copy on another agent that follows the one in use.
     pub mirror: Mirror,
+    /// Whether an app has left the shared volume with it in `backupExclude`. That holds while no app of its group mounts it.
+    pub was_excluded: bool,
 }
 
 base::tagged_fields!(VolumeCopies {
@@ -136,6 +138,7 @@ base::tagged_fields!(VolumeCopies {
     7 former = Vec::new();
     8 is_failure_dismissed = false;
     9 mirror = Mirror::default();
+    10 was_excluded = false;
 });
 base::serde_as_tagged_fields!(VolumeTransfer, VolumeCopies);
 

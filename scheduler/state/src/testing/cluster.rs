@@ -226,3 +226,10 @@ pub fn resident(fields: Value) -> App {
     all.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
     app("/db", all)
 }
+
+/// Returns the app `/shop/web`, which mounts the shared volume `/shop/cache` and may exclude it from backups.
+pub fn with_cache(is_excluded: bool) -> App {
+    let document = json!({"id": "/shop/web", "container": {"docker": {"image": "shop"}},
+        "sharedVolumes": [{"name": "cache", "target": "/cache"}], "backupExclude": Vec::from_iter(is_excluded.then_some("cache"))});
+    spec::app::create(&document, &spec::validation::features::Features::default()).expect("it is valid")
+}

@@ -2,7 +2,7 @@
 
 use spec::backups::BackupSubject::{self, Check, Cluster, Prune};
 
-use crate::testing::cluster::TestState;
+use crate::testing::cluster::{TestState, with_cache};
 use crate::{BackupCommand, BackupResult, BackupSettings, Command};
 
 fn finish(test: &mut TestState, subject: BackupSubject, succeeds: bool) {
@@ -19,6 +19,38 @@ pub(super) fn use_backups(test: &mut TestState) {
     test.run(Command::Backup(BackupCommand::Enable(Box::new(settings))));
     finish(test, Cluster, true);
     finish(test, Check, false);
+}
+
+/// Has a backup shrink, and changes an app that excludes its volume. Only masters of 0.6 note either.
+pub(super) fn use_shrinking_and_exclusion(test: &mut TestState) {
+    let volume = spec::task::volumes::VolumeKey::first_of_shared("/shop/cache");
+    let subject = BackupSubject::Volume(volume.clone());
+    let step = crate::VolumeStep::Create { on: test.agent(0) };
+    test.run(Command::Volume(crate::VolumeCommand { volume, id: 0, step }));
+    let result = BackupResult::Succeeded { began_at: test.state.now, bytes: 1 << 20 };
+    test.run(Command::Backup(BackupCommand::Finish {
+        repository: "r".into(),
+        subject: subject.clone(),
+        served: 1,
+        result,
+    }));
+    finish(test, subject.clone(), true);
+    for is_excluded in [true, false] {
+        let change = test.change(vec![spec::app::App { instances: 0, ..with_cache(is_excluded) }]);
+        test.run(Command::Deploy(crate::Deploy { force: true, ..change }));
+    }
+    let state = &test.state;
+    let is_noted = state.feature_level().since_0_6();
+    assert_eq!(state.backups.as_ref().unwrap().record(&subject).shrunk.is_some(), is_noted);
+    assert_eq!(state.shared_claim("/shop/cache").unwrap().copies.was_excluded, is_noted);
+}
+
+#[test]
+fn beside_a_master_of_0_5_neither_shrinking_nor_exclusions_enter_the_state() {
+    let mut test = TestState::new(1);
+    test.add_master(Some("0.5.0+level.17"));
+    use_backups(&mut test);
+    use_shrinking_and_exclusion(&mut test);
 }
 
 fn due_in(test: &TestState, seconds: u64) -> Vec<BackupSubject> {

@@ -71,6 +71,9 @@ pub(super) fn history(level: FeatureLevel) -> TestState {
         test.run(Command::RegisterAgent { id: None, info });
         test.deploy(vec![pod("/saving", json!({"sidecars": [{"name": "upload", "image": {"id": "up"}}]}))]);
     }
+    if level.since_0_6() {
+        super::backups::use_shrinking_and_exclusion(&mut test);
+    }
     test
 }
 
