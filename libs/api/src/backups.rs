@@ -81,6 +81,8 @@ described_objects! {
         pub name: String,
         /// The `taskId` of the volume that it was made of, if that still exists.
         pub task_id: Option<String>,
+        /// The id and the epoch of the cluster that has made it, if that is neither this one nor one that it was restored from.
+        pub other_cluster: Option<String>,
         pub at: Timestamp,
         pub bytes: u64,
     }

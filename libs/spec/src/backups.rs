@@ -101,6 +101,16 @@ pub struct BackupSnapshot {
     pub bytes: u64,
 }
 
+impl BackupSnapshot {
+    /// Whether the cluster of this origin has made it, in that epoch or an earlier one. A later one is a copy of the cluster.
+    pub fn is_of_cluster(&self, origin: &str) -> bool {
+        let [made, own] = [self.origin.as_str(), origin].map(|origin| {
+            origin.rsplit_once('.').map_or((origin, None), |(id, epoch)| (id, epoch.parse::<u64>().ok()))
+        });
+        made.0 == own.0 && made.1 <= own.1
+    }
+}
+
 /// How long it may take people to notice that data is gone. Frequent backups displace none for so long.
 pub const RECENT_SECONDS: u64 = 2 * 86_400;
 

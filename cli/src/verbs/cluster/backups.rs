@@ -191,7 +191,7 @@ fn status_lines(status: BackupStatus, now: Timestamp) -> Vec<String> {
 }
 
 fn list_lines(list: BackupList) -> Vec<String> {
-    let mut rows = table(&["BACKUP", "OF", "KIND", "VOLUME", "TIME", "SIZE"]);
+    let mut rows = table(&["BACKUP", "OF", "KIND", "VOLUME", "TIME", "SIZE", "CLUSTER"]);
     for backup in list.snapshots {
         let volume = text(backup.task_id.as_deref().map(short_task));
         let size = HumanBytes(backup.bytes).to_string();
@@ -202,6 +202,7 @@ fn list_lines(list: BackupList) -> Vec<String> {
             volume,
             backup.at.to_string(),
             size,
+            backup.other_cluster.map_or("this".to_owned(), |other| format!("other ({other:.8})")),
         ]);
     }
     rows.lines(&[5], "no backups")

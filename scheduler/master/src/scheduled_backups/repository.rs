@@ -140,6 +140,12 @@ impl RemoteRepository {
         self.call(&self.reaching_worker().await?, BackupAction::Download { snapshot, path }, Vec::new()).await
     }
 
+    /// Returns the [origin](BackupSnapshot::origin) of the snapshots that this cluster makes.
+    pub fn origin(&self) -> String {
+        let epoch = Fence { term: self.cluster.current_leadership().term, index: 0 }.epoch();
+        format!("{}.{epoch}", self.cluster.state().cluster_id)
+    }
+
     /// Carries out a restore that has begun. Tasks keep running until all data is on the disk.
     pub async fn restore(&self, transfer: &ServedTransfer, snapshot: String) -> TransferResult<()> {
         let fill = |agent: AgentId, directory, names, read: Arc<AtomicU64>| async move {
@@ -170,8 +176,7 @@ impl RemoteRepository {
         if !state.agents.get(agent).is_some_and(|agent| agent.can_back_up()) {
             return Err(refused("the agent is lost, or older than version 0.5"));
         }
-        let epoch = Fence { term: self.cluster.current_leadership().term, index: 0 }.epoch();
-        let origin = format!("{}.{epoch}", state.cluster_id);
+        let origin = self.origin();
         let call = BackupCall { target: self.secrets.target.clone(), origin, at: clock::now(), action };
         self.cluster.call_agent(agent, &AgentCall::Backup(Box::new(call)), body.into()).await
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use api::{BackupChange, BackupList, BackupStatus};
+use api::{BackupChange, BackupInfo, BackupList, BackupStatus};
 use axum::http::StatusCode;
 use base::ids::AgentId;
 use base::limits::{BUCKET_CA_BYTES_MAX, MIRROR_PAUSE_MILLIS_MAX};
@@ -191,22 +191,28 @@ async fn named_snapshots(
         snapshots.retain(|snapshot| {
             snapshot.subject.name().trim_matches('/') == name.trim_matches('/')
                 || volumes.contains(&snapshot.subject)
-                || name.len() >= 8 && snapshot.id.starts_with(name)
+                || has_id(snapshot, name)
         });
     }
     Ok((repository, snapshots))
 }
 
-/// `GET /v1/backups/snapshots`.
-pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
-    let (_, snapshots) = named_snapshots(api, request.query.get("name")).await?;
-    let state = api.cluster.state();
-    Ok(response::ok(&BackupList {
-        snapshots: snapshots.iter().map(|snapshot| backup_info(&state, snapshot)).collect(),
-    }))
+fn has_id(snapshot: &BackupSnapshot, name: &str) -> bool {
+    name.len() >= 8 && snapshot.id.starts_with(name)
 }
 
-/// Returns the last snapshot of a kind by `name` and `at`.
+/// `GET /v1/backups/snapshots`.
+pub(crate) async fn list(api: &ApiContext, request: &ApiRequest) -> ApiResult {
+    let (repository, snapshots) = named_snapshots(api, request.query.get("name")).await?;
+    let (state, origin) = (api.cluster.state(), repository.origin());
+    let info = |snapshot: &BackupSnapshot| BackupInfo {
+        other_cluster: (!snapshot.is_of_cluster(&origin)).then(|| snapshot.origin.clone()),
+        ..backup_info(&state, snapshot)
+    };
+    Ok(response::ok(&BackupList { snapshots: snapshots.iter().map(info).collect() }))
+}
+
+/// Returns the last snapshot of a kind by `name` and `at`. That of another cluster must be named by its id.
 async fn choose(
     api: &ApiContext,
     request: &ApiRequest,
@@ -217,7 +223,12 @@ async fn choose(
     let at = at.map_err(|_| ApiError::unprocessable("at must be a time such as 2026-01-31T03:00:00Z"))?;
     let (repository, mut snapshots) = named_snapshots(api, Some(name)).await?;
     snapshots.retain(|snapshot| snapshot.subject.kind() == kind && at.is_none_or(|at| snapshot.at <= at));
-    let state = api.cluster.state();
+    let (state, origin) = (api.cluster.state(), repository.origin());
+    let foreign = snapshots
+        .extract_if(.., |snapshot| !snapshot.is_of_cluster(&origin) && !has_id(snapshot, name))
+        .last();
+    // The cluster from which this one was restored may still make backups.
+    snapshots.sort_by_key(|snapshot| snapshot.origin == origin);
     if snapshots
         .iter()
         .filter_map(|snapshot| backup_info(&state, snapshot).task_id)
@@ -231,7 +242,16 @@ async fn choose(
     }
     let when = at.map(|at| format!(" from {at} or earlier")).unwrap_or_default();
     let missing = || {
-        ApiError::not_found(format!("{name} has no {kind} backup{when}; `clusterctl backups list` shows all"))
+        let other = foreign.map(|other| {
+            format!(
+                " by this cluster. To take that of another one, from {}, name it by its id, {:.8}",
+                other.at, other.id
+            )
+        });
+        let other = other.unwrap_or_default();
+        ApiError::not_found(format!(
+            "{name} has no {kind} backup{when}{other}; `clusterctl backups list` shows all"
+        ))
     };
     Ok((repository, snapshots.pop().ok_or_else(missing)?))
 }

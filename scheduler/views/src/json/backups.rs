@@ -73,6 +73,7 @@ pub fn backup_info(state: &State, snapshot: &BackupSnapshot) -> BackupInfo {
         kind: snapshot.subject.kind().into(),
         name: snapshot.subject.name().to_owned(),
         task_id: claim_of(state, &snapshot.subject).map(|claim| claim.task.to_string()),
+        other_cluster: None,
         at: snapshot.at,
         bytes: snapshot.bytes,
     }
